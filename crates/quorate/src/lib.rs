@@ -109,7 +109,7 @@ pub use metrics::{BUCKETS, Counter, Gauge, Histogram, HistogramReading, Metrics,
 pub use prometheus::MetricsText;
 pub use quorate_base::{Disk, DiskFile, Index, Job, LogId, NodeId, SnapshotReader, StateMachine, Term};
 pub use quorate_raft::{Priority, Promote};
-pub use start::{Owner, Resources, Running, awaits_founding, owner, start, start_with};
+pub use start::{Owner, Resources, Running, awaits_founding, owner, rename_owner, start, start_with};
 
 /// The former name of [`PeerRequest`].
 #[deprecated = "renamed to `PeerRequest`"]

@@ -206,6 +206,21 @@ pub fn owner(dir: &Path) -> Result<Option<Owner>, StartError> {
     }))
 }
 
+/// Records another name for the member that owns a data directory, so that it starts with that
+/// [`Config::name`]. The member keeps its id. Its description in the membership does not change.
+///
+/// # Errors
+/// If the directory is in use, belongs to no member, or cannot be written.
+pub fn rename_owner(dir: &Path, name: &str) -> Result<(), StartError> {
+    let failed = || StartError::io(format!("rename the member in {}", dir.display()));
+    let absent = || failed()(io::ErrorKind::NotFound.into());
+    // This comes before the lock, which would create the directory.
+    identity_in(dir)?.ok_or_else(absent)?;
+    let (disk, _lock) = open_directory(dir)?;
+    let mut identity = Identity::read(&*disk, dir)?.ok_or_else(absent)?;
+    identity.rename(&*disk, name).map_err(failed())
+}
+
 /// Whether this is the directory of a founder whose cluster is not founded yet, so that its log is empty. It
 /// must be started with the same list of members as before. Like [`owner`], this locks nothing.
 ///

@@ -18,8 +18,12 @@ const UNFINISHED: [&str; 5] = ["LOCK", "boots", "boots.new", "identity.new", "fi
 /// Directories that file systems and file servers create by themselves.
 const SYSTEMS: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
 
+/// The prefix of scratch directories, in which a program keeps the input of [`found`](crate::found).
+const SCRATCH: &[u8] = b".quorate-restore-";
+
 /// The entries of `dir` that belong neither to a node nor to the system, sorted. Empty if a node was started
 /// there before, or if `dir` does not exist. Empty directories do not count: they may be mount points.
+/// Nor do scratch directories, whose names begin with `.quorate-restore-`.
 ///
 /// A program whose nodes need a directory of their own should refuse to start if there are any entries.
 /// [`start`](crate::start) refuses only if there are non-empty directories among them: an application may
@@ -38,7 +42,8 @@ pub fn foreign(dir: &Path) -> io::Result<Vec<PathBuf>> {
             for entry in entries? {
                 let entry = entry?;
                 let unfinished = UNFINISHED.iter().any(|name| entry.file_name() == *name);
-                if !unfinished && !is_ignored(&entry)? {
+                let scratch = entry.file_name().as_encoded_bytes().starts_with(SCRATCH);
+                if !unfinished && !scratch && !is_ignored(&entry)? {
                     found.push(entry.path());
                 }
             }
@@ -134,6 +139,7 @@ mod tests {
             &["lost+found/#12", ".snapshot/hourly.0/file"],
             &["..data/x", "..2026_01_01/x", "mounted/later/"],
             &["LOCK", "boots.new", "boots", "identity.new"],
+            &[".quorate-restore-1/snapshot.db"],
         ] {
             let dir = directory(entries);
             assert_eq!(foreign(dir.path()).unwrap(), [] as [PathBuf; 0], "{entries:?}");

@@ -327,6 +327,12 @@ impl Identity {
             .collect();
     }
 
+    /// Gives the member another name, durably.
+    pub(crate) fn rename(&mut self, disk: &dyn Disk, name: &str) -> io::Result<()> {
+        name.clone_into(&mut self.name);
+        self.write(disk)
+    }
+
     /// Counts a start, durably. The node must not send anything before. Starts that fail earlier do not
     /// count.
     pub(crate) fn begin(&mut self, disk: &dyn Disk, nonce: u64) -> io::Result<()> {
