@@ -1,84 +1,160 @@
-//! Whether a server may start in its data directory. A server that starts among the files of another program
-//! looks healthy but is empty. An operator who expects data there must get an error instead.
+//! The data directory as commands see it: where the member's files are in it, whether a server or a restore
+//! may use it, and what must change in it before a server starts.
 
+mod convert;
+mod foreign;
+mod layout;
+mod nest;
+mod owner;
+mod steps;
+
+use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use crate::etcd_dir;
-use crate::flags::Values;
+use quorate::StartError;
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::retry_on_intr;
+
+use crate::client::Failure;
+use crate::flags::{Program, Values};
+use crate::output::shell_word;
 use crate::settings::Settings;
 
-/// Refuses a directory that holds files, unless a server was started there before. Files that this server
-/// writes to (`--log-outputs`, or redirected standard output and standard error) do not count.
-pub fn check(values: &Values, settings: &Settings) -> Result<(), String> {
+pub use layout::Layout;
+pub use owner::reconcile;
+
+/// Why a data directory cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum DataDirError {
+    #[error("cannot {action} {}: {source}", path.display())]
+    Io {
+        action: &'static str,
+        path: PathBuf,
+        source: io::Error,
+    },
+    #[error(transparent)]
+    Node(#[from] StartError),
+    #[error("the data directory {} is in use by another process", .0.display())]
+    InUse(PathBuf),
+    #[error("{} is a symbolic link", .0.display())]
+    Link(PathBuf),
+    #[error(
+        "the data directory {} holds the data of two members: Quorate's files in the directory itself, and \
+         member/, as from a restore with etcd's tools. To serve member/, move it into an empty data directory. \
+         To serve the other files, move member/ away",
+        dir.display()
+    )]
+    FlatAndMember { dir: PathBuf },
+    #[error(
+        "the data directory holds the data of two members, {} and {}, as when etcd's member/ is copied or \
+         moved onto an existing one: move the unwanted one away, or replace member/ as a whole",
+        data.display(),
+        other.display()
+    )]
+    TwoMembers { data: PathBuf, other: PathBuf },
+    #[error(
+        "a server was interrupted while it rearranged the data directory {}: start it again to complete that",
+        .0.display()
+    )]
+    Interrupted(PathBuf),
+    #[error(
+        "the data directory {} was being made by a restore or an import that has not ended: run that again",
+        .0.display()
+    )]
+    Unfinished(PathBuf),
+    #[error("the data directory {} holds data of etcd. {how}", dir.display())]
+    Etcd { dir: PathBuf, how: String },
+    #[error("the data directory {} holds data of several members of etcd: name one of {names}", dir.display())]
+    SeveralEtcds { dir: PathBuf, names: String },
+    #[error(
+        "the data directory {} holds a member's data, but its file 'identity' is missing: put that back, or \
+         replace the member (quorate member replace) and start the new one with an empty --data-dir",
+        .0.display()
+    )]
+    NoIdentity(PathBuf),
+    #[error(
+        "the data directory {} holds files of something else ({names}): a server needs a directory of its \
+         own, for example --data-dir {}",
+        dir.display(),
+        shell_word(&dir.join("quorate.data").display().to_string())
+    )]
+    Foreign { dir: PathBuf, names: String },
+    #[error("cannot begin a cluster in {}: a member's data is there already", .0.display())]
+    Occupied(PathBuf),
+    #[error("cannot begin a cluster in {}: it is not empty", .0.display())]
+    NotEmpty(PathBuf),
+}
+
+impl DataDirError {
+    fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
+        let path = path.to_owned();
+        move |source| DataDirError::Io { action, path, source }
+    }
+}
+
+impl From<DataDirError> for Failure {
+    fn from(error: DataDirError) -> Failure {
+        Failure::refused(error.to_string())
+    }
+}
+
+/// The directory with the node's files, for commands that read an existing data directory.
+pub fn node_dir(dir: &Path) -> Result<PathBuf, DataDirError> {
+    Layout::of(dir)?.node_dir(dir, Program::Quorate)
+}
+
+/// Completes a change of the layout that a crash has interrupted. Returns the layout afterwards.
+pub fn resume(dir: &Path) -> Result<Layout, DataDirError> {
+    match Layout::of(dir)? {
+        Layout::Moving | Layout::Converting => change(dir, Ok),
+        layout => Ok(layout),
+    }
+}
+
+/// Makes the directory ready for a server with these settings. Returns the directory with the node's files.
+pub fn prepare(mut layout: Layout, values: &Values, settings: &Settings) -> Result<PathBuf, DataDirError> {
     let dir = &settings.data_dir;
-    if quorate::is_unfinished(dir) {
-        return Err(format!(
-            "the data directory {} was being made by a restore or an import that has not ended: run that again",
-            dir.display()
-        ));
+    let node_dir = layout.node_dir(dir, values.program)?;
+    if quorate::is_unfinished(&node_dir) {
+        return Err(DataDirError::Unfinished(dir.clone()));
     }
-    let cannot = |error: io::Error| format!("cannot look into the data directory {}: {error}", dir.display());
-    let mut found = quorate::foreign(dir).map_err(cannot)?;
-    let real = |path: &Path| path.canonicalize().ok();
-    let logs = values.get("log-outputs").split(',');
-    let own = logs.chain(["/dev/stdout", "/dev/stderr"]);
-    let own: Vec<_> = own.map(|path| real(Path::new(path.trim()))).collect();
-    found.retain(|path| real(path).is_none() || !own.contains(&real(path)));
-    if found.is_empty() {
-        return Ok(());
+    if values.program == Program::Etcd && matches!(layout, Layout::Flat | Layout::Etcd) {
+        layout = change(dir, |layout| match layout {
+            Layout::Flat => nest::begin(dir),
+            other => Ok(other),
+        })?;
     }
-    let names: Vec<String> = found.iter().map(|path| name(path)).collect();
-    let etcds = match etcd_dir::at(dir).map_err(cannot)? {
-        Some(etcds) => vec![etcds],
-        None => etcd_dir::below(dir).map_err(cannot)?,
-    };
-    let (below, dir) = (dir.join("quorate.data"), dir.display());
-    Err(if let [etcds] = &etcds[..] {
-        let how = etcd_dir::how_to_take_over(etcds, values, settings);
-        format!("the data directory {dir} holds data of etcd. {how}")
-    } else if !etcds.is_empty() {
-        let etcds = etcd_dir::names(&etcds);
-        format!("the data directory {dir} holds data of several members of etcd: name one of {etcds}")
-    } else if names.iter().any(|name| name.starts_with("wal-")) {
-        format!(
-            "the data directory {dir} holds a member's log, but its file 'identity' is missing: put that back, or replace the member \
-             (quorate member replace) and start the new one with an empty --data-dir"
-        )
-    } else {
-        format!(
-            "the data directory {dir} holds files of something else ({}): a server needs a directory of its own, for example --data-dir {}",
-            first_few(&names),
-            below.display()
-        )
-    })
+    if matches!(layout, Layout::Empty | Layout::Etcd) {
+        foreign::check_new(layout, values, settings)?;
+    }
+    layout.node_dir(dir, values.program)
 }
 
-fn name(path: &Path) -> String {
-    path.file_name()
-        .map_or_else(String::new, |name| name.display().to_string())
-}
-
-/// The first few names, and how many more there are.
-fn first_few(names: &[String]) -> String {
-    const SHOWN: usize = 3;
-    let shown = names[..names.len().min(SHOWN)].join(", ");
-    match names.len().saturating_sub(SHOWN) {
-        0 => shown,
-        more => format!("{shown} and {more} more"),
+/// Changes the layout while no other process does. `begin` gets the layout unless a change is under way.
+fn change(
+    dir: &Path,
+    begin: impl FnOnce(Layout) -> Result<Layout, DataDirError>,
+) -> Result<Layout, DataDirError> {
+    let lock = File::open(dir).map_err(DataDirError::io("lock", dir))?;
+    let locked = retry_on_intr(|| flock(&lock, FlockOperation::LockExclusive));
+    locked.map_err(|error| DataDirError::io("lock", dir)(error.into()))?;
+    match Layout::of(dir)? {
+        Layout::Moving => nest::resume(dir),
+        Layout::Converting => convert::resume(dir),
+        layout => begin(layout),
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_first_names_are_listed() {
-        let names = ["a", "b", "c", "d", "e"].map(str::to_owned);
-        assert_eq!(
-            (first_few(&names[..3]), first_few(&names)),
-            ("a, b, c".into(), "a, b, c and 2 more".into())
-        );
+/// Checks that a restore may write to the directory: it is empty, or an earlier restore did not end.
+pub fn check_restore(dir: &Path) -> Result<(), DataDirError> {
+    let layout = Layout::of(dir)?;
+    match layout {
+        Layout::Flat | Layout::Nested if quorate::is_unfinished(&layout.node_dir(dir, Program::Quorate)?) => {
+            Ok(())
+        }
+        Layout::Empty if foreign::entries(dir, layout)?.is_empty() => Ok(()),
+        Layout::Empty | Layout::Etcd => Err(DataDirError::NotEmpty(dir.to_owned())),
+        _ => Err(DataDirError::Occupied(dir.to_owned())),
     }
 }

@@ -15,3 +15,9 @@ pub fn is_etcdctl(program: &OsStr) -> bool {
 pub fn runs_as_etcdctl() -> bool {
     std::env::args_os().next().is_some_and(|name| is_etcdctl(&name))
 }
+
+/// Whether the program was started under the name of one of etcd's tools that restore snapshots.
+pub fn runs_as_etcd_tool() -> bool {
+    let is_etcdutl = |name: &OsStr| Path::new(name).file_stem().is_some_and(|name| name == "etcdutl");
+    runs_as_etcdctl() || std::env::args_os().next().is_some_and(|name| is_etcdutl(&name))
+}

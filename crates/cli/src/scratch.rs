@@ -1,35 +1,134 @@
-//! A directory for the time of one command.
+//! A directory for the time of one command. A service user may be unable to write anywhere but in the data
+//! directory: its parent belongs to root, and a container may have no writable `/tmp`.
 
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use quorate::DirDisk;
+use rustix::fs::{FlockOperation, flock};
+
 use crate::client::{Failure, signals};
+use crate::{data_dir, output};
+
+/// [`quorate::foreign`] ignores entries with such names, so a data directory with one still counts as empty.
+const PREFIX: &str = ".quorate-restore-";
 
 /// A new directory for this process alone. It is removed at the end, also by Ctrl-C.
-pub struct Scratch(pub PathBuf);
+pub struct Scratch(pub PathBuf, Held);
+
+struct Held {
+    /// Tells the directory from one that a killed process has left.
+    _lock: File,
+    /// The data directory, if it was created for this one.
+    created: Option<PathBuf>,
+}
 
 impl Scratch {
+    /// Makes it in the data directory that a restore is about to fill, after checking that the restore may.
+    pub fn in_data_dir(dir: &Path) -> Result<Scratch, Failure> {
+        data_dir::check_restore(dir)?;
+        let created = (!dir.exists()).then(|| dir.to_owned());
+        let made = DirDisk::open(dir).and_then(|_| Scratch::create(dir, created));
+        let scratch = made.map_err(|error| cannot_write(dir, &error))?;
+        remove_leftovers(dir);
+        Ok(scratch)
+    }
+
+    /// Makes it for a command without a data directory: in `TMPDIR` if that is set, and otherwise in the
+    /// first writable one of `/tmp`, the current directory and the home directory.
+    pub fn temporary() -> Result<Scratch, Failure> {
+        let temp = std::env::temp_dir();
+        let failure = match Scratch::in_directory(&temp) {
+            Err(failure) if std::env::var_os("TMPDIR").is_none() => failure,
+            made => return made,
+        };
+        let others = [std::env::current_dir().ok(), std::env::home_dir()];
+        for parent in others.into_iter().flatten() {
+            if let Ok(scratch) = Scratch::create(&parent, None) {
+                let shown = output::readable(parent.as_os_str().as_encoded_bytes());
+                eprintln!("quorate: {} is not writable: using {shown}", temp.display());
+                remove_leftovers(&parent);
+                return Ok(scratch);
+            }
+        }
+        Err(Failure::refused(format!(
+            "{}; set TMPDIR to a writable directory",
+            failure.message
+        )))
+    }
+
     /// Makes it in `parent`.
     pub fn in_directory(parent: &Path) -> Result<Scratch, Failure> {
+        Scratch::create(parent, None).map_err(|error| cannot_write(parent, &error))
+    }
+
+    fn create(parent: &Path, created: Option<PathBuf>) -> io::Result<Scratch> {
         // In a container, process ids repeat.
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let (process, time) = (std::process::id(), since.unwrap_or_default().as_nanos());
-        let path = parent.join(format!(".quorate-restore-{process}-{time}"));
-        let made = std::fs::DirBuilder::new().mode(0o700).create(&path);
-        made.map_err(|error| Failure::refused(format!("cannot make {}: {error}", path.display())))?;
-        let scratch = path.clone();
+        let path = parent.join(format!("{PREFIX}{process}-{time}"));
+        fs::DirBuilder::new().mode(0o700).create(&path)?;
+        let _lock = lock(&path).inspect_err(|_| remove(&path, created.as_deref()))?;
+        let (scratch, data_dir) = (path.clone(), created.clone());
         signals::on_each(move |signal| {
-            let _ = std::fs::remove_dir_all(&scratch);
+            remove(&scratch, data_dir.as_deref());
             std::process::exit(128 + signal.as_raw_value());
         });
-        Ok(Scratch(path))
+        Ok(Scratch(path, Held { _lock, created }))
     }
 }
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // If it cannot be removed, its name tells the operator what it is.
-        let _ = std::fs::remove_dir_all(&self.0);
+        remove(&self.0, self.1.created.as_deref());
     }
+}
+
+/// The scratch directories in `parent`.
+pub fn leftovers(parent: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(parent) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut found = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        if entry
+            .file_name()
+            .as_encoded_bytes()
+            .starts_with(PREFIX.as_bytes())
+        {
+            found.push(entry.path());
+        }
+    }
+    Ok(found)
+}
+
+/// Frees the space of scratch directories whose processes were killed.
+fn remove_leftovers(parent: &Path) {
+    for path in leftovers(parent).unwrap_or_default() {
+        if let Ok(_lock) = lock(&path) {
+            remove(&path, None);
+        }
+    }
+}
+
+fn lock(path: &Path) -> io::Result<File> {
+    let file = File::open(path)?;
+    flock(&file, FlockOperation::NonBlockingLockExclusive)?;
+    Ok(file)
+}
+
+fn remove(path: &Path, created: Option<&Path>) {
+    // If it cannot be removed, its name tells the operator what it is.
+    let _ = fs::remove_dir_all(path);
+    // This fails, as it should, if the restore has written something.
+    let _ = created.map(fs::remove_dir);
+}
+
+fn cannot_write(parent: &Path, error: &io::Error) -> Failure {
+    Failure::refused(format!("cannot write in {}: {error}", parent.display()))
 }

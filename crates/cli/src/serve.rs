@@ -17,6 +17,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 
 use crate::client::Failure;
+use crate::data_dir::{DataDirError, Layout};
 use crate::flags::{self, Action, FlagErrors, Program, Values};
 use crate::settings::{self, Settings};
 use crate::{data_dir, logging, notify, output, recover};
@@ -63,8 +64,8 @@ fn flags_of(args: Vec<String>) -> Result<Values, Failure> {
         return Ok(values);
     }
     let mut text = FlagErrors(errors).to_string();
-    let owner = quorate::owner(Path::new(values.get("data-dir")));
-    if let Err(more) = Settings::new(&values, owner.is_ok_and(|owner| owner.is_some())) {
+    let layout = Layout::of(Path::new(values.get("data-dir")));
+    if let Err(more) = Settings::new(&values, layout.is_ok_and(|layout| layout != Layout::Empty)) {
         text = format!("{text}\n{more}");
     }
     Err(Failure::usage(text))
@@ -83,23 +84,22 @@ pub enum Start {
 /// What [`run`] would do with these flags. For a founder, this also checks that the addresses for peers are
 /// free.
 pub fn start_of(args: Vec<String>) -> Result<Start, Failure> {
-    let usage = |error: &dyn Display| Failure::usage(error.to_string());
     let values = flags_of(args)?;
     if !matches!(values.action, Action::Run) {
         return Ok(Start::Other);
     }
-    let data_dir = Path::new(values.get("data-dir"));
-    let is_unfinished = quorate::is_unfinished(data_dir);
-    if !is_unfinished {
-        let owner = quorate::owner(data_dir).map_err(|error| Failure::refused(error.to_string()))?;
-        if let Some(owner) = owner {
-            return Ok(Start::Member(owner));
-        }
+    let dir = Path::new(values.get("data-dir"));
+    let layout = Layout::of(dir)?;
+    let node_dir = layout.node_dir(dir, values.program)?;
+    let is_unfinished = quorate::is_unfinished(&node_dir);
+    if !is_unfinished && let Some(owner) = quorate::owner(&node_dir).map_err(DataDirError::Node)? {
+        return Ok(Start::Member(owner));
     }
-    let settings = Settings::new(&values, false).map_err(|error| usage(&error))?;
+    let mut settings = settings_of(&values, false)?;
     if !is_unfinished {
-        data_dir::check(&values, &settings).map_err(Failure::refused)?;
+        data_dir::prepare(layout, &values, &settings)?;
     }
+    settings.data_dir = node_dir;
     if settings.joins {
         let text =
             "a member that joins a cluster gets its data from that: it is started with `quorate serve`";
@@ -144,18 +144,34 @@ pub fn run_on(args: Vec<String>, program: Program, listeners: Vec<Arc<TcpListene
         .inspect_err(|failure| tracing::error!(error = failure.message, "cannot go on"))
 }
 
-fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), Failure> {
-    let data_dir = Path::new(values.get("data-dir"));
-    let owner = quorate::owner(data_dir).map_err(|error| Failure::refused(error.to_string()))?;
-    if owner.is_some() && values.is_true("force-new-cluster") {
-        recover::force(data_dir)?;
+fn settings_of(values: &Values, returns: bool) -> Result<Settings, Failure> {
+    Settings::new(values, returns).map_err(|error| Failure::usage(error.to_string()))
+}
+
+/// Whether the data directory says who the members are.
+fn has_membership(layout: Layout, values: &Values) -> Result<bool, DataDirError> {
+    if layout == Layout::Etcd {
+        return Ok(values.program == Program::Etcd);
     }
+    let node_dir = layout.node_dir(Path::new(values.get("data-dir")), values.program)?;
     // A founder that waits for the others still needs its flags: they say who the others are.
-    let waits = quorate::awaits_founding(data_dir).map_err(|error| Failure::refused(error.to_string()))?;
-    let returns = owner.is_some() && !waits;
-    let settings = Settings::new(values, returns).map_err(|error| Failure::usage(error.to_string()))?;
-    data_dir::check(values, &settings).map_err(Failure::refused)?;
+    Ok(quorate::owner(&node_dir)?.is_some() && !quorate::awaits_founding(&node_dir)?)
+}
+
+fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), Failure> {
+    let layout = data_dir::resume(Path::new(values.get("data-dir")))?;
+    let returns = has_membership(layout, values)?;
+    let mut settings = settings_of(values, returns)?;
+    let node_dir = data_dir::prepare(layout, values, &settings)?;
+    let owner = quorate::owner(&node_dir).map_err(DataDirError::Node)?;
+    if let Some(owner) = owner.as_ref().filter(|_| returns) {
+        data_dir::reconcile(&node_dir, owner, values, &mut settings)?;
+    }
+    if owner.is_some() && values.is_true("force-new-cluster") {
+        recover::force(&node_dir)?;
+    }
     announce(&settings);
+    settings.data_dir = node_dir;
     crate::block_on(async {
         let (peer_tls, client_tls) = certificates(&settings)?;
         let transport = transport(&settings, &peer_tls)?;
@@ -252,8 +268,8 @@ async fn join(settings: &Settings, transport: Option<Arc<dyn Transport>>) -> Res
         let how = match error {
             JoinError::NotMember { .. } => format!(
                 " (quorate member add {} --peer-urls {})",
-                settings.name,
-                own.iter().map(|at| peer_url(at)).collect::<Vec<_>>().join(",")
+                output::shell_word(&settings.name),
+                output::shell_word(&own.iter().map(|at| peer_url(at)).collect::<Vec<_>>().join(","))
             ),
             _ => String::new(),
         };

@@ -85,7 +85,7 @@ async fn through_a_link_named_etcd_the_program_has_etcds_signs() {
     flags.push(format!("--log-outputs=stderr,{}", second.display()));
     server.start_by(etcd(dir.path(), &flags));
     server.wait_until_led().await;
-    assert!(dir.path().join("n1.etcd/identity").exists());
+    assert!(dir.path().join("n1.etcd/member/quorate/identity").exists());
     let log = fs::read_to_string(second).expect("a second log");
     assert!(
         !log.is_empty() && log.lines().all(|line| line.contains("\",\"caller\":\"")),

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use quorate_server::backup::Bump;
 
 use crate::args::{ClientArgs, FormArgs};
-use crate::program_name::runs_as_etcdctl;
+use crate::program_name::runs_as_etcd_tool;
 
 /// `quorate snapshot …`
 #[derive(Debug, Subcommand)]
@@ -141,7 +141,7 @@ impl FounderArgs {
     pub fn data_dir(&self) -> PathBuf {
         let given = self.data_dir.clone();
         // The server has the same default under etcd's name.
-        let ending = if runs_as_etcdctl() { "etcd" } else { "data" };
+        let ending = if runs_as_etcd_tool() { "etcd" } else { "data" };
         given.unwrap_or_else(|| format!("{}.{ending}", self.name).into())
     }
 }

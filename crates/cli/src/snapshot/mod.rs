@@ -18,8 +18,9 @@ use crate::args::{Form, WriteOut};
 use crate::client::etcdctl::text;
 use crate::client::progress::{Done, Progress};
 use crate::client::{Call, Cluster, Failure};
-use crate::flags::Values;
-use crate::program_name::runs_as_etcdctl;
+use crate::data_dir::{self, Layout};
+use crate::flags::{Program, Values};
+use crate::program_name::{runs_as_etcd_tool, runs_as_etcdctl};
 use crate::scratch::Scratch;
 use crate::settings::Settings;
 use crate::{block_on, etcd_dir, output, serve};
@@ -36,7 +37,7 @@ pub fn run(command: SnapshotCommand) -> Result<(), Failure> {
 }
 
 async fn save(args: SaveArgs) -> Result<(), Failure> {
-    let file = args.file.display();
+    let file = readable(&args.file);
     let fetched = fetch(&Cluster::new(&args.client)?, &args.file).await;
     let Fetched { summary, version } = fetched.map_err(|failure| failure.or_in_etcdctl(5))?;
     let text = match args.client.form() {
@@ -51,6 +52,10 @@ async fn save(args: SaveArgs) -> Result<(), Failure> {
     };
     output::print(text.as_bytes());
     Ok(())
+}
+
+fn readable(path: &Path) -> String {
+    output::readable(path.as_os_str().as_encoded_bytes())
 }
 
 /// A snapshot that was saved.
@@ -214,7 +219,7 @@ fn etcdctls_status(found: &Summary, form: WriteOut) -> Result<String, Failure> {
 }
 
 fn verify(args: &VerifyArgs) -> Result<(), Failure> {
-    let scratch = Scratch::in_directory(&std::env::temp_dir())?;
+    let scratch = Scratch::temporary()?;
     let member = FounderArgs::scratch(scratch.0.join("data"));
     let made = make(open(&args.file, args.skip_hash_check), &member, Bump::default())?;
     output::print(
@@ -259,7 +264,7 @@ pub fn import(args: ImportArgs) -> Result<(), Failure> {
             return Err(Failure::usage(text));
         }
         dirs => Snapshot::of_furthest(dirs).map(|(source, at)| {
-            eprintln!("The log in {} is the most recent one.", dirs[at].display());
+            eprintln!("The log in {} is the most recent one.", readable(&dirs[at]));
             source
         }),
     };
@@ -275,6 +280,7 @@ fn make(
 ) -> Result<Restored, Failure> {
     let refused = |error: SnapshotError| Failure::refused(error.to_string());
     let mut source = source.map_err(refused)?;
+    data_dir::check_restore(&member.data_dir())?;
     show_progress(&mut source);
     source.restore(&config_of(member)?, bump).map_err(refused)
 }
@@ -303,16 +309,23 @@ pub fn config_of(args: &FounderArgs) -> Result<ServerConfig, Failure> {
             .map(|urls| format!("--initial-advertise-peer-urls={urls}")),
     );
     let values = Values::parse(flags, []).map_err(|error| Failure::usage(error.to_string()))?;
-    let settings = Settings::new(&values, false).map_err(|error| Failure::usage(error.to_string()))?;
+    let mut settings = Settings::new(&values, false).map_err(|error| Failure::usage(error.to_string()))?;
+    // Runbooks move `member` out of a directory that etcd's tools have restored.
+    let program = if runs_as_etcd_tool() {
+        Program::Etcd
+    } else {
+        Program::Quorate
+    };
+    settings.data_dir = Layout::of(&settings.data_dir)?.node_dir(&settings.data_dir, program)?;
     Ok(serve::server_config(settings, None))
 }
 
 /// Says what was made, and what comes next.
 pub fn print_restored(args: &FounderArgs, made: Restored) -> Result<(), Failure> {
     let (id, name, data_dir) = (config_of(args)?.id.0, &args.name, args.data_dir());
-    let data_dir = data_dir.display();
+    let (shown, data_dir) = (readable(&data_dir), data_dir.display());
     let text = format!(
-        "{data_dir} has revision {} now: member {id:x} of cluster {:x}\n\n\
+        "{shown} has revision {} now: member {id:x} of cluster {:x}\n\n\
          Next, when every member has its directory: quorate serve --name {} --data-dir {} ...\n",
         made.revision,
         made.cluster,

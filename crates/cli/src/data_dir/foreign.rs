@@ -1,0 +1,120 @@
+//! Whether a new member may be created in a data directory. A server that starts among the files of another
+//! program looks healthy but is empty. An operator who expects data there must get an error instead.
+
+use std::path::{Path, PathBuf};
+
+use super::DataDirError;
+use super::layout::{IDENTITY, Layout, MEMBER, NODE};
+use crate::flags::{Program, Values};
+use crate::settings::Settings;
+use crate::{etcd_dir, scratch};
+
+/// Checks the directory of a server that has no data. Files that this server writes to (`--log-outputs`, or
+/// redirected standard output and standard error) do not count.
+pub fn check_new(layout: Layout, values: &Values, settings: &Settings) -> Result<(), DataDirError> {
+    let dir = &settings.data_dir;
+    let unreadable = || DataDirError::io("look into the data directory", dir);
+    let etcds = |found: &Path| DataDirError::Etcd {
+        dir: dir.clone(),
+        how: etcd_dir::how_to_take_over(found, values, settings),
+    };
+    if let Some(found) = etcd_dir::at(dir).map_err(unreadable())? {
+        return Err(etcds(&found));
+    }
+    if !scratch::leftovers(dir).map_err(unreadable())?.is_empty() {
+        return Err(DataDirError::Unfinished(dir.clone()));
+    }
+    let mut found = entries(dir, layout)?;
+    let real = |path: &Path| path.canonicalize().ok();
+    let logs = values.get("log-outputs").split(',');
+    let own = logs.chain(["/dev/stdout", "/dev/stderr"]);
+    let own: Vec<_> = own.map(|path| real(Path::new(path.trim()))).collect();
+    found.retain(|path| real(path).is_none() || !own.contains(&real(path)));
+    if found.is_empty() {
+        return Ok(());
+    }
+    let as_etcd = values.program == Program::Etcd;
+    let mut below = etcd_dir::below(dir).map_err(unreadable())?;
+    if as_etcd {
+        // A renamed `member` was set aside on purpose, and a member that joins starts no empty cluster.
+        below.retain(|found| !settings.joins && found.join(MEMBER).is_dir());
+    }
+    match &below[..] {
+        [] => {}
+        [found] => return Err(etcds(found)),
+        several => {
+            let (dir, names) = (dir.clone(), etcd_dir::names(several));
+            return Err(DataDirError::SeveralEtcds { dir, names });
+        }
+    }
+    let is_node_data = |path: &&PathBuf| {
+        let name = path.file_name().unwrap_or_default();
+        path.is_file() && (name == "store" || name.as_encoded_bytes().starts_with(b"wal-"))
+    };
+    if let Some(parent) = found.iter().find(is_node_data).and_then(|file| file.parent()) {
+        return Err(DataDirError::NoIdentity(parent.to_owned()));
+    }
+    if as_etcd {
+        // As in etcd, only `member` belongs to the server. Launchers keep their own files beside it.
+        let (inside, beside): (Vec<_>, Vec<_>) = found
+            .into_iter()
+            .partition(|path| path.starts_with(dir.join(MEMBER)));
+        if inside.is_empty() {
+            tracing::warn!(
+                files = first_few(dir, &beside),
+                "the data directory has other files but no member's data: starting as a new member"
+            );
+            return Ok(());
+        }
+        found = inside;
+    }
+    Err(DataDirError::Foreign {
+        dir: dir.clone(),
+        names: first_few(dir, &found),
+    })
+}
+
+/// The entries of `dir` that are neither the system's nor left by a node that never wrote its identity. For
+/// `member`, these are the entries in it.
+pub fn entries(dir: &Path, layout: Layout) -> Result<Vec<PathBuf>, DataDirError> {
+    let list =
+        |dir: &Path| quorate::foreign(dir).map_err(DataDirError::io("look into the data directory", dir));
+    let mut found = list(dir)?;
+    let member = dir.join(MEMBER);
+    if layout != Layout::Empty {
+        return Ok(found);
+    }
+    for inner in [member.clone(), member.join(NODE)] {
+        if found.contains(&inner) && inner.is_dir() && !inner.join(IDENTITY).exists() {
+            found.retain(|path| *path != inner);
+            found.extend(list(&inner)?);
+        }
+    }
+    Ok(found)
+}
+
+/// The first few paths relative to `dir`, and how many more there are.
+fn first_few(dir: &Path, paths: &[PathBuf]) -> String {
+    const SHOWN: usize = 3;
+    let name = |path: &PathBuf| path.strip_prefix(dir).unwrap_or(path).display().to_string();
+    let shown: Vec<String> = paths.iter().take(SHOWN).map(name).collect();
+    match paths.len().saturating_sub(SHOWN) {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_names_are_listed() {
+        let dir = Path::new("data");
+        let paths = ["a", "b", "c", "d", "e"].map(|name| dir.join(name));
+        assert_eq!(
+            (first_few(dir, &paths[..3]), first_few(dir, &paths)),
+            ("a, b, c".into(), "a, b, c and 2 more".into())
+        );
+    }
+}

@@ -1,0 +1,54 @@
+//! Reconciles `--name` and `--initial-cluster-token` with what the data directory has recorded.
+//!
+//! etcd ignores the token of a member that has data and takes any name, and its restore guides rely on both.
+//! Whatever is not reconciled here is refused when the node starts.
+
+use std::path::Path;
+
+use quorate::Owner;
+
+use super::DataDirError;
+use crate::flags::{Program, Values};
+use crate::settings::Settings;
+
+/// The name of a member that was restored or started without `--name`.
+const UNNAMED: &str = "default";
+
+/// Takes the token from the directory and records a new name there, where the flags allow that.
+pub fn reconcile(
+    node_dir: &Path,
+    owner: &Owner,
+    values: &Values,
+    settings: &mut Settings,
+) -> Result<(), DataDirError> {
+    let as_etcd = values.program == Program::Etcd;
+    if let Some(token) = owner.token.as_ref().filter(|token| **token != settings.token) {
+        let is_given = values.is_set("initial-cluster-token");
+        if is_given && !as_etcd {
+            return Ok(());
+        }
+        if is_given {
+            tracing::warn!(
+                recorded = token,
+                given = settings.token,
+                "--initial-cluster-token is ignored, since this member has data"
+            );
+        }
+        settings.token.clone_from(token);
+    }
+    // If the flags list the recorded name, this is the directory of another member.
+    let is_listed = settings.members.values().any(|member| member.name == owner.name);
+    let is_alone = settings.members.len() == 1;
+    if is_listed || !(as_etcd || is_alone && owner.name == UNNAMED) {
+        return Ok(());
+    }
+    quorate::rename_owner(node_dir, &settings.name)?;
+    tracing::warn!(from = owner.name, to = settings.name, "renamed this member");
+    if !is_alone {
+        tracing::warn!(
+            "the members are those in the data directory, not those in --initial-cluster: a snapshot that was \
+             restored without --name and --initial-cluster is a cluster of one member"
+        );
+    }
+    Ok(())
+}
