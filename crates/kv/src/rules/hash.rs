@@ -1,15 +1,20 @@
 //! Hashes of the logical state. All nodes that applied the same entries have the same hashes, however they
 //! flushed, compacted or restored. Hashing reads everything, so it is for audits and tests.
 
+use std::collections::BTreeMap;
+use std::io;
 use std::ops::Bound;
 
 use crate::error::Error;
+use crate::rules::kv::Kv;
 use crate::rules::range::Reader;
+use crate::store::build::build;
 use crate::store::chain::Place;
 use crate::store::meta::{Flushed, Format, Meta};
 use crate::store::row::{Attached, Change, Changes, Keys, Leases, Row};
 use crate::store::view::ReadError;
 use crate::store::wire;
+use crate::types::{Event, EventKind};
 
 /// The hash of a store without keys.
 const EMPTY: u32 = 1;
@@ -23,6 +28,48 @@ pub struct HashKv {
     pub compact_revision: i64,
     /// The last revision that was hashed.
     pub hash_revision: i64,
+}
+
+impl Kv {
+    /// In a store for a new cluster, removes the changes of the compacted revision that etcd's compaction
+    /// removes: all but the last one of each key, and that too if it is a deletion, unless `keeps_deletions`.
+    ///
+    /// A copy of etcd that began before the compaction has these changes, and one that began after it does
+    /// not. The hashes cover them, so the founders of a cluster must agree. If there is anything to remove,
+    /// this rewrites the store.
+    ///
+    /// # Errors
+    /// Errors of the disk.
+    pub fn trim_compacted_revision(&mut self, keeps_deletions: bool) -> io::Result<()> {
+        let compacted = self.meta.compacted;
+        let mut changes = self
+            .history(compacted, 0, false)
+            .map_err(io::Error::other)?
+            .events;
+        changes.retain(|change| change.kv.mod_revision == compacted);
+        let last: BTreeMap<_, _> = changes
+            .iter()
+            .map(|change| (&change.kv.key, change.sub))
+            .collect();
+        let keep = |change: &Event| match last.get(&change.kv.key) {
+            // Earlier changes go too: without its deletion, a key would exist again.
+            Some(last) if change.kv.mod_revision <= compacted => {
+                (change.kv.mod_revision, change.sub) == (compacted, *last)
+                    && (keeps_deletions || change.kind == EventKind::Put)
+            }
+            _ => true,
+        };
+        if changes.iter().all(|change| keep(change)) {
+            return Ok(());
+        }
+        let view = self.read_view();
+        let contents = view.contents().map_err(io::Error::other)?;
+        let events = view.events().map_err(io::Error::other)?;
+        let mut kept = events
+            .filter(|event| event.as_ref().map_or(true, keep))
+            .map(|event| event.map_err(io::Error::other));
+        self.store.replace(|file| build(file, &contents, &mut kept))
+    }
 }
 
 /// The hash of every version that was current at some revision from the compacted one to `revision` (≤ 0: the

@@ -162,6 +162,13 @@ impl<'txn> StoreWriter<'txn> {
 
     fn add_change(&mut self, event: &Event) -> io::Result<()> {
         let kv = &event.kv;
+        // The row format has no encoding for such a put, so the store could not be read.
+        if event.kind == EventKind::Put && kv.create_revision <= 0 {
+            return Err(invalid(&format!(
+                "the put at revision {} has no create revision",
+                kv.mod_revision
+            )));
+        }
         let put = (event.kind == EventKind::Put).then(|| Version {
             create: kv.create_revision,
             modified: kv.mod_revision,

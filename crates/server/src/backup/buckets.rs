@@ -26,6 +26,9 @@ pub(super) const TO_COMPACT: &[u8] = b"scheduledCompactRev";
 pub(super) const STORAGE_VERSION: &[u8] = b"storageVersion";
 pub(super) const TERM: &[u8] = b"term";
 
+// The key in `cluster`.
+pub(super) const VERSION_OF_CLUSTER: &[u8] = b"clusterVersion";
+
 // The keys in `auth`.
 pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";
 pub(super) const AUTH_REVISION: &[u8] = b"authRevision";
@@ -82,7 +85,19 @@ pub(super) fn event_row(event: Event) -> (Vec<u8>, Vec<u8>) {
     (key, key_value(kv).encode_to_vec())
 }
 
-/// Reads such a row.
+/// Whether a row only records a revision. `etcdutl snapshot restore --bump-revision` writes a put of the
+/// empty key, which no client can read, watch or delete. etcd keeps the latest such row permanently.
+pub(super) fn is_marker(event: &Event) -> bool {
+    event.kv.key.is_empty()
+}
+
+/// A row that records the latest revision of a store whose last change is older. It is a deletion, so etcd
+/// counts no key for it and removes it in a compaction.
+pub(super) fn marker_row(main: i64) -> (Vec<u8>, Vec<u8>) {
+    ([&revision(main, 0)[..], b"t"].concat(), Vec::new())
+}
+
+/// Reads a row of the bucket `key`.
 pub(super) fn parse_event(key: &[u8], value: &[u8]) -> Option<Event> {
     let (main, sub, kind) = parse_revision(key)?;
     let kv = mvccpb::KeyValue::decode(Bytes::copy_from_slice(value)).ok()?;

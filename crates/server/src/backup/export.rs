@@ -117,8 +117,17 @@ fn fill(
     members: &[pb::Member],
 ) -> io::Result<()> {
     out.begin(KEYS);
+    // A new store has revision 1 and no change.
+    let mut last = 1;
     for event in view.events().map_err(io::Error::other)? {
-        let (key, value) = event_row(event.map_err(io::Error::other)?);
+        let event = event.map_err(io::Error::other)?;
+        last = event.kv.mod_revision;
+        let (key, value) = event_row(event);
+        out.put(&key, &value)?;
+    }
+    if last < contents.revision {
+        // etcd 3.4, `etcdutl snapshot status` and `--bump-revision` take the revision from the last row.
+        let (key, value) = marker_row(contents.revision);
         out.put(&key, &value)?;
     }
     out.end()?;
@@ -149,7 +158,7 @@ fn fill(
     table(
         out,
         CLUSTER,
-        [(b"clusterVersion".to_vec(), CLUSTER_VERSION.into())],
+        [(VERSION_OF_CLUSTER.to_vec(), CLUSTER_VERSION.into())],
     )?;
     table(out, META, meta(contents, members))?;
 

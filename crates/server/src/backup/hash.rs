@@ -5,6 +5,8 @@
 //! revision. So a new change can remove an old one from the middle. A tree holds the checksums over the old
 //! ones, so that such a removal is quick.
 
+use std::collections::HashMap;
+
 use quorate_kv::{Event, EventKind};
 
 use super::buckets::{KEYS, event_row};
@@ -63,6 +65,14 @@ fn sum_of(event: &Event) -> Sum {
     Sum::of(&key).followed_by(Sum::of(&value))
 }
 
+/// A row of etcd that [only records a revision](super::buckets::is_marker). The copy does not store it, but
+/// etcd hashes it like a key that exists. It is never above the compacted revision.
+pub(super) struct Marker {
+    pub revision: i64,
+    pub key: Vec<u8>,
+    pub value: Vec<u8>,
+}
+
 /// The hash of all keys with their history.
 pub(super) struct KeysHash {
     /// The compacted revision.
@@ -76,22 +86,40 @@ pub(super) struct KeysHash {
     tree: Vec<Sum>,
     all_old: Sum,
     new: Sum,
+    has_marker: bool,
 }
 
 impl KeysHash {
-    /// `old` passes on the changes up to the compacted revision that are still in force there, in order.
+    /// `old` passes on, in order, the earlier changes that are still in force at the compacted revision, and
+    /// all changes of that revision.
     pub fn new(
         compacted: i64,
+        marker: Option<&Marker>,
         old: impl FnOnce(&mut dyn FnMut(Event)) -> std::io::Result<()>,
     ) -> std::io::Result<KeysHash> {
         let (mut names, mut sums) = (Vec::new(), Vec::new());
+        let mut at_compacted = HashMap::new();
         old(&mut |event| {
+            // A transaction may put a key and delete it again. etcd's compaction removes that put.
+            if event.kv.mod_revision == compacted
+                && let Some(superseded) = at_compacted.remove(&event.kv.key)
+            {
+                sums[superseded] = Sum::EMPTY;
+            }
             // Some releases keep a deletion at the compacted revision, and some do not. So none counts it.
             if event.kind == EventKind::Put {
+                if event.kv.mod_revision == compacted {
+                    at_compacted.insert(event.kv.key.clone(), sums.len());
+                }
                 names.push(name(event.kv.mod_revision, &event.kv.key));
                 sums.push(sum_of(&event));
             }
         })?;
+        if let Some(marker) = marker {
+            let at = names.partition_point(|name| name.0 < marker.revision);
+            names.insert(at, name(marker.revision, b""));
+            sums.insert(at, Sum::of(&marker.key).followed_by(Sum::of(&marker.value)));
+        }
         let half = sums.len().next_power_of_two();
         let mut tree = vec![Sum::EMPTY; half];
         tree.append(&mut sums);
@@ -106,6 +134,7 @@ impl KeysHash {
             all_old: tree[1],
             tree,
             new: Sum::EMPTY,
+            has_marker: marker.is_some(),
         })
     }
 
@@ -134,7 +163,11 @@ impl KeysHash {
 
     /// The hash. As in etcd, all old changes count if there is no key any more.
     pub fn value(&self, has_keys: bool) -> u32 {
-        let old = if has_keys { self.tree[1] } else { self.all_old };
+        let old = if has_keys || self.has_marker {
+            self.tree[1]
+        } else {
+            self.all_old
+        };
         Sum::of(KEYS.as_bytes())
             .followed_by(old)
             .followed_by(self.new)

@@ -1,7 +1,7 @@
 //! Reads a snapshot, or the database in a data directory of etcd, and makes a new member's data directory
 //! from it.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use quorate::{Disk, LogId, StartError};
+use quorate::{Disk, LogId, NodeId, StartError};
 use quorate_kv::{Alarm, AlarmKind, Contents, Event, EventKind, Kv, Options};
 use quorate_proto::authpb;
 use quorate_proto::etcdserverpb as pb;
@@ -21,10 +21,12 @@ use thiserror::Error;
 use super::archive::{Entry, Moment};
 use super::bbolt::Reader;
 use super::buckets::*;
+use super::hash::Marker;
 use super::live::LiveCopy;
-use super::log::{self, End, Rest};
-use super::replay::Replay;
+use super::log::{self, End, Founding, Rest};
+use super::replay::{self, ClusterVersion, Replay};
 use super::{invalid, unreadable};
+use crate::Member;
 use crate::config::ServerConfig;
 
 /// There must be room for further revisions.
@@ -73,10 +75,19 @@ pub struct Snapshot {
     reader: Reader<BufReader<File>>,
     newer: Newer,
     progress: Option<Progress>,
+    unstarted: Option<Founding>,
+    /// The result of reading the whole database, and the bytes of its keys and values.
+    scanned: Option<(Summary, u64)>,
+    /// The last revision marker that was left out of the store.
+    marker: Option<Marker>,
+    warnings: Vec<String>,
 }
 
 /// Gets how many changes of keys are restored, and how many there are.
 type Progress = Box<dyn FnMut(u64, u64) + Send>;
+
+/// Applies the archived log entries after a snapshot, to the store on this disk.
+pub(super) type ApplyArchive = Box<dyn FnMut(&mut Replay, &dyn Disk) -> io::Result<()> + Send>;
 
 /// What the database does not have yet.
 enum Newer {
@@ -85,6 +96,8 @@ enum Newer {
     Requests(Vec<Bytes>),
     /// Commands in an archive, up to a moment.
     Commands(Vec<Entry>, Moment),
+    /// Log entries in an archive.
+    Archive(ApplyArchive),
 }
 
 /// What is in a snapshot.
@@ -154,6 +167,10 @@ impl Snapshot {
             reader,
             newer: Newer::Nothing,
             progress: None,
+            unstarted: None,
+            scanned: None,
+            marker: None,
+            warnings: Vec::new(),
         })
     }
 
@@ -207,6 +224,7 @@ impl Snapshot {
             requests,
             end,
             cluster,
+            unstarted,
         } = snapshot
             .read_log(&wal_dir)
             .map_err(|source| SnapshotError::File {
@@ -214,12 +232,32 @@ impl Snapshot {
                 source,
             })?;
         snapshot.newer = Newer::Requests(requests);
+        snapshot.unstarted = unstarted;
         Ok((snapshot, end, cluster))
+    }
+
+    /// For a data directory that etcd's `snapshot restore` made and on which etcd has not run since: the id of
+    /// its member, the id of the new cluster, and all members. Every member of such a cluster has the same
+    /// state.
+    pub fn unstarted_cluster(&self) -> Option<(NodeId, u64, BTreeMap<NodeId, Member>)> {
+        self.unstarted.clone()
+    }
+
+    /// After [`restore`](Snapshot::restore), the requests from etcd's log that were applied although etcd may
+    /// have rejected them, one sentence for each.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
     }
 
     /// The snapshot with the commands that were applied after it, up to a moment.
     pub(super) fn followed_by(self, commands: Vec<Entry>, moment: Moment) -> Snapshot {
         let newer = Newer::Commands(commands, moment);
+        Snapshot { newer, ..self }
+    }
+
+    /// The snapshot with the archived log entries after it.
+    pub(super) fn followed_by_archive(self, apply: ApplyArchive) -> Snapshot {
+        let newer = Newer::Archive(apply);
         Snapshot { newer, ..self }
     }
 
@@ -246,15 +284,36 @@ impl Snapshot {
     /// # Errors
     /// If something in the file is not as etcd writes it.
     pub fn summary(&mut self) -> Result<Summary, SnapshotError> {
-        self.summarize().map_err(|source| self.failed(source))
+        Ok(self.scan()?.0)
     }
 
-    fn summarize(&mut self) -> io::Result<Summary> {
-        let (contents, version) = (contents(&mut self.reader)?, self.storage_version()?);
+    /// Checks everything that [`restore`](Snapshot::restore) will read. Returns the bytes of all keys and
+    /// values, which the new data directory needs at least.
+    ///
+    /// # Errors
+    /// If something in the database or the log is not as etcd writes it.
+    pub fn check(&mut self) -> Result<u64, SnapshotError> {
+        if let Newer::Requests(requests) = &self.newer {
+            let checked = requests.iter().try_for_each(replay::check_request);
+            checked.map_err(|source| self.failed(source))?;
+        }
+        Ok(self.scan()?.1)
+    }
+
+    fn scan(&mut self) -> Result<(Summary, u64), SnapshotError> {
+        let scanned = match self.scanned.take() {
+            Some(scanned) => scanned,
+            None => self.summarize().map_err(|source| self.failed(source))?,
+        };
+        Ok(self.scanned.insert(scanned).clone())
+    }
+
+    fn summarize(&mut self) -> io::Result<(Summary, u64)> {
+        let (contents, version) = (contents(&mut self.reader)?, self.text(META, STORAGE_VERSION)?);
         let mut hash = 0;
         let mut keys = HashSet::new();
         let mut revision = contents.compacted.max(1);
-        let mut changes = 0;
+        let (mut changes, mut bytes) = (0, 0);
         for bucket in self.reader.buckets()? {
             hash = crc32c::crc32c_append(hash, &bucket);
             let has_events = bucket == KEYS.as_bytes();
@@ -265,6 +324,7 @@ impl Snapshot {
                     changes += 1;
                     let event = event(&key, &value)?;
                     revision = revision.max(event.kv.mod_revision);
+                    bytes += (event.kv.key.len() + event.kv.value.len()) as u64;
                     match event.kind {
                         EventKind::Put => keys.insert(event.kv.key),
                         EventKind::Delete => keys.remove(&event.kv.key),
@@ -272,7 +332,7 @@ impl Snapshot {
                 }
             }
         }
-        Ok(Summary {
+        let summary = Summary {
             hash,
             revision,
             compacted: contents.compacted,
@@ -280,18 +340,25 @@ impl Snapshot {
             changes,
             size: self.reader.len(),
             version,
-        })
+        };
+        Ok((summary, bytes))
     }
 
-    fn storage_version(&mut self) -> io::Result<String> {
-        let mut version = String::new();
-        for row in self.reader.rows(META.as_bytes())? {
+    /// A value in a small bucket; empty if the key is absent.
+    fn text(&mut self, bucket: &str, wanted: &[u8]) -> io::Result<String> {
+        for row in self.reader.rows(bucket.as_bytes())? {
             let (key, value) = row?;
-            if key == STORAGE_VERSION {
-                version = String::from_utf8_lossy(&value).into_owned();
+            if key == wanted {
+                return Ok(String::from_utf8_lossy(&value).into_owned());
             }
         }
-        Ok(version)
+        Ok(String::new())
+    }
+
+    fn cluster_version(&mut self) -> io::Result<ClusterVersion> {
+        let version = self.text(CLUSTER, VERSION_OF_CLUSTER)?;
+        let mut numbers = version.split('.').map_while(|number| number.parse().ok());
+        Ok(numbers.next().zip(numbers.next()))
     }
 
     /// Makes the data directory of a founding member whose cluster begins with this state.
@@ -307,22 +374,26 @@ impl Snapshot {
         contents.revision = summary.revision;
         let options = Options::of_member(config.id.0);
         let mut revision = contents.revision;
+        let version = self.cluster_version().map_err(|source| self.failed(source))?;
+        self.warnings.clear();
         let cluster = quorate::found(config.node(), |disk, first| {
             // The commands name entries of the old log, so the new one goes on from there.
-            if !matches!(self.newer, Newer::Commands(..)) {
+            if !matches!(self.newer, Newer::Commands(..) | Newer::Archive(_)) {
                 contents.applied = first;
+                drop_empty_key_permissions(&mut contents.auth);
                 contents
                     .leases
                     .iter_mut()
                     .for_each(|lease| lease.grant = quorate::Index::ZERO);
             }
-            let mut replay = self.create(disk, &options, &contents, summary.changes)?;
-            match &self.newer {
+            let mut replay = self.create(disk.clone(), &options, &contents, summary.changes)?;
+            match &mut self.newer {
                 Newer::Nothing => {}
+                Newer::Archive(apply) => apply(&mut replay, &*disk)?,
                 Newer::Requests(requests) => {
-                    requests
-                        .iter()
-                        .try_for_each(|request| replay.apply_request(request))?;
+                    for request in requests {
+                        self.warnings.extend(replay.apply_request(version, request)?);
+                    }
                 }
                 Newer::Commands(commands, moment) => {
                     for entry in commands {
@@ -364,15 +435,17 @@ impl Snapshot {
             (contents.revision, contents.applied) = (summary.revision, first);
             // These alarms are about members of the other cluster.
             contents.alarms.clear();
-            let auth = std::mem::take(&mut contents.auth);
+            let mut auth = std::mem::take(&mut contents.auth);
+            drop_empty_key_permissions(&mut auth);
             contents
                 .leases
                 .iter_mut()
                 .for_each(|lease| lease.grant = quorate::Index::ZERO);
             let replay =
                 snapshot.create(disk, &Options::of_member(config.id.0), &contents, summary.changes)?;
+            let marker = snapshot.marker.take();
             drop(snapshot);
-            let mut copy = LiveCopy::new(replay, auth)?;
+            let mut copy = LiveCopy::new(replay, auth, marker)?;
             follow(&mut copy)?;
             revision = copy.revision();
             copy.finish()
@@ -390,9 +463,14 @@ impl Snapshot {
     ) -> io::Result<Replay> {
         let mut last = (0, 0);
         let mut done = 0;
-        let Snapshot { reader, progress, .. } = self;
+        let Snapshot {
+            reader,
+            progress,
+            marker,
+            ..
+        } = self;
         let rows = reader.rows(KEYS.as_bytes())?;
-        let mut events = rows.map(|row| {
+        let events = rows.map(|row| {
             done += 1;
             if let Some(show) = progress
                 && (done % PROGRESS_EVERY == 0 || done == changes)
@@ -406,8 +484,17 @@ impl Snapshot {
                 return Err(invalid("its revisions are out of order"));
             }
             last = at;
-            Ok(event)
+            if !is_marker(&event) {
+                return Ok(Some(event));
+            }
+            *marker = (event.kind == EventKind::Put).then_some(Marker {
+                revision: at.0,
+                key,
+                value,
+            });
+            Ok(None)
         });
+        let mut events = events.filter_map(Result::transpose);
         Kv::create(&*disk, options, contents, &mut events)?;
         Replay::open(disk, options)
     }
@@ -510,6 +597,15 @@ fn auth<R: Read + Seek>(reader: &mut Reader<R>) -> io::Result<AuthState> {
             .push(authpb::Role::decode(&*row?.1).map_err(|_| unreadable("role"))?);
     }
     Ok(auth)
+}
+
+/// Older releases of etcd store a permission whose range begins with the empty key. It allows nothing there,
+/// since etcd sorts that key last. Here it would allow every key before the range's end.
+fn drop_empty_key_permissions(auth: &mut AuthState) {
+    for role in &mut auth.roles {
+        role.key_permission
+            .retain(|permission| !permission.key.is_empty());
+    }
 }
 
 fn event(key: &[u8], value: &[u8]) -> io::Result<Event> {

@@ -9,7 +9,7 @@ use quorate_kv::{Command, DeleteRangeRequest, PutRequest, RangeRequest, RequestO
 use quorate_proto::mvccpb;
 use quorate_proto::quoratepb::AuthState;
 
-use super::hash::KeysHash;
+use super::hash::{KeysHash, Marker};
 use super::invalid;
 use super::replay::Replay;
 
@@ -41,12 +41,13 @@ pub struct LiveCopy {
     leases: BTreeMap<i64, Granted>,
     auth: AuthState,
     hash: Option<KeysHash>,
+    marker: Option<Marker>,
 }
 
 impl LiveCopy {
     /// `auth` has the users and roles, which [`finish`](LiveCopy::finish) adds. Until then the store must
     /// have none.
-    pub(super) fn new(replay: Replay, auth: AuthState) -> io::Result<LiveCopy> {
+    pub(super) fn new(replay: Replay, auth: AuthState, marker: Option<Marker>) -> io::Result<LiveCopy> {
         let leases = replay.0.leases().map_err(io::Error::other)?;
         let asked_at = replay.revision();
         let granted = |ttl| Granted { ttl, asked_at };
@@ -58,6 +59,7 @@ impl LiveCopy {
             replay,
             auth,
             hash: None,
+            marker,
         })
     }
 
@@ -184,6 +186,15 @@ impl LiveCopy {
         Ok(())
     }
 
+    /// Makes this copy equal to one whose snapshot was taken after etcd's latest compaction; see
+    /// [`Kv::trim_compacted_revision`](quorate_kv::Kv::trim_compacted_revision).
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn trim_compacted_revision(&mut self, keeps_deletions: bool) -> io::Result<()> {
+        self.replay.0.trim_compacted_revision(keeps_deletions)
+    }
+
     /// The hash that etcd's `HashKV` gives for the latest revision. It reads what has changed since the last
     /// call, or everything after a compaction.
     ///
@@ -195,7 +206,7 @@ impl LiveCopy {
         let kv = &self.replay.0;
         let mut hash = match before {
             Some(hash) => hash,
-            None => KeysHash::new(compacted, |each| {
+            None => KeysHash::new(compacted, self.marker.as_ref(), |each| {
                 let read = kv.read_view().each_current(compacted, each);
                 read.map_err(io::Error::other)
             })?,

@@ -11,8 +11,10 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use prost::Message;
+use quorate::NodeId;
 
 use super::{invalid, unreadable};
+use crate::Member;
 
 const METADATA: i64 = 1;
 const ENTRY: i64 = 2;
@@ -25,6 +27,8 @@ const SECTOR: usize = 512;
 
 /// An entry that holds a request of a client, or nothing.
 const NORMAL: i32 = 0;
+/// An entry that changes the membership.
+const CONF_CHANGE: i32 = 1;
 
 #[derive(Clone, PartialEq, Message)]
 struct Record {
@@ -50,8 +54,23 @@ struct Entry {
 
 #[derive(Clone, Copy, PartialEq, Message)]
 struct Metadata {
+    #[prost(uint64, tag = "1")]
+    member: u64,
     #[prost(uint64, tag = "2")]
     cluster: u64,
+}
+
+/// The data of a [`CONF_CHANGE`] entry.
+#[derive(Clone, PartialEq, Message)]
+struct ConfChange {
+    /// 0 adds a voter.
+    #[prost(int32, tag = "2")]
+    kind: i32,
+    #[prost(uint64, tag = "3")]
+    member: u64,
+    /// The member's name and URLs, in JSON.
+    #[prost(bytes = "bytes", tag = "4")]
+    context: Bytes,
 }
 
 /// A snapshot that the member has made or received.
@@ -85,10 +104,17 @@ struct Log {
     commit: u64,
     checksum: u32,
     cluster: u64,
+    member: u64,
+    /// The term in the last hard state.
+    term: u64,
+    /// The membership changes of term 1 with which the log begins.
+    founders: Vec<Bytes>,
 }
 
+/// The id of a member, the id of its cluster, and all members.
+pub(super) type Founding = (NodeId, u64, BTreeMap<NodeId, Member>);
+
 /// What a log has after the database.
-#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Rest {
     /// Clients' requests, in order.
     pub requests: Vec<Bytes>,
@@ -97,6 +123,8 @@ pub(super) struct Rest {
     pub end: End,
     /// The cluster's id.
     pub cluster: u64,
+    /// The cluster that etcd's `snapshot restore` has prepared, unless etcd has run on the directory since.
+    pub unstarted: Option<Founding>,
 }
 
 /// The last entry of a log.
@@ -142,6 +170,7 @@ pub(super) fn read_after(dir: &Path, applied: End) -> io::Result<Rest> {
         ))),
         _ => Ok(Rest {
             end: log.end(database),
+            unstarted: log.unstarted(),
             requests: log.requests.into_values().collect(),
             cluster: log.cluster,
         }),
@@ -182,6 +211,18 @@ impl Log {
         let known = [log, self.snapshot].into_iter();
         let known = known.filter(|end| end.index >= database.index).max();
         known.unwrap_or(database)
+    }
+
+    /// A restore writes one entry for each member, and a snapshot that covers them. An election then raises
+    /// the term.
+    fn unstarted(&self) -> Option<Founding> {
+        let index = self.founders.len() as u64;
+        if self.last != index || self.term != 1 || self.snapshot != (End { term: 1, index }) {
+            return None;
+        }
+        let members: BTreeMap<_, _> = self.founders.iter().map(founder).collect::<Option<_>>()?;
+        let id = NodeId(self.member);
+        members.contains_key(&id).then_some((id, self.cluster, members))
     }
 
     fn read(&mut self, file: &Bytes, applied: u64) -> Result<(), Stop> {
@@ -230,11 +271,11 @@ impl Log {
         match record.kind {
             METADATA => {
                 let metadata = Metadata::decode(record.data).map_err(|_| unreadable("description"))?;
-                self.cluster = metadata.cluster;
+                (self.member, self.cluster) = (metadata.member, metadata.cluster);
             }
             STATE => {
                 let state = HardState::decode(record.data).map_err(|_| unreadable("state"))?;
-                self.commit = state.commit;
+                (self.term, self.commit) = (state.term, state.commit);
             }
             SNAPSHOT => {
                 let Received { index, term } =
@@ -260,11 +301,28 @@ impl Log {
         self.requests.split_off(&entry.index);
         self.first.get_or_insert(entry.index);
         (self.last, self.last_term) = (entry.index, entry.term);
+        if entry.kind == CONF_CHANGE && entry.term == 1 && entry.index == self.founders.len() as u64 + 1 {
+            self.founders.push(entry.data.clone());
+        }
         if entry.index > applied && entry.kind == NORMAL && !entry.data.is_empty() {
             self.requests.insert(entry.index, entry.data);
         }
         Ok(())
     }
+}
+
+/// The voter that a membership change adds.
+fn founder(change: &Bytes) -> Option<(NodeId, Member)> {
+    let change = ConfChange::decode(change.clone()).ok()?;
+    let member: serde_json::Value = serde_json::from_slice(&change.context).ok()?;
+    let urls = member["peerURLs"].as_array()?.iter();
+    let member = Member {
+        name: member["name"].as_str()?.to_owned(),
+        peer_urls: urls
+            .map(|url| url.as_str().map(str::to_owned))
+            .collect::<Option<_>>()?,
+    };
+    (change.kind == 0).then_some((NodeId(change.member), member))
 }
 
 /// Whether a sector of a record holds nothing but zeros: a crash came before it was written.

@@ -1,5 +1,7 @@
 //! Applies what came after a snapshot: requests in etcd's log, or commands in an archive.
 
+mod etcd_rules;
+
 use std::io;
 use std::sync::Arc;
 
@@ -13,6 +15,7 @@ use quorate_proto::quoratepb::auth_command::Change;
 use super::{Bump, invalid, unreadable};
 use crate::auth::stored_hash;
 use crate::convert;
+pub(super) use etcd_rules::ClusterVersion;
 
 /// A request in the log. Left out are those that change nothing in the store: reads, logins, and what members
 /// tell each other about themselves.
@@ -97,13 +100,12 @@ impl Replay {
         self.0.revision()
     }
 
-    /// Applies a request of etcd.
-    pub fn apply_request(&mut self, request: &Bytes) -> io::Result<()> {
-        if let Some((who, command)) = command(request)? {
-            // A request that is refused changes nothing, as when etcd applied it.
-            let _ = self.apply_next(&command, who.as_ref())?;
+    /// Applies a request from etcd's log. Returns a warning if etcd's own result is not certain.
+    pub fn apply_request(&mut self, version: ClusterVersion, request: &Bytes) -> io::Result<Option<String>> {
+        match command(request)? {
+            Some((who, command)) => self.apply_as_etcd(version, who.as_ref(), command),
+            None => Ok(None),
         }
-        Ok(())
     }
 
     /// Applies what etcd has accepted as the next entry. Returns what the store answers.
@@ -135,7 +137,8 @@ impl Replay {
         self.applied()
     }
 
-    fn applied(&mut self) -> io::Result<()> {
+    /// Does the work that follows a batch of entries.
+    pub fn applied(&mut self) -> io::Result<()> {
         self.0.batch_applied();
         self.0.take_events();
         while self.0.backlog() {
@@ -202,13 +205,26 @@ fn work(kv: &mut Kv) -> io::Result<()> {
     }
 }
 
-/// What a request means for the store; `None` for nothing.
-fn command(request: &Bytes) -> io::Result<Option<(Option<Requester>, Command)>> {
+/// Checks that a request from etcd's log can be decoded.
+pub(super) fn check_request(request: &Bytes) -> io::Result<()> {
+    decode(request).map(drop)
+}
+
+/// `None` for a request of the v2 API.
+fn decode(request: &Bytes) -> io::Result<Option<Request>> {
     let old = Old::decode(request.clone()).map_err(|_| unreadable("request"))?;
     if !old.old.is_empty() {
         return Ok(None);
     }
     let request = Request::decode(request.clone()).map_err(|_| unreadable("request"))?;
+    Ok(Some(request))
+}
+
+/// What a request means for the store; `None` for nothing.
+fn command(request: &Bytes) -> io::Result<Option<(Option<Requester>, Command)>> {
+    let Some(request) = decode(request)? else {
+        return Ok(None);
+    };
     let who = request.header.filter(|header| !header.user.is_empty());
     let who = who.map(|header| Requester {
         user: header.user,

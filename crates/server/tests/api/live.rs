@@ -5,12 +5,13 @@ use std::io;
 use std::path::Path;
 
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::mvccpb::Event;
+use quorate_proto::mvccpb::event::EventType;
+use quorate_proto::mvccpb::{Event, KeyValue};
 use quorate_server::backup::{Granted, Snapshot, Summary};
 use tokio_stream::StreamExt;
 
-use crate::snapshots::{attached, hash, save, with_history};
-use crate::support::{One, Scratch, compact_to, next, ok, put, put_op, transaction, with_lease};
+use crate::snapshots::{attached, bumped_etcd, hash, save, with_history};
+use crate::support::{One, Scratch, compact_to, get, next, ok, put, put_op, transaction, with_lease};
 
 /// The changes from one revision to another.
 async fn changes(one: &One, from: i64, through: i64) -> Vec<Event> {
@@ -112,6 +113,73 @@ async fn a_copy_gets_every_later_change_at_its_revision() {
     assert_eq!(hash(new.maintenance()).await, hash(one.maintenance()).await);
     let answer = ok(new.kv().put(put("new", ""))).await;
     assert_eq!(answer.header.expect("a header").revision, 309);
+}
+
+/// What a watch reports of a put of the value `1`, or of a deletion.
+fn event(kind: EventType, key: &'static str, mod_revision: i64) -> Event {
+    let kv = KeyValue {
+        key: key.into(),
+        mod_revision,
+        value: if kind == EventType::Put { "1" } else { "" }.into(),
+        ..KeyValue::default()
+    };
+    Event {
+        r#type: kind.into(),
+        kv: Some(kv),
+        prev_kv: None,
+    }
+}
+
+#[tokio::test]
+async fn the_hash_covers_the_row_that_raised_the_revision() {
+    One::start_with(|config| {
+        let made = Snapshot::follow(config, fetched(&bumped_etcd()), |copy| {
+            assert_eq!(copy.hash()?, 4_001_245_726);
+            // For etcd that row is still a key when all others are gone.
+            copy.apply(&["a", "b", "c"].map(|key| event(EventType::Delete, key, 2005)))?;
+            assert_eq!(copy.hash()?, 3_996_014_557);
+            Ok(())
+        });
+        assert_eq!(made.expect("a copy").revision, 2005);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_copy_keeps_of_the_compacted_revision_what_etcd_keeps() {
+    use EventType::{Delete, Put};
+    let (one, scratch) = (One::start().await, Scratch::new());
+    let file = save(&one, &scratch.0).await;
+    let events = [
+        event(Put, "a", 2),
+        event(Put, "y", 3),
+        event(Put, "z", 4),
+        event(Delete, "y", 4),
+        event(Delete, "z", 4),
+        event(Put, "b", 5),
+    ];
+    // As etcd 3.4.23 and 3.7.4 report them.
+    for (keeps_deletions, expected) in [(false, &events[5..]), (true, &events[3..])] {
+        let new = One::start_with(|config| {
+            let made = Snapshot::follow(config, fetched(&file), |copy| {
+                copy.apply(&events)?;
+                copy.compact(4)?;
+                assert_eq!(copy.hash()?, 1_748_162_044);
+                copy.trim_compacted_revision(keeps_deletions)
+            });
+            made.expect("a copy");
+        })
+        .await;
+        let brief = |event: &Event| (event.r#type(), event.kv.clone().map(|kv| kv.key));
+        let found = changes(&new, 4, 5).await;
+        assert!(
+            found.iter().map(brief).eq(expected.iter().map(brief)),
+            "{found:?}"
+        );
+        for (key, count) in [("a", 1), ("y", 0), ("z", 0)] {
+            assert_eq!(ok(new.kv().range(get(key))).await.count, count, "{key}");
+        }
+    }
 }
 
 #[tokio::test]

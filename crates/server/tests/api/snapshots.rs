@@ -128,6 +128,66 @@ async fn a_raised_revision_is_a_compacted_one() {
     assert_eq!(why, "etcdserver: mvcc: required revision has been compacted");
 }
 
+/// A snapshot of an etcd that was restored twice with `--bump-revision`.
+pub fn bumped_etcd() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/etcd-bumped.db")
+}
+
+#[tokio::test]
+async fn a_snapshot_of_an_etcd_with_a_raised_revision_is_restored() {
+    let new = restored(&bumped_etcd(), Bump::default()).await;
+    let all = pb::RangeRequest {
+        range_end: "\0".into(),
+        ..get("\0")
+    };
+    let found = ok(new.kv().range(all)).await;
+    let revisions: Vec<i64> = found.kvs.iter().map(|kv| kv.mod_revision).collect();
+    assert_eq!(revisions, [2, 1003, 2004]);
+    assert_eq!(hash(new.maintenance()).await.1, 2003);
+}
+
+#[tokio::test]
+async fn a_snapshot_records_a_raised_revision_in_its_last_row() {
+    let scratch = Scratch::new();
+    // Without a compaction, only that row has the revision. etcd 3.4 relies on it in any case.
+    let bump = Bump {
+        revisions: 1000,
+        mark_compacted: false,
+    };
+    let file = save(&restored(&bumped_etcd(), bump).await, &scratch.0).await;
+    let summary = Snapshot::open(&file, false).expect("whole").summary();
+    let summary = summary.expect("readable");
+    assert_eq!((summary.revision, summary.keys), (3004, 3));
+    let again = restored(&file, Bump::default()).await;
+    let answer = ok(again.kv().put(put("new", ""))).await;
+    assert_eq!(answer.header.expect("a header").revision, 3005);
+}
+
+#[tokio::test]
+async fn a_permission_that_allows_nothing_in_etcd_is_not_restored() {
+    let file = bumped_etcd().with_file_name("etcd-empty-key-permission.db");
+    let new = restored(&file, Bump::default()).await;
+    let mut auth = pb::auth_client::AuthClient::new(new.channel.clone());
+    let role = ok(auth.role_get(pb::AuthRoleGetRequest { role: "r".into() })).await;
+    let keys: Vec<_> = role.perm.iter().map(|permission| &permission.key).collect();
+    assert_eq!(keys, ["a"]);
+}
+
+#[tokio::test]
+async fn a_put_that_the_store_cannot_represent_is_refused_by_revision() {
+    let scratch = Scratch::new();
+    let mut bytes = fs::read(bumped_etcd()).expect("readable");
+    // The key `a`, and its create revision.
+    let row = bytes.windows(5).position(|row| row == b"\x0a\x01a\x10\x02");
+    bytes[row.expect("the first put") + 4] = 0;
+    let file = scratch.0.join("damaged.db");
+    fs::write(&file, bytes).expect("written");
+    let config = configure(NodeId(7), 77, members(&[(7, 0)]), scratch.0.join("data"));
+    let mut snapshot = Snapshot::open(&file, true).expect("opened");
+    let error = snapshot.restore(&config, Bump::default()).expect_err("refused");
+    assert!(error.to_string().contains("the put at revision 2"), "{error}");
+}
+
 #[tokio::test]
 async fn damaged_and_foreign_files_are_refused() {
     let (one, scratch) = (with_history().await, Scratch::new());
