@@ -240,13 +240,13 @@ fn max_txn_ops(ctx: &Context) -> usize {
     }
 }
 
+const NO_CUSTOM_SORT: &str = "RangeStream does not support custom sort orders";
+
 /// Refuses what etcd does not stream: it would have to be collected first.
 fn check_streamed(range: &RangeRequest) -> Result<(), Status> {
     let by_key = range.sort_target == SortTarget::Key && range.sort_order != SortOrder::Descend;
     if !by_key && range.sort_order != SortOrder::None {
-        return Err(Status::unimplemented(
-            "RangeStream does not support custom sort orders",
-        ));
+        return Err(Status::unimplemented(NO_CUSTOM_SORT));
     }
     let filters = [
         range.min_mod_revision,
@@ -271,6 +271,9 @@ async fn stream_range(
     now: i64,
     out: &mpsc::Sender<Result<pb::RangeStreamResponse, Status>>,
 ) -> Result<(), Status> {
+    if range.sort_target != SortTarget::Key && !range.count_only {
+        return send_piece(out, ctx.header_at(now), sorted_piece(ctx, range).await?).await;
+    }
     let limit = if range.limit > 0 { range.limit } else { i64::MAX };
     let piece = ctx.config.max_request_bytes;
     let mut sent = 0;
@@ -294,6 +297,24 @@ async fn stream_range(
         send_piece(out, None, page).await?;
     }
     send_piece(out, ctx.header_at(now), count(ctx, range).await?).await
+}
+
+/// Answers a request with a sort target but no order, which means ascending. etcd sorts each piece separately,
+/// so its answer is in order only if there is one piece. Anything larger is refused here.
+async fn sorted_piece(ctx: &Context, range: RangeRequest) -> Result<RangeResponse, Status> {
+    let piece = ctx.config.max_request_bytes;
+    let view = ctx.read(true, Kv::read_view).await?;
+    let sorted = blocking_read(move || {
+        // Sorting by value reads the values even if they are not returned.
+        let sorted_rows = RangeRequest {
+            keys_only: range.keys_only && range.sort_target != SortTarget::Value,
+            ..range.clone()
+        };
+        let page = view.page(&sorted_rows, piece)?;
+        let fits = !page.more || page.kvs.len() as i64 == range.limit;
+        fits.then(|| view.range(&range)).transpose()
+    });
+    sorted.await?.ok_or_else(|| Status::unimplemented(NO_CUSTOM_SORT))
 }
 
 async fn count(ctx: &Context, range: RangeRequest) -> Result<RangeResponse, Status> {

@@ -515,6 +515,39 @@ async fn a_streamed_range_is_the_range_in_pieces() {
 }
 
 #[tokio::test]
+async fn a_streamed_range_with_a_sort_target_is_sorted_or_refused() {
+    let one = One::start_with(|config| config.max_request_bytes = 4096).await;
+    let mut kv = one.kv();
+    for (key, value) in [("k1", "pear"), ("k2", "apple"), ("k3", "fig")] {
+        ok(kv.put(put(key, value))).await;
+    }
+    let by_value = |limit, keys_only| pb::RangeRequest {
+        range_end: "\0".into(),
+        sort_target: pb::range_request::SortTarget::Value.into(),
+        limit,
+        keys_only,
+        ..get("k")
+    };
+    for keys_only in [false, true] {
+        let mut stream = ok(kv.range_stream(by_value(0, keys_only))).await;
+        let piece = stream.message().await.expect("an answer").expect("a piece");
+        let pairs = piece.range_response.expect("a range").kvs;
+        let keys: Vec<_> = pairs.into_iter().map(|pair| pair.key).collect();
+        assert_eq!(keys, ["k2", "k3", "k1"]);
+    }
+
+    for key in ["k4", "k5", "k6"] {
+        ok(kv.put(put(key, &"v".repeat(3000)))).await;
+    }
+    let mut stream = ok(kv.range_stream(by_value(0, false))).await;
+    let refusal = stream.message().await.expect_err("it needs several pieces");
+    assert_eq!(refusal.code(), Code::Unimplemented);
+    let mut stream = ok(kv.range_stream(by_value(2, false))).await;
+    let piece = stream.message().await.expect("an answer").expect("a piece");
+    assert_eq!(piece.range_response, Some(ok(kv.range(by_value(2, false))).await));
+}
+
+#[tokio::test]
 async fn a_transaction_has_as_many_operations_as_the_server_allows() {
     let one = One::start_with(|config| config.max_txn_ops = 1000).await;
     let puts = |count: usize| transaction((0..count).map(|n| put_op(put(&format!("k{n}"), "v"))).collect());
