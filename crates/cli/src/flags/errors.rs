@@ -58,6 +58,14 @@ pub enum FlagError {
         /// What is wrong there.
         what: String,
     },
+    /// A setting has different values under its former and its current name.
+    #[error("{old} conflicts with {new}: they are one setting; remove the experimental one")]
+    Conflict {
+        /// The former name and its value.
+        old: String,
+        /// The current name and its value.
+        new: String,
+    },
     /// An etcd flag that this server does not support at this value.
     #[error("{what}={value} is not supported: {why}")]
     Refused {

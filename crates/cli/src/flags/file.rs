@@ -74,6 +74,12 @@ pub fn read(text: &str) -> FileFlags {
             return found;
         }
     };
+    if entries.is_empty() {
+        // etcd starts with its defaults too, but the usual cause is a template that produced nothing.
+        found
+            .remarks
+            .push("the configuration file is empty: all settings have their defaults".to_owned());
+    }
     for entry in last_of_each(entries, &mut found.remarks) {
         // Go's JSON library does not distinguish capitals either.
         match entry.key.to_ascii_lowercase().as_str() {
@@ -83,6 +89,7 @@ pub fn read(text: &str) -> FileFlags {
             key if FORMER.contains(&key) => found.former(&entry),
             key => match top_level(key) {
                 Ok(flag) => found.add(flag, entry),
+                Err(_) if entry.has_anchor && is_template(key) => {}
                 Err(why) => found.errors.push((entry.line, why)),
             },
         }
@@ -90,11 +97,30 @@ pub fn read(text: &str) -> FileFlags {
     found
 }
 
+/// The keys at the top of a file, and the flags that are mistaken for such keys.
+fn known_keys() -> impl Iterator<Item = &'static str> {
+    let sections = [
+        "client-transport-security",
+        "peer-transport-security",
+        "socket-options",
+    ];
+    TABLE.iter().map(|flag| flag.name).chain(sections)
+}
+
+/// Whether a key with an anchor may exist only to hold it, as in `x-tls: &tls`. One that resembles a known key
+/// is more likely misspelt.
+fn is_template(key: &str) -> bool {
+    key.starts_with("x-") || nearest(key, known_keys()).is_none()
+}
+
 /// As in etcd, the last of several equal keys counts. Here this also holds for keys that differ in capitals.
 fn last_of_each(entries: Vec<Entry>, remarks: &mut Vec<String>) -> Vec<Entry> {
     let mut last: Vec<Entry> = Vec::new();
     for entry in entries {
-        if let Some(at) = last.iter().position(|other| other.key == entry.key) {
+        if let Some(at) = last
+            .iter()
+            .position(|other| other.key.eq_ignore_ascii_case(&entry.key))
+        {
             let Entry { key, line, .. } = last.remove(at);
             remarks.push(format!(
                 "{key} is in the configuration file twice: line {} counts, and line {line} does not",
@@ -136,7 +162,7 @@ fn top_level(key: &str) -> Result<&'static Flag, String> {
     }
     match find(name) {
         Some(flag) if flag.kind != Kind::Ignored && !matches!(name, "version" | "config-file") => Ok(flag),
-        _ => Err(unknown(key, TABLE.iter().map(|flag| flag.name))),
+        _ => Err(unknown(key, known_keys())),
     }
 }
 
@@ -176,6 +202,12 @@ impl FileFlags {
                     self.errors.push((entry.line, what));
                 }
                 Some(name) => self.add(find(name).expect("the rows name flags of the table"), entry),
+                // The sample file of older releases had this key, but etcd never read it. Enforcing it now
+                // would lock out the members of a cluster that has always run without client certificates.
+                None if key == "peer-client-cert-auth" => self.remarks.push(format!(
+                    "{key} below {} has no effect, as in etcd: the key is client-cert-auth",
+                    above.key
+                )),
                 None if FORMER.contains(&key.as_str()) => self.former(&entry),
                 None => {
                     let what = format!("{}: {}", above.key, unknown(&key, rows.iter().map(|row| row.0)));
@@ -199,7 +231,14 @@ impl FileFlags {
 fn flag_value(kind: Kind, value: Value) -> Result<String, String> {
     let text = match (kind, value) {
         (_, Value::Null) => String::new(),
-        (Kind::List, Value::List(items)) => items.join(","),
+        (Kind::List, Value::List(items)) => {
+            let texts = items.into_iter().map(|item| match item {
+                Value::Plain(text) | Value::Quoted(text) => Ok(text),
+                Value::Null => Err("an item of the list is empty"),
+                Value::List(_) | Value::Keys(_) => Err("the items of the list must be texts"),
+            });
+            texts.collect::<Result<Vec<_>, _>>()?.join(",")
+        }
         (_, Value::List(_)) => return Err("a list is not possible here".to_owned()),
         (_, Value::Keys(_)) => return Err("no keys may be below this one".to_owned()),
         (Kind::Text | Kind::List, Value::Quoted(text)) => text,
@@ -214,17 +253,17 @@ fn flag_value(kind: Kind, value: Value) -> Result<String, String> {
             _ => text,
         },
         // etcd counts nanoseconds in its file.
-        (Kind::Duration, Value::Plain(text)) if is_number(&text) => format!("{text}ns"),
+        (Kind::Duration, Value::Plain(text)) => {
+            whole_number(&text).map_or(text, |number| format!("{number}ns"))
+        }
         (Kind::Uint | Kind::Int, Value::Plain(text)) => {
             let digits = text.replace('_', "");
-            match is_number(&digits) && digits.len() > 1 && digits.starts_with('0') {
-                true => {
-                    return Err(format!(
-                        "{text} begins with a zero, which YAML takes for an octal number"
-                    ));
-                }
-                false => digits,
+            if is_number(&digits) && digits.len() > 1 && digits.starts_with('0') {
+                return Err(format!(
+                    "{text} begins with a zero, which YAML takes for an octal number"
+                ));
             }
+            whole_number(&text).map_or(text, |number| number.to_string())
         }
         (_, Value::Plain(text) | Value::Quoted(text)) => text,
     };
@@ -239,6 +278,20 @@ fn kind_check(kind: Kind, text: &str) -> Result<(), String> {
             .check(text)
             .map_err(|expected| format!("{text:?} is not {expected}")),
     }
+}
+
+/// A whole number in any of YAML's notations. Helm prints large ones as floats: `8.589934592e+09`.
+fn whole_number(text: &str) -> Option<i128> {
+    let text = text.replace('_', "");
+    for (prefix, radix) in [("0x", 16), ("0o", 8), ("0b", 2)] {
+        if let Some(digits) = text.strip_prefix(prefix) {
+            return u64::from_str_radix(digits, radix).ok().map(i128::from);
+        }
+    }
+    // A float is displayed without an exponent, and without a point if it is whole.
+    text.parse()
+        .ok()
+        .or_else(|| text.parse::<f64>().ok()?.to_string().parse().ok())
 }
 
 fn is_number(text: &str) -> bool {
@@ -294,6 +347,13 @@ mod tests {
             ),
             ("heartbeat-interval: \"250\"", "250"),
             ("snapshot-count: 10_000", "10000"),
+            ("quota-backend-bytes: 8.589934592e+09", "8589934592"),
+            ("quota-backend-bytes: 9007199254740993", "9007199254740993"),
+            ("quota-backend-bytes: -1", "-1"),
+            ("heartbeat-interval: 250.0", "250"),
+            ("max-request-bytes: 0x100000", "1048576"),
+            ("corrupt-check-time: 3.6e+12", "3600000000000ns"),
+            ("---\nname: n1\n---\n# nothing\n---\n", "n1"),
             ("pre-vote: yes", "true"),
             ("strict-reconfig-check: 'false'", "false"),
             ("corrupt-check-time: 3600000000000", "3600000000000ns"),
@@ -329,6 +389,62 @@ mod tests {
         assert!(error("client-transport-security: {allowed-cn: [a]}").contains("not supported"));
         assert!(error("client-transport-security: x").contains("needs keys below it"));
         assert!(error("peer-transport-security:\n  cert-fil: x").contains("did you mean cert-file?"));
+    }
+
+    #[test]
+    fn values_of_the_wrong_shape_are_refused() {
+        for (text, why) in [
+            ("heartbeat-interval: 1.5", "not a whole number"),
+            ("heartbeat-interval: 1e30", "not a whole number"),
+            ("heartbeat-interval: nan", "not a whole number"),
+            ("log-outputs: [[a]]", "must be texts"),
+            ("log-outputs: [~]", "is empty"),
+            ("socket-options: {reuse-port: {a: b}}", "no keys may be below"),
+        ] {
+            assert!(error(text).contains(why), "{text}");
+        }
+    }
+
+    #[test]
+    fn blocks_and_lists_may_be_aliased_and_merged() {
+        let templates =
+            "x-a: &a {cert-file: a, key-file: a}\ndefaults: {b: &b {key-file: b}, names: &n [x, y]}\n";
+        for (peer, expected) in [
+            ("*a", "peer-cert-file=a peer-key-file=a"),
+            ("{<<: *a, key-file: c}", "peer-cert-file=a peer-key-file=c"),
+            ("{<<: [*b, *a]}", "peer-key-file=b peer-cert-file=a"),
+            ("{allowed-cn: *n}", "peer-cert-allowed-cn=x,y"),
+        ] {
+            let text = format!("{templates}peer-transport-security: {peer}");
+            let flags: Vec<String> = set(&text)
+                .iter()
+                .map(|(name, value)| format!("{name}={value}"))
+                .collect();
+            assert_eq!(flags.join(" "), expected);
+            assert_eq!(read(&text).remarks, [""; 0]);
+        }
+        // This is what etcd does.
+        let merged_later = "name: a\n<<: {name: b}";
+        assert_eq!(one(merged_later), "b");
+        assert!(read(merged_later).remarks[0].contains("line 2 counts"));
+        let misspelt = error("client-transport-securty: &a {auto-tls: true}\npeer-transport-security: *a");
+        assert!(
+            misspelt.contains("did you mean client-transport-security?"),
+            "{misspelt}"
+        );
+    }
+
+    #[test]
+    fn the_misnamed_key_of_an_old_sample_is_ignored_with_a_warning() {
+        let text = "peer-transport-security:\n  peer-client-cert-auth: true\n";
+        assert_eq!(set(text), []);
+        assert!(read(text).remarks[0].ends_with("the key is client-cert-auth"));
+    }
+
+    #[test]
+    fn an_empty_file_is_accepted_with_a_warning() {
+        assert_eq!(set("# nothing\n"), []);
+        assert!(read("").remarks[0].contains("is empty"));
     }
 
     #[test]

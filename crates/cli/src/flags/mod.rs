@@ -8,6 +8,7 @@
 mod errors;
 mod file;
 mod help;
+mod renamed;
 mod sources;
 pub mod table;
 pub mod value;

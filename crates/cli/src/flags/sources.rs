@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::errors::{FlagError, FlagErrors};
 use super::table::{Flag, Support, TABLE};
 use super::value::nearest;
-use super::{Action, Origin, Values, env_name, file, find, variables};
+use super::{Action, Origin, Values, env_name, file, find, renamed, variables, yaml};
 
 impl Values {
     /// Parses `args` (without the program's and the sub-command's name) and the environment `env`. A flag
@@ -42,6 +42,7 @@ impl Values {
                 false => values.read_file(&path, &env, &mut errors),
             }
             values.check_support(&mut errors);
+            errors.extend(renamed::conflicts(&values));
         }
         (values, errors)
     }
@@ -133,12 +134,12 @@ impl Values {
                 "only the configuration file {path} counts, and not {beside}"
             ));
         }
-        let text = match std::fs::read(path).map(String::from_utf8) {
-            Ok(Ok(text)) => text,
+        let text = match std::fs::read(path).map(|bytes| yaml::decode(&bytes)) {
+            Ok(Some(text)) => text,
             failed => {
                 let why = match failed {
                     Err(error) => error.to_string(),
-                    Ok(_) => "it is not text in UTF-8".to_owned(),
+                    Ok(_) => "it is not text in UTF-8 or UTF-16".to_owned(),
                 };
                 let path = path.to_owned();
                 return errors.push(FlagError::NoFile { path, why });
@@ -401,7 +402,7 @@ mod tests {
             parse(&[&flag], &[])
                 .expect_err("refused")
                 .to_string()
-                .contains("not text in UTF-8")
+                .contains("not text in UTF-8 or UTF-16")
         );
         std::fs::remove_file(&path).expect("it goes");
         assert!(

@@ -1,7 +1,7 @@
 //! The syntax of configuration files: YAML with keys at the top, and keys below some of them. Which keys
 //! there are and what they mean is in [`super::file`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use saphyr_parser::{Event, Parser, ScalarStyle, Span};
 
@@ -14,10 +14,26 @@ pub enum Value {
     Plain(String),
     /// Text in quotes, or a block of text.
     Quoted(String),
-    /// A list of texts.
-    List(Vec<String>),
+    /// A list.
+    List(Vec<Value>),
     /// Keys below this one.
     Keys(Vec<Entry>),
+}
+
+impl Value {
+    /// The approximate size of a copy in bytes.
+    fn size(&self) -> usize {
+        size_of::<Entry>()
+            + match self {
+                Value::Null => 0,
+                Value::Plain(text) | Value::Quoted(text) => text.len(),
+                Value::List(items) => items.iter().map(Value::size).sum(),
+                Value::Keys(entries) => entries
+                    .iter()
+                    .map(|entry| entry.key.len() + entry.value.size())
+                    .sum(),
+            }
+    }
 }
 
 /// A key and its value.
@@ -29,6 +45,8 @@ pub struct Entry {
     pub line: usize,
     /// Its value.
     pub value: Value,
+    /// Whether the value, or a part of it, defines an anchor.
+    pub has_anchor: bool,
 }
 
 /// What is wrong, and in which line.
@@ -47,20 +65,56 @@ fn wrong<T>(line: usize, what: impl Into<String>) -> Result<T> {
     Err(SyntaxError { line, what })
 }
 
-/// Reads a whole file. A key that occurs twice is returned twice.
+/// Limits the recursion of the reader. etcd's own keys need three levels.
+const MAX_DEPTH: usize = 16;
+
+/// Limits the bytes that anchors and aliases copy. Aliases of aliases grow exponentially.
+const MAX_COPIED_BYTES: usize = 1 << 20;
+
+/// The text of a file in UTF-8, or in UTF-16 with a byte-order mark, which Windows PowerShell writes.
+pub fn decode(bytes: &[u8]) -> Option<String> {
+    let unit = match bytes {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => return String::from_utf8(bytes.to_vec()).ok(),
+    };
+    let units = bytes.chunks(2).map(|pair| pair.try_into().ok().map(unit));
+    String::from_utf16(&units.collect::<Option<Vec<u16>>>()?).ok()
+}
+
+/// Reads a whole file, and resolves its aliases and merge keys. A key that occurs twice is returned twice.
 pub fn parse(text: &str) -> Result<Vec<Entry>> {
     read(text).map_err(|error| {
-        // The parser notices a tab only later, and may report another mistake.
-        let is_tabbed =
-            |line: &str| line.trim_start_matches(' ').starts_with('\t') && !line.trim().is_empty();
-        match text.lines().position(is_tabbed) {
-            Some(at) => SyntaxError {
-                line: at + 1,
-                what: "the line begins with a tab; YAML wants spaces there".to_owned(),
-            },
-            None => error,
-        }
+        // The parser notices these mistakes only later, and reports something else.
+        let mut lines = text.lines().zip(1..);
+        let likely = lines.find_map(|(text, line)| Some((line, common_mistake(text)?.to_owned())));
+        likely.map_or(error, |(line, what)| SyntaxError { line, what })
     })
+}
+
+/// The mistake in a line that editors and web pages commonly cause. Only for files that are invalid anyway.
+fn common_mistake(line: &str) -> Option<&'static str> {
+    let line = line.trim_start_matches(['\u{feff}', ' ']);
+    let (key, value) = line.split_once(':').unwrap_or((line, ""));
+    if line.trim().is_empty() || line.starts_with('#') {
+        None
+    } else if line.starts_with('\t') {
+        Some("the line begins with a tab; YAML wants spaces there")
+    } else if line.starts_with("```") {
+        Some("this is a Markdown code fence; remove the line")
+    } else if line.starts_with("//") {
+        Some("a comment must begin with #")
+    } else if key.contains(is_unusual_space) || value.starts_with(is_unusual_space) {
+        Some(UNUSUAL_SPACE)
+    } else {
+        None
+    }
+}
+
+const UNUSUAL_SPACE: &str = "the line has a no-break or other Unicode space; use a plain space";
+
+fn is_unusual_space(c: char) -> bool {
+    c.is_whitespace() && !c.is_ascii()
 }
 
 fn read(text: &str) -> Result<Vec<Entry>> {
@@ -69,6 +123,7 @@ fn read(text: &str) -> Result<Vec<Entry>> {
     let mut reader = Reader {
         events: Parser::new_from_str(text),
         anchors: BTreeMap::new(),
+        copied_bytes: 0,
     };
     let mut entries = Vec::new();
     let mut documents = 0;
@@ -78,9 +133,10 @@ fn read(text: &str) -> Result<Vec<Entry>> {
             Event::StreamEnd => return Ok(entries),
             Event::DocumentStart(_) => documents += 1,
             Event::StreamStart | Event::DocumentEnd | Event::Nothing => {}
-            _ if documents > 1 => return wrong(line, "a second document begins here; there may be one"),
-            Event::MappingStart(..) => entries = reader.keys(0)?,
+            // Templates often end with `---`, which begins an empty document.
             Event::Scalar(text, ScalarStyle::Plain, ..) if is_null(&text) => {}
+            _ if documents > 1 => return wrong(line, "a second document begins here; there may be one"),
+            Event::MappingStart(..) => entries = reader.keys(1)?,
             _ => return wrong(line, "this is not the form 'key: value'"),
         }
     }
@@ -94,6 +150,7 @@ struct Reader<'a> {
     events: Parser<'a, saphyr_parser::StrInput<'a>>,
     /// The values of YAML anchors, for aliases further below.
     anchors: BTreeMap<usize, Value>,
+    copied_bytes: usize,
 }
 
 impl<'a> Reader<'a> {
@@ -105,44 +162,59 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads keys and values up to the end of the mapping. Keys may be at two levels: `above` is the number
-    /// of levels above these.
-    fn keys(&mut self, above: usize) -> Result<Vec<Entry>> {
-        let mut entries = Vec::new();
+    /// Reads keys and values up to the end of a mapping at this depth.
+    fn keys(&mut self, depth: usize) -> Result<Vec<Entry>> {
+        // Each entry, and whether a merge key brought it.
+        let mut entries: Vec<(Entry, bool)> = Vec::new();
         loop {
             let (event, line) = self.next()?;
-            let key = match event {
-                Event::MappingEnd => return Ok(entries),
-                Event::Scalar(key, ..) => key.into_owned(),
+            let (key, style) = match event {
+                Event::MappingEnd => return Ok(entries.into_iter().map(|(entry, _)| entry).collect()),
+                Event::Scalar(key, ..) if key.contains(is_unusual_space) => {
+                    return wrong(line, UNUSUAL_SPACE);
+                }
+                Event::Scalar(key, style, ..) => (key.into_owned(), style),
                 _ => return wrong(line, "a key must be a word"),
             };
+            let anchors_before = self.anchors.len();
             let (event, at) = self.next()?;
-            let value = match event {
-                Event::MappingStart(..) if above == 0 => Value::Keys(self.keys(above + 1)?),
-                Event::MappingStart(..) => return wrong(at, format!("{key}: no keys may be below this one")),
-                Event::SequenceStart(..) => Value::List(self.list(&key)?),
-                event => self.text(event, at, &key)?,
-            };
-            entries.push(Entry { key, line, value });
+            let value = self.value(event, at, depth)?;
+            if key == "<<" && style == ScalarStyle::Plain {
+                // In etcd's parser, unlike in the YAML specification, a merged key overrides an earlier one.
+                // Both are returned, so the user is told which one counts.
+                entries.extend(merged(value, line)?.into_iter().map(|entry| (entry, true)));
+            } else {
+                entries.retain(|(entry, is_merged)| !is_merged || entry.key != key);
+                let has_anchor = self.anchors.len() > anchors_before;
+                entries.push((
+                    Entry {
+                        key,
+                        line,
+                        value,
+                        has_anchor,
+                    },
+                    false,
+                ));
+            }
         }
     }
 
-    fn list(&mut self, key: &str) -> Result<Vec<String>> {
+    fn list(&mut self, depth: usize) -> Result<Vec<Value>> {
         let mut items = Vec::new();
         loop {
-            let (event, line) = self.next()?;
-            if matches!(event, Event::SequenceEnd) {
-                return Ok(items);
-            }
-            match self.text(event, line, key)? {
-                Value::Plain(text) | Value::Quoted(text) => items.push(text),
-                _ => return wrong(line, format!("{key}: an item of the list is empty")),
+            match self.next()? {
+                (Event::SequenceEnd, _) => return Ok(items),
+                (event, line) => items.push(self.value(event, line, depth)?),
             }
         }
     }
 
-    fn text(&mut self, event: Event<'a>, line: usize, key: &str) -> Result<Value> {
-        match event {
+    /// Reads the value that begins with `event`.
+    fn value(&mut self, event: Event<'a>, line: usize, depth: usize) -> Result<Value> {
+        let (value, anchor) = match event {
+            _ if depth > MAX_DEPTH => return wrong(line, "keys and lists are nested too deeply"),
+            Event::MappingStart(anchor, ..) => (Value::Keys(self.keys(depth + 1)?), anchor),
+            Event::SequenceStart(anchor, ..) => (Value::List(self.list(depth + 1)?), anchor),
             Event::Scalar(text, style, anchor, tag) => {
                 let is_text = tag.is_some_and(|tag| tag.suffix == "str");
                 let value = match style {
@@ -150,15 +222,49 @@ impl<'a> Reader<'a> {
                     ScalarStyle::Plain if !is_text => Value::Plain(text.into_owned()),
                     _ => Value::Quoted(text.into_owned()),
                 };
-                if anchor > 0 {
-                    self.anchors.insert(anchor, value.clone());
-                }
-                Ok(value)
+                (value, anchor)
             }
-            Event::Alias(anchor) if self.anchors.contains_key(&anchor) => Ok(self.anchors[&anchor].clone()),
-            _ => wrong(line, format!("{key}: only a text or a list of texts can be here")),
+            Event::Alias(anchor) => {
+                let Some(value) = self.anchors.get(&anchor).cloned() else {
+                    return wrong(line, "an alias must not be inside its own anchor");
+                };
+                self.count_copy(&value, line)?;
+                return Ok(value);
+            }
+            _ => return wrong(line, "a value is missing"),
+        };
+        if anchor > 0 {
+            self.count_copy(&value, line)?;
+            self.anchors.insert(anchor, value.clone());
         }
+        Ok(value)
     }
+
+    fn count_copy(&mut self, value: &Value, line: usize) -> Result<()> {
+        self.copied_bytes += value.size();
+        if self.copied_bytes > MAX_COPIED_BYTES {
+            return wrong(line, "anchors and aliases expand to more than 1 MiB");
+        }
+        Ok(())
+    }
+}
+
+/// The entries that the value of a merge key stands for. In a list of mappings, the first with a key wins.
+fn merged(value: Value, line: usize) -> Result<Vec<Entry>> {
+    let mappings = match value {
+        Value::List(items) => items,
+        value => vec![value],
+    };
+    let mut all: Vec<Entry> = Vec::new();
+    for mapping in mappings {
+        let Value::Keys(mut entries) = mapping else {
+            return wrong(line, "<< needs a block of keys, or a list of such blocks");
+        };
+        let earlier: BTreeSet<&str> = all.iter().map(|entry| entry.key.as_str()).collect();
+        entries.retain(|entry| !earlier.contains(entry.key.as_str()));
+        all.extend(entries);
+    }
+    Ok(all)
 }
 
 #[cfg(test)]
@@ -167,19 +273,36 @@ mod tests {
 
     fn entry(key: &str, line: usize, value: Value) -> Entry {
         let key = key.to_owned();
-        Entry { key, line, value }
+        Entry {
+            key,
+            line,
+            value,
+            has_anchor: false,
+        }
     }
 
     #[test]
     fn texts_lists_and_keys_below_keys_are_read_with_their_lines() {
         let text = "# a comment\nname: n1\nnothing:\nquoted: '7'\nlist: [a, \"b\"]\n\nbelow:\n  deep: &x true\nagain: *x\n";
         let plain = |text: &str| Value::Plain(text.to_owned());
+        let anchored = |entry| Entry {
+            has_anchor: true,
+            ..entry
+        };
         let expected = vec![
             entry("name", 2, plain("n1")),
             entry("nothing", 3, Value::Null),
             entry("quoted", 4, Value::Quoted("7".to_owned())),
-            entry("list", 5, Value::List(vec!["a".to_owned(), "b".to_owned()])),
-            entry("below", 7, Value::Keys(vec![entry("deep", 8, plain("true"))])),
+            entry(
+                "list",
+                5,
+                Value::List(vec![plain("a"), Value::Quoted("b".to_owned())]),
+            ),
+            anchored(entry(
+                "below",
+                7,
+                Value::Keys(vec![anchored(entry("deep", 8, plain("true")))]),
+            )),
             entry("again", 9, plain("true")),
         ];
         assert_eq!(parse(text).as_ref(), Ok(&expected));
@@ -199,8 +322,8 @@ mod tests {
             ("a: 1\n---\nb: 2\n", 3),
             ("- a\n", 1),
             ("a\n", 1),
-            ("a:\n  b:\n    c: 1\n", 3),
-            ("a: [[b]]\n", 1),
+            ("a: &a\n  b: *a\n", 2),
+            ("a: 1\n<<: text\n", 2),
             ("a: 'open\n", 1),
         ] {
             assert_eq!(parse(text).map_err(|error| error.line), Err(line), "{text:?}");
@@ -208,5 +331,43 @@ mod tests {
         let deep = "[".repeat(100_000);
         parse(&deep).expect_err("lists in lists");
         parse(&format!("a: {deep}")).expect_err("lists in lists");
+    }
+
+    #[test]
+    fn mistakes_from_copying_and_pasting_are_named() {
+        for (text, line, cause) in [
+            ("```yaml\na: 1\n```\n", 1, "Markdown"),
+            ("// settings\n{\"a\": 1}\n", 1, "begin with #"),
+            ("# a\u{a0}b\na: 1\nb:\u{a0}2\nc: 3\n", 3, "no-break"),
+            ("a:\n\u{a0}\u{a0}b: 1\n", 2, "no-break"),
+        ] {
+            let error = parse(text).expect_err(text);
+            assert!(
+                error.line == line && error.what.contains(cause),
+                "{text:?}: {error:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn aliases_cannot_exhaust_memory_or_the_stack() {
+        for (levels, items) in [(60, 9), (100_000, 1)] {
+            let mut text = String::from("k0: &k0 x\n");
+            for level in 1..levels {
+                let aliases = vec![format!("*k{}", level - 1); items].join(", ");
+                text += &format!("k{level}: &k{level} [{aliases}]\n");
+            }
+            assert!(parse(&text).expect_err("too large").what.contains("1 MiB"));
+        }
+    }
+
+    #[test]
+    fn utf_16_is_recognized_by_its_byte_order_mark() {
+        let text = "\u{feff}name: ö\r\n";
+        for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+            let bytes: Vec<u8> = text.encode_utf16().flat_map(unit).collect();
+            assert_eq!(decode(&bytes).as_deref(), Some(text));
+            assert_eq!(decode(&bytes[..bytes.len() - 1]), None);
+        }
     }
 }
