@@ -9,7 +9,7 @@ pub mod leases;
 pub mod local;
 pub mod mirror;
 pub mod parse;
-mod rewrite;
+pub mod rewrite;
 mod suggest;
 pub mod users;
 

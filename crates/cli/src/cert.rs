@@ -237,12 +237,12 @@ fn summary(dir: &Path, issued: &[Holder], days: u32) -> String {
     let mut text = output::table(&["FILE", "FOR"], &rows, output::styled());
     text += &format!("\nValid for {days} days. A server takes renewed files without a restart.\n");
     let (ca, crt, key) = (
-        at("ca.crt"),
-        |name: &str| at(&format!("{name}.crt")),
-        |name: &str| at(&format!("{name}.key")),
+        output::shell_word(&dir.join("ca.crt")),
+        |name: &str| output::shell_word(&dir.join(format!("{name}.crt"))),
+        |name: &str| output::shell_word(&dir.join(format!("{name}.key"))),
     );
     if let Some(Holder { name, .. }) = issued.iter().find(|holder| !holder.hosts.is_empty()) {
-        let (crt, key) = (crt(name), key(name));
+        let (crt, key, name) = (crt(name), key(name), output::shell_word(name));
         text += &format!(
             "\nTo start {name}, with https:// in its URLs:\n  quorate serve --name {name} ... \\\n    --cert-file {crt} --key-file {key} --trusted-ca-file {ca} \\\n    \
              --peer-cert-file {crt} --peer-key-file {key} --peer-trusted-ca-file {ca}\n"
@@ -250,7 +250,8 @@ fn summary(dir: &Path, issued: &[Holder], days: u32) -> String {
     }
     if let Some(Holder { name, .. }) = issued.iter().find(|holder| holder.hosts.is_empty()) {
         text += &format!(
-            "\nTo connect as {name}:\n  quorate status --endpoints https://... \\\n    --cacert {ca} --cert {} --key {}\n",
+            "\nTo connect as {}:\n  quorate status --endpoints https://... \\\n    --cacert {ca} --cert {} --key {}\n",
+            output::readable(name.as_bytes()),
             crt(name),
             key(name)
         );

@@ -77,6 +77,8 @@ fn line(found: &Located) -> String {
         Item::Unused { length } => format!("unused: {}", output::size(*length as i64)),
         Item::Damage(damage) => format!("DAMAGE: {damage}"),
     };
+    // Membership records contain names and URLs.
+    let what = output::readable(what.as_bytes());
     format!("{}+{:<10} {what}\n", found.file, found.offset)
 }
 

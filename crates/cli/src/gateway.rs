@@ -2,22 +2,25 @@
 //! exists for set-ups that run it beside their clients, and starts only under the name `etcd`. `migrate`
 //! passes clients on in the same way.
 
+use std::ffi::OsString;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{Semaphore, oneshot};
 
+use crate::args::connection::switch;
+use crate::args::rewrite::{Variables, rewrite};
 use crate::client::Failure;
 use crate::discovery::Resolver;
 use crate::flags::value::parse_duration;
 use crate::flags::{Program, Values};
-use crate::{logging, notify};
+use crate::{logging, notify, urls};
 
 /// How long an endpoint may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,7 +43,7 @@ const FILES_OF_A_CLIENT: u64 = 3;
 
 /// Pass connections of clients on to the members of a cluster
 #[derive(Debug, Parser)]
-#[command(name = "etcd gateway")]
+#[command(name = "etcd gateway", args_override_self = true)]
 struct Gateway {
     #[command(subcommand)]
     command: GatewayCommand,
@@ -69,6 +72,7 @@ enum GatewayCommand {
         discovery_srv_name: String,
         /// Whether members without TLS count that are found in this way
         #[arg(long, default_value = "false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        #[arg(value_parser = switch)]
         insecure_discovery: bool,
         /// Has no effect: clients check the members' certificates themselves
         #[arg(long, value_name = "FILE")]
@@ -83,9 +87,17 @@ fn duration(text: &str) -> Result<Duration, String> {
     parse_duration(text).ok_or_else(|| "it is not a duration such as 30s or 1m".to_owned())
 }
 
+/// Parses what follows `etcd gateway`. As in etcd, flags may also stand before `start`.
+fn parse(args: &[String]) -> Result<GatewayCommand, clap::Error> {
+    let mut command = Gateway::command();
+    command.build();
+    let words = std::iter::once("etcd gateway".into()).chain(args.iter().map(OsString::from));
+    let words = rewrite(&mut command, words.collect(), &Variables::default())?;
+    Ok(Gateway::try_parse_from(words)?.command)
+}
+
 /// Runs the gateway with what follows `etcd gateway` on the command line.
 pub fn run(args: &[String]) -> Result<(), Failure> {
-    let args = std::iter::once("etcd gateway".to_owned()).chain(args.iter().cloned());
     let GatewayCommand::Start {
         listen_addr,
         mut endpoints,
@@ -94,7 +106,7 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
         insecure_discovery,
         trusted_ca_file: _,
         retry_delay,
-    } = Gateway::parse_from(args).command;
+    } = parse(args).unwrap_or_else(|error| error.exit());
     let mut defaults = Values::default();
     defaults.run_as(Program::Etcd);
     logging::start(&defaults).map_err(Failure::refused)?;
@@ -213,7 +225,7 @@ fn without_scheme(endpoint: &str) -> String {
     let address = endpoint
         .split_once("://")
         .map_or(endpoint, |(_, address)| address);
-    address.trim_end_matches('/').to_owned()
+    urls::dial_address(address)
 }
 
 /// How many clients may be connected. One more would make a member look unreachable.
@@ -316,6 +328,29 @@ impl Members {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn flags_may_stand_on_both_sides_of_start() {
+        for line in [
+            "--listen-addr=a:1 --insecure-discovery --endpoints=b:1,c:1 start",
+            "--endpoints b:1 --listen-addr a:1 start --endpoints c:1 --insecure-discovery=1",
+            "--listen-addr z:9 start --listen-addr a:1 --endpoints b:1,c:1 --insecure-discovery",
+        ] {
+            let args: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            let GatewayCommand::Start {
+                listen_addr,
+                endpoints,
+                insecure_discovery,
+                ..
+            } = parse(&args).expect(line);
+            assert_eq!(
+                (&*listen_addr, &*endpoints.join(","), insecure_discovery),
+                ("a:1", "b:1,c:1", true),
+                "{line}"
+            );
+        }
+        assert!(parse(&["--listen=a:1".to_owned(), "start".to_owned()]).is_err());
+    }
 
     #[test]
     fn clients_go_to_the_members_in_turn_and_last_to_those_that_failed() {

@@ -16,6 +16,7 @@ use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 use crate::flags::{Program, Values};
+use crate::output::{readable, readable_json};
 
 /// The format of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -168,17 +169,18 @@ fn line(format: Format, at: Duration, level: Level, caller: &str, fields: Fields
             for (key, value) in fields.rest {
                 let _ = write!(out, ",{}:{value}", Value::from(key));
             }
-            out + "}\n"
+            readable_json(&out) + "}\n"
         }
         Format::Console => {
-            let mut out = format!("{}\t{name}\t{}", timestamp(at), fields.message.replace('\n', " "));
+            let message = readable(fields.message.replace('\n', " ").as_bytes());
+            let mut out = format!("{}\t{name}\t{message}", timestamp(at));
             for (key, value) in fields.rest {
                 match value.as_str() {
                     Some(text) if !text.is_empty() && !text.contains([' ', '"', '=', '\n']) => {
-                        let _ = write!(out, "\t{key}={text}");
+                        let _ = write!(out, "\t{key}={}", readable(text.as_bytes()));
                     }
                     _ => {
-                        let _ = write!(out, "\t{key}={value}");
+                        let _ = write!(out, "\t{key}={}", readable_json(&value.to_string()));
                     }
                 }
             }
@@ -257,6 +259,23 @@ mod tests {
             line(Format::Console, at, Level::WARN, "", fields()),
             "1970-01-01T00:00:00.000005Z\twarn\tleader \"n1\"\tterm=7\twhy=\"timed out\"\n"
         );
+    }
+
+    #[test]
+    fn control_characters_do_not_reach_the_log() {
+        let name = "a\x1b[31m\r\u{9b}\u{202e}";
+        for format in [Format::Json, Format::Console] {
+            let fields = Fields {
+                message: format!("{name}\n"),
+                rest: Map::from_iter([
+                    ("bare".to_owned(), Value::from(name)),
+                    ("quoted".to_owned(), Value::from(format!("{name} b"))),
+                ]),
+            };
+            let line = line(format, Duration::ZERO, Level::INFO, "", fields);
+            let is_text = |c: char| c.is_ascii_graphic() || c == ' ' || c == '\t';
+            assert!(line.trim_end().chars().all(is_text), "{line:?}");
+        }
     }
 
     #[test]

@@ -53,7 +53,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if !failure.message.is_empty() {
-                eprintln!("quorate: {}", failure.message);
+                output::report(&failure.message);
             }
             ExitCode::from(exit_code::of_failure(&failure))
         }

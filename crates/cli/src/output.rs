@@ -1,7 +1,11 @@
 //! The output of the commands: aligned columns for people, and bytes made readable.
 
+mod escape;
+
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
+
+pub use escape::{is_printable, readable, readable_json, readable_lines, shell_assignment, shell_word};
 
 /// Whether to send escape codes to standard output. It must be a terminal that supports them, and the user
 /// must not have set `NO_COLOR` (<https://no-color.org>).
@@ -24,11 +28,28 @@ pub fn print(text: &[u8]) {
     }
 }
 
+/// Prints stored keys and values: byte for byte into a pipe or a file, and escaped on a terminal.
+pub fn print_data(bytes: &[u8]) {
+    if io::stdout().is_terminal() {
+        print(readable_lines(bytes).as_bytes());
+    } else {
+        print(bytes);
+    }
+}
+
+/// Prints an error or a warning to standard error, after the program's name.
+pub fn report(text: &str) {
+    eprintln!("quorate: {}", readable_lines(text.as_bytes()));
+}
+
+/// Prints JSON text and a line break.
+pub fn print_json_line(json: &str) {
+    print((readable_json(json) + "\n").as_bytes());
+}
+
 /// Prints an answer of the API on one line, as the JSON gateway gives it.
 pub fn print_json<M: prost::Message + prost::Name>(message: &M) {
-    let mut text = quorate_proto::json::encode(message);
-    text.push(b'\n');
-    print(&text);
+    print_json_line(&String::from_utf8_lossy(&quorate_proto::json::encode(message)));
 }
 
 /// The width of a terminal in characters. `None` for anything else, or if the terminal does not report it.
@@ -40,14 +61,21 @@ pub fn width(of: &(impl IsTerminal + AsFd)) -> Option<usize> {
 /// Formats columns for standard output. On a terminal they fit its width.
 pub fn columns(headings: &[&str], rows: &[Vec<String>]) -> String {
     let rows = match width(&io::stdout()) {
-        Some(room) => wrapped(headings, rows, room),
+        Some(room) => wrapped(headings, &readable_cells(rows), room),
         None => rows.to_vec(),
     };
     table(headings, &rows, styled())
 }
 
-/// Formats columns two spaces apart under a line of headings.
+/// Escapes the cells of a table.
+pub fn readable_cells(rows: &[Vec<String>]) -> Vec<Vec<String>> {
+    let escaped = |row: &Vec<String>| row.iter().map(|cell| readable(cell.as_bytes())).collect();
+    rows.iter().map(escaped).collect()
+}
+
+/// Formats columns two spaces apart under a line of headings. The cells are escaped.
 pub fn table(headings: &[&str], rows: &[Vec<String>], styled: bool) -> String {
+    let rows = &readable_cells(rows);
     let widths = widths(headings, rows);
     let line = |cells: &mut dyn Iterator<Item = &str>| {
         let mut out = String::new();
@@ -157,39 +185,6 @@ fn broken(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// Whether a character shows, or is a plain blank.
-pub fn is_printable(c: char) -> bool {
-    if c.is_ascii() {
-        return !c.is_control();
-    }
-    // The standard library knows which characters show: `escape_debug` escapes all others. It also escapes an
-    // accent at the beginning of a text, so there is a letter before it.
-    let mut text = *b"a\0\0\0\0";
-    let length = 1 + c.encode_utf8(&mut text[1..]).len();
-    let text = std::str::from_utf8(&text[..length]).expect("two characters");
-    text.escape_debug().nth(1) == Some(c)
-}
-
-/// Shows text as it is, except that it escapes characters that do not show or that reorder others. If the
-/// bytes are not UTF-8, it escapes all but printable ASCII, and also quotes and backslashes.
-pub fn readable(bytes: &[u8]) -> String {
-    let shown = |c: char| is_printable(c) || (c.is_whitespace() && !c.is_control());
-    match std::str::from_utf8(bytes) {
-        Ok(text) if text.chars().all(shown) => text.to_owned(),
-        Ok(text) => text
-            .chars()
-            .flat_map(|c| {
-                if shown(c) {
-                    vec![c]
-                } else {
-                    c.escape_default().collect()
-                }
-            })
-            .collect(),
-        Err(_) => bytes.escape_ascii().to_string(),
-    }
-}
-
 /// Formats a number of bytes in B, kB, MB and so on.
 pub fn size(bytes: i64) -> String {
     let mut value = bytes.max(0) as f64;
@@ -206,30 +201,9 @@ pub fn size(bytes: i64) -> String {
     format!("{value:.1} TB")
 }
 
-/// A word in the form in which a shell reads it as one, with quotes if it needs them.
-pub fn shell_word(word: &str) -> String {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/._-:=,@%+".contains(letter);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_word_with_other_letters_is_quoted() {
-        for (word, as_read) in [
-            ("n1=http://10.0.0.1:2380", "n1=http://10.0.0.1:2380"),
-            ("http://[::1]:2380", "'http://[::1]:2380'"),
-            ("it's", r"'it'\''s'"),
-            ("", "''"),
-        ] {
-            assert_eq!(shell_word(word), as_read);
-        }
-    }
 
     #[test]
     fn columns_align_and_lines_have_no_trailing_blanks() {
@@ -274,14 +248,16 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_readable() {
-        assert_eq!(readable("Größe".as_bytes()), "Größe");
-        assert_eq!(readable(b"a\nb"), "a\\nb");
+    fn cells_are_escaped_before_they_are_measured() {
+        let rows = [vec!["a\n\x1b".to_owned(), "1".to_owned()]];
         assert_eq!(
-            readable("e\u{301} \u{3000}\u{202e}x".as_bytes()),
-            "e\u{301} \u{3000}\\u{202e}x"
+            table(&["KEY", "N"], &rows, false),
+            "KEY        N\na\\n\\u{1b}  1\n"
         );
-        assert_eq!(readable(&[0xff, b'a']), "\\xffa");
+    }
+
+    #[test]
+    fn sizes_have_units() {
         assert_eq!(
             (size(17), size(24_576)),
             ("17 B".to_owned(), "24.6 kB".to_owned())

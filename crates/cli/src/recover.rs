@@ -64,12 +64,18 @@ fn failed(dir: &Path, error: &RecoverError) -> Failure {
 }
 
 fn shown(dir: &Path, remains: &Remains, revision: i64) -> String {
+    let mut remains = remains.clone();
+    let members = remains.membership.members.values_mut();
+    let texts = members.flat_map(|member| member.addresses.iter_mut().chain([&mut member.name]));
+    for text in texts.chain([&mut remains.name]) {
+        *text = output::readable(text.as_bytes());
+    }
     format!(
         "{} holds the data of\n{remains}\nits store is at revision {revision} as of entry {}\n\n\
          From this a new cluster can be made, with this member alone and a new cluster id. Do so only if a majority of the members is \
          lost for good: if they may come back, wait for them. Of several survivors, take the one whose log ends with the highest term \
          and, of those, the highest entry. No other member may be started from its old data afterwards.\n",
-        dir.display(),
+        output::readable(dir.as_os_str().as_encoded_bytes()),
         remains.applied.index,
     )
 }
@@ -94,7 +100,7 @@ fn ask(cluster: u64) -> Result<u64, Failure> {
 }
 
 fn done(recovered: &Recovered) -> String {
-    let name = &recovered.before.name;
+    let name = output::shell_word(&recovered.before.name);
     format!(
         "Done: member {:x} is cluster {:x}, which begins with entry {}.\n\n\
          Next:\n  \

@@ -114,6 +114,21 @@ impl Url {
     }
 }
 
+/// The `host:port` that etcd's client connects to, given an endpoint without its scheme. The client is more
+/// lenient than the server: it ignores a path, allows brackets around any host, and takes an empty host for
+/// this machine.
+pub fn dial_address(endpoint: &str) -> String {
+    let address = endpoint.split_once('/').map_or(endpoint, |(address, _)| address);
+    let Some((host, port)) = address.rsplit_once(':') else {
+        return endpoint.to_owned();
+    };
+    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    match bare.filter(|bare| !bare.contains(':')).unwrap_or(host) {
+        "" => format!("localhost:{port}"),
+        host => format!("{host}:{port}"),
+    }
+}
+
 impl fmt::Display for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_socket {

@@ -530,3 +530,56 @@ async fn a_load_is_checked_and_leaves_nothing() {
     let data = one.run("check datascale").1;
     assert!(data.starts_with("PASS: Approximate system memory used"), "{data}");
 }
+
+#[tokio::test]
+async fn scripts_may_abbreviate_commands_and_pipe_passwords() {
+    let one = One::start("etcdctl-scripts").await;
+    let dir = common::fresh_dir("etcdctl-scripts-link");
+    let link = dir.path().join("etcdctl");
+    symlink(common::QUORATE, &link).expect("a link");
+    let run = |line: &str, input: &str| {
+        let file = dir.path().join("input");
+        std::fs::write(&file, input).expect("a file");
+        let output = Command::new(&link)
+            .args(["--dial-timeout=60s", "--command-timeout=100s"])
+            .arg(format!("--endpoints=:{}", one.0.client_port))
+            .args(words(line))
+            .stdin(std::fs::File::open(file).expect("the file"))
+            .output()
+            .expect("it runs");
+        (
+            output.status.success(),
+            text(&output.stdout) + &text(&output.stderr),
+        )
+    };
+    let ok = |line: &str, input: &str| {
+        let (succeeded, output) = run(line, input);
+        assert!(succeeded, "{line}: {output}");
+        output
+    };
+    ok("user add root:secret", "");
+    ok("role add root", "");
+    assert_eq!(
+        ok("user grant root root", ""),
+        "Role root is granted to user root\n"
+    );
+    ok("auth en", "");
+
+    assert_eq!(ok("--user root put k v", "secret\r\n"), "Password: \nOK\n");
+    // The rest of the input remains for the command.
+    says(
+        &ok("--user root txn", "secret\n\nget k\n\n\n"),
+        &["SUCCESS\n\nk\nv\n"],
+    );
+    says(&ok("--user root lock l cat", "secret\nrest\n"), &["rest\n"]);
+    // A new password comes before that of --user.
+    ok("--user root user add u --interactive=false", "new\nsecret\n");
+    ok("--user u:new user get u", "");
+    for (input, why) in [
+        ("wrong\n", "invalid user ID or password"),
+        ("", "no password for root"),
+    ] {
+        let (succeeded, output) = run("--user root get k", input);
+        assert!(!succeeded && output.contains(why), "{output}");
+    }
+}

@@ -325,6 +325,11 @@ struct Terminal {
 
 impl Terminal {
     fn run(args: &[&str]) -> (Terminal, std::process::Child) {
+        Terminal::run_with(args, |_| Stdio::piped())
+    }
+
+    /// `stdout` is given the terminal, and returns the program's standard output.
+    fn run_with(args: &[&str], stdout: fn(File) -> Stdio) -> (Terminal, std::process::Child) {
         let screen = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
         grantpt(&screen).expect("grantpt");
         unlockpt(&screen).expect("unlockpt");
@@ -342,7 +347,7 @@ impl Terminal {
             .env_remove("ETCDCTL_PASSWORD")
             .stdin(open())
             .stderr(open())
-            .stdout(Stdio::piped())
+            .stdout(stdout(open()))
             .spawn()
             .expect("the command starts");
         let terminal = Terminal {
@@ -385,4 +390,96 @@ async fn passwords_are_prompted_for_and_not_shown() {
     assert_eq!(add("bob", "another\n"), Some(2));
     assert_eq!(add("bob", "\u{3}"), Some(1), "Ctrl-C");
     assert_eq!(users.password("bob"), None);
+}
+
+/// A name that would add a line, recolor a terminal, and reverse the rest of the line.
+const AWKWARD: &str = "a\nforged\x1b[31m\u{9b}\u{202e}";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn control_characters_in_names_are_escaped_by_every_command() {
+    let dir = common::fresh_dir("names");
+    let ports = (common::free_port(), common::free_port());
+    let members = format!("--initial-cluster={AWKWARD}=http://127.0.0.1:{}", ports.1);
+    let flags = [&*members, &format!("--name={AWKWARD}"), "--log-format=json"];
+    let mut server = common::Server::with_ports(dir.path(), "n1", ports, "", &flags);
+    server.start();
+    let endpoint = server.url();
+    common::quorate_until_ok(&["put", "k", "v", "--endpoints", &endpoint]).await;
+    let check = |line: &str, options: &[&str]| {
+        let args = words(line)
+            .into_iter()
+            .map(|word| if word == "NAME" { AWKWARD } else { word });
+        let output = quorate(&args.chain(options.iter().copied()).collect::<Vec<_>>(), None);
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+        assert!(text.contains("forged"), "{line} does not show the name: {text:?}");
+        let is_raw = text.contains(['\x1b', '\u{9b}', '\u{202e}']) || text.contains("\nforged");
+        assert!(!is_raw, "{line} {options:?}: {text:?}");
+    };
+    let client = [
+        "--endpoints",
+        &endpoint,
+        "--dial-timeout=60s",
+        "--command-timeout=100s",
+    ];
+    let new_url = format!("--peer-urls=http://127.0.0.1:{}", common::free_port());
+    for form in ["--output=table", "--write-out=simple"] {
+        for line in [
+            "user add NAME --no-password",
+            "role add NAME",
+            "role grant-permission NAME read NAME --prefix",
+            "user grant-role NAME NAME",
+            "user get NAME",
+            "user get NAME --detail",
+            "user get NAME --detail -o json",
+            "user list",
+            "role get NAME",
+            "role list -o json",
+            "role revoke-permission NAME NAME --prefix",
+            "user revoke-role NAME NAME",
+            "role delete NAME",
+            "user delete NAME",
+            "member list",
+            "member list -w table",
+            "member list -w json",
+            "member remove nobody",
+            &format!("member replace NAME --name new {new_url} --dry-run"),
+        ] {
+            let own_form = line.contains(" -o ") || line.contains(" -w ");
+            check(
+                line,
+                &[
+                    &client[..],
+                    if own_form {
+                        &[]
+                    } else {
+                        std::slice::from_ref(&form)
+                    },
+                ]
+                .concat(),
+            );
+        }
+    }
+    check(&format!("member add NAME --learner {new_url}"), &client);
+    server.kill();
+    assert!(!server.log_text().contains(['\x1b', '\u{9b}', '\u{202e}']));
+    let data_dir = server.data_dir.to_str().expect("text");
+    check("recover --dry-run --data-dir", &[data_dir]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn values_are_escaped_on_a_terminal_and_exact_in_a_pipe() {
+    let server = single("values-on-terminal", &[]).await;
+    let endpoint = server.url();
+    quorate_ok(&["put", "k", "a\x1b[2J\nend", "--endpoints", &endpoint]);
+    for form in ["--print-value-only", "--write-out=simple"] {
+        let args = ["get", "k", form, "--endpoints", &endpoint];
+        assert!(quorate_ok(&args).contains("a\x1b[2J\nend"));
+        let patient = [&args[..], &["--dial-timeout=60s", "--command-timeout=100s"]].concat();
+        let (mut terminal, mut child) = Terminal::run_with(&patient, Stdio::from);
+        let mut shown = Vec::new();
+        // On Linux the read ends with an error once the program has closed the terminal.
+        let _ = terminal.screen.read_to_end(&mut shown);
+        assert!(child.wait().expect("it ends").success());
+        says(&String::from_utf8_lossy(&shown), &["a\\u{1b}[2J\r\nend"]);
+    }
 }

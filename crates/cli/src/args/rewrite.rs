@@ -1,5 +1,6 @@
 //! Turns etcdctl's forms of a command line into the parser's: options about the cluster before the command's
-//! name, switches with a value (`--prefix=true`), and environment variables in place of arguments.
+//! name, abbreviated commands (`user grant`), switches with a value (`--prefix=true`), and environment
+//! variables in place of arguments.
 
 use std::ffi::{OsStr, OsString};
 
@@ -57,10 +58,10 @@ pub fn rewrite(
         } else if may_be_of_later_command(command, word) {
             // `--data-dir d snapshot restore` and `endpoint --cluster health`: the next word is the option's
             // value if it is no command.
-            let has_value = word.as_encoded_bytes().contains(&b'=');
+            let is_complete = word.as_encoded_bytes().contains(&b'=') || is_switch_below(command, word);
             has_others = true;
             options.extend(words.next());
-            options.extend(words.next_if(|next| !has_value && command.find_subcommand(next).is_none()));
+            options.extend(words.next_if(|next| !is_complete && command.find_subcommand(next).is_none()));
         } else if names.len() == 1 && !is_help && word == "help" {
             is_help = true;
             words.next();
@@ -68,6 +69,11 @@ pub fn rewrite(
             command = found;
             path.push(found.get_name());
             names.extend(words.next());
+        } else if let Some(found) = abbreviated(command, word).filter(|_| as_etcdctl) {
+            command = found;
+            path.push(found.get_name());
+            names.push(found.get_name().into());
+            words.next();
         } else {
             break;
         }
@@ -104,6 +110,43 @@ pub fn rewrite(
     }
     names.extend(own);
     Ok(names)
+}
+
+/// Commands that etcdctl does not have. They must not make one of its abbreviations ambiguous.
+const NOT_IN_ETCDCTL: [&str; 12] = [
+    "backup",
+    "bench",
+    "cert",
+    "debug",
+    "demo",
+    "import",
+    "migrate",
+    "recover",
+    "restore",
+    "serve",
+    "status",
+    "member replace",
+];
+
+/// The only command of etcdctl in this group whose name begins with `word`.
+fn abbreviated<'a>(group: &'a Command, word: &OsStr) -> Option<&'a Command> {
+    let prefix = word.to_str().filter(|prefix| !prefix.is_empty())?;
+    let mut matching = group.get_subcommands().filter(|command| {
+        // The full name begins with the program's.
+        let path = command.get_bin_name().and_then(|name| name.split_once(' '));
+        command.get_name().starts_with(prefix)
+            && !path.is_some_and(|(_, path)| NOT_IN_ETCDCTL.contains(&path))
+    });
+    matching.next().filter(|_| matching.next().is_none())
+}
+
+/// Whether a word is an option without a value for a command directly in this group.
+fn is_switch_below(group: &Command, word: &OsStr) -> bool {
+    let mut options = group
+        .get_subcommands()
+        .filter_map(|command| option_of(command, word))
+        .peekable();
+    options.peek().is_some() && options.all(|option| !takes_next_word(option, word))
 }
 
 /// Whether a word before a command's name is an option of that command.
@@ -269,6 +312,28 @@ mod tests {
         );
         assert_eq!(form("quorate --endpoints a:1 lease"), "quorate lease");
         assert_eq!(form("quorate --endpoints a:1 gett k"), "quorate gett k");
+    }
+
+    #[test]
+    fn under_etcdctls_name_commands_may_be_abbreviated() {
+        for (line, expected) in [
+            ("user grant u r", "user grant-role u r"),
+            ("role revoke r k", "role revoke-permission r k"),
+            ("user del u", "user delete u"),
+            ("mem re 1", "member remove 1"),
+            ("s sa f", "snapshot save f"),
+            ("auth st", "auth status"),
+            ("end --cluster hea", "endpoint health --cluster"),
+            // Only names of commands are completed.
+            ("g g", "get g"),
+            // These fit several commands.
+            ("endpoint h", "endpoint h"),
+            ("de k", "de k"),
+        ] {
+            let found = form(&format!("etcdctl {line}")).replace(" --write-out simple", "");
+            assert_eq!(found, format!("etcdctl {expected}"));
+        }
+        assert_eq!(form("quorate user del u"), "quorate user del u");
     }
 
     #[test]

@@ -88,7 +88,8 @@ impl Keyspace {
             0 => Ok(Keyspace { cluster, prefix }),
             count => Err(Failure::refused(format!(
                 "there are {count} keys below {prefix}, which the check would delete: \
-                 `quorate del --prefix {prefix}`, or choose another --prefix"
+                 `quorate del --prefix {}`, or choose another --prefix",
+                output::shell_word(&prefix)
             ))),
         }
     }

@@ -225,7 +225,7 @@ pub async fn get(args: GetArgs) -> Result<(), Failure> {
     let (count_only, form) = (args.read.count_only, args.client.form());
     if args.print_value_only {
         for pair in &answer.kvs {
-            output::print(&pair.value);
+            output::print_data(&pair.value);
             if matches!(form, Form::Etcdctl(_)) {
                 output::print(b"\n");
             }

@@ -113,11 +113,9 @@ async fn list(args: ClientArgs) -> Result<(), Failure> {
         .iter()
         .map(|lease| format!("\n{:016x}", lease.id))
         .collect();
-    etcdctl::print_done(
-        &args,
-        &answer,
-        &format!("found {} leases{ids}", answer.leases.len()),
-    );
+    etcdctl::print(&args, &answer, || {
+        format!("found {} leases{ids}\n", answer.leases.len())
+    });
     Ok(())
 }
 

@@ -89,18 +89,18 @@ pub async fn defrag(args: EndpointArgs) -> Result<(), Failure> {
         let start = Instant::now();
         let done = defrag_at(&cluster, endpoint).await;
         let took = etcdctl::text::duration(start.elapsed());
-        let name = cluster.as_written(endpoint);
+        let name = output::readable(cluster.as_written(endpoint).as_bytes());
         match (done, args.client.form()) {
             (Err(fault), _) => {
                 let failure = fault.failure(Call::Write, endpoint);
-                eprintln!(
-                    "quorate: {name}: not defragmented after {took}: {}",
+                output::report(&format!(
+                    "{name}: not defragmented after {took}: {}",
                     failure.message
-                );
+                ));
                 failures.push(failure.code);
             }
             (Ok(()), Form::Json) => {
-                output::print(format!("{}\n", json!({ "endpoint": endpoint, "took": took })).as_bytes());
+                output::print_json_line(&json!({ "endpoint": endpoint, "took": took }).to_string());
             }
             (Ok(()), _) => {
                 let text = format!("Finished defragmenting etcd member[{name}]. took {took}\n");

@@ -12,6 +12,7 @@ use quorate_proto::etcdserverpb::{
 use super::etcdctl::print;
 use super::{Call, Cluster, Failure, members};
 use crate::args::{AddArgs, MemberArgs, UpdateArgs};
+use crate::output;
 use crate::urls::Url;
 
 /// `quorate member add`
@@ -30,7 +31,7 @@ pub async fn add(args: AddArgs) -> Result<(), Failure> {
     };
     print(&args.client, &answer, text);
     for remark in remarks(&args.name, id, &answer.members) {
-        eprintln!("quorate: {remark}");
+        output::report(&output::readable(remark.as_bytes()));
     }
     Ok(())
 }
@@ -172,23 +173,27 @@ pub fn no_such_member(members: &[Member], called: &str) -> Failure {
     }
 }
 
-/// Name and id; for a member without a name, id and peer URLs.
+/// Name and id; for a member without a name, id and peer URLs. The text is escaped.
 pub fn describe(member: &Member) -> String {
-    match member.name.is_empty() {
+    let text = match member.name.is_empty() {
         true => format!("{:x} at {}", member.id, member.peer_ur_ls.join(",")),
         false => format!("{} ({:x})", member.name, member.id),
-    }
+    };
+    output::readable(text.as_bytes())
 }
 
 /// The environment for the new member, as etcdctl prints it.
 fn environment(name: &str, id: u64, members: &[Member]) -> String {
     let new = members.iter().find(|member| member.id == id);
     let urls = new.map_or_else(String::new, |member| member.peer_ur_ls.join(","));
-    format!(
-        "ETCD_NAME=\"{name}\"\nETCD_INITIAL_CLUSTER=\"{}\"\nETCD_INITIAL_ADVERTISE_PEER_URLS=\"{urls}\"\n\
-         ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
-        initial_cluster(name, id, members)
-    )
+    let variables = [
+        ("ETCD_NAME", name),
+        ("ETCD_INITIAL_CLUSTER", &initial_cluster(name, id, members)),
+        ("ETCD_INITIAL_ADVERTISE_PEER_URLS", &urls),
+        ("ETCD_INITIAL_CLUSTER_STATE", "existing"),
+    ];
+    let lines = variables.map(|(variable, value)| output::shell_assignment(variable, value) + "\n");
+    lines.concat()
 }
 
 /// `--initial-cluster` for a member that was just added. Members that were never started have no names yet
@@ -327,6 +332,13 @@ mod tests {
         assert_eq!(said("http://10.0.0.1:2380", "http://10.0.0.4:2380"), "");
         assert_eq!(said("http://localhost:2380", "http://localhost:2480"), "");
         assert!(said("https://10.0.0.1:2380", "https://10.0.0.4:2380").contains("--peer-cert-file"));
+    }
+
+    #[test]
+    fn the_names_of_other_members_are_not_shell_syntax() {
+        let text = environment("n2", 2, &[member(1, "$(id)\""), member(2, "")]);
+        let expected = "ETCD_INITIAL_CLUSTER='$(id)\"=http://h:1,n2=http://h:2'";
+        assert_eq!(text.lines().nth(1), Some(expected));
     }
 
     #[test]

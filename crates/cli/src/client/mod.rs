@@ -37,6 +37,7 @@ use tonic::{Code, Status};
 
 use crate::args::{ClientArgs, ServerArgs, TlsArgs};
 use crate::program_name::runs_as_etcdctl;
+use crate::urls::{Url, dial_address};
 use dial::Dialer;
 pub use fault::{Failure, Fault};
 use login::{Connection, Login, Token};
@@ -271,7 +272,7 @@ impl Cluster {
             let what = result
                 .as_ref()
                 .map_or_else(Fault::text, |_| "answered".to_owned());
-            eprintln!("quorate: {endpoint}: {what} after {:.1?}", start.elapsed());
+            crate::output::report(&format!("{endpoint}: {what} after {:.1?}", start.elapsed()));
         }
         result
     }
@@ -383,15 +384,29 @@ fn empty_variable(variable: impl Fn(&str) -> Option<String>) -> Option<&'static 
 
 /// Accepts URLs, and `host:port` of a server with this scheme, as etcdctl does.
 fn endpoint_url(text: &str, scheme: &str) -> Result<String, Failure> {
-    let url = if text.contains(":/") {
-        text.to_owned()
-    } else {
-        format!("{scheme}://{text}")
+    // etcdctl reads its list as CSV, where an item may be in quotes.
+    let unquoted = text.strip_prefix('"').and_then(|text| text.strip_suffix('"'));
+    let text = unquoted.unwrap_or(text);
+    let url = match text.split_once(':') {
+        // `unix:2379` is the host of that name, as in earlier releases.
+        Some((socket, path)) if is_socket_scheme(socket) && path.parse::<u16>().is_err() => {
+            format!("{socket}://{}", path.strip_prefix("//").unwrap_or(path))
+        }
+        _ => {
+            let (scheme, address) = text.split_once("://").unwrap_or((scheme, text));
+            format!("{scheme}://{}", dial_address(address))
+        }
     };
-    let parsed = crate::urls::Url::parse_with_sockets(&url);
+    let parsed = Url::parse_with_sockets(&url);
     parsed
         .map(|url| url.to_string())
         .map_err(|error| Failure::usage(format!("--endpoints: {error}")))
+}
+
+fn is_socket_scheme(scheme: &str) -> bool {
+    ["unix", "unixs"]
+        .iter()
+        .any(|known| scheme.eq_ignore_ascii_case(known))
 }
 
 /// The first cause, which says more than "transport error".
@@ -416,6 +431,37 @@ mod tests {
         assert_eq!(url("unix:/run/n1.sock").unwrap(), "unix:///run/n1.sock");
         assert_eq!(endpoint_url("h:1", "https").unwrap(), "https://h:1");
         assert_eq!(url("h").unwrap_err().code, 2);
+    }
+
+    #[test]
+    fn endpoints_may_have_every_form_of_etcdctl() {
+        for (text, url) in [
+            (":1", "http://localhost:1"),
+            ("https://:1", "https://localhost:1"),
+            ("[127.0.0.1]:1", "http://127.0.0.1:1"),
+            ("https://[h]:1", "https://h:1"),
+            ("[::1]:1", "http://[::1]:1"),
+            ("http://h:1/v3/", "http://h:1"),
+            ("\"h:1\"", "http://h:1"),
+            ("unix:n1.sock", "unix://n1.sock"),
+            ("unixs://n1:1", "unixs://n1:1"),
+            ("unix:///run/n1.sock", "unix:///run/n1.sock"),
+            ("unix:1", "http://unix:1"),
+        ] {
+            assert_eq!(endpoint_url(text, "http").as_deref(), Ok(url), "{text}");
+        }
+        for text in [
+            ":",
+            "::1",
+            "[::1]",
+            "[h]",
+            "unix:",
+            "http:/h:1",
+            "ftp://h:1",
+            "h/a:1",
+        ] {
+            assert!(endpoint_url(text, "http").is_err(), "{text}");
+        }
     }
 
     #[test]

@@ -1,13 +1,15 @@
 //! Reads passwords from people and from pipes. [`ask`] opens the terminal if standard input is something
-//! else, so that `quorate put key < file` can ask for one.
+//! else, so that `quorate put key < file` can ask for one. Under etcdctl's name it reads standard input
+//! instead, as etcdctl does.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, BufRead, IsTerminal, Read, Write};
+use std::io::{self, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
 
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr};
 
 use super::Failure;
+use crate::output;
 use crate::program_name::runs_as_etcdctl;
 
 /// The error for a password without a character.
@@ -15,6 +17,17 @@ pub const EMPTY: &str = "a password must not be empty";
 
 /// Asks for the password to log in with.
 pub fn ask(user: &str) -> Result<String, Failure> {
+    let user = output::readable(user.as_bytes());
+    if runs_as_etcdctl() && !io::stdin().is_terminal() {
+        // Scripts skip this line of etcdctl's output.
+        output::print(b"Password: \n");
+        return match first_line(&mut unbuffered_stdin()?)?.trim() {
+            "" => Err(Failure::usage(format!(
+                "standard input has no password for {user}: pipe it in, or set ETCDCTL_PASSWORD"
+            ))),
+            password => Ok(password.to_owned()),
+        };
+    }
     let mut terminal = Terminal::open().map_err(|_| {
         Failure::usage(format!(
             "there is no terminal to ask for the password of {user}: put it into the variable ETCDCTL_PASSWORD"
@@ -28,13 +41,14 @@ pub fn ask(user: &str) -> Result<String, Failure> {
 pub fn choose(user: &str, interactive: bool) -> Result<String, Failure> {
     let password = if interactive && io::stdin().is_terminal() {
         let mut terminal = Terminal::open().map_err(unreadable)?;
+        let user = output::readable(user.as_bytes());
         let first = terminal.ask(&format!("New password of {user}: "))?;
         if !first.is_empty() && terminal.ask("The same again: ")? != first {
             return Err(Failure::usage("the two passwords differ: nothing was changed"));
         }
         first
     } else {
-        let mut input = io::stdin().lock();
+        let mut input = unbuffered_stdin()?;
         let first = first_line(&mut input)?;
         let again = match interactive && runs_as_etcdctl() {
             true => first_line(&mut input)?,
@@ -53,10 +67,21 @@ pub fn choose(user: &str, interactive: bool) -> Result<String, Failure> {
     Ok(password)
 }
 
-fn first_line(input: &mut impl BufRead) -> Result<String, Failure> {
-    let mut line = String::new();
-    input.read_line(&mut line).map_err(unreadable)?;
-    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+/// What follows a password on standard input is for a transaction, or for the command that `lock` runs. A
+/// buffer would take it from that command.
+fn unbuffered_stdin() -> Result<File, Failure> {
+    let descriptor = io::stdin().as_fd().try_clone_to_owned();
+    descriptor.map(File::from).map_err(unreadable)
+}
+
+/// Reads one line, and nothing beyond it.
+fn first_line(input: &mut impl Read) -> Result<String, Failure> {
+    let (mut line, mut byte) = (Vec::new(), [0]);
+    while input.read(&mut byte).map_err(unreadable)? > 0 && byte != *b"\n" {
+        line.push(byte[0]);
+    }
+    let line = String::from_utf8(line).map_err(|_| unreadable(io::Error::other("it is not UTF-8")))?;
+    Ok(line.trim_end_matches('\r').to_owned())
 }
 
 fn unreadable(error: io::Error) -> Failure {

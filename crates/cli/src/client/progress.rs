@@ -33,6 +33,7 @@ impl Progress {
 
     /// Shows the current work and, if it is known, how much of it is done.
     pub fn show(&mut self, what: &str, done: Option<Done>) {
+        let what = &output::readable(what.as_bytes());
         if self.terminal {
             // Some terminals do not report their width.
             let width = output::width(&io::stderr()).unwrap_or(80).max(20);

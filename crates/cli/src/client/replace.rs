@@ -28,7 +28,7 @@ use super::membership::{self, describe};
 use super::progress::{Done, Progress};
 use super::{Call, Cluster, Failure, members};
 use crate::args::{Form, ReplaceArgs, WriteOut};
-use crate::output;
+use crate::output::{self, shell_word};
 use crate::urls::Url;
 
 /// The time between two observations of the cluster.
@@ -234,19 +234,19 @@ impl Job {
     async fn add(&mut self) -> Result<(), Failure> {
         let answer = membership::call_add(&self.cluster, &self.urls, true).await?;
         let id = answer.member.as_ref().map_or(0, |member| member.id);
-        let name = &self.args.name;
+        let name = self.new_name();
         self.say("added", id, &format!("Added {name} ({id:x}) as a learner."));
         Ok(())
     }
 
     /// Whether the new member has caught up. This also shows how far it is.
     fn has_caught_up(&mut self, observed: &Observed) -> bool {
-        let name = self.args.name.clone();
+        let name = self.new_name();
         let Some(new) = &observed.new else { return false };
         let Some(status) = observed.answers.get(&new.id) else {
             if new.name.is_empty() {
                 if !std::mem::replace(&mut self.told_how_to_start, true) {
-                    let how = how_to_start(&name, new, &observed.members);
+                    let how = how_to_start(&self.args.name, new, &observed.members);
                     self.say(
                         "waiting",
                         new.id,
@@ -278,7 +278,7 @@ impl Job {
         let id = observed.new.as_ref().map_or(0, |new| new.id);
         match membership::call_promote(&self.cluster, id).await {
             Ok(_) => {
-                let name = &self.args.name;
+                let name = self.new_name();
                 self.say("promoted", id, &format!("Promoted {name} ({id:x}): it votes."));
                 Ok(())
             }
@@ -297,11 +297,16 @@ impl Job {
 
     fn finish(&mut self, observed: &Observed) {
         let Some(new) = &observed.new else { return };
-        let (old, new_is) = (&self.args.old, describe(new));
+        let (old, new_is) = (output::readable(self.args.old.as_bytes()), describe(new));
         let text = format!(
             "Done: {new_is} is in the place of {old}, whose process ends by itself and whose data is of no more use."
         );
         self.say("done", new.id, &text);
+    }
+
+    /// The new member's name, escaped for messages.
+    fn new_name(&self) -> String {
+        output::readable(self.args.name.as_bytes())
     }
 
     fn say(&mut self, event: &str, member: u64, text: &str) {
@@ -309,7 +314,7 @@ impl Job {
         match self.form {
             Form::Json | Form::Etcdctl(WriteOut::Json) => {
                 let line = json!({ "event": event, "member": format!("{member:x}"), "text": text });
-                output::print(format!("{line}\n").as_bytes());
+                output::print_json_line(&line.to_string());
             }
             _ => output::print(format!("{text}\n").as_bytes()),
         }
@@ -327,7 +332,7 @@ impl Job {
                     .collect();
                 let plan =
                     json!({ "cluster": format!("{:x}", observed.cluster), "voters": voters, "steps": steps });
-                output::print(format!("{plan}\n").as_bytes());
+                output::print_json_line(&plan.to_string());
             }
             _ => {
                 let mut text = format!("Cluster {:x} as it is:\n", observed.cluster);
@@ -339,7 +344,7 @@ impl Job {
                 text += &output::columns(&["MEMBER", "NAME", "VOTES", "NOW"], &rows);
                 text += "\nWould be done:\n";
                 for (at, step) in steps.iter().enumerate() {
-                    text += &format!("  {}. {step}\n", at + 1);
+                    text += &format!("  {}. {}\n", at + 1, output::readable(step.as_bytes()));
                 }
                 text += if steps.is_empty() { "  nothing\n" } else { "" };
                 text += "Nothing has been done.\n";
@@ -407,18 +412,20 @@ fn how_to_start(name: &str, new: &Member, members: &[Member]) -> String {
             .to_string()
         },
     );
-    let urls = new.peer_ur_ls.join(",");
+    let urls = shell_word(&new.peer_ur_ls.join(","));
+    let (word, client) = (shell_word(name), shell_word(&client));
+    let [data, cert, key] = ["data", "crt", "key"].map(|suffix| shell_word(&format!("{name}.{suffix}")));
     let mut command = format!(
-        "  quorate serve --name {name} --data-dir {name}.data \\\n    \
+        "  quorate serve --name {word} --data-dir {data} \\\n    \
            --listen-peer-urls {urls} --listen-client-urls {client} \\\n    \
            --initial-cluster-state existing \\\n    \
            --initial-cluster {}",
-        membership::initial_cluster(name, new.id, members)
+        shell_word(&membership::initial_cluster(name, new.id, members))
     );
     for (prefix, is_needed) in [("", tls), ("peer-", new.peer_ur_ls.iter().any(is_secure))] {
         if is_needed {
             command += &format!(
-                " \\\n    --{prefix}cert-file {name}.crt --{prefix}key-file {name}.key --{prefix}trusted-ca-file ca.crt"
+                " \\\n    --{prefix}cert-file {cert} --{prefix}key-file {key} --{prefix}trusted-ca-file ca.crt"
             );
         }
     }
@@ -428,6 +435,26 @@ fn how_to_start(name: &str, new: &Member, members: &[Member]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_command_for_a_new_member_quotes_names_and_urls() {
+        let member = |id: u64, name: &str| Member {
+            id,
+            name: name.into(),
+            peer_ur_ls: vec![format!("https://[::{id}]:2380")],
+            ..Member::default()
+        };
+        let members = [member(1, "a;b"), member(4, "")];
+        let command = how_to_start("n 4", &members[1], &members);
+        for part in [
+            "--name 'n 4' --data-dir 'n 4.data'",
+            "--listen-peer-urls 'https://[::4]:2380' --listen-client-urls 'http://[::4]:2379'",
+            "--initial-cluster 'a;b=https://[::1]:2380,n 4=https://[::4]:2380'",
+            "--peer-cert-file 'n 4.crt' --peer-key-file 'n 4.key'",
+        ] {
+            assert!(command.contains(part), "{part} in {command}");
+        }
+    }
 
     #[test]
     fn the_command_for_a_new_member_names_certificates_where_there_is_tls() {

@@ -141,6 +141,7 @@ fn revoked(role: &str, key: &[u8], range_end: &[u8]) -> String {
 
 /// A role's permissions for people.
 pub fn table(role: &str, permissions: &[Permission]) -> String {
+    let role = output::readable(role.as_bytes());
     if permissions.is_empty() {
         return format!("Role {role} permits nothing\n");
     }

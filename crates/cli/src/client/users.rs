@@ -18,6 +18,7 @@ use crate::args::users::{
 };
 use crate::args::{ClientArgs, Form, WriteOut};
 use crate::output;
+use crate::program_name::runs_as_etcdctl;
 
 /// The user, and the role, that may do everything.
 const ROOT: &str = "root";
@@ -61,12 +62,13 @@ pub async fn auth(command: AuthCommand) -> Result<(), Failure> {
             let call = async |mut auth: Auth| auth.auth_status(AuthStatusRequest {}).await;
             let answer = ask(&cluster, Call::Read, call).await?;
             let state = if answer.enabled { "enabled" } else { "disabled" };
-            let text = format!("Authentication {state}, revision {}", answer.auth_revision);
-            let etcdctls = format!(
-                "Authentication Status: {}\nAuthRevision: {}",
-                answer.enabled, answer.auth_revision
-            );
-            print_as(&args, &answer, &text, &etcdctls);
+            let (enabled, revision) = (answer.enabled, answer.auth_revision);
+            print(&args, &answer, || match args.form() {
+                Form::Etcdctl(WriteOut::Simple) => {
+                    format!("Authentication Status: {enabled}\nAuthRevision: {revision}\n")
+                }
+                _ => format!("Authentication {state}, revision {revision}\n"),
+            });
             Ok(())
         }
     }
@@ -94,6 +96,20 @@ pub fn print_names(args: &ClientArgs, answer: &impl Answer, names: &[String]) {
     });
 }
 
+/// The cluster and a new password. Both may read a password, and etcdctl reads the new one before that of
+/// `--user`.
+fn with_new_password(
+    args: &ClientArgs,
+    choose: impl FnOnce() -> Result<String, Failure>,
+) -> Result<(Cluster, String), Failure> {
+    if runs_as_etcdctl() {
+        let password = choose()?;
+        Ok((Cluster::new(args)?, password))
+    } else {
+        Ok((Cluster::new(args)?, choose()?))
+    }
+}
+
 async fn add(args: UserAddArgs) -> Result<(), Failure> {
     let given = args.new_user_password.map(|password| password.0);
     let is_apart = given.is_some() || args.no_password;
@@ -104,13 +120,12 @@ async fn add(args: UserAddArgs) -> Result<(), Failure> {
     if name.is_empty() {
         return Err(Failure::usage("a user needs a name"));
     }
-    let cluster = Cluster::new(&args.client)?;
-    let password = match password {
-        _ if args.no_password => String::new(),
-        Some(password) if password.is_empty() => return Err(Failure::usage(password::EMPTY)),
-        Some(password) => password,
-        None => password::choose(&name, args.source.interactive)?,
-    };
+    let (cluster, password) = with_new_password(&args.client, || match password {
+        _ if args.no_password => Ok(String::new()),
+        Some(password) if password.is_empty() => Err(Failure::usage(password::EMPTY)),
+        Some(password) => Ok(password),
+        None => password::choose(&name, args.source.interactive),
+    })?;
     let request = AuthUserAddRequest {
         name: name.clone(),
         password,
@@ -137,6 +152,12 @@ async fn get(args: UserGetArgs) -> Result<(), Failure> {
             details.push((role, roles::permissions(&cluster, role).await?));
         }
     }
+    let user = output::readable(name.as_bytes());
+    let role_names: Vec<String> = answer
+        .roles
+        .iter()
+        .map(|role| output::readable(role.as_bytes()))
+        .collect();
     match client.form() {
         Form::Json if args.detail => {
             let roles: Vec<Value> = details
@@ -147,11 +168,10 @@ async fn get(args: UserGetArgs) -> Result<(), Failure> {
                     json!({ "role": role, "perm": answer.get("perm").cloned().unwrap_or(json!([])) })
                 })
                 .collect();
-            let text = json!({ "user": name, "roles": roles });
-            output::print(format!("{text}\n").as_bytes());
+            output::print_json_line(&json!({ "user": name, "roles": roles }).to_string());
         }
         Form::Etcdctl(form) if args.detail => {
-            output::print(format!("User: {name}\n").as_bytes());
+            output::print(format!("User: {user}\n").as_bytes());
             for (role, answer) in &details {
                 output::print(b"\n");
                 match form {
@@ -161,11 +181,11 @@ async fn get(args: UserGetArgs) -> Result<(), Failure> {
             }
         }
         Form::Etcdctl(WriteOut::Simple) => {
-            let names: String = answer.roles.iter().map(|role| format!(" {role}")).collect();
-            output::print(format!("User: {name}\nRoles:{names}\n").as_bytes());
+            let names: String = role_names.iter().map(|role| format!(" {role}")).collect();
+            output::print(format!("User: {user}\nRoles:{names}\n").as_bytes());
         }
         _ => print(&client, &answer, || {
-            let mut text = format!("User: {name}\nRoles: {}\n", answer.roles.join(" "));
+            let mut text = format!("User: {user}\nRoles: {}\n", role_names.join(" "));
             text = text.replace("Roles: \n", "Roles: none\n");
             for (role, answer) in &details {
                 text += &format!("\n{}", roles::table(role, &answer.perm));
@@ -185,11 +205,12 @@ async fn list(args: ClientArgs) -> Result<(), Failure> {
 }
 
 async fn change_password(args: PasswdArgs) -> Result<(), Failure> {
-    let cluster = Cluster::new(&args.of.client)?;
     let name = &args.of.name;
+    let choose = || password::choose(name, args.source.interactive);
+    let (cluster, password) = with_new_password(&args.of.client, choose)?;
     let request = AuthUserChangePasswordRequest {
         name: name.clone(),
-        password: password::choose(name, args.source.interactive)?,
+        password,
         ..AuthUserChangePasswordRequest::default()
     };
     let call = async |mut auth: Auth| auth.user_change_password(request.clone()).await;

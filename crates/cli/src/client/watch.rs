@@ -42,7 +42,7 @@ async fn interactive(cluster: Cluster, client: ClientArgs) -> Result<(), Failure
             let words = txn::words(&line);
             let parsed = words.and_then(|words| txn::parse_line::<WatchLine>(&words));
             match parsed {
-                Err(why) => eprintln!("quorate: {line}: {why}"),
+                Err(why) => output::report(&format!("{line}: {why}")),
                 Ok(WatchLine::Progress) => asks_for_progress
                     .iter()
                     .for_each(|ask: &Rc<Notify>| ask.notify_one()),
@@ -53,7 +53,7 @@ async fn interactive(cluster: Cluster, client: ClientArgs) -> Result<(), Failure
                     tokio::task::spawn_local(async move {
                         let seen = async |answer: &WatchResponse| show(&watch, &client, answer).await;
                         let ended = follow_asking(&cluster, request(&watch), &ask, seen).await;
-                        eprintln!("quorate: {line}: {}", ended.message);
+                        output::report(&format!("{line}: {}", ended.message));
                     });
                 }
             }

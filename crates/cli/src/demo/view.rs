@@ -178,7 +178,7 @@ fn introduction(args: &DemoArgs, plans: &[Plan]) -> String {
         .collect();
     let endpoints = endpoints.join(",");
     let tls = Certs::of(args).map_or_else(String::new, |certs| options(&certs.of_client()));
-    let program = std::env::current_exe().map_or("quorate".to_owned(), |path| path.display().to_string());
+    let program = std::env::current_exe().map_or("quorate".to_owned(), |path| output::shell_word(&path));
     format!(
         "A cluster of {} real server processes. Data and logs: {}\n\
          Endpoints: {endpoints}\n\n\
@@ -191,7 +191,7 @@ fn introduction(args: &DemoArgs, plans: &[Plan]) -> String {
            kill -9 PID                (of any node: it is started again after {} s)\n\n\
          Ctrl-C ends it all.\n",
         args.nodes,
-        args.data_dir.display(),
+        output::readable(args.data_dir.as_os_str().as_encoded_bytes()),
         args.scheme(),
         // The peer port that one more node would have.
         args.base_port + 100 * args.nodes + 1,
@@ -207,7 +207,7 @@ fn options(tls: &TlsArgs) -> String {
         .into_iter()
         .filter_map(|(name, file)| Some((name, file.as_ref()?)));
     given
-        .map(|(name, file)| format!(" --{name} {}", file.display()))
+        .map(|(name, file)| format!(" --{name} {}", output::shell_word(file)))
         .collect()
 }
 

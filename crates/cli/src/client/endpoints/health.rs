@@ -85,12 +85,16 @@ async fn health_at(cluster: &Cluster, endpoint: &str) -> Health {
 
 /// `-w simple`, which is no table here.
 fn print_sentence(health: &Health) {
-    let (at, took) = (&health.endpoint, duration(health.took));
+    let (at, took) = (
+        output::readable(health.endpoint.as_bytes()),
+        duration(health.took),
+    );
     if health.is_healthy() {
         let text = format!("{at} is healthy: successfully committed proposal: took = {took}\n");
         output::print(text.as_bytes());
     } else {
-        eprintln!("{at} is unhealthy: failed to commit proposal: {}", health.error);
+        let error = output::readable(health.error.as_bytes());
+        eprintln!("{at} is unhealthy: failed to commit proposal: {error}");
     }
 }
 

@@ -61,7 +61,7 @@ trait EndpointAnswer: Sized {
 fn print<A: EndpointAnswer>(args: &ClientArgs, answers: &[A]) -> Result<(), Failure> {
     let list = |json: fn(&A) -> String| {
         let answers: Vec<String> = answers.iter().map(json).collect();
-        format!("[{}]\n", answers.join(","))
+        output::readable_json(&format!("[{}]\n", answers.join(",")))
     };
     let table = || (A::HEADINGS, answers.iter().map(A::row).collect());
     let text = match args.form() {

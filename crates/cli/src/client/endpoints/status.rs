@@ -102,7 +102,10 @@ impl EndpointAnswer for Status {
             for error in &status.answer.errors {
                 match alarm(error) {
                     Some(alarm) => drop(alarms.insert(alarm)),
-                    None => text += &format!("{}: {error}\n", status.host()),
+                    None => {
+                        text += &output::readable(format!("{}: {error}", status.host()).as_bytes());
+                        text.push('\n');
+                    }
                 }
             }
         }

@@ -1,5 +1,6 @@
 //! What etcdctl prints, for `--write-out`. Scripts read it, so it is the same to the byte where etcdctl has
-//! the form; where etcdctl has none, the text for people is printed. Each answer of the API knows its own
+//! the form; where etcdctl has none, the text for people is printed. The exception is control characters,
+//! which are escaped in names, and on a terminal in keys and values too. Each answer of the API knows its own
 //! forms; [`text`] and [`json`] have what they share.
 
 pub mod json;
@@ -56,11 +57,11 @@ pub fn print<A: Answer>(args: &ClientArgs, answer: &A, people: impl FnOnce() -> 
     };
     match (form, answer.table()) {
         (WriteOut::Simple, Some(table)) => lines.out = rows(&table).into_bytes(),
-        (WriteOut::Simple, None) if answer.simple(&mut lines) => {}
+        (WriteOut::Simple, None) if answer.simple(&mut lines) => return output::print_data(&lines.out),
         (WriteOut::Table, Some(table)) => lines.out = bordered(&table).into_bytes(),
         (WriteOut::Simple | WriteOut::Table, None) => lines.out = people().into_bytes(),
-        (WriteOut::Json, _) => lines.line(answer.json(args.hex)),
-        (WriteOut::Protobuf, _) => lines.out = answer.encode_to_vec(),
+        (WriteOut::Json, _) => return output::print_json_line(&answer.json(args.hex)),
+        (WriteOut::Protobuf, _) => return output::print(&answer.encode_to_vec()),
         (WriteOut::Fields, _) => {
             lines.header(answer.header());
             answer.fields(&mut lines);
@@ -69,9 +70,9 @@ pub fn print<A: Answer>(args: &ClientArgs, answer: &A, people: impl FnOnce() -> 
     output::print(&lines.out);
 }
 
-/// Prints a sentence for people and for `-w simple`.
+/// Prints a sentence for people and for `-w simple`. It is escaped, so it may contain names.
 pub fn print_done<A: Answer>(args: &ClientArgs, answer: &A, text: &str) {
-    print(args, answer, || format!("{text}\n"));
+    print(args, answer, || output::readable(text.as_bytes()) + "\n");
 }
 
 /// Like [`print_done`], where etcdctl has a sentence of its own.
@@ -368,7 +369,7 @@ fn members_with_hex_ids(answer: &MemberListResponse) -> String {
 
 /// `role get -w simple`: keys to read, then keys to write.
 pub fn role(name: &str, answer: &AuthRoleGetResponse) -> String {
-    let mut out = format!("Role {name}\n");
+    let mut out = format!("Role {}\n", output::readable(name.as_bytes()));
     for (title, other) in [("KV Read:", Type::Write), ("KV Write:", Type::Read)] {
         out += &format!("{title}\n");
         if name == "root" && answer.perm.is_empty() {
@@ -379,11 +380,11 @@ pub fn role(name: &str, answer: &AuthRoleGetResponse) -> String {
             .iter()
             .filter(|permission| permission.perm_type() != other)
         {
-            let key = String::from_utf8_lossy(&permission.key);
+            let key = output::readable(&permission.key);
             out += &match &permission.range_end[..] {
                 [] => format!("\t{key}"),
                 [0] => format!("\t[{key}, <open ended>"),
-                end => format!("\t[{key}, {})", String::from_utf8_lossy(end)),
+                end => format!("\t[{key}, {})", output::readable(end)),
             };
             if !key.is_empty() && super::keys::prefix_end(&permission.key) == permission.range_end {
                 out += &format!(" (prefix {key})");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::mvccpb::KeyValue;
 
-use crate::output::is_printable;
+use crate::output::{is_printable, readable_cells};
 
 /// Text in the making. Keys and values may be any bytes.
 #[derive(Debug, Default)]
@@ -165,11 +165,13 @@ pub type Table = (&'static [&'static str], Vec<Vec<String>>);
 
 /// `-w simple` of a table: its rows, with commas.
 pub fn rows(table: &Table) -> String {
-    table.1.iter().map(|row| row.join(", ") + "\n").collect()
+    let rows = readable_cells(&table.1);
+    rows.iter().map(|row| row.join(", ") + "\n").collect()
 }
 
 /// `-w table`: a table with borders.
 pub fn bordered((headings, rows): &Table) -> String {
+    let rows = &readable_cells(rows);
     let length = |text: &str| text.chars().count();
     let width = |(at, heading): (usize, &&str)| {
         let cells = rows.iter().map(|row| length(&row[at]));
