@@ -21,6 +21,7 @@ const PIECE: usize = 64 << 10;
 
 /// Prints the log in `dir`. It shows damage where it is, and the command then fails.
 pub fn run(dir: &Path) -> Result<(), Failure> {
+    let dir = &crate::data_dir::node_dir(dir)?;
     let failed = |error: String| Failure::refused(format!("{}: {error}", dir.display()));
     let disk = ReadOnly(dir.to_owned());
     if !disk

@@ -13,7 +13,7 @@ use crate::output;
 
 /// Runs the command.
 pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
-    let dir = &args.data_dir;
+    let dir = &crate::data_dir::node_dir(&args.data_dir)?;
     let (remains, revision) = quorate_server::recover::inspect(dir).map_err(|error| failed(dir, &error))?;
     output::print(shown(dir, &remains, revision).as_bytes());
     if args.dry_run {
