@@ -2,6 +2,7 @@
 //! would be linked with everything below it.
 
 mod bounded;
+mod certificate_forms;
 mod checkpoint;
 mod cluster;
 mod common;

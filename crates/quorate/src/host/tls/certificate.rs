@@ -3,12 +3,12 @@
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
-use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer};
-use x509_cert::Certificate;
+use rustls::pki_types::CertificateDer;
+use x509_cert::der::Decode;
 use x509_cert::der::oid::ObjectIdentifier;
-use x509_cert::der::{Decode, Encode};
 use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, SubjectAltName};
+use x509_cert::ext::pkix::{ExtendedKeyUsage, SubjectAltName};
+use x509_cert::{Certificate, Version};
 
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 const SERVERS: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
@@ -28,8 +28,9 @@ pub(super) struct Contents {
     /// It is good for servers, and for whoever connects to them.
     pub for_servers: bool,
     pub for_clients: bool,
-    /// It may sign other certificates.
-    pub is_authority: bool,
+    /// It has `serverAuth`, or is of version 3 and has no extended key usage. Version 1 and
+    /// `anyExtendedKeyUsage` are good for servers too, but are commonly issued to clients.
+    pub is_made_for_servers: bool,
 }
 
 fn parse(cert: &CertificateDer<'_>) -> Option<Certificate> {
@@ -50,12 +51,6 @@ fn host(name: &GeneralName) -> Option<String> {
     }
 }
 
-/// The public key of a certificate.
-pub(super) fn public_key(cert: &CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'static>> {
-    let key = parse(cert)?.tbs_certificate.subject_public_key_info;
-    Some(key.to_der().ok()?.into())
-}
-
 /// The common name of a certificate's subject.
 pub fn common_name(cert: &CertificateDer<'_>) -> Option<String> {
     Contents::of(cert)?.common_name
@@ -74,7 +69,10 @@ impl Contents {
             };
             purposes.as_ref().is_none_or(named)
         };
-        let constraints = cert.get::<BasicConstraints>().ok().flatten();
+        let is_made_for_servers = match &purposes {
+            Some((_, purposes)) => purposes.0.contains(&SERVERS),
+            None => cert.version == Version::V3,
+        };
         let attributes = cert.subject.0.iter().flat_map(|part| part.0.iter());
         // Of several common names Go, and so etcd, takes the last.
         let mut common = attributes.filter(|attribute| attribute.oid == COMMON_NAME);
@@ -87,7 +85,7 @@ impl Contents {
             not_after: cert.validity.not_after.to_system_time(),
             for_servers: serves(SERVERS),
             for_clients: serves(CLIENTS),
-            is_authority: constraints.is_some_and(|(_, constraints)| constraints.ca),
+            is_made_for_servers,
         })
     }
 
@@ -117,11 +115,6 @@ impl Contents {
             return Some(
                 "it is not meant for connecting to servers: request one with the purpose `clientAuth`"
                     .to_owned(),
-            );
-        }
-        if self.is_authority {
-            return Some(
-                "it is an authority's (CA:TRUE), which many refuse here: request one that is not".to_owned(),
             );
         }
         let left = self.not_after.duration_since(now).unwrap_or_default();

@@ -5,16 +5,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::ServerName;
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::{ClientHello, NoServerSessionStorage};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, Error, RootCertStore, ServerConfig, SupportedProtocolVersion};
+use rustls::{ClientConfig, Error, ServerConfig, SupportedProtocolVersion};
 
 use super::certificate::Contents;
+use super::crypto::{self, FAST_GROUPS};
 use super::files::{self, TlsError};
+use super::system;
+use super::trust::TrustStore;
 use super::verify::{Accepted, AllowedNames, Clients, Servers};
 
 /// The files and rules for TLS connections. Every field is optional. A client needs a certificate only if the
@@ -26,7 +27,8 @@ pub struct TlsOptions {
     /// The same for outgoing connections, if they use another certificate.
     pub client_identity: Option<(PathBuf, PathBuf)>,
     /// The file of the authorities that sign the other side's certificates. If it is set, clients must show a
-    /// certificate.
+    /// certificate. A certificate that is itself in the file is trusted, too. See also
+    /// [`SYSTEM_AUTHORITIES`](TlsOptions::SYSTEM_AUTHORITIES).
     pub authorities: Option<PathBuf>,
     /// The file of the revoked certificates: lists (CRLs) in PEM, or one in DER.
     pub revocation_list: Option<PathBuf>,
@@ -53,13 +55,36 @@ pub(super) type Stamp = Option<(SystemTime, u64)>;
 #[derive(Clone)]
 pub(super) struct Configs {
     /// `None`: there is no certificate to serve with.
-    pub server: Option<Arc<ServerConfig>>,
+    pub server: Option<ServerConfigs>,
     pub client: Arc<ClientConfig>,
     /// When the first certificate of this side expires.
     pub expires: Option<SystemTime>,
 }
 
+/// Of the key exchange groups that both sides have, rustls picks the strongest. That is slow to compute and
+/// costs most clients another round trip, so the slow groups are only for clients that offer no other.
+#[derive(Clone)]
+pub(super) struct ServerConfigs {
+    fast_groups: Arc<ServerConfig>,
+    all_groups: Arc<ServerConfig>,
+}
+
+impl ServerConfigs {
+    pub fn choose(self, hello: &ClientHello<'_>) -> Arc<ServerConfig> {
+        let offered = hello.named_groups().unwrap_or_default();
+        if FAST_GROUPS.iter().any(|group| offered.contains(&group.name())) {
+            self.fast_groups
+        } else {
+            self.all_groups
+        }
+    }
+}
+
 impl TlsOptions {
+    /// As [`authorities`](TlsOptions::authorities), this stands for the CAs that the operating system trusts.
+    /// The environment variables `SSL_CERT_FILE` and `SSL_CERT_DIR` override where they are read from.
+    pub const SYSTEM_AUTHORITIES: &str = "<system>";
+
     /// Options for mutual TLS, where both sides show a certificate. `cert` and `key` are the files of this
     /// side's certificate and key, `authorities` is the file of the authorities that sign all certificates.
     pub fn mutual(
@@ -81,6 +106,16 @@ impl TlsOptions {
         separate || !self.allowed_common_names.is_empty() || !self.allowed_hostnames.is_empty()
     }
 
+    /// Whether the holder of any certificate from one of the system's CAs may connect to this side.
+    pub(super) fn admits_the_public(&self) -> bool {
+        let is_restricted = !self.allowed_common_names.is_empty() || !self.allowed_hostnames.is_empty();
+        self.trusts_system() && self.identity.is_some() && !is_restricted
+    }
+
+    fn trusts_system(&self) -> bool {
+        self.authorities.as_deref() == Some(Path::new(Self::SYSTEM_AUTHORITIES))
+    }
+
     fn files(&self) -> impl Iterator<Item = &Path> {
         let pairs = self.identity.iter().chain(&self.client_identity);
         let pairs = pairs.flat_map(|(cert, key)| [cert, key]);
@@ -90,23 +125,25 @@ impl TlsOptions {
 
     /// The present state of all files.
     pub(super) fn stamps(&self) -> Vec<Stamp> {
-        let stamp = |file| {
+        let stamp = |file: &Path| {
             let found = fs::metadata(file).ok()?;
             Some((found.modified().ok()?, found.len()))
         };
-        self.files().map(stamp).collect()
+        let system = self.trusts_system().then(system::locations).unwrap_or_default();
+        let system = system.iter().map(PathBuf::as_path);
+        self.files().chain(system).map(stamp).collect()
     }
 
     /// Reads all files.
     pub(super) fn load(&self) -> Result<Configs, TlsError> {
-        let provider = Arc::new(self.provider()?);
+        let provider = self.provider()?;
         let identity = |pair: &Option<(PathBuf, PathBuf)>| {
-            let load = |(cert, key): &(PathBuf, PathBuf)| files::identity(&provider, cert, key);
+            let load = |(cert, key): &(PathBuf, PathBuf)| files::identity(cert, key);
             pair.as_ref().map(load).transpose()
         };
         let own = identity(&self.identity)?;
         let outgoing = identity(&self.client_identity)?.or_else(|| own.clone());
-        let roots = self.roots()?;
+        let trust = self.trust()?;
         let client_file = self.client_identity.as_ref();
         let expires = [
             own.as_ref()
@@ -116,25 +153,25 @@ impl TlsOptions {
                 .filter(|_| client_file.is_some())
                 .and_then(|own| check(own, client_file, false)),
         ];
-        let server = own
-            .map(|own| self.server(&provider, own, roots.clone()))
-            .transpose()?;
+        let server = |own: CertifiedKey| {
+            let fast = CryptoProvider {
+                kx_groups: FAST_GROUPS.to_vec(),
+                ..provider.clone()
+            };
+            Ok::<_, TlsError>(ServerConfigs {
+                fast_groups: Arc::new(self.server(fast, own.clone(), trust.clone())?),
+                all_groups: Arc::new(self.server(provider.clone(), own, trust.clone())?),
+            })
+        };
         Ok(Configs {
-            server: server.map(Arc::new),
-            client: Arc::new(self.client(&provider, outgoing, roots)?),
+            server: own.map(server).transpose()?,
+            client: Arc::new(self.client(provider, outgoing, trust)?),
             expires: expires.into_iter().flatten().min(),
         })
     }
 
     fn provider(&self) -> Result<CryptoProvider, TlsError> {
-        #[allow(
-            deprecated,
-            reason = "it lacks post-quantum key exchange; the provider that has it takes a minute to build"
-        )]
-        let mut provider = ring::default_provider();
-        // rustls prefers P-384, which `ring` computes slowly, and for which most clients need another round
-        // trip. Every client must know one of these (RFC 8446, section 9.1).
-        provider.kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1];
+        let mut provider = crypto::provider();
         if self.cipher_suites.is_empty() {
             return Ok(provider);
         }
@@ -185,53 +222,53 @@ impl TlsOptions {
             .collect())
     }
 
-    fn roots(&self) -> Result<Option<Arc<RootCertStore>>, TlsError> {
+    fn trust(&self) -> Result<Option<Arc<TrustStore>>, TlsError> {
         let Some(file) = &self.authorities else {
             return Ok(None);
         };
-        let mut roots = RootCertStore::empty();
-        // A system's bundle may hold some that are of no use here.
-        let (used, unusable) = roots.add_parsable_certificates(files::certificates(file)?);
-        if used == 0 {
+        let certificates = if self.trusts_system() {
+            system::certificates()
+        } else {
+            files::certificates(file)?
+        };
+        let lists = self.revocation_list.as_deref().map(files::revocation_lists);
+        let trust = TrustStore::new(certificates, lists.transpose()?.unwrap_or_default());
+        if trust.is_empty() && !self.trusts_system() {
             return Err(TlsError::Content {
                 file: file.clone(),
                 why: "holds no authority that can be used".to_owned(),
             });
         }
-        if unusable > 0 {
-            tracing::debug!(file = %file.display(), unusable, "some authorities cannot be used");
+        // A client may never make a TLS connection, but a server could admit nobody.
+        if trust.is_empty() && self.identity.is_some() {
+            let why = "no CA file is given and the system has no CA certificates: give a CA file, or set SSL_CERT_FILE";
+            return Err(TlsError::Options(why.to_owned()));
         }
-        Ok(Some(Arc::new(roots)))
+        Ok(Some(Arc::new(trust)))
     }
 
     fn server(
         &self,
-        provider: &Arc<CryptoProvider>,
+        provider: CryptoProvider,
         own: CertifiedKey,
-        roots: Option<Arc<RootCertStore>>,
+        trust: Option<Arc<TrustStore>>,
     ) -> Result<ServerConfig, TlsError> {
-        let builder = ServerConfig::builder_with_provider(provider.clone());
+        let builder = ServerConfig::builder_with_provider(Arc::new(provider));
         let builder = builder
             .with_protocol_versions(&self.versions()?)
             .map_err(unusable)?;
-        let builder = match roots {
+        let builder = match trust {
             None => builder.with_no_client_auth(),
-            Some(roots) => {
-                let mut verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
-                if let Some(file) = &self.revocation_list {
-                    verifier = verifier
-                        .with_crls(files::revocation_lists(file)?)
-                        .allow_unknown_revocation_status();
-                }
-                let verifier = verifier
-                    .build()
-                    .map_err(|error| TlsError::Options(error.to_string()))?;
-                builder.with_client_cert_verifier(Arc::new(Clients {
-                    provider: provider.clone(),
-                    verifier,
-                    names: self.allowed_names()?,
-                }))
-            }
+            Some(trust) => builder.with_client_cert_verifier(Arc::new(Clients {
+                // The names of all the system's CAs would add many kilobytes to each handshake.
+                hints: if self.trusts_system() {
+                    Vec::new()
+                } else {
+                    trust.subjects()
+                },
+                trust,
+                names: self.allowed_names()?,
+            })),
         };
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
@@ -243,32 +280,20 @@ impl TlsOptions {
 
     fn client(
         &self,
-        provider: &Arc<CryptoProvider>,
+        provider: CryptoProvider,
         own: Option<CertifiedKey>,
-        roots: Option<Arc<RootCertStore>>,
+        trust: Option<Arc<TrustStore>>,
     ) -> Result<ClientConfig, TlsError> {
-        let builder = ClientConfig::builder_with_provider(provider.clone());
+        let builder = ClientConfig::builder_with_provider(Arc::new(provider));
         let builder = builder
             .with_protocol_versions(&self.versions()?)
             .map_err(unusable)?;
-        let accepted = match roots {
-            _ if self.any_server => Accepted::Any,
-            None => Accepted::By(None),
-            Some(roots) => {
-                let mut verifier = WebPkiServerVerifier::builder_with_provider(roots, provider.clone());
-                if let Some(file) = &self.revocation_list {
-                    verifier = verifier
-                        .with_crls(files::revocation_lists(file)?)
-                        .allow_unknown_revocation_status();
-                }
-                let verifier = verifier
-                    .build()
-                    .map_err(|error| TlsError::Options(error.to_string()))?;
-                Accepted::By(Some(verifier as Arc<dyn ServerCertVerifier>))
-            }
+        let accepted = if self.any_server {
+            Accepted::Any
+        } else {
+            Accepted::By(trust.unwrap_or_default())
         };
         let verifier = Arc::new(Servers {
-            provider: provider.clone(),
             accepted,
             names: self.allowed_names()?,
         });
@@ -286,18 +311,20 @@ impl TlsOptions {
             let why = "allowed common names and allowed host names cannot be combined";
             return Err(TlsError::Options(why.to_owned()));
         }
-        let parse = |name: &String| {
-            let parsed = ServerName::try_from(name.clone());
-            parsed.map_err(|_| TlsError::Options(format!("{name:?} is no host name")))
-        };
-        Ok(AllowedNames {
+        let mut names = AllowedNames {
             common: self.allowed_common_names.clone(),
-            hosts: self
-                .allowed_hostnames
-                .iter()
-                .map(parse)
-                .collect::<Result<_, _>>()?,
-        })
+            ..AllowedNames::default()
+        };
+        for name in &self.allowed_hostnames {
+            let parent = name.strip_prefix("*.");
+            let host = ServerName::try_from(parent.unwrap_or(name).to_owned());
+            let host = host.map_err(|_| TlsError::Options(format!("{name:?} is no host name")))?;
+            match parent {
+                Some(_) => names.wildcards.push(name.clone()),
+                None => names.hosts.push(host),
+            }
+        }
+        Ok(names)
     }
 }
 

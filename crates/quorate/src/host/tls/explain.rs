@@ -2,7 +2,9 @@
 
 use std::io;
 
-use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
+use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible};
+
+use super::rejection::Rejection;
 
 /// One sentence about an error of a TLS connection. `None` if it is not a TLS error.
 pub fn explain(error: &io::Error) -> Option<String> {
@@ -15,6 +17,10 @@ pub fn explain(error: &io::Error) -> Option<String> {
         Error::AlertReceived(alert) => of_alert(*alert),
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             "the other side does not speak TLS: one of the two has http:// where the other has https://"
+                .to_owned()
+        }
+        Error::PeerIncompatible(PeerIncompatible::NoKxGroupsInCommon) => {
+            "the two sides have no key exchange group in common: enable X25519, P-256, P-384 or P-521 there"
                 .to_owned()
         }
         Error::PeerIncompatible(why) => {
@@ -35,9 +41,13 @@ fn of_certificate(why: &CertificateError) -> String {
         E::UnknownIssuer => {
             "the other side's certificate is signed by no authority that is trusted here: compare the CA files".to_owned()
         }
+        E::NotValidForNameContext { expected, presented } if presented.is_empty() => format!(
+            "the other side's certificate has no subject alternative name, and the common name does not count: reissue it for {}",
+            expected.to_str()
+        ),
         E::NotValidForNameContext { expected, presented } => format!(
             "the other side's certificate is for {}, and not for {}",
-            presented.iter().map(|name| bare(name)).collect::<Vec<_>>().join(", "),
+            presented.iter().map(|name| bare(name).escape_debug().to_string()).collect::<Vec<_>>().join(", "),
             expected.to_str()
         ),
         E::InvalidPurpose | E::InvalidPurposeContext { .. } => {
@@ -45,9 +55,21 @@ fn of_certificate(why: &CertificateError) -> String {
                 .to_owned()
         }
         E::ApplicationVerificationFailure => "the other side's certificate has none of the names that are allowed here".to_owned(),
-        other if format!("{other:?}").contains("CaUsedAsEndEntity") => {
-            "the other side's certificate is an authority's (CA:TRUE): it needs one that is not".to_owned()
+        E::BadSignature => {
+            "the other side's certificate has an invalid signature, as when two CAs have the same name: compare the CA files"
+                .to_owned()
         }
+        E::BadEncoding => "the other side's certificate is malformed, or not X.509 version 1 or 3: reissue it".to_owned(),
+        E::UnhandledCriticalExtension => {
+            "the other side's certificate has an unsupported critical extension: reissue it without that".to_owned()
+        }
+        E::UnsupportedSignatureAlgorithmContext { .. } | E::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            format!("the other side's certificate {}", Rejection::UnsupportedAlgorithm)
+        }
+        E::Other(other) => match other.0.downcast_ref::<Rejection>() {
+            Some(rejection) => format!("the other side's certificate {rejection}"),
+            None => format!("the other side's certificate is refused: {}", other.0),
+        },
         other => format!("the other side's certificate is refused: {other}"),
     }
 }
@@ -66,6 +88,8 @@ fn of_alert(alert: AlertDescription) -> String {
         AlertDescription::CertificateRevoked => "this side's certificate is revoked",
         AlertDescription::BadCertificate
         | AlertDescription::CertificateUnknown
+        | AlertDescription::UnsupportedCertificate
+        | AlertDescription::DecryptError
         | AlertDescription::AccessDenied => "it does not accept this side's certificate; its log says why",
         AlertDescription::ProtocolVersion => "it speaks other versions of TLS",
         _ => return format!("the other side ended the TLS handshake ({alert:?})"),

@@ -4,16 +4,18 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{
-    CertificateDer, CertificateRevocationListDer, PrivateKeyDer, SubjectPublicKeyInfoDer,
+    CertificateDer, CertificateRevocationListDer, PrivateKeyDer, SubjectPublicKeyInfoDer, alg_id,
 };
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SigningKey, public_key_to_spki};
 use thiserror::Error;
+use webpki::{CertRevocationList, OwnedCertRevocationList};
 
-use super::certificate;
+use super::x509::{self, Fields};
+use super::{certificate, crypto};
 
 /// Why TLS cannot be set up.
 #[derive(Debug, Error)]
@@ -92,31 +94,56 @@ pub(super) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, 
 }
 
 /// The revocation lists in a file: any number in PEM, or one in DER, as users of etcd may have it.
-pub(super) fn revocation_lists(file: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
+pub(super) fn revocation_lists(file: &Path) -> Result<Vec<CertRevocationList<'static>>, TlsError> {
     let bytes = read(file)?;
     let text = pem_text(&bytes);
     let found: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&text).collect();
     let found = found.map_err(|error| content(file, format!("a revocation list is damaged: {error}")))?;
-    match (found.is_empty(), bytes.first()) {
-        (false, _) => Ok(found),
+    let found = match (found.is_empty(), bytes.first()) {
+        (false, _) => found,
         // A sequence in DER.
-        (true, Some(0x30)) => Ok(vec![bytes.into()]),
-        (true, _) => Err(content(
-            file,
-            "holds no revocation list (-----BEGIN X509 CRL-----)",
-        )),
-    }
+        (true, Some(0x30)) => vec![bytes.into()],
+        (true, _) => {
+            return Err(content(
+                file,
+                "holds no revocation list (-----BEGIN X509 CRL-----)",
+            ));
+        }
+    };
+    let parse = |list: &CertificateRevocationListDer<'_>| {
+        OwnedCertRevocationList::from_der(list).map(Into::into).map_err(|_| {
+            let why = "a revocation list is malformed or unsupported: it must be a complete version 2 CRL with a \
+                       CRL number (for `openssl ca -gencrl`, set `crlnumber` in the configuration)";
+            content(file, why)
+        })
+    };
+    found.iter().map(parse).collect()
 }
 
-/// The public key in a file, or that of the certificate in it.
+/// The public key in a file, or that of the certificate in it. An RSA key may also be in PKCS#1.
 pub fn public_key(file: &Path) -> Result<SubjectPublicKeyInfoDer<'static>, TlsError> {
     let text = pem_text(&read(file)?);
-    if let Some(Ok(key)) = SubjectPublicKeyInfoDer::pem_slice_iter(&text).next() {
-        return Ok(key);
+    // As in etcd, the content decides the format, whatever the label says.
+    let text = ["RSA", "EC", "ECDSA"]
+        .iter()
+        .fold(String::from_utf8_lossy(&text).into_owned(), |text, kind| {
+            text.replace(&format!(" {kind} PUBLIC KEY-----"), " PUBLIC KEY-----")
+        });
+    let key = match SubjectPublicKeyInfoDer::from_pem_slice(text.as_bytes()) {
+        Ok(key) if x509::rsa_bits(&key).is_some() => Some(public_key_to_spki(&alg_id::RSA_ENCRYPTION, key)),
+        Ok(key) => Some(key),
+        Err(_) => CertificateDer::from_pem_slice(text.as_bytes())
+            .ok()
+            .and_then(|cert| Some(Fields::parse(&cert)?.public_key().to_vec().into())),
+    };
+    let key = key.ok_or_else(|| content(file, "holds no public key (-----BEGIN PUBLIC KEY-----)"))?;
+    match x509::short_rsa_bits(&key) {
+        Some(bits) => Err(content(
+            file,
+            format!("a {bits}-bit RSA key is insecure: use at least 2048 bits"),
+        )),
+        None => Ok(key),
     }
-    let certificate = CertificateDer::pem_slice_iter(&text).next().and_then(Result::ok);
-    let key = certificate.as_ref().and_then(certificate::public_key);
-    key.ok_or_else(|| content(file, "holds no public key (-----BEGIN PUBLIC KEY-----)"))
 }
 
 /// The private key in a file.
@@ -130,20 +157,27 @@ pub fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     }
     let key = PrivateKeyDer::pem_slice_iter(&text).next();
     let key = key.ok_or_else(|| content(file, "holds no private key (-----BEGIN PRIVATE KEY-----)"))?;
-    key.map_err(|error| content(file, format!("the key is damaged: {error}")))
+    let key = key.map_err(|error| content(file, format!("the key is damaged: {error}")))?;
+    // As in etcd, the content decides the format, whatever the label says.
+    Ok(PrivateKeyDer::try_from(key.secret_der().to_vec()).unwrap_or(key))
+}
+
+/// The private key in a file, ready to sign.
+pub fn signing_key(file: &Path) -> Result<Arc<dyn SigningKey>, TlsError> {
+    crypto::signing_key(&private_key(file)?).ok_or_else(|| {
+        let why = "the key is malformed or unsupported: use RSA with 2048, 3072 or 4096 bits, P-256, P-384, P-521 \
+                   or Ed25519";
+        content(file, why)
+    })
 }
 
 /// The certificate that belongs to the key, with the chain above it in order.
-pub(super) fn identity(provider: &CryptoProvider, cert: &Path, key: &Path) -> Result<CertifiedKey, TlsError> {
+pub(super) fn identity(cert: &Path, key: &Path) -> Result<CertifiedKey, TlsError> {
     let mut all = certificates(cert)?;
-    let loaded = provider.key_provider.load_private_key(private_key(key)?);
-    let loaded = loaded.map_err(|error| {
-        let why = format!("the key cannot be used ({error}): RSA needs 2048 bits or more, elliptic curves are P-256, P-384 and Ed25519");
-        content(key, why)
-    })?;
+    let loaded = signing_key(key)?;
     let belongs = |one: &CertificateDer<'static>| {
-        let pair = CertifiedKey::new(vec![one.clone()], loaded.clone());
-        pair.keys_match().is_ok()
+        let pair = Fields::parse(one).zip(loaded.public_key());
+        pair.is_some_and(|(one, key)| one.public_key() == key.as_ref())
     };
     let at = all.iter().position(belongs).ok_or_else(|| TlsError::OtherKey {
         cert: cert.to_owned(),

@@ -9,10 +9,11 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant, SystemTime};
 
 use rustls::pki_types::ServerName;
+use rustls::server::Acceptor;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio_rustls::server::TlsStream;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 use super::TlsError;
 use super::config::{Configs, Stamp, TlsOptions};
@@ -65,6 +66,9 @@ impl Tls {
             checked: Instant::now(),
             error: None,
         };
+        if options.admits_the_public() {
+            tracing::warn!("no CA file is given, so a certificate from any of the system's CAs is accepted");
+        }
         Ok(Tls {
             options,
             current: Mutex::new(current),
@@ -118,7 +122,15 @@ impl Tls {
         let handshake = || async move {
             let server = server.ok_or_else(|| io::Error::other("there is no certificate to serve with"))?;
             let mut place = unanswered.enter("");
-            let accept = TlsAcceptor::from(server).accept(stream).into_fallible();
+            let accept = async {
+                let mut acceptor = LazyConfigAcceptor::new(Acceptor::default(), stream);
+                let begun = (&mut acceptor)
+                    .await
+                    .map_err(|error| (error, acceptor.take_io()))?;
+                let config = server.choose(&begun.client_hello());
+                let accepted = begun.into_stream(config).into_fallible().await;
+                accepted.map_err(|(error, stream)| (error, Some(stream)))
+            };
             let accepted = tokio::select! {
                 biased;
                 accepted = tokio::time::timeout(TIMEOUT, accept) => accepted,
@@ -133,7 +145,9 @@ impl Tls {
                 Ok(Ok(stream)) => Ok(stream),
                 Ok(Err((error, stream))) => {
                     // The other side learns why from an alert.
-                    close(stream).await;
+                    if let Some(stream) = stream {
+                        close(stream).await;
+                    }
                     Err(error)
                 }
             }
@@ -225,6 +239,34 @@ mod tests {
             read = theirs.read(&mut hello) => hello.truncate(read.unwrap()),
         }
         hello
+    }
+
+    #[tokio::test]
+    async fn slow_key_exchange_groups_are_only_for_clients_without_a_fast_one() {
+        use rustls::NamedGroup::{X25519, secp384r1, secp521r1};
+        let dir = TempDir::new();
+        let tls = server(&dir);
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add_parsable_certificates(super::super::files::certificates(&dir.path().join("crt")).unwrap());
+        for (offered, chosen) in [
+            (&[X25519, secp384r1, secp521r1][..], X25519),
+            (&[secp384r1], secp384r1),
+            (&[secp521r1], secp521r1),
+        ] {
+            let mut provider = super::super::crypto::provider();
+            provider.kx_groups.retain(|group| offered.contains(&group.name()));
+            let config = rustls::ClientConfig::builder_with_provider(Arc::new(provider));
+            let config = config.with_safe_default_protocol_versions().unwrap();
+            let config = config.with_root_certificates(roots.clone()).with_no_client_auth();
+            let (ours, theirs) = duplex(ROOM);
+            let connect = TlsConnector::from(Arc::new(config)).connect("localhost".try_into().unwrap(), ours);
+            let (connected, accepted) = tokio::join!(connect, tls.accept(theirs));
+            let (_client, server) = (connected.unwrap(), accepted.unwrap());
+            assert_eq!(
+                server.get_ref().1.negotiated_key_exchange_group().unwrap().name(),
+                chosen
+            );
+        }
     }
 
     #[tokio::test]

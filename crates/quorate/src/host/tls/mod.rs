@@ -5,27 +5,37 @@
 //! | reading certificates, keys and revocation lists from files | `files` |
 //! | what a certificate says, and what is wrong with it | `certificate` |
 //! | the options, and the rustls configurations made from them | `config`: [`TlsOptions`] |
-//! | which certificates are accepted | `verify` |
+//! | the CAs of the operating system | `system` |
+//! | which certificates are accepted | `verify`; `trust` checks chains, with the fields that `x509` finds |
+//! | signature algorithms, keys and key exchange | `crypto` |
 //! | the handshakes, with certificates that are renewed | `handshake`: [`Tls`]; `thread` runs them |
-//! | errors of a handshake in words for operators | `explain`: [`explain`] |
+//! | errors of a handshake in words for operators | `explain`: [`explain`]; `rejection` |
 //! | connections between members | `transport`: [`TlsTransport`] |
 
 mod certificate;
 mod config;
+mod crypto;
 mod explain;
 mod files;
 mod handshake;
+mod rejection;
+mod system;
 mod thread;
 mod transport;
+mod trust;
 mod verify;
+mod x509;
 
 pub use certificate::common_name;
 pub use config::TlsOptions;
 pub use explain::explain;
 pub use files::TlsError;
 // For the server, which signs tokens.
-#[doc(hidden)]
-pub use files::{private_key, public_key};
 pub use handshake::{Handshake, Tls, close};
 pub use transport::TlsTransport;
 pub(crate) use transport::certificate_of;
+#[doc(hidden)]
+pub use {
+    crypto::verification_algorithm,
+    files::{private_key, public_key, signing_key},
+};

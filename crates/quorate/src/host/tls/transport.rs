@@ -179,11 +179,11 @@ pub(crate) fn certificate_of(stream: &dyn Stream) -> Option<Certificate> {
     let Contents {
         common_name,
         hosts,
-        for_servers,
+        is_made_for_servers,
         ..
     } = Contents::of(shown)?;
     Some(Certificate {
-        is_clients: hosts.is_empty() && !for_servers && !clients_certificates,
+        is_clients: hosts.is_empty() && !is_made_for_servers && !clients_certificates,
         common_name,
         hosts,
     })

@@ -1,44 +1,95 @@
-//! Decides which certificates of the other side are accepted: those of known authorities, with an allowed
-//! name.
+//! Decides which certificates of the other side are accepted: trusted ones with an allowed name, whose holder
+//! has the private key.
 
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use webpki::EndEntityCert;
 
 use super::certificate::Contents;
+use super::crypto::ALGORITHMS;
+use super::rejection::{self, Rejection};
+use super::trust::{Normalized, Purpose, TrustStore};
+use super::x509::{self, Fields};
 
 /// A certificate must have one of these names. If there are none, any certificate passes.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct AllowedNames {
     pub common: Vec<String>,
     pub hosts: Vec<ServerName<'static>>,
+    /// Names like `*.example.org`. As in etcd, only a certificate with that very wildcard has one.
+    pub wildcards: Vec<String>,
 }
 
 impl AllowedNames {
     fn allow(&self, cert: &CertificateDer<'_>) -> Result<(), Error> {
-        if self.common.is_empty() && self.hosts.is_empty() {
+        if self.common.is_empty() && self.hosts.is_empty() && self.wildcards.is_empty() {
             return Ok(());
         }
-        let common = Contents::of(cert).and_then(|contents| contents.common_name);
-        let parsed = ParsedCertificate::try_from(cert)?;
-        let named = common.is_some_and(|name| self.common.contains(&name))
-            || self
-                .hosts
-                .iter()
-                .any(|host| rustls::client::verify_server_name(&parsed, host).is_ok());
-        match named {
-            true => Ok(()),
-            false => Err(CertificateError::ApplicationVerificationFailure.into()),
+        let is_allowed = |name: &String| self.wildcards.iter().any(|one| one.eq_ignore_ascii_case(name));
+        let is_listed = Contents::of(cert).is_some_and(|contents| {
+            contents
+                .common_name
+                .is_some_and(|name| self.common.contains(&name))
+                || contents.hosts.iter().any(is_allowed)
+        });
+        if is_listed || self.hosts.iter().any(|host| verify_name(cert, host).is_ok()) {
+            Ok(())
+        } else {
+            Err(CertificateError::ApplicationVerificationFailure.into())
         }
     }
 }
 
-/// The methods of both verifiers that check signatures, with all algorithms of the provider.
+/// Checks that a certificate is valid for a host.
+fn verify_name(cert: &CertificateDer<'_>, host: &ServerName<'_>) -> Result<(), CertificateError> {
+    let leaf = Normalized::leaf(cert)?;
+    let verified =
+        EndEntityCert::try_from(&leaf.der).and_then(|leaf| leaf.verify_is_valid_for_subject_name(host));
+    let Err(error) = verified else { return Ok(()) };
+    // webpki ignores a wildcard with only one label after it, since `*.com` has no place on the public web.
+    if let ServerName::DnsName(host) = host
+        && let Some((_, parent)) = host.as_ref().trim_end_matches('.').split_once('.')
+        && let Some(Contents { hosts, .. }) = Contents::of(cert)
+        && let mut parents = hosts.iter().filter_map(|name| name.strip_prefix("*."))
+        && parents.any(|name| name.eq_ignore_ascii_case(parent))
+    {
+        return Ok(());
+    }
+    Err(rejection::classify(error, &[]))
+}
+
+/// The signature of rustls's functions that check a handshake signature.
+type VerifySignature = fn(
+    &[u8],
+    &CertificateDer<'_>,
+    &DigitallySignedStruct,
+    &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error>;
+
+/// Checks that the other side has the private key of its certificate.
+fn verify_signature(
+    verify: VerifySignature,
+    message: &[u8],
+    cert: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, Error> {
+    let fields = Fields::parse(cert).ok_or(CertificateError::BadEncoding)?;
+    if let Some(bits) = x509::short_rsa_bits(fields.public_key()) {
+        return Err(CertificateError::from(Rejection::ShortRsaKey(bits)).into());
+    }
+    // rustls needs only the public key, but parses the whole certificate by webpki's rules.
+    let key_only = fields
+        .as_version_3(|_| false)
+        .ok_or(CertificateError::BadEncoding)?;
+    verify(message, &key_only, signed, &ALGORITHMS)
+}
+
+/// The methods of both verifiers that check signatures.
 macro_rules! check_signatures {
     () => {
         fn verify_tls12_signature(
@@ -47,12 +98,7 @@ macro_rules! check_signatures {
             cert: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls12_signature(
-                message,
-                cert,
-                signed,
-                &self.provider.signature_verification_algorithms,
-            )
+            verify_signature(verify_tls12_signature, message, cert, signed)
         }
 
         fn verify_tls13_signature(
@@ -61,33 +107,27 @@ macro_rules! check_signatures {
             cert: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls13_signature(
-                message,
-                cert,
-                signed,
-                &self.provider.signature_verification_algorithms,
-            )
+            verify_signature(verify_tls13_signature, message, cert, signed)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.provider
-                .signature_verification_algorithms
-                .supported_schemes()
+            ALGORITHMS.supported_schemes()
         }
     };
 }
 
-/// Accepts clients whose certificate comes from a known authority and has an allowed name.
+/// Accepts clients whose certificate is trusted and has an allowed name.
 #[derive(Debug)]
 pub(super) struct Clients {
-    pub provider: Arc<CryptoProvider>,
-    pub verifier: Arc<dyn ClientCertVerifier>,
+    pub trust: Arc<TrustStore>,
+    /// The issuers that a client is told about, so that it can choose among its certificates.
+    pub hints: Vec<DistinguishedName>,
     pub names: AllowedNames,
 }
 
 impl ClientCertVerifier for Clients {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.verifier.root_hint_subjects()
+        &self.hints
     }
 
     fn verify_client_cert(
@@ -96,9 +136,9 @@ impl ClientCertVerifier for Clients {
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.verifier.verify_client_cert(cert, chain, now)?;
+        self.trust.verify(cert, chain, Purpose::Client, now)?;
         self.names.allow(cert)?;
-        Ok(verified)
+        Ok(ClientCertVerified::assertion())
     }
 
     check_signatures!();
@@ -109,14 +149,13 @@ impl ClientCertVerifier for Clients {
 pub(super) enum Accepted {
     /// Any. The connection is encrypted, and the server is not authenticated.
     Any,
-    /// Those that this verifier accepts. `None` accepts no server, since no authority is known.
-    By(Option<Arc<dyn ServerCertVerifier>>),
+    /// Those whose certificate is trusted and valid for the host.
+    By(Arc<TrustStore>),
 }
 
 /// Accepts servers whose certificate passes `accepted` and has an allowed name.
 #[derive(Debug)]
 pub(super) struct Servers {
-    pub provider: Arc<CryptoProvider>,
     pub accepted: Accepted,
     pub names: AllowedNames,
 }
@@ -127,16 +166,15 @@ impl ServerCertVerifier for Servers {
         cert: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp: &[u8],
+        _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified = match &self.accepted {
-            Accepted::Any => ServerCertVerified::assertion(),
-            Accepted::By(Some(verifier)) => verifier.verify_server_cert(cert, chain, name, ocsp, now)?,
-            Accepted::By(None) => return Err(CertificateError::UnknownIssuer.into()),
-        };
+        if let Accepted::By(trust) = &self.accepted {
+            trust.verify(cert, chain, Purpose::Server, now)?;
+            verify_name(cert, name)?;
+        }
         self.names.allow(cert)?;
-        Ok(verified)
+        Ok(ServerCertVerified::assertion())
     }
 
     check_signatures!();

@@ -1,0 +1,367 @@
+//! Decides whether a certificate is trusted, by the rules of Go's `crypto/x509`, which etcd uses.
+//!
+//! webpki builds the chain and checks signatures, validity periods, name constraints and revocation. It follows
+//! the rules of the public web, which differ from Go's in both directions:
+//!
+//! - It refuses version 1, `CA:TRUE` in a leaf, and critical certificate policies. So it gets a [`Normalized`]
+//!   copy of each certificate, while signatures are checked against the original bytes.
+//! - It takes only a name and a key from a trusted certificate. Go also checks that this certificate is valid
+//!   and may issue others, and accepts a leaf that is itself trusted. Those checks are made here.
+
+use std::cell::Cell;
+use std::ptr;
+
+use rustls::pki_types::{
+    AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm, TrustAnchor,
+    UnixTime,
+};
+use rustls::{CertificateError, DistinguishedName};
+use webpki::{
+    CertRevocationList, EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeId, KeyPurposeIdIter,
+    RevocationOptionsBuilder, UnknownStatusPolicy, VerifiedPath,
+};
+use x509_cert::der::Tag;
+
+use super::crypto::ALGORITHMS;
+use super::rejection::{self, Rejection};
+use super::x509::{self, Fields, oid};
+
+/// What a certificate is presented for.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Purpose {
+    Server,
+    Client,
+}
+
+impl Purpose {
+    /// The encoded extended key usages that allow this: its own, and `anyExtendedKeyUsage`.
+    fn usages(self) -> [&'static [u8]; 2] {
+        let own: &[u8] = match self {
+            Purpose::Server => &[0x2b, 6, 1, 5, 5, 7, 3, 1],
+            Purpose::Client => &[0x2b, 6, 1, 5, 5, 7, 3, 2],
+        };
+        [own, &[0x55, 0x1d, 37, 0]]
+    }
+
+    fn is_allowed_by(self, cert: &Fields<'_>) -> bool {
+        let allows = |usage: &&[u8]| {
+            x509::contents(Tag::ObjectIdentifier, usage).is_some_and(|usage| self.usages().contains(&usage))
+        };
+        cert.extension(oid::EXTENDED_KEY_USAGE)
+            .is_none_or(|usages| x509::elements(usages).is_some_and(|usages| usages.iter().any(allows)))
+    }
+}
+
+impl ExtendedKeyUsageValidator for Purpose {
+    fn validate(&self, usages: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
+        let usages = usages.collect::<Result<Vec<_>, _>>()?;
+        let allowed = self.usages().map(KeyPurposeId::new);
+        if usages.is_empty() || usages.iter().any(|usage| allowed.contains(usage)) {
+            return Ok(());
+        }
+        #[allow(deprecated, reason = "its successor has fields that only webpki can fill")]
+        Err(webpki::Error::RequiredEkuNotFound)
+    }
+}
+
+/// A presented certificate, and a copy in the form that webpki parses.
+pub(super) struct Normalized<'a> {
+    original: Fields<'a>,
+    pub der: CertificateDer<'static>,
+}
+
+impl<'a> Normalized<'a> {
+    /// The other side's own certificate. Whether it could also issue certificates is irrelevant.
+    pub fn leaf(cert: &'a [u8]) -> Result<Normalized<'a>, CertificateError> {
+        Normalized::new(cert, true).ok_or(CertificateError::BadEncoding)
+    }
+
+    /// A version 1 certificate has no basic constraints, and neither has its copy: webpki refuses that as an
+    /// intermediate CA.
+    fn new(cert: &'a [u8], is_leaf: bool) -> Option<Normalized<'a>> {
+        let original = Fields::parse(cert)?;
+        let is_ca_leaf = is_leaf && original.ca_constraints().is_some();
+        let der = original.as_version_3(|extension| match extension.oid {
+            oid::BASIC_CONSTRAINTS => !is_ca_leaf,
+            // Any policy is acceptable here. A critical `policyConstraints`, which would demand one, is refused.
+            oid::CERTIFICATE_POLICIES => false,
+            _ => true,
+        })?;
+        Some(Normalized { original, der })
+    }
+}
+
+/// A signature algorithm that is asked about a [`Normalized`] copy and checks the original instead.
+#[derive(Debug)]
+struct OverOriginal<'a> {
+    algorithm: &'static dyn SignatureVerificationAlgorithm,
+    /// The signed part of each copy and of its original.
+    signed: &'a [(&'a [u8], &'a [u8])],
+}
+
+impl SignatureVerificationAlgorithm for OverOriginal<'_> {
+    fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
+        let pair = self.signed.iter().find(|(copy, _)| *copy == message);
+        // Other messages are revocation lists.
+        let message = pair.map_or(message, |(_, original)| original);
+        self.algorithm.verify_signature(key, message, signature)
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.public_key_alg_id()
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.signature_alg_id()
+    }
+}
+
+/// The trusted certificates and the revocation lists.
+#[derive(Debug, Default)]
+pub(super) struct TrustStore {
+    certificates: Vec<CertificateDer<'static>>,
+    /// One for each of `certificates`, in the same order.
+    anchors: Vec<TrustAnchor<'static>>,
+    revocation_lists: Vec<CertRevocationList<'static>>,
+}
+
+impl TrustStore {
+    /// Malformed certificates are skipped, since a system's bundle may have some.
+    pub fn new(
+        certificates: Vec<CertificateDer<'static>>,
+        revocation_lists: Vec<CertRevocationList<'static>>,
+    ) -> TrustStore {
+        let mut store = TrustStore {
+            revocation_lists,
+            ..TrustStore::default()
+        };
+        for cert in certificates {
+            let anchor = Fields::parse(&cert).and_then(|_| webpki::anchor_from_trusted_cert(&cert).ok());
+            if let Some(anchor) = anchor {
+                store.anchors.push(anchor.to_owned());
+                store.certificates.push(cert);
+            } else {
+                tracing::debug!("skipping a malformed CA certificate");
+            }
+        }
+        store
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.anchors.is_empty()
+    }
+
+    /// The names of the trusted certificates.
+    pub fn subjects(&self) -> Vec<DistinguishedName> {
+        let subjects = self.anchors.iter().map(|anchor| &anchor.subject);
+        subjects
+            .map(|name| DistinguishedName::in_sequence(name))
+            .collect()
+    }
+
+    /// Checks everything about a presented certificate except its host names.
+    pub fn verify(
+        &self,
+        cert: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Result<(), CertificateError> {
+        let mut presented = vec![Normalized::leaf(cert)?];
+        presented.extend(
+            intermediates
+                .iter()
+                .filter_map(|cert| Normalized::new(cert, false)),
+        );
+        let leaf = EndEntityCert::try_from(&presented[0].der);
+        let leaf = leaf.map_err(|error| self.classify(error, &presented))?;
+        let is_trusted_itself = self.certificates.iter().any(|trusted| trusted[..] == cert[..]);
+        if is_trusted_itself {
+            check_usable(&presented[0].original, purpose, now)?;
+        } else {
+            self.verify_chain(&leaf, &presented, purpose, now)?;
+        }
+        self.check_listed(&presented, is_trusted_itself)
+    }
+
+    fn verify_chain(
+        &self,
+        leaf: &EndEntityCert<'_>,
+        presented: &[Normalized<'_>],
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Result<(), CertificateError> {
+        let signed = presented
+            .iter()
+            .map(|cert| Some((Fields::parse(&cert.der)?.signed, cert.original.signed)));
+        let signed = signed.collect::<Option<Vec<_>>>();
+        let signed = &signed.ok_or(CertificateError::BadEncoding)?;
+        let wrapped = ALGORITHMS.all.iter();
+        let wrapped: Vec<_> = wrapped
+            .map(|&algorithm| OverOriginal { algorithm, signed })
+            .collect();
+        let algorithms: Vec<_> = wrapped.iter().map(|algorithm| algorithm as _).collect();
+
+        let lists: Vec<_> = self.revocation_lists.iter().collect();
+        // The builder fails only if there are no lists.
+        let revocation = RevocationOptionsBuilder::new(&lists).ok();
+        let revocation = revocation.map(|lists| lists.with_status_policy(UnknownStatusPolicy::Allow).build());
+
+        // After a refusal webpki looks for another path, as when a file has an expired CA and its renewal.
+        let refusal = Cell::new(None);
+        let check_path = |path: &VerifiedPath<'_>| {
+            self.check_issuers(path, purpose, now).map_err(|why| {
+                refusal.set(Some(why));
+                webpki::Error::UnknownIssuer
+            })
+        };
+        let intermediates: Vec<_> = presented[1..].iter().map(|cert| cert.der.clone()).collect();
+        let verified = leaf.verify_for_usage(
+            &algorithms,
+            &self.anchors,
+            &intermediates,
+            now,
+            purpose,
+            revocation,
+            Some(&check_path),
+        );
+        verified.map(drop).map_err(|error| match refusal.take() {
+            Some(why) => why.into(),
+            None => self.classify(error, presented),
+        })
+    }
+
+    /// What Go demands of the issuers in a chain, and webpki does not.
+    fn check_issuers(
+        &self,
+        path: &VerifiedPath<'_>,
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Result<(), Rejection> {
+        let at = self
+            .anchors
+            .iter()
+            .position(|anchor| ptr::eq(anchor, path.anchor()));
+        let root = at.and_then(|at| Fields::parse(&self.certificates[at]));
+        let root = root.expect("a path ends at an anchor, and `new` has parsed each of them");
+        // Version 1 has no way to mark a CA, so being trusted suffices.
+        if !root.is_version_1 {
+            let constraints = root.ca_constraints().ok_or(Rejection::IssuerNotCa)?;
+            let depth = path.intermediate_certificates().count();
+            if constraints
+                .path_len_constraint
+                .is_some_and(|max| depth > max.into())
+            {
+                return Err(Rejection::PathTooLong);
+            }
+        }
+        let may_sign = |cert: &webpki::Cert<'_>| {
+            Fields::parse(&cert.der()).is_some_and(|cert| cert.may_sign_certificates())
+        };
+        if !root.may_sign_certificates() || !path.intermediate_certificates().all(may_sign) {
+            return Err(Rejection::IssuerNotCa);
+        }
+        check_usable(&root, purpose, now).map_err(|error| match error {
+            CertificateError::InvalidPurpose => Rejection::CaPurpose,
+            _ => Rejection::CaNotValidNow,
+        })
+    }
+
+    /// webpki never looks up a trusted certificate in the revocation lists, and etcd looks up all that are
+    /// presented. A trusted self-signed leaf has no CA to revoke it, so any list may.
+    fn check_listed(
+        &self,
+        presented: &[Normalized<'_>],
+        is_trusted_itself: bool,
+    ) -> Result<(), CertificateError> {
+        for (at, Normalized { original, .. }) in presented.iter().enumerate() {
+            let by_any_list = at == 0 && is_trusted_itself && original.issuer() == original.subject();
+            let issuer = x509::contents(Tag::Sequence, original.issuer());
+            for list in &self.revocation_lists {
+                let applies = by_any_list || issuer == Some(list.issuer());
+                if applies && !matches!(list.find_serial(original.serial()), Ok(None)) {
+                    return Err(CertificateError::Revoked);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds the cause of an error of webpki in the certificates that were involved.
+    fn classify(&self, error: webpki::Error, presented: &[Normalized<'_>]) -> CertificateError {
+        let mut involved: Vec<_> = presented.iter().map(|cert| cert.original.clone()).collect();
+        let trusted = self.certificates.iter().filter_map(|cert| Fields::parse(cert));
+        let is_issuer = |ca: &Fields<'_>| {
+            presented
+                .iter()
+                .any(|cert| cert.original.issuer() == ca.subject())
+        };
+        involved.extend(trusted.filter(is_issuer));
+        rejection::classify(error, &involved)
+    }
+}
+
+/// Checks the validity period and the extended key usage of a trusted certificate.
+fn check_usable(cert: &Fields<'_>, purpose: Purpose, now: UnixTime) -> Result<(), CertificateError> {
+    let (not_before, not_after) = cert.validity().ok_or(CertificateError::BadEncoding)?;
+    if now < not_before {
+        Err(CertificateError::NotValidYet)
+    } else if now > not_after {
+        Err(CertificateError::Expired)
+    } else if !purpose.is_allowed_by(cert) {
+        Err(CertificateError::InvalidPurpose)
+    } else {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, CustomExtension, IsCa, KeyPair};
+
+    use super::*;
+
+    /// A store, and two of its certificates that differ only in their critical policies.
+    fn certificates() -> (TrustStore, [CertificateDer<'static>; 2]) {
+        let mut params = CertificateParams::new([]).unwrap();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
+        params.distinguished_name.push(rcgen::DnType::CommonName, "leaf");
+        let key = KeyPair::generate().unwrap();
+        let plain = params.signed_by(&key, &ca).unwrap();
+        let policies = vec![0x30, 7, 0x30, 5, 6, 3, 0x2a, 3, 4];
+        let mut policies = CustomExtension::from_oid_content(&[2, 5, 29, 32], policies);
+        policies.set_criticality(true);
+        params.custom_extensions.push(policies);
+        let with_policies = params.signed_by(&key, &ca).unwrap();
+        let store = TrustStore::new(vec![ca.der().clone()], Vec::new());
+        (store, [plain.into(), with_policies.into()])
+    }
+
+    #[test]
+    fn a_signature_over_the_normalized_copy_does_not_count() {
+        let (store, [plain, with_policies]) = certificates();
+        let verify = |cert: &[u8]| store.verify(&cert.into(), &[], Purpose::Client, UnixTime::now());
+        assert_eq!((verify(&plain), verify(&with_policies)), (Ok(()), Ok(())));
+        let mut parts = x509::elements(&plain).unwrap();
+        parts[0] = Fields::parse(&with_policies).unwrap().signed;
+        let forged = x509::encode(Tag::Sequence, &parts).unwrap();
+        assert_eq!(Normalized::leaf(&forged).unwrap().der, plain);
+        assert_eq!(verify(&forged), Err(CertificateError::BadSignature));
+    }
+
+    #[test]
+    fn no_changed_or_truncated_certificate_is_accepted() {
+        let (store, [_, cert]) = certificates();
+        let verify = |cert: &[u8]| store.verify(&cert.into(), &[], Purpose::Client, UnixTime::now());
+        for at in 0..cert.len() {
+            assert!(verify(&cert[..at]).is_err(), "{at} bytes");
+            for bit in 0..8 {
+                let mut changed = cert.to_vec();
+                changed[at] ^= 1 << bit;
+                assert!(verify(&changed).is_err(), "bit {bit} of byte {at}");
+            }
+        }
+    }
+}

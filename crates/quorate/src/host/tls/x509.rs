@@ -1,0 +1,210 @@
+//! The fields of an X.509 certificate (RFC 5280, section 4.1), left in their original encoding.
+//!
+//! Verification compares and copies these fields byte for byte. Decoding a whole certificate and encoding it
+//! again would not preserve them, and would refuse certificates over fields that nobody looks at.
+
+use rustls::pki_types::{CertificateDer, UnixTime, alg_id};
+use x509_cert::der::asn1::{AnyRef, BitStringRef, UintRef};
+use x509_cert::der::{Decode, Encode, Reader, SliceReader, Tag, TagNumber, Tagged};
+use x509_cert::ext::pkix::BasicConstraints;
+use x509_cert::time::Time;
+
+/// The encoded object identifiers of extensions.
+pub(super) mod oid {
+    pub const KEY_USAGE: &[u8] = &[0x55, 0x1d, 15];
+    pub const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 17];
+    pub const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 19];
+    pub const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 30];
+    pub const CRL_DISTRIBUTION_POINTS: &[u8] = &[0x55, 0x1d, 31];
+    pub const CERTIFICATE_POLICIES: &[u8] = &[0x55, 0x1d, 32];
+    pub const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 37];
+}
+
+/// RSA keys with fewer bits are refused.
+const MIN_RSA_BITS: usize = 2048;
+
+/// The encoded field `version` of a version 3 certificate.
+const VERSION_3: &[u8] = &[0xa0, 3, 2, 1, 2];
+
+const EXTENSIONS: Tag = Tag::ContextSpecific {
+    constructed: true,
+    number: TagNumber::N3,
+};
+
+/// A certificate, split into its fields.
+#[derive(Clone, Debug)]
+pub(super) struct Fields<'a> {
+    /// The part that the issuer has signed: `tbsCertificate`.
+    pub signed: &'a [u8],
+    pub is_version_1: bool,
+    /// From the serial number to the public key.
+    required: [&'a [u8]; 6],
+    pub extensions: Vec<Extension<'a>>,
+    pub signature_algorithm: &'a [u8],
+    signature: &'a [u8],
+}
+
+/// An extension of a certificate.
+#[derive(Clone, Debug)]
+pub(super) struct Extension<'a> {
+    pub oid: &'a [u8],
+    pub critical: bool,
+    value: &'a [u8],
+    encoded: &'a [u8],
+}
+
+/// The contents of a DER value, if it has this tag.
+pub(super) fn contents(tag: Tag, der: &[u8]) -> Option<&[u8]> {
+    let any = AnyRef::from_der(der).ok()?;
+    (any.tag() == tag).then(|| any.value())
+}
+
+/// The elements of a DER sequence, each with its tag and length.
+pub(super) fn elements(sequence: &[u8]) -> Option<Vec<&[u8]>> {
+    let mut reader = SliceReader::new(contents(Tag::Sequence, sequence)?).ok()?;
+    let mut elements = Vec::new();
+    while !reader.is_finished() {
+        elements.push(reader.tlv_bytes().ok()?);
+    }
+    Some(elements)
+}
+
+/// A DER value with these contents.
+pub(super) fn encode(tag: Tag, parts: &[&[u8]]) -> Option<Vec<u8>> {
+    AnyRef::new(tag, &parts.concat()).ok()?.to_der().ok()
+}
+
+/// The size of an RSA public key in PKCS #1. `None` for anything else.
+pub(super) fn rsa_bits(key: &[u8]) -> Option<usize> {
+    let [modulus, _exponent] = elements(key)?[..] else {
+        return None;
+    };
+    let modulus = UintRef::from_der(modulus).ok()?.as_bytes();
+    Some(modulus.len() * 8 - modulus.first()?.leading_zeros() as usize)
+}
+
+/// The size of the key in a `SubjectPublicKeyInfo`, if it is an RSA key that is too short.
+pub(super) fn short_rsa_bits(public_key: &[u8]) -> Option<usize> {
+    let [algorithm, key] = elements(public_key)?[..] else {
+        return None;
+    };
+    if contents(Tag::Sequence, algorithm)? != alg_id::RSA_ENCRYPTION.as_ref() {
+        return None;
+    }
+    rsa_bits(BitStringRef::from_der(key).ok()?.as_bytes()?).filter(|bits| *bits < MIN_RSA_BITS)
+}
+
+impl<'a> Extension<'a> {
+    fn parse(encoded: &'a [u8]) -> Option<Extension<'a>> {
+        let (oid, critical, value) = match elements(encoded)?[..] {
+            [oid, value] => (oid, false, value),
+            [oid, critical, value] => (oid, bool::from_der(critical).ok()?, value),
+            _ => return None,
+        };
+        Some(Extension {
+            oid: contents(Tag::ObjectIdentifier, oid)?,
+            critical,
+            value: contents(Tag::OctetString, value)?,
+            encoded,
+        })
+    }
+}
+
+impl<'a> Fields<'a> {
+    /// `None` unless this is a well-formed certificate of version 1 or 3.
+    pub fn parse(cert: &'a [u8]) -> Option<Fields<'a>> {
+        let [signed, signature_algorithm, signature] = elements(cert)?[..] else {
+            return None;
+        };
+        let all = elements(signed)?;
+        let (is_version_1, rest) = match &all[..] {
+            [VERSION_3, rest @ ..] => (false, rest),
+            rest => (true, rest),
+        };
+        let (required, optional) = rest.split_first_chunk::<6>()?;
+        contents(Tag::Integer, required[0])?;
+        let extensions = match optional {
+            [] => Vec::new(),
+            [extensions] if !is_version_1 => elements(contents(EXTENSIONS, extensions)?)?,
+            _ => return None,
+        };
+        Some(Fields {
+            signed,
+            is_version_1,
+            required: *required,
+            extensions: extensions
+                .into_iter()
+                .map(Extension::parse)
+                .collect::<Option<_>>()?,
+            signature_algorithm,
+            signature,
+        })
+    }
+
+    /// The serial number, without tag and length.
+    pub fn serial(&self) -> &'a [u8] {
+        contents(Tag::Integer, self.required[0]).expect("`parse` has checked the serial number")
+    }
+
+    pub fn issuer(&self) -> &'a [u8] {
+        self.required[2]
+    }
+
+    pub fn subject(&self) -> &'a [u8] {
+        self.required[4]
+    }
+
+    /// The `SubjectPublicKeyInfo`.
+    pub fn public_key(&self) -> &'a [u8] {
+        self.required[5]
+    }
+
+    /// The first and the last second of validity.
+    pub fn validity(&self) -> Option<(UnixTime, UnixTime)> {
+        let [not_before, not_after] = elements(self.required[3])?[..] else {
+            return None;
+        };
+        let time = |der| Time::from_der(der).ok().map(|time| time.to_unix_duration());
+        // The parser has no dates before 1970. Go programs that set no start date write the year 1.
+        let times = [time(not_before).unwrap_or_default(), time(not_after)?];
+        Some(times.map(UnixTime::since_unix_epoch).into())
+    }
+
+    /// The value of an extension.
+    pub fn extension(&self, oid: &[u8]) -> Option<&'a [u8]> {
+        let found = self.extensions.iter().find(|extension| extension.oid == oid);
+        found.map(|extension| extension.value)
+    }
+
+    /// The basic constraints, if they say `CA:TRUE`.
+    pub fn ca_constraints(&self) -> Option<BasicConstraints> {
+        let constraints = BasicConstraints::from_der(self.extension(oid::BASIC_CONSTRAINTS)?);
+        constraints.ok().filter(|constraints| constraints.ca)
+    }
+
+    /// Whether the key usage, if there is one, includes `keyCertSign`.
+    pub fn may_sign_certificates(&self) -> bool {
+        const KEY_CERT_SIGN: usize = 5;
+        self.extension(oid::KEY_USAGE).is_none_or(|usage| {
+            BitStringRef::from_der(usage).is_ok_and(|usage| usage.bits().nth(KEY_CERT_SIGN) == Some(true))
+        })
+    }
+
+    /// Encodes the same fields as a version 3 certificate with only the extensions to `keep`. The signature
+    /// is copied, so it still belongs to [`signed`](Fields::signed).
+    pub fn as_version_3(&self, keep: impl Fn(&Extension<'_>) -> bool) -> Option<CertificateDer<'static>> {
+        let kept = self.extensions.iter().filter(|extension| keep(extension));
+        let kept: Vec<&[u8]> = kept.map(|extension| extension.encoded).collect();
+        let extensions = if kept.is_empty() {
+            Vec::new()
+        } else {
+            encode(EXTENSIONS, &[&encode(Tag::Sequence, &kept)?])?
+        };
+        let signed = encode(Tag::Sequence, &[VERSION_3, &self.required.concat(), &extensions])?;
+        encode(
+            Tag::Sequence,
+            &[&signed, self.signature_algorithm, self.signature],
+        )
+        .map(Into::into)
+    }
+}
