@@ -9,17 +9,16 @@ use std::time::{Duration, SystemTime};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-use quorate::tls::{TlsError, private_key, public_key};
+use quorate::tls::{TlsError, public_key, signing_key, verification_algorithm};
 use quorate_kv::{AuthError, Requester};
-use ring::{hmac, signature as sig};
+use ring::hmac;
 use serde_json::{Value, json};
 use thiserror::Error;
 use tokio_rustls::rustls::SignatureScheme;
-use tokio_rustls::rustls::crypto::ring::sign::any_supported_type;
-use tokio_rustls::rustls::pki_types::SubjectPublicKeyInfoDer;
+use tokio_rustls::rustls::pki_types::{SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer};
 use tokio_rustls::rustls::sign::SigningKey;
-use x509_cert::der::asn1::UintRef;
-use x509_cert::der::{Decode, Reader, SliceReader};
+use x509_cert::der::asn1::{AnyRef, UintRef};
+use x509_cert::der::{Decode, Encode, Reader, SliceReader};
 use x509_cert::spki::SubjectPublicKeyInfoRef;
 
 /// At most this many checked tokens are remembered.
@@ -44,7 +43,7 @@ pub struct JwtOptions {
 pub enum JwtError {
     /// The method does not exist or is not supported.
     #[error(
-        "unknown sign-method {0:?}: RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA, HS256, HS384 and HS512 are supported"
+        "unknown sign-method {0:?}: RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, ES512, EdDSA, HS256, HS384 and HS512 are supported"
     )]
     Method(String),
     /// There is no key.
@@ -82,7 +81,7 @@ enum Keys {
     Pair {
         private: Option<(Arc<dyn SigningKey>, SignatureScheme)>,
         public: Vec<u8>,
-        verify: &'static dyn sig::VerificationAlgorithm,
+        verify: &'static dyn SignatureVerificationAlgorithm,
         /// The length of each half of an ECDSA signature. Tokens have the two numbers side by side.
         half: Option<usize>,
     },
@@ -96,26 +95,20 @@ struct Claims {
     expires: u64,
 }
 
-/// The scheme of a method's signatures, the algorithm that checks them, and for ECDSA the length of each
-/// half.
-fn scheme(
-    method: &str,
-) -> Option<(
-    SignatureScheme,
-    &'static dyn sig::VerificationAlgorithm,
-    Option<usize>,
-)> {
+/// The scheme of a method's signatures, and for ECDSA the length of each half.
+fn scheme(method: &str) -> Option<(SignatureScheme, Option<usize>)> {
     use SignatureScheme as S;
     Some(match method {
-        "RS256" => (S::RSA_PKCS1_SHA256, &sig::RSA_PKCS1_2048_8192_SHA256, None),
-        "RS384" => (S::RSA_PKCS1_SHA384, &sig::RSA_PKCS1_2048_8192_SHA384, None),
-        "RS512" => (S::RSA_PKCS1_SHA512, &sig::RSA_PKCS1_2048_8192_SHA512, None),
-        "PS256" => (S::RSA_PSS_SHA256, &sig::RSA_PSS_2048_8192_SHA256, None),
-        "PS384" => (S::RSA_PSS_SHA384, &sig::RSA_PSS_2048_8192_SHA384, None),
-        "PS512" => (S::RSA_PSS_SHA512, &sig::RSA_PSS_2048_8192_SHA512, None),
-        "ES256" => (S::ECDSA_NISTP256_SHA256, &sig::ECDSA_P256_SHA256_FIXED, Some(32)),
-        "ES384" => (S::ECDSA_NISTP384_SHA384, &sig::ECDSA_P384_SHA384_FIXED, Some(48)),
-        "EdDSA" => (S::ED25519, &sig::ED25519, None),
+        "RS256" => (S::RSA_PKCS1_SHA256, None),
+        "RS384" => (S::RSA_PKCS1_SHA384, None),
+        "RS512" => (S::RSA_PKCS1_SHA512, None),
+        "PS256" => (S::RSA_PSS_SHA256, None),
+        "PS384" => (S::RSA_PSS_SHA384, None),
+        "PS512" => (S::RSA_PSS_SHA512, None),
+        "ES256" => (S::ECDSA_NISTP256_SHA256, Some(32)),
+        "ES384" => (S::ECDSA_NISTP384_SHA384, Some(48)),
+        "ES512" => (S::ECDSA_NISTP521_SHA512, Some(66)),
+        "EdDSA" => (S::ED25519, None),
         _ => return None,
     })
 }
@@ -138,7 +131,8 @@ impl Keys {
             })?;
             return Ok(Keys::Secret(hmac::Key::new(algorithm, &bytes)));
         }
-        let (scheme, verify, half) = scheme(method).ok_or_else(|| JwtError::Method(method.clone()))?;
+        let (scheme, half) = scheme(method).ok_or_else(|| JwtError::Method(method.clone()))?;
+        let verify = verification_algorithm(scheme).expect("TLS supports the scheme of every method");
         let wrong_kind = |file: &PathBuf| JwtError::Kind {
             file: file.clone(),
             method: method.clone(),
@@ -151,7 +145,7 @@ impl Keys {
         let mut public = given.clone();
         let mut private = None;
         if let Some(file) = &options.private_key {
-            let key = any_supported_type(&private_key(file)?).map_err(|_| wrong_kind(file))?;
+            let key = signing_key(file)?;
             key.choose_scheme(&[scheme]).ok_or_else(|| wrong_kind(file))?;
             let own = key.public_key().map(SubjectPublicKeyInfoDer::into_owned);
             if given.is_some() && own != given {
@@ -161,6 +155,10 @@ impl Keys {
         }
         let public = public.ok_or_else(no_key)?;
         let info = SubjectPublicKeyInfoRef::from_der(&public).ok();
+        let info = info.filter(|info| {
+            let kind = info.algorithm.to_der().unwrap_or_default();
+            AnyRef::from_der(&kind).is_ok_and(|kind| kind.value() == verify.public_key_alg_id().as_ref())
+        });
         let public = info.and_then(|info| info.subject_public_key.as_bytes());
         let file = options.public_key.as_ref().or(options.private_key.as_ref());
         let public = public
@@ -191,12 +189,24 @@ impl Keys {
     fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
         match self {
             Keys::Secret(key) => hmac::verify(key, message, signature).is_ok(),
-            Keys::Pair { public, verify, .. } => {
-                let key = sig::UnparsedPublicKey::new(*verify, public);
-                key.verify(message, signature).is_ok()
+            Keys::Pair {
+                public, verify, half, ..
+            } => {
+                let signature =
+                    half.map_or_else(|| Some(signature.to_vec()), |half| to_asn1(signature, half));
+                signature
+                    .is_some_and(|signature| verify.verify_signature(public, message, &signature).is_ok())
             }
         }
     }
+}
+
+/// The inverse of [`side_by_side`].
+fn to_asn1(signature: &[u8], half: usize) -> Option<Vec<u8>> {
+    let (r, s) = signature
+        .split_at_checked(half)
+        .filter(|(_, s)| s.len() == half)?;
+    [UintRef::new(r).ok()?, UintRef::new(s).ok()?].to_der().ok()
 }
 
 /// Converts an ECDSA signature from ASN.1 to its two numbers side by side, each `half` bytes long.
@@ -359,6 +369,7 @@ mod tests {
                 format!("{head}.{other}.{signature}"),
                 format!("{none}.{claims}."),
                 format!("{message}."),
+                format!("{token}AAAA"),
                 message.to_owned(),
                 String::new(),
             ] {
@@ -396,10 +407,38 @@ mod tests {
         }
     }
 
+    /// Made by `openssl`: a private key in its traditional format, then the public key.
+    const RSA_PKCS1: &str = include_str!("fixtures/rsa-pkcs1.pem");
+    const P521: &str = include_str!("fixtures/p521.pem");
+
+    #[test]
+    fn keys_in_the_formats_of_etcd_sign_and_check_tokens() {
+        let ann = Requester {
+            user: "ann".to_owned(),
+            revision: 7,
+        };
+        for (method, keys, other) in [("RS256", RSA_PKCS1, "ES512"), ("ES512", P521, "ES384")] {
+            let dir = TempDir::new();
+            std::fs::create_dir_all(&dir.0).expect("a directory");
+            let file = dir.0.join("keys.pem");
+            std::fs::write(&file, keys).expect("written");
+            let mut options = options(method);
+            (options.public_key, options.private_key) = (Some(file.clone()), Some(file));
+            let token = Jwt::new(&options).expect(method).issue(&ann).expect("a token");
+            options.private_key = None;
+            assert_eq!(Jwt::new(&options).expect(method).user(&token), Ok(ann.clone()));
+            options.method = other.to_owned();
+            assert!(
+                matches!(Jwt::new(&options), Err(JwtError::Kind { .. })),
+                "{method} as {other}"
+            );
+        }
+    }
+
     #[test]
     fn keys_that_do_not_fit_are_refused() {
         let why = |options: &JwtOptions| Jwt::new(options).expect_err("refused").to_string();
-        assert!(why(&options("ES512")).contains("unknown sign-method"));
+        assert!(why(&options("ES256K")).contains("unknown sign-method"));
         assert!(why(&options("RS256")).contains("needs priv-key"));
         let dir = TempDir::new();
         let key = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).expect("a key");
