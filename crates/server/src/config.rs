@@ -79,7 +79,8 @@ pub enum Serves {
 pub struct Port {
     /// Where.
     pub address: Address,
-    /// Whether clients must use TLS, with the certificates of [`ServerConfig::client_tls`].
+    /// Whether clients must use TLS, with the certificates of [`ServerConfig::client_tls`]. An address that is
+    /// listed both with and without TLS serves both kinds of clients.
     pub tls: bool,
     /// What is served there.
     pub serves: Serves,
@@ -238,14 +239,35 @@ impl ServerConfig {
         i64::try_from(millis.div_ceil(1000)).unwrap_or(i64::MAX).max(1)
     }
 
-    /// Everything to listen on for clients.
+    /// Everything to listen on for clients. As in etcd, entries for the same address share one socket. It is
+    /// marked with TLS if any of them is.
     pub(crate) fn ports(&self) -> Vec<Port> {
+        let mut ports: Vec<Port> = Vec::new();
+        for port in self.listed_ports() {
+            // Port 0 is a new free port each time.
+            let is_fixed = port.address.port().is_none_or(|address| address.port() != 0);
+            let is_same = |other: &&mut Port| other.address == port.address && other.serves == port.serves;
+            match ports.iter_mut().find(is_same) {
+                Some(same) if is_fixed => same.tls |= port.tls,
+                _ => ports.push(port),
+            }
+        }
+        ports
+    }
+
+    /// Whether this address is listed without TLS.
+    pub(crate) fn allows_plain(&self, address: &Address) -> bool {
+        self.listed_ports()
+            .any(|port| !port.tls && port.address == *address)
+    }
+
+    fn listed_ports(&self) -> impl Iterator<Item = Port> {
         let plain = self.listen_clients.iter().map(|address| Port {
             address: Address::Tcp(*address),
             tls: false,
             serves: Serves::Everything,
         });
-        plain.chain(self.more_ports.iter().cloned()).collect()
+        plain.chain(self.more_ports.iter().cloned())
     }
 
     /// The node's part of this.

@@ -21,7 +21,7 @@ use tonic::service::Routes;
 use crate::auth::Peer;
 use crate::authority::AnyAuthority;
 use crate::client_threads::ClientThread;
-use crate::config::Serves;
+use crate::config::{ServerConfig, Serves};
 use crate::context::Context;
 use crate::cork::{Cork, drive};
 use crate::grpc::{self, Api, slow, unary};
@@ -48,11 +48,32 @@ const WARN_AGAIN: Duration = Duration::from_secs(10);
 /// How long a client that must use TLS may take to begin.
 const FIRST_BYTE: Duration = Duration::from_secs(10);
 
-/// A socket for clients, and the certificates if they must use TLS.
+/// A socket for clients, and the certificates if they may use TLS.
 pub(crate) struct Listener {
     pub socket: Socket,
     pub tls: Option<ClientTls>,
     pub serves: Serves,
+}
+
+/// How the clients of a socket may connect.
+#[derive(Clone)]
+struct Schemes {
+    tls: Option<ClientTls>,
+    plain: bool,
+}
+
+impl Schemes {
+    fn of(listener: &Listener, config: &ServerConfig) -> Schemes {
+        let address = listener.socket.local_address().ok();
+        let both = address.filter(|address| listener.tls.is_some() && config.allows_plain(address));
+        if let Some(address) = &both {
+            tracing::warn!(%address, "clients may connect with or without TLS: those without show no certificate");
+        }
+        Schemes {
+            tls: listener.tls.clone(),
+            plain: listener.tls.is_none() || both.is_some(),
+        }
+    }
 }
 
 /// Counts as an open connection until its last clone is dropped. A WebSocket keeps a clone, since it outlives
@@ -82,6 +103,7 @@ pub(crate) async fn accept(
     connected: mpsc::Sender<()>,
     slots: Arc<Semaphore>,
 ) {
+    let schemes = Schemes::of(&listener, &threads[0].api.ctx.config);
     let mut warned: Option<Instant> = None;
     loop {
         if slots.available_permits() == 0 && warned.is_none_or(|at| at.elapsed() > WARN_AGAIN) {
@@ -115,15 +137,15 @@ pub(crate) async fn accept(
                         _guards: Arc::new(guards),
                     },
                 };
-                let (tls, stop) = (listener.tls.clone(), stop.clone());
+                let (schemes, stop) = (schemes.clone(), stop.clone());
                 if at == 0 {
-                    tokio::spawn(serve_client(stream, tls, service, stop));
+                    tokio::spawn(serve_client(stream, schemes, service, stop));
                     continue;
                 }
                 let detached = stream.detach();
                 thread.runtime.spawn(async move {
                     match detached.and_then(Detached::attach) {
-                        Ok(stream) => serve_client(stream, tls, service, stop).await,
+                        Ok(stream) => serve_client(stream, schemes, service, stop).await,
                         Err(error) => tracing::warn!(%error, "cannot serve a client connection"),
                     }
                 });
@@ -138,36 +160,48 @@ pub(crate) async fn accept(
 
 async fn serve_client(
     stream: Stream,
-    tls: Option<ClientTls>,
+    schemes: Schemes,
     mut service: ConnectionService,
     mut stop: watch::Receiver<bool>,
 ) {
-    let stream = match (stream, tls.as_ref()) {
-        (Stream::Tcp(stream), _) => stream,
-        (Stream::Unix(stream), None) => return serve_connection(stream, service, stop).await,
-        (Stream::Unix(stream), Some(tls)) => {
-            return serve_tls(stream, String::new(), tls, service, stop).await;
-        }
-    };
-    // This fails only if the connection is gone.
-    let _ = stream.set_nodelay(true);
-    let from = stream.peer_addr().ok();
-    service.peer.address = from.map(|from| from.ip());
-    service.api.remote = from;
     // Connections that send nothing must not take the slots of clients that have certificates.
-    let limit = if tls.is_some() { FIRST_BYTE } else { Duration::MAX };
+    let limit = if schemes.plain { Duration::MAX } else { FIRST_BYTE };
     let begins = tokio::select! {
         begins = tokio::time::timeout(limit, begins_with_tls(&stream)) => begins.unwrap_or_default(),
         _ = stop.wait_for(|stop| *stop) => return,
     };
-    match (begins, tls) {
-        (None, _) => {}
-        (Some(true), Some(tls)) => {
-            let from = from.map_or_else(String::new, |from| from.to_string());
+    let Some(is_tls) = begins else { return };
+    match stream {
+        Stream::Tcp(stream) => {
+            // This fails only if the connection is gone.
+            let _ = stream.set_nodelay(true);
+            let from = stream.peer_addr().ok();
+            service.peer.address = from.map(|from| from.ip());
+            service.api.remote = from;
+            serve_scheme(stream, is_tls, schemes, service, stop).await;
+        }
+        Stream::Unix(stream) => serve_scheme(stream, is_tls, schemes, service, stop).await,
+    }
+}
+
+/// Serves a client in the way that it has begun, if the socket allows that.
+async fn serve_scheme(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    is_tls: bool,
+    schemes: Schemes,
+    service: ConnectionService,
+    stop: watch::Receiver<bool>,
+) {
+    match schemes.tls {
+        Some(tls) if is_tls => {
+            let from = service
+                .api
+                .remote
+                .map_or_else(String::new, |from| from.to_string());
             serve_tls(stream, from, &tls, service, stop).await;
         }
-        (Some(false), None) => serve_connection(stream, service, stop).await,
-        (Some(_), tls) => refuse_scheme(stream, tls.is_some()).await,
+        _ if schemes.plain && !is_tls => serve_connection(stream, service, stop).await,
+        _ => refuse_scheme(stream, !is_tls).await,
     }
 }
 

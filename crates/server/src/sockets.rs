@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::UnixSocket;
-use rustix::net::sockopt;
+use rustix::net::{RecvFlags, sockopt};
+use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 use crate::config::Address;
@@ -29,7 +30,7 @@ pub(crate) enum Socket {
     Unix {
         listener: UnixListener,
         /// Removes the socket's file when it is dropped.
-        _file: UnixSocket,
+        file: UnixSocket,
     },
 }
 
@@ -46,6 +47,19 @@ pub(crate) enum Detached {
 }
 
 impl Stream {
+    /// The client's first byte, which stays unread. `None` if the client hangs up first.
+    pub async fn peek(&self) -> Option<u8> {
+        let mut first = [0];
+        let read = match self {
+            Stream::Tcp(stream) => stream.peek(&mut first).await,
+            Stream::Unix(stream) => {
+                let peek = || Ok(rustix::net::recv(stream, &mut first[..], RecvFlags::PEEK)?.0);
+                stream.async_io(Interest::READABLE, peek).await
+            }
+        };
+        (read.ok()? > 0).then_some(first[0])
+    }
+
     /// Takes the connection out of the current runtime.
     pub fn detach(self) -> io::Result<Detached> {
         match self {
@@ -77,10 +91,7 @@ impl Socket {
             Address::Unix(path) => {
                 let file = UnixSocket::bind(path)?;
                 let listener = file.listener()?;
-                Ok(Socket::Unix {
-                    listener,
-                    _file: file,
-                })
+                Ok(Socket::Unix { listener, file })
             }
         }
     }
@@ -90,6 +101,14 @@ impl Socket {
         match self {
             Socket::Tcp(listener) => listener.local_addr().map(Some),
             Socket::Unix { .. } => Ok(None),
+        }
+    }
+
+    /// The port or the file.
+    pub fn local_address(&self) -> io::Result<Address> {
+        match self {
+            Socket::Tcp(listener) => listener.local_addr().map(Address::Tcp),
+            Socket::Unix { file, .. } => Ok(Address::Unix(file.path().to_owned())),
         }
     }
 

@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use quorate::tls::{Tls, close, explain};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
+
+use crate::sockets::Stream;
 
 /// Failed handshakes are warnings at most this often. The others are logged at `debug`.
 const WARN_EVERY: Duration = Duration::from_secs(1);
@@ -56,14 +57,12 @@ impl ClientTls {
 }
 
 /// Whether a client begins with TLS. `None` if it hangs up first.
-pub(crate) async fn begins_with_tls(stream: &TcpStream) -> Option<bool> {
-    let mut first = [0];
-    let read = stream.peek(&mut first).await.ok()?;
-    (read > 0).then_some(first[0] == HANDSHAKE)
+pub(crate) async fn begins_with_tls(stream: &Stream) -> Option<bool> {
+    Some(stream.peek().await? == HANDSHAKE)
 }
 
 /// Answers a client that uses the wrong scheme, in plain HTTP. Many TLS clients show such an answer, too.
-pub(crate) async fn refuse_scheme(mut stream: TcpStream, needs_tls: bool) {
+pub(crate) async fn refuse_scheme(mut stream: impl AsyncRead + AsyncWrite + Unpin, needs_tls: bool) {
     let why = match needs_tls {
         true => "Client sent an HTTP request to an HTTPS server: this port needs https://",
         false => "Client sent an HTTPS request to an HTTP server: this port needs http://",
