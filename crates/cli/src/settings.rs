@@ -21,7 +21,7 @@ use quorate_server::backup::archive::BackupOptions;
 use quorate_server::{AuthOptions, ConsistencyChecks, Port, Retention, ids};
 
 pub use addresses::Listen;
-use addresses::{advertised, peer_addresses, ports, urls};
+use addresses::{advertised, flag_of, peer_addresses, ports, urls};
 use limits::{
     auto_compaction, backup, client_threads, keep_alive, max_concurrent_streams, max_learners,
     max_request_bytes, progress_interval, slow_request, timing,
@@ -116,6 +116,9 @@ pub enum SettingsError {
         /// What is wrong.
         error: UrlError,
     },
+    /// DNS does not name the members at the moment. The flags may be right.
+    #[error("--discovery-srv: {0}")]
+    Discovery(String),
     /// Any other error about one flag, as a sentence.
     #[error("{0}")]
     Wrong(String),
@@ -139,6 +142,13 @@ impl fmt::Display for SettingsErrors {
 }
 
 impl SettingsErrors {
+    /// Whether another start with the same flags may succeed.
+    pub fn is_transient(&self) -> bool {
+        self.0
+            .iter()
+            .all(|error| matches!(error, SettingsError::Discovery(_)))
+    }
+
     /// The value. After an error, notes that and returns the default, so that the other checks go on.
     fn or_nothing<T: Default>(&mut self, checked: Result<T>) -> T {
         checked.unwrap_or_else(|error| {
@@ -174,12 +184,12 @@ impl Settings {
         let backup = errors.or_nothing(backup(values));
         let auth = errors.or_nothing(auth::options(values));
         let consistency = errors.or_nothing(consistency::checks(values));
-        let mut tls = |side: Side, is_needed: bool| {
-            let options = side.options(values, &data_dir, is_needed);
+        let mut tls = |side: Side, needed_by: Option<&str>| {
+            let options = side.options(values, &data_dir, needed_by);
             errors.or_nothing(options.map_err(SettingsError::Wrong))
         };
-        let peer_tls = tls(Side::Peer, !listen_peers.tls.is_empty());
-        let client_tls = tls(Side::Client, ports.iter().any(|port| port.tls));
+        let peer_tls = tls(Side::Peer, listen_peers.tls.first().map(|_| "listen-peer-urls"));
+        let client_tls = tls(Side::Client, ports.iter().find(|port| port.tls).map(flag_of));
         let (Some(Founders { id, members }), []) = (founders, &errors.0[..]) else {
             return Err(errors);
         };

@@ -31,12 +31,12 @@ impl Side {
         }
     }
 
-    /// What the flags say; `None` without any. `needed`: there is an `https://` URL to listen on.
+    /// What the flags say; `None` without any. `needed_by` is a flag with an `https://` URL to listen on.
     pub fn options(
         self,
         values: &Values,
         data_dir: &Path,
-        needed: bool,
+        needed_by: Option<&str>,
     ) -> Result<Option<TlsOptions>, String> {
         let file =
             |flag: &str| Some(PathBuf::from(values.get(flag))).filter(|file| !file.as_os_str().is_empty());
@@ -54,21 +54,28 @@ impl Side {
         let mut identity = pair(cert, key)?;
         // As in etcd, files that are given come before a certificate that the server makes for itself.
         let makes_its_own = values.is_true(auto) && identity.is_none();
-        if makes_its_own && needed {
+        if makes_its_own && needed_by.is_some() {
             let dir = data_dir.join("fixtures").join(self.flag("client", "peer"));
             let hosts = hosts(values.get(self.flag("listen-client-urls", "listen-peer-urls")));
             let years = values.number("self-signed-cert-validity");
             let made = self_signed(data_dir, &dir, hosts, years);
             identity = Some(made.map_err(|error| format!("--{auto}: {}: {error}", dir.display()))?);
         }
-        if needed && identity.is_none() {
-            let urls = self.flag("listen-client-urls", "listen-peer-urls");
+        if let (Some(urls), None) = (needed_by, &identity) {
             return Err(format!(
                 "--{urls} has https://, which needs --{cert} and --{key} (or --{auto})"
             ));
         }
         let auth = self.flag("client-cert-auth", "peer-client-cert-auth");
-        if values.is_true(auth) && file(ca).is_none() {
+        // As in etcd, the system's CAs stand in for a missing file. Members always verify each other, unless
+        // they make their own certificates.
+        let verifies = match self {
+            Side::Client => values.is_true(auth),
+            Side::Peer => !makes_its_own,
+        };
+        let system = (verifies && identity.is_some()).then(|| TlsOptions::SYSTEM_AUTHORITIES.into());
+        let authorities = file(ca).or(system);
+        if values.is_true(auth) && authorities.is_none() {
             return Err(format!(
                 "--{auth} needs --{ca}: the authorities that sign the certificates"
             ));
@@ -80,7 +87,7 @@ impl Side {
         let text = |flag: &str| Some(values.get(flag).to_owned()).filter(|text| !text.is_empty());
         let mut options = TlsOptions {
             identity,
-            authorities: file(ca),
+            authorities,
             revocation_list: file(self.flag("client-crl-file", "peer-crl-file")),
             allowed_hostnames: list(self.flag("client-cert-allowed-hostname", "peer-cert-allowed-hostname")),
             min_version: text("tls-min-version"),
@@ -95,10 +102,6 @@ impl Side {
             if makes_its_own {
                 // As in etcd. No authority has signed what members make for themselves.
                 (options.any_server, options.authorities) = (true, None);
-            } else if options.identity.is_some() && options.authorities.is_none() {
-                return Err(format!(
-                    "--{cert} needs --{ca}: the authorities that sign the members' certificates"
-                ));
             }
         }
         let given = options.identity.is_some() || options.authorities.is_some() || options.any_server;

@@ -4,6 +4,7 @@ use crate::common;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use common::certs::Certs;
 use common::{Cluster, Process, Server, free_port, http_get, quorate, quorate_ok, refuses, says, wait_for};
@@ -142,8 +143,10 @@ async fn what_cannot_work_is_refused_with_the_file_and_the_remedy() {
             "cannot read missing.key",
         ),
         (
-            vec!["--auto-tls".to_owned(), "--client-cert-auth".to_owned()],
-            "--client-cert-auth needs --trusted-ca-file",
+            ["--auto-tls", "--peer-auto-tls", "--peer-client-cert-auth"]
+                .map(str::to_owned)
+                .to_vec(),
+            "--peer-client-cert-auth needs --peer-trusted-ca-file",
         ),
     ] {
         let flags = [server.flags(), std::slice::from_ref(&secure), &flags].concat();
@@ -239,6 +242,112 @@ async fn one_command_makes_the_certificates_of_a_cluster_and_another_renews_them
     assert_eq!(
         std::os::unix::fs::PermissionsExt::mode(&key.permissions()) & 0o777,
         0o600
+    );
+}
+
+#[tokio::test]
+async fn one_address_serves_clients_with_and_without_tls() {
+    let dir = common::fresh_dir("tls-both");
+    let authority = Authority::new(dir.path(), "authority");
+    let (cert, key) = authority.issue("server");
+    let mut server = Server::single(dir.path(), &[]);
+    let [both, only] = ["both", "only"].map(|name| dir.path().join(name).display().to_string());
+    let urls = [
+        server.url(),
+        server.url().replace("http:", "https:"),
+        format!("unixs://{both}"),
+        format!("unix://{both}"),
+        format!("unixs://{only}"),
+    ];
+    for flag in [
+        format!("--listen-client-urls={}", urls.join(",")),
+        format!("--cert-file={cert}"),
+        format!("--key-file={key}"),
+        format!("--trusted-ca-file={}", authority.file),
+    ] {
+        server.add_flag(&flag);
+    }
+    server.start_and_serve().await;
+    let with = ["--cacert", &authority.file, "--cert", &cert, "--key", &key];
+    for url in &urls {
+        let with = if url.contains("s://") { &with[..] } else { &[] };
+        quorate_ok(&[&["put", "k", "v", "--endpoints", url], with].concat());
+    }
+    refused(
+        &["get", "k", "--endpoints", &urls[1], "--cacert", &authority.file],
+        "certificate",
+    );
+    refused(
+        &["get", "k", "--endpoints", &format!("unix://{only}")],
+        "https://",
+    );
+    says(&server.log_text(), &["with or without TLS"]);
+}
+
+#[tokio::test]
+async fn without_a_ca_file_the_system_cas_are_trusted() {
+    let dir = common::fresh_dir("tls-system");
+    let [in_file, in_dir, other] = ["file", "dir", "other"].map(|name| {
+        let dir = dir.path().join(name);
+        fs::create_dir(&dir).expect("a directory");
+        Authority::new(&dir, name)
+    });
+    let with_system = |mut command: Command| {
+        command
+            .env("SSL_CERT_FILE", &in_file.file)
+            .env("SSL_CERT_DIR", dir.path().join("system"));
+        command
+    };
+    fs::create_dir(dir.path().join("system")).expect("a directory");
+    fs::copy(&in_dir.file, dir.path().join("system/ca.pem")).expect("a copy");
+    let (cert, key) = in_file.issue("server");
+    let mut server = Server::single(dir.path(), &["--client-cert-auth"]);
+    let [clients, peers] = [(); 2].map(|()| format!("https://127.0.0.1:{}", free_port()));
+    for flag in [
+        format!("--listen-client-urls={},{clients}", server.url()),
+        format!("--listen-peer-urls={},{peers}", server.peer_url()),
+        format!("--cert-file={cert}"),
+        format!("--key-file={key}"),
+        format!("--peer-cert-file={cert}"),
+        format!("--peer-key-file={key}"),
+    ] {
+        server.add_flag(&flag);
+    }
+    server.start_by(with_system(common::serve_command(server.flags())));
+    server.wait_until_led().await;
+    says(&server.log_text(), &["any of the system's CAs"]);
+
+    let put = |endpoint: &str, signer: Option<&Authority>| {
+        let mut command = with_system(common::without_settings(Command::new(env!(
+            "CARGO_BIN_EXE_quorate"
+        ))));
+        command.args(["put", "k", "v", "--endpoints", endpoint, "--dial-timeout", "60s"]);
+        if let Some((cert, key)) = signer.map(|signer| signer.issue("client")) {
+            command.args(["--cert", &cert, "--key", &key]);
+        }
+        command.output().expect("it runs")
+    };
+    for signer in [&in_file, &in_dir] {
+        common::ends(&put(&clients, Some(signer)), 0, &[]);
+    }
+    for endpoint in [&clients, &peers] {
+        for (signer, why) in [
+            (Some(&other), "trusts no authority"),
+            (None, "demands a certificate"),
+        ] {
+            says(&String::from_utf8_lossy(&put(endpoint, signer).stderr), &[why]);
+        }
+    }
+    // A CA file replaces the system's CAs.
+    let mut command = with_system(common::without_settings(Command::new(env!(
+        "CARGO_BIN_EXE_quorate"
+    ))));
+    let output = command
+        .args(["get", "k", "--endpoints", &clients, "--cacert", &other.file])
+        .output();
+    says(
+        &String::from_utf8_lossy(&output.expect("it runs").stderr),
+        &["signed by no authority"],
     );
 }
 

@@ -1,8 +1,9 @@
 //! Connections to endpoints: TCP or a socket in the file system, and TLS for `https://` and `unixs://`.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::{Context, Poll};
@@ -19,14 +20,6 @@ use tonic::codegen::http::uri::InvalidUri;
 use super::Failure;
 use crate::args::TlsArgs;
 
-/// Where systems keep the authorities that they trust.
-const SYSTEM_AUTHORITIES: [&str; 4] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
-
 /// Connects to the host of a URL. Reads the system's authorities for the first connection that needs them.
 #[derive(Clone, Debug)]
 pub struct Dialer {
@@ -34,6 +27,8 @@ pub struct Dialer {
     socket: Option<PathBuf>,
     options: TlsOptions,
     is_for_tls: bool,
+    /// Hosts whose certificate must be valid for another name than their own.
+    server_names: Arc<BTreeMap<String, String>>,
     tls: Arc<OnceLock<Arc<Tls>>>,
     refusal: Arc<Mutex<Option<Refusal>>>,
 }
@@ -57,10 +52,7 @@ impl Dialer {
             _ => return Err(Failure::usage("--cert and --key are only of use together")),
         };
         let authorities = given(&args.cacert);
-        let system = || {
-            let mut known = SYSTEM_AUTHORITIES.into_iter().map(Path::new);
-            known.find(|file| file.exists()).map(PathBuf::from)
-        };
+        let system = || (!args.insecure_skip_tls_verify).then(|| TlsOptions::SYSTEM_AUTHORITIES.into());
         let names_files = authorities.is_some() || identity.is_some();
         let asks_for_tls = args.insecure_skip_tls_verify || args.insecure_transport == Some(false);
         let is_for_tls = names_files || asks_for_tls;
@@ -74,6 +66,7 @@ impl Dialer {
             socket: None,
             options,
             is_for_tls,
+            server_names: Arc::default(),
             tls: Arc::default(),
             refusal: Arc::default(),
         };
@@ -81,6 +74,14 @@ impl Dialer {
             dialer.tls().map_err(|error| Failure::usage(error.to_string()))?;
         }
         Ok(dialer)
+    }
+
+    /// Verifies the certificate of each of these hosts against the given name instead of the host's own.
+    pub fn with_server_names(self, names: BTreeMap<String, String>) -> Dialer {
+        Dialer {
+            server_names: Arc::new(names),
+            ..self
+        }
     }
 
     /// The URL of an endpoint in the form that HTTP needs, and the dialer for it. HTTP has no URLs for
@@ -153,7 +154,8 @@ impl Dialer {
             return Ok(stream);
         }
         let tls = self.tls().map_err(io::Error::other)?;
-        let connected = tls.connect(host, stream).await;
+        let name = self.server_names.get(host).map_or(host, String::as_str);
+        let connected = tls.connect(name, stream).await;
         let connected = connected.map_err(|error| match (explain(&error), error.kind()) {
             (Some(why), _) => io::Error::other(why),
             (None, kind @ (ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset)) => {

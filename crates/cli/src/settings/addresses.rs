@@ -113,6 +113,15 @@ pub(super) fn ports(values: &Values, clients: &[Url]) -> Result<Vec<Port>> {
     Ok(ports)
 }
 
+/// The flag that has asked for a port.
+pub(super) fn flag_of(port: &Port) -> &'static str {
+    match port.serves {
+        Serves::Everything | Serves::Grpc => "listen-client-urls",
+        Serves::Http => "listen-client-http-urls",
+        Serves::Metrics => "listen-metrics-urls",
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::tests::*;
@@ -131,6 +140,17 @@ mod tests {
         assert_eq!((s.advertise_clients, s.members.len()), (vec![], 1));
         assert_eq!(texts(&s.members[&s.id].peer_urls), ["http://10.0.0.1:4"]);
         assert!(refusal(&["--listen-client-urls=http://[10.0.0]:1"]).contains("http://host:port"));
+    }
+
+    #[test]
+    fn a_missing_certificate_is_blamed_on_the_flag_with_https() {
+        for kind in ["client", "client-http", "metrics", "peer"] {
+            let said = refusal(&[&format!("--listen-{kind}-urls=https://127.0.0.1:1")]);
+            assert!(
+                said.contains(&format!("--listen-{kind}-urls has https://")),
+                "{said}"
+            );
+        }
     }
 
     #[test]
