@@ -81,8 +81,8 @@ pub enum Start {
     Other,
 }
 
-/// What [`run`] would do with these flags. For a founder, this also checks that the addresses for peers are
-/// free.
+/// What [`run`] would do with these flags. For a founder, this also checks that its addresses are free, and
+/// reports all problems at once.
 pub fn start_of(args: Vec<String>) -> Result<Start, Failure> {
     let values = flags_of(args)?;
     if !matches!(values.action, Action::Run) {
@@ -96,19 +96,35 @@ pub fn start_of(args: Vec<String>) -> Result<Start, Failure> {
         return Ok(Start::Member(owner));
     }
     let mut settings = settings_of(&values, false)?;
+    let mut problems = Vec::new();
     if !is_unfinished {
-        data_dir::prepare(layout, &values, &settings)?;
+        problems.extend(
+            data_dir::prepare(layout, &values, &settings)
+                .map_err(Failure::from)
+                .err(),
+        );
     }
     settings.data_dir = node_dir;
     if settings.joins {
         let text =
             "a member that joins a cluster gets its data from that: it is started with `quorate serve`";
-        return Err(Failure::usage(text));
+        problems.push(Failure::usage(text));
     }
-    certificates(&settings)?;
+    problems.extend(certificates(&settings).err());
     let peers = [&settings.listen_peers.tls[..], &settings.listen_peers.plain].concat();
-    bind(&peers)?;
-    Ok(Start::Founder(Box::new(server_config(settings, None)), peers))
+    let clients = settings.ports.iter().map(|port| &port.address);
+    for address in peers.iter().chain(clients) {
+        problems.extend(bind(std::slice::from_ref(address)).err());
+    }
+    // The first problem gives the exit code.
+    let all = problems.into_iter().reduce(|all, next| Failure {
+        message: format!("{}\n{}", all.message, next.message),
+        ..all
+    });
+    match all {
+        Some(failure) => Err(failure),
+        None => Ok(Start::Founder(Box::new(server_config(settings, None)), peers)),
+    }
 }
 
 /// Runs a server until it ends.
