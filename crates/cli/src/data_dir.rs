@@ -13,6 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate::StartError;
+use quorate_server::backup::SnapshotError;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::retry_on_intr;
 
@@ -63,6 +64,8 @@ pub enum DataDirError {
         .0.display()
     )]
     Unfinished(PathBuf),
+    #[error("the data directory holds data of etcd that cannot be converted: {0}")]
+    Convert(SnapshotError),
     #[error("the data directory {} holds data of etcd. {how}", dir.display())]
     Etcd { dir: PathBuf, how: String },
     #[error("the data directory {} holds data of several members of etcd: name one of {names}", dir.display())]
@@ -122,6 +125,7 @@ pub fn prepare(mut layout: Layout, values: &Values, settings: &Settings) -> Resu
     if values.program == Program::Etcd && matches!(layout, Layout::Flat | Layout::Etcd) {
         layout = change(dir, |layout| match layout {
             Layout::Flat => nest::begin(dir),
+            Layout::Etcd => convert::begin(dir, values),
             other => Ok(other),
         })?;
     }

@@ -19,6 +19,7 @@ mod mistakes;
 mod moved;
 mod packaging;
 mod recover;
+mod runbooks;
 mod setups;
 mod snapshots;
 mod starting;

@@ -6,11 +6,49 @@
 //! The new files are written to `member/quorate.new`. Moving etcd's `snap` into that directory commits the
 //! conversion: before, the next start begins again, and after, it completes the renames. etcd's files are kept.
 
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use quorate_server::ServerConfig;
+use quorate_server::backup::{Bump, Snapshot};
 
 use super::DataDirError;
 use super::layout::{CONVERTED, CONVERTING, Layout, MEMBER, NODE, exists};
 use super::steps::Step;
+use crate::flags::Values;
+
+/// Converts an `Etcd` directory. It stays as it is if etcd has run on it.
+pub fn begin(dir: &Path, values: &Values) -> Result<Layout, DataDirError> {
+    let member = dir.join(MEMBER);
+    let has_log = exists(&member.join("wal"))?;
+    let wal_dir = Some(PathBuf::from(values.get("wal-dir")));
+    let wal_dir = wal_dir.filter(|wal_dir| !has_log && !wal_dir.as_os_str().is_empty());
+    // The source locks etcd's database until the end of this function.
+    let mut source = Snapshot::of_data_dir(dir, wal_dir.as_deref()).map_err(DataDirError::Convert)?;
+    let Some((id, cluster, members)) = source.unstarted_cluster() else {
+        return Ok(Layout::Etcd);
+    };
+    tracing::info!(
+        members = members.len(),
+        "converting a snapshot that etcd's tools have restored"
+    );
+    let converting = member.join(CONVERTING);
+    if exists(&converting)? {
+        fs::remove_dir_all(&converting).map_err(DataDirError::io("remove", &converting))?;
+    }
+    let mut config = ServerConfig::new(id, cluster, members, converting);
+    // etcd does not record the token. The ids that it has computed from it are kept.
+    config.token = Some(values.get("initial-cluster-token").to_owned());
+    let restored = source.restore(&config, Bump::default());
+    let revision = restored.map_err(DataDirError::Convert)?.revision;
+    resume(dir)?;
+    tracing::info!(
+        revision,
+        etcd_files = %member.join(NODE).join(CONVERTED).display(),
+        "converted the restored snapshot; etcd's files are no longer needed and may be deleted"
+    );
+    Ok(Layout::Nested)
+}
 
 /// Puts the converted files in the place of etcd's.
 pub fn resume(dir: &Path) -> Result<Layout, DataDirError> {
@@ -35,8 +73,6 @@ fn steps(dir: &Path) -> Result<Vec<Step>, DataDirError> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use quorate_testkit::TempDir;
 
     use super::*;

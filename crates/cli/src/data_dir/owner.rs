@@ -36,15 +36,22 @@ pub fn reconcile(
         }
         settings.token.clone_from(token);
     }
-    // If the flags list the recorded name, this is the directory of another member.
     let is_listed = settings.members.values().any(|member| member.name == owner.name);
     let is_alone = settings.members.len() == 1;
-    if is_listed || !(as_etcd || is_alone && owner.name == UNNAMED) {
+    let is_forced = values.is_true("force-new-cluster");
+    // If the flags list the recorded name, this is the directory of another member. That is a mistake, unless
+    // a new cluster is forced from a copy of it.
+    let may_rename = if as_etcd {
+        !is_listed || is_forced
+    } else {
+        is_alone && owner.name == UNNAMED
+    };
+    if owner.name == settings.name || !may_rename {
         return Ok(());
     }
     quorate::rename_owner(node_dir, &settings.name)?;
     tracing::warn!(from = owner.name, to = settings.name, "renamed this member");
-    if !is_alone {
+    if !is_alone && owner.name == UNNAMED {
         tracing::warn!(
             "the members are those in the data directory, not those in --initial-cluster: a snapshot that was \
              restored without --name and --initial-cluster is a cluster of one member"
