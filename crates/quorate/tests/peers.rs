@@ -196,6 +196,77 @@ async fn each_mismatch_is_refused_with_its_reason() {
     cluster.stop_all().await;
 }
 
+/// What the first release sends at feature level 1, from one member to another in its first start.
+fn version1_greeting(features: u8, from: u64, to: u64) -> Vec<u8> {
+    let numbers = [CLUSTER, from, to, 1].map(u64::to_le_bytes).concat();
+    [
+        b"quorate\x01",
+        &[1, 0, 0, 0, features, 0, 0, 0][..],
+        &numbers,
+        &[0],
+    ]
+    .concat()
+}
+
+/// Starts member 1 of two at feature level 1. The test plays member 2 on the returned listener.
+async fn beside_the_first_release() -> (Cluster, TcpListener) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut cluster = Cluster::prepare(2);
+    let address = listener.local_addr().unwrap().to_string();
+    cluster.addresses.insert(NodeId(2), address);
+    cluster.adjust = |config| config.features = 1;
+    cluster.start_member(1).await;
+    (cluster, listener)
+}
+
+#[tokio::test]
+async fn a_member_works_with_the_first_release_at_feature_level_1() {
+    let (cluster, listener) = beside_the_first_release().await;
+    let (mut refused, _) = answer(&listener).await;
+    let refusal = Answer::Refused {
+        verdict: Verdict::Protocol,
+        why: "this node speaks 1 to 1".to_owned(),
+    };
+    refused.write_all(&refusal.encode()).await.unwrap();
+    let (mut outgoing, _) = within(listener.accept()).await.unwrap();
+    let mut greeting = [0; HELLO_LEN];
+    within(outgoing.read_exact(&mut greeting)).await.unwrap();
+    assert_eq!(greeting[..], version1_greeting(2, 1, 2));
+    outgoing.write_all(&Answer::Accepted.encode()).await.unwrap();
+
+    let (mut incoming, answer) = greet_with(cluster.address(1), &version1_greeting(1, 2, 1)).await;
+    assert_eq!(answer, Answer::Accepted);
+    // A heartbeat in version 1: term 7, commit index 0, round 1.
+    let body = [&[0, 1, 22][..], &[7_u64, 0, 1].map(u64::to_le_bytes).concat()].concat();
+    let crc = crc32c::crc32c(&body).to_le_bytes();
+    let frame = [&[body.len() as u8, 0, 0, 0][..], &crc, &body].concat();
+    incoming.write_all(&frame).await.unwrap();
+    status_when(cluster.handle(1), |now| now.term.0 == 7).await;
+    status_when(cluster.handle(1), |now| now.peers[&NodeId(2)].connected).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn protocol_1_does_not_bypass_the_check_of_data_directories() {
+    let (cluster, _listener) = beside_the_first_release().await;
+    let address = cluster.address(1);
+    let upgraded = Hello {
+        features: 1,
+        from: NodeId(2),
+        ..guest()
+    };
+    let step = "Set `Config::features` to 2";
+    refused_for(address, &upgraded.encode_version1(), Verdict::Protocol, step).await;
+    accepted(address, &upgraded).await;
+    refused_for(address, &version1_greeting(1, 2, 1), Verdict::Protocol, step).await;
+    cluster.stop_all().await;
+
+    let cluster = Cluster::start(1).await;
+    let greeting = version1_greeting(1, 2, 1);
+    refused_for(cluster.address(1), &greeting, Verdict::Retry, "features of level").await;
+    cluster.stop_all().await;
+}
+
 /// A later release may share one connection among several groups.
 #[tokio::test]
 async fn frames_of_another_group_are_counted_and_do_not_end_the_connection() {

@@ -147,8 +147,7 @@ impl Hello {
         Ok(match first.len() {
             0 => 1,
             1..HELLO_LEN => HELLO_LEN,
-            // The first release tries protocol 1 when 2 is refused. That greeting ends here, and is refused
-            // too.
+            // A greeting of protocol 1 ends here.
             _ if protocol(first) < PROTOCOL => HELLO_LEN,
             len if len < HELLO_LEN + LENGTH => HELLO_LEN + LENGTH,
             _ => match u32::from_le_bytes([0, 1, 2, 3].map(|at| first[HELLO_LEN + at])) as usize {

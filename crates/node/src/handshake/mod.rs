@@ -4,7 +4,8 @@
 //! owns the connection.
 //!
 //! The dialler sends a [`Hello`], the listener an [`Answer`]. Later versions must keep how both begin, so
-//! that members of different releases can at least refuse each other with a reason.
+//! that members of different releases can at least refuse each other with a reason. The first release speaks
+//! an older version at feature level 1, see [`Hello::decode_version1`].
 //!
 //! A node that is no member yet sends an *inquiry* ([`Hello::inquiry`]). It is told the membership, and the
 //! connection ends.
@@ -15,6 +16,7 @@ mod founding;
 mod gathering;
 mod hello;
 mod refusal;
+mod version1;
 
 pub use answer::{ANSWER_HEAD, Answer, Verdict, Welcome, answer_len};
 pub use certificate::Certificate;

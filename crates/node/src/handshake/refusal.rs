@@ -17,7 +17,7 @@ pub enum Refusal {
     NotAPeer,
     /// The two programs speak different protocols.
     #[error(
-        "the peer speaks protocol version {theirs}, this node speaks {PROTOCOL}: bring both to compatible releases"
+        "the peer speaks protocol version {theirs}, this node speaks {PROTOCOL}: {}", protocol_remedy(.theirs)
     )]
     Protocol {
         /// The dialler's version.
@@ -193,6 +193,16 @@ pub enum Older {
         /// Before.
         seen: Index,
     },
+}
+
+fn protocol_remedy(theirs: &u32) -> &'static str {
+    match theirs {
+        1 => {
+            "version 1 is accepted only from a member that has never spoken version 2. Set `Config::features` \
+             to 2 on the peer, or upgrade it"
+        }
+        _ => "bring both to compatible releases",
+    }
 }
 
 fn leases(timeout: &Option<u32>) -> String {

@@ -192,7 +192,8 @@ impl Dialer {
     }
 
     fn up(&self, address: &str) {
-        tracing::info!(peer = %format_args!("{:x}", self.peer.0), %address, "peer is connected");
+        // These are etcd's words: start scripts wait for them.
+        tracing::info!(peer = %format_args!("{:x}", self.peer.0), %address, "established TCP streaming connection with remote peer");
         self.metrics.connects.add(1);
         self.metrics.connected.set(1);
         self.connected_at.set(Some(address.to_owned()));
@@ -387,22 +388,14 @@ impl Greeter {
     async fn greet(&self, address: &str) -> Result<Connection, Failed> {
         let (links, myself) = (&self.shared.links, &self.shared.myself);
         let hello = links.greeting(myself, self.peer, self.lane);
-        let greeting = async {
-            let connecting = self.shared.transport.connect(address);
-            let mut stream = connecting.await.map_err(|error| match error.kind() {
-                ErrorKind::ConnectionRefused => Failed::Nobody(error.to_string()),
-                _ => Failed::Now(error.to_string()),
-            })?;
-            self.answered.store(true, Ordering::Relaxed);
-            let _one = timeout(GREETING_LIMIT, self.greeting.lock()).await;
-            let answer = exchange(&mut stream, &hello).await.map_err(Failed::Now)?;
-            Ok((stream, answer))
-        };
-        let (stream, answer) = match timeout(TIMEOUT, greeting).await {
-            Ok(Ok(answered)) => answered,
-            Ok(Err(failed)) => return Err(failed),
-            Err(_) => return Err(Failed::Now("no answer".to_owned())),
-        };
+        let (mut stream, mut answer) = self.send(address, &hello.encode()).await?;
+        // The first release accepts only protocol 1 at feature level 1.
+        if refuses_protocol(&answer) {
+            let older = self.send(address, &hello.encode_version1()).await?;
+            if !refuses_protocol(&older.1) {
+                (stream, answer) = older;
+            }
+        }
         match answer {
             Answer::Accepted => Ok(Connection {
                 stream,
@@ -416,6 +409,33 @@ impl Greeter {
             Answer::Welcome(_) => Err(Failed::Now("it answers another question".to_owned())),
         }
     }
+
+    /// Connects, sends a greeting and reads the answer.
+    async fn send(&self, address: &str, greeting: &[u8]) -> Result<(Box<dyn Stream>, Answer), Failed> {
+        let answered = async {
+            let connecting = self.shared.transport.connect(address);
+            let mut stream = connecting.await.map_err(|error| match error.kind() {
+                ErrorKind::ConnectionRefused => Failed::Nobody(error.to_string()),
+                _ => Failed::Now(error.to_string()),
+            })?;
+            self.answered.store(true, Ordering::Relaxed);
+            let _one = timeout(GREETING_LIMIT, self.greeting.lock()).await;
+            let answer = exchange(&mut stream, greeting).await.map_err(Failed::Now)?;
+            Ok((stream, answer))
+        };
+        let answered = timeout(TIMEOUT, answered).await;
+        answered.unwrap_or_else(|_| Err(Failed::Now("no answer".to_owned())))
+    }
+}
+
+fn refuses_protocol(answer: &Answer) -> bool {
+    matches!(
+        answer,
+        Answer::Refused {
+            verdict: Verdict::Protocol,
+            ..
+        }
+    )
 }
 
 #[cfg(test)]

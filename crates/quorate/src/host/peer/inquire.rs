@@ -30,7 +30,7 @@ pub(crate) async fn inquire(
     let asking = async {
         let connecting = transport.connect(address);
         let mut stream = connecting.await.map_err(|error| error.to_string())?;
-        match exchange(&mut stream, &Hello::inquiry(features, own)).await? {
+        match exchange(&mut stream, &Hello::inquiry(features, own).encode()).await? {
             Answer::Welcome(welcome) => Ok(welcome),
             Answer::Refused { why, .. } => Err(format!("refused: {why}")),
             Answer::Accepted => Err("it takes this node for a member".to_owned()),
@@ -54,12 +54,12 @@ pub(super) fn why_gone(error: &io::Error, hung_up: &str) -> String {
 /// Sends a greeting and reads the answer.
 pub(super) async fn exchange(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    hello: &Hello,
+    greeting: &[u8],
 ) -> Result<Answer, String> {
     let hung_up = |error| why_gone(&error, "it hung up on the greeting");
     // The listener may refuse the greeting before it has read all of it. Its answer says more than a failed
     // write.
-    let _ = stream.write_all(&hello.encode()).await;
+    let _ = stream.write_all(greeting).await;
     let _ = stream.flush().await;
     let mut head = [0; ANSWER_HEAD];
     stream.read_exact(&mut head).await.map_err(hung_up)?;

@@ -333,7 +333,10 @@ async fn read_greeting(stream: &mut Box<dyn Stream>) -> io::Result<Result<Hello,
     let mut bytes = Vec::new();
     loop {
         let needs = match Hello::needs(&bytes) {
-            Ok(needs) if needs == bytes.len() => return Ok(Hello::decode(Bytes::from(bytes))),
+            Ok(needs) if needs == bytes.len() => {
+                let bytes = Bytes::from(bytes);
+                return Ok(Hello::decode_version1(&bytes).map_or_else(|| Hello::decode(bytes), Ok));
+            }
             Ok(needs) => needs,
             Err(refusal) => return Ok(Err(refusal)),
         };

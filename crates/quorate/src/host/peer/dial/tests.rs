@@ -117,13 +117,13 @@ fn bench(address: String) -> Bench {
 }
 
 /// Accepts a connection and reads its greeting.
-async fn accept(listener: &TcpListener) -> (TcpStream, Hello) {
+async fn accept(listener: &TcpListener) -> (TcpStream, Vec<u8>) {
     let (mut stream, _) = listener.accept().await.unwrap();
     let mut bytes = Vec::new();
     loop {
         let needs = Hello::needs(&bytes).unwrap();
         if needs == bytes.len() {
-            return (stream, Hello::decode(bytes.into()).unwrap());
+            return (stream, bytes);
         }
         let have = bytes.len();
         bytes.resize(needs, 0);
@@ -179,7 +179,9 @@ async fn only_a_final_refusal_ends_the_node() {
     for end in [wiped, removed] {
         let (listener, address) = listen().await;
         let mut bench = bench(address);
-        for refusal in [Refusal::NotRecorded, Refusal::Protocol { theirs: 2 }, end] {
+        // The dialer tries two protocol versions.
+        let protocols = [2, 1].map(|theirs| Refusal::Protocol { theirs });
+        for refusal in [Refusal::NotRecorded, protocols[0], protocols[1], end] {
             let (mut stream, _) = accept(&listener).await;
             stream.write_all(&Answer::from(&refusal).encode()).await.unwrap();
         }
