@@ -5,6 +5,9 @@
 
 use crate::common;
 
+use std::fs::File;
+use std::io::Write;
+
 use common::small_disk::SmallDisk;
 use common::{Server, fresh_dir, single, wait_for};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -12,7 +15,7 @@ use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{
     AlarmRequest, CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest,
 };
-use quorate_testkit::TempDir;
+use quorate_testkit::{Random, TempDir};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -152,6 +155,39 @@ async fn a_full_disk_takes_writes_again_after_deletions() {
         defragment(&server).await;
         writes_again(&server, 0).await;
     }
+}
+
+/// With compression or copy-on-write, the zeros of a log segment would hold no space for its frames.
+#[tokio::test]
+async fn the_log_has_its_space_when_another_program_fills_a_compressing_file_system() {
+    let dir = fresh_dir("btrfs");
+    let Some(disk) = SmallDisk::mount_btrfs(&dir.path().join("disk"), 250 << 20) else {
+        return;
+    };
+    let mut server = Server::single(&disk.0, &[]);
+    server.log = dir.path().join("n1.log");
+    server.start_and_serve().await;
+
+    let mut random = Random(1);
+    let noise = random.bytes(128 << 10);
+    let mut other = File::create(disk.0.join("other")).expect("a file");
+    for length in [noise.len(), 4096] {
+        while other.write_all(&noise[..length]).is_ok() {}
+        other.sync_all().expect("what was written has its space");
+    }
+
+    // Deletions are logged even under the NOSPACE alarm.
+    let mut kv = server.kv().await;
+    for _ in 0..100 {
+        let delete = DeleteRangeRequest {
+            key: random.bytes(20_000),
+            ..DeleteRangeRequest::default()
+        };
+        let deleted = kv.delete_range(delete).await;
+        assert!(deleted.is_ok(), "{deleted:?}: {}", server.log_text());
+    }
+    server.kill();
+    server.start_and_serve().await;
 }
 
 #[tokio::test]

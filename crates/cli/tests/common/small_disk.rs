@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-/// A tmpfs that is unmounted at the end.
+/// A file system that is unmounted at the end.
 pub struct SmallDisk(pub PathBuf);
 
 impl SmallDisk {
@@ -25,7 +25,23 @@ impl SmallDisk {
         None
     }
 
-    /// Gives it another size.
+    /// Mounts a btrfs with compression at `at`, from an image beside it. Returns `None` without root,
+    /// `mkfs.btrfs` or support in the kernel.
+    pub fn mount_btrfs(at: &Path, bytes: u64) -> Option<SmallDisk> {
+        std::fs::create_dir_all(at).expect("a directory");
+        let image = at.with_extension("image");
+        let file = std::fs::File::create(&image).expect("an image");
+        file.set_len(bytes).expect("a sparse file");
+        let made = Command::new("mkfs.btrfs").arg(&image).output();
+        let args = ["-o", "loop,compress=zstd", image.to_str().expect("text")];
+        if made.is_ok_and(|made| made.status.success()) && mount(&args, at).status.success() {
+            return Some(SmallDisk(at.to_owned()));
+        }
+        println!("skipped: btrfs cannot be created or mounted here");
+        None
+    }
+
+    /// Gives a tmpfs another size.
     pub fn resize(&self, size: &str) {
         let resized = mount(&["-o", &format!("remount,size={size}")], &self.0);
         assert!(resized.status.success(), "{resized:?}");

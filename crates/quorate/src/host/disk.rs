@@ -10,6 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_base::{Disk, DiskFile};
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, openat, renameat, statat, unlinkat};
 
 /// The unit of [`MetadataExt::blocks`], whatever the file system's own block size is.
 const STAT_BLOCK: u64 = 512;
@@ -21,7 +22,8 @@ const MAX_PARTS: usize = 1024;
 const RELEASED_AT_ONCE: u64 = 1 << 20;
 const RELEASE_PAUSE: Duration = Duration::from_millis(5);
 
-/// A directory of the file system as a [`Disk`].
+/// A directory of the file system as a [`Disk`]. On btrfs it creates files with the attribute `C`
+/// (`chattr`), so that they are overwritten in place and not compressed.
 #[derive(Debug)]
 pub struct DirDisk {
     dir: PathBuf,
@@ -52,6 +54,10 @@ pub(crate) fn open_private(path: &Path, create: bool) -> io::Result<File> {
         .truncate(false)
         .mode(0o600)
         .open(path)?;
+    make_private(file)
+}
+
+fn make_private(file: File) -> io::Result<File> {
     // Earlier releases left the mode to the umask. This changes nothing if another user owns the file, or if
     // the file system has no modes.
     let mode = file.metadata()?.mode();
@@ -59,6 +65,24 @@ pub(crate) fn open_private(path: &Path, create: bool) -> io::Result<File> {
         let _ = file.set_permissions(Permissions::from_mode(mode & 0o700));
     }
     Ok(file)
+}
+
+/// Turns off copy-on-write and compression for an empty file on btrfs. The log and the store take space in
+/// advance and overwrite it later. With copy-on-write that overwrite needs new space, and fails on a full
+/// disk.
+#[cfg(target_os = "linux")]
+fn disable_copy_on_write(file: &File) -> io::Result<()> {
+    use rustix::fs::{IFlags, fstatfs, ioctl_getflags, ioctl_setflags};
+    const BTRFS_MAGIC: u32 = 0x9123_683e;
+    // The type of the field differs between targets.
+    let is_btrfs = fstatfs(file)?.f_type as u32 == BTRFS_MAGIC;
+    if is_btrfs && file.metadata()?.len() == 0 {
+        let flags = ioctl_getflags(file)?;
+        if !flags.contains(IFlags::NOCOW) {
+            ioctl_setflags(file, (flags - IFlags::COMPRESSED) | IFlags::NOCOW)?;
+        }
+    }
+    Ok(())
 }
 
 impl DirDisk {
@@ -90,34 +114,52 @@ impl DirDisk {
     pub fn dir(&self) -> &Path {
         &self.dir
     }
-
-    fn path(&self, name: &str) -> io::Result<PathBuf> {
-        let plain = !name.is_empty() && name != "." && name != ".." && !name.contains(['/', '\0']);
-        if !plain {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidInput,
-                format!("{name:?} is not a plain file name"),
-            ));
-        }
-        Ok(self.dir.join(name))
-    }
 }
 
+/// Refuses a name that could lead out of the directory.
+fn plain(name: &str) -> io::Result<&str> {
+    if name.is_empty() || name == "." || name == ".." || name.contains(['/', '\0']) {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!("{name:?} is not a plain file name"),
+        ));
+    }
+    Ok(name)
+}
+
+/// Names are resolved against the open directory, not its path: an operator may put another directory at that
+/// path while the node still runs.
 impl Disk for DirDisk {
     fn open(&self, name: &str, create: bool) -> io::Result<Arc<dyn DiskFile>> {
-        let file = open_private(&self.path(name)?, create)?;
+        let name = plain(name)?;
+        let mut flags = OFlags::RDWR | OFlags::CLOEXEC;
+        flags.set(OFlags::CREATE, create);
+        let mode = Mode::RUSR | Mode::WUSR;
+        let file = rustix::io::retry_on_intr(|| openat(&self.handle, name, flags, mode))?;
+        let file = make_private(file.into())?;
+        #[cfg(target_os = "linux")]
+        if create && let Err(error) = disable_copy_on_write(&file) {
+            tracing::warn!(%error, name, "cannot turn off copy-on-write: a full disk may stop this node");
+        }
         Ok(Arc::new(OpenFile(file)))
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in fs::read_dir(&self.dir)? {
+        for entry in Dir::read_from(&self.handle)? {
             let entry = entry?;
             // Quorate's own names are all UTF-8.
-            if entry.file_type()?.is_file()
-                && let Ok(name) = entry.file_name().into_string()
-            {
-                names.push(name);
+            let Ok(name) = entry.file_name().to_str() else {
+                continue;
+            };
+            let kind = match entry.file_type() {
+                FileType::Unknown => {
+                    FileType::from_raw_mode(statat(&self.handle, name, AtFlags::SYMLINK_NOFOLLOW)?.st_mode)
+                }
+                kind => kind,
+            };
+            if kind == FileType::RegularFile {
+                names.push(name.to_owned());
             }
         }
         names.sort();
@@ -125,11 +167,11 @@ impl Disk for DirDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.path(from)?, self.path(to)?)
+        Ok(renameat(&self.handle, plain(from)?, &self.handle, plain(to)?)?)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.path(name)?)
+        Ok(unlinkat(&self.handle, plain(name)?, AtFlags::empty())?)
     }
 
     fn sync_dir(&self) -> io::Result<()> {
@@ -268,6 +310,22 @@ mod tests {
         }
         disk.remove("a").unwrap();
         assert!(disk.list().unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_directory_that_replaces_the_open_one_is_not_touched() {
+        let dir = TempDir::new();
+        let (data, moved) = (dir.path().join("data"), dir.path().join("moved"));
+        let disk = DirDisk::open(&data).unwrap();
+        disk.open("a", true).unwrap();
+        fs::rename(&data, &moved).unwrap();
+        fs::create_dir(&data).unwrap();
+        fs::write(data.join("a"), "restored").unwrap();
+        disk.open("b", true).unwrap();
+        disk.rename("b", "c").unwrap();
+        disk.remove("a").unwrap();
+        assert_eq!(disk.list().unwrap(), ["c"]);
+        assert_eq!(DirDisk::open(&data).unwrap().list().unwrap(), ["a"]);
     }
 
     #[test]
