@@ -103,6 +103,7 @@ fn long_values_come_back_whole_and_go_whole() {
         apply(kv, &command).unwrap();
         jobs(kv, true);
     };
+    let empty = kv.size().in_use;
     let lens = [8191, 8192, 10_000, 65_536, 100_000, 1 << 20, 3];
     let value = |len: usize| Bytes::from_iter((0..len).map(|n| (n * 7 + len) as u8));
     for len in lens {
@@ -130,7 +131,7 @@ fn long_values_come_back_whole_and_go_whole() {
     }
     let left = kv.size().in_use;
     assert!(left < all - (1 << 20), "{left} of {all}");
-    assert!(left < 1000, "{left} bytes for one short value");
+    assert!(left < empty + 1000, "{left} bytes for one short value");
 }
 
 #[test]

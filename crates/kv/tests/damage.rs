@@ -375,3 +375,31 @@ fn a_file_that_ends_early_is_noticed() {
         }
     }
 }
+
+#[test]
+fn damage_is_remembered_until_the_file_is_replaced() {
+    let disk = store(400);
+    let whole = bytes(&disk);
+    let kv = open_with(&disk, 0).unwrap();
+    assert!(!kv.was_damaged());
+    let mut damaged = whole.clone();
+    damaged[HEADER * BLOCK + BLOCK..].fill(1);
+    put(&disk, &damaged);
+    assert!(matches!(kv.hash(), Err(Error::Storage(_))));
+    drop(kv);
+
+    // The next processes do not read a corrupt block.
+    put(&disk, &whole);
+    assert!(open(&disk).unwrap().was_damaged());
+    let mut kv = open(&disk).unwrap();
+    assert!(kv.was_damaged());
+    let defragmentation = kv.defragment();
+    while defragmentation.end().is_none() {
+        if let Some(job) = kv.job(false) {
+            job().unwrap();
+        }
+    }
+    assert!(!kv.was_damaged());
+    drop(kv);
+    assert!(!open(&disk).unwrap().was_damaged());
+}

@@ -347,3 +347,35 @@ fn free_space_in_the_file_counts_as_room() {
         assert!(!kv.space_low(), "full again after {} puts", n - first);
     }
 }
+
+/// A file system that compresses or deduplicates stores repeated bytes in almost no space.
+#[test]
+fn the_reserve_has_no_repeated_content_even_if_an_earlier_release_wrote_it() {
+    let disk = MemDisk::default();
+    let assert_no_repeats = || {
+        let reserve = disk.open("store.reserve", false).unwrap();
+        let mut bytes = vec![0; reserve.len().unwrap() as usize];
+        reserve.read_at(0, &mut bytes).unwrap();
+        assert!(bytes.len() >= 2 << 20, "{} bytes", bytes.len());
+        let distinct: std::collections::HashSet<_> = bytes.chunks(16).collect();
+        assert_eq!(distinct.len(), bytes.len() / 16);
+        reserve
+    };
+    let mut kv = open(&disk);
+    (0..1000).for_each(|n| put(&mut kv, n));
+    jobs(&mut kv, false);
+    drop(kv);
+    let reserve = assert_no_repeats();
+
+    let zeros = vec![0; reserve.len().unwrap() as usize];
+    reserve.write_at(0, &zeros).unwrap();
+    open(&disk);
+    assert_no_repeats();
+}
+
+/// JSON leaves out a field that is 0, and scripts divide by the size in use.
+#[test]
+fn an_empty_store_has_bytes_in_use() {
+    let Size { total, in_use } = open(&MemDisk::default()).size();
+    assert!(0 < in_use && in_use <= total, "{in_use} of {total}");
+}

@@ -17,6 +17,7 @@ use crate::rules::paging::Paging;
 use crate::rules::range::{Reader, event, key_bounds};
 use crate::rules::read_view::ReadView;
 use crate::store::Store;
+use crate::store::layout::{BLOCK, HEAD};
 use crate::store::meta::Meta;
 use crate::store::rewrite::Defragmentation;
 use crate::store::row::{Changes, LeaseRow, Leases};
@@ -34,7 +35,7 @@ pub(crate) const QUICK_ROWS: usize = 1_000;
 pub struct Size {
     /// Disk space that the store's file takes, or will take with what waits in memory.
     pub total: u64,
-    /// Bytes of keys and values.
+    /// Bytes of keys and values, and of the file's head. So it is never 0.
     pub in_use: u64,
 }
 
@@ -205,7 +206,7 @@ impl Kv {
     /// Bytes on disk.
     pub fn size(&self) -> Size {
         // What waits in memory will be in the file soon.
-        let in_use = self.store.flushed().live() + self.store.pending_bytes() as u64;
+        let in_use = HEAD * BLOCK + self.store.flushed().live() + self.store.pending_bytes() as u64;
         let total = self.store.allocated().unwrap_or(0).max(in_use);
         Size { total, in_use }
     }
@@ -219,6 +220,17 @@ impl Kv {
     /// begins with the next job and takes several.
     pub fn defragment(&self) -> Defragmentation {
         self.store.rewrite_requests().add()
+    }
+
+    /// Whether a rewrite of the store's file is under way, requested or automatic.
+    pub fn is_defragmenting(&self) -> bool {
+        self.store.is_rewriting()
+    }
+
+    /// Whether a read hit a corrupt block of the store's file before the store was opened. This ends when a
+    /// snapshot or a defragmentation replaces the file.
+    pub fn was_damaged(&self) -> bool {
+        self.store.was_damaged
     }
 
     /// Whether the disk counts as full: the last job found no room, or too little is left of the space

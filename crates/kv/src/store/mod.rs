@@ -5,13 +5,14 @@
 //! | --- | --- |
 //! | rows | their definition in [`row`], [`table`] in memory, [`view`] of the disk, [`recent`] ones on their way to the table `keys`, long values in [`pieces`], [`chain`] of a key's changes, [`meta`] about the whole |
 //! | writing | [`flush`] of a table, [`compaction`] of history, [`rewrite`] of the whole file, [`snapshot`] and its rows on the [`wire`] |
-//! | the file | [`file`], redb's [`backend`], [`checked`] blocks and their [`layout`], [`reserve`] of disk space, [`write_errors`] |
+//! | the file | [`file`], redb's [`backend`], [`checked`] blocks and their [`layout`], [`reserve`] of disk space, [`write_errors`], [`damage_marker`] |
 
 pub(crate) mod backend;
 pub(crate) mod build;
 pub(crate) mod chain;
 pub(crate) mod checked;
 mod compaction;
+mod damage_marker;
 pub(crate) mod file;
 pub(crate) mod flush;
 pub mod layout;
@@ -105,6 +106,18 @@ pub(crate) struct Store {
     /// Views of the current file that may still be in use.
     views: Vec<Weak<View>>,
     replaced_files: Vec<ReplacedFile>,
+    /// An earlier process hit a corrupt block of the current file.
+    pub(crate) was_damaged: bool,
+}
+
+impl Drop for Store {
+    /// Damage ends the process in several ways, a panic among them. All of them drop the store.
+    fn drop(&mut self) {
+        if self.file.backend.damage().get().is_some() {
+            // The damage itself is being reported, so a failure here would add nothing.
+            let _ = damage_marker::create(&self.disk);
+        }
+    }
 }
 
 /// A file that a rewrite replaced. Readers may still use it. Closing it takes a while, so a job does that
@@ -134,6 +147,7 @@ impl Store {
         let (file, flushed, full) = open_file(&disk, &options, &reserve)?;
         let view = Arc::new(View::new(&file, flushed.recent.clone()).map_err(io::Error::other)?);
         let shared = Arc::new(Shared::new(flushed.meta.applied.index, full));
+        let was_damaged = damage_marker::exists(&disk)?;
         let mut store = Store {
             disk,
             options,
@@ -158,6 +172,7 @@ impl Store {
             reserve,
             views: Vec::new(),
             replaced_files: Vec::new(),
+            was_damaged,
         };
         store.update_auto_rewrite()?;
         Ok(store)
@@ -187,8 +202,17 @@ impl Store {
         // The new file has no free space, so requests to rewrite it are done.
         requests.end(false);
         self.requests = requests;
+        self.forget_damage()?;
         // redb closed the old file above, and dropped any error.
         disk.check()
+    }
+
+    /// A new file has replaced one that may have been damaged.
+    fn forget_damage(&mut self) -> io::Result<()> {
+        if std::mem::take(&mut self.was_damaged) {
+            damage_marker::remove(&self.disk)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn options(&self) -> &Options {
@@ -266,6 +290,11 @@ impl Store {
     /// Requests to rewrite the file.
     pub(crate) fn rewrite_requests(&self) -> &Arc<Requests> {
         &self.requests
+    }
+
+    /// Whether a rewrite is under way.
+    pub(crate) fn is_rewriting(&self) -> bool {
+        self.rewrite.is_some()
     }
 
     /// The next job begins physical compaction.
@@ -397,6 +426,7 @@ impl Store {
                 self.finish_flush(Some(file), flushed)?;
                 self.auto_rewrite.done(self.allocated()?);
                 self.rewrite = None;
+                self.forget_damage()?;
             }
         }
         let given_up = |rewrite: &SharedRewrite| matches!(*lock(rewrite), Rewrite::NoRoom);

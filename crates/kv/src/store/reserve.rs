@@ -10,13 +10,13 @@
 use std::io;
 use std::sync::Mutex;
 
-use quorate_base::Disk;
 use quorate_base::disk::is_full;
+use quorate_base::{Disk, DiskFile};
 
 use crate::store::lock::lock;
 use crate::store::write_errors::RecordingDisk;
 
-/// The reserve's file. It is full of zeros.
+/// The reserve's file. It is full of [`filler`].
 const FILE: &str = "store.reserve";
 /// The reserve grows in steps of this many bytes.
 const STEP: u64 = 1 << 20;
@@ -46,7 +46,11 @@ impl Reserve {
     /// exceeds `slack`.
     pub(crate) fn open(disk: RecordingDisk, flush: u64, slack: u64) -> io::Result<Reserve> {
         let exists = disk.list()?.iter().any(|name| name == FILE);
-        let len = if exists { disk.open(FILE, false)?.len()? } else { 0 };
+        let len = if exists {
+            replace_zeros(&*disk.open(FILE, false)?)?
+        } else {
+            0
+        };
         Ok(Reserve {
             disk,
             max: slack.min(flush.saturating_mul(MAX_PAGE_RATIO)),
@@ -107,10 +111,9 @@ impl Reserve {
                 }
                 file => file?,
             };
-            let zeros = vec![0; STEP as usize];
             let upto = wanted.min(state.len + MAX_STEPS * STEP);
             while state.len < upto {
-                match file.write_at(state.len, &zeros) {
+                match file.write_at(state.len, &filler(state.len)) {
                     Ok(()) => file.sync()?,
                     Err(error) if is_full(&error) => {
                         state.depleted = true;
@@ -130,4 +133,37 @@ impl Reserve {
         state.len = len;
         Ok(())
     }
+}
+
+/// The step of the reserve that begins at `offset`. A file system that compresses or deduplicates would store
+/// zeros in almost no space, so these are pseudo-random bytes (xorshift), different for each step.
+fn filler(offset: u64) -> Vec<u8> {
+    let mut state = (offset + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let mut bytes = Vec::with_capacity(STEP as usize);
+    while bytes.len() < STEP as usize {
+        state ^= state << 13;
+        state ^= state >> 7;
+        state ^= state << 17;
+        bytes.extend_from_slice(&state.to_le_bytes());
+    }
+    bytes
+}
+
+/// Overwrites the zeros that earlier releases wrote, and cuts off what there is no space for. Returns the
+/// length of the reserve.
+fn replace_zeros(file: &dyn DiskFile) -> io::Result<u64> {
+    let len = file.len()?;
+    for offset in (0..len / STEP).map(|step| step * STEP) {
+        let mut last = [0; 8];
+        file.read_at(offset + STEP - 8, &mut last)?;
+        if last != [0; 8] {
+            continue;
+        }
+        match file.write_at(offset, &filler(offset)) {
+            Ok(()) => file.sync()?,
+            Err(error) if is_full(&error) => return file.set_len(offset).map(|()| offset),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(len)
 }
