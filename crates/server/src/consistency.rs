@@ -2,6 +2,8 @@
 //! at one revision. A member that differs from the majority has damaged data: it does not start, or the
 //! leader raises the CORRUPT alarm for it.
 
+mod leadership;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,8 +29,6 @@ pub struct ConsistencyChecks {
     pub after_compactions: Option<Duration>,
 }
 
-/// How often a member checks whether its own keys are known to be damaged.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// What to do when it is not known which member is right.
 const UNCLEAR: &str = "No majority of them agrees: start the others, or compare the keys with a backup";
 
@@ -200,36 +200,9 @@ pub(crate) async fn run(ctx: Arc<Context>) {
     tokio::select! {
         () = periodic => {}
         () = after_compactions => {}
-        () = avoid_leading_while_damaged(&ctx) => {}
+        () = leadership::avoid_while_damaged(&ctx) => {}
         _ = status.wait_for(|now| now.stopping) => {}
     }
-}
-
-/// While this member's keys are known to be damaged, it avoids leading. New members get their keys from the
-/// leader.
-async fn avoid_leading_while_damaged(ctx: &Context) {
-    let mut avoids = false;
-    loop {
-        let damaged = ctx.store_status.corrupt_alarm() && is_damaged(ctx).await;
-        let must_hand_over = damaged && ctx.status.borrow().is_leader();
-        if must_hand_over {
-            tracing::warn!("this member's keys are damaged: it hands leadership over");
-        }
-        if must_hand_over || damaged != avoids {
-            ctx.handle.avoid_leading(damaged);
-            avoids = damaged;
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
-}
-
-/// Whether a CORRUPT alarm names this member.
-async fn is_damaged(ctx: &Context) -> bool {
-    let (member, kind) = (ctx.config.id.0, AlarmKind::Corrupt);
-    let alarm = ctx
-        .handle
-        .local(move |machine| machine.kv().alarms().contains(&Alarm { member, kind }));
-    alarm.await.unwrap_or(false)
 }
 
 async fn check_as_leader(ctx: &Arc<Context>) {
@@ -275,7 +248,14 @@ async fn raise(ctx: &Context, id: NodeId, remedy: &str) {
 fn remedy(ctx: &Context, id: NodeId) -> String {
     let members = ctx.membership();
     let name = members.members.get(&id).map(|member| member.name.clone());
-    let name = name.filter(|name| !name.is_empty()).unwrap_or_else(|| hex(id));
+    // The id stands in for a name that a shell or the option parser would not read as one plain word.
+    let is_plain = |name: &String| {
+        name.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && name
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+    };
+    let name = name.filter(is_plain).unwrap_or_else(|| hex(id));
     format!(
         "Stop it, and replace it with `quorate member replace {name} --name NEW --peer-urls URL`, or remove it and let it join again with an empty data directory"
     )

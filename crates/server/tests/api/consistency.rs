@@ -114,6 +114,100 @@ async fn the_leader_compares_members_after_a_compaction() {
     .await;
 }
 
+/// Raises or disarms the CORRUPT alarm for member 3.
+async fn alarm(server: &Server, action: pb::alarm_request::AlarmAction) {
+    let mut maintenance = Maintenance::new(channel(server.addresses()[0]).await);
+    let request = pb::AlarmRequest {
+        action: action.into(),
+        member_id: 3,
+        alarm: pb::AlarmType::Corrupt.into(),
+    };
+    // A change of leader may refuse it, and repeating it is harmless.
+    in_time(async { while maintenance.alarm(request).await.is_err() {} }).await;
+}
+
+async fn start_with_high_priority(scratch: &Scratch, ports: &[u16]) -> Server {
+    let mut config = config(scratch, ports, 3);
+    config.priority = Priority::High;
+    quorate_server::start(config).await.expect("it starts")
+}
+
+/// Makes member 3 the leader, and waits until it has handed leadership over. A healthy member with the
+/// highest priority would keep it.
+async fn assert_avoids_leading(others: &[Server], third: &Server) {
+    let made_to_lead = async {
+        let mut transferred = false;
+        while !transferred {
+            let leader = others.iter().find(|server| server.node().status().is_leader());
+            transferred = match leader {
+                Some(leader) => leader.node().transfer(Some(NodeId(3))).await.is_ok(),
+                None => third.node().status().is_leader(),
+            };
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    in_time(made_to_lead).await;
+    let term = others
+        .iter()
+        .chain([third])
+        .map(|server| server.node().status().term)
+        .max();
+    status_when(third, |now| {
+        Some(now.term) >= term && now.leader.is_some_and(|leader| leader != NodeId(3))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_member_with_other_keys_avoids_leading_after_the_alarm_and_a_restart() {
+    use pb::alarm_request::AlarmAction::{Activate, Deactivate};
+    let (servers, scratch, ports) = with_a_damaged_member(ConsistencyChecks::default()).await;
+    let damaged = start_with_high_priority(&scratch, &ports).await;
+    alarm(&damaged, Activate).await;
+    assert_avoids_leading(&servers, &damaged).await;
+    alarm(&damaged, Deactivate).await;
+    damaged.shutdown().await.expect("a clean shutdown");
+    let damaged = start_with_high_priority(&scratch, &ports).await;
+    // The member compares its keys between the first handover and the second.
+    for _ in 0..2 {
+        assert_avoids_leading(&servers, &damaged).await;
+    }
+}
+
+/// Three members with the same keys, of which the third is stopped.
+async fn with_a_stopped_member() -> (Vec<Server>, Scratch, Vec<u16>) {
+    let (scratch, ports) = (Scratch::new(), free_ports(3));
+    let mut servers = Vec::new();
+    for id in 1..=3 {
+        let started = quorate_server::start(config(&scratch, &ports, id)).await;
+        servers.push(started.expect("it starts"));
+    }
+    let third = servers.pop().expect("three");
+    wait_for_leader(&third).await;
+    third.shutdown().await.expect("a clean shutdown");
+    (servers, scratch, ports)
+}
+
+#[tokio::test]
+async fn a_member_leads_again_after_a_false_alarm() {
+    use pb::alarm_request::AlarmAction::{Activate, Deactivate};
+    let (servers, scratch, ports) = with_a_stopped_member().await;
+    let third = start_with_high_priority(&scratch, &ports).await;
+    alarm(&third, Activate).await;
+    assert_avoids_leading(&servers, &third).await;
+    alarm(&third, Deactivate).await;
+    status_when(&third, quorate::Status::is_leader).await;
+    assert!(!scratch.0.join("n3/store.suspect").exists());
+}
+
+#[tokio::test]
+async fn a_member_that_has_hit_a_corrupt_block_avoids_leading() {
+    let (servers, scratch, ports) = with_a_stopped_member().await;
+    std::fs::write(scratch.0.join("n3/store.damaged"), "").expect("the store's marker");
+    let third = start_with_high_priority(&scratch, &ports).await;
+    assert_avoids_leading(&servers, &third).await;
+}
+
 async fn an_alarm_is_raised(checks: ConsistencyChecks) {
     let (servers, scratch, ports) = with_a_damaged_member(checks).await;
     let mut config = config(&scratch, &ports, 3);
@@ -147,20 +241,5 @@ async fn an_alarm_is_raised(checks: ConsistencyChecks) {
 
     // Whoever leads gives new members their keys, so the damaged one does not lead for long, whatever
     // its priority.
-    let made_to_lead = async {
-        let mut transferred = false;
-        while !transferred {
-            let leader = servers.iter().find(|server| server.node().status().is_leader());
-            transferred = match leader {
-                Some(leader) => leader.node().transfer(Some(NodeId(3))).await.is_ok(),
-                None => damaged.node().status().is_leader(),
-            };
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    in_time(made_to_lead).await;
-    status_when(&damaged, |now| {
-        now.leader.is_some_and(|leader| leader != NodeId(3))
-    })
-    .await;
+    assert_avoids_leading(&servers, &damaged).await;
 }
