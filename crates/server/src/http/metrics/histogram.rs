@@ -37,17 +37,18 @@ impl<const N: usize> Histogram<N> {
         self.count.fetch_add(1, Relaxed);
     }
 
-    /// Adds the samples with these labels, of which there is at least one.
+    /// Adds the samples with these labels.
     pub fn render(&self, page: &mut MetricsText, name: &str, labels: &str) {
         let mut below = 0;
         let bucket = format!("{name}_bucket");
+        let comma = if labels.is_empty() { "" } else { "," };
         for (bound, count) in self.bounds.iter().zip(&self.buckets) {
             below += count.load(Relaxed);
-            page.sample(&bucket, &format!("{labels},le=\"{bound}\""), below);
+            page.sample(&bucket, &format!("{labels}{comma}le=\"{bound}\""), below);
         }
         // Other threads count meanwhile, and no bucket may hold more than all.
         let count = self.count.load(Relaxed).max(below);
-        page.sample(&bucket, &format!("{labels},le=\"+Inf\""), count);
+        page.sample(&bucket, &format!("{labels}{comma}le=\"+Inf\""), count);
         let seconds = self.nanos.load(Relaxed) as f64 / 1e9;
         page.sample(&format!("{name}_sum"), labels, seconds);
         page.sample(&format!("{name}_count"), labels, count);

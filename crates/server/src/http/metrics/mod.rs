@@ -7,6 +7,7 @@ pub(crate) mod messages;
 mod process;
 pub(crate) mod round_trips;
 pub(crate) mod store;
+mod timings;
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::SystemTime;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use quorate::MetricsText;
 use quorate_kv::{Alarm, Applied, Kv, RangeRequest, Response, ResponseOp};
 
+use super::timings::Timings;
 use crate::context::{Context, blocking_read};
 use crate::http::probes::alarm_name;
 
@@ -23,6 +24,7 @@ pub(crate) struct Operations {
     /// By this member while it led.
     pub leases_renewed: AtomicU64,
     pub leases_expired: AtomicU64,
+    pub timings: Timings,
     keys: Mutex<KeyCount>,
 }
 
@@ -153,6 +155,7 @@ pub(super) async fn render(page: &mut MetricsText, ctx: &Context) {
     let about = "The quota of the store; +Inf: none.";
     page.gauge("etcd_server_quota_backend_bytes", about, quota);
     let operations = &ctx.store_status.operations;
+    operations.timings.render(page);
     let keys = operations.keys(ctx).await;
     page.gauge(
         "etcd_debugging_mvcc_keys_total",
