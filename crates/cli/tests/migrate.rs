@@ -36,6 +36,58 @@ async fn a_cluster_of_quorate_is_moved_by_replacing_its_members() {
     assert!(!data.exists(), "nothing was copied");
 }
 
+#[tokio::test]
+async fn quorate_is_recognised_on_a_port_without_metrics() {
+    let dir = common::fresh_dir("grpc-only");
+    let (mut old, mut new) = (Server::single(dir.path(), &[]), Server::single(dir.path(), &[]));
+    old.add_flag("--listen-client-http-urls=http://127.0.0.1:0");
+    old.start_and_serve().await;
+    let data = dir.path().join("new");
+    new.add_flag(&format!("--data-dir={}", data.display()));
+    refuses_to_move(&old, &new, "add the new members with `quorate member add`");
+    assert!(!data.exists(), "nothing was copied");
+}
+
+#[tokio::test]
+async fn all_problems_of_a_migration_are_reported_at_once() {
+    let (dir, other_dir) = (common::fresh_dir("problems"), common::fresh_dir("other-cluster"));
+    let (mut old, mut other) = (
+        Server::single(dir.path(), &[]),
+        Server::single(other_dir.path(), &[]),
+    );
+    old.add_flag("--bcrypt-cost=4");
+    old.start_and_serve().await;
+    other.start_and_serve().await;
+    for words in ["user add root:secret", "user add ann:secret", "auth enable"] {
+        let endpoints = format!("--endpoints={}", old.url());
+        common::quorate_ok(&words.split(' ').chain([&*endpoints]).collect::<Vec<_>>());
+    }
+    let used = dir.path().join("used");
+    fs::create_dir(&used).expect("a directory");
+    fs::write(used.join("letter"), "").expect("written");
+    let mut new = Server::single(dir.path(), &[]);
+    new.add_flag(&format!("--data-dir={}", used.display()));
+    let said = |from: &str, user: &str| {
+        let args = ["migrate", "--from", from, "--user", user, "--"];
+        let flags = new.flags().iter().map(String::as_str);
+        let output = quorate(&args.into_iter().chain(flags).collect::<Vec<_>>(), None);
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
+    let both = format!("{},{}", old.url(), other.url());
+    let of_root = said(&both, "root:secret");
+    for problem in [
+        "holds files of something else",
+        "more than one cluster",
+        "one of Quorate",
+    ] {
+        assert!(of_root.contains(problem), "{problem}: {of_root}");
+    }
+    assert!(!of_root.contains("role root"), "{of_root}");
+    let of_ann = said(&both, "ann:secret");
+    assert!(of_ann.contains("needs a user with the role root"), "{of_ann}");
+}
+
 #[test]
 fn what_cannot_work_is_said_before_anything_is_made() {
     let dir = common::fresh_dir("no-migration");
@@ -93,15 +145,15 @@ fn what_cannot_work_is_said_before_anything_is_made() {
 #[test]
 fn clients_are_passed_on_to_ports_only() {
     let migrate = |from| {
-        let output = quorate(&["migrate", "--from", from, "--", "--name=n1"], None);
+        let output = quorate(&["migrate", "--from", from, "--", "--no-such-flag"], None);
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
     for from in ["UNIX:///run/old.sock", "http://127.0.0.1:1,unixs:///run/old.sock"] {
         let said = migrate(from);
         assert!(said.contains("cannot be passed on to unix"), "{from}: {said}");
     }
-    let said = migrate("unix-host.invalid:1");
-    assert!(!said.contains("cannot be passed on"), "{said}");
+    let said = migrate("unix-host.invalid:1,unix:///run/old.sock");
+    assert!(said.contains("cannot be passed on to unix:"), "{said}");
 
     let output = quorate(&["migrate", "--from", "127.0.0.1:1"], None);
     let said = String::from_utf8_lossy(&output.stderr);

@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::old::{LIMIT, Member, Old, Seen, State, UNREACHABLE};
+use super::preflight::Source;
 use super::{of_quorate, say};
 use crate::client::Failure;
 use crate::client::follow::follow;
@@ -56,17 +57,30 @@ pub struct Following<'a> {
     grown: Notify,
     /// Whether a change could not be applied to the copy.
     is_broken: Cell<bool>,
+    /// The copy keeps of the compacted revision only what this source keeps; `None` keeps everything.
+    trims_to: Option<&'a Source>,
 }
 
 impl<'a> Following<'a> {
-    pub fn new(old: &'a Old, copy: &'a mut LiveCopy) -> Following<'a> {
+    pub fn new(old: &'a Old, copy: &'a mut LiveCopy, trims_to: Option<&'a Source>) -> Following<'a> {
         Following {
             old,
             copy: RefCell::new(copy),
             latest: Cell::new(0),
             grown: Notify::new(),
             is_broken: Cell::new(false),
+            trims_to,
         }
+    }
+
+    /// Makes the copy equal to those of founders that began after the latest compaction.
+    pub fn trim(&self) -> Result<(), Failure> {
+        let Some(source) = self.trims_to else {
+            return Ok(());
+        };
+        let mut copy = self.copy.borrow_mut();
+        copy.trim_compacted_revision(source.keeps_deletions)
+            .map_err(cannot_write)
     }
 
     /// The latest revision of the copy.
@@ -274,6 +288,7 @@ impl<'a> Following<'a> {
         let compacted = member.compacted(known, latest).await?;
         if compacted > known {
             self.copy.borrow_mut().compact(compacted).map_err(cannot_write)?;
+            self.trim()?;
         }
         Ok(compacted > known)
     }

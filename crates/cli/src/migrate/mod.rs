@@ -6,6 +6,7 @@ pub mod args;
 mod following;
 mod majority;
 mod old;
+pub mod preflight;
 mod request;
 mod switch;
 
@@ -24,10 +25,11 @@ use crate::client::Failure;
 use crate::flags::Program;
 use crate::gateway::ClientForwarder;
 use crate::serve::{self, Listening, Start};
-use crate::{notify, snapshot};
+use crate::{notify, output, snapshot};
 use args::MigrateArgs;
 use following::Contents;
 use old::{Member, Old, State, UNREACHABLE};
+use preflight::{Problems, Source, check_source};
 use request::SwitchRequest;
 
 /// Copies the old cluster, follows it, and then runs as a server.
@@ -41,31 +43,47 @@ pub fn run(args: &MigrateArgs) -> Result<(), Failure> {
         .enable_all()
         .build()
         .map_err(|error| Failure::refused(format!("cannot start: {error}")))?;
-    let mut listeners = Vec::new();
-    match serve::start_of(args.serve.clone())? {
-        Start::Other => {}
-        Start::Member(owner) => runtime.block_on(check_owner(&Old::new(args, None)?, &owner))?,
-        Start::Founder(config, peer_addresses) => {
-            let old = Old::new(args, Some(&config))?;
-            let endpoints = old.members.iter().map(|member| &*member.endpoint);
-            // It listens before the copy is made, so that an address in use is found first.
-            let detour =
-                runtime.block_on(async { ClientForwarder::new(&client_addresses(&config), endpoints) })?;
-            listeners = detour.listeners();
-            let last = Move {
-                config: &config,
-                old: &old,
-                runtime: &runtime,
-                detour: RefCell::new(detour),
-                paused: Cell::new(None),
-                peer_addresses,
-                peer_ports: RefCell::default(),
+    let mut problems = Problems::default();
+    let founder = match problems.record(serve::start_of(args.serve.clone())) {
+        Some(Start::Founder(config, peer_addresses)) => Some((config, peer_addresses)),
+        Some(start) => {
+            if let Start::Member(owner) = start {
+                runtime.block_on(check_owner(&Old::new(args, None)?, &owner))?;
             }
-            .run(args.switch)?;
-            if !last.is_confirmed {
-                std::thread::spawn(move || confirm(&runtime, &old, &last));
-            }
+            return serve::run(args.serve.clone(), Program::Quorate);
         }
+        None => None,
+    };
+    let config = founder.as_ref().map(|(config, _)| &**config);
+    let old = problems.record(Old::new(args, config));
+    let detour = config.zip(old.as_ref()).and_then(|(config, old)| {
+        let endpoints = old.members.iter().map(|member| &*member.endpoint);
+        let _entered = runtime.enter();
+        problems.record(ClientForwarder::new(&client_addresses(config), endpoints))
+    });
+    let source = old
+        .as_ref()
+        .and_then(|old| runtime.block_on(check_source(old, config, &mut problems)));
+    if let Some(config) = config.filter(|_| source.is_none()) {
+        problems.check_storage(&config.data_dir, 0);
+    }
+    let (((config, peer_addresses), old), (detour, source)) =
+        problems.or(founder.zip(old).zip(detour.zip(source)))?;
+
+    let listeners = detour.listeners();
+    let last = Move {
+        config: &config,
+        old: &old,
+        runtime: &runtime,
+        detour: RefCell::new(detour),
+        paused: Cell::new(None),
+        peer_addresses,
+        peer_ports: RefCell::default(),
+        source,
+    }
+    .run(args.switch)?;
+    if !last.is_confirmed {
+        std::thread::spawn(move || confirm(&runtime, &old, &last));
     }
     serve::run_on(args.serve.clone(), Program::Quorate, listeners)
 }
@@ -111,6 +129,7 @@ struct Move<'a> {
     peer_addresses: Vec<Address>,
     /// Open from the moment when the copy is ready, so that the others know.
     peer_ports: RefCell<Listening>,
+    source: Source,
 }
 
 impl Move<'_> {
@@ -158,11 +177,7 @@ impl Move<'_> {
     /// Passes clients on to the old cluster, unless a new member may have switched over.
     async fn begin(&self) -> Result<(), Failure> {
         match self.old.ask(Member::status).await?.state {
-            State::Serving => {
-                if self.old.ask(async |member| Ok(member.is_quorate().await)).await? {
-                    return Err(of_quorate());
-                }
-            }
+            State::Serving => {}
             State::Corrupt => return Err(corrupt()),
             State::Paused if self.config.members.len() > 1 => {
                 say(&self.give_back().await);
@@ -173,18 +188,9 @@ impl Move<'_> {
                 self.paused.set(Some(Instant::now()));
                 say(&self.give_back().await);
             }
-            State::Paused | State::Taken => return Err(self.taken()),
+            State::Paused | State::Taken => return Err(taken(self.old)),
         }
         self.detour.borrow_mut().pass_on()
-    }
-
-    /// The error if the old cluster is paused, and not by this process.
-    fn taken(&self) -> Failure {
-        Failure::refused(format!(
-            "another `quorate migrate` has switched over from this cluster. If no new member is in use, let it take writes again, \
-             and run this again: quorate alarm disarm --endpoints {}",
-            self.old.endpoints()
-        ))
     }
 
     async fn fetch(&self, file: &Path) -> Result<Summary, Failure> {
@@ -201,8 +207,18 @@ impl Move<'_> {
 
 /// Prints a line. Nothing depends on whether anybody can read it.
 fn say(text: &str) {
+    let text = output::readable_lines(text.as_bytes());
     let mut out = io::stdout().lock();
     let _ = writeln!(out, "{text}").and_then(|()| out.flush());
+}
+
+/// The error if the old cluster is paused, and not by this process.
+fn taken(old: &Old) -> Failure {
+    Failure::refused(format!(
+        "another `quorate migrate` has switched over from this cluster. If no new member is in use, let it take writes again, \
+         and run this again: quorate alarm disarm --endpoints {}",
+        old.endpoints()
+    ))
 }
 
 /// Members that differ cannot be copied.

@@ -13,20 +13,25 @@ use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{
-    AlarmRequest, AlarmType, AuthStatusRequest, HashKvRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest,
-    RangeRequest, StatusRequest,
+    AlarmRequest, AlarmType, AuthStatusRequest, AuthUserListRequest, HashKvRequest, LeaseLeasesRequest,
+    LeaseTimeToLiveRequest, RangeRequest, StatusRequest,
 };
 use quorate_server::ServerConfig;
 use rustix::system::uname;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
+use tonic_reflection::pb::v1::ServerReflectionRequest;
+use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
+use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
+use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
 use super::args::MigrateArgs;
 use super::say;
 use crate::args::ServerArgs;
 use crate::client::login::Connection;
 use crate::client::{Call, Cluster, Failure, Fault, keys, metrics};
+use crate::output;
 
 /// The alarm is raised for a member that does not exist. Its id begins with this, and ends with the mark of
 /// the new cluster, so that `migrate` does not take a pause for another new cluster for its own.
@@ -48,6 +53,9 @@ fn mark(config: &ServerConfig) -> u32 {
 /// member, since all may be slow.
 pub const LIMIT: Duration = Duration::from_secs(1);
 const LONGEST_LIMIT: Duration = Duration::from_secs(60);
+
+/// The limit in the checks before the copy. No write waits for them, and they include the first login.
+const CHECK_LIMIT: Duration = Duration::from_secs(15);
 
 /// The exit code of a failure after which another member is asked, or the same one again.
 pub const UNREACHABLE: u8 = 3;
@@ -89,6 +97,11 @@ pub struct Seen {
     /// If writes are paused, this is the last one.
     pub revision: i64,
     pub state: State,
+    pub version: String,
+    pub is_learner: bool,
+    /// The bytes of its database file, and of the pages in use.
+    pub size: u64,
+    pub size_in_use: u64,
 }
 
 /// Whether the old cluster takes writes.
@@ -131,25 +144,23 @@ impl Old {
     /// The members, as a command line names them.
     pub fn endpoints(&self) -> String {
         let endpoints: Vec<&str> = self.members.iter().map(|member| &*member.endpoint).collect();
-        endpoints.join(",")
+        output::shell_word(&endpoints.join(","))
     }
 
     /// Asks the members in turn, until one answers.
     pub async fn ask<T>(&self, what: impl AsyncFn(&Member) -> Result<T, Failure>) -> Result<T, Failure> {
-        let mut tried = String::new();
+        let mut tried = Vec::new();
         let first = self.first.get();
         for at in (first..first + self.members.len()).map(|at| at % self.members.len()) {
             match what(&self.members[at]).await {
-                Err(failure) if failure.code == UNREACHABLE => tried += &format!("\n  {}", failure.message),
+                Err(failure) if failure.code == UNREACHABLE => tried.push(failure),
                 answer => {
                     self.first.set(at);
                     return answer;
                 }
             }
         }
-        Err(Failure::unreachable(format!(
-            "the old cluster does not answer:{tried}"
-        )))
+        Err(no_answer(&tried))
     }
 
     /// Like [`Old::ask`], but tries until a member answers.
@@ -168,6 +179,15 @@ impl Old {
             sleep(LIMIT / 10).await;
         }
     }
+}
+
+/// The error if no member has answered.
+pub fn no_answer(tried: &[Failure]) -> Failure {
+    let reasons: Vec<&str> = tried.iter().map(|failure| &*failure.message).collect();
+    Failure::unreachable(format!(
+        "the old cluster does not answer:\n  {}",
+        reasons.join("\n  ")
+    ))
 }
 
 impl Member {
@@ -204,6 +224,14 @@ impl Member {
         })
     }
 
+    /// Runs `check` with the longer time limit of the checks before the copy.
+    pub async fn before_copy<T>(&self, check: impl AsyncFn(&Member) -> T) -> T {
+        self.limit.set(CHECK_LIMIT);
+        let result = check(self).await;
+        self.limit.set(LIMIT);
+        result
+    }
+
     pub async fn status(&self) -> Result<Seen, Failure> {
         let call = |channel| async move {
             let mut client = MaintenanceClient::new(channel);
@@ -217,15 +245,41 @@ impl Member {
                 cluster: header.cluster_id,
                 revision: header.revision,
                 state: state(&status.errors, self.alarm),
+                version: status.version,
+                is_learner: status.is_learner,
+                size: status.db_size.unsigned_abs(),
+                size_in_use: status.db_size_in_use.unsigned_abs(),
             })
         };
         self.ask(call).await
     }
 
-    /// Whether this is a server of Quorate, as far as its metrics tell.
+    /// Whether this is a server of Quorate. A port may serve gRPC without metrics, and the first release has
+    /// no gRPC reflection, so this tries both.
     pub async fn is_quorate(&self) -> bool {
-        let own = metrics::metric(&self.cluster, &self.endpoint, "quorate_client_connections");
-        own.await.is_ok()
+        let call = |channel| async move {
+            let symbol = "quoratepb.AuthState".to_owned();
+            let request = ServerReflectionRequest {
+                host: String::new(),
+                message_request: Some(MessageRequest::FileContainingSymbol(symbol)),
+            };
+            let mut client = ServerReflectionClient::new(channel);
+            let answers = client.server_reflection_info(tokio_stream::once(request)).await?;
+            let answer = answers.into_inner().message().await?;
+            Ok(answer.and_then(|answer| answer.message_response))
+        };
+        let found = self.cluster.call_at(&self.endpoint, Call::Read, call).await;
+        let metric = metrics::metric(&self.cluster, &self.endpoint, "quorate_client_connections");
+        matches!(found, Ok(Some(MessageResponse::FileDescriptorResponse(_)))) || metric.await.is_ok()
+    }
+
+    /// Makes a request that changes nothing, and needs the role `root` in every release.
+    pub async fn check_root(&self) -> Result<(), Failure> {
+        let call = |channel| async move {
+            let mut client = AuthClient::new(channel).max_decoding_message_size(usize::MAX);
+            client.user_list(AuthUserListRequest {}).await
+        };
+        self.ask(call).await.map(drop)
     }
 
     /// Refuses all writes from now on.

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use super::following::{Contents, Following};
 use super::old::{Member, State};
 use super::request::{self, SwitchRequest};
-use super::{Move, corrupt, majority, say};
+use super::{Move, corrupt, majority, say, taken};
 use crate::client::Failure;
 use crate::client::progress::{Done, Progress};
 use crate::serve::{self, Listening};
@@ -33,7 +33,10 @@ impl Move<'_> {
         copy: &mut LiveCopy,
         request: &mut SwitchRequest,
     ) -> Result<Contents, Failure> {
-        let following = Following::new(self.old, copy);
+        // A single founder has nobody to agree with.
+        let trims_to = (self.config.members.len() > 1).then_some(&self.source);
+        let following = Following::new(self.old, copy, trims_to);
+        following.trim()?;
         tokio::select! {
             failure = following.watch() => Err(failure),
             last = self.lead(&following, request) => last,
@@ -87,7 +90,7 @@ impl Move<'_> {
                 State::Paused if self.config.members.len() > 1 || self.paused.get().is_some() => {
                     return Ok(true);
                 }
-                State::Paused | State::Taken => return Err(self.taken()),
+                State::Paused | State::Taken => return Err(taken(self.old)),
                 State::Serving => self.detour.borrow_mut().pass_on()?,
             }
             // Whether the copy has reached the revision that the old cluster had at the last look.
