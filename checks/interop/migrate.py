@@ -24,6 +24,7 @@ import urllib.request
 from collections.abc import Iterator
 from typing import Any
 
+from histories import put_and_delete
 from run import program
 from snapshots import b64, compare, fill, keys_at, post
 from targets import Cluster, free_ports
@@ -184,9 +185,9 @@ class New:
             flags += [f"--listen-peer-urls={peers[k]}", f"--initial-advertise-peer-urls={peers[k]}"]
             self.flags.append(flags + old.tls_flags())
 
-    def start(self, source: str | None = None) -> None:
-        """Starts all, each with a terminal of its own. `source` is used in place of the old cluster's addresses."""
-        for flags, path in zip(self.flags, self.logs):
+    def start(self, source: str | None = None, count: int | None = None) -> None:
+        """Starts members until `count` or all run, each with a terminal of its own. `source` is used in place of the old cluster's addresses."""
+        for flags, path in list(zip(self.flags, self.logs))[len(self.processes) : count]:
             terminal, stdin = pty.openpty()
             self.terminals.append(terminal)
             command = [self.quorate, "migrate", "--from", source or ",".join(self.old.endpoints), *self.options, "--", *flags]
@@ -358,6 +359,26 @@ def alone(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
     return [] if takes_writes(old.endpoints[0]) else ["alone: the old cluster takes no writes"]
 
 
+def late_founder(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
+    """One founder copies before a compaction that removes changes of the compacted revision, and one after it."""
+    post(old.endpoints[0], "kv/put", {"key": b64(b"y")})
+    compacted = post(old.endpoints[0], "kv/txn", put_and_delete())["header"]["revision"]
+    # Every member has this revision when the copy begins.
+    for endpoint in old.endpoints:
+        post(endpoint, "kv/put", {"key": b64(b"a")})
+    new.start(count=1)
+    new.wait_for("Ready")
+    post(old.endpoints[0], "kv/compaction", {"revision": compacted, "physical": True})
+    new.start()
+    new.wait_for("To switch over")
+    new.processes[0].send_signal(signal.SIGUSR1)
+    new.wait_for("Switched over")
+    for endpoint in new.endpoints:
+        old.wait_until_healthy(endpoint)
+    early, late = ({"hash": post(endpoint, "maintenance/hashkv", {})["hash"]} for endpoint in new.endpoints)
+    return compare("a late founder", early, late)
+
+
 def go_back(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
     """Ends a new member at bad moments, moves without one of the old ones, and goes back."""
     failures: list[str] = []
@@ -454,7 +475,7 @@ def main() -> None:
     began = time.monotonic()
     args.quorate, args.etcd = os.path.abspath(args.quorate), os.path.abspath(args.etcd)
     failures: list[str] = []
-    for check, count in [(move, args.members), (alone, 3), (go_back, 1)]:
+    for check, count in [(move, args.members), (alone, 3), (late_founder, 2), (go_back, 1)]:
         with tempfile.TemporaryDirectory(prefix="interop-migrate-") as scratch, Cluster("etcd", [args.etcd]) as old:
             fill(old.endpoints[0], random.Random(args.seed), args.keys)
             new = New(args.quorate, old, count, scratch)
@@ -470,7 +491,7 @@ def main() -> None:
     failures += secured(args)
     print("\n".join(failures))
     print(f"{time.monotonic() - began:.0f} s")
-    print(f"{15 - len({text.split(':')[0] for text in failures})} passed, {len(failures)} failed")
+    print(f"{16 - len({text.split(':')[0] for text in failures})} passed, {len(failures)} failed")
     raise SystemExit(1 if failures else 0)
 
 
