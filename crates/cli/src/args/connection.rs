@@ -205,7 +205,7 @@ pub struct OtherArgs {
         default_value = ""
     )]
     pub discovery_srv_name: String,
-    /// Whether servers without TLS count that are found in this way.
+    /// With `false`, discovered servers must use TLS and have a certificate for the domain or a name in it.
     #[arg(long, hide = true, value_parser = switch, env = "ETCDCTL_INSECURE_DISCOVERY")]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "true")]
     pub insecure_discovery: bool,

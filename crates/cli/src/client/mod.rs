@@ -22,6 +22,7 @@ pub mod replace;
 pub mod roles;
 mod session;
 pub mod signals;
+mod srv_names;
 pub mod txn;
 pub mod users;
 pub mod watch;
@@ -90,11 +91,16 @@ impl Cluster {
     /// The cluster that the options name.
     pub fn new(args: &ClientArgs) -> Result<Cluster, Failure> {
         let found = args.others.discovered().map_err(Failure::usage)?;
+        let is_confined = found.is_some() && !args.others.insecure_discovery;
         let servers = ServerArgs {
             endpoints: found.unwrap_or_else(|| args.servers.endpoints.clone()),
             ..args.servers.clone()
         };
-        let cluster = Cluster::with_servers(&servers, &args.tls, args.command_timeout)?;
+        let mut cluster = Cluster::with_servers(&servers, &args.tls, args.command_timeout)?;
+        if let Some(domain) = args.others.discovery_srv.as_ref().filter(|_| is_confined) {
+            let names = srv_names::required(&cluster.endpoints, domain);
+            cluster.dialer = cluster.dialer.with_server_names(names);
+        }
         let silence = args.others.keepalive_time;
         let asks = (!silence.is_zero()).then(|| silence.max(KEEPALIVE_AT_LEAST));
         Ok(Cluster {
