@@ -583,3 +583,21 @@ async fn scripts_may_abbreviate_commands_and_pipe_passwords() {
         assert!(!succeeded && output.contains(why), "{output}");
     }
 }
+
+#[tokio::test]
+async fn a_switch_set_to_false_overrides_its_variable() {
+    let one = One::start("etcdctl-switch").await;
+    one.ok("put k v");
+    let get = |options: &[&str]| {
+        let output = Command::new(common::QUORATE)
+            .args(words("get k -w simple --dial-timeout=60s --command-timeout=100s"))
+            .args(["--endpoints", &one.endpoint()])
+            .args(options)
+            .env("ETCDCTL_HEX", "true")
+            .output()
+            .expect("it runs");
+        text(&output.stdout)
+    };
+    assert_eq!(get(&[]), "\\x6b\n\\x76\n");
+    assert_eq!(get(&["--hex=false"]), "k\nv\n");
+}

@@ -208,6 +208,7 @@ pub struct OtherArgs {
     /// With `false`, discovered servers must use TLS and have a certificate for the domain or a name in it.
     #[arg(long, hide = true, value_parser = switch, env = "ETCDCTL_INSECURE_DISCOVERY")]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "true")]
+    #[arg(action = clap::ArgAction::Set)]
     pub insecure_discovery: bool,
 }
 

@@ -7,7 +7,7 @@ use clap::builder::Resettable;
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Args, Command, CommandFactory, Error, FromArgMatches};
 
-use super::rewrite::{Variables, rewrite};
+use super::rewrite::{Variables, rewrite, switch_value};
 use super::suggest::explain;
 use super::{Cli, ClientArgs, keys};
 use crate::program_name::is_etcdctl;
@@ -15,7 +15,7 @@ use crate::program_name::is_etcdctl;
 /// The command line, or an error that says what is wrong with it.
 pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, Error> {
     let args: Vec<OsString> = args.into_iter().collect();
-    let mut command = without_empty_variables(Cli::command());
+    let mut command = without_ignored_variables(Cli::command(), &switched_off(&args));
     if args.first().is_some_and(|program| is_etcdctl(program)) {
         // In etcdctl, a value that begins with a hyphen must stand after `--`.
         command = command.mut_subcommand("put", |put| {
@@ -36,16 +36,32 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, Error> {
     Ok(cli)
 }
 
-/// An empty environment variable counts as unset, as for etcdctl.
-fn without_empty_variables(command: Command) -> Command {
+/// The long options that the command line sets to false.
+fn switched_off(args: &[OsString]) -> Vec<&str> {
+    let options = args.iter().take_while(|word| *word != "--");
+    let off = options
+        .filter_map(|word| switch_value(word))
+        .filter(|(_, is_on)| !is_on);
+    off.filter_map(|(name, _)| name.strip_prefix("--")).collect()
+}
+
+/// An empty environment variable counts as unset, as for etcdctl. So does that of a switch that the command
+/// line turns off: the parser never sees `--switch=false`, and would let the variable turn it on.
+fn without_ignored_variables(command: Command, switched_off: &[&str]) -> Command {
     let command = command.mut_args(|arg| {
         let is_empty = arg
             .get_env()
             .and_then(std::env::var_os)
             .is_some_and(|value| value.is_empty());
-        if is_empty { arg.env(Resettable::Reset) } else { arg }
+        let is_off = arg.get_long().is_some_and(|name| switched_off.contains(&name))
+            && !arg.get_action().takes_values();
+        if is_empty || is_off {
+            arg.env(Resettable::Reset)
+        } else {
+            arg
+        }
     });
-    command.mut_subcommands(without_empty_variables)
+    command.mut_subcommands(|command| without_ignored_variables(command, switched_off))
 }
 
 /// Refuses an empty value for an option that has a variable. If SERVERS is not set, `--endpoints "$SERVERS"`
@@ -106,6 +122,21 @@ mod tests {
         assert_eq!(get.read.limit, 2);
         assert_eq!(get.client.form(), super::super::Form::Json);
         assert_eq!(get.client.servers.endpoints, ["a", "b", "c"]);
+    }
+
+    #[test]
+    fn insecure_discovery_can_be_turned_off() {
+        for (option, is_insecure) in [
+            ("--hex", true),
+            ("--insecure-discovery", true),
+            ("--insecure-discovery=false", false),
+        ] {
+            let line = format!("etcdctl {option} get k");
+            let super::super::Command::Get(get) = parsed(&line).expect("well-formed").command else {
+                panic!("get")
+            };
+            assert_eq!(get.client.others.insecure_discovery, is_insecure, "{line}");
+        }
     }
 
     #[test]

@@ -187,8 +187,9 @@ fn without_options_of(common: &Command, command: &Command, words: Vec<OsString>)
     out
 }
 
-/// Turns `--prefix=true` into `--prefix`, and drops `--prefix=false`. What follows `--` stays as it is, and
-/// so does a command to run (`quorate lock`). Also returns the number of positional arguments before that.
+/// Turns `--prefix=true` into `--prefix`, and drops `--prefix=false` with any earlier `--prefix`. What
+/// follows `--` stays as it is, and so does a command to run (`quorate lock`). Also returns the number of
+/// positional arguments before that.
 fn without_values_of_switches(
     command: &Command,
     words: impl Iterator<Item = OsString>,
@@ -196,7 +197,10 @@ fn without_values_of_switches(
     let to_run = command.get_positionals().position(Arg::is_trailing_var_arg_set);
     let mut positionals = 0;
     let mut words = words.peekable();
-    let mut out = Vec::new();
+    let mut out: Vec<OsString> = Vec::new();
+    // The positions in `out` of the switches that are on.
+    let mut switches: Vec<usize> = Vec::new();
+    let mut cancelled = Vec::new();
     while let Some(word) = words.next() {
         if word == "--" || to_run.is_some_and(|at| positionals > at) {
             out.push(word);
@@ -207,18 +211,34 @@ fn without_values_of_switches(
             out.push(word);
             continue;
         };
-        let value = word.to_str().and_then(|word| word.split_once('='));
-        match value.and_then(|(name, value)| Some((name, parse_bool(value)?))) {
-            Some((name, on)) if !option.get_action().takes_values() => out.extend(on.then(|| name.into())),
-            _ => {
-                let takes_next = takes_next_word(option, &word);
-                out.push(word);
-                out.extend(takes_next.then(|| words.next()).flatten());
+        if option.get_action().takes_values() {
+            let takes_next = takes_next_word(option, &word);
+            out.push(word);
+            out.extend(takes_next.then(|| words.next()).flatten());
+            continue;
+        }
+        match switch_value(&word) {
+            Some((_, false)) => {
+                let is_same = |at: &&usize| option_of(command, &out[**at]) == Some(option);
+                cancelled.extend(switches.iter().filter(is_same).copied());
+            }
+            value => {
+                switches.push(out.len());
+                out.push(value.map_or(word.clone(), |(name, _)| name.into()));
             }
         }
     }
-    out.extend(words);
-    (out, positionals)
+    let kept = out
+        .into_iter()
+        .enumerate()
+        .filter(|(at, _)| !cancelled.contains(at));
+    (kept.map(|(_, word)| word).chain(words).collect(), positionals)
+}
+
+/// The two parts of a word such as `--prefix=true`.
+pub fn switch_value(word: &OsStr) -> Option<(&str, bool)> {
+    let (name, value) = word.to_str()?.split_once('=')?;
+    Some((name, parse_bool(value)?))
 }
 
 /// The option that a word names, in any form.
@@ -343,6 +363,11 @@ mod tests {
                 "quorate get --prefix=true --keys-only=false k",
                 "quorate get --prefix k",
             ),
+            (
+                "quorate get --prefix --hex k --prefix=false",
+                "quorate get --hex k",
+            ),
+            ("quorate get --prefix=false k --prefix", "quorate get k --prefix"),
             (
                 "quorate get --rev 3 --limit=1 k",
                 "quorate get --rev 3 --limit=1 k",
