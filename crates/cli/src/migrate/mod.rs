@@ -11,6 +11,7 @@ mod request;
 mod switch;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -242,5 +243,22 @@ fn client_addresses(config: &ServerConfig) -> Vec<SocketAddr> {
         Address::Tcp(address) => Some(address),
         Address::Unix(_) => None,
     });
-    config.listen_clients.iter().copied().chain(others).collect()
+    // An address may be listed both with and without TLS.
+    let all: BTreeSet<_> = config.listen_clients.iter().copied().chain(others).collect();
+    all.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn an_address_that_is_listed_twice_is_bound_once() {
+        let address = SocketAddr::from(([127, 0, 0, 1], 1));
+        let mut config = ServerConfig::new(NodeId(1), 7, Default::default(), "data");
+        config.listen_clients = vec![address, address];
+        assert_eq!(client_addresses(&config), [address]);
+    }
 }
