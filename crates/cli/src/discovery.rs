@@ -36,6 +36,13 @@ impl Resolver {
         Resolver::read(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
     }
 
+    /// A resolver that asks only this name server.
+    #[cfg(test)]
+    pub fn at(server: SocketAddr) -> Resolver {
+        let (servers, search) = (vec![server], Vec::new());
+        Resolver { servers, search }
+    }
+
     fn read(text: &str) -> Resolver {
         let (mut servers, mut search) = (Vec::new(), Vec::new());
         for line in text.lines() {
@@ -121,6 +128,15 @@ impl Resolver {
         }
         Err(why)
     }
+}
+
+/// Whether a name server can be asked about this name.
+pub fn is_domain(name: &str) -> bool {
+    let is_label = |label: &str| {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        (1..=63).contains(&label.len()) && label.bytes().all(is_allowed)
+    };
+    name.trim_end_matches('.').split('.').all(is_label)
 }
 
 /// Asks a name server. An answer that is too long for UDP comes over TCP.

@@ -161,7 +161,14 @@ pub fn run_on(args: Vec<String>, program: Program, listeners: Vec<Arc<TcpListene
 }
 
 fn settings_of(values: &Values, returns: bool) -> Result<Settings, Failure> {
-    Settings::new(values, returns).map_err(|error| Failure::usage(error.to_string()))
+    Settings::new(values, returns).map_err(|errors| {
+        // A service manager does not start a member again after the exit code for wrong flags.
+        if errors.is_transient() {
+            Failure::refused(errors.to_string())
+        } else {
+            Failure::usage(errors.to_string())
+        }
+    })
 }
 
 /// Whether the data directory says who the members are.

@@ -8,7 +8,7 @@ use quorate_server::ids;
 
 use super::addresses::{advertised, texts, urls, without_brackets};
 use super::{Result, SettingsError, wrong};
-use crate::discovery::Resolver;
+use crate::discovery::{self, Resolver};
 use crate::flags::Values;
 use crate::urls::Url;
 
@@ -36,25 +36,32 @@ pub(super) struct Founders {
 /// Reads `--initial-cluster` for a member that has no data yet.
 pub(super) fn founders(values: &Values, listen: &[Url]) -> Result<Founders> {
     let (name, token) = (values.get("name"), values.get("initial-cluster-token"));
-    let domain = values.get("discovery-srv");
-    if !domain.is_empty() {
+    if !values.get("discovery-srv").is_empty() {
         if values.is_set("initial-cluster") {
             return wrong(
                 "--initial-cluster and --discovery-srv both say who the members are: use one of them",
             );
         }
-        let found = Resolver::of_system()
-            .urls("etcd-server", values.get("discovery-srv-name"), domain)
-            .map_err(|why| SettingsError::Wrong(format!("--discovery-srv: {why}")))?;
-        let own = advertised(values, "initial-advertise-peer-urls", listen)?;
-        let cluster = discovered(name, &own, &found)?;
-        let id = ids::member_id(&texts(&cluster[name]), token);
-        let members = distinct(cluster, token)?;
-        return Ok(Founders { id, members });
+        return discover(&Resolver::of_system(), values, listen);
     }
     let (own, cluster) = own_peer_urls(values, name, listen)?;
     let members = distinct(cluster, token)?;
     let id = ids::member_id(&texts(&own), token);
+    Ok(Founders { id, members })
+}
+
+/// Asks DNS for the members in the domain of `--discovery-srv`.
+fn discover(resolver: &Resolver, values: &Values, listen: &[Url]) -> Result<Founders> {
+    let (name, token) = (values.get("name"), values.get("initial-cluster-token"));
+    let domain = values.get("discovery-srv");
+    if !discovery::is_domain(domain) {
+        return wrong(format!("--discovery-srv: {domain:?} is not a domain name"));
+    }
+    let own = advertised(values, "initial-advertise-peer-urls", listen)?;
+    let found = resolver.urls("etcd-server", values.get("discovery-srv-name"), domain);
+    let cluster = discovered(name, &own, &found.map_err(SettingsError::Discovery)?)?;
+    let id = ids::member_id(&texts(&cluster[name]), token);
+    let members = distinct(cluster, token)?;
     Ok(Founders { id, members })
 }
 
@@ -171,8 +178,7 @@ fn discovered(name: &str, own: &[Url], found: &[String]) -> Result<ByName> {
     };
     let mut cluster = ByName::new();
     for text in found {
-        let url =
-            Url::parse(text).map_err(|error| SettingsError::Wrong(format!("--discovery-srv: {error}")))?;
+        let url = Url::parse(text).map_err(|error| SettingsError::Discovery(error.to_string()))?;
         let called = match is_own(&url) {
             true => name.to_owned(),
             false => url.authority(),
@@ -181,11 +187,12 @@ fn discovered(name: &str, own: &[Url], found: &[String]) -> Result<ByName> {
     }
     match cluster.contains_key(name) {
         true => Ok(cluster),
-        false => wrong(format!(
-            "--discovery-srv: none of {} is this member, which is at {}",
+        // This member's records may not be published yet, or its address may not have been resolved.
+        false => Err(SettingsError::Discovery(format!(
+            "none of {} is this member, which is at {}",
             found.join(", "),
             texts(own).join(",")
-        )),
+        ))),
     }
 }
 
@@ -306,10 +313,25 @@ mod tests {
         assert_eq!((two.0, three.0), (vec![found[1].clone()], vec![found[2].clone()]));
         assert_eq!((two.1.len(), &two.1), (3, &three.1));
         let elsewhere = [Url::parse("http://127.0.0.9:9").expect("a URL")];
-        let why = discovered("n", &elsewhere, &found)
-            .expect_err("it is none of them")
-            .to_string();
-        assert!(why.contains("http://127.0.0.9:9"), "{why}");
+        let why = discovered("n", &elsewhere, &found).expect_err("it is none of them");
+        assert!(why.to_string().contains("http://127.0.0.9:9"), "{why}");
+        assert!(matches!(why, SettingsError::Discovery(_)), "{why}");
+    }
+
+    #[test]
+    fn a_failed_lookup_is_transient_and_a_malformed_domain_is_not() {
+        // A port that was just closed stands for a name server that is away.
+        let socket = std::net::UdpSocket::bind("127.0.0.1:0").expect("a port");
+        let away = Resolver::at(socket.local_addr().expect("an address"));
+        drop(socket);
+        let own = [Url::parse("http://127.0.0.1:1").expect("a URL")];
+        let look_up = |domain: &str| {
+            let values = values(&[&format!("--discovery-srv={domain}")]);
+            let error = discover(&away, &values, &own).expect_err("no members");
+            super::super::SettingsErrors(vec![error])
+        };
+        assert!(look_up("cluster.test").is_transient());
+        assert!(!look_up("http://cluster.test").is_transient());
     }
 
     #[test]
