@@ -112,6 +112,12 @@ async fn member_is_all_of_the_state() {
     }
 
     // The program finds the data under its own name, too.
+    let data_dir = text(&server.data_dir);
+    says(&quorate_ok(&["debug", "log", data_dir]), &["SEGMENT"]);
+    says(
+        &quorate_ok(&["recover", "--data-dir", data_dir, "--dry-run"]),
+        &["(n1)"],
+    );
     server.start_and_serve().await;
     assert_eq!(value(&server).await, "set aside");
 }
@@ -182,6 +188,12 @@ async fn a_cluster_that_etcdutl_has_restored_is_served_with_its_ids() {
         assert_eq!(header.member_id, id.0);
     }
     put(&servers[0], "later").await;
+    // Bitnami's start script waits for this line.
+    let connected = "established TCP streaming connection with remote peer";
+    wait_for(connected, async || {
+        servers[0].log_text().contains(connected).then_some(())
+    })
+    .await;
 
     // A second start does not convert again, whatever the token.
     servers.iter_mut().for_each(Server::kill);
