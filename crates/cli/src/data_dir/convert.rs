@@ -41,6 +41,9 @@ pub fn begin(dir: &Path, values: &Values) -> Result<Layout, DataDirError> {
     config.token = Some(values.get("initial-cluster-token").to_owned());
     let restored = source.restore(&config, Bump::default());
     let revision = restored.map_err(DataDirError::Convert)?.revision;
+    for warning in source.warnings() {
+        tracing::warn!("{warning}");
+    }
     resume(dir)?;
     tracing::info!(
         revision,

@@ -20,10 +20,11 @@ use crate::client::progress::{Done, Progress};
 use crate::client::{Call, Cluster, Failure};
 use crate::data_dir::{self, Layout};
 use crate::flags::{Program, Values};
+use crate::migrate::preflight::open_import;
 use crate::program_name::{runs_as_etcd_tool, runs_as_etcdctl};
 use crate::scratch::Scratch;
 use crate::settings::Settings;
-use crate::{block_on, etcd_dir, output, serve};
+use crate::{block_on, output, serve};
 use args::{FounderArgs, ImportArgs, RestoreArgs, SaveArgs, SnapshotCommand, StatusArgs, VerifyArgs};
 
 /// Runs a command.
@@ -246,29 +247,10 @@ fn restore(args: RestoreArgs) -> Result<(), Failure> {
 
 /// `quorate import`
 pub fn import(args: ImportArgs) -> Result<(), Failure> {
-    for dir in &args.from_etcd {
-        // What cannot be read is refused below.
-        if let (Ok(None), Ok(found)) = (etcd_dir::at(dir), etcd_dir::below(dir))
-            && !found.is_empty()
-        {
-            let (dir, found) = (dir.display(), etcd_dir::names(&found));
-            return Err(Failure::usage(format!(
-                "--from-etcd {dir}: the data of etcd is one directory below: name {found}"
-            )));
-        }
-    }
-    let source = match &args.from_etcd[..] {
-        [dir] => Snapshot::of_data_dir(dir, args.wal_dir.as_deref()),
-        _ if args.wal_dir.is_some() => {
-            let text = "--wal-dir goes with one directory: put each log where its member's directory is, as DIR/member/wal";
-            return Err(Failure::usage(text));
-        }
-        dirs => Snapshot::of_furthest(dirs).map(|(source, at)| {
-            eprintln!("The log in {} is the most recent one.", readable(&dirs[at]));
-            source
-        }),
-    };
-    let made = make(source, &args.member, Bump::default())?;
+    let flags = config_of(&args.member).err();
+    let directory = data_dir::check_restore(&args.member.data_dir()).err();
+    let source = open_import(&args, flags.into_iter().chain(directory.map(Failure::from)))?;
+    let made = make(Ok(source), &args.member, Bump::default())?;
     print_restored(&args.member, made)
 }
 
@@ -282,7 +264,11 @@ fn make(
     let mut source = source.map_err(refused)?;
     data_dir::check_restore(&member.data_dir())?;
     show_progress(&mut source);
-    source.restore(&config_of(member)?, bump).map_err(refused)
+    let made = source.restore(&config_of(member)?, bump).map_err(refused)?;
+    for warning in source.warnings() {
+        eprintln!("quorate: warning: {warning}");
+    }
+    Ok(made)
 }
 
 /// Shows how far the restore of this snapshot is.
