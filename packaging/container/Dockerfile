@@ -1,4 +1,4 @@
-# An image with the one static file and nothing else. After packaging/build and packaging/container/rootfs:
+# An image with the one static file and CA roots. After packaging/build and packaging/container/rootfs:
 #
 #   docker build --tag quorate --file packaging/container/Dockerfile target/dist
 FROM scratch

@@ -201,6 +201,11 @@ async fn the_stateful_set_starts_a_cluster_that_passes_its_probes() {
         &*format!("quorate-{at}.{service}").leak()
     });
     let container = &set["spec"]["template"]["spec"]["containers"][0];
+    // The root file system is read-only, and `backup verify` needs scratch space.
+    let mounts = container["volumeMounts"].as_array().expect("mounts");
+    let tmp = mounts.iter().find(|mount| mount["mountPath"] == "/tmp");
+    let volume = &set["spec"]["template"]["spec"]["volumes"][0];
+    assert_eq!(tmp.expect("a volume at /tmp")["name"], volume["name"]);
     let mut machines = Machines::new(dir.path(), names);
     for at in 0..3 {
         let args = texts(&container["args"]).into_iter();
