@@ -162,3 +162,28 @@ fn clients_are_passed_on_to_ports_only() {
         "{said}"
     );
 }
+
+#[test]
+fn all_problems_of_an_import_are_reported_at_once() {
+    let dir = common::fresh_dir("import-problems");
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    for (file, content) in [("n1/member/snap/db", "text"), ("used/letter", "")] {
+        let file = dir.path().join(file);
+        fs::create_dir_all(file.parent().expect("a directory")).expect("made");
+        fs::write(file, content).expect("written");
+    }
+    let (first, second, used) = (path("n1"), path("absent"), path("used"));
+    let sources = ["import", "--from-etcd", &first, "--from-etcd", &second];
+    let member = ["--data-dir", &used, "--name", "stranger"];
+    let output = quorate(&[&sources[..], &member].concat(), None);
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{said}");
+    for problem in [
+        "no database of etcd",
+        "No such file",
+        "stranger",
+        "it is not empty",
+    ] {
+        assert!(said.contains(problem), "{problem}: {said}");
+    }
+}
