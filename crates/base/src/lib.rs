@@ -14,7 +14,7 @@ pub mod parts;
 
 pub use disk::{Disk, DiskFile};
 pub use ids::{GroupId, Index, LogId, NodeId, Term};
-pub use machine::{Job, SnapshotReader, StateMachine};
+pub use machine::{Job, LogRetention, SnapshotReader, StateMachine};
 
 /// What to do about a member whose data must not be used. Error messages end with this. With its old id and
 /// without its data, the member could vote twice.

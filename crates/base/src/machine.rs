@@ -11,6 +11,23 @@ use crate::{Index, LogId};
 /// through state that it shares with its machine. After an error the process must end.
 pub type Job = Box<dyn FnOnce() -> io::Result<()> + Send>;
 
+/// Entries that the log keeps although the state machine has made them durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LogRetention {
+    /// The log keeps the entries after this one.
+    pub after: Index,
+    /// If those have more bytes, the log drops the oldest.
+    pub max_bytes: u64,
+}
+
+impl LogRetention {
+    /// Keeps the entries after `after`, up to `max_bytes`.
+    pub fn new(after: Index, max_bytes: u64) -> LogRetention {
+        LogRetention { after, max_bytes }
+    }
+}
+
 /// A deterministic state machine. The same commands in the same order give the same state and the same
 /// outputs on every node (Raft paper §2). Errors of the application are outputs. The clock, randomness and
 /// results of I/O must not influence the state.
@@ -82,6 +99,13 @@ pub trait StateMachine: Send + 'static {
     /// [`job`](StateMachine::job) has made the state durable, so the machine must not delay that job.
     fn log_is_out_of_room(&mut self, out: bool) {
         let _ = out;
+    }
+
+    /// Entries that the log should keep for a reader, such as a backup. The driver asks before the first
+    /// compaction and then in every turn, so this must be quick. A full disk and a snapshot from the leader
+    /// override the retention.
+    fn log_retention(&self) -> Option<LogRetention> {
+        None
     }
 
     /// A consistent view of the state at [`applied`](StateMachine::applied). It is sent to another node while

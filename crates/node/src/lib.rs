@@ -15,7 +15,7 @@
 //! | reads by lease | `lease` |
 //! | what a configuration says about a member besides its id | [`about`] |
 //! | snapshots, sent and received | `snapshot` |
-//! | log writes and compaction; a disk that does not answer; a full disk | `writes`, `hanging`, `full_disk` |
+//! | log writes and compaction; a disk that does not answer; a full disk | `writes`, `retention`; `hanging`, `full_disk` |
 //! | timers and their randomness | `timers` |
 //! | bytes: frames, greetings, entries, other records | `codec`, [`wire`], [`handshake`], [`entry`], [`stored`] |
 //! | what the peers have shown of their data directories, and which are refused | [`known_peers`] |
@@ -41,6 +41,7 @@ mod node;
 mod outbox;
 mod proposals;
 mod reads;
+mod retention;
 mod seen;
 pub mod session;
 mod snapshot;

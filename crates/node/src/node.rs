@@ -2,7 +2,7 @@
 //! file.
 
 use bytes::Bytes;
-use quorate_base::{Index, LogId, NodeId, Term};
+use quorate_base::{Index, LogId, LogRetention, NodeId, Term};
 use quorate_marks::reached;
 use quorate_raft::{
     self as raft, Body, Input, Message, Note, Outgoing, Placed, Priority, Raft, RoleKind, SnapMeta,
@@ -22,6 +22,7 @@ use crate::message::PeerMessage;
 use crate::outbox::Outbox;
 use crate::proposals::Proposals;
 use crate::reads::Reads;
+use crate::retention;
 use crate::snapshot::{incoming, outgoing};
 use crate::status::Status;
 use crate::tail::Tail;
@@ -54,6 +55,7 @@ pub struct Node {
     outgoing: outgoing::Outgoing,
     /// The state machine keeps everything up to here in a crash.
     machine_durable: Index,
+    retention: Option<LogRetention>,
     out: Outbox,
     /// Empty between calls. It is kept so that its lists keep their memory.
     core_effects: raft::Effects,
@@ -93,6 +95,7 @@ impl Node {
             incoming: incoming::Incoming::new(start.restore.is_some()),
             outgoing: outgoing::Outgoing::new(&config),
             machine_durable: start.durable,
+            retention: None,
             raft,
             config,
             out,
@@ -253,6 +256,20 @@ impl Node {
     /// The last index that the state machine has applied.
     pub fn applied(&self) -> Index {
         self.applier.applied()
+    }
+
+    /// Sets the entries that the log keeps for the state machine's readers.
+    pub fn set_log_retention(&mut self, retention: Option<LogRetention>) {
+        if std::mem::replace(&mut self.retention, retention) != retention && self.started {
+            self.compact();
+        }
+    }
+
+    /// The size of the applied entries that the log keeps for its retention.
+    pub fn retained_bytes(&self) -> u64 {
+        let (log, applied) = (self.raft.log(), self.applier.applied());
+        let bytes = |retention: LogRetention| log.bytes_between(retention.after.min(applied), applied);
+        self.retention.map_or(0, bytes)
     }
 
     /// The state of this node.
@@ -645,7 +662,7 @@ impl Node {
     }
 
     /// Drops the part of the log that the durable state machine covers. The log keeps recent entries for slow
-    /// followers, and what running snapshot transfers will need next (S12).
+    /// followers, its retention, and what running snapshot transfers will need next (S12).
     fn compact(&mut self) {
         let log = self.raft.log();
         let base = log.base().last.index;
@@ -659,17 +676,15 @@ impl Node {
             false => (0, 0),
         };
         let by_count = covered.0.saturating_sub(keep_entries).max(base.0);
-        let (mut low, mut high) = (by_count, covered.0);
-        while low < high {
-            let middle = low + (high - low) / 2;
-            match log.bytes_between(Index(middle), covered) > keep_bytes {
-                true => low = middle + 1,
-                false => high = middle,
-            }
-        }
+        let low = retention::base_within(log, Index(by_count), covered, keep_bytes).0;
         let follower = self.slow_follower(covered).filter(|_| self.full_disk.has_room());
         let kept = follower.map_or(Index(low), |matched| matched.min(Index(low)));
         reached!("node.compact.held_by_follower", kept < Index(low));
+        let retention = self.retention.filter(|_| self.full_disk.has_room());
+        let kept = retention.map_or(kept, |retention| {
+            let after = retention.after.clamp(base, covered);
+            kept.min(retention::base_within(log, after, covered, retention.max_bytes))
+        });
         let to = self
             .outgoing
             .hold_log(self.now, log, covered, &mut self.out)

@@ -90,6 +90,7 @@ pub use error::{
 };
 pub use found::{found, is_unfinished};
 pub use group::handle::Handle;
+pub use group::log_reader::{CommittedEntry, LogReadError, LogReader};
 pub use group::membership::{Member, MemberChange, Membership};
 pub use group::session::{
     Answer, NotACommand, Session, SessionCommand, SessionError, SessionId, SessionTable, Sessions,
@@ -107,7 +108,7 @@ pub use host::unix_socket::UnixSocket;
 pub use join::{JoinError, Joined, join, join_over};
 pub use metrics::{BUCKETS, Counter, Gauge, Histogram, HistogramReading, Metrics, PeerMetrics};
 pub use prometheus::MetricsText;
-pub use quorate_base::{Disk, DiskFile, Index, Job, LogId, NodeId, SnapshotReader, StateMachine, Term};
+pub use quorate_base::{Disk, DiskFile, Index, Job, LogId, LogRetention, NodeId, SnapshotReader, StateMachine, Term};
 pub use quorate_raft::{Priority, Promote};
 pub use start::{Owner, Resources, Running, awaits_founding, owner, rename_owner, start, start_with};
 

@@ -424,6 +424,7 @@ fn share<S: StateMachine>(config: &Config, opened: &Opened<S>) -> (Arc<Shared<S>
         )),
         election: config.election,
         mailboxes: Mutex::default(),
+        log: Arc::default(),
     });
     (shared, links)
 }

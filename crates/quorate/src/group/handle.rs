@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 
 use crate::error::{ChangeError, PeerRequestError, ProposeError, ReadError, Reason, TransferError};
 use crate::group::inbox::{Inbox, Request};
+use crate::group::log_reader::{LogAccess, LogReader};
 use crate::group::mailbox::{Mailbox, OpenMailbox, Reply, deliver};
 use crate::group::membership::{MemberChange, Membership};
 use crate::group::status::{PeerStatus, Role, Status};
@@ -30,6 +31,7 @@ pub(crate) struct Shared<S: StateMachine> {
     pub election: Duration,
     /// Those of other threads, see [`Handle::for_thread`].
     pub mailboxes: Mutex<Vec<Arc<Mailbox<S>>>>,
+    pub log: Arc<LogAccess>,
 }
 
 impl<S: StateMachine> Shared<S> {
@@ -47,6 +49,7 @@ impl<S: StateMachine> Shared<S> {
         self.inbox.close();
         self.wake_callers();
         self.requests.close();
+        self.log.stopped.send_replace(true);
         self.status.send_modify(|status| {
             status.stopping = true;
             status.leader = None;
@@ -365,6 +368,11 @@ impl<S: StateMachine> Handle<S> {
     #[deprecated = "renamed to `peer_requests`"]
     pub fn serve_asks(&self) -> mpsc::Receiver<PeerRequest> {
         self.peer_requests()
+    }
+
+    /// A reader of the entries that this node has applied.
+    pub fn log_reader(&self) -> LogReader {
+        LogReader::new(self.shared.log.clone())
     }
 
     /// The node's counters and histograms.

@@ -4,6 +4,7 @@
 pub(crate) mod driver;
 pub(crate) mod handle;
 pub(crate) mod inbox;
+pub(crate) mod log_reader;
 pub(crate) mod mailbox;
 pub(crate) mod membership;
 pub(crate) mod session;

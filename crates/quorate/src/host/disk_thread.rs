@@ -3,17 +3,19 @@
 //! log again.
 
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use quorate_base::Disk;
+use bytes::Bytes;
+use quorate_base::{Disk, Index};
 use quorate_node::event::{Event, LogOp, StageOp};
 use quorate_wal::{ReadError, Record, Wal};
 use tokio::sync::oneshot;
 
 use crate::data_dir::lock::DirLock;
 use crate::error::Fatal;
+use crate::group::log_reader::LogReadError;
 use crate::group::status::Space;
 use crate::host::staging::Staging;
 use crate::host::work::{Report, Reports, Work, WorkQueue, panic_text};
@@ -34,6 +36,28 @@ pub(crate) enum DiskOp {
     Stage(StageOp),
     /// Whether the log must leave the free space to the state machine.
     LeaveRoom(bool),
+    Fetch(Fetch),
+}
+
+/// A read of applied entries for a [`LogReader`](crate::LogReader).
+pub(crate) struct Fetch {
+    first: Index,
+    last: Index,
+    max_bytes: usize,
+    reply: oneshot::Sender<Result<Vec<Bytes>, LogReadError>>,
+}
+
+/// The readers' end of the queue. It does not keep the queue alive, so reads fail once the thread has ended.
+pub(crate) struct LogSource(Weak<WorkQueue<DiskOp>>);
+
+impl LogSource {
+    /// Reads the bodies of entries.
+    pub(crate) async fn read(&self, first: Index, last: Index, max_bytes: usize) -> Result<Vec<Bytes>, LogReadError> {
+        let (reply, answer) = oneshot::channel();
+        let fetch = Fetch { first, last, max_bytes, reply };
+        self.0.upgrade().ok_or(LogReadError::Stopped)?.put([DiskOp::Fetch(fetch)]);
+        answer.await.unwrap_or(Err(LogReadError::Stopped))
+    }
 }
 
 /// The driver's end of the queue. After it is dropped, the thread finishes what is queued and ends.
@@ -74,6 +98,10 @@ impl DiskThread {
                 drop(ended);
             })?;
         Ok((DiskThread { queue }, gone))
+    }
+
+    pub(crate) fn source(&self) -> LogSource {
+        LogSource(Arc::downgrade(&self.queue))
     }
 
     /// Queues the operations, in order.
@@ -152,6 +180,7 @@ impl Worker {
         let mut batches: Vec<Vec<Record>> = Vec::new();
         let mut last = None;
         let mut reads = Vec::new();
+        let mut fetches = Vec::new();
         for op in ops {
             match op {
                 DiskOp::Log(LogOp::Write { id, records }) => {
@@ -169,6 +198,7 @@ impl Worker {
                 }) => {
                     reads.push((id, first, last, max_bytes));
                 }
+                DiskOp::Fetch(fetch) => fetches.push(fetch),
                 DiskOp::LeaveRoom(leave) => {
                     let left = self.wal.leave_room(leave);
                     left.map_err(|error| Fatal::Log(error.to_string()))?;
@@ -193,6 +223,18 @@ impl Worker {
         if !events.is_empty() {
             (self.reports)(Report::Events(events));
         }
+        // These come after the report, so that they do not delay this batch's acknowledgements.
+        fetches.into_iter().try_for_each(|fetch| self.fetch(fetch))
+    }
+
+    fn fetch(&self, fetch: Fetch) -> Result<(), Fatal> {
+        let bodies = match self.wal.read(fetch.first, fetch.last, fetch.max_bytes) {
+            Ok(bodies) => Ok(bodies),
+            Err(ReadError::Compacted { first, .. }) => Err(LogReadError::Compacted { first }),
+            Err(error) => return Err(Fatal::Log(error.to_string())),
+        };
+        // The reader may have given up.
+        let _ = fetch.reply.send(bodies);
         Ok(())
     }
 

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quorate_base::{Index, SnapshotReader, StateMachine};
@@ -67,6 +68,11 @@ impl<S: StateMachine> MachineHost<S> {
             snapshots: BTreeMap::new(),
             shared,
         }
+    }
+
+    /// The machine, unless it is being restored.
+    pub(crate) fn get(&self) -> Option<&S> {
+        self.machine.as_deref()
     }
 
     /// The last index applied.
@@ -173,6 +179,7 @@ impl<S: StateMachine> MachineHost<S> {
             }
         }
         // This comes before the answers: a caller with an answer may rely on what the machine has published.
+        self.shared.log.applied.store(self.applied.0, Ordering::Release);
         machine.batch_applied();
         for (token, output) in answers {
             replies.applied(token, output);
@@ -220,6 +227,7 @@ impl<S: StateMachine> MachineHost<S> {
         let at = machine.applied();
         tracing::info!(upto = %at, "the snapshot is restored");
         self.applied = at.index;
+        self.shared.log.applied.store(at.index.0, Ordering::Release);
         self.machine = Some(machine);
         events.push(Event::Restored(at));
         self.schedule_job(events);

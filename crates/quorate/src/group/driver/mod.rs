@@ -19,6 +19,7 @@ mod watchdog;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quorate_base::{NodeId, StateMachine};
@@ -137,6 +138,8 @@ impl<S: StateMachine> Driver<S> {
             shared,
             began,
         } = parts;
+        shared.log.source.get_or_init(|| log.source());
+        shared.log.applied.store(machine.applied().index.0, Ordering::Release);
         let members = Members::new(known_addresses, config.members.clone(), node.raft().config());
         let pace = Pace::new(config.heartbeat / MACHINE_SHARE, config.election / 2);
         Driver {
@@ -166,7 +169,16 @@ impl<S: StateMachine> Driver<S> {
     }
 
     /// Runs the node until it stops or fails. `first` is carried out before everything else.
-    pub(crate) async fn run(mut self, first: Vec<MachineOp>) -> Result<(), Fatal> {
+    pub(crate) async fn run(self, first: Vec<MachineOp>) -> Result<(), Fatal> {
+        let access = self.shared.log.clone();
+        let _log = self.run_turns(first).await?;
+        access.linger().await;
+        Ok(())
+    }
+
+    /// After a clean shutdown, returns the log. Everything else is closed by then.
+    async fn run_turns(mut self, first: Vec<MachineOp>) -> Result<DiskThread, Fatal> {
+        self.update_retention();
         let mut events = Vec::new();
         for op in first {
             self.machine.carry_out(op, &mut self.replies, &mut events);
@@ -182,7 +194,7 @@ impl<S: StateMachine> Driver<S> {
                 return Err(Fatal::Removed);
             }
             if matches!(self.stop, Stop::Done) {
-                return Ok(());
+                return Ok(self.log);
             }
             self.wait().await;
         }
@@ -277,6 +289,7 @@ impl<S: StateMachine> Driver<S> {
         self.watch_disk(now);
         self.describe_members(now);
         self.maintain(now);
+        self.update_retention();
         self.carry_out_all(now)?;
         self.resume_machine(now);
         self.machine.expire(now);
@@ -285,6 +298,7 @@ impl<S: StateMachine> Driver<S> {
         self.continue_stopping(now);
         self.carry_out_all(now)?;
         self.leave_room();
+        self.publish_retention();
         self.update_links();
         self.watch_applying();
         self.log_notes();
@@ -371,6 +385,18 @@ impl<S: StateMachine> Driver<S> {
         }
         self.step_all(now, events);
         Ok(())
+    }
+
+    /// While the machine is being restored, its last retention stays in force.
+    fn update_retention(&mut self) {
+        if let Some(machine) = self.machine.get() {
+            self.node.set_log_retention(machine.log_retention());
+        }
+    }
+
+    fn publish_retention(&self) {
+        let bytes = self.node.retained_bytes();
+        self.shared.log.retained_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Tells the log whether the state machine needs the free disk space.

@@ -142,7 +142,7 @@ impl<S: StateMachine> Driver<S> {
             if *before == now {
                 return false;
             }
-            if before.leader != now.leader {
+            if now.leader.is_some() && before.leader != now.leader {
                 metrics.leader_changes.add(1);
             }
             log_changes(before, &now);
