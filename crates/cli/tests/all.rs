@@ -3,6 +3,7 @@
 
 mod architecture;
 mod as_etcd;
+mod backups;
 mod bad_input;
 mod bench;
 mod commands;

@@ -8,6 +8,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::UNIX_EPOCH;
 
 use common::{Cluster, QUORATE, Server, ends, free_port, fresh_dir, quorate, quorate_ok, quorate_until_ok};
 use common::{refuses, says, wait_for};
@@ -257,8 +258,9 @@ async fn a_snapshot_restored_with_only_a_data_dir_is_served_with_the_old_flags()
         serve_as_etcd(&mut server).await;
         assert_eq!(value(&server).await, "saved");
         let list = ["member", "list", "--endpoints", &server.url()];
-        wait_for("the member's own name", async || {
-            quorate_until_ok(&list).await.contains("n1").then_some(())
+        wait_for("the member's own name and address", async || {
+            let listed = quorate_until_ok(&list).await;
+            (listed.contains("n1") && listed.contains(&server.peer_url())).then_some(())
         })
         .await;
         put(&server, "later").await;
@@ -339,4 +341,53 @@ async fn files_of_launchers_do_no_harm_but_remains_of_a_member_do() {
     }
     serve_as_etcd(&mut server).await;
     put(&server, "1").await;
+}
+
+#[tokio::test]
+async fn restores_write_only_inside_the_data_directory() {
+    let dir = fresh_dir("own-directory");
+    let (archive, file) = (dir.path().join("archive"), dir.path().join("backup.db"));
+    let mut server = Server::single(dir.path(), &[&format!("--backup-to={}", archive.display())]);
+    server.start_and_serve().await;
+    quorate_ok(&["snapshot", "save", text(&file), "--endpoints", &server.url()]);
+    wait_for("a backup", async || {
+        let status = quorate(&["backup", "status", "--from", text(&archive)], None);
+        status.status.success().then_some(())
+    })
+    .await;
+    server.terminate();
+    server.wait_for_end().await;
+
+    let (parent, etcds) = (dir.path().join("lib"), fixture("used"));
+    let data_dir = parent.join("quorate");
+    let run = |args: &[&str]| {
+        let mut command = Command::new(QUORATE);
+        command.args(args).args(["--data-dir", text(&data_dir)]);
+        command
+            .env("TMPDIR", parent.join("absent"))
+            .output()
+            .expect("it ends")
+    };
+    let restore = ["restore", "--from", text(&archive)];
+    for args in [
+        ["snapshot", "restore", text(&file)],
+        ["import", "--from-etcd", text(&etcds)],
+        restore,
+    ] {
+        fs::create_dir_all(&data_dir).expect("a directory");
+        // Permissions do not stop root, but every entry that comes or goes changes this time.
+        let handle = fs::File::open(&parent).expect("a directory");
+        handle.set_modified(UNIX_EPOCH).expect("a time");
+        ends(&run(&args), 0, &[]);
+        let modified = handle.metadata().and_then(|about| about.modified());
+        assert_eq!(modified.expect("a time"), UNIX_EPOCH, "{args:?}");
+        fs::remove_dir_all(&data_dir).expect("removed");
+    }
+
+    ends(&run(&[&restore[..], &["--at", "1000"]].concat()), 1, &[]);
+    assert!(!data_dir.exists(), "a failed restore leaves nothing");
+    copy(&fixture("used/member/snap"), &data_dir.join(".quorate-restore-1"));
+    ends(&run(&restore), 0, &[]);
+    let left = names(&data_dir);
+    assert!(!left.iter().any(|name| name.starts_with('.')), "{left:?}");
 }

@@ -108,7 +108,9 @@ pub use host::unix_socket::UnixSocket;
 pub use join::{JoinError, Joined, join, join_over};
 pub use metrics::{BUCKETS, Counter, Gauge, Histogram, HistogramReading, Metrics, PeerMetrics};
 pub use prometheus::MetricsText;
-pub use quorate_base::{Disk, DiskFile, Index, Job, LogId, LogRetention, NodeId, SnapshotReader, StateMachine, Term};
+pub use quorate_base::{
+    Disk, DiskFile, Index, Job, LogId, LogRetention, NodeId, SnapshotReader, StateMachine, Term,
+};
 pub use quorate_raft::{Priority, Promote};
 pub use start::{Owner, Resources, Running, awaits_founding, owner, rename_owner, start, start_with};
 

@@ -11,6 +11,7 @@ mod examples;
 mod faults;
 mod founding;
 mod identity;
+mod log_reader;
 mod membership;
 mod peers;
 mod recover;

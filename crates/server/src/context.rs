@@ -16,7 +16,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use crate::auth::{Authentication, Sender};
-use crate::backup::archive::{ArchiveStatus, Recent};
+use crate::backup::archive::BackupState;
 use crate::calls::Calls;
 use crate::changes;
 use crate::config::ServerConfig;
@@ -51,13 +51,11 @@ pub(crate) struct Context {
     pub ready: watch::Receiver<bool>,
     /// Ends the server with an error.
     pub fail: mpsc::Sender<Fatal>,
-    /// What was applied lately, if it is saved in an archive.
-    pub recent: Option<Arc<Recent>>,
+    /// Present if the server keeps an archive.
+    pub backup: Option<Arc<BackupState>>,
     /// Limits how many clients get snapshots at a time, since each takes a thread.
     pub snapshots: Arc<Semaphore>,
     pub list_threads: ListThreads,
-    /// How the archive stands.
-    pub archive: Arc<ArchiveStatus>,
     /// Counts calls for the metrics.
     pub calls: Arc<Calls>,
     pub round_trips: Arc<RoundTrips>,

@@ -11,7 +11,7 @@
 //!   `:authority` headers, `cork` gathers small writes.
 //! - `hub`: watch fan-out. `leases`: leases on the leader. `space`: the alarm for a full disk.
 //!   `auto_compaction`: removes old history. `list_threads`: threads that help to read long lists.
-//! - `calls`: counts of gRPC calls, for the metrics.
+//! - `calls`: counts of gRPC calls, for the metrics. `supervise`: restarts optional background tasks.
 //! - `members`: the members and their client URLs. `changes`: membership changes, with etcd's checks of them.
 //! - `consistency`: members compare their keys.
 //! - `peer_requests`: requests between servers. `ready`: when a member that has started serves data.
@@ -54,6 +54,7 @@ pub mod server;
 mod shared_kv;
 mod sockets;
 mod space;
+mod supervise;
 mod tls;
 
 pub use auth::AuthOptions;

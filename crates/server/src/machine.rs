@@ -6,14 +6,15 @@ use std::io;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
+use std::time::Instant;
 
 use bytes::Bytes;
-use quorate_base::{Disk, Index, Job, LogId, SnapshotReader, StateMachine};
+use quorate_base::{Disk, Index, Job, LogId, LogRetention, SnapshotReader, StateMachine};
 use quorate_kv::{AlarmKind, Applied, Command, Error, EventBatch, Kv, Options, Response};
 use tokio::sync::{Notify, mpsc};
 
 use crate::auth::Authentication;
-use crate::backup::archive::Recent;
+use crate::backup::archive::BackupState;
 use crate::http::metrics::store::Operations;
 use crate::leases::Leases;
 use crate::shared_kv::SharedKv;
@@ -64,8 +65,8 @@ pub(crate) struct Observers {
     /// watchers. The hub's task does nothing slow, and takes many batches at once, so the channel stays
     /// short.
     pub events: mpsc::UnboundedSender<Arc<EventBatch>>,
-    /// Every command, for the archive, if there is one.
-    pub recent: Option<Arc<Recent>>,
+    /// Present if the server keeps an archive.
+    pub backup: Option<Arc<BackupState>>,
 }
 
 /// The replicated state machine of a server.
@@ -77,9 +78,9 @@ pub struct KvMachine {
 impl KvMachine {
     /// Opens the store. Events begin after the store's present revision.
     pub(crate) fn open(disk: Arc<dyn Disk>, options: Options, observers: Observers) -> io::Result<KvMachine> {
-        let kv = Kv::open(disk, options)?;
-        if let Some(recent) = &observers.recent {
-            recent.begin(kv.applied().index);
+        let kv = Kv::open(disk.clone(), options)?;
+        if let Some(backup) = &observers.backup {
+            backup.opened(&*disk, kv.applied().index, kv.revision());
         }
         let machine = KvMachine {
             kv: Arc::new(SharedKv::new(kv)),
@@ -97,6 +98,12 @@ impl KvMachine {
     /// The store for clients' threads.
     pub(crate) fn shared(&self) -> Arc<SharedKv> {
         self.kv.clone()
+    }
+
+    fn note_for_backup(&self, kv: &Kv) {
+        if let Some(backup) = &self.observers.backup {
+            backup.applied(kv.applied().index, kv.revision());
+        }
     }
 
     fn publish_state(&self, kv: &Kv) {
@@ -127,10 +134,11 @@ impl StateMachine for KvMachine {
 
     fn apply(&mut self, at: LogId, command: &Bytes) -> Self::Output {
         let mut kv = self.kv.write();
+        let started = Instant::now();
         let output = kv.apply(at, command);
-        if let Some(recent) = &self.observers.recent {
-            recent.push(at, command, kv.revision());
-        }
+        let timings = &self.observers.store_status.operations.timings;
+        timings.applied(command, &output, started);
+        self.note_for_backup(&kv);
         if let Ok(applied) = &output {
             self.observers.store_status.operations.applied(applied);
             self.observers.leases.applied(&kv, command, applied);
@@ -143,7 +151,9 @@ impl StateMachine for KvMachine {
     }
 
     fn skip(&mut self, at: LogId) {
-        self.kv.write().skip(at);
+        let mut kv = self.kv.write();
+        kv.skip(at);
+        self.note_for_backup(&kv);
     }
 
     fn batch_applied(&mut self) {
@@ -171,6 +181,7 @@ impl StateMachine for KvMachine {
     fn job(&mut self, urgent: bool) -> Option<Job> {
         let mut kv = self.kv.write();
         let job = kv.job(urgent);
+        self.observers.store_status.operations.timings.observe_jobs(&kv);
         self.publish_state(&kv);
         drop(kv);
         self.observers.store_status.work_done.notify_waiters();
@@ -189,6 +200,13 @@ impl StateMachine for KvMachine {
         self.kv.read().backlog()
     }
 
+    fn log_retention(&self) -> Option<LogRetention> {
+        self.observers
+            .backup
+            .as_ref()
+            .map(|backup| backup.log_retention())
+    }
+
     fn snapshot(&self) -> io::Result<Box<dyn SnapshotReader>> {
         self.kv.read().snapshot()
     }
@@ -199,9 +217,7 @@ impl StateMachine for KvMachine {
         let restored = kv.restore(at, source);
         self.kv.put(kv);
         restored?;
-        if let Some(recent) = &self.observers.recent {
-            recent.restart(at.index);
-        }
+        self.note_for_backup(&self.kv.read());
         // Clients' threads read the new state from here on. They also need its users and alarms at once.
         self.batch_applied();
         Ok(())
@@ -247,7 +263,7 @@ mod tests {
             leases: leases.clone(),
             auth,
             events,
-            recent: None,
+            backup: None,
         };
         let mut machine = KvMachine::open(disk, Options::default(), observers).expect("a store");
 

@@ -1,12 +1,13 @@
 //! What the servers of a cluster ask each other over the peer link: lease operations, which only the leader
-//! may do, the attributes of members, and hashes of their keys. Only this file knows the encoding. The first
-//! byte is the kind of request, so later versions can add more.
+//! may do, the attributes of members, hashes of their keys, and the position of the backup. Only this file
+//! knows the encoding. The first byte is the kind of request, so later versions can add more.
 
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use quorate::{PeerRequest, PeerRequestError};
+use quorate_archive::Position;
 use quorate_base::NodeId;
 use quorate_kv::HashKv;
 use quorate_proto::etcdserverpb as pb;
@@ -32,6 +33,8 @@ pub(crate) enum Request {
     Hash { revision: i64 },
     /// The sender's attributes. The receiver responds with its own.
     Attributes(pb::Member),
+    /// How far the backup is. Earlier releases do not know this request and refuse it.
+    BackupPosition,
 }
 
 const RENEW: u8 = 1;
@@ -39,6 +42,7 @@ const TIME_TO_LIVE: u8 = 2;
 const ATTRIBUTES: u8 = 3;
 const RENEW_ALL: u8 = 4;
 const HASH: u8 = 5;
+const BACKUP_POSITION: u8 = 6;
 
 const OK: u8 = 0;
 const FAILED: u8 = 1;
@@ -53,6 +57,7 @@ impl Request {
             }
             Request::Hash { revision } => tagged(HASH, &pb::HashKvRequest { revision: *revision }),
             Request::Attributes(member) => tagged(ATTRIBUTES, member),
+            Request::BackupPosition => Bytes::from_static(&[BACKUP_POSITION]),
             Request::RenewAll { ids } => tagged_numbers(RENEW_ALL, ids.iter().copied()),
         }
     }
@@ -75,6 +80,7 @@ impl Request {
             ATTRIBUTES => <pb::Member as Message>::decode(bytes)
                 .ok()
                 .map(Request::Attributes),
+            BACKUP_POSITION => Some(Request::BackupPosition),
             RENEW_ALL => decode_numbers(&bytes).map(|ids| Request::RenewAll { ids }),
             _ => None,
         }
@@ -184,6 +190,21 @@ impl Response for HashKv {
     }
 }
 
+impl Response for Option<Position> {
+    fn encode(&self) -> Bytes {
+        let position = self.map(|position| position.to_bytes()).unwrap_or_default();
+        [&[OK][..], &position].concat().into()
+    }
+
+    fn decode(bytes: Bytes) -> Option<Self> {
+        if bytes.is_empty() {
+            Some(None)
+        } else {
+            Position::from_bytes(&bytes).map(Some)
+        }
+    }
+}
+
 impl Response for pb::Member {
     fn encode(&self) -> Bytes {
         tagged(OK, self)
@@ -271,6 +292,7 @@ pub(crate) async fn serve(ctx: Arc<Context>, mut requests: mpsc::Receiver<PeerRe
                 }
                 Request::RenewAll { ids } => encode_response(leases::renew_as_leader(&ctx, &ids).await),
                 Request::TimeToLive { id } => encode_response(leases::time_to_live_as_leader(&ctx, id).await),
+                Request::BackupPosition => ctx.backup.as_ref().and_then(|backup| backup.position()).encode(),
                 Request::Hash { revision } => {
                     encode_response(consistency::hash(&ctx, revision).await.map_err(Refusal::Failed))
                 }

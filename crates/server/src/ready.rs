@@ -27,8 +27,8 @@ pub(crate) async fn run(ctx: Arc<Context>, ready: watch::Sender<bool>) {
     };
     let checked = async {
         caught_up.await;
-        if let Some(recent) = &ctx.recent {
-            recent.end_replay();
+        if let Some(backup) = &ctx.backup {
+            backup.end_replay();
         }
         match ctx.config.consistency.at_start {
             true => consistency::check_at_start(&ctx).await,

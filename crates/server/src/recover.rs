@@ -44,7 +44,7 @@ fn open(disk: Arc<dyn Disk>) -> io::Result<KvMachine> {
         leases: Arc::default(),
         auth: Arc::new(Authentication::new(&AuthOptions::default())),
         events,
-        recent: None,
+        backup: None,
     };
     KvMachine::open(disk, Options::default(), observers)
 }

@@ -1,5 +1,5 @@
 //! Starts a server: binds the ports, then starts the node, then the tasks that need it. Ends it: accepts no
-//! more connections, then stops the node, then lets the backup save the last changes.
+//! more connections, then stops the node, which lets the backup save the last changes.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -15,7 +15,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::auth::Authentication;
-use crate::backup::archive::{self, ArchiveStatus, Recent};
+use crate::backup::archive::{self, BackupState};
 use crate::calls::Calls;
 use crate::client_threads::{ClientThread, Runtimes};
 use crate::config::{Address, Port, ServerConfig, Serves};
@@ -28,6 +28,7 @@ use crate::machine::{KvMachine, Observers, StoreStatus};
 use crate::members::MemberAttributes;
 use crate::open_files::{max_connections, raise_descriptor_limit};
 use crate::sockets::Socket;
+use crate::supervise::supervise;
 use crate::tls::ClientTls;
 use crate::{auto_compaction, consistency, hub, leases, listener, members, peer_requests, ready, space};
 
@@ -36,9 +37,6 @@ const SNAPSHOTS: usize = 4;
 
 /// How long open connections may take to finish their requests when the server stops.
 pub(crate) const GRACE: Duration = Duration::from_secs(2);
-
-/// How long a stopping server waits until its backup has the last changes.
-const LAST_BACKUP: Duration = Duration::from_secs(5);
 
 /// Why a server did not start.
 #[derive(Debug, Error)]
@@ -76,14 +74,12 @@ pub struct Server {
     stop: watch::Sender<bool>,
     /// Accept connections.
     tasks: JoinSet<()>,
-    /// Background tasks. The server cannot do without any of them, so it ends if one panics.
+    /// Background tasks. The server ends if one panics that is not supervised.
     helpers: JoinSet<()>,
     /// Closes when all connections have ended: each holds a sender, and nothing is ever sent.
     connections: mpsc::Receiver<()>,
     /// Why this member must end, if a part of it finds out.
     failed: mpsc::Receiver<Fatal>,
-    /// The backup that this server keeps.
-    archive: Option<Arc<ArchiveStatus>>,
     /// For the connections of clients and members.
     _runtimes: Runtimes,
 }
@@ -122,13 +118,13 @@ pub async fn start(config: ServerConfig) -> Result<Server, ServeError> {
     let (store_status, leases) = (Arc::new(StoreStatus::default()), Arc::new(Leases::default()));
     let auth = Arc::new(Authentication::new(&config.auth));
     let (events, events_out) = mpsc::unbounded_channel();
-    let recent = config.backup.is_some().then(Arc::<Recent>::default);
+    let backup = config.backup.is_some().then(Arc::<BackupState>::default);
     let observers = Observers {
         store_status: store_status.clone(),
         leases: leases.clone(),
         auth: auth.clone(),
         events,
-        recent: recent.clone(),
+        backup: backup.clone(),
     };
     let mut at_open = None;
     let mut config = config;
@@ -180,17 +176,15 @@ pub async fn start(config: ServerConfig) -> Result<Server, ServeError> {
         auth,
         hub,
         fail,
-        recent,
+        backup,
         snapshots: Arc::new(Semaphore::new(SNAPSHOTS)),
         list_threads: ListThreads::new(),
-        archive: Arc::new(ArchiveStatus::default()),
         calls: Arc::new(Calls::new(extensive_metrics)),
         round_trips: Default::default(),
         health_checks: Default::default(),
         started: SystemTime::now(),
         connections: Default::default(),
     });
-    let archive = ctx.config.backup.is_some().then(|| ctx.archive.clone());
     let (stop, stopped) = watch::channel(false);
     let mut tasks = JoinSet::new();
     let (connected, connections) = mpsc::channel(1);
@@ -225,7 +219,6 @@ pub async fn start(config: ServerConfig) -> Result<Server, ServeError> {
         helpers,
         connections,
         failed,
-        archive,
         _runtimes: runtimes,
     })
 }
@@ -274,7 +267,6 @@ impl Server {
             handle,
             running,
             mut connections,
-            archive,
             helpers: _helpers,
             ..
         } = self;
@@ -283,15 +275,7 @@ impl Server {
         if tokio::time::timeout(GRACE, connections.recv()).await.is_err() {
             tracing::debug!("some clients did not hang up");
         }
-        let ended = running.await;
-        if let Some(archive) = archive {
-            archive.finish.notify_one();
-            let finished = archive.finished.notified();
-            if tokio::time::timeout(LAST_BACKUP, finished).await.is_err() {
-                tracing::warn!("the backup lacks the last changes: its store takes too long");
-            }
-        }
-        ended
+        running.await
     }
 }
 
@@ -336,15 +320,26 @@ fn start_helpers(ctx: &Arc<Context>, caught_up: watch::Sender<bool>) -> JoinSet<
     let mut helpers = JoinSet::new();
     helpers.spawn(peer_requests::serve(ctx.clone(), ctx.handle.peer_requests()));
     helpers.spawn(leases::run(ctx.clone()));
-    helpers.spawn(members::exchange_attributes(ctx.clone()));
-    helpers.spawn(members::publish(ctx.clone()));
     helpers.spawn(space::run(ctx.clone()));
-    helpers.spawn(auto_compaction::run(ctx.clone()));
-    helpers.spawn(archive::keep(ctx.clone()));
-    helpers.spawn(consistency::run(ctx.clone()));
-    helpers.spawn(round_trips::measure(ctx.clone()));
     helpers.spawn(ready::run(ctx.clone(), caught_up));
+    // The backup supervises itself, on its own thread.
+    helpers.spawn(archive::keep(ctx.clone()));
+    helpers.spawn(optional(ctx, "member attributes", members::exchange_attributes));
+    helpers.spawn(optional(ctx, "member publication", members::publish));
+    helpers.spawn(optional(ctx, "auto compaction", auto_compaction::run));
+    helpers.spawn(optional(ctx, "consistency checks", consistency::run));
+    helpers.spawn(optional(ctx, "round-trip metrics", round_trips::measure));
     helpers
+}
+
+/// A task that the server can serve without. It is restarted after a panic.
+fn optional<F: Future<Output = ()>>(
+    ctx: &Arc<Context>,
+    name: &'static str,
+    task: fn(Arc<Context>) -> F,
+) -> impl Future<Output = ()> + use<F> {
+    let ctx = ctx.clone();
+    supervise(name, move || task(ctx.clone()))
 }
 
 /// Waits until a task panics, and returns the panic's message. Tasks that end without a panic are ignored.

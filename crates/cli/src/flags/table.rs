@@ -244,7 +244,7 @@ pub const TABLE: &[Flag] = &[
     // Quorate's own flags.
     as_etcd("election-priority", Word(&["low", "normal", "high"]), "normal", "low, normal or high: how gladly this member leads. Leadership moves to a member with the highest priority that has caught up; it never decides a vote."),
     as_etcd("backup-to", Text, "", "Save everything that is committed, seconds later, in a directory that all members share, or in an object store: s3://BUCKET/PATH, with the AWS_* variables. The same on all members; one of them writes."),
-    as_etcd("backup-retention", Duration, "168h", "Every moment of this time can be restored from --backup-to."),
+    as_etcd("backup-retention", Duration, "168h", "How far back point-in-time recovery from --backup-to can go."),
     as_etcd("lease-reads", Bool, "false", "Serve linearizable reads without asking a majority, on the strength of the members' clocks. The same on all members, with the same election timeout. Sound only while the rates of their clocks differ by less than an eighth: a deposed leader with a slower clock may answer stale reads."),
     as_etcd("client-threads", Uint, "1", "Threads that serve clients. 1: the one that also orders and applies commands, best on two cores. 0: one for each core but one."),
     as_etcd("exit-with-parent", Bool, "false", "End (as on SIGTERM) when standard input is closed: for programs that start servers."),

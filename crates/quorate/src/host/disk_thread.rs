@@ -52,10 +52,23 @@ pub(crate) struct LogSource(Weak<WorkQueue<DiskOp>>);
 
 impl LogSource {
     /// Reads the bodies of entries.
-    pub(crate) async fn read(&self, first: Index, last: Index, max_bytes: usize) -> Result<Vec<Bytes>, LogReadError> {
+    pub(crate) async fn read(
+        &self,
+        first: Index,
+        last: Index,
+        max_bytes: usize,
+    ) -> Result<Vec<Bytes>, LogReadError> {
         let (reply, answer) = oneshot::channel();
-        let fetch = Fetch { first, last, max_bytes, reply };
-        self.0.upgrade().ok_or(LogReadError::Stopped)?.put([DiskOp::Fetch(fetch)]);
+        let fetch = Fetch {
+            first,
+            last,
+            max_bytes,
+            reply,
+        };
+        self.0
+            .upgrade()
+            .ok_or(LogReadError::Stopped)?
+            .put([DiskOp::Fetch(fetch)]);
         answer.await.unwrap_or(Err(LogReadError::Stopped))
     }
 }

@@ -18,7 +18,6 @@ use ring::digest;
 use rustix::fs::{FlockOperation, flock};
 use thiserror::Error;
 
-use super::archive::{Entry, Moment};
 use super::bbolt::Reader;
 use super::buckets::*;
 use super::hash::Marker;
@@ -94,8 +93,6 @@ enum Newer {
     Nothing,
     /// Requests in etcd's log.
     Requests(Vec<Bytes>),
-    /// Commands in an archive, up to a moment.
-    Commands(Vec<Entry>, Moment),
     /// Log entries in an archive.
     Archive(ApplyArchive),
 }
@@ -249,12 +246,6 @@ impl Snapshot {
         &self.warnings
     }
 
-    /// The snapshot with the commands that were applied after it, up to a moment.
-    pub(super) fn followed_by(self, commands: Vec<Entry>, moment: Moment) -> Snapshot {
-        let newer = Newer::Commands(commands, moment);
-        Snapshot { newer, ..self }
-    }
-
     /// The snapshot with the archived log entries after it.
     pub(super) fn followed_by_archive(self, apply: ApplyArchive) -> Snapshot {
         let newer = Newer::Archive(apply);
@@ -378,7 +369,7 @@ impl Snapshot {
         self.warnings.clear();
         let cluster = quorate::found(config.node(), |disk, first| {
             // The commands name entries of the old log, so the new one goes on from there.
-            if !matches!(self.newer, Newer::Commands(..) | Newer::Archive(_)) {
+            if !matches!(self.newer, Newer::Archive(_)) {
                 contents.applied = first;
                 drop_empty_key_permissions(&mut contents.auth);
                 contents
@@ -394,15 +385,6 @@ impl Snapshot {
                     for request in requests {
                         self.warnings.extend(replay.apply_request(version, request)?);
                     }
-                }
-                Newer::Commands(commands, moment) => {
-                    for entry in commands {
-                        if moment.is_reached(entry.time, replay.revision()) {
-                            break;
-                        }
-                        replay.apply(entry.at(), &entry.command)?;
-                    }
-                    moment.check(replay.revision())?;
                 }
             }
             replay.bump(bump);

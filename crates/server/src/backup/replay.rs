@@ -80,10 +80,6 @@ struct Old {
     old: Bytes,
 }
 
-/// Elections and changes of the membership are entries without commands. More than this many in a row are
-/// damage.
-const MOST_WITHOUT_COMMANDS: u64 = 1 << 20;
-
 /// What the store says to a command.
 type Answer = Result<Applied, Error>;
 
@@ -118,23 +114,6 @@ impl Replay {
         let answer = self.0.apply_accepted(at, &command.encode_from(who));
         self.applied()?;
         Ok(answer)
-    }
-
-    /// Applies a command of our own at its place in the log. Entries without commands may be missing before
-    /// it.
-    pub fn apply(&mut self, at: LogId, command: &Bytes) -> io::Result<()> {
-        let before = self.0.applied();
-        let follows = at.index > before.index && at.term >= before.term;
-        if !follows || at.index.0 - before.index.0 > MOST_WITHOUT_COMMANDS {
-            return Err(invalid(&format!("entry {at} cannot follow {before}")));
-        }
-        while self.0.applied().index.next() < at.index {
-            let index = self.0.applied().index.next();
-            self.0.skip(LogId { index, ..at });
-        }
-        // A command that is refused changes nothing, as when it was applied first.
-        let _ = self.0.apply(at, command);
-        self.applied()
     }
 
     /// Does the work that follows a batch of entries.

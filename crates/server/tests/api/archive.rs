@@ -17,7 +17,7 @@ use crate::gateway::metric_if_there;
 use crate::support::{Kv, One, Scratch, channel, get, in_time, ok, put, refused, with_lease};
 
 /// A configuration that keeps an archive in this directory.
-fn archived(dir: &Path) -> impl Fn(&mut ServerConfig) {
+pub fn archived(dir: &Path) -> impl Fn(&mut ServerConfig) {
     let place = Place::new(dir.to_str().expect("text")).expect("a directory");
     move |config| {
         config.backup = Some(BackupOptions {
@@ -41,7 +41,7 @@ async fn restored(dir: &Path, moment: Moment, bump: Bump) -> One {
 }
 
 /// Waits until the backup has everything that was applied before now.
-async fn saved(address: SocketAddr) {
+pub async fn saved(address: SocketAddr) {
     let asked = Instant::now();
     let saved = async {
         loop {
@@ -60,15 +60,30 @@ async fn saved(address: SocketAddr) {
 }
 
 /// How many attempts to write the backup have failed.
-async fn failures(address: SocketAddr) -> u64 {
+pub async fn failures(address: SocketAddr) -> u64 {
     let said = metric_if_there(address, "quorate_backup_failures_total").await;
     said.map_or(0, |said| said.parse().expect("a number"))
 }
 
 /// Waits until there are more than these.
-async fn fails_again(address: SocketAddr, before: u64) {
+pub async fn fails_again(address: SocketAddr, before: u64) {
     let counted = async { while failures(address).await == before {} };
     in_time(counted).await;
+}
+
+/// The time in milliseconds since 1970. Everything before this call is earlier, everything after it later.
+pub fn now() -> u64 {
+    let millis = || {
+        SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .expect("after 1970")
+            .as_millis() as u64
+    };
+    let now = millis();
+    while millis() == now {
+        std::thread::yield_now();
+    }
+    now
 }
 
 async fn value(one: &One, key: &str) -> (i64, Option<String>) {
@@ -94,15 +109,14 @@ async fn any_moment_comes_back() {
         let leased = with_lease(7, put("k", &n.to_string()));
         kv.put(leased).await.expect("a put");
     }
-    let between = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
-    tokio::time::sleep(Duration::from_millis(5)).await;
+    let between = now();
     one.lease()
         .lease_revoke(pb::LeaseRevokeRequest { id: 7 })
         .await
         .expect("revoked");
     saved(one.address).await;
 
-    let time = Moment::Time(between.as_millis() as u64 + 1);
+    let time = Moment::Time(between);
     for (moment, expected) in [
         (Moment::Revision(4), (4, Some("3".to_owned()))),
         (time, (6, Some("5".to_owned()))),
@@ -310,7 +324,6 @@ async fn what_comes_before_a_damaged_or_missing_end_can_be_restored() {
     let is_refused = async |moment| {
         let copy = scratch.0.join("copy.db");
         let fetched = fetch(&archive, None, moment, &copy).await;
-        fs::remove_file(copy).expect("removed");
         fetched.err().expect("it is not there").to_string()
     };
     let history = status(&archive).await.expect("readable")[0].history;
@@ -340,63 +353,6 @@ async fn what_comes_before_a_damaged_or_missing_end_can_be_restored() {
     assert!(why.contains("after revision 3 are missing"), "{why}");
     let new = restored(&dir, Moment::Revision(3), Bump::default()).await;
     assert_eq!(value(&new, "k").await.0, 3);
-}
-
-#[tokio::test]
-async fn changes_that_were_never_saved_are_not_passed_over() {
-    let scratch = Scratch::new();
-    let (dir, away) = (scratch.0.join("backups"), scratch.0.join("away"));
-    let one = One::start_with(archived(&dir)).await;
-    let large = "v".repeat(1 << 20);
-    let put = async |key: &str, value: &str| {
-        one.kv().put(put(key, value)).await.expect("a put");
-    };
-    // A file in the way of the directory, as when nothing is mounted.
-    let block = async || {
-        let before = failures(one.address).await;
-        fs::rename(&dir, &away).expect("unmounted");
-        // The member may write in between.
-        while fs::write(&dir, "").is_err() {
-            let _ = fs::remove_dir_all(&dir);
-        }
-        fails_again(one.address, before).await;
-    };
-    let unblock = || {
-        fs::remove_file(&dir).expect("removed");
-        while fs::rename(&away, &dir).is_err() {
-            let _ = fs::remove_dir_all(&dir);
-        }
-    };
-
-    put("k", "before").await;
-    saved(one.address).await;
-    block().await;
-    put("k", "lost").await;
-    let meanwhile = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
-    // The member keeps 32 MiB of changes.
-    for _ in 0..34 {
-        put("large", &large).await;
-    }
-    unblock();
-    saved(one.address).await;
-    let refused = async || {
-        let archive = Archive::open(dir.to_str().expect("text")).expect("a directory");
-        let moment = Moment::Time(meanwhile.as_millis() as u64 + 1);
-        let fetched = fetch(&archive, None, moment, &scratch.0.join("copy.db")).await;
-        fetched.err().expect("it was never saved").to_string()
-    };
-    let why = refused().await;
-    assert!(why.contains("were not saved"), "{why}");
-
-    // Whoever comes next finds only what is in the archive.
-    block().await;
-    unblock();
-    put("k", "after").await;
-    saved(one.address).await;
-    let why = refused().await;
-    assert!(why.contains("were not saved"), "{why}");
-    let new = restored(&dir, Moment::Latest, Bump::default()).await;
-    assert_eq!(value(&new, "k").await.1.as_deref(), Some("after"));
 }
 
 #[tokio::test]

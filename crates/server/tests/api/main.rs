@@ -22,5 +22,6 @@ mod replaced;
 mod snapshots;
 mod support;
 mod threads;
+mod timelines;
 mod watch;
 mod websocket;

@@ -139,7 +139,10 @@ impl<S: StateMachine> Driver<S> {
             began,
         } = parts;
         shared.log.source.get_or_init(|| log.source());
-        shared.log.applied.store(machine.applied().index.0, Ordering::Release);
+        shared
+            .log
+            .applied
+            .store(machine.applied().index.0, Ordering::Release);
         let members = Members::new(known_addresses, config.members.clone(), node.raft().config());
         let pace = Pace::new(config.heartbeat / MACHINE_SHARE, config.election / 2);
         Driver {

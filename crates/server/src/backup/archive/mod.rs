@@ -1,20 +1,24 @@
-//! The archive: snapshots and everything committed since, in a directory or an object store. A restore makes
-//! a new cluster from it, with the state of any saved moment.
+//! Continuous backups in a directory or an object store. `quorate-archive` has the format and makes the
+//! decisions; this module gives it I/O.
 //!
-//! Each history of a cluster has a folder, named by a random id that its members share. It has `snapshots/`,
-//! each a database of etcd, and `changes/`, pieces of the log with the time at which each command was
-//! applied. Names begin with the number of an entry, so that their order is that of the log.
-//!
-//! `recent` keeps what a member has just applied. `keeper` writes the archive, on the member that leads.
-//! `objects` reads and writes it. `moment` fetches what a restore needs.
+//! `objects` is the store, `s3` and `http` configure an object store, and `transfer` moves snapshots.
+//! `keeper` runs the writer on the leader, `member` connects it to the node, and `state` is what it shares
+//! with the rest of the server. `restore` and `status` read an archive.
 
+mod http;
 mod keeper;
-mod moment;
+mod member;
 mod objects;
-mod recent;
+mod restore;
+mod s3;
+mod state;
+mod status;
+mod transfer;
 
 pub use keeper::BackupOptions;
-pub(crate) use keeper::{ArchiveStatus, keep};
-pub use moment::{Fetched, Moment, MomentError, Saved, fetch, status};
+pub(crate) use keeper::keep;
 pub use objects::{Archive, ArchiveError, Place};
-pub(crate) use recent::{Entry, Recent};
+pub use quorate_archive::{Cause, Gap, Parent, Proof, Span, Timeline};
+pub use restore::{Fetched, Moment, MomentError, Recovery, fetch};
+pub(crate) use state::BackupState;
+pub use status::{Saved, delete_timeline, status, timelines};

@@ -64,17 +64,8 @@ pub(super) async fn render(ctx: &Context) -> String {
         "Open client connections.",
         ctx.connections.load(Relaxed),
     );
-    if let Some(behind) = ctx.archive.seconds_behind() {
-        let about = "How far the backup is behind, on the member that writes it.";
-        page.gauge("quorate_backup_seconds_behind", about, behind);
-    }
-    if ctx.config.backup.is_some() {
-        let failures = ctx.archive.failures.load(Relaxed);
-        page.counter(
-            "quorate_backup_failures_total",
-            "Attempts to write the backup that failed.",
-            failures,
-        );
+    if let Some(backup) = &ctx.backup {
+        backup.render(&mut page);
     }
     let about = "Seconds until this member's certificate expires.";
     page.family("quorate_tls_expires_seconds", "gauge", about);

@@ -30,10 +30,15 @@ impl<S: StateMachine> Driver<S> {
         if std::mem::replace(&mut self.members.updates_address, true) {
             return;
         }
-        let (configured, listed) = (
-            self.members.configured_addresses(id).to_vec(),
-            listed.addresses.clone(),
-        );
+        let configured = match (
+            self.members.configured_addresses(id),
+            self.members.configured.get(&id),
+        ) {
+            // The log still has the name from before a rename.
+            ([], Some(own)) => own.addresses.clone(),
+            (found, _) => found.to_vec(),
+        };
+        let listed = listed.addresses.clone();
         self.links.set_own_addresses(configured.clone());
         if configured.is_empty() || listed.is_empty() {
             return;

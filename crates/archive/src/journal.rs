@@ -1,0 +1,130 @@
+//! Remembers what the log does not record about an applied entry: when it was applied, and the revision after
+//! it. The writer adds both to the entries that it reads back from the log.
+
+use std::collections::VecDeque;
+
+use crate::Millis;
+use crate::piece::Entry;
+
+/// The journal keeps at most this many records, 32 MiB. Older entries are archived without a revision, and
+/// cannot be targeted by time.
+const MAX_RECORDS: usize = 1 << 20;
+
+/// Describes the entries from `index` up to the next record. They were applied in the same millisecond, and
+/// each after the first raised the revision by one.
+#[derive(Clone, Copy, Debug)]
+struct Record {
+    index: u64,
+    revision: i64,
+    time: Millis,
+    is_replayed: bool,
+}
+
+impl Record {
+    fn revision_at(&self, index: u64) -> i64 {
+        self.revision + (index - self.index) as i64
+    }
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct Journal {
+    records: VecDeque<Record>,
+    is_replaying: bool,
+}
+
+impl Journal {
+    /// The journal of a member that starts with the state after the entry `index`, and now replays its log.
+    pub fn new(index: u64, revision: i64, now: Millis) -> Journal {
+        let mut journal = Journal {
+            records: VecDeque::new(),
+            is_replaying: true,
+        };
+        journal.record(index, revision, now);
+        journal
+    }
+
+    /// The member has caught up. Later entries are applied for the first time.
+    pub fn end_replay(&mut self) {
+        self.is_replaying = false;
+    }
+
+    /// Records an applied entry, or the last entry of an installed snapshot.
+    pub fn record(&mut self, index: u64, revision: i64, now: Millis) {
+        let is_replayed = self.is_replaying;
+        let last = self.records.back();
+        // Restores look for the first entry after a time, so time must not go back.
+        let time = last.map_or(now, |last| last.time.max(now));
+        if last.is_some_and(|it| {
+            (it.time, it.is_replayed, it.revision_at(index)) == (time, is_replayed, revision)
+        }) {
+            return;
+        }
+        if self.records.len() == MAX_RECORDS {
+            self.records.pop_front();
+        }
+        self.records.push_back(Record {
+            index,
+            revision,
+            time,
+            is_replayed,
+        });
+    }
+
+    /// Forgets the entries up to `index`.
+    pub fn forget(&mut self, index: u64) {
+        while self.records.get(1).is_some_and(|next| next.index <= index) {
+            self.records.pop_front();
+        }
+    }
+
+    /// Sets the time and the revision of an applied entry.
+    pub fn annotate(&self, entry: &mut Entry) {
+        let later = self.records.partition_point(|record| record.index <= entry.index);
+        (entry.revision, entry.time, entry.is_replayed) = match later.checked_sub(1) {
+            Some(at) => {
+                let record = &self.records[at];
+                (record.revision_at(entry.index), record.time, record.is_replayed)
+            }
+            None => (0, self.records.front().map_or(0, |first| first.time), true),
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn known(journal: &Journal, index: u64) -> (i64, Millis, bool) {
+        let mut entry = Entry {
+            index,
+            ..Entry::default()
+        };
+        journal.annotate(&mut entry);
+        (entry.revision, entry.time, entry.is_replayed)
+    }
+
+    #[test]
+    fn entries_get_their_revision_and_time() {
+        let mut journal = Journal::new(10, 5, 100);
+        journal.record(11, 6, 100);
+        journal.end_replay();
+        for (index, revision, time) in [
+            (12, 7, 100),
+            (13, 8, 100),
+            (14, 8, 100),
+            (15, 9, 90),
+            (16, 10, 120),
+        ] {
+            journal.record(index, revision, time);
+        }
+        assert_eq!(known(&journal, 9), (0, 100, true), "applied before the start");
+        assert_eq!(known(&journal, 11), (6, 100, true));
+        assert_eq!(known(&journal, 13), (8, 100, false));
+        assert_eq!(known(&journal, 14), (8, 100, false));
+        assert_eq!(known(&journal, 15), (9, 100, false), "the clock went back");
+        assert_eq!(journal.records.len(), 4);
+        journal.forget(15);
+        assert_eq!((known(&journal, 13).0, known(&journal, 16).0), (0, 10));
+    }
+}

@@ -1,0 +1,57 @@
+//! The objects in the folder of one timeline.
+
+use crate::manifest::Head;
+use crate::names::{self, CHECKS, Check, PIECES, Piece, SNAPSHOTS, Snapshot};
+use crate::store::Object;
+use crate::{Error, Store};
+
+/// Each list is in the order of the log. Objects with foreign names are left out.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Listing {
+    pub head: Option<Head>,
+    pub snapshots: Vec<Snapshot>,
+    pub checks: Vec<Check>,
+    pub pieces: Vec<Piece>,
+    /// When the newest of these objects was written, by the store's clock.
+    pub modified: i64,
+}
+
+impl Listing {
+    /// A writer may be appending. Objects that refer to pieces are read before the pieces, so that the
+    /// listing has every piece that they need.
+    pub(crate) async fn read(store: &impl Store, timeline: u64) -> Result<Listing, Error> {
+        let head = Head::read(store, timeline).await?;
+        let snapshots = store.list(&names::path(timeline, SNAPSHOTS)).await?;
+        let checks = store.list(&names::path(timeline, CHECKS)).await?;
+        let pieces = store.list(&names::path(timeline, PIECES)).await?;
+        let all = snapshots.iter().chain(&checks).chain(&pieces);
+        Ok(Listing {
+            head,
+            modified: all.map(|object| object.modified).max().unwrap_or(0),
+            snapshots: parse(timeline, &snapshots, Snapshot::parse, |it| (it.at, it.time)),
+            checks: parse(timeline, &checks, Check::parse, |it| (it.at, it.state)),
+            pieces: parse(timeline, &pieces, Piece::parse, |it| {
+                (it.from.index, it.to, it.time)
+            }),
+        })
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        let snapshots = self.snapshots.iter().map(|snapshot| snapshot.bytes);
+        snapshots.chain(self.pieces.iter().map(|piece| piece.bytes)).sum()
+    }
+}
+
+fn parse<T, K: Ord>(
+    timeline: u64,
+    objects: &[Object],
+    parse: fn(u64, &Object) -> Option<T>,
+    order: fn(&T) -> K,
+) -> Vec<T> {
+    let mut parsed: Vec<T> = objects
+        .iter()
+        .filter_map(|object| parse(timeline, object))
+        .collect();
+    parsed.sort_by_key(order);
+    parsed
+}

@@ -1,0 +1,193 @@
+//! The two small objects of a timeline: the manifest, written once, says where the timeline comes from. The
+//! head, rewritten regularly, says how far it went.
+
+use bytes::Bytes;
+use prost::Message;
+
+use crate::hash::{Hash, Hasher};
+use crate::names::{self, Point};
+use crate::piece::{seal, unseal};
+use crate::{Error, Millis, Store};
+
+const FORMAT: u32 = 2;
+pub(crate) const MANIFEST: &str = "timeline";
+pub(crate) const HEAD: &str = "complete-until";
+
+/// Why a timeline was started instead of continuing its parent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+#[non_exhaustive]
+pub enum Cause {
+    /// The parent has entries that this cluster does not, as after a rollback or a clone of its disks.
+    Diverged = 0,
+    /// `quorate recover` made this cluster from a member of the parent's.
+    Recovered = 1,
+    /// This cluster was restored from the parent.
+    Restored = 2,
+    /// The log no longer had the entries to continue the parent.
+    Gap = 3,
+    /// The parent has format 1.
+    Upgraded = 4,
+}
+
+impl Cause {
+    /// Whether the two timelines are known to belong to different histories.
+    pub fn is_fork(self) -> bool {
+        !matches!(self, Cause::Gap | Cause::Upgraded)
+    }
+}
+
+/// The timeline from which another one descends.
+#[derive(Clone, PartialEq, Message)]
+#[non_exhaustive]
+pub struct Parent {
+    /// Its id.
+    #[prost(fixed64, tag = "1")]
+    pub timeline: u64,
+    /// See [`cause`](Parent::cause()).
+    #[prost(enumeration = "Cause", tag = "2")]
+    pub(crate) cause: i32,
+    /// The last revision that both timelines are known to share; zero if none is known.
+    #[prost(int64, tag = "3")]
+    pub revision: i64,
+    /// The last entry that both share, if the child's pieces continue from there. Otherwise zero.
+    #[prost(uint64, tag = "4")]
+    pub(crate) index: u64,
+    /// The chain hash of the parent's piece with that entry. Empty if the parent has format 1.
+    #[prost(string, tag = "5")]
+    pub(crate) piece: String,
+}
+
+impl Parent {
+    pub(crate) fn new(timeline: u64, cause: Cause) -> Parent {
+        Parent {
+            timeline,
+            cause: cause.into(),
+            ..Parent::default()
+        }
+    }
+
+    /// The parent of a cluster that was restored from `timeline` at `revision`.
+    pub fn restored(timeline: u64, revision: i64) -> Parent {
+        Parent {
+            revision,
+            ..Parent::new(timeline, Cause::Restored)
+        }
+    }
+
+    /// The bytes that a restored member keeps until it starts its first timeline.
+    pub fn to_bytes(&self) -> Bytes {
+        seal(self)
+    }
+
+    /// The reverse of [`to_bytes`](Parent::to_bytes). `None` if the bytes are damaged.
+    pub fn from_bytes(bytes: &Bytes) -> Option<Parent> {
+        unseal(bytes)
+    }
+
+    pub(crate) fn piece(&self) -> Option<Hash> {
+        Hash::parse(&self.piece)
+    }
+}
+
+/// Where a timeline comes from.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Manifest {
+    #[prost(uint32, tag = "1")]
+    format: u32,
+    #[prost(fixed64, tag = "2")]
+    pub id: u64,
+    /// The random id in the cluster's replicated state. Copies of a cluster share it.
+    #[prost(fixed64, tag = "3")]
+    pub history: u64,
+    /// The cluster's id, which `quorate recover` changes.
+    #[prost(fixed64, tag = "4")]
+    pub cluster: u64,
+    /// Shared by timelines that follow each other without a known fork.
+    #[prost(fixed64, tag = "5")]
+    pub branch: u64,
+    /// The first piece begins after this index.
+    #[prost(uint64, tag = "6")]
+    pub origin: u64,
+    /// When the timeline's own history began.
+    #[prost(uint64, tag = "7")]
+    pub began: Millis,
+    #[prost(message, optional, tag = "8")]
+    pub parent: Option<Parent>,
+}
+
+impl Manifest {
+    pub(crate) fn new(id: u64) -> Manifest {
+        Manifest {
+            format: FORMAT,
+            id,
+            ..Manifest::default()
+        }
+    }
+
+    /// The start of the hash chain.
+    pub(crate) fn origin(&self) -> Point {
+        let mut hash = Hasher::new();
+        hash.number(self.id);
+        Point {
+            index: self.origin,
+            hash: Some(hash.finish()),
+        }
+    }
+
+    /// `None` for a timeline of format 1.
+    pub(crate) async fn read(store: &impl Store, timeline: u64) -> Result<Option<Manifest>, Error> {
+        let path = names::path(timeline, MANIFEST);
+        let Some(content) = store.get(&path).await? else {
+            return Ok(None);
+        };
+        match unseal::<Manifest>(&content) {
+            Some(Manifest { format, .. }) if format > FORMAT => Err(Error::Format { timeline, format }),
+            Some(manifest) if manifest.id == timeline => Ok(Some(manifest)),
+            _ => Err(Error::Damaged(path)),
+        }
+    }
+
+    pub(crate) async fn write(&self, store: &impl Store) -> Result<(), Error> {
+        store.put(&names::path(self.id, MANIFEST), seal(self)).await
+    }
+}
+
+/// How far a timeline went. Without it, a reader could not notice that the last pieces are missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Head {
+    /// Every entry that was committed before this time is in the pieces.
+    pub time: Millis,
+    /// The end of the last piece.
+    pub last: Point,
+}
+
+impl Head {
+    /// `None` if there is no head, or it is unreadable. The writer replaces it then.
+    pub(crate) async fn read(store: &impl Store, timeline: u64) -> Result<Option<Head>, Error> {
+        let content = store.get(&names::path(timeline, HEAD)).await?;
+        Ok(content.and_then(|content| Head::parse(str::from_utf8(&content).ok()?)))
+    }
+
+    fn parse(text: &str) -> Option<Head> {
+        let (time, index, hash) = match text.split(' ').collect::<Vec<_>>()[..] {
+            [time, index, hash] if hash.len() == 32 => (time, index, Some(Hash::parse(hash)?)),
+            [time, _applied, index] => (time, index, None),
+            _ => return None,
+        };
+        let last = Point {
+            index: index.parse().ok()?,
+            hash,
+        };
+        Some(Head {
+            time: time.parse().ok()?,
+            last,
+        })
+    }
+
+    pub(crate) async fn write(&self, store: &impl Store, timeline: u64) -> Result<(), Error> {
+        let hash = self.last.hash.expect("only format 2 is written");
+        let text = format!("{} {} {hash}", self.time, self.last.index);
+        store.put(&names::path(timeline, HEAD), text.into()).await
+    }
+}

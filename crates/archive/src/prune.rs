@@ -1,0 +1,116 @@
+//! Deletes what the retention no longer needs, and whole timelines on request. Ages come from the store's
+//! clock, so that a jump of a member's clock cannot delete anything.
+//!
+//! Snapshots are deleted before pieces. An interrupted deletion then leaves pieces that nobody uses, and not
+//! a snapshot that seems to be followed by a gap.
+
+use crate::manifest::{HEAD, MANIFEST};
+use crate::member::Position;
+use crate::names::{self, Check, Piece, Snapshot};
+use crate::timeline::Timeline;
+use crate::{Error, Millis, Store};
+
+/// A timeline whose head is younger than this counts as being written.
+const ACTIVE: Millis = 60_000;
+
+/// Prunes the writer's own timeline, and deletes earlier timelines of its branch that have expired. Returns
+/// whether it deleted a timeline. Other branches belong to other clusters and are left alone.
+pub(crate) async fn expire(
+    store: &impl Store,
+    all: &[Timeline],
+    own: &Timeline,
+    position: &Position,
+    retention: Millis,
+) -> Result<bool, Error> {
+    let snapshots = own.runs.iter().flat_map(|run| &run.snapshots);
+    let snapshots: Vec<&Snapshot> = snapshots.filter(|it| it.timeline == own.id).collect();
+    // The retention is counted back from the last snapshot but one, so one wrong date has no effect.
+    let [.., end, _] = snapshots[..] else {
+        return Ok(false);
+    };
+    let cutoff = end.modified.saturating_sub_unsigned(retention);
+    let Some(oldest) = snapshots.iter().rfind(|it| it.modified <= cutoff) else {
+        return Ok(false);
+    };
+    let (listing, first) = (&own.listing, oldest.at.index);
+    let snapshots = listing.snapshots.iter().filter(|it| it.at.index < first);
+    store.delete(snapshots.map(Snapshot::path).collect()).await?;
+    let checks = listing.checks.iter().filter(|it| it.at.index <= first);
+    let pieces = listing.pieces.iter();
+    let pieces = pieces.filter(|it| it.to.index <= first.min(position.retain_after));
+    store
+        .delete(checks.map(Check::path).chain(pieces.map(Piece::path)).collect())
+        .await?;
+
+    let mut has_deleted = false;
+    for old in all
+        .iter()
+        .filter(|it| it.branch() == own.branch() && it.id != own.id)
+    {
+        if old.listing.modified <= cutoff
+            && old.active_until() <= oldest.time
+            && dependent(all, old).is_none()
+        {
+            delete_objects(store, old).await?;
+            tracing::info!(
+                timeline = names::folder(old.id),
+                "deleted an expired backup timeline"
+            );
+            has_deleted = true;
+        }
+    }
+    Ok(has_deleted)
+}
+
+/// A child that could restore nothing without this timeline.
+fn dependent<'a>(all: &'a [Timeline], parent: &Timeline) -> Option<&'a Timeline> {
+    let is_child = |it: &&Timeline| it.parent().is_some_and(|it| it.timeline == parent.id);
+    all.iter()
+        .filter(is_child)
+        .find(|it| it.snapshots() == 0 && !it.runs.is_empty())
+}
+
+/// Deletes a timeline, unless `dry_run` is set.
+///
+/// # Errors
+/// If a cluster still writes it, a child still needs it, or the store fails.
+pub async fn delete_timeline(
+    store: &impl Store,
+    all: &[Timeline],
+    id: u64,
+    now: Millis,
+    dry_run: bool,
+) -> Result<(), Error> {
+    let timeline = all
+        .iter()
+        .find(|it| it.id == id)
+        .ok_or_else(|| Error::UnknownTimeline {
+            wanted: id,
+            present: all.iter().map(Timeline::id).collect(),
+        })?;
+    if let Some(child) = dependent(all, timeline) {
+        return Err(Error::NeededBy(child.id));
+    }
+    if now.saturating_sub(timeline.active_until()) < ACTIVE {
+        return Err(Error::Active(id));
+    }
+    if dry_run {
+        Ok(())
+    } else {
+        delete_objects(store, timeline).await
+    }
+}
+
+async fn delete_objects(store: &impl Store, timeline: &Timeline) -> Result<(), Error> {
+    let listing = &timeline.listing;
+    store
+        .delete(listing.snapshots.iter().map(Snapshot::path).collect())
+        .await?;
+    let pieces = listing.pieces.iter().map(Piece::path);
+    store
+        .delete(pieces.chain(listing.checks.iter().map(Check::path)).collect())
+        .await?;
+    store
+        .delete([HEAD, MANIFEST].map(|name| names::path(timeline.id, name)).into())
+        .await
+}

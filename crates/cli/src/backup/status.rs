@@ -1,0 +1,163 @@
+//! `quorate backup status` lists the timelines of an archive, and `quorate backup prune` deletes one.
+
+use std::fmt::Write;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use quorate_server::backup::archive::{
+    Archive, Cause, Gap, Parent, Saved, Span, Timeline, delete_timeline, timelines,
+};
+use serde_json::{Value, json};
+
+use super::{PruneArgs, StatusArgs, refused, shown};
+use crate::args::Output;
+use crate::client::Failure;
+use crate::output;
+
+pub(super) async fn show(args: StatusArgs) -> Result<(), Failure> {
+    let archive = Archive::open(&args.from).map_err(refused)?;
+    let all = timelines(&archive).await.map_err(refused)?;
+    let Some(latest) = all.iter().filter_map(Saved::of).next_back() else {
+        return Err(Failure::refused(format!("{}: there is no backup", args.from)));
+    };
+    let text = match args.output {
+        Output::Json => format!("{}\n", Value::from_iter(all.iter().filter_map(as_json))),
+        Output::Table => {
+            let blocks: String = all.iter().map(|timeline| describe(timeline) + "\n").collect();
+            let (until, behind) = (shown(latest.complete_until), seconds_behind(&latest));
+            format!("{blocks}The latest restorable state is from {until}, {behind} s ago.\n")
+        }
+    };
+    output::print(text.as_bytes());
+    if all.iter().any(|timeline| !timeline.gaps().is_empty()) {
+        return Err(Failure::refused(
+            "the backup has gaps: some revisions cannot be restored",
+        ));
+    }
+    if all.iter().any(|timeline| !timeline.damaged().is_empty()) {
+        return Err(Failure::refused("the backup has damaged objects"));
+    }
+    Ok(())
+}
+
+pub(super) async fn prune(args: PruneArgs) -> Result<(), Failure> {
+    let archive = Archive::open(&args.from).map_err(refused)?;
+    let all = timelines(&archive).await.map_err(refused)?;
+    let deleted = delete_timeline(&archive, &all, args.backup, !args.yes).await;
+    deleted.map_err(refused)?;
+    let named = all.iter().filter(|timeline| timeline.id() == args.backup);
+    output::print(named.map(describe).collect::<String>().as_bytes());
+    if !args.yes {
+        return Err(Failure::usage(
+            "nothing was deleted: add --yes to delete this timeline",
+        ));
+    }
+    output::print(b"\nDeleted.\n");
+    Ok(())
+}
+
+fn describe(timeline: &Timeline) -> String {
+    let size = output::size(i64::try_from(timeline.bytes()).unwrap_or(i64::MAX));
+    let snapshots = timeline.snapshots();
+    let plural = if snapshots == 1 { "" } else { "s" };
+    let mut text = format!(
+        "Timeline {:016x}: {snapshots} snapshot{plural}, {size}\n",
+        timeline.id()
+    );
+    let row = |span: &Span| {
+        let revisions = format!("{} to {}", span.first_revision, span.last_revision);
+        vec![shown(span.first_time), shown(span.last_change), revisions]
+    };
+    let rows: Vec<_> = timeline.spans().iter().map(row).collect();
+    let table = if rows.is_empty() {
+        "Nothing can be restored: it has no complete snapshot.".to_owned()
+    } else {
+        output::table(&["FROM", "LAST CHANGE", "REVISIONS"], &rows, output::styled())
+    };
+    let lines = timeline.parent().map(describe_parent).into_iter();
+    let lines = lines
+        .chain((!timeline.has_hashes()).then(|| "Written by an earlier release, without hashes.".to_owned()))
+        .chain(table.lines().map(str::to_owned))
+        .chain(timeline.gaps().iter().map(describe_gap))
+        .chain(timeline.damaged().iter().map(|path| format!("Damaged: {path}")));
+    for line in lines {
+        writeln!(text, "  {line}").expect("a string takes any text");
+    }
+    text
+}
+
+/// The word for JSON, and the phrase for people.
+fn cause_names(cause: Cause) -> (&'static str, &'static str) {
+    match cause {
+        Cause::Recovered => ("recovered", "Recovered from"),
+        Cause::Restored => ("restored", "Restored from"),
+        Cause::Gap => ("gap", "Could not continue"),
+        Cause::Upgraded => ("upgraded", "Upgraded from"),
+        _ => ("diverged", "Diverged from"),
+    }
+}
+
+fn describe_parent(parent: &Parent) -> String {
+    let (_, phrase) = cause_names(parent.cause());
+    match parent.revision {
+        0 => format!("{phrase} timeline {:016x}.", parent.timeline),
+        revision => format!(
+            "{phrase} timeline {:016x} at revision {revision}.",
+            parent.timeline
+        ),
+    }
+}
+
+fn describe_gap(gap: &Gap) -> String {
+    match gap.before {
+        Some(before) => format!(
+            "GAP: revisions {} to {} cannot be restored.",
+            gap.after + 1,
+            before - 1
+        ),
+        None => format!("GAP: the changes after revision {} are missing.", gap.after),
+    }
+}
+
+/// How old the state is that can be restored.
+fn seconds_behind(saved: &Saved) -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    now.saturating_sub(Duration::from_millis(saved.complete_until))
+        .as_secs()
+}
+
+fn as_json(timeline: &Timeline) -> Option<Value> {
+    let saved = Saved::of(timeline)?;
+    let range = |span: &Span| {
+        json!({
+            "fromRevision": span.first_revision,
+            "lastRevision": span.last_revision,
+            "from": shown(span.first_time),
+            "completeUntil": shown(span.complete_until),
+        })
+    };
+    let gap = |gap: &Gap| json!({ "afterRevision": gap.after, "beforeRevision": gap.before });
+    let parent = |parent: &Parent| {
+        json!({
+            "backup": format!("{:016x}", parent.timeline),
+            "cause": cause_names(parent.cause()).0,
+            "forkRevision": (parent.revision != 0).then_some(parent.revision),
+        })
+    };
+    Some(json!({
+        "backup": format!("{:016x}", saved.history),
+        "from": shown(saved.from),
+        "lastChange": shown(saved.to),
+        "completeUntil": shown(saved.complete_until),
+        "secondsBehind": seconds_behind(&saved),
+        "fromRevision": saved.from_revision,
+        "lastRevision": saved.to_revision,
+        "hasGap": !timeline.gaps().is_empty(),
+        "snapshots": saved.snapshots,
+        "bytes": saved.bytes,
+        "ranges": Value::from_iter(timeline.spans().iter().map(range)),
+        "gaps": Value::from_iter(timeline.gaps().iter().map(gap)),
+        "damaged": timeline.damaged(),
+        "hasHashes": timeline.has_hashes(),
+        "parent": timeline.parent().map(parent),
+    }))
+}

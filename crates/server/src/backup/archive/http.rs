@@ -1,0 +1,183 @@
+//! The HTTP client for object stores. A request fails when it stops making progress, in either direction,
+//! and not after a fixed time: a large transfer over a slow link may take hours.
+
+use std::error::Error as StdError;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::header::CONTENT_LENGTH;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
+    HttpService,
+};
+use object_store::{ClientConfigKey as Key, ClientOptions};
+use reqwest::tls::Certificate;
+use thiserror::Error;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// A request body is handed to the connection in slices of this size, so that its progress is visible.
+const SLICE_BYTES: usize = 64 << 10;
+/// Socket buffers hide the progress of this many bytes.
+const BUFFERED_BYTES: usize = 4 << 20;
+/// Those bytes are given time to drain at this rate per second.
+const MIN_UPLOAD_RATE: usize = 64 << 10;
+
+#[derive(Debug, Error)]
+enum Failure {
+    #[error("no progress for {0:?}")]
+    Stalled(Duration),
+    /// An error with its causes. The causes say what is wrong, such as an unknown CA.
+    #[error("{0}")]
+    Request(String),
+    #[error("{name}={value:?} is invalid")]
+    Setting { name: String, value: String },
+}
+
+/// Builds clients. `roots` replace the system's CAs.
+#[derive(Debug)]
+pub(super) struct Connector {
+    pub roots: Option<Vec<Certificate>>,
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let service = self
+            .service(options)
+            .map_err(|error| object_store::Error::Generic {
+                store: "S3",
+                source: error.into(),
+            })?;
+        Ok(HttpClient::new(service))
+    }
+}
+
+fn setting<T>(
+    options: &ClientOptions,
+    key: Key,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Result<Option<T>, Failure> {
+    let Some(value) = options.get_config_value(&key) else {
+        return Ok(None);
+    };
+    let name = format!("AWS_{}", key.as_ref().to_ascii_uppercase());
+    parse(&value).map(Some).ok_or(Failure::Setting { name, value })
+}
+
+impl Connector {
+    fn service(&self, options: &ClientOptions) -> Result<Service, Failure> {
+        let duration = |key| setting(options, key, |text| humantime::parse_duration(text).ok());
+        let is_on = |key| {
+            let value = options.get_config_value(&key).unwrap_or_default();
+            ["1", "true", "on", "yes", "y"].contains(&value.to_ascii_lowercase().as_str())
+        };
+        let stall = duration(Key::Timeout)?.unwrap_or(Duration::from_secs(30));
+        let connect = duration(Key::ConnectTimeout)?.unwrap_or(stall);
+        let excludes = setting(options, Key::ProxyExcludes, reqwest::NoProxy::from_string)?;
+        let proxy = setting(options, Key::ProxyUrl, |url| reqwest::Proxy::all(url).ok())?;
+        let proxy = proxy.map(|proxy| proxy.no_proxy(excludes));
+        let proxy_ca = setting(options, Key::ProxyCaCertificate, |pem| {
+            Certificate::from_pem(pem.as_bytes()).ok()
+        })?;
+        let agent = options.get_config_value(&Key::UserAgent);
+        let agent = agent.unwrap_or_else(|| concat!("quorate/", env!("CARGO_PKG_VERSION")).to_owned());
+        let builder = || {
+            let builder = reqwest::Client::builder()
+                .user_agent(&agent)
+                .http1_only()
+                .https_only(!is_on(Key::AllowHttp))
+                .connect_timeout(connect)
+                .danger_accept_invalid_certs(is_on(Key::AllowInvalidCertificates));
+            proxy.iter().cloned().fold(builder, reqwest::ClientBuilder::proxy)
+        };
+        let with_own_roots = || {
+            let roots = self.roots.iter().flatten().chain(&proxy_ca).cloned();
+            builder().tls_certs_only(roots).build()
+        };
+        let client = if self.roots.is_some() || is_on(Key::NoSystemCertificates) {
+            with_own_roots()
+        } else {
+            // This fails on a system without CAs. Plain HTTP needs none, and HTTPS then reports an unknown CA.
+            builder()
+                .tls_certs_merge(proxy_ca.clone())
+                .build()
+                .or_else(|_| with_own_roots())
+        };
+        let client = client.map_err(|error| Failure::Request(with_causes(&error)))?;
+        Ok(Service { client, stall })
+    }
+}
+
+#[derive(Debug)]
+struct Service {
+    client: reqwest::Client,
+    stall: Duration,
+}
+
+#[async_trait::async_trait]
+impl HttpService for Service {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let (parts, body) = request.into_parts();
+        let length = body.content_length();
+        let (progress, mut sent) = watch::channel(0);
+        let mut request = self.client.request(parts.method, parts.uri.to_string());
+        if length > 0 {
+            let slices = body.into_data_stream().map_ok(slices).try_flatten();
+            let slices = slices.inspect_ok(move |slice| progress.send_modify(|sent| *sent += slice.len()));
+            request = request
+                .header(CONTENT_LENGTH, length)
+                .body(reqwest::Body::wrap_stream(slices));
+        }
+        let mut response = std::pin::pin!(request.headers(parts.headers).send());
+        let response = loop {
+            let buffered = BUFFERED_BYTES.min(*sent.borrow_and_update());
+            let patience = self.stall + Duration::from_secs((buffered / MIN_UPLOAD_RATE) as u64);
+            tokio::select! {
+                biased;
+                response = &mut response => break response.map_err(http_error)?,
+                Ok(()) = sent.changed() => {}
+                () = tokio::time::sleep(patience) => return Err(stalled(patience)),
+            }
+        };
+        let (parts, body) = hyper::Response::<reqwest::Body>::from(response).into_parts();
+        let stall = self.stall;
+        let frames = stream::try_unfold(body, move |mut body| async move {
+            let frame = timeout(stall, body.frame()).await.map_err(|_| stalled(stall))?;
+            let frame: Option<Frame<Bytes>> = frame.transpose().map_err(http_error)?;
+            Ok::<_, HttpError>(frame.map(|frame| (frame, body)))
+        });
+        Ok(HttpResponse::from_parts(
+            parts,
+            HttpResponseBody::new(StreamBody::new(frames.fuse())),
+        ))
+    }
+}
+
+fn slices(bytes: Bytes) -> impl stream::Stream<Item = Result<Bytes, HttpError>> {
+    let starts = (0..bytes.len()).step_by(SLICE_BYTES);
+    stream::iter(starts.map(move |start| Ok(bytes.slice(start..bytes.len().min(start + SLICE_BYTES)))))
+}
+
+fn stalled(time: Duration) -> HttpError {
+    HttpError::new(HttpErrorKind::Timeout, Failure::Stalled(time))
+}
+
+/// The kind decides whether the request is retried.
+fn http_error(error: reqwest::Error) -> HttpError {
+    let kind = if error.is_connect() {
+        HttpErrorKind::Connect
+    } else if error.is_builder() {
+        HttpErrorKind::Unknown
+    } else {
+        HttpErrorKind::Interrupted
+    };
+    HttpError::new(kind, Failure::Request(with_causes(&error.without_url())))
+}
+
+fn with_causes(error: &dyn StdError) -> String {
+    let causes = std::iter::successors(error.source(), |cause| (*cause).source());
+    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
+}
