@@ -18,6 +18,7 @@ use quorate_node::{Boot, Failure as Refusal, Node, NodeConfig, Staging};
 use quorate_raft::{Limits, Membership, Priority, WriteId};
 use quorate_wal::{OpenError, Options, ReadError, Record, Wal};
 
+use crate::backups::BackupProcess;
 use crate::checker::log::Recovered;
 use crate::clock::Clock;
 use crate::disk::SimDisk;
@@ -59,6 +60,8 @@ pub struct Host {
     pub in_store: bool,
     /// The last index that its store had reported as durable.
     pub stored: Index,
+    /// The last entry of the last snapshot that it has restored.
+    pub installed: Index,
     /// Its disk is damaged, so it does not start.
     pub broken: bool,
     /// It will be destroyed.
@@ -172,6 +175,8 @@ pub struct Process {
     pub met_damage: bool,
     /// The current job is the one that must end the process.
     pub last_job: bool,
+    /// Present if the cluster keeps a backup.
+    pub(crate) backup: Option<BackupProcess>,
     staging: Staging,
     mounted: Arc<dyn Disk>,
 }
@@ -200,6 +205,7 @@ impl Host {
             rotted_by: None,
             in_store: false,
             stored: Index::ZERO,
+            installed: Index::ZERO,
             broken: false,
             doomed: false,
             disk,
@@ -298,6 +304,7 @@ impl Host {
             reported_space: quorate_node::Space::Ok,
             met_damage: false,
             last_job: false,
+            backup: None,
             staging: Staging::new(disk.clone()),
             mounted: disk,
         };

@@ -25,12 +25,14 @@
 //! | stable leaders; the verdict | `stability`, `judge` |
 //! | many seeds and their sum; how many events a run takes | [`campaign`], [`speed`] |
 //! | clusters whose faults a test chooses | [`scenario`] |
+//! | the backup archive, on clusters that fork | [`backups`] |
 //! | failures and how to see them | [`failure`], [`trace`], [`picture`], `observe` |
 //!
 //! The simulator stands in for the production driver. The driver's threads become events at random moments,
 //! so the simulator can choose every order that the driver could produce. It contains no rule of the
 //! algorithm.
 
+pub mod backups;
 pub mod campaign;
 pub mod checker;
 pub mod clock;

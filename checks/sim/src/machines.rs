@@ -178,6 +178,7 @@ impl World {
         booted.process.contacts.extend(contacts);
         let started = self.hosts[&id].local(self.now);
         booted.process.started = started;
+        self.start_backup(&mut booted.process);
         self.host(id).process = Some(booted.process);
         self.host(id).unpowered = false;
         self.machine_start(id);

@@ -100,6 +100,7 @@ impl World {
                 return Ok(());
             };
             self.note_applied(id, entry, output.as_ref(), answer.as_ref())?;
+            self.note_for_backup(id);
             if entry.at.index.0.is_multiple_of(DEFRAGMENT_EVERY)
                 && let Some(process) = self.process(id)
             {
@@ -185,6 +186,8 @@ impl World {
         if !self.check_hash(id)? {
             return Ok(());
         }
+        self.host(id).installed = meta.last.index;
+        self.note_for_backup(id);
         self.load_sessions(id)?;
         if self.process(id).is_none() {
             return Ok(());

@@ -13,6 +13,7 @@ use quorate_node::handshake::Gathering;
 use quorate_node::message::PeerMessage;
 use quorate_raft::{Membership, RoleKind, WriteId};
 
+use crate::backups::BackupSetup;
 use crate::checker::Checker;
 use crate::clients::Client;
 use crate::coverage::{Coverage, Kind};
@@ -212,6 +213,8 @@ pub struct World {
     pub(crate) steps: u64,
     /// The proof that nothing could be demanded of the healed core.
     pub(crate) excused: Option<Excuse>,
+    /// Set if the cluster keeps a backup.
+    pub(crate) backup: Option<BackupSetup>,
 }
 
 impl World {
@@ -247,6 +250,7 @@ impl World {
             healed_core: None,
             parked: Vec::new(),
             excused: None,
+            backup: None,
             steps: 0,
             config_seen: (Index::ZERO, founding.clone()),
             founding,

@@ -1,0 +1,307 @@
+//! Runs the backup archive's writer and reader on simulated clusters, under leader changes, writers that
+//! overlap, snapshot installs, write bursts, a failing store, and forks of the whole cluster.
+//!
+//! The invariant: every revision that the archive offers restores to exactly the state that its cluster had
+//! at that revision. In the end, every live cluster's latest state can be restored, and there is no gap
+//! unless a log really lost entries that were not archived.
+//!
+//! `cluster` is a simulated cluster that can be forked, `member` and `store` are what the writer sees, and
+//! `oracle` restores and compares.
+
+mod cluster;
+mod member;
+mod oracle;
+mod store;
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Waker};
+
+use bytes::Bytes;
+use quorate_archive::{Journal, Limits, Millis, Position, Writer};
+use quorate_base::NodeId;
+use quorate_kv::{Command, DeleteRangeRequest, PutRequest};
+
+use crate::failure::{Failure, catch};
+use crate::history::Action;
+use crate::params::MS;
+use crate::rng::Rng;
+use cluster::{Cluster, Input};
+use member::SimMember;
+use store::{Bucket, Client};
+
+/// Virtual time advances in steps of this many milliseconds.
+const TICK: Millis = 50;
+/// Faults strike for this long. A quiet period follows.
+const STORM: Millis = 90_000;
+const CALM: Millis = 40_000;
+/// The wall clock at the start.
+const EPOCH: Millis = 1_000_000;
+
+/// What a process keeps in memory for the backup.
+pub(crate) struct BackupProcess {
+    pub journal: Journal,
+    pub position: Option<Position>,
+}
+
+/// How the processes of a world support a backup.
+#[derive(Clone, Copy)]
+pub(crate) struct BackupSetup {
+    /// The limit of the log's retention.
+    pub retain_bytes: u64,
+    /// The wall clock minus the world's time.
+    pub clock_offset: Millis,
+}
+
+/// What happened in a run, by name. A campaign checks that everything happened somewhere.
+pub type Coverage = BTreeMap<String, u64>;
+
+/// A writer on one process.
+struct Task {
+    cluster: usize,
+    node: NodeId,
+    run: u64,
+    /// When it notices that its member no longer leads.
+    ends: Option<Millis>,
+    future: Pin<Box<dyn Future<Output = std::convert::Infallible>>>,
+}
+
+struct Run {
+    rng: Rng,
+    now: Rc<Cell<Millis>>,
+    bucket: Rc<Bucket>,
+    clusters: Vec<Rc<RefCell<Cluster>>>,
+    /// The clusters that were not lost.
+    live: BTreeSet<usize>,
+    tasks: Vec<Task>,
+    limits: Limits,
+    /// The log's retention is so small that outages exceed it.
+    is_tight: bool,
+    /// A member began to write whose log a snapshot had replaced beyond the archive's end.
+    has_excuse: bool,
+    /// Clients write at many times the usual rate until then.
+    burst_until: Millis,
+    /// The time of the first state of each timeline, at the last check.
+    starts: BTreeMap<u64, Millis>,
+    coverage: Coverage,
+}
+
+/// Runs one seed.
+///
+/// # Errors
+/// If an invariant of the archive or of a cluster is broken.
+pub fn run(seed: u64) -> Result<Coverage, Failure> {
+    let mut rng = Rng::new(seed ^ 0x6261_636b_7570);
+    let now = Rc::new(Cell::new(EPOCH));
+    let is_tight = rng.below(4) == 0;
+    let retain_bytes = if is_tight { 4 << 10 } else { u64::MAX };
+    let mut limits = Limits::new(rng.pick(&[20_000, 3_600_000]));
+    limits.piece_bytes = rng.log_within(256..8 << 10) as usize;
+    limits.snapshot_after_bytes = rng.log_within(4 << 10..64 << 10);
+    let mut run = Run {
+        bucket: Rc::new(Bucket::new(rng.fork(), now.clone())),
+        clusters: vec![Rc::new(RefCell::new(Cluster::new(seed, retain_bytes)))],
+        live: BTreeSet::from([0]),
+        tasks: Vec::new(),
+        rng,
+        now,
+        limits,
+        is_tight,
+        has_excuse: false,
+        burst_until: 0,
+        starts: BTreeMap::new(),
+        coverage: Coverage::new(),
+    };
+    catch(|| run.play()).map_err(Failure::Crash)??;
+    Ok(run.coverage)
+}
+
+impl Run {
+    fn play(&mut self) -> Result<(), Failure> {
+        while self.now.get() < EPOCH + STORM {
+            self.write()?;
+            if self.rng.below(60) == 0 {
+                self.strike()?;
+            }
+            self.tick()?;
+            if self.rng.below(100) == 0 {
+                self.check_some()?;
+            }
+        }
+        self.bucket.heal();
+        while self.now.get() < EPOCH + STORM + CALM {
+            self.tick()?;
+        }
+        self.check_all()
+    }
+
+    fn note(&mut self, what: &str) {
+        *self.coverage.entry(what.to_owned()).or_default() += 1;
+    }
+
+    /// Each live cluster gets writes of its own. Few keys and values make equal commands likely.
+    fn write(&mut self) -> Result<(), Failure> {
+        for at in self.live.clone() {
+            let count = if self.now.get() < self.burst_until {
+                4
+            } else {
+                u64::from(self.rng.below(10) == 0)
+            };
+            let mut cluster = self.clusters[at].borrow_mut();
+            for _ in 0..count {
+                let key = Bytes::from(format!("key{}", self.rng.below(6)));
+                let command = match self.rng.below(20) {
+                    0 => Command::Compact {
+                        revision: cluster.revision(),
+                        physical: false,
+                    },
+                    1..4 => Command::DeleteRange(DeleteRangeRequest {
+                        key,
+                        ..DeleteRangeRequest::default()
+                    }),
+                    _ => {
+                        let value = vec![b'v'; 40 * self.rng.below(4)].into();
+                        Command::Put(PutRequest {
+                            key,
+                            value,
+                            ..PutRequest::default()
+                        })
+                    }
+                };
+                let node = self.rng.pick(&Cluster::NODES);
+                cluster.apply(Input::Ask(node, Action::Write(command)))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn strike(&mut self) -> Result<(), Failure> {
+        let at = self.rng.pick(&Vec::from_iter(self.live.iter().copied()));
+        let cluster = self.clusters[at].clone();
+        let node = self.rng.pick(&Cluster::NODES);
+        let leader = cluster.borrow().world.leader().unwrap_or(node);
+        let (now, lasts) = (self.now.get(), self.rng.within(500..12_000));
+        let input = match self.rng.below(12) {
+            0 | 1 => Input::Transfer(leader, node),
+            2 => Input::Crash(leader, lasts * MS),
+            3 | 4 => Input::Crash(node, lasts * MS),
+            5 => Input::Pause(leader, lasts * MS),
+            6 | 7 => {
+                self.burst_until = now + lasts / 8;
+                self.note("burst");
+                return Ok(());
+            }
+            8 => {
+                self.bucket.fail(now + 2 * lasts, 1_000_000);
+                self.note("outage");
+                return Ok(());
+            }
+            9 => {
+                self.bucket.fail(now + lasts, 200_000);
+                return Ok(());
+            }
+            _ if self.clusters.len() < 3 => return self.fork(at),
+            _ => return Ok(()),
+        };
+        cluster.borrow_mut().apply(input).map(drop)
+    }
+
+    /// Starts a copy of a cluster as it was up to ten seconds ago. The original may be lost or live on.
+    fn fork(&mut self, original: usize) -> Result<(), Failure> {
+        let lag = self.rng.within(0..10_000);
+        let mut copy = self.clusters[original].borrow().copy(lag, self.now.get())?;
+        // Without a restart, it is a copy of running machines, with their memory.
+        let kind = self.rng.pick(&["recovery", "rollback", "clone"]);
+        if kind != "clone" {
+            copy.apply(Input::Restart {
+                salt: self.rng.within(1 << 10..1 << 30),
+            })?;
+        }
+        if kind == "recovery" {
+            copy.id = self.rng.word();
+        }
+        if self.rng.below(3) > 0 {
+            self.live.remove(&original);
+        }
+        self.live.insert(self.clusters.len());
+        self.clusters.push(Rc::new(RefCell::new(copy)));
+        self.note(kind);
+        Ok(())
+    }
+
+    fn tick(&mut self) -> Result<(), Failure> {
+        self.now.set(self.now.get() + TICK);
+        self.bucket.land_writes();
+        for at in self.live.clone() {
+            let mut cluster = self.clusters[at].borrow_mut();
+            cluster.apply(Input::Tick)?;
+            if self.now.get().is_multiple_of(member::PAUSE) {
+                cluster.share_position()?;
+            }
+        }
+        self.end_writers();
+        self.start_writers();
+        let mut context = Context::from_waker(Waker::noop());
+        for task in &mut self.tasks {
+            if !self.clusters[task.cluster].borrow().is_paused(task.node) {
+                let _ = task.future.as_mut().poll(&mut context);
+            }
+        }
+        Ok(())
+    }
+
+    fn end_writers(&mut self) {
+        let now = self.now.get();
+        self.tasks.retain_mut(|task| {
+            let cluster = self.clusters[task.cluster].borrow();
+            if cluster.leads(task.node) {
+                task.ends = None;
+            } else {
+                task.ends.get_or_insert(now + self.rng.within(0..4_000));
+            }
+            self.live.contains(&task.cluster)
+                && cluster.run_of(task.node) == Some(task.run)
+                && task.ends.is_none_or(|ends| now < ends)
+        });
+    }
+
+    fn start_writers(&mut self) {
+        for (at, node) in self
+            .live
+            .clone()
+            .into_iter()
+            .flat_map(|at| Cluster::NODES.map(|node| (at, node)))
+        {
+            let cluster = self.clusters[at].clone();
+            let run = cluster
+                .borrow()
+                .run_of(node)
+                .filter(|_| cluster.borrow().leads(node));
+            let Some(run) = run else { continue };
+            if self
+                .tasks
+                .iter()
+                .any(|task| (task.cluster, task.node) == (at, node))
+            {
+                continue;
+            }
+            if self.tasks.iter().any(|task| task.cluster == at) {
+                self.note("two writers");
+            }
+            self.has_excuse |= cluster.borrow().lacks_unarchived_entries(node);
+            let store = Client::new(self.bucket.clone(), at);
+            let member = SimMember::new(cluster, node, store.clone(), self.rng.fork());
+            let limits = self.limits;
+            let future = Box::pin(async move { Writer::new(&store, &member, limits).run().await });
+            self.tasks.push(Task {
+                cluster: at,
+                node,
+                run,
+                ends: None,
+                future,
+            });
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! The backup archive under simulation: see `quorate_sim::backups`.
+
+use quorate_sim::backups::{Coverage, run};
+
+/// The environment variable with other seeds to run, such as `100..1000`.
+const SEEDS: &str = "QUORATE_SEEDS";
+
+fn seeds() -> std::ops::Range<u64> {
+    let Ok(text) = std::env::var(SEEDS) else {
+        return 0..12;
+    };
+    let (first, end) = text.split_once("..").expect("a range");
+    first.parse().expect("a number")..end.parse().expect("a number")
+}
+
+#[test]
+fn every_offered_revision_restores_the_state_that_its_cluster_had() {
+    let mut total = Coverage::new();
+    let mut failures = Vec::new();
+    for seed in seeds() {
+        match run(seed) {
+            Ok(coverage) => {
+                for (what, count) in coverage {
+                    *total.entry(what).or_default() += count;
+                }
+            }
+            Err(failure) => failures.push(format!("{SEEDS}={seed}..{}: {failure}", seed + 1)),
+        }
+    }
+    println!("{total:#?}");
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    if std::env::var_os(SEEDS).is_none() {
+        for what in [
+            "burst",
+            "outage",
+            "two writers",
+            "snapshot install",
+            "recovery",
+            "rollback",
+            "clone",
+            "gap",
+            "pruning",
+            "timeline: Recovered",
+            "timeline: Diverged",
+            "timeline: Gap",
+        ] {
+            assert!(total.contains_key(what), "no run had this: {what}");
+        }
+    }
+}
+
+#[test]
+fn a_seed_is_one_run() {
+    assert_eq!(run(1), run(1));
+}
