@@ -52,10 +52,14 @@ groups:
           description: >-
             {{ $labels.instance }} has no connection to member {{ $labels.member_name }} ({{ $labels.member }}).
 
+      # Members are scraped at different moments, so their latest samples cannot be compared. A member is
+      # compared with what the cluster had committed a minute ago, and with its own commit index. The offset
+      # must be at least the scrape interval.
       - alert: QuorateMemberBehind
         expr: >
-          max by (job, cluster) (quorate_commit_index{job=~".*quorate.*"})
-          - on (job, cluster) group_right quorate_applied_index{job=~".*quorate.*"} > 10000
+          (max by (job, cluster) (quorate_commit_index{job=~".*quorate.*"} offset 1m)
+          - on (job, cluster) group_right quorate_applied_index{job=~".*quorate.*"} > 10000)
+          or (quorate_commit_index{job=~".*quorate.*"} - quorate_applied_index{job=~".*quorate.*"} > 10000)
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -161,3 +165,42 @@ groups:
           description: >-
             {{ $labels.instance }}: {{ $value | humanizePercentage }}. Clients beyond that have to wait:
             raise LimitNOFILE.
+
+      # The leader writes the backup. These rules aggregate over the cluster, so that a change of leader does
+      # not reset them.
+      - alert: QuorateBackupStale
+        expr: max by (job, cluster) (quorate_backup_seconds_behind{job=~".*quorate.*"}) > 300
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The backup is out of date.
+          description: >-
+            The last {{ $value | humanizeDuration }} of {{ $labels.job }} cannot be restored. See the leader's
+            log and docs/backups.md.
+
+      - alert: QuorateBackupNotRunning
+        expr: >
+          count by (job, cluster) (quorate_backup_failures_total{job=~".*quorate.*"})
+          unless count by (job, cluster) (quorate_backup_seconds_behind{job=~".*quorate.*"})
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: No member writes the backup.
+          description: >-
+            {{ $labels.job }} has no leader, or its leader was started without --backup-to.
+
+      - alert: QuorateBackupFailing
+        expr: sum by (job, cluster) (increase(quorate_backup_failures_total{job=~".*quorate.*"}[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Writes to the backup keep failing.
+          description: "The log of the leader of {{ $labels.job }} has the error. See docs/backups.md."
+
+      - alert: QuorateBackupGap
+        expr: max by (job, cluster) (quorate_backup_gaps{job=~".*quorate.*"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Some revisions cannot be restored.
+          description: >-
+            Gaps in the backup of {{ $labels.job }}: {{ $value }}. `quorate backup status` lists them.

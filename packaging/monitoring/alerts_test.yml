@@ -1,4 +1,4 @@
-# Examples for alerts.yml: `promtool test rules alerts_test.yml`. One cluster is well, each other one is in
+# Unit tests of alerts.yml: `promtool test rules alerts_test.yml`. One cluster is well, each other one is in
 # trouble.
 rule_files: [alerts.yml]
 evaluation_interval: 1m
@@ -14,16 +14,49 @@ tests:
       - {series: 'quorate_applied_index{job="quorate", instance="n1"}', values: "0+100000x30"}
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="quorate", instance="n1"}', values: "1000000x30"}
       # No quota.
-      - {series: 'etcd_server_quota_backend_bytes{job="quorate", instance="n1"}', values: "-1x30"}
+      - series: 'etcd_server_quota_backend_bytes{job="quorate", instance="n1"}'
+        values: Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf Inf
       - series: 'quorate_tls_expires_seconds{job="quorate", instance="n1", to="client"}'
         values: "2592000x30"
-    alert_rule_test:
-      - {alertname: QuorateMemberDown, eval_time: 30m}
-      - {alertname: QuorateNoMajority, eval_time: 30m}
-      - {alertname: QuorateNoLeader, eval_time: 30m}
-      - {alertname: QuorateMemberBehind, eval_time: 30m}
-      - {alertname: QuorateQuotaNearlyReached, eval_time: 30m}
-      - {alertname: QuorateCertificateExpires, eval_time: 30m}
+      - {series: 'etcd_server_leader_changes_seen_total{job="quorate", instance="n1"}', values: "1x20 3x10"}
+      - series: 'quorate_peer_connected{job="quorate", instance="n1", member="1a", member_name="n2"}'
+        values: "1x30"
+      - {series: 'quorate_impostors_refused_total{job="quorate", instance="n1"}', values: "2x30"}
+      - {series: 'quorate_alarms{job="quorate", instance="n1"}', values: "0x30"}
+      - {series: 'quorate_disk_stalls_total{job="quorate", instance="n1"}', values: "4x30"}
+      - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="quorate", instance="n1", le="0.256"}'
+        values: "0+100x30"
+      - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="quorate", instance="n1", le="1.024"}'
+        values: "0+100x30"
+      - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="quorate", instance="n1", le="+Inf"}'
+        values: "0+100x30"
+      - series: 'quorate_commit_latency_seconds_bucket{job="quorate", instance="n1", le="0.512"}'
+        values: "0+100x30"
+      - series: 'quorate_commit_latency_seconds_bucket{job="quorate", instance="n1", le="2.048"}'
+        values: "0+100x30"
+      - series: 'quorate_commit_latency_seconds_bucket{job="quorate", instance="n1", le="+Inf"}'
+        values: "0+100x30"
+      - series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="quorate", instance="n1", To="1a", le="0.1"}'
+        values: "0+100x30"
+      - series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="quorate", instance="n1", To="1a", le="0.4"}'
+        values: "0+100x30"
+      - series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="quorate", instance="n1", To="1a", le="+Inf"}'
+        values: "0+100x30"
+      - series: 'grpc_server_handled_total{job="quorate", instance="n1", grpc_code="OK"}'
+        values: "0+600x30"
+      - series: 'grpc_server_handled_total{job="quorate", instance="n1", grpc_code="NotFound"}'
+        values: "0+600x30"
+      - series: 'grpc_server_handled_total{job="quorate", instance="n1", grpc_code="Unavailable"}'
+        values: "0+6x30"
+      - {series: 'process_open_fds{job="quorate", instance="n1"}', values: "700x30"}
+      - {series: 'process_max_fds{job="quorate", instance="n1"}', values: "1000x30"}
+      - {series: 'quorate_backup_seconds_behind{job="quorate", instance="n1"}', values: "2x30"}
+      - {series: 'quorate_backup_failures_total{job="quorate", instance="n1"}', values: "3x30"}
+      - {series: 'quorate_backup_failures_total{job="quorate", instance="n2"}', values: "0x30"}
+      - {series: 'quorate_backup_gaps{job="quorate", instance="n1"}', values: "0x30"}
+    promql_expr_test:
+      # No alert is even pending, at any time.
+      - {expr: "count_over_time(ALERTS[30m])", eval_time: 30m}
 
   - interval: 1m
     name: one member of three is down
@@ -148,3 +181,208 @@ tests:
             exp_annotations:
               summary: Messages between two members take long.
               description: n1 waits 398ms for an answer of member n2 (1a).
+
+  - interval: 30s
+    name: level members at 1,000 writes a second are scraped 30 seconds apart
+    input_series:
+      - series: 'quorate_commit_index{job="quorate", instance="n1"}'
+        values: &n1 0 _ 60000 _ 120000 _ 180000 _ 240000 _ 300000 _ 360000 _ 420000 _ 480000 _ 540000 _ 600000
+      - {series: 'quorate_applied_index{job="quorate", instance="n1"}', values: *n1}
+      - series: 'quorate_commit_index{job="quorate", instance="n2"}'
+        values: &n2 _ 30000 _ 90000 _ 150000 _ 210000 _ 270000 _ 330000 _ 390000 _ 450000 _ 510000 _ 570000 _
+      - {series: 'quorate_applied_index{job="quorate", instance="n2"}', values: *n2}
+    alert_rule_test:
+      - {alertname: QuorateMemberBehind, eval_time: 9m}
+      - {alertname: QuorateMemberBehind, eval_time: 10m}
+
+  - interval: 1m
+    name: a member is cut off from a busy cluster, and does not learn what is committed
+    input_series:
+      - {series: 'quorate_commit_index{job="quorate", instance="n1"}', values: "0+60000x30"}
+      - {series: 'quorate_applied_index{job="quorate", instance="n1"}', values: "0+60000x30"}
+      - {series: 'quorate_commit_index{job="quorate", instance="n2"}', values: "0x30"}
+      - {series: 'quorate_applied_index{job="quorate", instance="n2"}', values: "0x30"}
+    alert_rule_test:
+      - {alertname: QuorateMemberBehind, eval_time: 5m}
+      - alertname: QuorateMemberBehind
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: n2}
+            exp_annotations:
+              summary: A member does not keep up.
+              description: n2 lacks 540000 entries that are committed.
+
+  - interval: 1m
+    name: a member applies entries 20 seconds late
+    input_series:
+      - {series: 'quorate_commit_index{job="quorate", instance="n1"}', values: "20000+60000x30"}
+      - {series: 'quorate_applied_index{job="quorate", instance="n1"}', values: "0+60000x30"}
+    alert_rule_test:
+      - alertname: QuorateMemberBehind
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: n1}
+            exp_annotations:
+              summary: A member does not keep up.
+              description: n1 lacks 20000 entries that are committed.
+
+  - interval: 1m
+    name: elections keep failing
+    input_series:
+      - {series: 'etcd_server_has_leader{job="quorate", instance="n1"}', values: "1 0 1 1 0x26"}
+      - {series: 'etcd_server_leader_changes_seen_total{job="quorate", instance="n1"}', values: "0+1x30"}
+    alert_rule_test:
+      - {alertname: QuorateNoLeader, eval_time: 2m}
+      - alertname: QuorateNoLeader
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate, instance: n1}
+            exp_annotations:
+              summary: A member knows no leader.
+              description: n1 has known no leader for a minute. It answers stale reads only.
+      - alertname: QuorateLeaderChanges
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate}
+            exp_annotations:
+              summary: The leader changes often.
+              description: quorate has changed its leader 15 times in 15 minutes. Look at disks and network.
+
+  - interval: 1m
+    name: an alarm is reported once for the cluster
+    input_series:
+      - {series: 'quorate_alarms{job="quorate", instance="n1"}', values: "0 1x10"}
+      - {series: 'quorate_alarms{job="quorate", instance="n2"}', values: "0 1x10"}
+    alert_rule_test:
+      - alertname: QuorateAlarm
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate}
+            exp_annotations:
+              summary: An alarm is on, and requests are refused.
+              description: >-
+                `etcdctl alarm list` says which one quorate has: NOSPACE, or CORRUPT.
+
+  - interval: 1m
+    name: a slow disk makes writes slow
+    input_series:
+      - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="quorate", instance="n1", le="0.512"}'
+        values: "0x30"
+      - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="quorate", instance="n1", le="1.024"}'
+        values: "0+100x30"
+      - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="quorate", instance="n1", le="+Inf"}'
+        values: "0+100x30"
+      - series: 'quorate_commit_latency_seconds_bucket{job="quorate", instance="n1", le="1.024"}'
+        values: "0x30"
+      - series: 'quorate_commit_latency_seconds_bucket{job="quorate", instance="n1", le="2.048"}'
+        values: "0+100x30"
+      - series: 'quorate_commit_latency_seconds_bucket{job="quorate", instance="n1", le="+Inf"}'
+        values: "0+100x30"
+    alert_rule_test:
+      - {alertname: QuorateSlowDisk, eval_time: 5m}
+      - alertname: QuorateSlowDisk
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: n1}
+            exp_annotations:
+              summary: Writes of the log are slow.
+              description: One of a hundred takes 1.019s at n1.
+      - alertname: QuorateSlowWrites
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: n1}
+            exp_annotations:
+              summary: Clients wait long for their writes.
+              description: One of a hundred takes 2.038s at n1.
+
+  - interval: 1m
+    name: a member runs out of file descriptors, and calls fail
+    input_series:
+      - {series: 'process_open_fds{job="quorate", instance="n1"}', values: "900x30"}
+      - {series: 'process_max_fds{job="quorate", instance="n1"}', values: "1000x30"}
+      - series: 'grpc_server_handled_total{job="quorate", instance="n1", grpc_code="OK"}'
+        values: "0+540x30"
+      - series: 'grpc_server_handled_total{job="quorate", instance="n1", grpc_code="Unavailable"}'
+        values: "0+60x30"
+    alert_rule_test:
+      - alertname: QuorateOpenFiles
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: n1}
+            exp_annotations:
+              summary: A member has nearly as many open files as it may have.
+              description: >-
+                n1: 90%. Clients beyond that have to wait: raise LimitNOFILE.
+      - alertname: QuorateFailedCalls
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: n1}
+            exp_annotations:
+              summary: Many calls fail.
+              description: 10% of the calls to n1 fail.
+
+  - interval: 1m
+    name: the backup destination is down, and the leader changes meanwhile
+    input_series:
+      - {series: 'quorate_backup_seconds_behind{job="quorate", instance="n1"}', values: "0+60x8 stale"}
+      - {series: 'quorate_backup_seconds_behind{job="quorate", instance="n2"}', values: "_x9 540+60x20"}
+      - {series: 'quorate_backup_failures_total{job="quorate", instance="n1"}', values: "0+2x8 16x20"}
+      - {series: 'quorate_backup_failures_total{job="quorate", instance="n2"}', values: "0x8 2+2x20"}
+    alert_rule_test:
+      - {alertname: QuorateBackupStale, eval_time: 10m}
+      - alertname: QuorateBackupStale
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate}
+            exp_annotations:
+              summary: The backup is out of date.
+              description: >-
+                The last 12m 0s of quorate cannot be restored. See the leader's log and docs/backups.md.
+      - alertname: QuorateBackupFailing
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate}
+            exp_annotations:
+              summary: Writes to the backup keep failing.
+              description: The log of the leader of quorate has the error. See docs/backups.md.
+      - {alertname: QuorateBackupNotRunning, eval_time: 20m}
+
+  - interval: 1m
+    name: a single write to the backup fails
+    input_series:
+      - {series: 'quorate_backup_failures_total{job="quorate", instance="n1"}', values: "0 0 1x28"}
+    alert_rule_test:
+      - {alertname: QuorateBackupFailing, eval_time: 5m}
+      - {alertname: QuorateBackupFailing, eval_time: 13m}
+
+  - interval: 1m
+    name: only the followers of one cluster have --backup-to
+    input_series:
+      - {series: 'quorate_backup_failures_total{job="quorate", cluster="a", instance="n1"}', values: "0x30"}
+      - {series: 'quorate_backup_failures_total{job="quorate", cluster="b", instance="m1"}', values: "0x30"}
+      - {series: 'quorate_backup_seconds_behind{job="quorate", cluster="b", instance="m1"}', values: "1x30"}
+    alert_rule_test:
+      - {alertname: QuorateBackupNotRunning, eval_time: 5m}
+      - alertname: QuorateBackupNotRunning
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate, cluster: a}
+            exp_annotations:
+              summary: No member writes the backup.
+              description: quorate has no leader, or its leader was started without --backup-to.
+
+  - interval: 1m
+    name: the backup has gaps
+    input_series:
+      - {series: 'quorate_backup_gaps{job="quorate", instance="n1"}', values: "0 0 2x10"}
+      - {series: 'quorate_backup_gaps{job="quorate", instance="n2"}', values: "0x12"}
+    alert_rule_test:
+      - {alertname: QuorateBackupGap, eval_time: 1m}
+      - alertname: QuorateBackupGap
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate}
+            exp_annotations:
+              summary: Some revisions cannot be restored.
+              description: >-
+                Gaps in the backup of quorate: 2. `quorate backup status` lists them.

@@ -4,9 +4,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_proto::etcdserverpb as pb;
+use quorate_server::backup::archive::{BackupOptions, Place};
+
 use crate::cluster::Three;
-use crate::gateway::metric;
-use crate::support::{One, compact_to, get, http, in_time, ok, post, put, watch_on};
+use crate::gateway::{metric, metric_if_there};
+use crate::support::{One, Scratch, compact_to, get, http, in_time, ok, post, put, watch_on};
 
 #[tokio::test]
 async fn metrics_count_what_the_server_does() {
@@ -240,6 +243,36 @@ async fn members_measure_the_way_to_each_other() {
     in_time(measured).await;
 }
 
+#[tokio::test]
+async fn applying_compacting_and_defragmenting_are_timed() {
+    let one = One::start().await;
+    let at = one.address;
+    let last_compaction = "etcd_debugging_mvcc_db_compaction_last";
+    assert_eq!(metric(at, last_compaction).await, "0");
+    let mut kv = one.kv();
+    for value in ["1", "2", "3"] {
+        kv.put(put("a", value)).await.expect("a put");
+    }
+    kv.compact(compact_to(4)).await.expect("a compaction");
+    kv.compact(compact_to(99)).await.expect_err("a future revision");
+    // It ends after the compaction.
+    let defragmented = one.maintenance().defragment(pb::DefragmentRequest {}).await;
+    defragmented.expect("a defragmentation");
+
+    assert_ne!(metric(at, last_compaction).await, "0");
+    let (_, page) = http(at, "GET", "/metrics", "").await;
+    for line in [
+        r#"etcd_server_apply_duration_seconds_count{op="Put",success="true",version="v3"} 3"#,
+        r#"etcd_server_apply_duration_seconds_count{op="Compaction",success="true",version="v3"} 1"#,
+        r#"etcd_server_apply_duration_seconds_count{op="Compaction",success="false",version="v3"} 1"#,
+        r#"etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_bucket{le="+Inf"} 1"#,
+        r#"etcd_disk_backend_defrag_duration_seconds_bucket{le="+Inf"} 1"#,
+        "etcd_disk_defrag_inflight 0",
+    ] {
+        assert!(page.lines().any(|found| found == line), "{line} is missing");
+    }
+}
+
 /// Labels whose names begin like those of series.
 const LABELS: [&str; 4] = ["grpc_code", "grpc_method", "grpc_service", "grpc_type"];
 
@@ -259,7 +292,17 @@ fn series(text: &str) -> BTreeSet<&str> {
 
 #[tokio::test]
 async fn our_dashboard_and_alerts_name_series_that_exist() {
-    let one = One::start_with(|config| config.extensive_metrics = true).await;
+    let backups = Scratch::new();
+    let one = One::start_with(|config| {
+        config.extensive_metrics = true;
+        config.backup = Some(BackupOptions {
+            place: Place::new(backups.0.to_str().expect("text")).expect("a directory"),
+            retention: Duration::from_secs(3600),
+        });
+    })
+    .await;
+    let lag = "quorate_backup_seconds_behind";
+    in_time(async { while metric_if_there(one.address, lag).await.is_none() {} }).await;
     let (_, page) = http(one.address, "GET", "/metrics", "").await;
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../packaging/monitoring");
     for file in ["dashboard.json", "alerts.yml"] {
