@@ -40,6 +40,7 @@ fn every_offered_revision_restores_the_state_that_its_cluster_had() {
             "clone",
             "gap",
             "pruning",
+            "restore by time",
             "timeline: Recovered",
             "timeline: Diverged",
             "timeline: Gap",

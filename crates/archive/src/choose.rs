@@ -3,6 +3,10 @@
 use crate::timeline::{Span, Timeline};
 use crate::{Error, Millis};
 
+/// Timelines that were written at the same time for longer than this belong to two live clusters. A deposed
+/// leader stops sooner.
+const OVERLAP: Millis = 60_000;
+
 /// The state to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -67,16 +71,20 @@ pub fn choose(all: &[Timeline], named: Option<u64>, target: Target) -> Result<&T
             .copied()
             .filter(|it| !repeats_parent(it))
             .collect();
-        return only(furthest_of_each_branch(&distinct));
+        let is_continued = |old: &&Timeline| distinct.iter().any(|new| continues(new, old));
+        return only(distinct.iter().copied().filter(|it| !is_continued(it)).collect());
     }
     // The target is after the end of all these, or in a gap.
     let earlier = having(&|span| target.is_after_start_of(span));
-    let mut candidates = furthest_of_each_branch(&earlier);
-    candidates.retain(|candidate| !is_superseded(candidate, &earlier, all));
-    let chosen = only(candidates)?;
-    let continues = |it: &&Timeline| it.branch() == chosen.branch() && it.last_index() > chosen.last_index();
-    if matches!(target, Target::Time(_)) && restorable.iter().any(continues) {
-        return Err(Error::TimeNotSaved);
+    let has_successor = |old: &&Timeline| earlier.iter().any(|new| succeeded_at(new, old).is_some());
+    let chosen = only(earlier.iter().copied().filter(|it| !has_successor(it)).collect())?;
+    // A successor that lacks the target must not make an older state pass for it.
+    for new in all.iter().filter(|it| !it.chain.is_empty()) {
+        match (succeeded_at(new, chosen), target) {
+            (Some(_), Target::Latest) => return Err(Error::Unfinished(new.id)),
+            (Some(since), Target::Time(time)) if since <= time => return Err(Error::TimeNotSaved),
+            _ => {}
+        }
     }
     Ok(chosen)
 }
@@ -89,24 +97,28 @@ fn only(candidates: Vec<&Timeline>) -> Result<&Timeline, Error> {
     }
 }
 
-fn furthest_of_each_branch<'a>(timelines: &[&'a Timeline]) -> Vec<&'a Timeline> {
-    let rank = |it: &Timeline| (it.last_index(), it.active_until(), it.id);
-    let is_furthest = |it: &&Timeline| {
-        let mut others = timelines.iter();
-        !others.any(|other| other.branch() == it.branch() && rank(other) > rank(it))
-    };
-    timelines.iter().copied().filter(is_furthest).collect()
+/// Whether `new` is a later part of the same history as `old`.
+fn continues(new: &Timeline, old: &Timeline) -> bool {
+    let rank = |it: &Timeline| (it.reach(), it.active_until(), it.id);
+    // During a rolling upgrade, one cluster writes both formats in turn.
+    let overlap = new
+        .manifest
+        .as_ref()
+        .zip(old.manifest.as_ref())
+        .map_or(0, |(a, b)| {
+            let end = new.active_until().min(old.active_until());
+            end.saturating_sub(a.began.max(b.began))
+        });
+    new.branch() == old.branch() && rank(new) > rank(old) && overlap <= OVERLAP
 }
 
-/// Whether one of `successors` forked from the branch of `old` after that had ended. If both were written at
-/// the same time, they belong to two live clusters, and only the operator knows which one is meant.
-fn is_superseded(old: &Timeline, successors: &[&Timeline], all: &[Timeline]) -> bool {
-    let is_old = |id: u64| all.iter().any(|it| it.id == id && it.branch() == old.branch());
-    let forks = all.iter().filter(|it| it.branch() != old.branch());
-    let mut forks = forks.filter_map(|it| it.manifest.as_ref());
-    forks.any(|fork| {
-        fork.parent.as_ref().is_some_and(|parent| is_old(parent.timeline))
-            && old.active_until() <= fork.began
-            && successors.iter().any(|it| it.branch() == fork.branch)
-    })
+/// From when on `new` has taken the place of `old`. If `old` was still written after the fork, there are two
+/// live clusters, and only the operator knows which one is meant.
+fn succeeded_at(new: &Timeline, old: &Timeline) -> Option<Millis> {
+    if continues(new, old) {
+        return Some(0);
+    }
+    let mut forks = new.manifest.iter().flat_map(|manifest| &manifest.forks);
+    let fork = forks.find(|fork| fork.branch == old.branch())?;
+    (old.active_until() <= fork.time).then_some(fork.time)
 }

@@ -12,6 +12,9 @@ pub enum Error {
     /// An object does not match its checksum or its name.
     #[error("{0} in the archive is damaged")]
     Damaged(String),
+    /// The store refuses to read an object, for example because it belongs to another user.
+    #[error(transparent)]
+    Denied(Box<dyn std::error::Error + Send + Sync>),
     /// An object that was listed cannot be found.
     #[error("{0} is missing from the archive")]
     Missing(String),
@@ -43,6 +46,9 @@ pub enum Error {
     /// Several timelines have the target.
     #[error("there are several backups ({}): name one with --backup", ids(.0))]
     Ambiguous(Vec<u64>),
+    /// The latest timeline cannot restore anything yet.
+    #[error("the latest timeline, {0:016x}, has no complete snapshot: name an earlier one with --backup")]
+    Unfinished(u64),
     /// The target is before the first snapshot.
     #[error("the backup has nothing that is as old as that")]
     TooEarly,
@@ -59,7 +65,7 @@ pub enum Error {
     TimeNotSaved,
     /// The writer did not know when it first applied the entries around the target time.
     #[error(
-        "the times of the changes after revision {0} are not known, since the member that saved them was restarted: name a revision"
+        "the times of the changes after revision {0} are not known, since the member that saved them was catching up: name a revision"
     )]
     TimeUnknown(i64),
     /// The last pieces are missing, as in an incomplete copy of the archive.

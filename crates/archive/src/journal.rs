@@ -10,6 +10,10 @@ use crate::piece::Entry;
 /// cannot be targeted by time.
 const MAX_RECORDS: usize = 1 << 20;
 
+/// A member that was not confirmed to be current for this long may be catching up, after a restart or a
+/// partition. The time at which it applies an entry then says little about when that was committed.
+const MAX_LAG: Millis = 10_000;
+
 /// Describes the entries from `index` up to the next record. They were applied in the same millisecond, and
 /// each after the first raised the revision by one.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +34,8 @@ impl Record {
 #[derive(Debug, Default)]
 pub struct Journal {
     records: VecDeque<Record>,
-    is_replaying: bool,
+    /// Entries that are applied from now on were committed after this time.
+    current_at: Option<Millis>,
 }
 
 impl Journal {
@@ -38,20 +43,20 @@ impl Journal {
     pub fn new(index: u64, revision: i64, now: Millis) -> Journal {
         let mut journal = Journal {
             records: VecDeque::new(),
-            is_replaying: true,
+            current_at: None,
         };
         journal.record(index, revision, now);
         journal
     }
 
-    /// The member has caught up. Later entries are applied for the first time.
-    pub fn end_replay(&mut self) {
-        self.is_replaying = false;
+    /// A linearizable read that began at `began` has completed. Call this every few seconds.
+    pub fn confirm_current(&mut self, began: Millis) {
+        self.current_at = Some(began);
     }
 
     /// Records an applied entry, or the last entry of an installed snapshot.
     pub fn record(&mut self, index: u64, revision: i64, now: Millis) {
-        let is_replayed = self.is_replaying;
+        let is_replayed = self.current_at.is_none_or(|time| now.abs_diff(time) > MAX_LAG);
         let last = self.records.back();
         // Restores look for the first entry after a time, so time must not go back.
         let time = last.map_or(now, |last| last.time.max(now));
@@ -108,7 +113,7 @@ mod tests {
     fn entries_get_their_revision_and_time() {
         let mut journal = Journal::new(10, 5, 100);
         journal.record(11, 6, 100);
-        journal.end_replay();
+        journal.confirm_current(100);
         for (index, revision, time) in [
             (12, 7, 100),
             (13, 8, 100),
@@ -124,6 +129,8 @@ mod tests {
         assert_eq!(known(&journal, 14), (8, 100, false));
         assert_eq!(known(&journal, 15), (9, 100, false), "the clock went back");
         assert_eq!(journal.records.len(), 4);
+        journal.record(17, 11, 60_000);
+        assert_eq!(known(&journal, 17), (11, 60_000, true), "it was cut off");
         journal.forget(15);
         assert_eq!((known(&journal, 13).0, known(&journal, 16).0), (0, 10));
     }

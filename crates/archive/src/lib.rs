@@ -10,13 +10,14 @@
 //! | what | where |
 //! | --- | --- |
 //! | the format (see `docs/backups.md`) | `names`, `piece`, `manifest`, `hash` |
-//! | what an archive can restore | `listing`, `run`, `timeline` |
+//! | what an archive can restore | `listing`, `run`, `timeline`, `gaps` |
 //! | point-in-time recovery | `choose`, `fetch`, `replay` |
 //! | writing | `writer`, `takeover`, `journal`, `prune` |
 
 mod choose;
 mod error;
 mod fetch;
+mod gaps;
 mod hash;
 mod journal;
 mod listing;
@@ -35,6 +36,7 @@ mod writer;
 pub use choose::{Target, choose};
 pub use error::Error;
 pub use fetch::Plan;
+pub use gaps::Gap;
 pub use hash::{Hash, state_hash};
 pub use journal::Journal;
 pub use manifest::{Cause, Parent};
@@ -43,7 +45,7 @@ pub use piece::Entry;
 pub use prune::delete_timeline;
 pub use replay::{Proof, Replay};
 pub use store::{Object, Store};
-pub use timeline::{Gap, Span, Timeline, timelines};
+pub use timeline::{Span, Timeline, lineage, timelines};
 pub use writer::{Limits, Writer};
 
 /// A time in milliseconds since 1970.

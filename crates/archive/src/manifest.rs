@@ -56,6 +56,9 @@ pub struct Parent {
     /// The chain hash of the parent's piece with that entry. Empty if the parent has format 1.
     #[prost(string, tag = "5")]
     pub(crate) piece: String,
+    /// All of the parent is proven to be in the child's history.
+    #[prost(bool, tag = "6")]
+    pub(crate) is_prefix: bool,
 }
 
 impl Parent {
@@ -114,6 +117,18 @@ pub(crate) struct Manifest {
     pub began: Millis,
     #[prost(message, optional, tag = "8")]
     pub parent: Option<Parent>,
+    /// The forks in its ancestry, oldest first. They outlive the timelines in between.
+    #[prost(message, repeated, tag = "9")]
+    pub forks: Vec<Fork>,
+}
+
+/// A history left a branch at this time.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Fork {
+    #[prost(fixed64, tag = "1")]
+    pub branch: u64,
+    #[prost(uint64, tag = "2")]
+    pub time: Millis,
 }
 
 impl Manifest {
@@ -123,6 +138,19 @@ impl Manifest {
             id,
             ..Manifest::default()
         }
+    }
+
+    /// Records the ancestry. `parent` is the manifest of the timeline `id`, if that has one.
+    pub(crate) fn descend_from(&mut self, id: u64, parent: Option<&Manifest>, is_fork: bool) {
+        let branch = parent.map_or(id, |parent| parent.branch);
+        self.forks = parent.map(|parent| parent.forks.clone()).unwrap_or_default();
+        if is_fork {
+            self.forks.push(Fork {
+                branch,
+                time: self.began,
+            });
+        }
+        self.branch = if is_fork { self.id } else { branch };
     }
 
     /// The start of the hash chain.

@@ -13,8 +13,8 @@ use crate::{Error, Millis, Store};
 /// A timeline whose head is younger than this counts as being written.
 const ACTIVE: Millis = 60_000;
 
-/// Prunes the writer's own timeline, and deletes earlier timelines of its branch that have expired. Returns
-/// whether it deleted a timeline. Other branches belong to other clusters and are left alone.
+/// Prunes the writer's own timeline, and deletes the expired ancestors that are proven to be part of its
+/// history. Returns whether it deleted a timeline. Any other may belong to another cluster.
 pub(crate) async fn expire(
     store: &impl Store,
     all: &[Timeline],
@@ -42,22 +42,25 @@ pub(crate) async fn expire(
         .delete(checks.map(Check::path).chain(pieces.map(Piece::path)).collect())
         .await?;
 
+    let predecessor = |child: &&Timeline| {
+        let parent = child.parent().filter(|parent| parent.is_prefix)?;
+        all.iter().find(|it| it.id == parent.timeline)
+    };
+    let ancestors: Vec<&Timeline> = std::iter::successors(predecessor(&own), predecessor)
+        .take(all.len())
+        .collect();
+    let is_expired = |old: &&&Timeline| {
+        old.listing.modified <= cutoff && old.active_until() <= oldest.time && dependent(all, old).is_none()
+    };
     let mut has_deleted = false;
-    for old in all
-        .iter()
-        .filter(|it| it.branch() == own.branch() && it.id != own.id)
-    {
-        if old.listing.modified <= cutoff
-            && old.active_until() <= oldest.time
-            && dependent(all, old).is_none()
-        {
-            delete_objects(store, old).await?;
-            tracing::info!(
-                timeline = names::folder(old.id),
-                "deleted an expired backup timeline"
-            );
-            has_deleted = true;
-        }
+    // The oldest goes first, since only its child leads to it.
+    for old in ancestors.iter().rev().take_while(is_expired) {
+        delete_objects(store, old).await?;
+        tracing::info!(
+            timeline = names::folder(old.id),
+            "deleted an expired backup timeline"
+        );
+        has_deleted = true;
     }
     Ok(has_deleted)
 }

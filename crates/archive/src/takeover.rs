@@ -9,10 +9,10 @@
 use std::cmp::Reverse;
 
 use crate::manifest::{Cause, Manifest, Parent};
-use crate::member::{Applied, LogRead, Member, Position};
+use crate::member::{Applied, LogRead, Member, Position, Report};
 use crate::names::{Piece, Point};
 use crate::piece::Entry;
-use crate::timeline::{Timeline, read_timelines};
+use crate::timeline::{Scope, Timeline, read_timelines};
 use crate::{Error, Store};
 
 /// Where a writer appends.
@@ -49,7 +49,7 @@ pub(crate) async fn take_over(store: &impl Store, member: &impl Member) -> Resul
         member.mark(member.random()?.max(1)).await?;
         history = member.catch_up().await?.history;
     }
-    let mut all = read_timelines(store, Some(history)).await?;
+    let mut all = read_timelines(store, Scope::History(history)).await?;
     // This comes after the listing. Whatever this cluster has archived was committed before, so entries
     // beyond this state belong to another history, and not to a later leader.
     let own = member.catch_up().await?;
@@ -70,6 +70,7 @@ pub(crate) async fn take_over(store: &impl Store, member: &impl Member) -> Resul
             && let Some(position) = continuation(&timeline, &comparison, known)
             && has_entries_after(member, position.tip.index, &own).await?
         {
+            member.report(Report::Gaps(timeline.gaps().len()));
             let continued = Some(timeline);
             return Ok(Takeover {
                 position,
@@ -89,11 +90,22 @@ pub(crate) async fn take_over(store: &impl Store, member: &impl Member) -> Resul
 
     let rank = |(timeline, comparison): &&(Timeline, Comparison)| {
         let shared = comparison.shared.map(|shared| shared.last);
-        (shared, is_known(timeline), timeline.active_until())
+        (
+            shared,
+            is_known(timeline),
+            is_of_cluster(timeline, member),
+            timeline.active_until(),
+        )
     };
-    let manifest = new_manifest(member, &own, compared.iter().max_by_key(rank)).await?;
+    let manifest = new_manifest(store, member, &own, compared.iter().max_by_key(rank)).await?;
     manifest.write(store).await?;
     announce(&manifest);
+    // The first audit counts exactly, but only after a snapshot, which may take long.
+    let is_gap = manifest
+        .parent
+        .as_ref()
+        .is_some_and(|parent| parent.cause() == Cause::Gap);
+    member.report(Report::Gaps(is_gap.into()));
     let position = Position {
         timeline: manifest.id,
         tip: manifest.origin(),
@@ -212,6 +224,7 @@ async fn read_range(member: &impl Member, mut first: u64, last: u64) -> Result<V
 /// A timeline begins with a command, so that later writers can prove it. That is the last command shared with
 /// the parent, which leaves no entry between the two unarchived, or else a new marker.
 async fn new_manifest(
+    store: &impl Store,
     member: &impl Member,
     own: &Applied,
     parent: Option<&(Timeline, Comparison)>,
@@ -219,7 +232,6 @@ async fn new_manifest(
     let mut manifest = Manifest::new(member.random()?);
     (manifest.history, manifest.branch) = (own.history, own.history);
     (manifest.cluster, manifest.began) = (member.cluster(), member.now());
-    manifest.parent = member.restored_from();
     let mut first_command = None;
     if let Some((timeline, comparison)) = parent {
         let cause = match &timeline.manifest {
@@ -228,12 +240,11 @@ async fn new_manifest(
             Some(_) => Cause::Gap,
             None => Cause::Upgraded,
         };
-        manifest.branch = if cause.is_fork() {
-            manifest.id
-        } else {
-            timeline.branch()
-        };
         let parent = manifest.parent.insert(Parent::new(timeline.id, cause));
+        let is_known_end = member
+            .position()
+            .is_some_and(|known| Some(known.tip) == timeline.tip());
+        parent.is_prefix = !cause.is_fork() && (is_known_end || comparison.shared.is_some());
         if let Some(shared) = comparison.shared.filter(|_| cause != Cause::Gap) {
             (parent.index, parent.revision) = (shared.last, shared.revision);
             parent.piece = shared
@@ -246,6 +257,13 @@ async fn new_manifest(
             let next = read_range(member, shared.last + 1, own.index.min(shared.last + 1)).await?;
             manifest.began = next.first().map_or(manifest.began, |entry| entry.time);
         }
+        manifest.descend_from(timeline.id, timeline.manifest.as_ref(), cause.is_fork());
+    } else if let Some(parent) = member.restored_from() {
+        // The parent may be unreadable, or in another archive. The timeline does not depend on it.
+        let origin = Manifest::read(store, parent.timeline).await.ok().flatten();
+        manifest.descend_from(parent.timeline, origin.as_ref(), true);
+        // Two writers that start at once must agree on the branch.
+        (manifest.branch, manifest.parent) = (own.history, Some(parent));
     }
     let first_command = match first_command {
         Some(index) => index,

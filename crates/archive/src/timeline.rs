@@ -1,8 +1,8 @@
-//! Reads the timelines of an archive: what each can restore, where it comes from, and where revisions are
-//! missing.
+//! Reads the timelines of an archive: what each can restore, and where it comes from.
 
 use std::collections::BTreeMap;
 
+use crate::gaps::{Gap, find_gaps};
 use crate::listing::Listing;
 use crate::manifest::{Manifest, Parent};
 use crate::names::{self, Piece, Point};
@@ -25,16 +25,6 @@ pub struct Span {
     pub complete_until: Millis,
 }
 
-/// Revisions that a cluster had and the archive cannot restore.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Gap {
-    /// The last restorable revision before the gap.
-    pub after: i64,
-    /// The first restorable revision after it; `None` if the end of the timeline is missing or damaged.
-    pub before: Option<i64>,
-}
-
 /// One history of a cluster in an archive.
 #[derive(Clone, Debug)]
 pub struct Timeline {
@@ -44,7 +34,7 @@ pub struct Timeline {
     pub(crate) runs: Vec<Run>,
     /// The pieces that a writer would continue, in order.
     pub(crate) chain: Vec<Piece>,
-    gaps: Vec<Gap>,
+    pub(crate) gaps: Vec<Gap>,
     damaged: Vec<String>,
     /// The last piece is damaged, and was left out of the runs.
     has_damaged_end: bool,
@@ -56,38 +46,79 @@ pub struct Timeline {
 /// # Errors
 /// If the store fails, or a later release has written to it.
 pub async fn timelines(store: &impl Store) -> Result<Vec<Timeline>, Error> {
-    read_timelines(store, None).await
+    read_timelines(store, Scope::All).await
 }
 
-/// All timelines, or those of one history.
-pub(crate) async fn read_timelines(store: &impl Store, history: Option<u64>) -> Result<Vec<Timeline>, Error> {
-    let all = read_once(store, history).await?;
+/// The timeline `id` and those that it builds on, without reading any other. If it can restore nothing, all
+/// timelines.
+///
+/// # Errors
+/// As [`timelines`].
+pub async fn lineage(store: &impl Store, id: u64) -> Result<Vec<Timeline>, Error> {
+    let found = read_timelines(store, Scope::Lineage(id)).await?;
+    if found.iter().any(|it| it.id == id && !it.runs.is_empty()) {
+        return Ok(found);
+    }
+    timelines(store).await
+}
+
+/// Which timelines to read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    All,
+    History(u64),
+    Lineage(u64),
+}
+
+pub(crate) async fn read_timelines(store: &impl Store, scope: Scope) -> Result<Vec<Timeline>, Error> {
+    let all = read_once(store, scope).await?;
     // A listing is not atomic. Objects that are written or pruned meanwhile can look like a hole.
     if all.iter().any(|it| it.runs.len() > 1 || it.lacks_end()) {
-        return read_once(store, history).await;
+        return read_once(store, scope).await;
     }
     Ok(all)
 }
 
-async fn read_once(store: &impl Store, history: Option<u64>) -> Result<Vec<Timeline>, Error> {
-    let mut pending = BTreeMap::new();
-    for folder in store.folders().await? {
-        let id = u64::from_str_radix(&folder, 16).ok();
-        let Some(id) = id.filter(|id| names::folder(*id) == folder) else {
-            continue;
-        };
+/// The manifests in scope, with the paths of those that are damaged.
+async fn read_manifests(
+    store: &impl Store,
+    scope: Scope,
+) -> Result<BTreeMap<u64, (Option<Manifest>, Vec<String>)>, Error> {
+    let parse = |folder: &String| {
+        u64::from_str_radix(folder, 16)
+            .ok()
+            .filter(|id| names::folder(*id) == *folder)
+    };
+    let mut ids: Vec<u64> = match scope {
+        Scope::Lineage(id) => vec![id],
+        Scope::All | Scope::History(_) => store.folders().await?.iter().filter_map(parse).collect(),
+    };
+    let mut found = BTreeMap::new();
+    while let Some(id) = ids.pop() {
         let (manifest, damaged) = match Manifest::read(store, id).await {
             Ok(manifest) => (manifest, Vec::new()),
             Err(Error::Damaged(path)) => (None, vec![path]),
-            // A writer never continues such a timeline, and must not be stopped by it.
-            Err(Error::Format { .. }) if history.is_some() => continue,
+            // A writer could not continue such a timeline, and must not be stopped by another cluster's.
+            Err(Error::Format { .. } | Error::Denied(_)) if matches!(scope, Scope::History(_)) => continue,
             Err(error) => return Err(error),
         };
-        // In format 1, the folder is named after the history.
-        if history.is_none_or(|history| history == manifest.as_ref().map_or(id, |it| it.history)) {
-            pending.insert(id, (manifest, damaged));
+        match scope {
+            // In format 1, the folder is named after the history.
+            Scope::History(history) if history != manifest.as_ref().map_or(id, |it| it.history) => continue,
+            Scope::Lineage(_) => {
+                let parent = manifest.as_ref().and_then(|manifest| manifest.parent.as_ref());
+                let parent = parent.filter(|it| it.index > 0 && !found.contains_key(&it.timeline));
+                ids.extend(parent.map(|parent| parent.timeline));
+            }
+            Scope::All | Scope::History(_) => {}
         }
+        found.insert(id, (manifest, damaged));
     }
+    Ok(found)
+}
+
+async fn read_once(store: &impl Store, scope: Scope) -> Result<Vec<Timeline>, Error> {
+    let mut pending = read_manifests(store, scope).await?;
     let mut all: Vec<Timeline> = Vec::new();
     while let Some(first) = pending.keys().next().copied() {
         // Parents come before their children. The limit ends a cycle, which only damage could make.
@@ -191,6 +222,12 @@ impl Timeline {
         self.runs.last().map(Run::last_index)
     }
 
+    /// The last entry that it has, restorable or not.
+    pub(crate) fn reach(&self) -> Option<u64> {
+        self.last_index()
+            .max(self.chain.last().map(|piece| piece.to.index))
+    }
+
     /// When a writer was last known to be at work.
     pub(crate) fn active_until(&self) -> Millis {
         let began = self.manifest.as_ref().map_or(0, |manifest| manifest.began);
@@ -257,33 +294,5 @@ impl Timeline {
             }
         }
         Ok(None)
-    }
-}
-
-/// The timelines of a branch are parts of one history, so one may fill a hole in another.
-fn find_gaps(all: &mut [Timeline]) {
-    let mut branches: BTreeMap<u64, Vec<(i64, i64, u64, usize)>> = BTreeMap::new();
-    for (at, timeline) in all.iter().enumerate() {
-        let runs = timeline.runs.iter();
-        let runs = runs.map(|run| (run.first.0, run.last_revision, run.last_index(), at));
-        branches.entry(timeline.branch()).or_default().extend(runs);
-    }
-    for mut runs in branches.into_values() {
-        runs.sort_unstable();
-        let mut reached: Option<i64> = None;
-        for &(first, last, _, at) in &runs {
-            if let Some(after) = reached.filter(|reached| first.saturating_sub(*reached) > 1) {
-                all[at].gaps.push(Gap {
-                    after,
-                    before: Some(first),
-                });
-            }
-            reached = reached.max(Some(last));
-        }
-        if let Some(&(_, after, _, at)) = runs.iter().max_by_key(|run| run.2)
-            && all[at].lacks_end()
-        {
-            all[at].gaps.push(Gap { after, before: None });
-        }
     }
 }

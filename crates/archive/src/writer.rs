@@ -1,6 +1,6 @@
 //! Keeps the archive up to date, on the leader. Each round appends the entries that were applied since the
 //! last one. Snapshots, state hashes and pruning are background jobs, one at a time, which never delay the
-//! pieces. After any failure the writer no longer knows what the archive holds, and takes over again.
+//! pieces.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -14,7 +14,7 @@ use crate::member::{Applied, LogRead, Member, Position, Report};
 use crate::names::{Check, Piece, Snapshot};
 use crate::piece::Entry;
 use crate::takeover::{Takeover, take_over};
-use crate::timeline::{Timeline, read_timelines};
+use crate::timeline::{Scope, Timeline, read_timelines};
 use crate::{Error, Millis, Store, prune};
 
 /// Pieces that are uploaded at the same time.
@@ -25,6 +25,8 @@ const HEAD_INTERVAL: Millis = 10_000;
 const HASH_PAUSE_FACTOR: u64 = 50;
 /// The pause after a failed job.
 const JOB_RETRY: Millis = 5_000;
+/// The pause before an audit after any failed job.
+const AUDIT_RETRY: Millis = 20_000;
 /// The interval between two audits, which prune the archive and check that it has what was written.
 const AUDIT_INTERVAL: Millis = 3_600_000;
 
@@ -193,7 +195,11 @@ impl<'a, S: Store, M: Member> Writer<'a, S, M> {
                     is_busy
                 }
                 Err(error) => {
-                    self.appender.session = None;
+                    // A failed request may take effect later, but only as a branch of the chain or as another
+                    // head, which the next round notices.
+                    if !matches!(error, Error::Io(_) | Error::Denied(_)) {
+                        self.appender.session = None;
+                    }
                     member.report(Report::Failed(error));
                     false
                 }
@@ -318,6 +324,8 @@ impl<'a, S: Store, M: Member> Appender<'a, S, M> {
             Ok(done) => done,
             Err(error) => {
                 self.next_job = now + JOB_RETRY;
+                // An audit that keeps failing must leave turns for snapshots and state hashes.
+                self.next_audit = self.next_audit.max(now + AUDIT_RETRY);
                 return self.member.report(Report::Failed(error));
             }
         };
@@ -484,7 +492,7 @@ async fn audit(
     position: Position,
     retention: Millis,
 ) -> Result<Done, Error> {
-    let mut all = read_timelines(store, Some(history)).await?;
+    let mut all = read_timelines(store, Scope::History(history)).await?;
     let has_position = |it: &&Timeline| it.chain.iter().any(|piece| piece.to == position.tip);
     let Some(own) = all
         .iter()
@@ -505,7 +513,7 @@ async fn audit(
     report_gaps(&all);
     match prune::expire(store, &all, own, &position, retention).await {
         Ok(true) => {
-            all = read_timelines(store, Some(history)).await?;
+            all = read_timelines(store, Scope::History(history)).await?;
             report_gaps(&all);
         }
         Ok(false) => {}

@@ -27,9 +27,6 @@ pub(crate) async fn run(ctx: Arc<Context>, ready: watch::Sender<bool>) {
     };
     let checked = async {
         caught_up.await;
-        if let Some(backup) = &ctx.backup {
-            backup.end_replay();
-        }
         match ctx.config.consistency.at_start {
             true => consistency::check_at_start(&ctx).await,
             false => Ok(()),

@@ -41,6 +41,8 @@ pub(super) struct Cluster {
     pub world: World,
     /// The digest of the keys at each revision, from the cluster's own stores.
     pub states: BTreeMap<i64, u64>,
+    /// The last revision after each tick, by the wall clock.
+    pub revisions: BTreeMap<Millis, i64>,
     seed: u64,
     retain_bytes: u64,
     inputs: Vec<Input>,
@@ -77,6 +79,7 @@ impl Cluster {
             id: 1,
             world,
             states: BTreeMap::new(),
+            revisions: BTreeMap::new(),
             seed,
             retain_bytes,
             inputs: Vec::new(),
@@ -150,11 +153,26 @@ impl Cluster {
                 let state = digest(&process.kv, revision).expect("it is not compacted yet");
                 self.states.insert(revision, state);
             }
-            if let Some(backup) = process.backup.as_mut().filter(|_| process.has_been_led) {
-                backup.journal.end_replay();
+        }
+        let (now, revision) = (self.wall_clock(), self.revision());
+        self.revisions.insert(now, revision);
+        for node in Cluster::NODES {
+            if let Some(Process {
+                backup: Some(backup),
+                kv,
+                has_been_led: true,
+                ..
+            }) = self.world.process(node)
+                && kv.revision() == revision
+            {
+                backup.journal.confirm_current(now);
             }
         }
         Ok(())
+    }
+
+    fn wall_clock(&self) -> Millis {
+        self.world.now / MS + self.world.backup.map_or(0, |setup| setup.clock_offset)
     }
 
     fn set_position(&mut self, node: NodeId, position: Position) -> Result<(), Failure> {

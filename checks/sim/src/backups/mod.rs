@@ -75,6 +75,8 @@ struct Run {
     clusters: Vec<Rc<RefCell<Cluster>>>,
     /// The clusters that were not lost.
     live: BTreeSet<usize>,
+    /// Some checks need a run without forks.
+    max_clusters: usize,
     tasks: Vec<Task>,
     limits: Limits,
     /// The log's retention is so small that outages exceed it.
@@ -104,6 +106,7 @@ pub fn run(seed: u64) -> Result<Coverage, Failure> {
         bucket: Rc::new(Bucket::new(rng.fork(), now.clone())),
         clusters: vec![Rc::new(RefCell::new(Cluster::new(seed, retain_bytes)))],
         live: BTreeSet::from([0]),
+        max_clusters: rng.pick(&[1, 3, 3]),
         tasks: Vec::new(),
         rng,
         now,
@@ -202,7 +205,7 @@ impl Run {
                 self.bucket.fail(now + lasts, 200_000);
                 return Ok(());
             }
-            _ if self.clusters.len() < 3 => return self.fork(at),
+            _ if self.clusters.len() < self.max_clusters => return self.fork(at),
             _ => return Ok(()),
         };
         cluster.borrow_mut().apply(input).map(drop)

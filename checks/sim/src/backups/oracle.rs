@@ -9,9 +9,9 @@ use quorate_base::{LogId, StateMachine};
 use quorate_kv::{Kv, Options};
 use quorate_testkit::disk::MemDisk;
 
-use super::Run;
 use super::cluster::digest;
 use super::store::Client;
+use super::{EPOCH, Run, TICK};
 use crate::coverage::Kind;
 use crate::failure::Failure;
 
@@ -98,6 +98,64 @@ impl Run {
             self.check_gaps(&timeline)?;
             self.check_retention(&timeline)?;
         }
+        if self.clusters.len() == 1 {
+            self.check_time()?;
+            self.check_holes()?;
+        }
+        Ok(())
+    }
+
+    /// A restore to a time is refused, or gives a state of at most ten seconds before.
+    fn check_time(&mut self) -> Result<(), Failure> {
+        let (all, time) = (self.timelines()?, self.rng.within(EPOCH..self.now.get()));
+        let (store, target) = (Client::reliable(self.bucket.clone()), Target::Time(time));
+        let Ok(timeline) = choose(&all, None, target) else {
+            return Ok(());
+        };
+        let (_, proof) = match complete(restore(&store, timeline, target)) {
+            Err(Error::TimeUnknown(_) | Error::TimeNotSaved | Error::TooEarly) => return Ok(()),
+            result => result.map_err(|error| wrong(format!("{target:?}: {error}")))?,
+        };
+        let end = timeline.spans().last().map_or(0, |span| span.complete_until);
+        let at = |time| {
+            let cluster = self.clusters[0].borrow();
+            cluster
+                .revisions
+                .range(..=time)
+                .next_back()
+                .map_or(1, |(_, revision)| *revision)
+        };
+        let expected = at(time.min(end) - 10_000 - TICK)..=at(time + TICK).max(1);
+        if !expected.contains(&proof.revision) {
+            return Err(wrong(format!(
+                "{target:?} gives revision {}, not {expected:?}",
+                proof.revision
+            )));
+        }
+        self.note("restore by time");
+        Ok(())
+    }
+
+    /// Without pruning, every revision between two spans is in a reported gap.
+    fn check_holes(&self) -> Result<(), Failure> {
+        let all = self.timelines()?;
+        let spans: Vec<_> = all.iter().flat_map(Timeline::spans).collect();
+        let is_offered = |revision| {
+            spans
+                .iter()
+                .any(|it| (it.first_revision..=it.last_revision).contains(&revision))
+        };
+        let is_reported = |revision| {
+            all.iter()
+                .flat_map(Timeline::gaps)
+                .any(|gap| gap.after + 1 == revision)
+        };
+        for next in spans.iter().map(|span| span.last_revision + 1) {
+            let is_hole = !is_offered(next) && spans.iter().any(|span| span.first_revision > next);
+            if is_hole && !is_reported(next) && self.bucket.deletions.get() == 0 {
+                return Err(wrong(format!("revision {next} is missing, and no gap says so")));
+            }
+        }
         Ok(())
     }
 
@@ -168,6 +226,13 @@ impl Run {
                 .any(|it| it.parent().is_some_and(|parent| parent.cause().is_fork()))
         {
             return Err(wrong("a timeline forked, but the cluster did not".to_owned()));
+        }
+        if self.clusters.len() == 1 {
+            let chosen = choose(&all, None, Target::Latest).map_err(|error| wrong(error.to_string()))?;
+            if self.restore(chosen, Target::Latest)?.1.revision != self.clusters[0].borrow().revision() {
+                return Err(wrong("the default restore is not the latest state".to_owned()));
+            }
+            self.check_holes()?;
         }
         let installs = self
             .clusters

@@ -305,6 +305,56 @@ async fn changes_that_were_never_archived_are_a_gap() {
             .contains("were not saved")
     );
     assert_eq!(site.keys(None, Moment::Revision(3)).await, "common:2");
+
+    // Until the new timeline has a snapshot, the old one must not pass for the latest state.
+    fs::remove_dir_all(site.archive.join(format!("{:016x}/snapshots", new.id()))).expect("removed");
+    assert!(
+        site.keys(None, Moment::Latest)
+            .await
+            .contains("has no complete snapshot")
+    );
+    let [_, new] = &site.timelines().await[..] else {
+        panic!("two timelines")
+    };
+    assert_eq!((new.gaps()[0].after, new.gaps()[0].before), (3, None));
+}
+
+#[tokio::test]
+async fn a_recovery_does_not_hide_a_gap() {
+    let site = Site::new();
+    site.session("data", "common", 2).await;
+    let one = One::start_with(|config| config.data_dir = site.dir("data")).await;
+    put_many_bytes(&one).await;
+    stop(one).await;
+    quorate_server::recover::recover(&site.dir("data"), 77).expect("recovered");
+    site.session("data", "new", 0).await;
+    let [_, new] = &site.timelines().await[..] else {
+        panic!("two timelines")
+    };
+    assert_eq!((new.gaps()[0].after, new.gaps()[0].before), (3, Some(43)));
+}
+
+#[tokio::test]
+async fn an_abandoned_timeline_never_stands_in_for_a_deleted_descendant() {
+    let site = Site::new();
+    site.session("first", "common", 2).await;
+    let mut during_second = 0;
+    for name in ["second", "third"] {
+        during_second = now();
+        let config = config(&site.dir(name));
+        let restored = site
+            .restore_to(&config, None, Moment::Latest, true, Bump::default())
+            .await;
+        restored.expect("it is saved");
+        site.session(name, name, 1).await;
+    }
+    let second = site
+        .archive
+        .join(format!("{:016x}", site.timelines().await[1].id()));
+    fs::remove_dir_all(second).expect("removed");
+    assert_eq!(site.keys(None, Moment::Latest).await, "common:2 second:1 third:1");
+    let error = site.keys(None, Moment::Time(during_second)).await;
+    assert!(error.contains("were not saved"), "{error}");
 }
 
 #[tokio::test]

@@ -76,6 +76,17 @@ struct Keeper {
     log: LogReader,
 }
 
+/// Counts a panic as a failed attempt.
+struct CountPanic<'a>(&'a BackupState);
+
+impl Drop for CountPanic<'_> {
+    fn drop(&mut self) {
+        self.0
+            .failures
+            .fetch_add(std::thread::panicking().into(), Relaxed);
+    }
+}
+
 /// Whether a member that has led continues to write. A member that is stopping does, since its successor may
 /// be stopping too.
 fn is_in_charge(status: &Status) -> bool {
@@ -84,10 +95,12 @@ fn is_in_charge(status: &Status) -> bool {
 
 impl Keeper {
     async fn run(&self) {
+        let _panics = CountPanic(&self.state);
         let (uploads, mut uploads_done) = mpsc::channel(1);
         tokio::select! {
             () = self.take_turns(uploads) => {}
             () = self.monitor() => {}
+            () = self.confirm_current() => {}
         }
         // Aborts that take longer are left to the bucket's lifecycle rule.
         let _ = timeout(LAST_ABORTS, uploads_done.recv()).await;
@@ -104,13 +117,12 @@ impl Keeper {
                 () = self.log.stopped() => return,
                 () = self.follow() => {}
             }
-            self.state.saved.store(now(), Relaxed);
+            // After a panic, the age counts on from before it.
+            let _ = self.state.saved.compare_exchange(0, now(), Relaxed, Relaxed);
             tokio::select! {
                 () = self.lead(&failures, uploads.clone()) => return,
                 _ = status.wait_for(|now| !is_in_charge(now)) => {}
             }
-            self.state.saved.store(0, Relaxed);
-            self.state.gaps.store(0, Relaxed);
         }
     }
 
@@ -122,6 +134,8 @@ impl Keeper {
     }
 
     async fn follow(&self) {
+        self.state.saved.store(0, Relaxed);
+        self.state.gaps.store(0, Relaxed);
         let check = async {
             // Otherwise a mistake would show only when this member leads.
             if let Err(error) = self.open().await {
@@ -178,6 +192,17 @@ impl Keeper {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, "the backup lacks the last changes"),
             Err(_) => tracing::warn!("the backup lacks the last changes: its store takes too long"),
+        }
+    }
+
+    /// Tells the journal that this member applies entries as they are committed, so that its times hold.
+    async fn confirm_current(&self) {
+        loop {
+            let began = now();
+            if self.ctx.handle.catch_up().await.is_ok() {
+                self.state.journal().confirm_current(began);
+            }
+            sleep(PAUSE).await;
         }
     }
 

@@ -45,12 +45,16 @@ pub enum ArchiveError {
 impl ArchiveError {
     pub(super) fn of(error: Error) -> ArchiveError {
         match error {
-            Error::Io(error) => match error.downcast() {
+            Error::Io(error) | Error::Denied(error) => match error.downcast() {
                 Ok(error) => *error,
                 Err(other) => ArchiveError::Snapshot(io::Error::other(other)),
             },
             Error::Damaged(path) => ArchiveError::Damaged(path),
-            Error::Ambiguous(_) | Error::TooEarly | Error::TimeNotSaved | Error::RevisionNotSaved { .. } => {
+            Error::Ambiguous(_)
+            | Error::Unfinished(_)
+            | Error::TooEarly
+            | Error::TimeNotSaved
+            | Error::RevisionNotSaved { .. } => {
                 ArchiveError::Absent(format!("{error} (quorate backup status shows what is saved)"))
             }
             other => ArchiveError::Absent(other.to_string()),
@@ -60,6 +64,13 @@ impl ArchiveError {
 
 fn failed(error: impl Into<ArchiveError>) -> Error {
     Error::io(error.into())
+}
+
+fn is_denied(error: &object_store::Error) -> bool {
+    let causes = std::iter::successors(std::error::Error::source(error), |cause| (*cause).source());
+    let mut causes = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());
+    matches!(error, object_store::Error::PermissionDenied { .. })
+        || causes.any(|cause| cause.kind() == io::ErrorKind::PermissionDenied)
 }
 
 /// Where an archive is kept. Its directory need not be there yet.
@@ -202,6 +213,7 @@ impl Store for Objects<'_> {
     async fn get(&self, path: &str) -> Result<Option<Bytes>, Error> {
         match self.0.store.get(&self.0.location(path)).await {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) if is_denied(&error) => Err(Error::Denied(ArchiveError::from(error).into())),
             found => found.map_err(failed)?.bytes().await.map(Some).map_err(failed),
         }
     }

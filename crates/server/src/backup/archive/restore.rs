@@ -8,12 +8,11 @@ use std::sync::mpsc;
 
 use prost::Message;
 use quorate::{Disk, LogId, StateMachine};
-use quorate_archive::{Entry, Error, Parent, Plan, Proof, Target, choose};
+use quorate_archive::{Entry, Error, Parent, Plan, Proof, Target, choose, lineage, timelines};
 use quorate_base::disk::replace_file;
 use quorate_kv::Kv;
 
 use super::objects::{Archive, ArchiveError, Objects};
-use super::status::timelines;
 use crate::backup::replay::Replay;
 use crate::backup::{Bump, Restored, Snapshot, SnapshotError};
 use crate::config::ServerConfig;
@@ -99,7 +98,12 @@ impl Recovery {
             Moment::Time(time) => Target::Time(time),
             Moment::Revision(revision) => Target::Revision(revision),
         };
-        let all = timelines(archive).await?;
+        let store = Objects(archive);
+        let all = match timeline {
+            Some(id) => lineage(&store, id).await,
+            None => timelines(&store).await,
+        };
+        let all = all.map_err(ArchiveError::of)?;
         let chosen = choose(&all, timeline, target).map_err(ArchiveError::of)?;
         let plan = Plan::new(chosen, target).map_err(ArchiveError::of)?;
 
@@ -111,10 +115,7 @@ impl Recovery {
             count += 1;
             write_entry(&mut spool, &entry).map_err(Error::io)
         };
-        let mut replay = plan
-            .fetch(&Objects(archive), keep)
-            .await
-            .map_err(ArchiveError::of)?;
+        let mut replay = plan.fetch(&store, keep).await.map_err(ArchiveError::of)?;
         if !compares_hashes {
             replay.skip_state_hashes();
         }

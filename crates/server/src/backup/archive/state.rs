@@ -65,11 +65,6 @@ impl BackupState {
         self.journal().record(index.0, revision, now());
     }
 
-    /// The member has caught up after its start.
-    pub fn end_replay(&self) {
-        self.journal().end_replay();
-    }
-
     pub fn log_retention(&self) -> LogRetention {
         LogRetention::new(
             Index(self.retain_after.load(Relaxed)),
