@@ -287,6 +287,7 @@ async fn changes_that_were_never_archived_are_a_gap() {
         }
     })
     .await;
+    saved(one.address).await;
     stop(one).await;
 
     let [_, new] = &site.timelines().await[..] else {

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::member::{Failures, Leader, PAUSE};
 use super::objects::{Archive, ArchiveError, Objects, Place};
-use super::state::{BackupState, MAX_RETAINED_BYTES, now};
+use super::state::{BackupState, MAX_RETAINED_BYTES, SLOW, now};
 use crate::context::Context;
 use crate::peer_requests::{self, Request};
 use crate::supervise::supervise;
@@ -22,8 +22,6 @@ use crate::supervise::supervise;
 const LAST_ENTRIES: Duration = Duration::from_secs(4);
 /// How long it then waits for cancelled uploads to be aborted.
 const LAST_ABORTS: Duration = Duration::from_millis(900);
-/// The log has a warning if the backup is this far behind, in milliseconds.
-const SLOW: u64 = 20_000;
 
 /// How a server keeps an archive.
 #[derive(Clone, Debug)]
@@ -118,7 +116,10 @@ impl Keeper {
                 () = self.follow() => {}
             }
             // After a panic, the age counts on from before it.
-            let _ = self.state.saved.compare_exchange(0, now(), Relaxed, Relaxed);
+            let _ = self
+                .state
+                .leading_since
+                .compare_exchange(0, now(), Relaxed, Relaxed);
             tokio::select! {
                 () = self.lead(&failures, uploads.clone()) => return,
                 _ = status.wait_for(|now| !is_in_charge(now)) => {}
@@ -134,6 +135,7 @@ impl Keeper {
     }
 
     async fn follow(&self) {
+        self.state.leading_since.store(0, Relaxed);
         self.state.saved.store(0, Relaxed);
         self.state.gaps.store(0, Relaxed);
         let check = async {
@@ -221,11 +223,11 @@ impl Keeper {
                     .retain_bytes
                     .store(MAX_RETAINED_BYTES.min(usable / 2), Relaxed);
             }
-            let saved = self.state.saved.load(Relaxed);
-            let is_slow = saved > 0 && now().saturating_sub(saved) > SLOW;
+            let behind = self.state.behind();
+            let is_slow = behind.is_some_and(|behind| behind > SLOW);
             match (std::mem::replace(&mut was_slow, is_slow), is_slow) {
                 (false, true) => tracing::warn!("the backup is falling behind; writes are not affected"),
-                (true, false) if saved > 0 => tracing::info!("the backup has caught up"),
+                (true, false) if behind.is_some() => tracing::info!("the backup has caught up"),
                 _ => {}
             }
             sleep(Duration::from_secs(1)).await;

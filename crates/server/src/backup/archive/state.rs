@@ -10,6 +10,9 @@ use quorate_archive::{Journal, Millis, Parent, Position};
 /// The log keeps at most this many bytes of entries that are not archived yet.
 pub(super) const MAX_RETAINED_BYTES: u64 = 2 << 30;
 
+/// A backup that is this far behind counts as slow.
+pub(super) const SLOW: Millis = 20_000;
+
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct BackupState {
@@ -19,7 +22,9 @@ pub(crate) struct BackupState {
     retain_after: AtomicU64,
     pub(super) retain_bytes: AtomicU64,
     pub(super) retained_bytes: AtomicU64,
-    /// Until when everything is saved; zero on members that do not write.
+    /// When this member began to write; zero on members that do not.
+    pub(super) leading_since: AtomicU64,
+    /// Until when everything is saved; zero until this member has completed a round.
     pub(super) saved: AtomicU64,
     pub(super) failures: AtomicU64,
     pub(super) gaps: AtomicU64,
@@ -39,6 +44,7 @@ impl Default for BackupState {
             retain_after: AtomicU64::new(0),
             retain_bytes: AtomicU64::new(MAX_RETAINED_BYTES),
             retained_bytes: AtomicU64::new(0),
+            leading_since: AtomicU64::new(0),
             saved: AtomicU64::new(0),
             failures: AtomicU64::new(0),
             gaps: AtomicU64::new(0),
@@ -83,16 +89,22 @@ impl BackupState {
         self.journal().forget(position.retain_after());
     }
 
+    /// The age of the latest restorable state. A new leader does not know it at first. If it stays unknown for
+    /// long, the age of the leadership stands in as a lower bound.
+    pub(super) fn behind(&self) -> Option<Millis> {
+        let age = |time: &AtomicU64| {
+            Some(time.load(Relaxed))
+                .filter(|time| *time > 0)
+                .map(|time| now().saturating_sub(time))
+        };
+        age(&self.saved).or(age(&self.leading_since).filter(|age| *age > SLOW))
+    }
+
     /// Adds the backup's series to the metrics.
     pub fn render(&self, page: &mut MetricsText) {
-        let saved = self.saved.load(Relaxed);
-        if saved > 0 {
+        if let Some(behind) = self.behind() {
             let about = "How far the backup is behind, on the member that writes it.";
-            page.gauge(
-                "quorate_backup_seconds_behind",
-                about,
-                now().saturating_sub(saved) as f64 / 1000.0,
-            );
+            page.gauge("quorate_backup_seconds_behind", about, behind as f64 / 1000.0);
         }
         let about = "Attempts to write the backup that failed.";
         page.counter(
