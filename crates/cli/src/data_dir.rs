@@ -13,6 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate::StartError;
+use quorate::recover::RecoverError;
 use quorate_server::backup::SnapshotError;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::retry_on_intr;
@@ -83,6 +84,20 @@ pub enum DataDirError {
         shell_word(&dir.join("quorate.data").display().to_string())
     )]
     Foreign { dir: PathBuf, names: String },
+    #[error(
+        "the data directory {} has no member's data, but {} has: to serve that, use --data-dir {}. To start an \
+         empty member, move it away",
+        dir.display(),
+        data.display(),
+        shell_word(&meant.display().to_string())
+    )]
+    WrongLevel {
+        dir: PathBuf,
+        data: PathBuf,
+        meant: PathBuf,
+    },
+    #[error("cannot read the membership to check the new --name: {0}")]
+    Membership(RecoverError),
     #[error("cannot begin a cluster in {}: a member's data is there already", .0.display())]
     Occupied(PathBuf),
     #[error("cannot begin a cluster in {}: it is not empty", .0.display())]

@@ -112,10 +112,7 @@ pub fn start_of(args: Vec<String>) -> Result<Start, Failure> {
     }
     problems.extend(certificates(&settings).err());
     let peers = [&settings.listen_peers.tls[..], &settings.listen_peers.plain].concat();
-    let clients = settings.ports.iter().map(|port| &port.address);
-    for address in peers.iter().chain(clients) {
-        problems.extend(bind(std::slice::from_ref(address)).err());
-    }
+    problems.extend(unavailable_addresses(&settings));
     // The first problem gives the exit code.
     let all = problems.into_iter().reduce(|all, next| Failure {
         message: format!("{}\n{}", all.message, next.message),
@@ -125,6 +122,17 @@ pub fn start_of(args: Vec<String>) -> Result<Start, Failure> {
         Some(failure) => Err(failure),
         None => Ok(Start::Founder(Box::new(server_config(settings, None)), peers)),
     }
+}
+
+/// Tries to listen at each address, and yields the errors.
+fn unavailable_addresses(settings: &Settings) -> impl Iterator<Item = Failure> {
+    let peers = settings
+        .listen_peers
+        .tls
+        .iter()
+        .chain(&settings.listen_peers.plain);
+    let addresses = peers.chain(settings.ports.iter().map(|port| &port.address));
+    addresses.filter_map(|address| bind(std::slice::from_ref(address)).err())
 }
 
 /// Runs a server until it ends.
@@ -185,6 +193,12 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
     let layout = data_dir::resume(Path::new(values.get("data-dir")))?;
     let returns = has_membership(layout, values)?;
     let mut settings = settings_of(values, returns)?;
+    // Earlier releases cannot use a directory after its move to `member`, so a start that is bound to fail
+    // must fail before that.
+    let (peer_tls, client_tls) = certificates(&settings)?;
+    if layout == Layout::Flat && values.program == Program::Etcd && listeners.is_empty() {
+        unavailable_addresses(&settings).next().map_or(Ok(()), Err)?;
+    }
     let node_dir = data_dir::prepare(layout, values, &settings)?;
     let owner = quorate::owner(&node_dir).map_err(DataDirError::Node)?;
     if let Some(owner) = owner.as_ref().filter(|_| returns) {
@@ -196,7 +210,6 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
     announce(&settings);
     settings.data_dir = node_dir;
     crate::block_on(async {
-        let (peer_tls, client_tls) = certificates(&settings)?;
         let transport = transport(&settings, &peer_tls)?;
         let joined = match owner {
             // As in etcd, a member that was started before continues, whatever the flag says.

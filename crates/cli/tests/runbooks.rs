@@ -5,6 +5,7 @@ use crate::as_etcd::etcd;
 use crate::common;
 
 use std::fs;
+use std::net::TcpListener;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -135,10 +136,56 @@ async fn a_flat_directory_is_moved_into_member_whole() {
     assert!(!server.data_dir.join("member").exists());
     server.kill();
 
-    fs::write(server.data_dir.join("config"), "of a launcher").expect("a file");
+    // A start that fails leaves the directory as an earlier release can use it.
+    let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let taken = format!(
+        "--listen-metrics-urls=http://{}",
+        taken.local_addr().expect("an address")
+    );
+    for (flag, code, said) in [
+        (&*taken, 1, "in use"),
+        ("--trusted-ca-file=absent.crt", 2, "absent.crt"),
+    ] {
+        let flags = [server.flags(), &[flag.to_owned()]].concat();
+        ends(
+            &etcd(dir.path(), &flags).output().expect("it ends"),
+            code,
+            &[said],
+        );
+        assert!(!server.data_dir.join("member").exists(), "{flag}");
+    }
+
+    fs::write(server.data_dir.join("peers.pem"), "of an operator").expect("a file");
     serve_as_etcd(&mut server).await;
     assert_eq!(value(&server).await, "flat");
-    assert_eq!(names(&server.data_dir), ["config", "member"], "of {before:?}");
+    assert_eq!(names(&server.data_dir), ["member", "peers.pem"], "of {before:?}");
+}
+
+#[tokio::test]
+async fn a_path_that_is_one_level_off_is_refused() {
+    let dir = fresh_dir("one-level-off");
+    let mut server = Server::single(dir.path(), &[]);
+    let above = server.data_dir.clone();
+    let real = above.join("default.etcd");
+    let at = |path: &Path| format!("--data-dir={}", path.display());
+    server.add_flag(&at(&real));
+    server.start_and_serve().await;
+    put(&server, "kept").await;
+    // The data is flat in the first round, and nested afterwards.
+    for wrong in [&above, &above, &real.join("member")] {
+        server.kill();
+        let before = names(wrong);
+        server.add_flag(&at(wrong));
+        refused_as_etcd(
+            &mut server,
+            &["to serve that, use --data-dir", "default.etcd. To start"],
+        )
+        .await;
+        assert_eq!(names(wrong), before);
+        server.add_flag(&at(&real));
+        serve_as_etcd(&mut server).await;
+        assert_eq!(value(&server).await, "kept");
+    }
 }
 
 #[tokio::test]
@@ -287,11 +334,32 @@ async fn the_directory_of_another_member_is_refused_unless_a_new_cluster_is_forc
     put(&cluster.servers[0], "1").await;
     cluster.servers.iter_mut().for_each(Server::kill);
     let first = format!("--data-dir={}", cluster.servers[0].data_dir.display());
+    // Without --initial-cluster, only the stored membership shows the mistake.
+    let dir = fresh_dir("other-member-unlisted");
+    for name in ["n2", "n9"] {
+        let ports = (free_port(), free_port());
+        let own = format!("{name}=http://127.0.0.1:{}", ports.1);
+        let mut server = Server::with_ports(dir.path(), name, ports, &own, &[&first]);
+        refused_as_etcd(&mut server, &["belongs to member"]).await;
+    }
     cluster.servers[1].add_flag(&first);
     refused_as_etcd(&mut cluster.servers[1], &["belongs to member"]).await;
     cluster.servers[1].add_flag("--force-new-cluster");
     serve_as_etcd(&mut cluster.servers[1]).await;
     assert_eq!(value(&cluster.servers[1]).await, "1");
+}
+
+#[tokio::test]
+async fn the_only_member_may_be_renamed() {
+    let dir = fresh_dir("renamed");
+    let mut server = Server::single(dir.path(), &[]);
+    serve_as_etcd(&mut server).await;
+    put(&server, "kept").await;
+    server.kill();
+    server.add_flag("--name=other");
+    server.add_flag(&format!("--initial-cluster=other={}", server.peer_url()));
+    serve_as_etcd(&mut server).await;
+    assert_eq!(value(&server).await, "kept");
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use super::DataDirError;
-use super::layout::{IDENTITY, Layout, MEMBER, NODE};
+use super::layout::{IDENTITY, Layout, MEMBER, NODE, is_segment};
 use crate::flags::{Program, Values};
 use crate::settings::Settings;
 use crate::{etcd_dir, scratch};
@@ -48,13 +48,14 @@ pub fn check_new(layout: Layout, values: &Values, settings: &Settings) -> Result
         }
     }
     let is_node_data = |path: &&PathBuf| {
-        let name = path.file_name().unwrap_or_default();
-        path.is_file() && (name == "store" || name.as_encoded_bytes().starts_with(b"wal-"))
+        let name = path.file_name().and_then(|name| name.to_str());
+        path.is_file() && name.is_some_and(|name| name == "store" || is_segment(name))
     };
     if let Some(parent) = found.iter().find(is_node_data).and_then(|file| file.parent()) {
         return Err(DataDirError::NoIdentity(parent.to_owned()));
     }
     if as_etcd {
+        check_path(dir, &found, settings.joins)?;
         // As in etcd, only `member` belongs to the server. Launchers keep their own files beside it.
         let (inside, beside): (Vec<_>, Vec<_>) = found
             .into_iter()
@@ -72,6 +73,34 @@ pub fn check_new(layout: Layout, values: &Values, settings: &Settings) -> Result
         dir: dir.clone(),
         names: first_few(dir, &found),
     })
+}
+
+/// Refuses a path that is one level off: `dir` has the data directory of a member in it, or is its `member`.
+/// A renamed `member` in `dir` was set aside on purpose, and a member that `joins` starts no empty cluster.
+fn check_path(dir: &Path, entries: &[PathBuf], joins: bool) -> Result<(), DataDirError> {
+    let wrong = |data: &Path, meant: PathBuf| DataDirError::WrongLevel {
+        dir: dir.to_owned(),
+        data: data.to_owned(),
+        meant,
+    };
+    let has_data = |path: &&PathBuf| match Layout::of(path) {
+        // A launcher's directory need not be readable.
+        Ok(Layout::Empty | Layout::Etcd) | Err(DataDirError::Io { .. }) => false,
+        Ok(_) | Err(_) => true,
+    };
+    let beside = entries.iter().filter(|path| path.parent() == Some(dir));
+    for data in beside.filter(has_data) {
+        if data.ends_with(NODE) {
+            let real = dir.canonicalize().map_err(DataDirError::io("read", dir))?;
+            if let Some(parent) = real.parent().filter(|_| real.ends_with(MEMBER)) {
+                return Err(wrong(data, parent.to_owned()));
+            }
+        }
+        if !joins {
+            return Err(wrong(data, data.clone()));
+        }
+    }
+    Ok(())
 }
 
 /// The entries of `dir` that are neither the system's nor left by a node that never wrote its identity. For

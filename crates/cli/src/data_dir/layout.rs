@@ -27,17 +27,42 @@ pub const CONVERTED: &str = "etcd";
 pub const IDENTITY: &str = "identity";
 /// The file that a running server has locked.
 pub const LOCK: &str = "LOCK";
-/// The names of a node's files begin with one of these, [`LOCK`] apart.
-pub const NODE_FILES: [&str; 8] = [
+/// The files that a server may write into the node's directory, besides the segments of the log.
+const NODE_FILES: [&str; 21] = [
+    LOCK,
     IDENTITY,
+    "identity.new",
     "boots",
+    "boots.new",
     "incoming-snapshot",
     "peers",
+    "peers.new",
     "refused",
+    "refused.new",
     "store",
-    "wal-",
+    "store.damaged",
+    "store.fetched",
+    "store.new",
+    "store.origin",
+    "store.origin.new",
+    "store.reserve",
+    "store.suspect",
+    "wal-prepare",
     "whereabouts",
+    "whereabouts.new",
 ];
+
+/// Whether a file of this name is the node's, and not an operator's with a similar name.
+pub fn is_node_file(name: &str) -> bool {
+    NODE_FILES.contains(&name) || is_segment(name)
+}
+
+/// Whether this is the name of a segment of the log.
+pub fn is_segment(name: &str) -> bool {
+    let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    name.strip_prefix("wal-")
+        .is_some_and(|number| number.len() == 16 && number.bytes().all(is_digit))
+}
 
 /// What a data directory holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use super::DataDirError;
-use super::layout::{IDENTITY, LOCK, Layout, MEMBER, MOVING, NODE, NODE_FILES, exists};
+use super::layout::{IDENTITY, LOCK, Layout, MEMBER, MOVING, NODE, exists, is_node_file};
 use super::steps::Step;
 
 /// Moves the files of a `Flat` directory. If that is not possible the directory stays flat, with a warning,
@@ -37,7 +37,10 @@ pub fn resume(dir: &Path) -> Result<Layout, DataDirError> {
 
 fn move_files(dir: &Path) -> Result<Layout, DataDirError> {
     steps(dir)?.iter().try_for_each(Step::run)?;
-    tracing::info!(to = %dir.join(MEMBER).join(NODE).display(), "moved the member's files");
+    tracing::warn!(
+        to = %dir.join(MEMBER).join(NODE).display(),
+        "moved the member's files: move them back before starting an earlier release"
+    );
     Ok(Layout::Nested)
 }
 
@@ -92,7 +95,7 @@ fn node_files(dir: &Path) -> Result<Vec<String>, DataDirError> {
     for entry in fs::read_dir(dir).map_err(DataDirError::io("read", dir))? {
         let entry = entry.map_err(DataDirError::io("read", dir))?;
         if let Ok(name) = entry.file_name().into_string()
-            && (name == LOCK || NODE_FILES.iter().any(|own| name.starts_with(own)))
+            && is_node_file(&name)
             && !entry.path().is_dir()
         {
             names.push(name);
@@ -108,11 +111,26 @@ mod tests {
 
     use super::*;
 
-    const FILES: [&str; 6] = [LOCK, "boots", IDENTITY, "store", "store.reserve", "wal-01"];
+    const FILES: [&str; 7] = [
+        LOCK,
+        "boots",
+        IDENTITY,
+        "store",
+        "store.origin",
+        "store.reserve",
+        "wal-000000000000001f",
+    ];
+    const OPERATORS: [&str; 5] = [
+        "config",
+        "peers.pem",
+        "identity.key",
+        "store-backup.db",
+        "wal-copy.tar",
+    ];
 
     fn flat() -> TempDir {
         let dir = TempDir::new();
-        for name in FILES.into_iter().chain(["config"]) {
+        for name in FILES.into_iter().chain(OPERATORS) {
             fs::write(dir.path().join(name), name).unwrap();
         }
         dir
@@ -138,15 +156,15 @@ mod tests {
                 let moved = dir.join(MEMBER).join(NODE).join(name);
                 assert_eq!(fs::read_to_string(moved).unwrap(), name);
             }
-            assert!(dir.join("config").exists());
-            assert_eq!(fs::read_dir(dir).unwrap().count(), 2);
+            assert!(OPERATORS.iter().all(|name| dir.join(name).exists()));
+            assert_eq!(fs::read_dir(dir).unwrap().count(), OPERATORS.len() + 1);
         }
     }
 
     #[test]
     fn files_that_cannot_be_moved_safely_stay() {
         let with_link = flat();
-        std::os::unix::fs::symlink("config", with_link.path().join("wal-02")).unwrap();
+        std::os::unix::fs::symlink("config", with_link.path().join("wal-0000000000000020")).unwrap();
         let with_notes = flat();
         fs::create_dir(with_notes.path().join(MEMBER)).unwrap();
         fs::write(with_notes.path().join("member/notes"), "").unwrap();

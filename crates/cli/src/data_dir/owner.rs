@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use quorate::Owner;
+use quorate::recover::RecoverError;
 
 use super::DataDirError;
 use crate::flags::{Program, Values};
@@ -36,17 +37,20 @@ pub fn reconcile(
         }
         settings.token.clone_from(token);
     }
+    if owner.name == settings.name {
+        return Ok(());
+    }
     let is_listed = settings.members.values().any(|member| member.name == owner.name);
     let is_alone = settings.members.len() == 1;
     let is_forced = values.is_true("force-new-cluster");
     // If the flags list the recorded name, this is the directory of another member. That is a mistake, unless
     // a new cluster is forced from a copy of it.
     let may_rename = if as_etcd {
-        !is_listed || is_forced
+        is_forced || (!is_listed && membership_allows(node_dir, owner, &settings.name)?)
     } else {
         is_alone && owner.name == UNNAMED
     };
-    if owner.name == settings.name || !may_rename {
+    if !may_rename {
         return Ok(());
     }
     quorate::rename_owner(node_dir, &settings.name)?;
@@ -58,4 +62,20 @@ pub fn reconcile(
         );
     }
     Ok(())
+}
+
+/// Whether the stored membership rules out that this is the volume of another member, mounted by mistake.
+fn membership_allows(node_dir: &Path, owner: &Owner, name: &str) -> Result<bool, DataDirError> {
+    let members = match quorate_server::recover::inspect(node_dir) {
+        Ok((remains, _)) => remains.membership.members,
+        // No membership is stored yet.
+        Err(RecoverError::Nothing | RecoverError::NeverJoined(_)) => return Ok(owner.name == UNNAMED),
+        Err(error) => return Err(DataDirError::Membership(error)),
+    };
+    let mut others = members.iter().filter(|(id, _)| **id != owner.id);
+    if owner.name == UNNAMED {
+        Ok(others.all(|(_, member)| member.name != name))
+    } else {
+        Ok(others.next().is_none())
+    }
 }
