@@ -10,6 +10,7 @@ use common::certs::Certs;
 use common::{Cluster, Process, Server, free_port, http_get, quorate, quorate_ok, refuses, says, wait_for};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+    KeyUsagePurpose,
 };
 
 /// An authority, with its certificate in a file.
@@ -38,7 +39,11 @@ impl Authority {
     /// A certificate for this machine. Returns the paths of `name.crt`, as saved on Windows and with the
     /// authority's before it, and of `name.key`.
     fn issue(&self, name: &str) -> (String, String) {
-        let hosts = ["localhost".to_owned(), "127.0.0.1".to_owned()];
+        self.issue_for(name, &["localhost", "127.0.0.1"])
+    }
+
+    fn issue_for(&self, name: &str, hosts: &[&str]) -> (String, String) {
+        let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(hosts).expect("parameters");
         params.distinguished_name.push(DnType::CommonName, name);
         params.extended_key_usages = vec![
@@ -389,4 +394,96 @@ async fn kubeadms_flags_start_a_member() {
         let with = ["--cacert", ca, "--cert", &client, "--key", &client_key];
         quorate_ok(&[&put[..], &with].concat());
     }
+}
+
+#[tokio::test]
+async fn a_certificate_from_a_system_ca_must_be_valid_for_a_members_address() {
+    const WHY: &str = "not valid for the member's peer address";
+    let dir = common::fresh_dir("tls-stranger");
+    let authority = Authority::new(dir.path(), "public");
+    let peers = [(); 3].map(|()| format!("https://127.0.0.1:{}", free_port()));
+    let start = |at: usize, host: &str, listed: usize, state: &str| {
+        let name = format!("n{at}");
+        let list: Vec<String> = (0..listed).map(|at| format!("n{at}={}", peers[at])).collect();
+        let ports = (free_port(), free_port());
+        let mut server = Server::with_ports(dir.path(), &name, ports, &list.join(","), &[]);
+        // The common name is the member's, which proves nothing here.
+        let (cert, key) = authority.issue_for(&name, &[host]);
+        for flag in [
+            format!("--listen-peer-urls={}", peers[at]),
+            format!("--initial-advertise-peer-urls={}", peers[at]),
+            format!("--initial-cluster-state={state}"),
+            format!("--peer-cert-file={cert}"),
+            format!("--peer-key-file={key}"),
+        ] {
+            server.add_flag(&flag);
+        }
+        let mut command = common::serve_command(server.flags());
+        command.env("SSL_CERT_FILE", &authority.file);
+        server.start_by(command);
+        server
+    };
+    let logs = async |server: &Server, text: &str| {
+        wait_for(text, async || server.log_text().contains(text).then_some(())).await;
+    };
+    let mut first = start(0, "127.0.0.1", 2, "new");
+    let mut second = start(1, "founder.example", 2, "new");
+    logs(&first, "founder.example").await;
+    logs(&second, WHY).await;
+    second.kill();
+    let _second = start(1, "127.0.0.1", 2, "new");
+    first.wait_until_led().await;
+
+    // An inquiry for the membership.
+    common::add_member("n2", &peers[2], &first.url()).await;
+    let mut third = start(2, "joiner.example", 3, "existing");
+    logs(&first, "joiner.example").await;
+    says(&first.log_text(), &[WHY]);
+    third.kill();
+    start(2, "127.0.0.1", 3, "existing").wait_until_led().await;
+}
+
+#[tokio::test]
+async fn each_unusable_ca_is_named_at_the_start() {
+    let dir = common::fresh_dir("tls-unusable-ca");
+    let good = Authority::new(dir.path(), "good");
+    type Fault = fn(&mut CertificateParams);
+    let faults: [(&str, Fault); 4] = [
+        ("it has expired", |ca| {
+            ca.not_after = rcgen::date_time_ymd(2001, 1, 1)
+        }),
+        ("it lacks CA:TRUE", |ca| ca.is_ca = IsCa::ExplicitNoCa),
+        ("lacks keyCertSign", |ca| {
+            ca.key_usages = vec![KeyUsagePurpose::DigitalSignature]
+        }),
+        ("extended key usage", |ca| {
+            ca.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]
+        }),
+    ];
+    let mut bundle = good.issuer.pem();
+    for (_, spoil) in faults {
+        let mut params = CertificateParams::new([]).expect("parameters");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        spoil(&mut params);
+        let key = KeyPair::generate().expect("a key");
+        bundle += &params.self_signed(&key).expect("a certificate").pem();
+    }
+    fs::write(&good.file, bundle).expect("a file");
+    let (cert, key) = good.issue("server");
+    let mut server = Server::single(dir.path(), &[]);
+    for (flag, file) in [
+        ("cert-file", &cert),
+        ("key-file", &key),
+        ("trusted-ca-file", &good.file),
+    ] {
+        server.add_flag(&format!("--{flag}={file}"));
+    }
+    server.start_and_serve().await;
+    let log = server.log_text();
+    says(&log, &faults.map(|(why, _)| why));
+    assert_eq!(
+        log.matches("by this CA will be refused").count(),
+        faults.len(),
+        "{log}"
+    );
 }

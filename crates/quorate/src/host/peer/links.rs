@@ -397,6 +397,22 @@ impl Links {
         certificate.check(hello.from, &self.lock().described(hello.from, myself))
     }
 
+    /// The known addresses of this member, or of all members if it is not listed here. Addresses that a
+    /// dialler has only claimed in its own greeting are not among them.
+    pub(crate) fn addresses_for(&self, dialler: NodeId, myself: &Myself) -> Vec<String> {
+        let state = self.lock();
+        // Until the log has a membership, only the links know the members.
+        let linked = state.peers.iter().filter(|(_, link)| !link.guest);
+        let mut members: BTreeMap<NodeId, Vec<String>> = linked
+            .map(|(id, link)| (*id, distinct([&link.from_driver[..], &link.from_members])))
+            .collect();
+        for (id, about) in state.described(dialler, myself) {
+            members.entry(id).or_default().extend(about.addresses);
+        }
+        let own = members.remove(&dialler);
+        own.unwrap_or_else(|| members.into_values().flatten().collect())
+    }
+
     /// Resolves when this member has been removed.
     pub(crate) async fn removed(&self, peer: NodeId) {
         let mut removed = self.lock().removed.subscribe();
@@ -676,6 +692,18 @@ mod tests {
             assert_eq!(checked.is_ok(), passes, "{checked:?}");
         }
         assert_eq!(links.check_certificate(&hello, None, &myself), Ok(()));
+    }
+
+    #[test]
+    fn a_listed_dialler_is_held_to_its_own_addresses_and_any_other_to_those_of_the_members() {
+        let links = Links::new(NodeId(1));
+        let listed = [2, 3].map(|id| (NodeId(id), vec![format!("n{id}:1")]));
+        links.set_members(listed.into(), Membership::of([]), BTreeSet::new());
+        links.lock().add(NodeId(9), vec!["guest:1".to_owned()], true);
+        assert_eq!(links.addresses_for(NodeId(2), &myself()), ["n2:1"]);
+        for unlisted in [0, 9] {
+            assert_eq!(links.addresses_for(NodeId(unlisted), &myself()), ["n2:1", "n3:1"]);
+        }
     }
 
     #[test]

@@ -27,7 +27,7 @@ use super::requests::PeerRequests;
 use super::{Lane, MAX_FRAME};
 use crate::host::pending_connections::{PendingConnections, Place, host_of};
 #[cfg(feature = "tls")]
-use crate::host::tls::certificate_of;
+use crate::host::tls::{certificate_of, is_stranger};
 use crate::host::transport::{Accepted, Stream, Transport};
 use crate::host::work::{Report, Reports};
 use crate::metrics::Metrics;
@@ -45,6 +45,10 @@ const MAX_COMPLAINTS: usize = 64;
 /// A frame that has begun must make progress in every period of this length, at this many bytes a second.
 /// Heartbeats alone bring a tenth of that, and Raft cannot work on a slower link.
 pub(super) const PROGRESS: (Duration, usize) = (Duration::from_secs(5), 8 << 10);
+
+/// Why a dialler with a certificate from one of the system's CAs is refused.
+const STRANGER: &str = "the certificate is not valid for the member's peer address, which is required when the system's CAs are \
+                        trusted: add the member first and use a certificate for its host, or configure a CA file or allowed names";
 
 /// Frames of one peer, for the driver.
 pub(crate) struct Inbound {
@@ -204,6 +208,24 @@ impl Listener {
         };
         drop(place);
         let certificate = certificate_of(&**stream);
+        // This comes first, so that a member learns of its removal when its address is no longer listed.
+        let hello = hello.and_then(|hello| {
+            if !hello.is_inquiry() {
+                self.links.check(&hello, &self.myself)?;
+            }
+            Ok(hello)
+        });
+        if let Ok(hello) = &hello
+            && is_stranger(&**stream, || self.links.addresses_for(hello.from, &self.myself))
+        {
+            let (verdict, why) = (Verdict::Retry, STRANGER.to_owned());
+            // The refusal is logged whether or not the dialler gets it.
+            let _ = write_answer(stream, &Answer::Refused { verdict, why }).await;
+            return Err(format!(
+                "{STRANGER}. The certificate: {}",
+                certificate.unwrap_or_default()
+            ));
+        }
         let answered = match &hello {
             Ok(hello) if hello.is_inquiry() => self.welcome(hello, certificate.as_ref()).map(Answer::Welcome),
             Ok(hello) => self
@@ -213,12 +235,7 @@ impl Listener {
             Err(refusal) => Err(*refusal),
         };
         let answer = answered.as_ref().map_or_else(Answer::from, Clone::clone);
-        let answer = answer.encode();
-        let written = async {
-            stream.write_all(&answer).await?;
-            stream.flush().await
-        };
-        let written = written.await;
+        let written = write_answer(stream, &answer).await;
         match (hello, answered) {
             (_, Err(refusal)) => {
                 if refusal.verdict() == Verdict::Final {
@@ -246,9 +263,8 @@ impl Listener {
         self.links.welcome(&self.myself)
     }
 
-    /// Whether this dialler is accepted. If so, that is recorded.
+    /// Whether this dialler, whose greeting has passed [`Links::check`], is accepted. If so, that is recorded.
     async fn admit(&self, hello: &Hello, certificate: Option<&Certificate>) -> Result<(), Refusal> {
-        self.links.check(hello, &self.myself)?;
         self.links.check_certificate(hello, certificate, &self.myself)?;
         Lane::from_byte(hello.lane).ok_or(Refusal::Lane)?;
         self.known_peers.admit(hello.from, hello).await?;
@@ -344,6 +360,17 @@ async fn read_greeting(stream: &mut Box<dyn Stream>) -> io::Result<Result<Hello,
         bytes.resize(needs, 0);
         stream.read_exact(&mut bytes[have..]).await?;
     }
+}
+
+async fn write_answer(stream: &mut Box<dyn Stream>, answer: &Answer) -> io::Result<()> {
+    stream.write_all(&answer.encode()).await?;
+    stream.flush().await
+}
+
+/// Without TLS no CA is trusted.
+#[cfg(not(feature = "tls"))]
+fn is_stranger(_: &dyn Stream, _: impl FnOnce() -> Vec<String>) -> bool {
+    false
 }
 
 /// Without TLS there are no certificates.

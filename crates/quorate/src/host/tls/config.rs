@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::{ClientHello, NoServerSessionStorage};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, Error, ServerConfig, SupportedProtocolVersion};
@@ -15,7 +15,7 @@ use super::certificate::Contents;
 use super::crypto::{self, FAST_GROUPS};
 use super::files::{self, TlsError};
 use super::system;
-use super::trust::TrustStore;
+use super::trust::{Purpose, TrustStore};
 use super::verify::{Accepted, AllowedNames, Clients, Servers};
 
 /// The files and rules for TLS connections. Every field is optional. A client needs a certificate only if the
@@ -244,7 +244,27 @@ impl TlsOptions {
             let why = "no CA file is given and the system has no CA certificates: give a CA file, or set SSL_CERT_FILE";
             return Err(TlsError::Options(why.to_owned()));
         }
+        // A system's bundle often has expired certificates that nobody uses.
+        if !self.trusts_system() {
+            self.warn_of_unusable(&trust, file);
+        }
         Ok(Some(Arc::new(trust)))
+    }
+
+    /// An unusable CA is not an error: the file may also have its successor.
+    fn warn_of_unusable(&self, trust: &TrustStore, file: &Path) {
+        let purposes: &[Purpose] = match (&self.identity, &self.client_identity) {
+            (Some(_), Some(_)) => &[Purpose::Client, Purpose::Server],
+            (Some(_), None) => &[Purpose::Client],
+            (None, _) => &[Purpose::Server],
+        };
+        for (cert, why) in trust.unusable(purposes, UnixTime::now()) {
+            tracing::warn!(
+                file = %file.display(),
+                name = ?super::common_name(cert).unwrap_or_default(),
+                "certificates issued by this CA will be refused: {why}"
+            );
+        }
     }
 
     fn server(

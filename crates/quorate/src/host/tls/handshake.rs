@@ -67,7 +67,9 @@ impl Tls {
             error: None,
         };
         if options.admits_the_public() {
-            tracing::warn!("no CA file is given, so a certificate from any of the system's CAs is accepted");
+            tracing::warn!(
+                "no CA file is given, so any of the system's CAs can issue an accepted certificate"
+            );
         }
         Ok(Tls {
             options,

@@ -33,7 +33,7 @@ pub use files::TlsError;
 // For the server, which signs tokens.
 pub use handshake::{Handshake, Tls, close};
 pub use transport::TlsTransport;
-pub(crate) use transport::certificate_of;
+pub(crate) use transport::{certificate_of, is_stranger};
 #[doc(hidden)]
 pub use {
     crypto::verification_algorithm,

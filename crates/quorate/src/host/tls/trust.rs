@@ -151,6 +151,31 @@ impl TrustStore {
         self.anchors.is_empty()
     }
 
+    /// The trusted certificates that cannot issue certificates for all of these purposes, with the reason.
+    pub fn unusable(
+        &self,
+        purposes: &[Purpose],
+        now: UnixTime,
+    ) -> impl Iterator<Item = (&CertificateDer<'static>, &'static str)> {
+        let why_not = move |cert: &Fields<'_>| {
+            if !cert.is_version_1 && cert.ca_constraints().is_none() {
+                return Some("it lacks CA:TRUE, so only this certificate itself is accepted");
+            }
+            if !cert.may_sign_certificates() {
+                return Some("its key usage lacks keyCertSign");
+            }
+            let mut errors = purposes.iter().map(|purpose| check_usable(cert, *purpose, now));
+            Some(match errors.find_map(Result::err)? {
+                CertificateError::Expired => "it has expired",
+                CertificateError::NotValidYet => "it is not valid yet",
+                CertificateError::InvalidPurpose => "its extended key usage lacks serverAuth or clientAuth",
+                _ => "its validity period is malformed",
+            })
+        };
+        let certificates = self.certificates.iter();
+        certificates.filter_map(move |cert| Some((cert, why_not(&Fields::parse(cert)?)?)))
+    }
+
     /// The names of the trusted certificates.
     pub fn subjects(&self) -> Vec<DistinguishedName> {
         let subjects = self.anchors.iter().map(|anchor| &anchor.subject);

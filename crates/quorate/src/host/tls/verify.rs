@@ -46,7 +46,7 @@ impl AllowedNames {
 }
 
 /// Checks that a certificate is valid for a host.
-fn verify_name(cert: &CertificateDer<'_>, host: &ServerName<'_>) -> Result<(), CertificateError> {
+pub(super) fn verify_name(cert: &CertificateDer<'_>, host: &ServerName<'_>) -> Result<(), CertificateError> {
     let leaf = Normalized::leaf(cert)?;
     let verified =
         EndEntityCert::try_from(&leaf.der).and_then(|leaf| leaf.verify_is_valid_for_subject_name(host));
