@@ -255,10 +255,10 @@ impl ServerConfig {
         ports
     }
 
-    /// Whether this address is listed without TLS.
-    pub(crate) fn allows_plain(&self, address: &Address) -> bool {
+    /// Whether this address is listed without TLS for this role.
+    pub(crate) fn allows_plain(&self, address: &Address, serves: Serves) -> bool {
         self.listed_ports()
-            .any(|port| !port.tls && port.address == *address)
+            .any(|port| !port.tls && port.address == *address && port.serves == serves)
     }
 
     fn listed_ports(&self) -> impl Iterator<Item = Port> {
@@ -333,6 +333,24 @@ mod tests {
         ] {
             assert_eq!(peer_address(url), address);
             assert_eq!(peer_address(&peer_url(address)), address);
+        }
+    }
+
+    #[test]
+    fn plain_metrics_do_not_open_the_client_port_to_plain_clients() {
+        let address = Address::Tcp(([127, 0, 0, 1], 2379).into());
+        let mut config = ServerConfig::new(NodeId(1), 1, BTreeMap::new(), "unused");
+        for (tls, serves, allowed) in [
+            (true, Serves::Everything, false),
+            (false, Serves::Metrics, false),
+            (false, Serves::Everything, true),
+        ] {
+            config.more_ports.push(Port {
+                address: address.clone(),
+                tls,
+                serves,
+            });
+            assert_eq!(config.allows_plain(&address, Serves::Everything), allowed);
         }
     }
 

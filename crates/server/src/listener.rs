@@ -65,7 +65,8 @@ struct Schemes {
 impl Schemes {
     fn of(listener: &Listener, config: &ServerConfig) -> Schemes {
         let address = listener.socket.local_address().ok();
-        let both = address.filter(|address| listener.tls.is_some() && config.allows_plain(address));
+        let both =
+            address.filter(|address| listener.tls.is_some() && config.allows_plain(address, listener.serves));
         if let Some(address) = &both {
             tracing::warn!(%address, "clients may connect with or without TLS: those without show no certificate");
         }

@@ -99,7 +99,7 @@ pub(super) fn ports(values: &Values, clients: &[Url]) -> Result<Vec<Port>> {
         true => Serves::Everything,
         false => Serves::Grpc,
     };
-    let mut ports = Vec::new();
+    let mut ports: Vec<Port> = Vec::new();
     for (flag, urls, serves) in [
         ("listen-client-urls", clients, for_clients),
         ("listen-client-http-urls", &http, Serves::Http),
@@ -107,6 +107,16 @@ pub(super) fn ports(values: &Values, clients: &[Url]) -> Result<Vec<Port>> {
     ] {
         for url in urls {
             let (address, tls) = (listen_address(values, flag, url)?, url.tls);
+            // Port 0 is a new free port each time.
+            let is_fixed = address.port().is_none_or(|address| address.port() != 0);
+            let is_rival = |other: &&Port| other.address == address && other.serves != serves;
+            if is_fixed && let Some(other) = ports.iter().find(is_rival) {
+                return wrong(format!(
+                    "{} and {} both name {address}: give each an address of its own",
+                    values.called(flag_of(other)),
+                    values.called(flag)
+                ));
+            }
             ports.push(Port { address, tls, serves });
         }
     }
@@ -150,6 +160,22 @@ mod tests {
                 said.contains(&format!("--listen-{kind}-urls has https://")),
                 "{said}"
             );
+        }
+    }
+
+    #[test]
+    fn an_address_has_one_role() {
+        for flag in ["--listen-metrics-urls", "--listen-client-http-urls"] {
+            let said = refusal(&[
+                "--listen-client-urls=http://127.0.0.1:1",
+                &format!("{flag}=http://127.0.0.1:1"),
+            ]);
+            assert!(
+                said.contains(&format!("and {flag} both name 127.0.0.1:1")),
+                "{said}"
+            );
+            let any = format!("{flag}=http://127.0.0.1:0");
+            settings(&["--listen-client-urls=http://127.0.0.1:0", &any]).expect("two free ports");
         }
     }
 
