@@ -8,11 +8,13 @@ with a process that ends while writes are paused, a frozen member, and a way bac
 """
 
 import argparse
+import contextlib
 import fcntl
 import json
 import os
 import pty
 import random
+import re
 import signal
 import socket
 import subprocess
@@ -22,6 +24,7 @@ import threading
 import time
 import urllib.request
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 from histories import put_and_delete
@@ -240,6 +243,25 @@ class Gate:
         pump(member, client)
 
 
+class CompactingGate(Gate):
+    """Compacts etcd just before the first request to pause writes reaches it."""
+
+    # An AlarmRequest that activates CORRUPT for some member.
+    PAUSE = re.compile(rb"\x08\x01\x10[\x80-\xff]{4,9}[\x00-\x7f]\x18\x02")
+
+    def serve(self, client: socket.socket) -> None:
+        member = socket.create_connection(("127.0.0.1", int(self.target.rsplit(":", 1)[1])))
+        threading.Thread(target=pump, args=(member, client), daemon=True).start()
+        with contextlib.suppress(OSError):
+            while data := client.recv(1 << 16):
+                if self.PAUSE.search(data) and not self.held.is_set():
+                    self.held.set()
+                    latest = post(self.target, "kv/put", {"key": b64(b"a")})["header"]["revision"]
+                    post(self.target, "kv/compaction", {"revision": latest})
+                member.sendall(data)
+            member.shutdown(socket.SHUT_WR)
+
+
 def pump(source: socket.socket, target: socket.socket) -> None:
     try:
         while data := source.recv(1 << 16):
@@ -379,6 +401,20 @@ def late_founder(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
     return compare("a late founder", early, late)
 
 
+def late_compaction(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
+    """A single new member does not copy a compaction while writes are paused."""
+    gate = CompactingGate(old.endpoints[0])
+    new.start(gate.endpoint)
+    new.wait_for("To switch over")
+    new.processes[0].send_signal(signal.SIGUSR1)
+    new.wait_for("Switched over")
+    if "after a new compaction is copied. The old cluster takes writes again" not in Path(new.logs[0]).read_text():
+        return [f"a late compaction: writes were not resumed (compacted: {gate.held.is_set()})"]
+    old.wait_until_healthy(new.endpoints[0])
+    theirs, ours = ({"compacted": post(endpoint, "maintenance/hashkv", {}).get("compact_revision")} for endpoint in (old.endpoints[0], new.endpoints[0]))
+    return compare("a late compaction", theirs, ours)
+
+
 def go_back(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
     """Ends a new member at bad moments, moves without one of the old ones, and goes back."""
     failures: list[str] = []
@@ -475,7 +511,7 @@ def main() -> None:
     began = time.monotonic()
     args.quorate, args.etcd = os.path.abspath(args.quorate), os.path.abspath(args.etcd)
     failures: list[str] = []
-    for check, count in [(move, args.members), (alone, 3), (late_founder, 2), (go_back, 1)]:
+    for check, count in [(move, args.members), (alone, 3), (late_founder, 2), (late_compaction, 1), (go_back, 1)]:
         with tempfile.TemporaryDirectory(prefix="interop-migrate-") as scratch, Cluster("etcd", [args.etcd]) as old:
             fill(old.endpoints[0], random.Random(args.seed), args.keys)
             new = New(args.quorate, old, count, scratch)
@@ -491,7 +527,7 @@ def main() -> None:
     failures += secured(args)
     print("\n".join(failures))
     print(f"{time.monotonic() - began:.0f} s")
-    print(f"{16 - len({text.split(':')[0] for text in failures})} passed, {len(failures)} failed")
+    print(f"{17 - len({text.split(':')[0] for text in failures})} passed, {len(failures)} failed")
     raise SystemExit(1 if failures else 0)
 
 

@@ -214,8 +214,9 @@ impl<'a> Following<'a> {
         Ok(!is_compacted)
     }
 
-    /// Takes the last changes of the old cluster, which is paused.
-    pub async fn finish(&self, member: &Member) -> Result<Contents, Failure> {
+    /// Takes the last changes of the old cluster, which is paused. After a compaction that is not copied yet,
+    /// the whole store must be read again. If the caller `may_resume` writes, this returns `None` instead.
+    pub async fn finish(&self, member: &Member, may_resume: bool) -> Result<Option<Contents>, Failure> {
         let seen = member.status().await?;
         if seen.state != State::Paused {
             return Err(Failure::unreachable(format!("{} is not paused", member.endpoint)));
@@ -227,7 +228,11 @@ impl<'a> Following<'a> {
         self.copy_leases(member).await?;
         let doubtful = self.copy.borrow().doubtful_leases().map_err(cannot_write)?;
         self.grant(member, &doubtful, seen.revision).await?;
-        self.copy_compaction(member).await?;
+        if !may_resume {
+            self.copy_compaction(member).await?;
+        } else if self.new_compaction(member).await?.is_some() {
+            return Ok(None);
+        }
         self.check_users(member).await?;
         let mut contents = self.contents()?;
         if contents.revision != seen.revision {
@@ -240,7 +245,7 @@ impl<'a> Following<'a> {
             Ok(Err(failure)) if failure.code != UNREACHABLE => return Err(failure),
             answer => matches!(answer, Ok(Ok(true))),
         };
-        Ok(contents)
+        Ok(Some(contents))
     }
 
     /// The latest revision of the copy, and its hash. This reads only what is new, except the first time and
@@ -279,18 +284,24 @@ impl<'a> Following<'a> {
         Ok(())
     }
 
-    /// Copies the latest compaction. Returns whether there was a new one.
-    async fn copy_compaction(&self, member: &Member) -> Result<bool, Failure> {
+    /// The revision of the latest compaction, unless the copy has it.
+    async fn new_compaction(&self, member: &Member) -> Result<Option<i64>, Failure> {
         let (known, latest) = {
             let copy = self.copy.borrow();
             (copy.compacted(), copy.revision())
         };
         let compacted = member.compacted(known, latest).await?;
-        if compacted > known {
-            self.copy.borrow_mut().compact(compacted).map_err(cannot_write)?;
-            self.trim()?;
-        }
-        Ok(compacted > known)
+        Ok((compacted > known).then_some(compacted))
+    }
+
+    /// Copies the latest compaction. Returns whether there was a new one.
+    async fn copy_compaction(&self, member: &Member) -> Result<bool, Failure> {
+        let Some(compacted) = self.new_compaction(member).await? else {
+            return Ok(false);
+        };
+        self.copy.borrow_mut().compact(compacted).map_err(cannot_write)?;
+        self.trim()?;
+        Ok(true)
     }
 }
 

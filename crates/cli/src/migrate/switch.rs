@@ -53,16 +53,25 @@ impl Move<'_> {
         loop {
             let is_paused = self.wait(following, request, &mut is_ready).await?;
             self.detour.borrow_mut().stop();
+            // With several founders the pause must last: another one may have switched over already.
+            let may_resume = self.config.members.len() == 1 && !is_paused;
             let switch = async {
                 if !is_paused {
                     self.paused.set(Some(Instant::now()));
                     self.old.insist(Member::pause).await?;
                 }
-                let finish = async |member: &Member| following.finish(member).await;
+                let finish = async |member: &Member| following.finish(member, may_resume).await;
                 self.old.insist(finish).await
             };
             if let Ok(last) = timeout(LONGEST_SWITCH, switch).await {
-                return last;
+                if let Some(last) = last? {
+                    return Ok(last);
+                }
+                let resumed = self.give_back().await;
+                say(&format!(
+                    "The switch is retried after a new compaction is copied. {resumed}"
+                ));
+                continue;
             }
             say(&format!("The switch takes too long. {}", self.give_back().await));
             if self.paused.get().is_none() {
