@@ -50,6 +50,13 @@ fn every_offered_revision_restores_the_state_that_its_cluster_had() {
     }
 }
 
+/// In this run, a deposed leader's log is replaced by a snapshot while its writer still runs.
+#[test]
+fn a_deposed_leader_starts_no_timeline() {
+    let coverage = run(74).expect("no false gap");
+    assert!(coverage.contains_key("two writers") && coverage.contains_key("snapshot install"));
+}
+
 #[test]
 fn a_seed_is_one_run() {
     assert_eq!(run(1), run(1));

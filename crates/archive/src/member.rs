@@ -116,6 +116,9 @@ pub trait Member {
     /// A linearizable read of the state.
     fn catch_up(&self) -> impl Future<Output = Result<Applied, Error>>;
 
+    /// Succeeds only if a majority still follows this member.
+    fn confirm_leadership(&self) -> impl Future<Output = Result<(), Error>>;
+
     /// Commits a marker and returns its index. The first marker of a cluster sets its history to `id`.
     fn mark(&self, id: u64) -> impl Future<Output = Result<u64, Error>>;
 

@@ -88,6 +88,8 @@ pub(crate) async fn take_over(store: &impl Store, member: &impl Member) -> Resul
         ));
     }
 
+    // A deposed leader may have lost its log to a snapshot, while its successor can still continue.
+    member.confirm_leadership().await?;
     let rank = |(timeline, comparison): &&(Timeline, Comparison)| {
         let shared = comparison.shared.map(|shared| shared.last);
         (

@@ -160,6 +160,12 @@ impl Member for SimMember {
         Ok(self.with(|process| applied(&process.kv)))
     }
 
+    async fn confirm_leadership(&self) -> Result<(), Error> {
+        self.ask(read_all()).await?;
+        let leads = self.cluster.borrow().leads(self.node);
+        leads.then_some(()).ok_or_else(|| Error::io("not the leader"))
+    }
+
     async fn mark(&self, id: u64) -> Result<u64, Error> {
         let (key, value) = (format!("marker{id}").into(), id.to_be_bytes().to_vec().into());
         let marker = Command::Put(PutRequest {

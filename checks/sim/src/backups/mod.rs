@@ -81,7 +81,7 @@ struct Run {
     limits: Limits,
     /// The log's retention is so small that outages exceed it.
     is_tight: bool,
-    /// A member began to write whose log a snapshot had replaced beyond the archive's end.
+    /// A member has led whose log a snapshot had replaced beyond the archive's end.
     has_excuse: bool,
     /// Clients write at many times the usual rate until then.
     burst_until: Millis,
@@ -283,6 +283,7 @@ impl Run {
                 .run_of(node)
                 .filter(|_| cluster.borrow().leads(node));
             let Some(run) = run else { continue };
+            self.has_excuse |= cluster.borrow().lacks_unarchived_entries(node);
             if self
                 .tasks
                 .iter()
@@ -293,7 +294,6 @@ impl Run {
             if self.tasks.iter().any(|task| task.cluster == at) {
                 self.note("two writers");
             }
-            self.has_excuse |= cluster.borrow().lacks_unarchived_entries(node);
             let store = Client::new(self.bucket.clone(), at);
             let member = SimMember::new(cluster, node, store.clone(), self.rng.fork());
             let limits = self.limits;

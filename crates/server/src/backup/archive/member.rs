@@ -117,6 +117,15 @@ impl Member for Leader<'_> {
         self.ctx.read(false, applied).await.map_err(refused)
     }
 
+    async fn confirm_leadership(&self) -> Result<(), Error> {
+        self.ctx
+            .handle
+            .confirm_leadership()
+            .await
+            .map(drop)
+            .map_err(Error::io)
+    }
+
     async fn mark(&self, id: u64) -> Result<u64, Error> {
         if self.ctx.membership().level < USERS_LEVEL {
             return Err(Error::io(
