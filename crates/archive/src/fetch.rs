@@ -98,7 +98,9 @@ impl Plan {
         let (mut index, mut revision) = (self.snapshot.at.index, self.snapshot.revision);
         let is_reached = |revision| matches!(self.target, Target::Revision(wanted) if revision >= wanted);
         let mut is_chained = self.snapshot.state.is_some();
-        let downloads = stream::iter(&self.steps).map(async |step| (*step, step.piece.read(store).await));
+        // With borrowed steps or an async closure, the compiler cannot show that this future is `Send`.
+        let downloads =
+            stream::iter(self.steps.clone()).map(|step| async move { (step, step.piece.read(store).await) });
         let mut downloads = downloads.buffered(DOWNLOADS);
         'pieces: while !is_reached(revision)
             && let Some((step, entries)) = downloads.next().await

@@ -370,3 +370,21 @@ async fn a_directory_that_cannot_be_made_stops_no_member() {
     let new = restored(&dir, Moment::Latest, Bump::default()).await;
     assert_eq!(value(&new, "k").await, (2, Some("v".to_owned())));
 }
+
+/// Programs spawn these futures, so they must stay `Send`.
+#[tokio::test]
+async fn an_archive_can_be_read_on_another_task() {
+    let scratch = Scratch::new();
+    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/archives/format-1-intact");
+    let (archive, copy) = (
+        Archive::open(fixture).expect("a directory"),
+        scratch.0.join("copy.db"),
+    );
+    let read = tokio::spawn(async move {
+        let saved = status(&archive).await.expect("readable")[0];
+        let fetched = fetch(&archive, None, Moment::Latest, &copy).await.expect("saved");
+        (saved.complete_until, fetched.until)
+    });
+    let (listed, fetched) = read.await.expect("no panic");
+    assert_eq!(listed, fetched);
+}
