@@ -45,6 +45,9 @@ impl Target {
 /// If there is no such timeline, or several fit.
 pub fn choose(all: &[Timeline], named: Option<u64>, target: Target) -> Result<&Timeline, Error> {
     let restorable: Vec<&Timeline> = all.iter().filter(|it| !it.runs.is_empty()).collect();
+    if let Some(unusable) = all.iter().find(|it| Some(it.id) == named && it.runs.is_empty()) {
+        return Err(Error::NoSnapshot(unusable.id));
+    }
     if restorable.is_empty() {
         return Err(Error::Empty);
     }
@@ -72,15 +75,25 @@ pub fn choose(all: &[Timeline], named: Option<u64>, target: Target) -> Result<&T
             .filter(|it| !repeats_parent(it))
             .collect();
         let is_continued = |old: &&Timeline| distinct.iter().any(|new| continues(new, old));
-        return only(distinct.iter().copied().filter(|it| !is_continued(it)).collect());
+        let mut candidates: Vec<&Timeline> =
+            distinct.iter().copied().filter(|it| !is_continued(it)).collect();
+        // A gap in one history must not make another one's revision look like the only one.
+        if let Target::Revision(wanted) = target {
+            let is_other = |it: &&Timeline| distinct.iter().all(|other| other.branch() != it.branch());
+            candidates.extend(all.iter().filter(is_other).filter(|it| it.has_lost(wanted)));
+        }
+        return only(candidates);
     }
     // The target is after the end of all these, or in a gap.
     let earlier = having(&|span| target.is_after_start_of(span));
     let has_successor = |old: &&Timeline| earlier.iter().any(|new| succeeded_at(new, old).is_some());
     let chosen = only(earlier.iter().copied().filter(|it| !has_successor(it)).collect())?;
     // A successor that lacks the target must not make an older state pass for it.
-    for new in all.iter().filter(|it| !it.chain.is_empty()) {
-        match (succeeded_at(new, chosen), target) {
+    for new in all.iter().filter(|it| !it.listing.pieces.is_empty()) {
+        // Without its manifest, only the time shows that it may be a successor.
+        let is_orphan =
+            new.manifest.is_none() && new.has_hashes() && new.active_until() > chosen.active_until();
+        match (succeeded_at(new, chosen).or(is_orphan.then_some(0)), target) {
             (Some(_), Target::Latest) => return Err(Error::Unfinished(new.id)),
             (Some(since), Target::Time(time)) if since <= time => return Err(Error::TimeNotSaved),
             _ => {}

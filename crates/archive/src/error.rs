@@ -46,6 +46,9 @@ pub enum Error {
     /// Several timelines have the target.
     #[error("there are several backups ({}): name one with --backup", ids(.0))]
     Ambiguous(Vec<u64>),
+    /// The named timeline cannot restore anything.
+    #[error("timeline {0:016x} has no complete snapshot")]
+    NoSnapshot(u64),
     /// The latest timeline cannot restore anything yet.
     #[error("the latest timeline, {0:016x}, has no complete snapshot: name an earlier one with --backup")]
     Unfinished(u64),
@@ -97,7 +100,7 @@ pub enum Error {
     #[error("timeline {0:016x} was written less than a minute ago: its cluster may still be running")]
     Active(u64),
     /// The timeline to delete has the only snapshot of a child.
-    #[error("timeline {0:016x} has no snapshot of its own yet and needs this one")]
+    #[error("timeline {0:016x} has no snapshot of its own and may need this one")]
     NeededBy(u64),
 }
 

@@ -1,6 +1,6 @@
 //! The objects in the folder of one timeline.
 
-use crate::manifest::Head;
+use crate::manifest::{HEAD, Head};
 use crate::names::{self, CHECKS, Check, PIECES, Piece, SNAPSHOTS, Snapshot};
 use crate::store::Object;
 use crate::{Error, Store};
@@ -14,26 +14,43 @@ pub(crate) struct Listing {
     pub pieces: Vec<Piece>,
     /// When the newest of these objects was written, by the store's clock.
     pub modified: i64,
+    /// Snapshots that cannot be whole. They are not in `snapshots`.
+    pub truncated: Vec<Snapshot>,
+    pub has_damaged_head: bool,
 }
 
 impl Listing {
     /// A writer may be appending. Objects that refer to pieces are read before the pieces, so that the
     /// listing has every piece that they need.
     pub(crate) async fn read(store: &impl Store, timeline: u64) -> Result<Listing, Error> {
-        let head = Head::read(store, timeline).await?;
+        let head = store.get(&names::path(timeline, HEAD)).await?;
+        let head = head.map(|content| Head::parse(&content));
         let snapshots = store.list(&names::path(timeline, SNAPSHOTS)).await?;
         let checks = store.list(&names::path(timeline, CHECKS)).await?;
         let pieces = store.list(&names::path(timeline, PIECES)).await?;
         let all = snapshots.iter().chain(&checks).chain(&pieces);
+        let modified = all.map(|object| object.modified).max().unwrap_or(0);
+        let snapshots = parse(timeline, &snapshots, Snapshot::parse, |it| (it.at, it.time));
+        let (snapshots, truncated) = snapshots
+            .into_iter()
+            .partition(|it| store.is_snapshot_size(it.bytes));
         Ok(Listing {
-            head,
-            modified: all.map(|object| object.modified).max().unwrap_or(0),
-            snapshots: parse(timeline, &snapshots, Snapshot::parse, |it| (it.at, it.time)),
+            head: head.flatten(),
+            has_damaged_head: head == Some(None),
+            modified,
+            truncated,
+            snapshots,
             checks: parse(timeline, &checks, Check::parse, |it| (it.at, it.state)),
             pieces: parse(timeline, &pieces, Piece::parse, |it| {
                 (it.from.index, it.to, it.time)
             }),
         })
+    }
+
+    /// The paths of all snapshots that begin before `index`, whole or not.
+    pub(crate) fn snapshots_before(&self, index: u64) -> Vec<String> {
+        let all = self.snapshots.iter().chain(&self.truncated);
+        all.filter(|it| it.at.index < index).map(Snapshot::path).collect()
     }
 
     pub(crate) fn bytes(&self) -> u64 {

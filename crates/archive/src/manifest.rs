@@ -191,31 +191,38 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// `None` if there is no head, or it is unreadable. The writer replaces it then.
+    /// `None` if there is no head, or it is damaged. The writer replaces it then.
     pub(crate) async fn read(store: &impl Store, timeline: u64) -> Result<Option<Head>, Error> {
         let content = store.get(&names::path(timeline, HEAD)).await?;
-        Ok(content.and_then(|content| Head::parse(str::from_utf8(&content).ok()?)))
+        Ok(content.and_then(|content| Head::parse(&content)))
     }
 
-    fn parse(text: &str) -> Option<Head> {
+    /// `None` if the content is damaged.
+    pub(crate) fn parse(content: &[u8]) -> Option<Head> {
+        let text = str::from_utf8(content).ok()?;
         let (time, index, hash) = match text.split(' ').collect::<Vec<_>>()[..] {
-            [time, index, hash] if hash.len() == 32 => (time, index, Some(Hash::parse(hash)?)),
-            [time, _applied, index] => (time, index, None),
+            [time, index, hash, _checksum] => (time, index, Some(Hash::parse(hash)?)),
+            [time, applied, index] if applied.parse::<u64>().is_ok() => (time, index, None),
             _ => return None,
         };
         let last = Point {
             index: index.parse().ok()?,
             hash,
         };
-        Some(Head {
+        let head = Head {
             time: time.parse().ok()?,
             last,
-        })
+        };
+        hash.is_none_or(|hash| head.text(hash) == text).then_some(head)
+    }
+
+    fn text(&self, hash: Hash) -> String {
+        let text = format!("{} {} {hash}", self.time, self.last.index);
+        format!("{text} {:08x}", crc32c::crc32c(text.as_bytes()))
     }
 
     pub(crate) async fn write(&self, store: &impl Store, timeline: u64) -> Result<(), Error> {
-        let hash = self.last.hash.expect("only format 2 is written");
-        let text = format!("{} {} {hash}", self.time, self.last.index);
+        let text = self.text(self.last.hash.expect("only format 2 is written"));
         store.put(&names::path(timeline, HEAD), text.into()).await
     }
 }

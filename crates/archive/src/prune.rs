@@ -33,8 +33,7 @@ pub(crate) async fn expire(
         return Ok(false);
     };
     let (listing, first) = (&own.listing, oldest.at.index);
-    let snapshots = listing.snapshots.iter().filter(|it| it.at.index < first);
-    store.delete(snapshots.map(Snapshot::path).collect()).await?;
+    store.delete(listing.snapshots_before(first)).await?;
     let checks = listing.checks.iter().filter(|it| it.at.index <= first);
     let pieces = listing.pieces.iter();
     let pieces = pieces.filter(|it| it.to.index <= first.min(position.retain_after));
@@ -65,12 +64,20 @@ pub(crate) async fn expire(
     Ok(has_deleted)
 }
 
-/// A child that could restore nothing without this timeline.
+/// A child that could restore nothing without this timeline. One whose manifest is lost may be any
+/// timeline's child.
 fn dependent<'a>(all: &'a [Timeline], parent: &Timeline) -> Option<&'a Timeline> {
-    let is_child = |it: &&Timeline| it.parent().is_some_and(|it| it.timeline == parent.id);
-    all.iter()
-        .filter(is_child)
-        .find(|it| it.snapshots() == 0 && !it.runs.is_empty())
+    let builds_on_it = |it: &&Timeline| match &it.manifest {
+        Some(manifest) => {
+            !it.runs.is_empty()
+                && manifest
+                    .parent
+                    .as_ref()
+                    .is_some_and(|it| it.timeline == parent.id)
+        }
+        None => it.has_hashes() && !parent.runs.is_empty(),
+    };
+    all.iter().filter(builds_on_it).find(|it| it.snapshots() == 0)
 }
 
 /// Deletes a timeline, unless `dry_run` is set.
@@ -106,9 +113,7 @@ pub async fn delete_timeline(
 
 async fn delete_objects(store: &impl Store, timeline: &Timeline) -> Result<(), Error> {
     let listing = &timeline.listing;
-    store
-        .delete(listing.snapshots.iter().map(Snapshot::path).collect())
-        .await?;
+    store.delete(listing.snapshots_before(u64::MAX)).await?;
     let pieces = listing.pieces.iter().map(Piece::path);
     store
         .delete(pieces.chain(listing.checks.iter().map(Check::path)).collect())

@@ -30,6 +30,11 @@ pub trait Store {
     /// Creates or replaces an object, durably.
     fn put(&self, path: &str, content: Bytes) -> impl Future<Output = Result<(), Error>>;
 
+    /// Whether a snapshot can have this size. It lets a listing reveal a truncated one.
+    fn is_snapshot_size(&self, bytes: u64) -> bool {
+        bytes > 0
+    }
+
     /// Deletes objects, in any order. Missing ones are ignored.
     fn delete(&self, paths: Vec<String>) -> impl Future<Output = Result<(), Error>>;
 }

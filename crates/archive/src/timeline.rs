@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::gaps::{Gap, find_gaps};
 use crate::listing::Listing;
-use crate::manifest::{Manifest, Parent};
-use crate::names::{self, Piece, Point};
+use crate::manifest::{HEAD, MANIFEST, Manifest, Parent};
+use crate::names::{self, Piece, Point, SNAPSHOTS, Snapshot};
 use crate::run::{Run, runs_by_hash, runs_by_index};
 use crate::{Error, Millis, Store};
 
@@ -73,7 +73,10 @@ pub(crate) enum Scope {
 pub(crate) async fn read_timelines(store: &impl Store, scope: Scope) -> Result<Vec<Timeline>, Error> {
     let all = read_once(store, scope).await?;
     // A listing is not atomic. Objects that are written or pruned meanwhile can look like a hole.
-    if all.iter().any(|it| it.runs.len() > 1 || it.lacks_end()) {
+    if all
+        .iter()
+        .any(|it| it.runs.len() > 1 || it.lacks_end() || !it.damaged.is_empty())
+    {
         return read_once(store, scope).await;
     }
     Ok(all)
@@ -137,6 +140,7 @@ async fn read_once(store: &impl Store, scope: Scope) -> Result<Vec<Timeline>, Er
             damaged,
             has_damaged_end: false,
         };
+        timeline.note_damage();
         timeline.find_runs(store, &all).await?;
         if timeline.manifest.is_some() || timeline.listing.modified != 0 {
             all.push(timeline);
@@ -153,6 +157,11 @@ impl Timeline {
         self.id
     }
 
+    /// The id of the cluster that wrote it. Format 1 does not record that.
+    pub fn cluster(&self) -> Option<u64> {
+        self.manifest.as_ref().map(|manifest| manifest.cluster)
+    }
+
     /// The timeline from which it descends.
     pub fn parent(&self) -> Option<&Parent> {
         self.manifest.as_ref()?.parent.as_ref()
@@ -160,7 +169,9 @@ impl Timeline {
 
     /// Whether it has a hash chain and state hashes. Format 1 has neither.
     pub fn has_hashes(&self) -> bool {
-        self.manifest.is_some() || self.listing.snapshots.iter().any(|it| it.state.is_some())
+        self.manifest.is_some()
+            || self.listing.snapshots.iter().any(|it| it.state.is_some())
+            || self.listing.pieces.iter().any(|it| it.to.hash.is_some())
     }
 
     /// What it can restore, in order. Empty until its first snapshot is complete.
@@ -174,7 +185,7 @@ impl Timeline {
         &self.gaps
     }
 
-    /// The objects that were found damaged.
+    /// The objects that were found damaged or missing, other than pieces in a gap.
     pub fn damaged(&self) -> &[String] {
         &self.damaged
     }
@@ -239,8 +250,44 @@ impl Timeline {
     pub(crate) fn lacks_end(&self) -> bool {
         let head = self.listing.head.map_or(0, |head| head.last.index);
         let pieces = self.listing.pieces.iter();
-        let written = pieces.map(|piece| piece.durable).fold(head, u64::max);
+        let hashed = self.listing.checks.iter().map(|check| check.at.index);
+        let written = pieces
+            .map(|piece| piece.durable)
+            .chain(hashed)
+            .fold(head, u64::max);
         self.has_damaged_end || self.last_index().is_some_and(|last| last < written)
+    }
+
+    /// Notes the damage that the listing shows.
+    fn note_damage(&mut self) {
+        let listing = &self.listing;
+        // State hashes are recorded only after a first snapshot.
+        let lacks_snapshots = !listing.checks.is_empty() && listing.snapshots_before(u64::MAX).is_empty();
+        let lacks_manifest = self.manifest.is_none() && self.has_hashes() && self.damaged.is_empty();
+        let found = [
+            (lacks_manifest, MANIFEST),
+            (listing.has_damaged_head, HEAD),
+            (lacks_snapshots, SNAPSHOTS),
+        ];
+        let found = found.into_iter().filter(|(is_found, _)| *is_found);
+        self.damaged
+            .extend(found.map(|(_, name)| names::path(self.id, name)));
+        self.damaged.extend(listing.truncated.iter().map(Snapshot::path));
+    }
+
+    /// Whether its cluster had this revision, although it is in a gap.
+    pub(crate) fn has_lost(&self, revision: i64) -> bool {
+        let reached = self
+            .listing
+            .pieces
+            .iter()
+            .map(|piece| piece.revision)
+            .max()
+            .unwrap_or(0);
+        let mut gaps = self.gaps.iter();
+        gaps.any(|gap| {
+            gap.after < revision && gap.before.map_or(revision <= reached, |before| revision < before)
+        })
     }
 
     /// Finds the runs, leaving out damaged pieces at their ends.

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 
 use crate::manifest::{Head, Manifest};
 use crate::member::{Applied, LogRead, Member, Position, Report};
-use crate::names::{Check, Piece, Snapshot};
+use crate::names::{self, Check, Piece, SNAPSHOTS, Snapshot};
 use crate::piece::Entry;
 use crate::takeover::{Takeover, take_over};
 use crate::timeline::{Scope, Timeline, read_timelines};
@@ -438,11 +438,20 @@ async fn write_head(store: &impl Store, session: &mut Session, time: Millis) -> 
     };
     head.write(store, timeline).await?;
     (session.head, session.has_written_head) = (Some(head), true);
-    // The directory may have been unmounted, or the timeline deleted, since the round began.
-    let manifest = Manifest::read(store, timeline).await?;
-    manifest
-        .map(drop)
-        .ok_or_else(|| Error::Missing(crate::names::folder(timeline)))
+    // The directory may have been unmounted since the round began, or objects deleted.
+    if Manifest::read(store, timeline).await?.is_none() {
+        return Err(Error::Missing(names::folder(timeline)));
+    }
+    if let Some(path) = session.snapshot.map(|snapshot| snapshot.path()) {
+        let snapshots = store.list(&names::path(timeline, SNAPSHOTS)).await?;
+        if !snapshots
+            .iter()
+            .any(|it| it.path == path && store.is_snapshot_size(it.bytes))
+        {
+            return Err(Error::Missing(path));
+        }
+    }
+    Ok(())
 }
 
 async fn save_snapshot<M: Member>(

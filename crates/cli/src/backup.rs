@@ -3,6 +3,7 @@
 
 mod status;
 
+use chrono::SecondsFormat;
 use clap::{Args, Subcommand};
 use quorate_server::backup::archive::{Archive, Moment, Proof, Recovery};
 use quorate_server::backup::{Bump, Restored};
@@ -118,18 +119,25 @@ fn moment(text: &str) -> Result<Moment, String> {
         return Ok(Moment::Revision(revision));
     }
     let time = chrono::DateTime::parse_from_rfc3339(text);
-    let time = time.map_err(|_| "neither a revision nor a time such as 2026-12-24T18:00:00Z")?;
+    let time = time.map_err(|_| "neither a revision nor a time with a zone, such as 2026-12-24T18:00:00Z")?;
     let millis = u64::try_from(time.timestamp_millis()).map_err(|_| "it is before 1970")?;
     Ok(Moment::Time(millis))
 }
 
 fn shown(millis: u64) -> String {
+    shown_as(millis, SecondsFormat::Secs)
+}
+
+/// A time that means the same state when it is given to `--at`.
+fn shown_exactly(millis: u64) -> String {
+    shown_as(millis, SecondsFormat::Millis)
+}
+
+fn shown_as(millis: u64, format: SecondsFormat) -> String {
     let time = i64::try_from(millis)
         .ok()
         .and_then(chrono::DateTime::from_timestamp_millis);
-    time.map_or_else(String::new, |time| {
-        time.to_rfc3339_opts(chrono::SecondsFormat::Secs, true)
-    })
+    time.map_or_else(String::new, |time| time.to_rfc3339_opts(format, true))
 }
 
 /// `quorate backup`

@@ -8,7 +8,7 @@ use quorate_server::backup::archive::{
 };
 use serde_json::{Value, json};
 
-use super::{PruneArgs, StatusArgs, refused, shown};
+use super::{PruneArgs, StatusArgs, refused, shown, shown_exactly};
 use crate::args::Output;
 use crate::client::Failure;
 use crate::output;
@@ -17,6 +17,9 @@ pub(super) async fn show(args: StatusArgs) -> Result<(), Failure> {
     let archive = Archive::open(&args.from).map_err(refused)?;
     let all = timelines(&archive).await.map_err(refused)?;
     let Some(latest) = all.iter().filter_map(Saved::of).next_back() else {
+        if args.output == Output::Table {
+            output::print(all.iter().map(describe).collect::<String>().as_bytes());
+        }
         return Err(Failure::refused(format!("{}: there is no backup", args.from)));
     };
     let text = match args.output {
@@ -58,14 +61,22 @@ pub(super) async fn prune(args: PruneArgs) -> Result<(), Failure> {
 fn describe(timeline: &Timeline) -> String {
     let size = output::size(i64::try_from(timeline.bytes()).unwrap_or(i64::MAX));
     let snapshots = timeline.snapshots();
+    let cluster = timeline
+        .cluster()
+        .map(|id| format!(" of cluster {id:x}"))
+        .unwrap_or_default();
     let plural = if snapshots == 1 { "" } else { "s" };
     let mut text = format!(
-        "Timeline {:016x}: {snapshots} snapshot{plural}, {size}\n",
+        "Timeline {:016x}{cluster}: {snapshots} snapshot{plural}, {size}\n",
         timeline.id()
     );
     let row = |span: &Span| {
         let revisions = format!("{} to {}", span.first_revision, span.last_revision);
-        vec![shown(span.first_time), shown(span.last_change), revisions]
+        vec![
+            shown_exactly(span.first_time),
+            shown_exactly(span.last_change),
+            revisions,
+        ]
     };
     let rows: Vec<_> = timeline.spans().iter().map(row).collect();
     let table = if rows.is_empty() {
@@ -78,7 +89,12 @@ fn describe(timeline: &Timeline) -> String {
         .chain((!timeline.has_hashes()).then(|| "Written by an earlier release, without hashes.".to_owned()))
         .chain(table.lines().map(str::to_owned))
         .chain(timeline.gaps().iter().map(describe_gap))
-        .chain(timeline.damaged().iter().map(|path| format!("Damaged: {path}")));
+        .chain(
+            timeline
+                .damaged()
+                .iter()
+                .map(|path| format!("Damaged or missing: {path}")),
+        );
     for line in lines {
         writeln!(text, "  {line}").expect("a string takes any text");
     }
@@ -131,8 +147,8 @@ fn as_json(timeline: &Timeline) -> Option<Value> {
         json!({
             "fromRevision": span.first_revision,
             "lastRevision": span.last_revision,
-            "from": shown(span.first_time),
-            "completeUntil": shown(span.complete_until),
+            "from": shown_exactly(span.first_time),
+            "completeUntil": shown_exactly(span.complete_until),
         })
     };
     let gap = |gap: &Gap| json!({ "afterRevision": gap.after, "beforeRevision": gap.before });
@@ -157,6 +173,7 @@ fn as_json(timeline: &Timeline) -> Option<Value> {
         "ranges": Value::from_iter(timeline.spans().iter().map(range)),
         "gaps": Value::from_iter(timeline.gaps().iter().map(gap)),
         "damaged": timeline.damaged(),
+        "cluster": timeline.cluster().map(|id| format!("{id:x}")),
         "hasHashes": timeline.has_hashes(),
         "parent": timeline.parent().map(parent),
     }))

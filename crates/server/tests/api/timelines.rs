@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use quorate_proto::etcdserverpb as pb;
 use quorate_server::ServerConfig;
 use quorate_server::backup::Bump;
-use quorate_server::backup::archive::{Archive, Cause, Moment, Proof, Recovery, Timeline, timelines};
+use quorate_server::backup::archive::{
+    Archive, Cause, Moment, Proof, Recovery, Timeline, delete_timeline, timelines,
+};
 
 use crate::archive::{archived, fails_again, failures, now, saved};
 use crate::gateway::metric_if_there;
@@ -318,6 +320,84 @@ async fn changes_that_were_never_archived_are_a_gap() {
         panic!("two timelines")
     };
     assert_eq!((new.gaps()[0].after, new.gaps()[0].before), (3, None));
+}
+
+#[tokio::test]
+async fn damage_never_makes_the_other_history_look_like_the_only_one() {
+    let site = Site::new();
+    site.session("original", "common", 2).await;
+    copy_files(&site.dir("original"), &site.dir("copy"));
+    site.session("original", "lost", 1).await;
+    site.session("original", "later", 1).await;
+    site.session("copy", "new", 1).await;
+    let ids: Vec<u64> = site.timelines().await.iter().map(Timeline::id).collect();
+    let [old, new] = [0, 1].map(|at| site.archive.join(format!("{:016x}", ids[at])));
+    let files = |folder: PathBuf| -> Vec<PathBuf> {
+        let entries = fs::read_dir(folder).expect("a folder");
+        entries.map(|entry| entry.expect("an entry").path()).collect()
+    };
+
+    // Both histories had revision 4. It is the fourth field of a piece's name.
+    let mut pieces = files(old.join("changes"));
+    pieces.retain(|piece| {
+        piece
+            .file_name()
+            .and_then(|name| name.to_str()?.split('_').nth(3))
+            == Some("4")
+    });
+    let hide = |piece: &PathBuf| fs::rename(piece, piece.with_extension("hidden")).expect("renamed");
+    pieces.iter().for_each(hide);
+    assert!(
+        site.keys(None, Moment::Revision(4))
+            .await
+            .contains("several backups")
+    );
+    let show = |piece: &PathBuf| fs::rename(piece.with_extension("hidden"), piece).expect("renamed");
+    pieces.iter().for_each(show);
+
+    let head = fs::read_to_string(new.join("complete-until")).expect("a head");
+    fs::write(new.join("complete-until"), format!("9{}", &head[1..])).expect("written");
+    for snapshot in files(new.join("snapshots")) {
+        fs::write(snapshot, [0; 4096]).expect("truncated");
+    }
+    let all = site.timelines().await;
+    assert_eq!(all[1].damaged().len(), 2, "{:?}", all[1].damaged());
+    assert_eq!(
+        site.keys(None, Moment::Latest).await,
+        "common:2 new:1",
+        "from the parent's snapshot"
+    );
+    let refusal = delete_timeline(&site.open(), &all, ids[0], true)
+        .await
+        .expect_err("it is needed");
+    assert!(refusal.to_string().contains("may need this one"), "{refusal}");
+
+    fs::write(new.join("complete-until"), head).expect("written");
+    fs::remove_file(new.join("timeline")).expect("removed");
+    assert!(site.timelines().await[1].damaged()[0].ends_with("/timeline"));
+    assert!(
+        site.keys(None, Moment::Latest)
+            .await
+            .contains("has no complete snapshot")
+    );
+}
+
+#[tokio::test]
+async fn a_deleted_snapshot_is_replaced() {
+    let site = Site::new();
+    let one = site.serve("data").await;
+    saved(one.address).await;
+    let id = site.timelines().await[0].id();
+    fs::remove_dir_all(site.archive.join(format!("{id:016x}/snapshots"))).expect("removed");
+    put_keys(&one, "common", 1, "v").await;
+    in_time(async {
+        while site.timelines().await[0].snapshots() == 0 {
+            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        }
+    })
+    .await;
+    stop(one).await;
+    assert_eq!(site.keys(None, Moment::Latest).await, "common:1");
 }
 
 #[tokio::test]

@@ -226,6 +226,11 @@ impl Store for Objects<'_> {
         self.0.write(path, put).await.map_err(failed)
     }
 
+    /// A database of etcd is whole pages, followed by a SHA-256.
+    fn is_snapshot_size(&self, bytes: u64) -> bool {
+        bytes > 32 && bytes % 512 == 32
+    }
+
     async fn delete(&self, paths: Vec<String>) -> Result<(), Error> {
         let paths: Vec<_> = paths.iter().map(|path| Ok(self.0.location(path))).collect();
         let mut results = self.0.store.delete_stream(stream::iter(paths).boxed());

@@ -124,7 +124,9 @@ impl Recovery {
         let snapshot = Snapshot::open(copy, false).map_err(|error| {
             let (path, why) = (plan.snapshot(), error.to_string());
             let why = why.strip_prefix(&format!("{}: ", copy.display())).unwrap_or(&why);
-            ArchiveError::Absent(format!("{path} in the archive is damaged: {why}"))
+            ArchiveError::Absent(format!(
+                "{path} in the archive is damaged: {why}; move it away to restore from an earlier snapshot"
+            ))
         })?;
 
         let (report, outcome) = mpsc::channel();
