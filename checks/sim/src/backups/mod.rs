@@ -81,7 +81,8 @@ struct Run {
     limits: Limits,
     /// The log's retention is so small that outages exceed it.
     is_tight: bool,
-    /// A member has led whose log a snapshot had replaced beyond the archive's end.
+    /// A gap is possible: a member has led whose log a snapshot had replaced beyond the archive's end, or a
+    /// copy is older than the archive.
     has_excuse: bool,
     /// Clients write at many times the usual rate until then.
     burst_until: Millis,
@@ -215,6 +216,9 @@ impl Run {
     fn fork(&mut self, original: usize) -> Result<(), Failure> {
         let lag = self.rng.within(0..10_000);
         let mut copy = self.clusters[original].borrow().copy(lag, self.now.get())?;
+        // A copy from before its first archived entry shares nothing with the archive. Whatever it commits
+        // before its own first snapshot is a true gap.
+        self.has_excuse |= !self.has_archived(copy.revision())?;
         // Without a restart, it is a copy of running machines, with their memory.
         let kind = self.rng.pick(&["recovery", "rollback", "clone"]);
         if kind != "clone" {

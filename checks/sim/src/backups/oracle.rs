@@ -87,6 +87,15 @@ impl Run {
         Ok(())
     }
 
+    /// Whether some timeline begins at or before this revision.
+    pub(super) fn has_archived(&self, revision: i64) -> Result<bool, Failure> {
+        let all = self.timelines()?;
+        Ok(all
+            .iter()
+            .flat_map(Timeline::spans)
+            .any(|span| span.first_revision <= revision))
+    }
+
     /// Checks the ends of every span, and one revision in between.
     pub(super) fn check_some(&mut self) -> Result<(), Failure> {
         for timeline in self.timelines()? {
