@@ -1,13 +1,13 @@
-//! Compares the series of `/metrics`: their names and their labels. `docs/compatibility.md` names those that
-//! are not there.
+//! Compares the series of `/metrics`: their names and their labels. `docs/reference/compatibility.md` names
+//! those that are not there.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::normal::Difference;
 
-const DOCUMENTATION: &str = include_str!("../../../docs/compatibility.md");
+const DOCUMENTATION: &str = include_str!("../../../docs/reference/compatibility.md");
 /// The part of the documentation that names missing series begins with this, and ends with the next title.
-const MISSING: &str = "Not there are series";
+const MISSING: &str = "### Metrics that are not exported";
 
 /// The labels of each series that a page describes.
 type Series<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
