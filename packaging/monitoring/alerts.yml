@@ -176,7 +176,7 @@ groups:
           summary: The backup is out of date.
           description: >-
             The last {{ $value | humanizeDuration }} of {{ $labels.job }} cannot be restored. See the leader's
-            log and docs/backups.md.
+            log and docs/operations/troubleshooting.md.
 
       - alert: QuorateBackupNotRunning
         expr: >
@@ -195,7 +195,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Writes to the backup keep failing.
-          description: "The log of the leader of {{ $labels.job }} has the error. See docs/backups.md."
+          description: "The log of the leader of {{ $labels.job }} has the error. See docs/operations/troubleshooting.md."
 
       - alert: QuorateBackupGap
         expr: max by (job, cluster) (quorate_backup_gaps{job=~".*quorate.*"}) > 0

@@ -337,14 +337,14 @@ tests:
             exp_annotations:
               summary: The backup is out of date.
               description: >-
-                The last 12m 0s of quorate cannot be restored. See the leader's log and docs/backups.md.
+                The last 12m 0s of quorate cannot be restored. See the leader's log and docs/operations/troubleshooting.md.
       - alertname: QuorateBackupFailing
         eval_time: 12m
         exp_alerts:
           - exp_labels: {severity: warning, job: quorate}
             exp_annotations:
               summary: Writes to the backup keep failing.
-              description: The log of the leader of quorate has the error. See docs/backups.md.
+              description: The log of the leader of quorate has the error. See docs/operations/troubleshooting.md.
       - {alertname: QuorateBackupNotRunning, eval_time: 20m}
 
   - interval: 1m
