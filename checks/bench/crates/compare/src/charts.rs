@@ -1,4 +1,4 @@
-//! Four kinds of charts: bars with bounds, groups of bars, lines, and single points in rows. They know
+//! Three kinds of charts: groups of bars, lines, and single points in rows. They know
 //! nothing of what is measured.
 
 use crate::svg::{Scale, Svg};
@@ -8,57 +8,6 @@ const WIDTH: f64 = 860.0;
 /// Title and legend.
 const TOP: f64 = 72.0;
 const BAR: f64 = 15.0;
-
-/// A bar with the bounds that it is held against.
-#[derive(Clone, Debug)]
-pub struct Bar {
-    /// To its left.
-    pub name: String,
-    /// Its length, and what is written at its end.
-    pub value: f64,
-    /// How far single values lie apart.
-    pub range: [f64; 2],
-    /// Must not be longer.
-    pub required: f64,
-    /// Should not be longer.
-    pub aim: f64,
-}
-
-/// Horizontal bars from 0 to `most`, with marks for what is required and aimed at.
-pub fn bounded_bars(title: &str, note: &str, most: f64, bars: &[Bar]) -> String {
-    let row = 26.0;
-    let height = TOP + row * bars.len() as f64 + 36.0;
-    let mut svg = Svg::new(WIDTH, height, title);
-    svg.text(16.0, 46.0, "soft", note);
-    svg.line("required", (WIDTH - 206.0, 36.0), (WIDTH - 206.0, 50.0));
-    svg.text(WIDTH - 200.0, 47.0, "soft", "required");
-    svg.line("aim", (WIDTH - 126.0, 36.0), (WIDTH - 126.0, 50.0));
-    svg.text(WIDTH - 120.0, 47.0, "soft", "aim");
-    let left = 350.0;
-    let scale = Scale::linear([0.0, most], [left, WIDTH - 70.0]);
-    let bottom = height - 30.0;
-    vertical_grid(&mut svg, &scale, TOP - 8.0, bottom);
-    for (k, bar) in bars.iter().enumerate() {
-        let top = TOP + row * k as f64;
-        let middle = top + BAR / 2.0;
-        svg.text(left - 10.0, middle + 4.5, "end", &bar.name);
-        svg.rect("s0 bar", (left, top), (scale.at(bar.value) - left, BAR));
-        svg.line(
-            "axis",
-            (scale.at(bar.range[0]), middle),
-            (scale.at(bar.range[1]), middle),
-        );
-        for (class, bound) in [("required", bar.required), ("aim", bar.aim)] {
-            svg.line(
-                class,
-                (scale.at(bound), top - 4.0),
-                (scale.at(bound), top + BAR + 4.0),
-            );
-        }
-        svg.text(WIDTH - 60.0, middle + 4.5, "", &number(bar.value));
-    }
-    svg.finish()
-}
 
 /// Groups of horizontal bars: one group a row, one bar a series; a series may lack a value.
 pub fn grouped_bars(title: &str, note: &str, series: &[&str], rows: &[(String, Vec<Option<f64>>)]) -> String {
@@ -233,20 +182,6 @@ mod tests {
 
     #[test]
     fn charts_show_every_value() {
-        let bar = |value: f64| Bar {
-            name: "n".to_owned(),
-            value,
-            range: [value, value],
-            required: 0.4,
-            aim: 0.25,
-        };
-        let text = bounded_bars("t", "", 1.0, &[bar(0.3), bar(7.0)]);
-        assert_eq!(text.matches("s0 bar").count(), 2);
-        assert!(
-            text.contains(">7.00<"),
-            "a bar beyond the axis is cut, its number is not: {text}"
-        );
-
         let rows = [
             ("a".to_owned(), vec![Some(1.0), None]),
             ("b".to_owned(), vec![Some(2.0), Some(3.0)]),

@@ -71,14 +71,7 @@ fn one(bench: &mut Bench, system: &System, nodes: u64, pods_per_node: u64) -> Re
 
 /// A row for each number of nodes and system.
 pub fn table(results: &Results) -> Table {
-    let mut table = Table::new(&[
-        "nodes",
-        "system",
-        "operations a second",
-        "p50 ms",
-        "p99 ms",
-        "cores of the servers",
-    ]);
+    let mut table = Table::new(&["nodes", "system", "op/s", "p50 ms", "p99 ms", "server CPU, cores"]);
     let systems = results.systems.keys();
     let mut rows: Vec<(u64, &String)> = systems
         .flat_map(|system| {

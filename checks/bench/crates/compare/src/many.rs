@@ -54,12 +54,12 @@ enum Crowd {
 /// The crowds: name in the results, title, how many.
 const CROWDS: [(Crowd, &str, &str, usize); 4] = [
     (Crowd::Watchers, "many-watchers", "watchers", 100_000),
-    (Crowd::Leases, "many-leases", "leases that end together", 100_000),
+    (Crowd::Leases, "many-leases", "leases expiring together", 100_000),
     (Crowd::Connections, "many-connections", "idle connections", 10_000),
     (
         Crowd::Returning,
         "many-returning",
-        "clients that come back at once",
+        "clients reconnecting at once",
         1_000,
     ),
 ];
@@ -370,11 +370,11 @@ async fn connections(count: usize, endpoints: &[String]) -> Result<JoinSet<Resul
 /// A row for each crowd and system.
 pub fn table(results: &Results) -> Table {
     let mut table = Table::new(&[
-        "beside 500 puts a second",
+        "background load",
         "system",
-        "p99 of puts before, ms",
-        "p99 with them, ms",
-        "KiB each, all members",
+        "put p99 without, ms",
+        "put p99 with, ms",
+        "KiB per item, all members",
     ]);
     for (_, name, title, count) in CROWDS {
         for system in results.systems.keys() {

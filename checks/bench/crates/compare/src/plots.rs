@@ -1,7 +1,6 @@
 //! The plots of docs/performance.md, from the results. A plot whose figures were not measured is left out.
 
-use crate::charts::{self, Bar};
-use crate::goals::{self, Bound};
+use crate::charts;
 use crate::results::{FLOOR, QUORATE, Results};
 use crate::scenario;
 
@@ -19,12 +18,12 @@ pub struct Plot {
 /// All plots that the results allow, against one peer.
 pub fn all(results: &Results, peer: &str) -> Vec<Plot> {
     let sweeps = [
-        ("by-value-size.svg", "by-value-size", "bytes of a value"),
+        ("by-value-size.svg", "by-value-size", "value size in bytes"),
         ("by-clients.svg", "by-clients", "clients"),
         ("by-nodes.svg", "by-nodes", "nodes"),
         ("by-keys.svg", "by-keys", "keys"),
     ];
-    let mut plots: Vec<Plot> = [ratios(results, peer), cpu(results, peer), gaps(results, peer)]
+    let mut plots: Vec<Plot> = [cpu(results, peer), gaps(results, peer)]
         .into_iter()
         .flatten()
         .collect();
@@ -36,54 +35,27 @@ pub fn all(results: &Results, peer: &str) -> Vec<Plot> {
     plots
 }
 
-/// The goals that are ratios of which less is better.
-fn ratios(results: &Results, peer: &str) -> Option<Plot> {
-    let bars: Vec<Bar> = goals::all()
-        .iter()
-        .filter_map(|goal| {
-            let outcome = goal.outcome(results, peer);
-            let (Bound::RatioAtMost(required), Bound::RatioAtMost(aim)) = (outcome.required, outcome.aim)
-            else {
-                return None;
-            };
-            let measured = outcome.measured?;
-            Some(Bar {
-                name: outcome.what.to_owned(),
-                value: measured.median,
-                range: [measured.min, measured.max],
-                required,
-                aim,
-            })
-        })
-        .collect();
-    let title = format!("Quorate in units of {peer}: less is better");
-    let note = "median of the ratios of all rounds; the thin line spans them";
-    (!bars.is_empty()).then(|| Plot {
-        file: "ratios.svg",
-        caption: title.clone(),
-        svg: charts::bounded_bars(&title, note, 1.0, &bars),
-    })
-}
-
 /// CPU per operation in µs, with what gRPC alone costs.
 fn cpu(results: &Results, peer: &str) -> Option<Plot> {
     let systems = [QUORATE, peer, FLOOR];
     let rows: Vec<(String, Vec<Option<f64>>)> = scenario::all(1.0)
         .iter()
-        .filter(|scenario| !scenario.name.ends_with("-1"))
+        .filter(|scenario| {
+            scenario.floor && scenario.loads[0].value_size < 1024 && !scenario.name.ends_with("-1")
+        })
         .map(|scenario| {
             let median = |system: &&str| Some(results.spread(system, scenario.name, "server_cpu_us")?.median);
             (scenario.title.to_owned(), systems.iter().map(median).collect())
         })
         .filter(|(_, values): &(String, Vec<Option<f64>>)| values[0].is_some() && values[1].is_some())
         .collect();
-    let title = "Server CPU per operation, µs";
+    let title = "Server CPU per operation at saturation, µs";
     (!rows.is_empty()).then(|| Plot {
         file: "cpu.svg",
         caption: title.to_owned(),
         svg: charts::grouped_bars(
             title,
-            "all three nodes together; floor: a gRPC service that does nothing",
+            "sum of all three members; floor: a no-op gRPC service",
             &[QUORATE, peer, "floor"],
             &rows,
         ),
@@ -103,7 +75,7 @@ fn gaps(results: &Results, peer: &str) -> Option<Plot> {
     let rows: Vec<(String, Vec<Vec<f64>>)> = [
         ("kill -9 of the leader", "failover-kill", "longest_gap_ms"),
         ("SIGTERM of the leader", "failover-term", "longest_gap_ms"),
-        ("start to the first write", "failover-kill", "start_ms"),
+        ("cluster start to first write", "failover-kill", "start_ms"),
     ]
     .iter()
     .map(|(title, scenario, figure)| {
@@ -122,7 +94,7 @@ fn gaps(results: &Results, peer: &str) -> Option<Plot> {
     measured.then(|| Plot {
         file: "failover.svg",
         caption: title.to_owned(),
-        svg: charts::dots(title, "one mark a trial", &[QUORATE, peer], &rows),
+        svg: charts::dots(title, "one mark per trial", &[QUORATE, peer], &rows),
     })
 }
 
@@ -135,7 +107,7 @@ fn sweep(results: &Results, peer: &str, file: &'static str, name: &str, across: 
         caption: title.clone(),
         svg: charts::lines(
             &title,
-            "µs, all nodes together; both axes logarithmic",
+            "µs, sum of all members; both axes logarithmic",
             across,
             &[(QUORATE, ours), (peer, theirs)],
         ),
@@ -156,7 +128,7 @@ mod tests {
             results.samples.push(sample);
         }
         let files: Vec<&str> = all(&results, "etcd-3.5").iter().map(|plot| plot.file).collect();
-        assert_eq!(files, ["ratios.svg", "cpu.svg"]);
+        assert_eq!(files, ["cpu.svg"]);
         let mut sample = Sample::new(QUORATE, "by-nodes", 1).with("server_cpu_us", 9.0);
         sample.x = Some(3.0);
         results.samples.push(sample);

@@ -1,6 +1,7 @@
 //! What is made of the results: tables, and the generated parts of docs/performance.md. Everything between a
-//! pair of markers there is written here, everything else by people.
+//! pair of markers there is written here; the text around the markers is left unchanged.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -10,7 +11,7 @@ use clap::Args;
 use crate::goals::{self, spread};
 use crate::peers;
 use crate::plots::{self, Plot};
-use crate::results::{FLOOR, QUORATE, Results, TLS};
+use crate::results::{FLOOR, QUORATE, RAFT_RS, Results, TLS};
 use crate::table::{Table, number};
 use crate::{kubernetes, many, scenario, threads};
 
@@ -21,7 +22,7 @@ pub struct Options {
     /// checks/bench/target/results]
     #[arg(value_name = "FILE")]
     pub results: Vec<PathBuf>,
-    /// The peer that the goals are held against
+    /// The system to compare Quorate with
     #[arg(long, default_value = "etcd-3.6")]
     pub peer: String,
     /// Where `performance.md` is and the directory `performance` beside it [default: docs]
@@ -62,7 +63,9 @@ pub fn run(options: &Options) -> Result<()> {
     }
     let plots = plots::all(&results, &options.peer);
     results.write(&kept)?;
-    over_tls.write(&kept_tls)?;
+    if !over_tls.samples.is_empty() {
+        over_tls.write(&kept_tls)?;
+    }
     for plot in &plots {
         let path = docs.join("performance").join(plot.file);
         fs::write(&path, &plot.svg).with_context(|| path.display().to_string())?;
@@ -109,48 +112,146 @@ fn parts(results: &Results, over_tls: &Results, peer: &str, plots: &[Plot]) -> V
         .collect();
     vec![
         ("machine", measured(results)),
-        ("goals", goals::table(&results.with(over_tls), peer).markdown()),
-        ("costs", costs(results, "").markdown()),
-        (
-            "tls",
-            measured(over_tls) + "\n" + &costs(over_tls, TLS).markdown(),
-        ),
+        ("workloads", workloads(results, peer, "").markdown()),
+        ("tls", tls(over_tls, peer)),
+        ("value-size", value_size(results, peer).markdown()),
         ("filled", filled(results).markdown()),
         ("gaps", gaps(results).markdown()),
         ("growth", growth(results).markdown()),
         ("kubernetes", kubernetes::table(results).markdown()),
         ("many", many::table(results).markdown()),
         ("threads", threads::table(results).markdown()),
+        ("core", core(results).markdown()),
+        ("failures", failures(&[results, over_tls])),
         ("plots", plots.trim_end().to_owned() + "\n"),
     ]
 }
 
-/// When, where and how the results were measured, and what could not be.
+/// When and on which machine the results were measured.
 fn measured(results: &Results) -> String {
-    let commands: Vec<String> = results
-        .commands
-        .iter()
-        .map(|command| format!("`{command}`"))
-        .collect();
     let versions: Vec<String> = results
         .systems
         .iter()
         .filter(|(name, _)| *name != FLOOR)
-        .map(|(name, version)| format!("{name} (`{version}`)"))
+        .map(|(_, version)| format!("`{version}`"))
         .collect();
-    let machine = format!(
-        "Measured on {} with {}.\n\n{}. Systems: {}.\n",
+    format!(
+        "- Date: {}\n- Machine: {}\n- Reported versions: {}\n",
         results.taken,
-        commands.join(", "),
         results.machine.line(),
         versions.join(", ")
-    );
-    let failures: String = results
-        .failures
+    )
+}
+
+/// The runs that produced no figures because requests failed.
+fn failures(all: &[&Results]) -> String {
+    let list: String = all
         .iter()
-        .map(|failure| format!("\nNot measured: {failure}.\n"))
+        .flat_map(|results| &results.failures)
+        .map(|failure| format!("- `{failure}`\n"))
         .collect();
-    machine + &failures
+    if list.is_empty() {
+        "None.\n".to_owned()
+    } else {
+        list
+    }
+}
+
+/// The workloads over TLS, with the machine that they ran on.
+fn tls(results: &Results, peer: &str) -> String {
+    if results.samples.is_empty() {
+        return "There are no current measurements with TLS.\n".to_owned();
+    }
+    measured(results) + "\n" + &workloads(results, peer, TLS).markdown()
+}
+
+/// The medians of one figure as `Quorate / peer`.
+fn pair(results: &Results, peer: &str, scenario: &str, figure: &str) -> String {
+    let medians = [QUORATE, peer].map(|system| results.spread(system, scenario, figure));
+    if medians.iter().all(Option::is_none) {
+        return "-".to_owned();
+    }
+    medians
+        .map(|found| found.map_or("-".to_owned(), |spread| number(spread.median)))
+        .join(" / ")
+}
+
+/// An empty table for the rows that [`comparison_row`] returns.
+fn comparison(subject: &str) -> Table {
+    Table::new(&[
+        subject,
+        "server CPU µs/op",
+        "CPU ratio",
+        "op/s",
+        "p50 ms",
+        "p99 ms",
+        "disk bytes/op",
+    ])
+}
+
+fn comparison_row(results: &Results, peer: &str, scenario: &str, title: &str) -> Vec<String> {
+    let both = |figure| pair(results, peer, scenario, figure);
+    vec![
+        title.to_owned(),
+        both("server_cpu_us"),
+        spread(results.ratio(QUORATE, peer, scenario, "server_cpu_us")),
+        both("throughput"),
+        both("p50_ms"),
+        both("p99_ms"),
+        both("written_bytes"),
+    ]
+}
+
+/// One row per measured scenario. `prefix` is [`TLS`] for those over TLS.
+fn workloads(results: &Results, peer: &str, prefix: &str) -> Table {
+    let mut table = comparison("workload");
+    for scenario in scenario::all(1.0) {
+        let name = format!("{prefix}{}", scenario.name);
+        if results.samples.iter().any(|sample| sample.scenario == name) {
+            table.row(comparison_row(results, peer, &name, scenario.title));
+        }
+    }
+    table
+}
+
+/// One row per value size that was measured for either system.
+fn value_size(results: &Results, peer: &str) -> Table {
+    const SCENARIO: &str = "by-value-size";
+    let sizes: BTreeSet<u64> = [QUORATE, peer]
+        .iter()
+        .flat_map(|system| results.line(system, SCENARIO, "server_cpu_us"))
+        .map(|(bytes, _)| bytes as u64)
+        .collect();
+    let mut table = comparison("value size");
+    for bytes in sizes {
+        let title = if bytes < 1024 {
+            format!("{bytes} B")
+        } else {
+            format!("{} KiB", bytes / 1024)
+        };
+        table.row(comparison_row(&results.at(bytes as f64), peer, SCENARIO, &title));
+    }
+    table
+}
+
+/// The Raft algorithm alone, compared with raft-rs.
+fn core(results: &Results) -> Table {
+    const FIGURE: &str = "proposals_per_second";
+    let mut table = Table::new(&["batch size", "proposals/s, Quorate / raft-rs", "ratio"]);
+    let batches: BTreeSet<u64> = results
+        .samples
+        .iter()
+        .filter_map(|sample| sample.scenario.strip_prefix("core-")?.parse().ok())
+        .collect();
+    for batch in batches {
+        let scenario = format!("core-{batch}");
+        table.row(vec![
+            batch.to_string(),
+            pair(results, RAFT_RS, &scenario, FIGURE),
+            spread(results.ratio(QUORATE, RAFT_RS, &scenario, FIGURE)),
+        ]);
+    }
+    table
 }
 
 /// The text with everything between the markers `<!-- NAME -->` and `<!-- end NAME -->` replaced.
@@ -210,36 +311,35 @@ pub fn costs(results: &Results, prefix: &str) -> Table {
 pub fn filled(results: &Results) -> Table {
     let mut systems = systems(results);
     systems.retain(|system| results.spread(system, "filled", "server_cpu_us").is_some());
-    let mut header = vec!["after 500,000 puts over 100,000 keys (once)"];
+    let mut header = vec!["after 500,000 puts to 100,000 keys"];
     header.extend(&systems);
     let mut table = Table::new(&header);
     let mib = 1024.0 * 1024.0;
     for (title, scenario, figure, unit) in [
+        ("server CPU per put, µs", "filled", "server_cpu_us", 1.0),
+        ("puts/s, 1000 clients", "filled", "throughput", 1.0),
         (
-            "server CPU per put, all 500,000, µs",
+            "bytes written per put, all members",
             "filled",
-            "server_cpu_us",
+            "written_bytes",
             1.0,
         ),
-        ("puts/s, 1000 clients", "filled", "throughput", 1.0),
-        ("bytes written per put, all nodes", "filled", "written_bytes", 1.0),
         (
-            "leader's own memory (anonymous), MiB",
+            "anonymous memory of the leader, MiB",
             "filled",
             "leader_anonymous_bytes",
             mib,
         ),
-        ("leader's pages of files, MiB", "filled", "leader_file_bytes", mib),
-        ("on disk, three nodes, MiB", "filled", "bytes_on_disk", mib),
+        (
+            "file-backed memory of the leader, MiB",
+            "filled",
+            "leader_file_bytes",
+            mib,
+        ),
+        ("disk space, all members, MiB", "filled", "bytes_on_disk", mib),
         ("restart of one member, ms", "restart-one", "ms", 1.0),
         ("restart of all members, ms", "restart-all", "ms", 1.0),
-        (
-            "start of a new cluster to its first write, ms",
-            "start",
-            "ms",
-            1.0,
-        ),
-        ("CPU of three idle nodes, cores", "idle", "cores", 1.0),
+        ("CPU of three idle members, cores", "idle", "cores", 1.0),
     ] {
         let mut row = vec![title.to_owned()];
         row.extend(systems.iter().map(|system| {
@@ -266,7 +366,7 @@ pub fn gaps(results: &Results) -> Table {
     for (title, scenario, figure) in [
         ("kill -9 of the leader", "failover-kill", "longest_gap_ms"),
         ("SIGTERM of the leader", "failover-term", "longest_gap_ms"),
-        ("from the start of all nodes", "failover-kill", "start_ms"),
+        ("cluster start to first write", "failover-kill", "start_ms"),
     ] {
         for system in systems(results) {
             let Some(found) = results.spread(system, scenario, figure) else {
@@ -292,10 +392,10 @@ fn growth(results: &Results) -> Table {
         "server CPU µs/put",
         "op/s",
         "p99 ms",
-        "CPU against the first",
-        "a member's own memory, MiB",
+        "relative CPU",
+        "anonymous memory per member, MiB",
     ]);
-    for system in results.systems.keys() {
+    for system in systems(results) {
         let line = |figure| results.line(system, "growth", figure);
         let cpu = line("server_cpu_us");
         for (k, &(keys, us)) in cpu.iter().enumerate() {
@@ -305,7 +405,7 @@ fn growth(results: &Results) -> Table {
             };
             table.row(vec![
                 format!("{keys}"),
-                system.clone(),
+                system.to_owned(),
                 number(us),
                 at("throughput", 1.0),
                 at("p99_ms", 1.0),
@@ -333,12 +433,40 @@ mod tests {
     }
 
     #[test]
-    fn the_document_has_all_markers() {
-        let path = peers::repository().join("docs/performance.md");
-        let mut text = fs::read_to_string(path).expect("docs/performance.md");
-        for (name, part) in parts(&Results::default(), &Results::default(), "etcd-3.5", &[]) {
-            text = replaced(&text, name, &part).expect("its markers");
+    fn the_document_matches_the_recorded_results() {
+        let docs = peers::repository().join("docs");
+        let results = Results::read(&docs.join("performance/results.json")).expect("recorded results");
+        let tls_path = docs.join("performance/tls.json");
+        let over_tls = if tls_path.exists() {
+            Results::read(&tls_path).expect("recorded TLS results")
+        } else {
+            Results::default()
+        };
+        let text = fs::read_to_string(docs.join("performance.md")).expect("docs/performance.md");
+        let plots = plots::all(&results, "etcd-3.6");
+        for (name, part) in parts(&results, &over_tls, "etcd-3.6", &plots) {
+            let updated = replaced(&text, name, &part).expect("its markers");
+            assert!(
+                updated == text,
+                "`{name}` is out of date: run checks/bench/compare report"
+            );
         }
+    }
+
+    #[test]
+    fn tls_results_are_shown_once_they_exist() {
+        let mut results = Results::default();
+        assert!(tls(&results, "etcd-3.6").contains("no current measurements"));
+        for (system, cpu) in [(QUORATE, 50.0), ("etcd-3.6", 200.0)] {
+            results
+                .samples
+                .push(Sample::new(system, "tls-put-100", 1).with("server_cpu_us", cpu));
+        }
+        let text = tls(&results, "etcd-3.6");
+        assert!(
+            text.contains("| put, 100 clients | 50.0 / 200 | 0.25 | - |"),
+            "{text}"
+        );
     }
 
     #[test]

@@ -99,12 +99,12 @@ pub fn all(share: f64) -> Vec<Scenario> {
         ),
         scenario(
             "txn-100",
-            "compare and put, else get, 100 clients",
+            "compare-and-swap, 100 clients",
             vec![read(Txn, 30_000.0)],
         ),
         scenario(
             "list-500",
-            "list of 100,000 keys, a page of 500, one client",
+            "page of 500 from 100,000 keys, one client",
             vec![Load {
                 limit: Some(500),
                 ..one(read(Range, 1000.0))
@@ -112,7 +112,7 @@ pub fn all(share: f64) -> Vec<Scenario> {
         ),
         scenario(
             "list-all",
-            "list of 100,000 keys at once, one client",
+            "list of 100,000 keys, one client",
             vec![Load {
                 limit: Some(0),
                 ..one(read(Range, 20.0))
@@ -120,12 +120,12 @@ pub fn all(share: f64) -> Vec<Scenario> {
         ),
         scenario(
             "mixed",
-            "400 puts and 2000 linearizable reads a second",
+            "400 puts/s and 2000 linearizable reads/s",
             vec![paced(Put, 400, 100), paced(Range, 2000, 100)],
         ),
         scenario(
             "watch",
-            "200 puts a second for 100 watchers, per event",
+            "200 puts/s to 100 watchers, per event",
             vec![paced(Watch, 200, 100)],
         ),
         scenario(
@@ -140,7 +140,7 @@ pub fn all(share: f64) -> Vec<Scenario> {
         ),
         scenario(
             "connect-1000",
-            "1000 clients that connect at once",
+            "1000 clients connecting at once",
             vec![Load {
                 clients: 1000,
                 ..Load::new(Operation::Connect, Amount::Total(1000))

@@ -10,11 +10,10 @@ text{font:13px system-ui,-apple-system,'Segoe UI','DejaVu Sans',sans-serif;fill:
 .title{font-size:16px;font-weight:600}.soft{fill:#59636e}.end{text-anchor:end}.middle{text-anchor:middle}
 .page{fill:#fff}.grid{stroke:#d1d9e0;stroke-width:1}.axis{stroke:#59636e;stroke-width:1}
 .s0{fill:#0969da;stroke:#0969da}.s1{fill:#bc4c00;stroke:#bc4c00}.s2{fill:#6e7781;stroke:#6e7781}.s3{fill:#8250df;stroke:#8250df}
-.required{stroke:#cf222e;stroke-width:2}.aim{stroke:#1a7f37;stroke-width:2;stroke-dasharray:3 2}
 .line{fill:none;stroke-width:2}.bar{stroke:none}
 @media(prefers-color-scheme:dark){text{fill:#f0f6fc}.soft{fill:#9198a1}.page{fill:#0d1117}.grid{stroke:#3d444d}.axis{stroke:#9198a1}
 .s0{fill:#4493f8;stroke:#4493f8}.s1{fill:#f0883e;stroke:#f0883e}.s2{fill:#9198a1;stroke:#9198a1}.s3{fill:#ab7df8;stroke:#ab7df8}
-.required{stroke:#f85149}.aim{stroke:#3fb950}.line{fill:none}.bar{stroke:none}}";
+.line{fill:none}.bar{stroke:none}}";
 
 /// A drawing.
 #[derive(Clone, Debug)]

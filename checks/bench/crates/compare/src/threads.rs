@@ -88,12 +88,12 @@ pub fn table(results: &Results) -> Table {
         .filter(|sample| LOADS.iter().any(|(name, ..)| sample.scenario == *name))
         .flat_map(|sample| sample.figures.keys().filter(|name| name.starts_with("thread ")))
         .collect();
-    let mut header = vec!["µs an operation", "threads for clients", "whole leader"];
+    let mut header = vec!["operation", "client threads", "all threads"];
     header.extend(threads.iter().map(|name| &name["thread ".len()..]));
     let mut table = Table::new(&header);
     for (scenario, title, ..) in LOADS {
         for (count, cpu) in results.line(QUORATE, scenario, "cpu") {
-            let mut row = vec![title.to_owned(), number(count), number(cpu)];
+            let mut row = vec![title.to_owned(), count.to_string(), number(cpu)];
             row.extend(threads.iter().map(|name| {
                 let line = results.line(QUORATE, scenario, name);
                 let here = line.into_iter().find(|(x, _)| *x == count);
