@@ -3,7 +3,7 @@
 //! Implement your service's data as a [`State`], start a node on every machine with [`Builder`], and
 //! [`propose`](Handle::propose) commands to any of them. All nodes apply them in the same order. A command is
 //! answered only when it can no longer be lost. This crate adds threads, sockets, a real disk and a real
-//! clock to `quorate-node`, which has the rules of the algorithm. The guide is `docs/embedding.md`.
+//! clock to `quorate-node`, which has the rules of the algorithm. The guide is in `docs/library/`.
 //!
 //! ```
 //! use quorate::{Builder, Checkpointed, LogId, NodeId, State};
@@ -124,8 +124,28 @@ pub use error::PeerRequestError as AskError;
 
 /// The code in the guides is compiled as tests, and run where possible.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/embedding.md")]
-struct EmbeddingGuide;
+mod guide {
+    #[doc = include_str!("../../../docs/library/README.md")]
+    struct Overview;
+    #[doc = include_str!("../../../docs/library/cluster.md")]
+    struct Cluster;
+    #[doc = include_str!("../../../docs/library/state-machine.md")]
+    struct StateMachine;
+    #[doc = include_str!("../../../docs/library/requests.md")]
+    struct Requests;
+    #[doc = include_str!("../../../docs/library/sessions.md")]
+    struct Sessions;
+    #[doc = include_str!("../../../docs/library/membership.md")]
+    struct Membership;
+    #[doc = include_str!("../../../docs/library/tls.md")]
+    struct Tls;
+    #[doc = include_str!("../../../docs/library/monitoring.md")]
+    struct Monitoring;
+    #[doc = include_str!("../../../docs/library/upgrades.md")]
+    struct Upgrades;
+    #[doc = include_str!("../../../docs/library/backends.md")]
+    struct Backends;
+}
 
 #[cfg(doctest)]
 #[doc = include_str!("../../../README.md")]

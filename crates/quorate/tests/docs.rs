@@ -25,7 +25,7 @@ fn all_pages_with_rust_code_are_doctests() {
     let mut with_rust = 0;
     for page in all {
         let text = std::fs::read_to_string(&page).expect("a page");
-        let name = page.file_name().expect("a name").to_string_lossy().into_owned();
+        let name = page.strip_prefix(&root).expect("in the repository").display();
         let fences = text
             .lines()
             .filter_map(|line| line.trim_start().strip_prefix("```"));
@@ -35,7 +35,7 @@ fn all_pages_with_rust_code_are_doctests() {
         }
         with_rust += 1;
         assert!(
-            included.contains(&format!("/{name}\")]")),
+            included.contains(&format!("\"../../../{name}\")]")),
             "{name} has Rust in it, and is no doctest"
         );
         let skipped = rust.iter().find(|language| language.contains("ignore"));

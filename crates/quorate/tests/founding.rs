@@ -220,6 +220,6 @@ async fn founders_that_could_never_meet_are_refused_at_the_start() {
 
 #[test]
 fn the_guide_shows_the_code_that_is_tested_here() {
-    let guide = include_str!("../../../docs/embedding.md");
+    let guide = include_str!("../../../docs/library/membership.md");
     assert!(guide.contains(include_str!("guide/growing.rs")));
 }

@@ -79,7 +79,7 @@ async fn a_cluster_over_tls_needs_no_code_but_the_files() {
 
 #[test]
 fn the_guide_shows_the_code_that_is_tested_here() {
-    let guide = include_str!("../../../docs/embedding.md");
+    let guide = include_str!("../../../docs/library/tls.md");
     assert!(guide.contains(include_str!("guide/secure.rs")));
 }
 

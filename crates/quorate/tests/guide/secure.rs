@@ -5,13 +5,13 @@ use std::sync::Arc;
 use quorate::tls::{TlsOptions, TlsTransport};
 use quorate::{Builder, Checkpointed, Handle, NodeId, Running, State};
 
-/// The files that `quorate cert` has made for a member.
+/// The files that `quorate cert` created for a member.
 fn files(certs: &Path, name: &str) -> TlsOptions {
     let file = |end: &str| certs.join(format!("{name}.{end}"));
     TlsOptions::mutual(file("crt"), file("key"), certs.join("ca.crt"))
 }
 
-/// One of the founders, which are at these addresses.
+/// Starts one of the initial members, which have these addresses.
 pub async fn found<S: State + Default>(
     me: u64,
     addresses: &[String],
@@ -30,7 +30,7 @@ pub async fn found<S: State + Default>(
         .await?)
 }
 
-/// A member that was added later.
+/// Starts a member that was added later.
 pub async fn join<S: State + Default>(
     name: &str,
     own: &str,
