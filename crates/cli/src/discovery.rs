@@ -1,6 +1,5 @@
 //! Finds the servers of a cluster in DNS, by SRV records with the names that etcd uses.
 
-use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
@@ -81,7 +80,7 @@ impl Resolver {
             }
         }
         match urls.is_empty() {
-            true => Err(format!("DNS names no servers: {}", missing.join("; "))),
+            true => Err(format!("DNS discovery found no servers: {}", missing.join("; "))),
             false => Ok(urls),
         }
     }
@@ -100,12 +99,12 @@ impl Resolver {
                 };
             }
         }
-        Err("there is no SRV record".to_owned())
+        Err("no SRV record found".to_owned())
     }
 
     /// The records of exactly this name, which may be none.
     fn ask(&self, name: &str) -> Result<Vec<Record>, String> {
-        let id = RandomState::new().build_hasher().finish() as u16;
+        let id = getrandom::u32().map_err(|error| format!("cannot generate a query ID: {error}"))? as u16;
         let mut question = Packet::new_query(id);
         question.set_flags(PacketFlag::RECURSION_DESIRED);
         let asked = Name::new(name).map_err(|error| error.to_string())?;
@@ -174,7 +173,7 @@ fn read(answer: &[u8]) -> Result<Vec<Record>, String> {
     match answer.rcode() {
         RCODE::NoError => {}
         RCODE::NameError => return Ok(Vec::new()),
-        other => return Err(format!("it answers {other:?}")),
+        other => return Err(format!("the name server returned {other:?}")),
     }
     let records = answer.answers.iter().filter_map(|record| match &record.rdata {
         RData::SRV(found) => Some(Record {
@@ -278,7 +277,7 @@ mod tests {
         let why = resolver.urls("etcd-server", "", "example.org").unwrap_err();
         assert!(why.ends_with("does not offer this service"), "{why}");
         assert!(
-            why.contains("_etcd-server-ssl._tcp.example.org: there is no SRV record"),
+            why.contains("_etcd-server-ssl._tcp.example.org: no SRV record found"),
             "{why}"
         );
     }

@@ -9,6 +9,7 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use chrono::{DateTime, Datelike, SecondsFormat, Utc};
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
@@ -191,36 +192,17 @@ fn line(format: Format, at: Duration, level: Level, caller: &str, fields: Fields
 
 /// RFC 3339 in UTC with microseconds.
 fn timestamp(since_epoch: Duration) -> String {
-    let seconds = since_epoch.as_secs();
-    let (days, of_day) = (seconds / 86_400, seconds % 86_400);
-    let (year, month, day) = civil(days);
-    format!(
-        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{:06}Z",
-        of_day / 3600,
-        of_day / 60 % 60,
-        of_day % 60,
-        since_epoch.subsec_micros()
-    )
+    DateTime::<Utc>::from(UNIX_EPOCH + since_epoch).to_rfc3339_opts(SecondsFormat::Micros, true)
 }
 
-/// The Gregorian date of a day since 1970-01-01. It counts in 400-year eras that begin on a first of March,
-/// so that the leap day is the last of its year.
+/// The year, month and day of a day since 1970-01-01.
 pub fn civil(days_since_epoch: u64) -> (u64, u64, u64) {
-    const DAYS_TO_EPOCH: u64 = 719_468;
-    const ERA: u64 = 146_097;
-    let days = days_since_epoch + DAYS_TO_EPOCH;
-    let (era, of_era) = (days / ERA, days % ERA);
-    let year_of_era = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 {
-        month_from_march + 3
-    } else {
-        month_from_march - 9
-    };
-    let year = era * 400 + year_of_era + u64::from(month <= 2);
-    (year, month, day)
+    let date = DateTime::<Utc>::from(UNIX_EPOCH + Duration::from_secs(days_since_epoch * 86_400));
+    (
+        date.year().unsigned_abs().into(),
+        date.month().into(),
+        date.day().into(),
+    )
 }
 
 #[cfg(test)]

@@ -179,7 +179,7 @@ async fn a_dead_endpoint_is_reported_and_the_others_serve() {
     );
 
     let table = quorate_ok(&["bench", "put", "--total", "10", "--endpoints", &endpoints]);
-    says(&table, &["COUNT", "connections could not be made"]);
+    says(&table, &["COUNT", "Failed connection attempts"]);
 }
 
 #[tokio::test]

@@ -77,7 +77,7 @@ async fn all_problems_of_a_migration_are_reported_at_once() {
     let both = format!("{},{}", old.url(), other.url());
     let of_root = said(&both, "root:secret");
     for problem in [
-        "holds files of something else",
+        "for example --data-dir",
         "more than one cluster",
         "one of Quorate",
     ] {
@@ -113,21 +113,11 @@ fn what_cannot_work_is_said_before_anything_is_made() {
     );
     for (flags, more, code, why) in [
         (&new, "--name=default", 3, "the old cluster does not answer"),
-        (
-            &new,
-            "--initial-cluster-state=existing",
-            2,
-            "gets its data from that",
-        ),
+        (&new, "--initial-cluster-state=existing", 2, "its data from that"),
         (&new, "--no-such-flag", 2, "no-such-flag"),
         (&new, &peers, 1, "cannot listen on 127.0.0.1:"),
         (&new, &metrics, 1, "cannot listen on 127.0.0.1:"),
-        (
-            &used,
-            "--name=default",
-            1,
-            "holds files of something else (letter)",
-        ),
+        (&used, "--name=default", 1, "(letter)"),
     ] {
         let args = ["migrate", "--from", "http://127.0.0.1:1", "--"];
         let flags = flags.iter().map(String::as_str).chain([more]);
@@ -178,12 +168,7 @@ fn all_problems_of_an_import_are_reported_at_once() {
     let output = quorate(&[&sources[..], &member].concat(), None);
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{said}");
-    for problem in [
-        "no database of etcd",
-        "No such file",
-        "stranger",
-        "it is not empty",
-    ] {
+    for problem in ["no database of etcd", "No such file", "stranger", "is not empty"] {
         assert!(said.contains(problem), "{problem}: {said}");
     }
 }

@@ -4,95 +4,102 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
+use quorate_load::{KeySpace, Pace, kubernetes};
 
-use super::pace::Pace;
-use super::work::KeySpace;
 use crate::args::{Output, ServerArgs, TlsArgs, duration};
 use crate::client::Failure;
 
 /// Printed after [`BenchCommand`]'s list of commands.
 pub const EXAMPLES: &str = "\
 Examples:
-  quorate bench put --total 100000               how many writes a second
-  quorate bench put --rate 2000 --duration 30s   latency at a given load
+  quorate bench put --total 100000               Measure write throughput
+  quorate bench put --rate 2000 --duration 30s   Measure latency at a fixed rate
   quorate bench range --total 200000 --clients 1 --connections 1
   quorate bench range --serializable --duration 10s -o json
   quorate bench watch --watchers 1000 --rate 100 --duration 10s
   quorate bench kubernetes --nodes 1000
   quorate bench put --endpoints 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379
 
-Works against any server of the etcd v3 API. Without --rate each client sends its next operation when the last \
-one is answered, so a slow server is asked less. With --rate operations are due at fixed times whatever the \
-server does, and their latency counts from the time they were due. When a server goes away its connections move \
-on to the next endpoint; what failed meanwhile is counted by its message. Writes go to keys that are zero-padded \
-numbers: use a cluster whose data does not matter.
+Benchmarks overwrite keys (zero-padded numbers, in most workloads). Do not run them against a cluster \
+whose data you need.
 
-Exit code 1 if no operation succeeded, 3 if no endpoint could be connected to.";
+Without --rate, the load is closed-loop: each client waits for a response before it sends the next \
+request. With --rate, it is open-loop: requests follow a fixed schedule, and latency is measured from the \
+scheduled time. If a server fails, its connections move to the next endpoint, and errors are counted by \
+message.
+
+The exit code is 1 if no operation succeeded, and 3 if no endpoint was reachable.";
 
 /// `quorate bench …`
 #[derive(Clone, Debug, Subcommand)]
 pub enum BenchCommand {
-    /// Writes: one Put of one key each
+    /// Benchmark single-key writes
     #[command(after_help = "\
 Examples:
   quorate bench put --total 100000
   quorate bench put --rate 2000 --duration 30s -o json")]
     Put(LoadArgs),
-    /// Reads: one Range of one key each
+    /// Benchmark single-key reads or paginated lists
     #[command(after_help = "\
 Examples:
-  quorate bench put --sequential --total 100000 && quorate bench range --total 200000
+  quorate bench put --sequential --total 100000    Create the keys first
+  quorate bench range --total 200000
   quorate bench range --serializable --duration 10s
   quorate bench range --limit 500 --clients 1")]
     Range(RangeArgs),
-    /// Transactions: compare a key's version, then put it (the comparison always holds; else it would be
-    /// read)
-    #[command(after_help = "Example:\n  quorate bench txn --total 100000")]
+    /// Benchmark transactions
+    #[command(after_help = "\
+Example:
+  quorate bench txn --total 100000
+
+Each transaction compares a key's version and then writes the key. The comparison always succeeds.")]
     Txn(LoadArgs),
-    /// Watches: puts, and streams that each receive all of them
+    /// Benchmark the delivery of watch events
     #[command(after_help = "\
 Example:
   quorate bench watch --watchers 1000 --writers 10 --rate 100 --duration 10s
 
-The latencies are those from a put being sent to its event being received. The end is waited for until all \
-events have come.")]
+Every watcher receives every write. Latency is measured from sending a put to receiving its event. The run \
+ends when all events have arrived.")]
     Watch(WatchArgs),
-    /// Connections: each is new, answers one small read, and ends
+    /// Benchmark connection setup
     #[command(after_help = "\
 Example:
-  quorate bench connect --clients 1000 --total 1000      1000 clients at once")]
+  quorate bench connect --clients 1000 --total 1000
+
+Each operation opens a connection, performs one small read and closes it.")]
     Connect(LoadArgs),
-    /// Leases: grants, renewals and revocations in turn
+    /// Benchmark lease grants, renewals and revocations
     #[command(after_help = "Example:\n  quorate bench lease --renewals 20 --total 100000")]
     Lease(LeaseArgs),
-    /// Kubernetes: what its API servers ask of their store with so many nodes
+    /// Simulate the load of Kubernetes API servers
     #[command(after_help = "\
 Example:
   quorate bench kubernetes --nodes 5000 --duration 5m
 
-First it writes the objects: for each node a lease, the node and its pods, some 130 KiB. Then each node renews \
-its lease every 10 s and reports its status every 5 minutes, pods are created, changed and deleted with their \
-events, and objects are read singly and in pages. Each API server watches all of this. The rate follows from the \
-nodes. What is due and not answered in time shows in the latencies.")]
+First writes a lease, a node object and pods for each node (about 130 KiB per node). Each node then renews \
+its lease every 10 s and reports its status every 5 minutes. Pods are created, updated and deleted along \
+with their events, and objects are read individually and in pages. Each API server watches all changes. \
+The request rate depends on --nodes, and latency is measured from each request's scheduled time.")]
     Kubernetes(KubernetesArgs),
 }
 
 /// `quorate bench kubernetes`
 #[derive(Clone, Debug, Args)]
 pub struct KubernetesArgs {
-    /// Nodes of the Kubernetes cluster
+    /// Number of Kubernetes nodes
     #[arg(long, default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub nodes: u32,
-    /// Pods that each node has from the start
+    /// Initial number of pods per node
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(0..=500))]
     pub pods_per_node: u32,
-    /// API servers, each with a stream of watches
+    /// Number of API servers, each with one watch stream
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(0..=1000))]
     pub api_servers: u32,
-    /// Take the objects that an earlier run with as many nodes has written
+    /// Reuse the objects of an earlier run with the same --nodes
     #[arg(long)]
     pub filled: bool,
-    /// End after this time
+    /// Duration of the run
     #[arg(long, default_value = "60s", value_parser = duration)]
     pub duration: Duration,
     #[command(flatten)]
@@ -102,7 +109,7 @@ pub struct KubernetesArgs {
 /// `quorate bench watch`
 #[derive(Clone, Debug, Args)]
 pub struct WatchArgs {
-    /// Streams that watch the whole key space, on the same connections as the writers
+    /// Number of streams that watch all keys; they share the writers' connections
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub watchers: u32,
     #[command(flatten)]
@@ -112,7 +119,7 @@ pub struct WatchArgs {
 /// `quorate bench lease`
 #[derive(Clone, Debug, Args)]
 pub struct LeaseArgs {
-    /// Renewals of each lease, between its grant and its revocation
+    /// Number of renewals per lease before it is revoked
     #[arg(long, default_value_t = 10)]
     pub renewals: u32,
     #[command(flatten)]
@@ -122,10 +129,10 @@ pub struct LeaseArgs {
 /// `quorate bench range`
 #[derive(Clone, Debug, Args)]
 pub struct RangeArgs {
-    /// Ask the endpoint for its own state, which may be behind, instead of a linearizable read
+    /// Use serializable reads, which may be stale, instead of linearizable reads
     #[arg(long)]
     pub serializable: bool,
-    /// List all keys, again and again, in pages of so many (0: in one), instead of reading single ones
+    /// List all keys in pages of this size (0: no paging) instead of reading single keys
     #[arg(long, value_name = "KEYS")]
     pub limit: Option<u32>,
     #[command(flatten)]
@@ -137,53 +144,53 @@ pub struct RangeArgs {
 pub struct GeneratorArgs {
     #[command(flatten)]
     pub servers: ServerArgs,
-    /// Operations that may be under way at a time; of watch, the writers
+    /// Number of concurrent operations (for watch: writers)
     #[arg(long, visible_alias = "writers", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub clients: u32,
-    /// Connections, which the clients share, and which go to the endpoints in turn
+    /// Number of connections, shared by the clients and spread across the endpoints
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub connections: u32,
-    /// Threads of this program
+    /// Number of load generator threads
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub threads: u32,
-    /// Longest time to wait for an answer
+    /// Request timeout
     #[arg(long, default_value = "5s", value_parser = duration)]
     pub timeout: Duration,
-    /// Start of the random numbers: the same seed takes the same keys
+    /// Random seed; the same seed selects the same keys
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Form of the output
+    /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     pub output: Output,
-    #[command(flatten, next_help_heading = "Options for TLS and users")]
+    #[command(flatten, next_help_heading = "TLS and authentication options")]
     pub tls: TlsArgs,
 }
 
 /// Options of a load of one kind of operation.
 #[derive(Clone, Debug, Args)]
 pub struct LoadArgs {
-    /// Bytes of a key
+    /// Key size in bytes
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub key_size: u32,
-    /// Bytes of a value
+    /// Value size in bytes
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=64 << 20))]
     pub value_size: u32,
-    /// Number of different keys
+    /// Number of distinct keys
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub key_space: u64,
-    /// Take the keys in order instead of at random
+    /// Use keys in sequential instead of random order
     #[arg(long)]
     pub sequential: bool,
-    /// End after this many operations [default: 10000 if there is no --duration]
+    /// Stop after this many operations [default: 10000 unless --duration is set]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     pub total: Option<u64>,
-    /// End after this time
+    /// Stop after this duration
     #[arg(long, value_parser = duration)]
     pub duration: Option<Duration>,
-    /// Operations a second, due at fixed times whether or not those before are answered
+    /// Operations per second, sent on a fixed schedule
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     pub rate: Option<u64>,
-    /// Operations before those that count
+    /// Number of warm-up operations to exclude from the results
     #[arg(long, default_value_t = 0)]
     pub warm_up: u64,
     #[command(flatten)]
@@ -202,7 +209,7 @@ impl LoadArgs {
             .is_none_or(|numbers| self.key_space <= numbers);
         if !fits {
             return Err(Failure::usage(format!(
-                "--key-space: {} keys have no room in {digits} digits (--key-size)",
+                "--key-space: {} keys do not fit in {digits} digits (--key-size)",
                 self.key_space
             )));
         }
@@ -224,6 +231,23 @@ impl LoadArgs {
             rate: self.rate,
             total,
             duration: self.duration,
+        }
+    }
+}
+
+impl KubernetesArgs {
+    /// These options in the form that the other loads have.
+    pub fn load(&self) -> LoadArgs {
+        LoadArgs {
+            key_size: kubernetes::DIGITS as u32,
+            value_size: kubernetes::POD_SIZE as u32,
+            key_space: u64::from(self.nodes),
+            sequential: false,
+            total: None,
+            duration: Some(self.duration),
+            rate: Some(kubernetes::rate(self.nodes)),
+            warm_up: 0,
+            generator: self.generator.clone(),
         }
     }
 }

@@ -3,16 +3,14 @@
 
 use std::time::Duration;
 
+use quorate_client::metric;
+use quorate_load::{KeySpace, Kind, Load, Outcome, Pace, Tally};
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use serde_json::json;
 
-use super::pace::Pace;
-use super::tally::Tally;
-use super::work::{KeySpace, Kind};
-use super::worker::{Load, Outcome};
+use super::report::counted;
 use crate::args::cluster::{CheckArgs, PerfArgs, Workload};
 use crate::args::{CheckCommand, Form, WriteOut};
-use crate::client::metrics::metric;
 use crate::client::{Call, Cluster, Failure, keys, maintenance};
 use crate::output;
 
@@ -87,8 +85,9 @@ impl Keyspace {
         match keys::range(&cluster, request).await?.count {
             0 => Ok(Keyspace { cluster, prefix }),
             count => Err(Failure::refused(format!(
-                "there are {count} keys below {prefix}, which the check would delete: \
-                 `quorate del --prefix {}`, or choose another --prefix",
+                "the check would delete {} with the prefix {prefix}: choose another --prefix, \
+                 or run `quorate del --prefix {}`",
+                counted(count.unsigned_abs(), "existing key"),
                 output::shell_word(&prefix)
             ))),
         }
@@ -112,14 +111,14 @@ impl Keyspace {
                 sequential: false,
             },
             value_size,
-            cluster: self.cluster.clone(),
+            cluster: self.cluster.client().clone(),
             clients,
             watchers: 0,
             connections: clients,
             threads: 1,
             timeout: ANSWER_TIMEOUT,
             dial_timeout: args.client.servers.dial_timeout,
-            seed: super::run_id(),
+            seed: quorate_load::run_id(),
         };
         let outcome = super::measure(&load, 0, pace).await;
         let between = then().await;
@@ -136,7 +135,10 @@ impl Keyspace {
         let deleted = keys::delete(&self.cluster, request)
             .await
             .map_err(|failure| Failure {
-                message: format!("the keys below {} may be left: {}", self.prefix, failure.message),
+                message: format!(
+                    "keys with the prefix {} may remain: {}",
+                    self.prefix, failure.message
+                ),
                 ..failure
             })?;
         if args.auto_compact {
@@ -164,7 +166,7 @@ async fn perf(args: PerfArgs) -> Result<(), Failure> {
     };
     let (outcome, ()) = keyspace.fill(&args, (256, 1024), pace, async || Ok(())).await?;
     if outcome.interrupted {
-        return Err(Failure::refused("interrupted: nothing can be said"));
+        return Err(Failure::refused("interrupted: the check has no result"));
     }
     let findings = findings(&outcome.tally, rate);
     let passed = findings.iter().all(|finding| finding.passes);
@@ -205,7 +207,7 @@ fn findings(tally: &Tally, rate: u64) -> Vec<Finding> {
     let deviation = Duration::from_nanos(tally.latency.stdev() as u64);
     let errors = tally.errors.iter().map(|(message, count)| Finding {
         passes: false,
-        text: format!("{count} writes failed: {message}"),
+        text: format!("{} failed: {message}", counted(*count, "write")),
     });
     let measured = [
         Finding {
@@ -229,7 +231,8 @@ async fn datascale(args: CheckArgs) -> Result<(), Failure> {
     // The memory of only one server is measured.
     let first = keyspace.cluster.endpoints()[..1].to_vec();
     keyspace.cluster = keyspace.cluster.at(&first);
-    let memory = async || metric(&keyspace.cluster, &first[0], "process_resident_memory_bytes").await;
+    let dialer = keyspace.cluster.client().dialer();
+    let memory = async || Ok::<_, Failure>(metric(dialer, &first[0], "process_resident_memory_bytes").await?);
     let before = memory().await?;
     let pairs = args.load.pairs();
     let (outcome, after) = keyspace

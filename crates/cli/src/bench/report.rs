@@ -3,13 +3,10 @@
 use std::fmt::Write;
 use std::time::Duration;
 
-use hdrhistogram::Histogram;
+use quorate_load::{Histogram, Kind, Load, Outcome, Tally};
 use serde_json::{Map, Value, json};
 
 use super::args::LoadArgs;
-use super::tally::Tally;
-use super::work::Kind;
-use super::worker::{Load, Outcome};
 use crate::output;
 
 /// The figures of a run.
@@ -200,26 +197,32 @@ impl Report<'_> {
             watchers,
             ..
         } = self.load;
-        let mut title = format!("{}: {clients} clients", kind.title());
+        let mut title = format!("{}: {}", name(*kind), counted(*clients as u64, "client"));
         if *watchers > 0 {
-            let _ = write!(title, " and {watchers} watchers");
+            let _ = write!(title, " and {}", counted(*watchers as u64, "watcher"));
         }
         let endpoints = self.load.cluster.endpoints().join(", ");
-        let _ = write!(title, " on {connections} connections\nto {endpoints}\n");
+        let connections = counted(*connections as u64, "connection");
+        let _ = write!(title, " on {connections}\nto {endpoints}\n");
         if let Some(rate) = self.args.rate {
-            let _ = write!(title, "{rate} operations due each second, ");
+            let _ = write!(title, "target rate {rate}/s, ");
         }
         let _ = match kind {
-            Kind::Lease { renewals } => write!(title, "{renewals} renewals of each lease"),
-            Kind::Kubernetes { nodes } => write!(title, "{nodes} nodes"),
+            Kind::Lease { renewals } => write!(title, "{} per lease", counted((*renewals).into(), "renewal")),
+            Kind::Kubernetes { nodes } => write!(title, "{}", counted((*nodes).into(), "node")),
             _ => write!(
                 title,
-                "{} keys of {} bytes",
-                self.args.key_space, self.args.key_size
+                "{} of {}",
+                counted(self.args.key_space, "key"),
+                counted(self.args.key_size.into(), "byte")
             ),
         };
         if kind.has_values() {
-            let _ = write!(title, ", values of {} bytes", self.args.value_size);
+            let _ = write!(
+                title,
+                ", values of {}",
+                counted(self.args.value_size.into(), "byte")
+            );
         }
         title + "\n\n"
     }
@@ -227,12 +230,12 @@ impl Report<'_> {
     fn gap_and_cpu(&self) -> String {
         let gap = &self.tally().longest_gap;
         let mut out = format!(
-            "\nLongest time without a success: {:.1} ms, {:.2} s after the start\n",
+            "\nLongest gap between successful operations: {:.1} ms, at {:.2} s\n",
             milliseconds(gap.length),
             gap.begun.as_secs_f64()
         );
         if let Some(cpu) = self.cpu_us_per_operation() {
-            let _ = writeln!(out, "Processor time of this program: {cpu:.1} µs per operation");
+            let _ = writeln!(out, "Client CPU time: {cpu:.1} µs per operation");
         }
         out
     }
@@ -242,32 +245,32 @@ impl Report<'_> {
         let tally = self.tally();
         let mut out = String::new();
         if self.outcome.interrupted {
-            out += "Interrupted: these are the figures until then.\n";
+            out += "Interrupted: the results are partial.\n";
         }
         let not_started = self.not_started();
         if not_started > 0 {
             let _ = writeln!(
                 out,
-                "{not_started} operations that were due were never sent: all clients were waiting for answers."
+                "Scheduled operations not sent because all clients were busy: {not_started}"
             );
         }
         if tally.not_found > 0 {
             let _ = writeln!(
                 out,
-                "{} reads found no key: write the whole key space first (quorate bench put --sequential --total {}).",
+                "Reads that found no key: {}. Populate the key space first:\n  quorate bench put --sequential --total {}",
                 tally.not_found, self.args.key_space
             );
         }
         if self.load.watchers > 0 && self.events_missing() > 0 && !self.outcome.interrupted {
-            let _ = writeln!(out, "{} events never came.", self.events_missing());
+            let _ = writeln!(out, "Missing events: {}", self.events_missing());
         }
         for (what, errors) in [
-            ("operations failed", &tally.errors),
-            ("watches broke and were begun again", &tally.events.errors),
-            ("connections could not be made", &tally.dial_errors),
+            ("Failed operations", &tally.errors),
+            ("Watches restarted after an error", &tally.events.errors),
+            ("Failed connection attempts", &tally.dial_errors),
         ] {
             if !errors.is_empty() {
-                let _ = writeln!(out, "\n{} {what}:", errors.values().sum::<u64>());
+                let _ = writeln!(out, "\n{what}: {}", errors.values().sum::<u64>());
             }
             for (message, count) in errors {
                 let _ = writeln!(out, "{count:>8}  {message}");
@@ -275,6 +278,30 @@ impl Report<'_> {
         }
         out
     }
+}
+
+/// The name in the report for people.
+fn name(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Put => "Put",
+        Kind::Range { limit: Some(_), .. } => "List",
+        Kind::Range {
+            serializable: false, ..
+        } => "Linearizable read",
+        Kind::Range {
+            serializable: true, ..
+        } => "Serializable read",
+        Kind::Txn => "Transaction",
+        Kind::Connect => "Connection",
+        Kind::Watched => "Put with watchers",
+        Kind::Lease { .. } => "Lease",
+        Kind::Kubernetes { .. } => "Kubernetes",
+    }
+}
+
+/// A number with its noun: "1 key", "2 keys".
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Mean, quantiles and maximum in milliseconds, without values if the histogram is empty.

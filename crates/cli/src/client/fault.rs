@@ -1,7 +1,6 @@
-//! What can go wrong: [`Fault`] with one call, and [`Failure`] with a whole command. A write that may have
-//! happened is never repeated.
+//! Turns errors into messages and exit codes: [`Fault`] for one endpoint, and [`Failure`] for a whole command.
 
-use tonic::{Code, Status};
+use quorate_client::{Error, MetricError};
 
 use super::Call;
 use super::advice::with_advice;
@@ -75,119 +74,73 @@ impl Failure {
     }
 }
 
-/// Errors with the code Unavailable that a server returns only if it has not done the write and never will.
-const NOT_DONE: [&str; 2] = [
-    "etcdserver: unhealthy cluster",
-    "etcdserver: another membership change is under way",
-];
-
-/// Errors that also mean that nothing was done, but another member, or the same one a moment later, may do
-/// the write.
-const NOT_NOW: [&str; 2] = ["etcdserver: no leader", "etcdserver: leader changed"];
-
 const WRONG_PASSWORD: &str = "etcdserver: authentication failed, invalid user ID or password";
 
-/// Why a call at one endpoint failed.
-#[derive(Debug)]
-pub enum Fault {
-    /// There was no connection.
-    NotSent(String),
-    /// The server did not answer when asked for a token.
-    NotSignedIn(String),
-    /// No answer in time.
-    NoAnswer,
-    /// The answer was an error, or the connection ended.
-    Status(Box<Status>),
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        let Error::Rejected(status) = error else {
+            return Failure::unreachable(error.to_string());
+        };
+        let failure = Failure::refused(with_advice(status.message()));
+        if status.message() == WRONG_PASSWORD {
+            failure.or_in_etcdctl(2)
+        } else {
+            failure
+        }
+    }
 }
 
+impl From<MetricError> for Failure {
+    fn from(error: MetricError) -> Failure {
+        match error {
+            MetricError::Unreachable { .. } => Failure::unreachable(error.to_string()),
+            MetricError::Missing { .. } => Failure::refused(error.to_string()),
+        }
+    }
+}
+
+/// Why a call at one endpoint failed, as commands report it.
+#[derive(Debug)]
+pub struct Fault(pub quorate_client::Fault);
+
 impl Fault {
-    /// The error in a few words.
+    /// The error, with advice if there is any.
     pub fn text(&self) -> String {
-        match self {
-            Fault::NotSent(why) => format!("no connection: {why}"),
-            Fault::NotSignedIn(why) => format!("cannot sign in: {why}"),
-            Fault::NoAnswer => "no answer in time".to_owned(),
-            Fault::Status(status) => with_advice(status.message()),
-        }
+        with_advice(&self.0.to_string())
     }
 
-    /// Whether the server answered with an error, rather than not at all. Unavailable counts as no answer.
+    /// See [`quorate_client::Fault::is_answer`].
     pub fn is_answer(&self) -> bool {
-        matches!(self, Fault::Status(status) if status.code() != Code::Unavailable)
-    }
-
-    /// Whether the call may go to another endpoint.
-    pub fn may_try_elsewhere(&self, kind: Call) -> bool {
-        match (self, kind) {
-            (Fault::NotSent(_) | Fault::NotSignedIn(_), _) | (Fault::NoAnswer, Call::Read) => true,
-            (Fault::NoAnswer, Call::Write) => false,
-            // A learner refuses nearly all calls, and has not executed this one.
-            (Fault::Status(status), _) if status.message() == "etcdserver: rpc not supported for learner" => {
-                true
-            }
-            (Fault::Status(status), Call::Read) => status.code() == Code::Unavailable,
-            (Fault::Status(status), Call::Write) => {
-                status.code() == Code::Unavailable && NOT_NOW.contains(&status.message())
-            }
-        }
+        self.0.is_answer()
     }
 
     /// The command's failure, if nothing else is tried.
     pub fn failure(&self, kind: Call, endpoint: &str) -> Failure {
-        let doubt = match self {
-            Fault::NoAnswer | Fault::Status(_) if kind == Call::Write => " (the write may have happened)",
-            _ => "",
-        };
-        match self {
-            Fault::Status(status) if status.message() == WRONG_PASSWORD => {
-                Failure::refused(self.text()).or_in_etcdctl(2)
-            }
-            Fault::Status(status)
-                if status.code() != Code::Unavailable || NOT_DONE.contains(&status.message()) =>
-            {
-                Failure::refused(self.text())
-            }
-            _ => Failure::unreachable(format!("{endpoint}: {}{doubt}", self.text())),
-        }
+        self.0.clone().into_error(kind, endpoint).into()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tonic::Status;
+
     use super::*;
 
     #[test]
-    fn a_write_is_repeated_only_when_it_was_certainly_not_done() {
-        let status = |message: &str| Fault::Status(Box::new(Status::unavailable(message)));
-        assert!(Fault::NotSent("refused".into()).may_try_elsewhere(Call::Write));
-        assert!(status("etcdserver: no leader").may_try_elsewhere(Call::Write));
-        for fault in [
-            Fault::NoAnswer,
-            status("etcdserver: request timed out"),
-            status("connection reset"),
-        ] {
-            assert!(!fault.may_try_elsewhere(Call::Write), "{fault:?}");
-            assert!(fault.may_try_elsewhere(Call::Read), "{fault:?}");
+    fn rejections_and_unreachable_servers_have_different_exit_codes() {
+        let codes = |status| {
+            let fault = Fault(quorate_client::Fault::Status(Box::new(status)));
             let failure = fault.failure(Call::Write, "http://a:1");
-            assert!(failure.code == 3 && failure.message.ends_with("(the write may have happened)"));
-        }
-        for fault in [
-            Fault::NotSent("refused".into()),
-            Fault::NotSignedIn("no answer in time".into()),
-        ] {
-            let failure = fault.failure(Call::Write, "http://a:1");
-            assert!(failure.code == 3 && !failure.message.contains("may have happened"));
-        }
-        assert!(status("etcdserver: leader changed").may_try_elsewhere(Call::Write));
-        for refusal in NOT_DONE.map(status) {
-            assert!(!refusal.may_try_elsewhere(Call::Write), "{refusal:?}");
-            let failure = refusal.failure(Call::Write, "http://a:1");
-            assert_eq!(failure, Failure::refused(refusal.text()), "no doubt about it");
-        }
-        let invalid = Fault::Status(Box::new(Status::invalid_argument(
-            "etcdserver: key is not provided",
-        )));
-        assert!(!invalid.may_try_elsewhere(Call::Read));
-        assert_eq!(invalid.failure(Call::Read, "x").code, 1);
+            (failure.code, failure.etcdctls_code)
+        };
+        assert_eq!(
+            codes(Status::unavailable("etcdserver: request timed out")),
+            (3, None)
+        );
+        assert_eq!(
+            codes(Status::unavailable("etcdserver: unhealthy cluster")),
+            (1, None)
+        );
+        assert_eq!(codes(Status::invalid_argument(WRONG_PASSWORD)), (1, Some(2)));
     }
 }

@@ -1,8 +1,7 @@
-//! How the client commands reach a cluster. They try the endpoints in order until one answers, and never
-//! repeat a write that may have happened. The files beside this one hold the requests and the output.
+//! The client commands. This file turns their options into a [`quorate_client::Cluster`], and its errors into
+//! failures. The files beside it hold the requests and the output.
 
 pub mod advice;
-pub mod dial;
 pub mod endpoints;
 pub mod etcdctl;
 mod fault;
@@ -14,7 +13,6 @@ pub mod login;
 pub mod maintenance;
 pub mod members;
 pub mod membership;
-pub mod metrics;
 pub mod mirror;
 mod password;
 pub mod progress;
@@ -28,85 +26,54 @@ pub mod users;
 pub mod watch;
 
 use std::collections::BTreeMap;
-use std::error::Error;
-use std::future::Future;
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Status};
+use quorate::tls::TlsOptions;
+pub use quorate_client::Call;
+use quorate_client::{Connection, Dialer, Keepalive, Options, Trace};
+use tonic::Status;
 
 use crate::args::{ClientArgs, ServerArgs, TlsArgs};
 use crate::program_name::runs_as_etcdctl;
 use crate::urls::{Url, dial_address};
-use dial::Dialer;
 pub use fault::{Failure, Fault};
-use login::{Connection, Login, Token};
 
-/// Whether a call may be repeated after an attempt whose outcome is unknown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Call {
-    /// Yes, a second time changes nothing more. These are reads, and also `lock` and `elect`, whose place in
-    /// the queue belongs to the lease.
-    Read,
-    /// No.
-    Write,
-}
-
-/// A cluster, known by its endpoints.
+/// The cluster that a command's options name.
 #[derive(Clone, Debug)]
 pub struct Cluster {
-    endpoints: Vec<String>,
+    client: quorate_client::Cluster,
     /// The endpoints as they were written, by URL.
     written: BTreeMap<String, String>,
-    dial_timeout: Duration,
-    command_timeout: Option<Duration>,
-    dialer: Dialer,
     /// The scheme for endpoints that are written without one.
     scheme: &'static str,
-    /// Who asks, if the options say so.
-    login: Option<Arc<Login>>,
-    /// How long a connection may be silent before a ping, and how long the answer to that may take.
-    keepalive: Option<(Duration, Duration)>,
-    /// Whether to wait for an answer without a time limit, unless the options set one.
-    waits: bool,
-    /// Whether each call is shown.
-    debug: bool,
 }
-
-/// etcd closes a connection that pings more often than every 5 s.
-const KEEPALIVE_AT_LEAST: Duration = Duration::from_secs(10);
-
-/// How long the answer to a ping may take, unless the options say otherwise.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(6);
-
-/// How long to wait for the answer to a read, as etcdctl does.
-const READ_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How long to wait for the answer to a write. A server gives up after 5 s and two election timeouts, and its
-/// answer then says more than a timeout here.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Cluster {
     /// The cluster that the options name.
     pub fn new(args: &ClientArgs) -> Result<Cluster, Failure> {
-        let found = args.others.discovered().map_err(Failure::usage)?;
-        let is_confined = found.is_some() && !args.others.insecure_discovery;
+        let others = &args.others;
+        let found = others.discovered().map_err(Failure::usage)?;
+        let is_confined = found.is_some() && !others.insecure_discovery;
         let servers = ServerArgs {
             endpoints: found.unwrap_or_else(|| args.servers.endpoints.clone()),
             ..args.servers.clone()
         };
-        let mut cluster = Cluster::with_servers(&servers, &args.tls, args.command_timeout)?;
-        if let Some(domain) = args.others.discovery_srv.as_ref().filter(|_| is_confined) {
-            let names = srv_names::required(&cluster.endpoints, domain);
-            cluster.dialer = cluster.dialer.with_server_names(names);
-        }
-        let silence = args.others.keepalive_time;
-        let asks = (!silence.is_zero()).then(|| silence.max(KEEPALIVE_AT_LEAST));
-        Ok(Cluster {
-            keepalive: asks.map(|silence| (silence, args.others.keepalive_timeout)),
-            debug: args.others.debug,
-            ..cluster
+        Cluster::build(&servers, &args.tls, |endpoints, mut options| {
+            if let Some(domain) = others.discovery_srv.as_ref().filter(|_| is_confined) {
+                let names = srv_names::required(endpoints, domain);
+                options.dialer = options.dialer.with_server_names(names);
+            }
+            Options {
+                request_timeout: args.command_timeout,
+                keepalive: (!others.keepalive_time.is_zero()).then(|| Keepalive {
+                    interval: others.keepalive_time.max(Keepalive::MIN_INTERVAL),
+                    timeout: others.keepalive_timeout,
+                }),
+                trace: others.debug.then_some(print_attempt as Trace),
+                ..options
+            }
         })
     }
 
@@ -114,53 +81,75 @@ impl Cluster {
     pub fn with_servers(
         servers: &ServerArgs,
         tls: &TlsArgs,
-        command_timeout: Option<Duration>,
+        request_timeout: Option<Duration>,
     ) -> Result<Cluster, Failure> {
-        let dialer = Dialer::new(tls)?;
-        let scheme = if dialer.is_for_tls() { "https" } else { "http" };
-        let written = endpoint_urls(&servers.endpoints, scheme)?;
-        Ok(Cluster {
-            endpoints: written.iter().map(|(url, _)| url.clone()).collect(),
-            written: written.into_iter().collect(),
-            dial_timeout: servers.dial_timeout,
-            command_timeout,
-            dialer,
-            scheme,
-            login: Login::new(&tls.login)?.map(Arc::new),
-            keepalive: Some((KEEPALIVE_AT_LEAST, KEEPALIVE_TIMEOUT)),
-            waits: false,
-            debug: false,
+        Cluster::build(servers, tls, |_, options| Options {
+            request_timeout,
+            ..options
         })
+    }
+
+    /// `adjust` receives the endpoints' URLs and the default options.
+    fn build(
+        servers: &ServerArgs,
+        tls: &TlsArgs,
+        adjust: impl FnOnce(&[String], Options) -> Options,
+    ) -> Result<Cluster, Failure> {
+        let (dialer, scheme) = dialer(tls)?;
+        let written = endpoint_urls(&servers.endpoints, scheme)?;
+        let endpoints: Vec<String> = written.iter().map(|(url, _)| url.clone()).collect();
+        let defaults = Options {
+            dialer,
+            login: login::from_args(&tls.login)?.map(Arc::new),
+            dial_timeout: servers.dial_timeout,
+            request_timeout: None,
+            keepalive: Some(Keepalive::default()),
+            trace: None,
+        };
+        let options = adjust(&endpoints, defaults);
+        Ok(Cluster {
+            client: quorate_client::Cluster::new(endpoints, options),
+            written: written.into_iter().collect(),
+            scheme,
+        })
+    }
+
+    /// The underlying client, for library crates.
+    pub fn client(&self) -> &quorate_client::Cluster {
+        &self.client
     }
 
     /// The same cluster, for a call whose answer may take as long as it likes.
     pub fn waiting(&self) -> Cluster {
         Cluster {
-            waits: true,
+            client: self.client.waiting(),
             ..self.clone()
         }
     }
 
     /// The same cluster, for a call that waits for other clients. etcdctl's time limit is not for those.
     pub fn waiting_for_others(&self, as_etcdctl: bool) -> Cluster {
+        if !as_etcdctl {
+            return self.waiting();
+        }
         Cluster {
-            command_timeout: self.command_timeout.filter(|_| !as_etcdctl),
-            ..self.waiting()
+            client: self.client.without_timeout(),
+            ..self.clone()
         }
     }
 
     /// The same cluster, reached at these endpoints only.
     pub fn at(&self, endpoints: &[String]) -> Cluster {
         Cluster {
-            endpoints: endpoints.to_vec(),
+            client: self.client.at(endpoints),
             written: BTreeMap::new(),
-            ..self.clone()
+            scheme: self.scheme,
         }
     }
 
     /// The endpoints' URLs.
     pub fn endpoints(&self) -> &[String] {
-        &self.endpoints
+        self.client.endpoints()
     }
 
     /// An endpoint as the options name it, which may be without a scheme.
@@ -172,94 +161,13 @@ impl Cluster {
     pub fn add_endpoints<'a>(&mut self, urls: impl IntoIterator<Item = &'a String>) {
         let scheme = self.scheme;
         for url in urls.into_iter().filter_map(|url| endpoint_url(url, scheme).ok()) {
-            if !self.endpoints.contains(&url) {
-                self.endpoints.push(url);
-            }
-        }
-    }
-
-    /// Connects to one endpoint, and signs in if the options name a user. `refused` is a token that the
-    /// server has refused.
-    pub async fn connect(&self, endpoint: &str, refused: Option<&Token>) -> Result<(Channel, Token), Fault> {
-        let found = self.dialer.to(endpoint);
-        let (url, dialer) = found.map_err(|error| Fault::NotSent(error.to_string()))?;
-        let mut server = Endpoint::from(url).connect_timeout(self.dial_timeout);
-        if let Some((silence, patience)) = self.keepalive {
-            server = server
-                .http2_keep_alive_interval(silence)
-                .keep_alive_timeout(patience);
-        }
-        // An earlier connection's refusal says nothing about this one.
-        self.dialer.take_refusal();
-        let channel = server
-            .connect_with_connector(dialer)
-            .await
-            .map_err(|error| Fault::NotSent(root_cause(&error)))?;
-        let token = self.sign_in(&channel, refused).await?;
-        Ok((channel, token))
-    }
-
-    async fn sign_in(&self, channel: &Channel, refused: Option<&Token>) -> Result<Token, Fault> {
-        let Some(login) = &self.login else {
-            return Ok(Token::default());
-        };
-        let limit = self.command_timeout.unwrap_or(READ_TIMEOUT);
-        let answer = tokio::time::timeout(limit, login.token(channel, refused)).await;
-        match answer.map_err(|_| Fault::NotSignedIn("no answer in time".to_owned()))? {
-            Ok(token) => Ok(token),
-            Err(status) => Err(match self.fault(status) {
-                Fault::Status(status) if status.code() == Code::Unavailable => {
-                    Fault::NotSignedIn(status.message().to_owned())
-                }
-                fault => fault,
-            }),
-        }
-    }
-
-    /// A token from the first endpoint that gives one, for the benchmark, which makes its calls itself.
-    /// `refused` is one that a server has refused.
-    pub async fn token(&self, refused: Option<&Token>) -> Result<Token, Failure> {
-        if self.login.is_none() {
-            return Ok(Token::default());
-        }
-        let mut tried = Tried::default();
-        for endpoint in &self.endpoints {
-            match self.connect(endpoint, refused).await {
-                Ok((_, token)) => return Ok(token),
-                Err(fault) => tried.add(endpoint, &fault, Call::Read)?,
-            }
-        }
-        Err(tried.failure("cannot sign in"))
-    }
-
-    /// Makes connections without gRPC on them.
-    pub fn dialer(&self) -> &Dialer {
-        &self.dialer
-    }
-
-    /// Turns the status of a failed call into a fault.
-    fn fault(&self, status: Status) -> Fault {
-        match self.dialer.take_refusal() {
-            Some(refusal) if refusal.in_doubt => Fault::Status(Box::new(Status::unavailable(refusal.why))),
-            // The handshake failed, so the server has not read the request.
-            Some(refusal) => Fault::NotSent(refusal.why),
-            // Only a status that this client made has a source: the connection broke before there was an
-            // answer.
-            None if status.source().is_some() => {
-                let why = format!("the connection broke: {}", root_cause(&status));
-                Fault::Status(Box::new(Status::unavailable(why)))
-            }
-            None => Fault::Status(Box::new(status)),
+            self.client.add_endpoint(url);
         }
     }
 
     /// How long to wait for an answer.
     pub fn timeout(&self, kind: Call) -> Duration {
-        self.command_timeout.unwrap_or(match kind {
-            _ if self.waits => Duration::MAX,
-            Call::Read => READ_TIMEOUT,
-            Call::Write => WRITE_TIMEOUT,
-        })
+        self.client.timeout(kind)
     }
 
     /// Makes a call at one endpoint, with a time limit.
@@ -272,42 +180,7 @@ impl Cluster {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let start = Instant::now();
-        let result = self.call_signed_in(endpoint, kind, call).await;
-        if self.debug {
-            let what = result
-                .as_ref()
-                .map_or_else(Fault::text, |_| "answered".to_owned());
-            crate::output::report(&format!("{endpoint}: {what} after {:.1?}", start.elapsed()));
-        }
-        result
-    }
-
-    /// Makes the call a second time if the server has refused an old token.
-    async fn call_signed_in<T, F>(
-        &self,
-        endpoint: &str,
-        kind: Call,
-        call: impl Fn(Connection) -> F,
-    ) -> Result<T, Fault>
-    where
-        F: Future<Output = Result<T, Status>>,
-    {
-        let (channel, mut token) = self.connect(endpoint, None).await?;
-        let mut renewed = self.login.is_none();
-        loop {
-            let connection = Connection::new(channel.clone(), token.clone());
-            let status = match tokio::time::timeout(self.timeout(kind), call(connection)).await {
-                Err(_) => return Err(Fault::NoAnswer),
-                Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(status)) => status,
-            };
-            if renewed || !login::is_refused_token(status.code(), status.message()) {
-                return Err(self.fault(status));
-            }
-            token = self.sign_in(&channel, Some(&token)).await?;
-            renewed = true;
-        }
+        self.client.call_at(endpoint, kind, call).await.map_err(Fault)
     }
 
     /// Makes a call at the first endpoint that can serve it.
@@ -315,34 +188,46 @@ impl Cluster {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let mut tried = Tried::default();
-        for endpoint in &self.endpoints {
-            match self.call_at(endpoint, kind, &call).await {
-                Ok(answer) => return Ok(answer),
-                Err(fault) => tried.add(endpoint, &fault, kind)?,
-            }
-        }
-        Err(tried.failure("no endpoint could serve this"))
+        Ok(self.client.call(kind, call).await?)
     }
 }
 
-/// The endpoints that failed so far, and why.
-#[derive(Default)]
-struct Tried(Vec<String>);
+/// Prints one attempt for `--debug`.
+fn print_attempt(endpoint: &str, fault: Option<&quorate_client::Fault>, elapsed: Duration) {
+    let outcome = fault.map_or_else(|| "succeeded".to_owned(), |fault| Fault(fault.clone()).text());
+    crate::output::report(&format!("{endpoint}: {outcome} after {elapsed:.1?}"));
+}
 
-impl Tried {
-    /// Fails if the call must not go to another endpoint.
-    fn add(&mut self, endpoint: &str, fault: &Fault, kind: Call) -> Result<(), Failure> {
-        if !fault.may_try_elsewhere(kind) {
-            return Err(fault.failure(kind, endpoint));
-        }
-        self.0.push(format!("{endpoint}: {}", fault.text()));
-        Ok(())
+/// A dialer with the certificates that the options name, and the scheme for endpoints that have none.
+fn dialer(args: &TlsArgs) -> Result<(Dialer, &'static str), Failure> {
+    let given = |file: &Option<PathBuf>| file.clone().filter(|file| !file.as_os_str().is_empty());
+    let identity = match (given(&args.cert), given(&args.key)) {
+        (None, None) => None,
+        (Some(cert), Some(key)) => Some((cert, key)),
+        _ => return Err(Failure::usage("--cert and --key must be given together")),
+    };
+    let authorities = given(&args.cacert);
+    let system = || (!args.insecure_skip_tls_verify).then(|| TlsOptions::SYSTEM_AUTHORITIES.into());
+    let names_files = authorities.is_some() || identity.is_some();
+    let asks_for_tls = args.insecure_skip_tls_verify || args.insecure_transport == Some(false);
+    let dialer = Dialer::new(TlsOptions {
+        client_identity: identity,
+        authorities: authorities.or_else(system),
+        any_server: args.insecure_skip_tls_verify,
+        ..TlsOptions::default()
+    });
+    if names_files {
+        let loaded = dialer.load_certificates();
+        loaded.map_err(|error| Failure::usage(error.to_string()))?;
     }
-
-    fn failure(self, what: &str) -> Failure {
-        Failure::unreachable(format!("{what}:\n  {}", self.0.join("\n  ")))
-    }
+    Ok((
+        dialer,
+        if names_files || asks_for_tls {
+            "https"
+        } else {
+            "http"
+        },
+    ))
 }
 
 /// The URLs of the given endpoints, each with the text that was given. Without any, those of etcdctl's
@@ -354,7 +239,7 @@ fn endpoint_urls(given: &[String], scheme: &str) -> Result<Vec<(String, String)>
         let local = "127.0.0.1:2379";
         // The user may have meant to set the variable. etcdctl does not warn.
         if let Some(name) = empty_variable(variable).filter(|_| !runs_as_etcdctl()) {
-            eprintln!("quorate: {name} is empty, so {local} is asked");
+            eprintln!("quorate: {name} is empty; using {local}");
         }
         endpoints.push(local.to_owned());
     }
@@ -376,7 +261,7 @@ fn named_endpoints(
     let named: Vec<String> = named.filter(|text| !text.is_empty()).collect();
     if named.is_empty() && !given.iter().all(String::is_empty) {
         return Err(Failure::usage(
-            "--endpoints, or the variable for it, names no server",
+            "--endpoints (or its environment variable) names no server",
         ));
     }
     Ok(named)
@@ -413,15 +298,6 @@ fn is_socket_scheme(scheme: &str) -> bool {
     ["unix", "unixs"]
         .iter()
         .any(|known| scheme.eq_ignore_ascii_case(known))
-}
-
-/// The first cause, which says more than "transport error".
-fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut at = error;
-    while let Some(source) = at.source() {
-        at = source;
-    }
-    at.to_string()
 }
 
 #[cfg(test)]

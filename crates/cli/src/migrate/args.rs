@@ -8,18 +8,24 @@ use crate::args::TlsArgs;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example:
-  quorate migrate --from 10.0.0.1:2379,10.0.0.2:2379 -- --name n1 --data-dir /var/lib/quorate \\
-    --initial-cluster n1=http://10.0.1.1:2380 --listen-peer-urls http://10.0.1.1:2380 \\
-    --listen-client-urls http://10.0.1.1:2379 --advertise-client-urls http://10.0.1.1:2379
+  quorate migrate --from 10.0.0.1:2379,10.0.0.2:2379 -- \\
+    --name n1 --data-dir /var/lib/quorate \\
+    --initial-cluster n1=http://10.0.1.1:2380 \\
+    --listen-peer-urls http://10.0.1.1:2380 \\
+    --listen-client-urls http://10.0.1.1:2379 \\
+    --advertise-client-urls http://10.0.1.1:2379
 
-Copies the cluster with its revisions, and follows it. Clients may use the new address from the beginning: they are \
-passed on to the old cluster. When the copy is ready, press Enter or send the signal USR1: the old cluster refuses \
-writes from then on, and this process goes on as 'quorate serve' with the flags after --, also when its terminal is closed.
+Copies the etcd cluster with its revisions and then replicates its changes. Clients can use the new \
+address immediately; until the switchover, their connections are forwarded to etcd.
 
-For several members run it for each, with the same --initial-cluster, and press Enter at one when all are ready. If \
-it ends before, run it again: nothing is lost.")]
+When the copy is ready, press Enter or send SIGUSR1 to switch over. etcd then rejects writes, and this \
+process continues as 'quorate serve' with the flags after --, even if its terminal is closed.
+
+For a multi-member cluster, run the command for each member with the same --initial-cluster, and trigger \
+the switchover on one of them once all are ready. If the command exits before the switchover, run it \
+again; no data is lost.")]
 pub struct MigrateArgs {
-    /// The members of the cluster of etcd, version 3.4 to 3.7
+    /// Client URLs of the source cluster (etcd 3.4 to 3.7)
     #[arg(long, value_name = "URL,...", value_delimiter = ',', required = true)]
     pub from: Vec<String>,
     /// Switch over as soon as the copy is complete
@@ -27,7 +33,7 @@ pub struct MigrateArgs {
     pub switch: bool,
     #[command(flatten)]
     pub tls: TlsArgs,
-    /// The new member's flags, as for 'quorate serve'
+    /// Flags of the new member, as for 'quorate serve'
     #[arg(last = true, value_name = "FLAG")]
     pub serve: Vec<String>,
 }

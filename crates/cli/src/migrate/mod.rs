@@ -18,13 +18,14 @@ use std::path::Path;
 use std::time::Instant;
 
 use quorate::Owner;
+use quorate_client::proxy::ClientForwarder;
 use quorate_server::backup::{Snapshot, Summary};
 use quorate_server::{Address, ServerConfig};
 use tokio::runtime::Runtime;
 
 use crate::client::Failure;
 use crate::flags::Program;
-use crate::gateway::ClientForwarder;
+use crate::gateway::without_scheme;
 use crate::serve::{self, Listening, Start};
 use crate::{notify, output, snapshot};
 use args::MigrateArgs;
@@ -58,9 +59,11 @@ pub fn run(args: &MigrateArgs) -> Result<(), Failure> {
     let config = founder.as_ref().map(|(config, _)| &**config);
     let old = problems.record(Old::new(args, config));
     let detour = config.zip(old.as_ref()).and_then(|(config, old)| {
-        let endpoints = old.members.iter().map(|member| &*member.endpoint);
+        let endpoints = old.members.iter().map(|member| without_scheme(&member.endpoint));
         let _entered = runtime.enter();
-        problems.record(ClientForwarder::new(&client_addresses(config), endpoints))
+        let max_files = quorate_server::raise_descriptor_limit();
+        let detour = ClientForwarder::new(&client_addresses(config), endpoints.collect(), max_files);
+        problems.record(detour.map_err(|error| Failure::refused(error.to_string())))
     });
     let source = old
         .as_ref()
@@ -191,7 +194,12 @@ impl Move<'_> {
             }
             State::Paused | State::Taken => return Err(taken(self.old)),
         }
-        self.detour.borrow_mut().pass_on()
+        self.forward()
+    }
+
+    fn forward(&self) -> Result<(), Failure> {
+        let started = self.detour.borrow_mut().pass_on();
+        started.map_err(|error| Failure::refused(format!("cannot forward clients: {error}")))
     }
 
     async fn fetch(&self, file: &Path) -> Result<Summary, Failure> {

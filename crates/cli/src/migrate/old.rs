@@ -30,7 +30,7 @@ use super::args::MigrateArgs;
 use super::say;
 use crate::args::ServerArgs;
 use crate::client::login::Connection;
-use crate::client::{Call, Cluster, Failure, Fault, keys, metrics};
+use crate::client::{Call, Cluster, Failure, Fault, keys};
 use crate::output;
 
 /// The alarm is raised for a member that does not exist. Its id begins with this, and ends with the mark of
@@ -204,7 +204,7 @@ impl Member {
             }
             Err(_) => {
                 self.limit.set((limit * 2).min(LONGEST_LIMIT));
-                Err(Fault::NoAnswer.failure(Call::Read, &self.endpoint))
+                Err(Fault(quorate_client::Fault::NoAnswer).failure(Call::Read, &self.endpoint))
             }
         }
     }
@@ -216,8 +216,8 @@ impl Member {
     {
         let cluster = self.cluster.waiting();
         let answer = cluster.call_at(&self.endpoint, Call::Read, call).await;
-        answer.map_err(|fault| match &fault {
-            Fault::Status(status) if FLEETING.contains(&status.code()) => {
+        answer.map_err(|fault| match &fault.0 {
+            quorate_client::Fault::Status(status) if FLEETING.contains(&status.code()) => {
                 Failure::unreachable(format!("{}: {}", self.endpoint, fault.text()))
             }
             _ => fault.failure(Call::Read, &self.endpoint),
@@ -269,7 +269,11 @@ impl Member {
             Ok(answer.and_then(|answer| answer.message_response))
         };
         let found = self.cluster.call_at(&self.endpoint, Call::Read, call).await;
-        let metric = metrics::metric(&self.cluster, &self.endpoint, "quorate_client_connections");
+        let metric = quorate_client::metric(
+            self.cluster.client().dialer(),
+            &self.endpoint,
+            "quorate_client_connections",
+        );
         matches!(found, Ok(Some(MessageResponse::FileDescriptorResponse(_)))) || metric.await.is_ok()
     }
 

@@ -100,7 +100,7 @@ impl Move<'_> {
                     return Ok(true);
                 }
                 State::Paused | State::Taken => return Err(taken(self.old)),
-                State::Serving => self.detour.borrow_mut().pass_on()?,
+                State::Serving => self.forward()?,
             }
             // Whether the copy has reached the revision that the old cluster had at the last look.
             let is_level = following.revision() >= std::mem::replace(&mut goal, seen.revision);

@@ -11,10 +11,10 @@ use quorate_proto::etcdserverpb::{
     RangeRequest, RangeResponse,
 };
 
-use super::kubernetes::Kubernetes;
-use super::link::{Connected, Link};
-use super::wire::{self, Duplex, Endpoint, Fault};
-use super::work::{Kind, Requests, Stamp, frame};
+use crate::kubernetes::Kubernetes;
+use crate::link::{Connected, Link};
+use crate::wire::{self, Duplex, Endpoint, Fault};
+use crate::work::{Kind, Requests, Stamp, frame};
 
 /// Leases outlive any measured stall, but do not stay long after an interrupted run.
 const TTL_SECONDS: i64 = 60;

@@ -11,13 +11,13 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use tokio::sync::{Notify, watch};
 
-use super::client::after_failure;
-use super::link::{Connected, Link};
-use super::scan::{Field, Fields, Malformed};
-use super::tally::Events;
-use super::wire::{Duplex, Fault};
-use super::work::{Random, Stamp, frame};
-use super::worker::Order;
+use crate::client::after_failure;
+use crate::link::{Connected, Link};
+use crate::scan::{Field, Fields, Malformed};
+use crate::tally::Events;
+use crate::wire::{Duplex, Fault};
+use crate::work::{Random, Stamp, frame};
+use crate::worker::Order;
 
 /// What the watchers of a thread have received.
 #[derive(Debug)]
@@ -69,7 +69,7 @@ impl Received {
         };
         tokio::time::timeout(timeout, open).await.map_err(|_| {
             let events = self.events.borrow();
-            let why = events.errors.keys().next().map_or("no answer", String::as_str);
+            let why = events.errors.keys().next().map_or("no response", String::as_str);
             format!("only {} of {watchers} watches are open: {why}", self.open.get())
         })
     }

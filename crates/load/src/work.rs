@@ -93,27 +93,8 @@ impl Kind {
         }
     }
 
-    /// The name in the report for people.
-    pub fn title(self) -> &'static str {
-        match self {
-            Kind::Put => "Put",
-            Kind::Range { limit: Some(_), .. } => "List",
-            Kind::Range {
-                serializable: false, ..
-            } => "Linearizable read",
-            Kind::Range {
-                serializable: true, ..
-            } => "Serializable read",
-            Kind::Txn => "Transaction",
-            Kind::Connect => "Connection",
-            Kind::Watched => "Put, seen by watchers",
-            Kind::Lease { .. } => "Lease",
-            Kind::Kubernetes { .. } => "Kubernetes",
-        }
-    }
-
     /// The gRPC method of an operation that is one call.
-    pub fn path(self) -> &'static str {
+    pub(crate) fn path(self) -> &'static str {
         match self {
             Kind::Put | Kind::Watched => "/etcdserverpb.KV/Put",
             Kind::Range { .. } | Kind::Connect => "/etcdserverpb.KV/Range",
@@ -128,7 +109,7 @@ impl Kind {
     }
 
     /// Whether an answer contains the requested key. An answer that cannot be decoded is an error.
-    pub fn found(self, answer: Bytes) -> Result<bool, prost::DecodeError> {
+    pub(crate) fn found(self, answer: Bytes) -> Result<bool, prost::DecodeError> {
         match self {
             Kind::Range { .. } => Ok(!RangeResponse::decode(answer)?.kvs.is_empty()),
             _ => Ok(true),

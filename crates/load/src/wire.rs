@@ -1,5 +1,5 @@
 //! gRPC on an HTTP/2 connection, without the layers of a general client. A load generator shares its machine
-//! with the server that it measures, so each microsecond used here is missing there. [`super::link`]
+//! with the server that it measures, so each microsecond used here is missing there. [`crate::link`]
 //! reconnects.
 
 use std::future::poll_fn;
@@ -11,9 +11,9 @@ use h2::{Reason, RecvStream, SendStream};
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, StatusCode, Uri, Version};
 use quorate::Stream;
+use quorate_client::Dialer;
 
-use super::scan::{Messages, joined};
-use crate::client::dial::Dialer;
+use crate::scan::{Messages, joined};
 
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -52,7 +52,7 @@ pub struct Endpoint {
 pub type Polled = Connection<Box<dyn Stream>, Bytes>;
 
 impl Endpoint {
-    /// The endpoint with this URL, as [`Cluster::endpoints`](crate::client::Cluster::endpoints) has it.
+    /// The endpoint with this URL, as [`Cluster::endpoints`](quorate_client::Cluster::endpoints) has it.
     pub fn new(url: &str, dialer: &Dialer) -> Endpoint {
         let (url, dialer) = dialer.to(url).expect("endpoints are checked URLs");
         Endpoint { url, dialer }

@@ -5,10 +5,9 @@ use std::rc::Rc;
 
 use http::request::Parts;
 use http::{HeaderValue, Request};
+use quorate_client::{Cluster, Error, Token, is_refused_token};
 
-use super::wire::Fault;
-use crate::client::login::{self, Token};
-use crate::client::{Cluster, Failure};
+use crate::wire::Fault;
 
 /// The token of the load's user, shared by the calls of a thread.
 #[derive(Debug)]
@@ -19,7 +18,7 @@ pub struct Access {
 
 impl Access {
     /// Signs in, if the load has a user.
-    pub async fn new(cluster: &Cluster) -> Result<Rc<Access>, Failure> {
+    pub async fn new(cluster: &Cluster) -> Result<Rc<Access>, Error> {
         let access = Access {
             cluster: cluster.clone(),
             current: RefCell::default(),
@@ -52,7 +51,7 @@ impl Access {
     }
 
     /// Replaces a token that a server has refused.
-    pub async fn renew(&self, refused: Option<&Token>) -> Result<(), Failure> {
+    pub async fn renew(&self, refused: Option<&Token>) -> Result<(), Error> {
         let token = self.cluster.token(refused).await?;
         let header = token.0.as_ref();
         let header = header.and_then(|token| HeaderValue::from_bytes(token.as_encoded_bytes()).ok());
@@ -63,5 +62,5 @@ impl Access {
 
 /// Whether a call failed for its token alone, so that it was not executed.
 pub fn is_refused(fault: &Fault) -> bool {
-    matches!(fault, Fault::Status { code, message } if login::is_refused_token((*code).into(), message))
+    matches!(fault, Fault::Status { code, message } if is_refused_token((*code).into(), message))
 }

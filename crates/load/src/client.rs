@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 
 use tokio::time::Sleep;
 
-use super::access::is_refused;
-use super::job::{Answer, Job, stamp};
-use super::link::{Connected, Link};
-use super::pace::Pace;
-use super::tally::{LastSuccess, Tally};
-use super::timer::Timer;
-use super::wire::Fault;
-use super::work::Random;
+use crate::access::is_refused;
+use crate::job::{Answer, Job, stamp};
+use crate::link::{Connected, Link};
+use crate::pace::Pace;
+use crate::tally::{LastSuccess, Tally};
+use crate::timer::Timer;
+use crate::wire::Fault;
+use crate::work::Random;
 
 /// The mean wait after a failure. Each wait is between half of this and one and a half, so that clients do
 /// not flood a cluster without a leader.

@@ -46,7 +46,7 @@ pub struct Events {
 
 impl Events {
     /// No events yet.
-    pub fn new() -> Events {
+    pub(crate) fn new() -> Events {
         Events {
             latency: histogram(),
             last: None,
@@ -55,7 +55,7 @@ impl Events {
     }
 
     /// Counts an event that arrived at `now`, `latency` after its put was sent.
-    pub fn note(&mut self, latency: Duration, now: Instant) {
+    pub(crate) fn note(&mut self, latency: Duration, now: Instant) {
         record(&mut self.latency, latency);
         self.last = Some(now);
     }
@@ -114,6 +114,12 @@ impl LastSuccess {
     }
 }
 
+impl Default for Tally {
+    fn default() -> Tally {
+        Tally::new()
+    }
+}
+
 impl Tally {
     /// No counts yet.
     pub fn new() -> Tally {
@@ -131,7 +137,7 @@ impl Tally {
     }
 
     /// Counts an operation that was due at `due` and succeeded at `end`, both counted from the start.
-    pub fn success(&mut self, due: Duration, end: Duration, last: &LastSuccess) {
+    pub(crate) fn success(&mut self, due: Duration, end: Duration, last: &LastSuccess) {
         record(&mut self.latency, end.saturating_sub(due));
         let gap = last.note(end);
         if gap.length > self.longest_gap.length {
@@ -141,18 +147,18 @@ impl Tally {
     }
 
     /// Adds the latency of one kind of operation. The caller also calls [`Tally::success`].
-    pub fn part(&mut self, name: &'static str, latency: Duration) {
+    pub(crate) fn part(&mut self, name: &'static str, latency: Duration) {
         record(self.parts.entry(name).or_insert_with(histogram), latency);
     }
 
     /// Counts an operation that was due at `due` and failed at `end`.
-    pub fn failure(&mut self, due: Duration, end: Duration, message: String) {
+    pub(crate) fn failure(&mut self, due: Duration, end: Duration, message: String) {
         *self.errors.entry(message).or_default() += 1;
         self.cover(due, end);
     }
 
     /// Adds failed attempts to connect.
-    pub fn refused(&mut self, dial_errors: BTreeMap<String, u64>) {
+    pub(crate) fn refused(&mut self, dial_errors: BTreeMap<String, u64>) {
         sum(&mut self.dial_errors, dial_errors);
     }
 
@@ -164,7 +170,7 @@ impl Tally {
     }
 
     /// Adds the counts of another thread.
-    pub fn add(&mut self, other: Tally) {
+    pub(crate) fn add(&mut self, other: Tally) {
         add(&mut self.latency, &other.latency);
         sum(&mut self.errors, other.errors);
         self.refused(other.dial_errors);

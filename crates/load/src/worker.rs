@@ -7,22 +7,23 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use quorate_client::Cluster;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinSet, LocalSet};
 
-use super::access::Access;
-use super::client::{Client, Limit, Run};
-use super::job::{Call, Connect, Job, Lease, LeaseHeads, List};
-use super::kubernetes::{self, Kubernetes};
-use super::link::Link;
-use super::pace::Pace;
-use super::tally::Tally;
-use super::timer::Timer;
-use super::watch::{Received, Watcher};
-use super::wire::Endpoint;
-use super::work::{KeySpace, Kind, Random, Requests, Values};
-use crate::client::{Cluster, Failure};
+use crate::Error;
+use crate::access::Access;
+use crate::client::{Client, Limit, Run};
+use crate::job::{Call, Connect, Job, Lease, LeaseHeads, List};
+use crate::kubernetes::{self, Kubernetes};
+use crate::link::Link;
+use crate::pace::Pace;
+use crate::tally::Tally;
+use crate::timer::Timer;
+use crate::watch::{Received, Watcher};
+use crate::wire::Endpoint;
+use crate::work::{KeySpace, Kind, Random, Requests, Values};
 
 /// The parts of a load.
 #[derive(Clone, Debug)]
@@ -89,7 +90,7 @@ pub struct Outcome {
 impl Workers {
     /// Starts the threads and waits until every connection is up. A connection goes to another endpoint if
     /// its own does not answer.
-    pub async fn start(load: &Load) -> Result<Workers, Failure> {
+    pub async fn start(load: &Load) -> Result<Workers, Error> {
         let (orders, ordered) = watch::channel(Order::Dial);
         let (report, reports) = mpsc::unbounded_channel();
         let mut workers = Workers {
@@ -102,15 +103,12 @@ impl Workers {
             let handle = std::thread::Builder::new()
                 .name(format!("bench-{thread}"))
                 .spawn(move || work(&load, thread, ordered, &report))
-                .map_err(|error| Failure::refused(format!("cannot start a thread: {error}")))?;
+                .map_err(Error::Spawn)?;
             workers.threads.push(handle);
         }
         drop(report);
         for _ in 0..load.threads {
-            workers
-                .next_report()
-                .await
-                .map_err(|why| Failure::unreachable(format!("no endpoint could be connected to: {why}")))?;
+            workers.next_report().await.map_err(Error::Connect)?;
         }
         Ok(workers)
     }
@@ -126,7 +124,7 @@ impl Workers {
         run_id: u64,
         mut show: impl FnMut(&Run),
         interrupt: impl Future<Output = ()>,
-    ) -> Result<Outcome, Failure> {
+    ) -> Result<Outcome, Error> {
         let cpu = cpu_time();
         let run = Arc::new(Run::new(pace, run_id));
         self.orders.send_replace(Order::Run(run.clone()));
@@ -139,7 +137,7 @@ impl Workers {
             tokio::select! {
                 report = self.reports.recv() => {
                     let report = report.unwrap_or_else(ended);
-                    tally.add(report.map_err(Failure::refused)?);
+                    tally.add(report.map_err(Error::Worker)?);
                     missing -= 1;
                 }
                 () = &mut interrupt, if !interrupted => {
@@ -159,12 +157,12 @@ impl Workers {
 
     /// Adds the events that the watchers receive: one for each watched write and watcher, or fewer if no more
     /// arrive.
-    pub async fn drain(&mut self, outcome: &mut Outcome) -> Result<(), Failure> {
+    pub async fn drain(&mut self, outcome: &mut Outcome) -> Result<(), Error> {
         let cpu = cpu_time();
         self.orders.send_replace(Order::Drain(outcome.tally.watched));
         for _ in 0..self.threads.len() {
             let report = self.next_report().await;
-            outcome.tally.add(report.map_err(Failure::refused)?);
+            outcome.tally.add(report.map_err(Error::Worker)?);
         }
         outcome.cpu += cpu_time().saturating_sub(cpu);
         Ok(())
@@ -182,7 +180,7 @@ impl Workers {
 
 /// The report for a thread that ended without one.
 fn ended() -> Report {
-    Err("a thread of the load ended".to_owned())
+    Err("a worker thread exited unexpectedly".to_owned())
 }
 
 /// Processor time of this program so far.
@@ -265,7 +263,7 @@ impl ThreadLoad {
     ) -> Result<ThreadLoad, String> {
         let access = Access::new(&load.cluster)
             .await
-            .map_err(|failure| failure.message)?;
+            .map_err(|error| error.to_string())?;
         let links = links(load, thread, &access);
         for link in &links {
             link.wait().await.map_err(|fault| fault.to_string())?;

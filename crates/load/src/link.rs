@@ -13,8 +13,8 @@ use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tonic::Code;
 
-use super::access::Access;
-use super::wire::{Endpoint, Fault};
+use crate::access::Access;
+use crate::wire::{Endpoint, Fault};
 
 /// The pause after all endpoints were dialled without success.
 const PAUSE: Duration = Duration::from_millis(10);

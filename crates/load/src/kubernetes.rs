@@ -10,13 +10,12 @@ use http::request::Parts;
 use prost::Message;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, RangeRequest};
 
-use super::args::{KubernetesArgs, LoadArgs};
-use super::job::{Answer, unreadable};
-use super::link::{Connected, Link};
-use super::pace::Pace;
-use super::wire::{self, Endpoint, Fault};
-use super::work::{KeySpace, Kind, Random, Stamp, Values, compare_and_delete, compare_and_put, frame};
-use crate::client::{Failure, keys};
+use crate::job::{Answer, unreadable};
+use crate::link::{Connected, Link};
+use crate::pace::Pace;
+use crate::wire::{self, Endpoint, Fault};
+use crate::work::{KeySpace, Kind, Random, Stamp, Values, compare_and_delete, compare_and_put, frame};
+use crate::{Error, Load, Observer, measure};
 
 /// Each API server watches these prefixes. Kubernetes uses others, so its objects stay as they are.
 const RESOURCES: [Resource; 4] = [
@@ -64,12 +63,17 @@ impl Resource {
 
     /// The first key that an object may have, and the end of the range.
     fn range(self) -> (Bytes, Bytes) {
-        let end = keys::prefix_end(self.prefix.as_bytes());
+        // Each prefix ends with a slash, and `0` is the next byte.
+        let end = [self.prefix.trim_end_matches('/'), "0"].concat();
         (self.prefix.into(), end.into())
     }
 }
 
-const DIGITS: usize = 12;
+/// Digits in the key of an object.
+pub const DIGITS: usize = 12;
+
+/// Bytes of a pod, which is the [`Load::value_size`] of this load.
+pub const POD_SIZE: usize = Resource::PODS.size;
 
 /// Objects in a page of a list.
 const PAGE: i64 = 500;
@@ -107,62 +111,52 @@ fn steps_per_hour() -> u64 {
     PER_HOUR.iter().map(|(_, times)| times).sum()
 }
 
-impl KubernetesArgs {
-    /// These options in the form that the other loads have.
-    pub fn load(&self) -> LoadArgs {
-        let rate = u64::from(self.nodes) * steps_per_hour() / 3600;
-        LoadArgs {
-            key_size: DIGITS as u32,
-            value_size: Resource::PODS.size as u32,
-            key_space: u64::from(self.nodes),
-            sequential: false,
-            total: None,
-            duration: Some(self.duration),
-            rate: Some(rate.max(1)),
-            warm_up: 0,
-            generator: self.generator.clone(),
-        }
-    }
+/// Operations per second in a cluster of so many nodes.
+pub fn rate(nodes: u32) -> u64 {
+    (u64::from(nodes) * steps_per_hour() / 3600).max(1)
+}
 
-    /// Writes the objects that are there before the load begins.
-    pub async fn fill(&self) -> Result<(), Failure> {
-        let nodes = u64::from(self.nodes);
-        let args = self.load();
-        for (resource, objects) in [
-            (Resource::LEASES, nodes),
-            (Resource::NODES, nodes),
-            (Resource::PODS, nodes * u64::from(self.pods_per_node)),
-        ] {
-            if objects == 0 {
-                continue;
-            }
-            let load = super::worker::Load {
-                keys: resource.keys(objects),
-                value_size: resource.size,
-                ..super::plan(Kind::Put, 0, &args)?
-            };
-            let outcome = super::measure(&load, 0, Pace::unpaced(objects)).await?;
-            super::verdict(&load, &outcome)?;
-            if outcome.interrupted || outcome.tally.failed() > 0 {
-                let failed = outcome.tally.errors.keys().next();
-                let why = failed.map_or("interrupted", String::as_str);
-                return Err(Failure::refused(format!(
-                    "not all objects could be written: {why}"
-                )));
-            }
+/// Writes the objects that exist before the load begins, with the clients and connections of `load`.
+pub async fn fill(
+    load: &Load,
+    nodes: u32,
+    pods_per_node: u32,
+    observer: &impl Observer,
+) -> Result<(), Error> {
+    let nodes = u64::from(nodes);
+    for (resource, objects) in [
+        (Resource::LEASES, nodes),
+        (Resource::NODES, nodes),
+        (Resource::PODS, nodes * u64::from(pods_per_node)),
+    ] {
+        if objects == 0 {
+            continue;
         }
-        Ok(())
+        let load = Load {
+            kind: Kind::Put,
+            keys: resource.keys(objects),
+            value_size: resource.size,
+            watchers: 0,
+            ..load.clone()
+        };
+        let outcome = measure(&load, 0, Pace::unpaced(objects), observer).await?;
+        outcome.verify(&load)?;
+        if outcome.interrupted || outcome.tally.failed() > 0 {
+            let failed = outcome.tally.errors.into_keys().next();
+            return Err(Error::Fill(failed.unwrap_or_else(|| "interrupted".to_owned())));
+        }
     }
+    Ok(())
 }
 
 /// The ranges that each API server watches.
-pub fn watched() -> Vec<(Bytes, Bytes)> {
+pub(crate) fn watched() -> Vec<(Bytes, Bytes)> {
     RESOURCES.map(Resource::range).to_vec()
 }
 
 /// The HTTP heads of the calls for one endpoint.
 #[derive(Debug)]
-pub struct Heads {
+pub(crate) struct Heads {
     txn: Parts,
     range: Parts,
     grant: Parts,
@@ -183,7 +177,7 @@ impl Heads {
 
 /// One client's share of the load.
 #[derive(Debug)]
-pub struct Kubernetes {
+pub(crate) struct Kubernetes {
     heads: Rc<[Heads]>,
     nodes: u64,
     values: Rc<Values>,

@@ -8,17 +8,14 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::{Context, Poll};
 
+use http::Uri;
+use http::uri::InvalidUri;
 use hyper_util::rt::TokioIo;
 use quorate::Stream;
 use quorate::tls::{Tls, TlsError, TlsOptions, explain};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tonic::codegen::Service;
-use tonic::codegen::http::Uri;
-use tonic::codegen::http::uri::InvalidUri;
-
-use super::Failure;
-use crate::args::TlsArgs;
 
 /// Connects to the host of a URL. Reads the system's authorities for the first connection that needs them.
 #[derive(Clone, Debug)]
@@ -26,7 +23,6 @@ pub struct Dialer {
     /// Connects to this socket in the file system, whatever the URL's host.
     socket: Option<PathBuf>,
     options: TlsOptions,
-    is_for_tls: bool,
     /// Hosts whose certificate must be valid for another name than their own.
     server_names: Arc<BTreeMap<String, String>>,
     tls: Arc<OnceLock<Arc<Tls>>>,
@@ -35,7 +31,7 @@ pub struct Dialer {
 
 /// Why a server has refused this client, or does not speak its protocol. The HTTP library drops the reason.
 #[derive(Clone, Debug)]
-pub struct Refusal {
+pub(crate) struct Refusal {
     /// One sentence.
     pub why: String,
     /// Whether the server may have read the request nevertheless.
@@ -43,37 +39,20 @@ pub struct Refusal {
 }
 
 impl Dialer {
-    /// A dialer with the certificates that the options name.
-    pub fn new(args: &TlsArgs) -> Result<Dialer, Failure> {
-        let given = |file: &Option<PathBuf>| file.clone().filter(|file| !file.as_os_str().is_empty());
-        let identity = match (given(&args.cert), given(&args.key)) {
-            (None, None) => None,
-            (Some(cert), Some(key)) => Some((cert, key)),
-            _ => return Err(Failure::usage("--cert and --key are only of use together")),
-        };
-        let authorities = given(&args.cacert);
-        let system = || (!args.insecure_skip_tls_verify).then(|| TlsOptions::SYSTEM_AUTHORITIES.into());
-        let names_files = authorities.is_some() || identity.is_some();
-        let asks_for_tls = args.insecure_skip_tls_verify || args.insecure_transport == Some(false);
-        let is_for_tls = names_files || asks_for_tls;
-        let options = TlsOptions {
-            client_identity: identity,
-            authorities: authorities.or_else(system),
-            any_server: args.insecure_skip_tls_verify,
-            ..TlsOptions::default()
-        };
-        let dialer = Dialer {
+    /// A dialer that uses these options for `https://` and `unixs://`.
+    pub fn new(options: TlsOptions) -> Dialer {
+        Dialer {
             socket: None,
             options,
-            is_for_tls,
             server_names: Arc::default(),
             tls: Arc::default(),
             refusal: Arc::default(),
-        };
-        if names_files {
-            dialer.tls().map_err(|error| Failure::usage(error.to_string()))?;
         }
-        Ok(dialer)
+    }
+
+    /// Reads the certificate files now, instead of at the first TLS connection.
+    pub fn load_certificates(&self) -> Result<(), TlsError> {
+        self.tls().map(drop)
     }
 
     /// Verifies the certificate of each of these hosts against the given name instead of the host's own.
@@ -99,11 +78,6 @@ impl Dialer {
         Ok((url.parse()?, dialer))
     }
 
-    /// Whether the options ask for TLS, so that endpoints without a scheme use it.
-    pub fn is_for_tls(&self) -> bool {
-        self.is_for_tls
-    }
-
     /// Why a server has refused this client last, if one has.
     pub fn refusal(&self) -> Option<String> {
         self.refusal
@@ -114,7 +88,7 @@ impl Dialer {
     }
 
     /// Why a server has refused this client last, if one has. Forgets the reason.
-    pub fn take_refusal(&self) -> Option<Refusal> {
+    pub(crate) fn take_refusal(&self) -> Option<Refusal> {
         self.refusal.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
@@ -222,15 +196,16 @@ impl<T> Observed<T> {
 
 /// The error for a server that does not speak the API.
 const NO_API: &str =
-    "what answers there is no etcd API: clients need a port of --listen-client-urls, not the peer port";
+    "the server does not speak the etcd API: use a port from --listen-client-urls, not the peer port";
 
 /// The error for a server that hangs up on plain HTTP, most often because it wants TLS. A peer port may also
 /// hang up before its answer has arrived.
-const WANTS_TLS: &str = "the server hangs up on plain HTTP: if it uses TLS, it needs https:// or --cacert; and clients need \
-                         a port of --listen-client-urls, not the peer port";
+const WANTS_TLS: &str = "the server closed the unencrypted connection: if it requires TLS, use https:// or --cacert; also check \
+                         that this is a port from --listen-client-urls, not the peer port";
 
 /// The error for a server that hangs up on TLS, most often because it has none.
-const WANTS_NO_TLS: &str = "the server hangs up on TLS: if it has none, it needs http://";
+const WANTS_NO_TLS: &str =
+    "the server closed the connection during the TLS handshake: a port without TLS needs http://";
 
 /// Why a server that begins with these bytes has not read any request, if that is so. A server of HTTP/2
 /// begins with a SETTINGS frame.

@@ -1,0 +1,248 @@
+//! A TCP proxy that forwards client connections to the members of a cluster in turn, byte by byte. It is behind
+//! `etcd gateway`, and serves a new member's clients during a migration.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::{Semaphore, oneshot};
+
+/// How long an endpoint may take to accept a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The pause when the machine has no descriptors or memory left for a connection, so that accepting does not
+/// spin.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// So many clients may wait at a socket when all reconnect at once.
+const BACKLOG: u32 = 4096;
+
+/// How long a member that cannot be reached comes after the others.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// Open files that are not for clients.
+const RESERVED_FILES: u64 = 32;
+
+/// Open files of a client: its connection, the one to a member, and one while the member's name is looked up.
+const FILES_OF_A_CLIENT: u64 = 3;
+
+/// An address could not be bound.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot listen on {address}: {error}")]
+pub struct ListenError {
+    address: SocketAddr,
+    error: io::Error,
+}
+
+/// Passes the clients of some addresses on, on a thread of its own.
+pub struct ClientForwarder {
+    listeners: Vec<Arc<std::net::TcpListener>>,
+    proxy: Arc<Proxy>,
+    /// What ends the thread, if it runs.
+    running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+}
+
+impl ClientForwarder {
+    /// Listens there. This needs a runtime. Clients wait at the sockets until they are passed on.
+    /// `members` and `max_files` are as for [`Proxy::new`].
+    pub fn new(
+        addresses: &[SocketAddr],
+        members: Vec<String>,
+        max_files: Option<u64>,
+    ) -> Result<ClientForwarder, ListenError> {
+        let listen = |&address: &SocketAddr| {
+            let listener = listen(address).map(Arc::new);
+            listener.map_err(|error| ListenError { address, error })
+        };
+        Ok(ClientForwarder {
+            listeners: addresses.iter().map(listen).collect::<Result<_, _>>()?,
+            proxy: Arc::new(Proxy::new(members, RETRY_DELAY, max_files)),
+            running: None,
+        })
+    }
+
+    /// The sockets, for who accepts clients after this.
+    pub fn listeners(&self) -> Vec<Arc<std::net::TcpListener>> {
+        self.listeners.clone()
+    }
+
+    /// Passes clients on from now on.
+    pub fn pass_on(&mut self) -> io::Result<()> {
+        if self.running.is_none() {
+            self.running = Some(self.start()?);
+        }
+        Ok(())
+    }
+
+    fn start(&self) -> io::Result<(oneshot::Sender<()>, JoinHandle<()>)> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        for listener in &self.listeners {
+            let _entered = runtime.enter();
+            let listener = TcpListener::from_std(listener.try_clone()?)?;
+            runtime.spawn(self.proxy.clone().serve(listener));
+        }
+        let (stop, stopped) = oneshot::channel::<()>();
+        // The end of the runtime closes all connections.
+        let thread = std::thread::spawn(move || drop(runtime.block_on(stopped)));
+        Ok((stop, thread))
+    }
+
+    /// Closes the connections of all clients.
+    pub fn stop(&mut self) {
+        if let Some((stop, thread)) = self.running.take() {
+            drop(stop);
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Drop for ClientForwarder {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+fn listen(at: SocketAddr) -> io::Result<std::net::TcpListener> {
+    let socket = if at.is_ipv4() {
+        TcpSocket::new_v4()?
+    } else {
+        TcpSocket::new_v6()?
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(at)?;
+    socket.listen(BACKLOG)?.into_std()
+}
+
+/// How many clients may be connected. One more would make a member look unreachable.
+fn max_clients(max_files: Option<u64>) -> usize {
+    max_files.map_or(Semaphore::MAX_PERMITS, |files| {
+        let clients = files.saturating_sub(RESERVED_FILES) / FILES_OF_A_CLIENT;
+        usize::try_from(clients).map_or(Semaphore::MAX_PERMITS, |most| {
+            most.clamp(1, Semaphore::MAX_PERMITS)
+        })
+    })
+}
+
+/// The members, and which of them could not be reached lately.
+#[derive(Debug)]
+pub struct Proxy {
+    addresses: Vec<String>,
+    retry_delay: Duration,
+    max_clients: usize,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    /// Where the next client begins.
+    next: usize,
+    failed: Vec<Option<Instant>>,
+}
+
+impl Proxy {
+    /// A proxy to members at these `host:port` addresses, of which there must be at least one. An unreachable
+    /// member is tried last for `retry_delay`. `max_files` is the process's limit on open files.
+    pub fn new(addresses: Vec<String>, retry_delay: Duration, max_files: Option<u64>) -> Proxy {
+        let state = State {
+            next: 0,
+            failed: vec![None; addresses.len()],
+        };
+        Proxy {
+            addresses,
+            retry_delay,
+            max_clients: max_clients(max_files),
+            state: Mutex::new(state),
+        }
+    }
+
+    /// Forwards the listener's clients for as long as it is polled.
+    pub async fn serve(self: Arc<Self>, listener: TcpListener) -> Infallible {
+        let slots = Arc::new(Semaphore::new(self.max_clients));
+        loop {
+            // Clients beyond the limit wait in the listener's queue until others leave.
+            let slot = slots.clone().acquire_owned().await.expect("it is never closed");
+            let mut client = match listener.accept().await {
+                Ok((client, _)) => client,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a client connection");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    continue;
+                }
+            };
+            let proxy = self.clone();
+            tokio::spawn(async move {
+                if let Some(mut member) = proxy.connect().await {
+                    // These fail only if a connection is gone.
+                    let _ = (client.set_nodelay(true), member.set_nodelay(true));
+                    let _ = copy_bidirectional(&mut client, &mut member).await;
+                }
+                drop(slot);
+            });
+        }
+    }
+
+    /// The members in the order in which to try them: in turn, and those that failed lately at the end.
+    fn order(&self, now: Instant) -> Vec<usize> {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = self.addresses.len();
+        let mut order: Vec<usize> = (0..count).map(|at| (state.next + at) % count).collect();
+        state.next = (state.next + 1) % count;
+        order.sort_by_key(|at| state.failed[*at].is_some_and(|failed| now < failed + self.retry_delay));
+        order
+    }
+
+    fn note(&self, at: usize, failed: Option<Instant>) {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).failed[at] = failed;
+    }
+
+    /// A connection to a member; `None` if there is none.
+    async fn connect(&self) -> Option<TcpStream> {
+        for at in self.order(Instant::now()) {
+            let address = &self.addresses[at];
+            let error = match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+                Ok(Ok(stream)) => {
+                    self.note(at, None);
+                    return Some(stream);
+                }
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "connection timed out".to_owned(),
+            };
+            tracing::warn!(address, error, "cannot reach a member");
+            self.note(at, Some(Instant::now()));
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_go_to_the_members_in_turn_and_last_to_those_that_failed() {
+        let addresses = ["a:1", "b:1", "c:1"].map(str::to_owned);
+        let members = Proxy::new(addresses.to_vec(), Duration::from_secs(60), None);
+        let now = Instant::now();
+        assert_eq!(
+            (members.order(now), members.order(now)),
+            (vec![0, 1, 2], vec![1, 2, 0])
+        );
+        members.note(0, Some(now));
+        assert_eq!(
+            (members.order(now), members.order(now)),
+            (vec![2, 1, 0], vec![1, 2, 0])
+        );
+        let later = now + Duration::from_secs(60);
+        assert_eq!(
+            (members.order(later), members.order(later)),
+            (vec![1, 2, 0], vec![2, 0, 1])
+        );
+    }
+}
