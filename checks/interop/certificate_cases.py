@@ -165,7 +165,7 @@ class Generator:
         """What a CA's own certificate allows."""
         ca, expired = self.authority(CA), self.authority(CA, expired=True)
         leaf = self.issue(ca, NAMES)
-        self.case("unknown CA", [leaf], [self.issue(None, CA, subject="other")], "signed by no authority")
+        self.case("unknown CA", [leaf], [self.issue(None, CA, subject="other")], "signed by an unknown authority")
         self.case("expired CA", [leaf], [expired], "CA whose certificate has expired")
         self.case("expired CA beside its renewal", [leaf], [expired, ca])
         self.case("trusted leaf without its CA", [leaf], [leaf])
@@ -173,9 +173,9 @@ class Generator:
         self.case("CA without basic constraints", [leaf], [self.authority(NAMES)], "not a CA")
         mail = "extendedKeyUsage=emailProtection"
         self.case("CA for another purpose", [leaf], [self.authority(CA, mail)], "excludes this use")
-        self.case("leaf for another purpose", [self.issue(ca, NAMES, mail)], [ca], "not meant for this")
+        self.case("leaf for another purpose", [self.issue(ca, NAMES, mail)], [ca], "wrong extended key usage")
         pinned = self.issue(None, NAMES, CA, mail)
-        self.case("self-signed for another purpose", [pinned], [pinned], "not meant for this")
+        self.case("self-signed for another purpose", [pinned], [pinned], "wrong extended key usage")
 
         policies = "certificatePolicies=critical,1.2.3.4"
         any_usage = "extendedKeyUsage=anyExtendedKeyUsage"

@@ -173,7 +173,7 @@ def snapshots(stage):
                 stage.pause(0.1, 0.6)
                 cut_power([victim], disks)
                 victim.start()
-            wait_for(f"{victim.name} to restore a snapshot", lambda: "the snapshot is restored" in victim.log_text())
+            wait_for(f"{victim.name} to restore a snapshot", lambda: "restored the snapshot" in victim.log_text())
 
 
 def start(members):

@@ -26,15 +26,44 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("quorate-testkit", &["quorate-base", "quorate-raft", "quorate-kv"]),
     ("quorate-compare", &["quorate-proto", "quorate-testkit"]),
     (
-        "quorate-server",
+        "quorate-replica",
+        &["quorate-base", "quorate", "quorate-kv", "quorate-proto"],
+    ),
+    (
+        "quorate-backup",
         &[
             "quorate-base",
             "quorate",
             "quorate-archive",
+            "quorate-client",
             "quorate-kv",
             "quorate-proto",
+            "quorate-replica",
         ],
     ),
+    (
+        "quorate-etcd",
+        &[
+            "quorate",
+            "quorate-backup",
+            "quorate-kv",
+            "quorate-proto",
+            "quorate-replica",
+        ],
+    ),
+    (
+        "quorate-server",
+        &[
+            "quorate-base",
+            "quorate",
+            "quorate-backup",
+            "quorate-etcd",
+            "quorate-kv",
+            "quorate-replica",
+        ],
+    ),
+    ("quorate-client", &["quorate", "quorate-proto"]),
+    ("quorate-load", &["quorate", "quorate-client", "quorate-proto"]),
     (
         "quorate-sim",
         &[
@@ -61,6 +90,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate",
             "quorate-kv",
             "quorate-proto",
+            "quorate-backup",
+            "quorate-client",
+            "quorate-load",
             "quorate-server",
         ],
     ),
@@ -141,29 +173,56 @@ fn crates_depend_only_on_allowed_crates() {
     }
 }
 
+/// The dependencies and features of one package, built alone. Cargo unifies features over everything that it
+/// builds together, so the workspace would show more than `cargo install` builds.
+fn tree(package: &str) -> String {
+    let output = Command::new(env!("CARGO"))
+        .args([
+            "tree",
+            "--offline",
+            "--edges=normal,features",
+            "--package",
+            package,
+        ])
+        .current_dir(root())
+        .output()
+        .expect("cargo tree runs");
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+#[test]
+fn the_replica_knows_no_protocol_and_the_libraries_no_command_line() {
+    let uses = |package, dependency| tree(package).contains(&format!(" {dependency} v"));
+    for protocol in ["tonic", "hyper", "axum", "http"] {
+        assert!(uses("quorate-server", protocol));
+        assert!(!uses("quorate-replica", protocol), "{protocol}");
+    }
+    assert!(uses("quorate-cli", "clap"));
+    for library in ["quorate-server", "quorate-load"] {
+        assert!(!uses(library, "clap"), "{library}");
+    }
+}
+
+#[test]
+fn front_ends_do_not_bypass_authorization() {
+    let mut files = Vec::new();
+    rust_files(&root().join("crates/etcd/src"), &mut files);
+    assert!(!files.is_empty());
+    for file in files {
+        let text = std::fs::read_to_string(&file).expect("a source file");
+        for bypass in [".node()", "_unchecked(", "mark_history"] {
+            assert!(!text.contains(bypass), "{} calls {bypass}", file.display());
+        }
+    }
+}
+
 #[test]
 fn shipped_programs_count_no_marks() {
-    // Cargo unifies features over everything that it builds together. So this looks at the program alone, as
-    // `cargo install` builds it.
-    let tree = |package: &str| {
-        let output = Command::new(env!("CARGO"))
-            .args([
-                "tree",
-                "--offline",
-                "--edges=normal,features",
-                "--package",
-                package,
-            ])
-            .current_dir(root())
-            .output()
-            .expect("cargo tree runs");
-        assert!(
-            output.status.success(),
-            "{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
-        String::from_utf8_lossy(&output.stdout).into_owned()
-    };
     let counting = "quorate-marks feature \"count\"";
     for package in ["quorate-cli", "quorate"] {
         let tree = tree(package);

@@ -104,7 +104,7 @@ fn prune_deletes_only_the_named_timeline_and_only_when_told() {
     ends(
         &prune(&["bb", "--yes"]),
         1,
-        &["there is no backup 00000000000000bb"],
+        &["backup 00000000000000bb not found"],
     );
     assert!(folder.exists());
     ends(&prune(&[TIMELINE, "--yes"]), 0, &[]);

@@ -49,7 +49,11 @@ async fn a_member_whose_data_was_wiped_does_not_come_back_under_its_id() {
     fs::remove_dir_all(&cluster.servers[1].data_dir).expect("wiped");
     assert_refused(
         cluster.servers[1].flags(),
-        &["another data directory", "remove the member", "add it as a new"],
+        &[
+            "a different data directory",
+            "remove the member",
+            "add it as a new",
+        ],
     )
     .await;
 
@@ -59,7 +63,7 @@ async fn a_member_whose_data_was_wiped_does_not_come_back_under_its_id() {
     flags.push("--initial-cluster-state=existing".into());
     let (code, text) = run_to_end(&flags).await;
     assert!(
-        code == 1 && text.contains("votes in this cluster already"),
+        code == 1 && text.contains("is already a voter in this cluster"),
         "{code}: {text}"
     );
     put(&cluster, "after").await;
@@ -81,7 +85,7 @@ async fn a_member_restored_from_an_old_backup_is_refused() {
     copy(&backup, &cluster.servers[1].data_dir);
     assert_refused(
         cluster.servers[1].flags(),
-        &["older than what was seen", "remove the member"],
+        &["older than when it was last seen", "remove the member"],
     )
     .await;
     put(&cluster, "after").await;

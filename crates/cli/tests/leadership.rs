@@ -42,7 +42,7 @@ async fn lease_reads_are_on_everywhere_or_nowhere() {
     cluster.servers[2].start();
     wait_for("the refusal of the member without them", async || {
         let logs = [cluster.servers[0].log_text(), cluster.servers[2].log_text()].concat();
-        logs.contains("lease reads must be on with the same election timeout")
+        logs.contains("lease reads must be enabled with the same election timeout")
             .then_some(())
     })
     .await;

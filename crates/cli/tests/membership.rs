@@ -298,7 +298,7 @@ async fn a_member_joins_with_a_name_of_its_own_and_restarts_with_old_flags() {
 #[tokio::test]
 async fn joining_fails_if_no_member_answers() {
     let cluster = Cluster::new("join-alone", 3, &[]);
-    let nobody = "no member of the cluster answers";
+    let nobody = "no member of the cluster responded";
     refuses(cluster.newcomer("n4").flags(), 1, &[nobody]).await;
 }
 

@@ -168,7 +168,7 @@ fn all_problems_of_an_import_are_reported_at_once() {
     let output = quorate(&[&sources[..], &member].concat(), None);
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{said}");
-    for problem in ["no database of etcd", "No such file", "stranger", "is not empty"] {
+    for problem in ["not an etcd database", "No such file", "stranger", "is not empty"] {
         assert!(said.contains(problem), "{problem}: {said}");
     }
 }

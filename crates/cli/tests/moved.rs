@@ -136,7 +136,12 @@ async fn a_founder_that_waits_for_the_others_still_needs_their_list() {
         .into_iter()
         .filter(|flag| !flag.starts_with("--initial-cluster="))
         .collect();
-    refuses(&without, 1, &["another list of members", "start it with that"]).await;
+    refuses(
+        &without,
+        1,
+        &["a different initial member list", "start it with that"],
+    )
+    .await;
     server.add_flag("--initial-cluster=what");
     refuses(server.flags(), 2, &["--initial-cluster", "what"]).await;
 }
@@ -161,7 +166,7 @@ async fn founders_with_a_corrected_list_begin_with_empty_directories() {
     refuses(
         first.flags(),
         1,
-        &["another list of members", "empty the data directories"],
+        &["a different initial member list", "empty the data directories"],
     )
     .await;
     std::fs::remove_dir_all(&first.data_dir).expect("the directory goes");

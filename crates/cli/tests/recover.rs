@@ -64,8 +64,8 @@ async fn one_survivor_of_three_becomes_a_cluster_that_grows_again() {
         &old_cluster,
         "n1",
         "n2",
-        "lost for good",
-        "known to be committed up to",
+        "lost permanently",
+        "is committed up to at least",
     ] {
         assert!(said.contains(part), "{part:?} in {said}");
     }
@@ -116,5 +116,5 @@ async fn there_is_nothing_to_recover_in_an_empty_directory() {
         &["recover", "--data-dir", "/no/such/place", "--dry-run"],
         None,
     ));
-    assert!(code == Some(1) && said.contains("no member's data"), "{said}");
+    assert!(code == Some(1) && said.contains("no member data"), "{said}");
 }

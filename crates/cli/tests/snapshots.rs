@@ -122,7 +122,7 @@ async fn a_checksum_is_skipped_when_asked_and_not_in_silence() {
     let mut bytes = fs::read(&file).expect("a snapshot");
     *bytes.last_mut().expect("a checksum") ^= 1;
     fs::write(&file, &bytes).expect("written");
-    assert!(said().contains("the checksum is wrong"));
+    assert!(said().contains("checksum mismatch"));
     let output = quorate(&["snapshot", "status", name], None);
     assert_eq!(output.status.code(), Some(1));
 
@@ -155,9 +155,9 @@ fn a_snapshot_that_cannot_be_used_is_refused_and_nothing_is_made() {
     let (file, data_dir) = (file.to_str().expect("text"), data.to_str().expect("text"));
     let restore = ["snapshot", "restore", file, "--data-dir", data_dir];
     for (args, code, why) in [
-        (&restore[..], 1, "this is no database of etcd"),
+        (&restore[..], 1, "not an etcd database"),
         (&["snapshot", "status", "absent.db"], 1, "No such file"),
-        (&["snapshot", "verify", file], 1, "this is no database of etcd"),
+        (&["snapshot", "verify", file], 1, "not an etcd database"),
         (
             &[&restore[..], &["--bump-revision", "5"]].concat(),
             2,

@@ -207,7 +207,7 @@ async fn the_log_says_why_a_server_did_not_start() {
         ("other", format!("--listen-client-urls={clients}"), 1, "in use"),
         ("other", format!("--listen-peer-urls={peers}"), 1, "in use"),
         ("n1", "--name=n1".to_owned(), 1, "in use by process"),
-        ("damaged", "--name=n1".to_owned(), 1, "is damaged"),
+        ("damaged", "--name=n1".to_owned(), 1, "is corrupt"),
         (
             "other",
             "--heartbeat-interval=900".to_owned(),

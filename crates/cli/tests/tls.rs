@@ -109,14 +109,14 @@ async fn clients_need_a_certificate_and_renewed_ones_count_at_once() {
     let wrong = server.url().replace("http:", "https:");
     refused(
         &["get", "k", "--endpoints", &wrong, "--insecure-skip-tls-verify"],
-        "does not speak TLS",
+        "does not use TLS",
     );
 
     // Another authority's certificate in the same files.
     let other = Authority::new(dir.path(), "other");
     let get = || with(&other.file, &[&["get", "k"][..], &pair].concat());
     let why = String::from_utf8_lossy(&run(get()).stderr).into_owned();
-    assert!(why.contains("signed by no authority"), "{why}");
+    assert!(why.contains("signed by an unknown authority"), "{why}");
     other.issue("server");
     wait_for("the new certificate to be shown", async || {
         run(get()).status.success().then_some(())
@@ -137,11 +137,11 @@ async fn what_cannot_work_is_refused_with_the_file_and_the_remedy() {
         (vec![format!("--cert-file={cert}")], "only of use together"),
         (
             vec![format!("--cert-file={cert}"), format!("--key-file={other_key}")],
-            "other.key belongs to no certificate",
+            "other.key does not match any certificate",
         ),
         (
             vec![format!("--cert-file={key}"), format!("--key-file={key}")],
-            "server.key: holds no certificate",
+            "server.key: contains no certificate",
         ),
         (
             vec![format!("--cert-file={cert}"), "--key-file=missing.key".to_owned()],
@@ -286,7 +286,7 @@ async fn one_address_serves_clients_with_and_without_tls() {
         &["get", "k", "--endpoints", &format!("unix://{only}")],
         "https://",
     );
-    says(&server.log_text(), &["with or without TLS"]);
+    says(&server.log_text(), &["with and without TLS"]);
 }
 
 #[tokio::test]
@@ -337,8 +337,8 @@ async fn without_a_ca_file_the_system_cas_are_trusted() {
     }
     for endpoint in [&clients, &peers] {
         for (signer, why) in [
-            (Some(&other), "trusts no authority"),
-            (None, "demands a certificate"),
+            (Some(&other), "does not trust the CA"),
+            (None, "requires a client certificate"),
         ] {
             says(&String::from_utf8_lossy(&put(endpoint, signer).stderr), &[why]);
         }
@@ -352,7 +352,7 @@ async fn without_a_ca_file_the_system_cas_are_trusted() {
         .output();
     says(
         &String::from_utf8_lossy(&output.expect("it runs").stderr),
-        &["signed by no authority"],
+        &["signed by an unknown authority"],
     );
 }
 

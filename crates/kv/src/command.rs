@@ -2,7 +2,7 @@
 //! `rules::apply` the rules.
 
 use quorate_base::{Index, Term};
-use quorate_proto::quoratepb::auth_command;
+use quorate_proto::quoratepb::{HistoryBegin, auth_command};
 
 use crate::types::{
     Alarm, AlarmAction, AlarmKind, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
@@ -108,6 +108,16 @@ impl Command {
     pub fn grant(id: i64, ttl: i64) -> Command {
         let named = true;
         Command::LeaseGrant { id, ttl, named }
+    }
+
+    /// Creates the marker with which a backup identifies this cluster's history; see
+    /// [`Kv::history_id`](crate::Kv::history_id). Only the first marker has an effect.
+    ///
+    /// Version 0.1.1 fixed its encoding as that of a [`Command::Auth`], so its response is [`Response::Auth`],
+    /// but it changes neither users nor their revision.
+    pub fn history_marker(id: u64) -> Command {
+        let marker = auth_command::Change::HistoryBegin(HistoryBegin { id });
+        Command::Auth(AuthChange(marker))
     }
 }
 

@@ -4,6 +4,7 @@
 //! | | |
 //! | --- | --- |
 //! | [`types`], [`command`], [`error`] | requests and responses, commands in the log, errors; [`codec`] has the bytes of commands |
+//! | [`convert`] | conversions from and to etcd's protobuf messages |
 //! | [`auth`] | users and roles, and what they allow |
 //! | `rules/` | [`Kv`], the state machine: commands, reads, and the checks of requests |
 //! | `store/` | the tables in memory and on disk, snapshots, the file |
@@ -11,12 +12,12 @@
 //! | [`watch`] | the delivery of events to watchers |
 //!
 //! `lease` uses `rules`, `rules` uses `store` and `watch`, and `store` uses `auth`. Nothing depends the other
-//! way round. Nothing here knows Raft, sockets or the time. Of the API's messages, only those about users and
-//! roles are used here.
+//! way round. Nothing here knows Raft, sockets or the time.
 
 pub mod auth;
 pub mod codec;
 pub mod command;
+pub mod convert;
 pub mod error;
 pub mod lease;
 mod options;

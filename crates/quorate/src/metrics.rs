@@ -38,14 +38,26 @@ impl Gauge {
     }
 }
 
-/// The number of buckets in a [`Histogram`], not counting the last one without a bound.
+/// The number of buckets in the default [`Histogram`], not counting the last one without a bound.
 pub const BUCKETS: usize = 14;
 
-/// Durations in fixed buckets: 1 ms, 2 ms, 4 ms and so on up to 8.192 s, as etcd has them.
-#[derive(Debug, Default)]
+const DEFAULT_BOUNDS: [f64; BUCKETS] = [
+    0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024, 2.048, 4.096, 8.192,
+];
+
+/// Durations in fixed buckets. The default bounds are etcd's: 1 ms, 2 ms, 4 ms and so on up to 8.192 s.
+#[derive(Debug)]
 pub struct Histogram {
-    counts: [AtomicU64; BUCKETS + 1],
+    bounds: &'static [f64],
+    /// One for each bound, and one for longer durations.
+    counts: Box<[AtomicU64]>,
     nanos: AtomicU64,
+}
+
+impl Default for Histogram {
+    fn default() -> Histogram {
+        Histogram::with_bounds(&DEFAULT_BOUNDS)
+    }
 }
 
 /// A [`Histogram`] at one moment.
@@ -60,11 +72,20 @@ pub struct HistogramReading {
 }
 
 impl Histogram {
-    pub(crate) fn observe(&self, duration: Duration) {
+    /// An empty histogram with these ascending upper bounds, in seconds.
+    pub fn with_bounds(bounds: &'static [f64]) -> Histogram {
+        Histogram {
+            bounds,
+            counts: (0..=bounds.len()).map(|_| AtomicU64::new(0)).collect(),
+            nanos: AtomicU64::new(0),
+        }
+    }
+
+    /// Counts one duration.
+    pub fn observe(&self, duration: Duration) {
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-        let millis = nanos.div_ceil(1_000_000).max(1);
-        // The bucket of the smallest power of two that is not below it.
-        let bucket = (millis.next_power_of_two().trailing_zeros() as usize).min(BUCKETS);
+        let seconds = nanos as f64 / 1e9;
+        let bucket = self.bounds.iter().take_while(|bound| seconds > **bound).count();
         self.counts[bucket].fetch_add(1, Relaxed);
         self.nanos.fetch_add(nanos, Relaxed);
     }
@@ -73,11 +94,11 @@ impl Histogram {
     /// slightly from each other.
     pub fn read(&self) -> HistogramReading {
         let mut count = 0;
-        let mut buckets = Vec::with_capacity(BUCKETS);
+        let mut buckets = Vec::with_capacity(self.bounds.len());
         for (bucket, counted) in self.counts.iter().enumerate() {
             count += counted.load(Relaxed);
-            if bucket < BUCKETS {
-                buckets.push(((1_u64 << bucket) as f64 / 1e3, count));
+            if let Some(bound) = self.bounds.get(bucket) {
+                buckets.push((*bound, count));
             }
         }
         HistogramReading {
@@ -193,5 +214,23 @@ mod tests {
         assert_eq!(reading.buckets[BUCKETS - 1], (8.192, 4), "exactly the last bound");
         assert_eq!(reading.count, 5, "beyond the last bound");
         assert!((reading.sum - 16.387_001).abs() < 1e-6, "{}", reading.sum);
+    }
+
+    #[test]
+    fn a_histogram_has_its_own_bounds_and_labels() {
+        let histogram = Histogram::with_bounds(&[0.5, 1.0]);
+        for millis in [0, 500, 501, 1001] {
+            histogram.observe(Duration::from_millis(millis));
+        }
+        let mut page = crate::MetricsText::default();
+        page.histogram_samples("took", "of=\"it\"", &histogram);
+        let expected = [
+            "took_bucket{of=\"it\",le=\"0.5\"} 2",
+            "took_bucket{of=\"it\",le=\"1\"} 3",
+            "took_bucket{of=\"it\",le=\"+Inf\"} 4",
+            "took_sum{of=\"it\"} 2.002",
+            "took_count{of=\"it\"} 4",
+        ];
+        assert_eq!(page.to_string().lines().collect::<Vec<_>>(), expected);
     }
 }

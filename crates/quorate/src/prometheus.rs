@@ -85,15 +85,27 @@ impl MetricsText {
 
     fn histogram(&mut self, name: &str, histogram: &Histogram) {
         self.describe(name);
+        self.histogram_samples(name, "", histogram);
+    }
+
+    /// Adds the buckets, sum and count of a histogram with these labels, after its
+    /// [`family`](MetricsText::family).
+    pub fn histogram_samples(&mut self, name: &str, labels: &str, histogram: &Histogram) {
         let reading = histogram.read();
         let bucket = format!("{name}_bucket");
+        let comma = if labels.is_empty() { "" } else { "," };
         for (bound, count) in &reading.buckets {
-            self.sample(&bucket, &format!("le=\"{bound}\""), count);
+            self.sample(&bucket, &format!("{labels}{comma}le=\"{bound}\""), count);
         }
-        self.sample(&bucket, "le=\"+Inf\"", reading.count);
+        self.sample(&bucket, &format!("{labels}{comma}le=\"+Inf\""), reading.count);
+        let labels = if labels.is_empty() {
+            String::new()
+        } else {
+            format!("{{{labels}}}")
+        };
         let _ = write!(
             self.0,
-            "{name}_sum {}\n{name}_count {}\n",
+            "{name}_sum{labels} {}\n{name}_count{labels} {}\n",
             reading.sum, reading.count
         );
     }

@@ -54,7 +54,7 @@ async fn a_cluster_over_tls_needs_no_code_but_the_files() {
     status_when(first, |now| now.leader.is_some()).await;
     assert_eq!(within(first.propose("a".into())).await, Ok(1));
     let plain = join(&at[..1], &at[3..]).await.unwrap_err().to_string();
-    assert!(plain.contains("it speaks TLS"), "{plain}");
+    assert!(plain.contains("it uses TLS"), "{plain}");
 
     let add = MemberChange::AddLearner {
         id: NodeId(4),
@@ -163,14 +163,14 @@ async fn a_certificate_speaks_only_for_the_member_that_it_names() {
     );
     let moved = authority.issue("moved", &["127.0.0.99"]);
     for (with, from, said) in [
-        (&client, 2, "the certificate of a client"),
-        (&client, 0, "the certificate of a client"),
+        (&client, 2, "a client certificate"),
+        (&client, 0, "a client certificate"),
         (
             &second,
             3,
-            "the certificate of member 2, and the peer says that it is member 3:",
+            "the certificate of member 2, but claims to be member 3:",
         ),
-        (&second, 1, "cannot be"),
+        (&second, 1, "this node's own ID"),
     ] {
         let answer = greet(with, &at[0], from).await.unwrap();
         let Answer::Refused { verdict, why } = answer else {
@@ -190,7 +190,7 @@ async fn a_certificate_speaks_only_for_the_member_that_it_names() {
         ..client.clone()
     };
     let refused = greet(&none, &at[0], 2).await.unwrap_err().to_string();
-    assert!(refused.contains("demands a certificate"), "{refused}");
+    assert!(refused.contains("requires a client certificate"), "{refused}");
 
     assert_eq!(greet(&second, &at[0], 2).await.unwrap(), Answer::Accepted);
     assert_eq!(greet(&moved, &at[0], 3).await.unwrap(), Answer::Accepted);
@@ -207,7 +207,8 @@ async fn a_version_1_certificate_does_not_speak_for_other_members() {
     let founded = guide::found::<Count>(1, &at, listen(&at[0]), authority.dir(), dir.path());
     let node = within(founded).await.unwrap();
     let answer = greet(&client, &at[0], 2).await.unwrap();
-    let is_refused = matches!(&answer, Answer::Refused { why, .. } if why.contains("of a client"));
+    let is_refused =
+        matches!(&answer, Answer::Refused { why, .. } if why.contains("presented a client certificate"));
     assert!(is_refused, "{answer:?}");
     stop(node).await;
 }

@@ -3,58 +3,12 @@
 //! slow work.
 
 use std::io;
-use std::sync::Arc;
 use std::thread;
 
 use tokio::runtime::{Builder, Handle as Runtime};
 use tokio::sync::oneshot;
-use tonic::service::Routes;
 
-use crate::context::Context;
-use crate::grpc::Api;
 use crate::server::GRACE;
-use crate::shared_kv::SharedKv;
-
-/// One of the threads.
-#[derive(Clone)]
-pub(crate) struct ClientThread {
-    pub runtime: Runtime,
-    pub api: Api,
-    pub routes: Routes,
-    /// Each connection of the thread holds a clone, so the number of clones shows how busy the thread is.
-    pub connections: Arc<()>,
-}
-
-impl ClientThread {
-    /// Which of them has the fewest connections.
-    pub fn least_busy(all: &[ClientThread]) -> usize {
-        let least = (0..all.len()).min_by_key(|at| Arc::strong_count(&all[*at].connections));
-        least.expect("there is at least one")
-    }
-
-    /// Serves on these runtimes.
-    pub fn on(
-        runtimes: impl IntoIterator<Item = Runtime>,
-        ctx: &Context,
-        kv: &Arc<SharedKv>,
-    ) -> Vec<ClientThread> {
-        let thread = |runtime: Runtime| {
-            let ctx = ctx.for_thread(&runtime, kv.clone());
-            ClientThread::new(runtime, ctx)
-        };
-        runtimes.into_iter().map(thread).collect()
-    }
-
-    pub fn new(runtime: Runtime, ctx: Arc<Context>) -> ClientThread {
-        let api = Api { ctx, remote: None };
-        ClientThread {
-            runtime,
-            routes: api.routes(),
-            api,
-            connections: Arc::default(),
-        }
-    }
-}
 
 /// Runtimes with a thread each, until this is dropped.
 #[derive(Debug, Default)]

@@ -7,31 +7,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_backup::NodeConfigSource;
+use quorate_backup::archive::BackupOptions;
 use quorate_base::NodeId;
+use quorate_replica::{AuthOptions, ConsistencyChecks, Retention};
 
-use crate::auth::AuthOptions;
-use crate::auto_compaction::Retention;
-use crate::backup::archive::BackupOptions;
-use crate::consistency::ConsistencyChecks;
-
-/// The version that clients are told. Some parse every dotted part as a number, so it is a plain 3.6 release
-/// of the API spoken.
-pub const API_VERSION: &str = "3.6.6";
-
-/// The cluster and storage version that clients are told.
-pub const CLUSTER_VERSION: &str = "3.6.0";
-
-/// What a gRPC message may have beyond the longest request: its framing and headers.
-pub(crate) const MESSAGE_OVERHEAD: usize = 512 << 10;
-
-/// A member as the cluster was founded with it, or as it was found when this member joined.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
-    /// Its name.
-    pub name: String,
-    /// Where its peers reach it, as URLs, in order of preference.
-    pub peer_urls: Vec<String>,
-}
+pub use quorate_etcd::{API_VERSION, CLUSTER_VERSION};
+pub use quorate_replica::{Member, peer_address, peer_url};
 
 /// Where clients or members connect.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -228,15 +210,8 @@ impl ServerConfig {
     }
 
     /// How long a request may take: etcd's rule.
-    pub(crate) fn request_timeout(&self) -> Duration {
+    fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + self.election * 2
-    }
-
-    /// The shortest lease in seconds: one and a half election timeouts, rounded up, so that no lease ends by
-    /// an election alone.
-    pub(crate) fn min_lease_ttl(&self) -> i64 {
-        let millis = self.election.as_millis().saturating_mul(3).div_ceil(2);
-        i64::try_from(millis.div_ceil(1000)).unwrap_or(i64::MAX).max(1)
     }
 
     /// Everything to listen on for clients. As in etcd, entries for the same address share one socket. It is
@@ -270,8 +245,24 @@ impl ServerConfig {
         plain.chain(self.more_ports.iter().cloned())
     }
 
-    /// The node's part of this.
-    pub(crate) fn node(&self) -> quorate::Config {
+    /// The replica's part of this, without what is known only at startup.
+    pub(crate) fn replica_options(&self) -> quorate_replica::Options {
+        let mut options = quorate_replica::Options::default();
+        options.client_urls = self.advertise_clients.clone();
+        options.auth = self.auth.clone();
+        options.auto_compaction = self.auto_compaction;
+        options.quota = self.quota;
+        options.consistency = self.consistency;
+        options.strict_reconfig_check = self.strict_reconfig_check;
+        options.max_learners = self.max_learners;
+        options.max_txn_ops = self.max_txn_ops;
+        options.progress_interval = self.progress_interval;
+        options
+    }
+}
+
+impl NodeConfigSource for ServerConfig {
+    fn node_config(&self) -> quorate::Config {
         let members = self.members.iter().map(|(id, member)| {
             let addresses = member.peer_urls.iter().map(|url| peer_address(url)).collect();
             let member = quorate::Member {
@@ -297,44 +288,9 @@ impl ServerConfig {
     }
 }
 
-/// A peer URL as members know each other's addresses: `host:port`, and `https://host:port` over TLS. The URL
-/// of a socket in the file system stays as it is.
-pub fn peer_address(url: &str) -> String {
-    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
-    if scheme.starts_with("unix") {
-        return url.to_owned();
-    }
-    let address = rest.split('/').next().unwrap_or_default();
-    match scheme.eq_ignore_ascii_case("https") {
-        true => format!("https://{address}"),
-        false => address.to_owned(),
-    }
-}
-
-/// The peer URL of such an address.
-pub fn peer_url(address: &str) -> String {
-    match address.contains("://") {
-        true => address.to_owned(),
-        false => format!("http://{address}"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn peer_addresses_are_cut_from_urls() {
-        for (url, address) in [
-            ("http://127.0.0.1:2380", "127.0.0.1:2380"),
-            ("http://[::1]:2380/", "[::1]:2380"),
-            ("https://n1.example:2380", "https://n1.example:2380"),
-            ("unix://run/n1.sock", "unix://run/n1.sock"),
-        ] {
-            assert_eq!(peer_address(url), address);
-            assert_eq!(peer_address(&peer_url(address)), address);
-        }
-    }
 
     #[test]
     fn plain_metrics_do_not_open_the_client_port_to_plain_clients() {
@@ -355,16 +311,10 @@ mod tests {
     }
 
     #[test]
-    fn lease_and_request_times_follow_the_election_timeout() {
+    fn the_request_timeout_follows_the_election_timeout() {
         let mut config = ServerConfig::new(NodeId(1), 1, BTreeMap::new(), "unused");
-        assert_eq!(
-            (config.min_lease_ttl(), config.request_timeout()),
-            (2, Duration::from_secs(7))
-        );
+        assert_eq!(config.request_timeout(), Duration::from_secs(7));
         config.election = Duration::from_millis(5000);
-        assert_eq!(
-            (config.min_lease_ttl(), config.request_timeout()),
-            (8, Duration::from_secs(15))
-        );
+        assert_eq!(config.request_timeout(), Duration::from_secs(15));
     }
 }

@@ -26,7 +26,7 @@ pub fn raise_descriptor_limit() -> Option<u64> {
             ..limit
         };
         if let Err(error) = setrlimit(Resource::Nofile, raised) {
-            tracing::debug!(%error, "the limit of open files stays as it is");
+            tracing::debug!(%error, "cannot raise the open file limit");
             return limit.current;
         }
     }

@@ -1,4 +1,4 @@
-//! Starts a server: binds the ports, then starts the node, then the tasks that need it. Ends it: accepts no
+//! Starts a server: binds the ports, then starts the replica, then its front ends. Ends it: accepts no
 //! more connections, then stops the node, which lets the backup save the last changes.
 
 use std::io;
@@ -6,34 +6,26 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use quorate::{Fatal, Handle, Running, StartError};
-use quorate_kv::Options;
-use quorate_kv::watch::{Hub, HubOptions};
+use futures_util::future::BoxFuture;
+use quorate::{Fatal, Handle, StartError};
+use quorate_backup::NodeConfigSource;
+use quorate_backup::archive::Backup;
+use quorate_etcd::Frontend;
+use quorate_replica::supervise::{first_panic, supervise};
+use quorate_replica::{KvMachine, Replica, Running};
 use thiserror::Error;
 use tokio::runtime::Handle as Runtime;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use crate::auth::Authentication;
-use crate::backup::archive::{self, BackupState};
-use crate::calls::Calls;
-use crate::client_threads::{ClientThread, Runtimes};
+use crate::client_threads::Runtimes;
 use crate::config::{Address, Port, ServerConfig, Serves};
-use crate::context::Context;
 use crate::http::metrics::round_trips;
-use crate::leases::Leases;
-use crate::list_threads::ListThreads;
-use crate::listener::Listener;
-use crate::machine::{KvMachine, Observers, StoreStatus};
-use crate::members::MemberAttributes;
+use crate::http::{Context, HttpHandler};
+use crate::listener::{self, Connections, Listener, Worker};
 use crate::open_files::{max_connections, raise_descriptor_limit};
 use crate::sockets::Socket;
-use crate::supervise::supervise;
 use crate::tls::ClientTls;
-use crate::{auto_compaction, consistency, hub, leases, listener, members, peer_requests, ready, space};
-
-/// At most this many clients get a snapshot at a time. Others wait.
-const SNAPSHOTS: usize = 4;
 
 /// How long open connections may take to finish their requests when the server stops.
 pub(crate) const GRACE: Duration = Duration::from_secs(2);
@@ -74,12 +66,8 @@ pub struct Server {
     stop: watch::Sender<bool>,
     /// Accept connections.
     tasks: JoinSet<()>,
-    /// Background tasks. The server ends if one panics that is not supervised.
-    helpers: JoinSet<()>,
     /// Closes when all connections have ended: each holds a sender, and nothing is ever sent.
     connections: mpsc::Receiver<()>,
-    /// Why this member must end, if a part of it finds out.
-    failed: mpsc::Receiver<Fatal>,
     /// For the connections of clients and members.
     _runtimes: Runtimes,
 }
@@ -103,6 +91,17 @@ pub async fn serve(config: ServerConfig, shutdown: impl Future<Output = ()>) -> 
 /// # Errors
 /// If a client address is taken or the node does not start; nothing is left running then.
 pub async fn start(config: ServerConfig) -> Result<Server, ServeError> {
+    start_boxed(config).await
+}
+
+/// The body of an `async fn` is compiled in the crate that awaits it. Boxing it here compiles the server once, at
+/// this crate's optimization level, instead of in every program that starts one.
+#[inline(never)]
+fn start_boxed(config: ServerConfig) -> BoxFuture<'static, Result<Server, ServeError>> {
+    Box::pin(assemble(config))
+}
+
+async fn assemble(config: ServerConfig) -> Result<Server, ServeError> {
     let ports = config.ports();
     let tls = config.client_tls.clone().map(ClientTls::new);
     let runtimes = Runtimes::start(config.client_threads).map_err(|source| StartError::Io {
@@ -114,113 +113,86 @@ pub async fn start(config: ServerConfig) -> Result<Server, ServeError> {
     // This comes before anything is started: a port in use is found first, and leaves nothing running.
     let sockets = bind(&ports, tls.is_some(), &config.listeners, &clients_on)?;
     let addresses = sockets.iter().filter_map(|(_, address)| *address).collect();
-    let slots = Arc::new(Semaphore::new(max_connections(raise_descriptor_limit())));
-    let (store_status, leases) = (Arc::new(StoreStatus::default()), Arc::new(Leases::default()));
-    let auth = Arc::new(Authentication::new(&config.auth));
-    let (events, events_out) = mpsc::unbounded_channel();
-    let backup = config.backup.is_some().then(Arc::<BackupState>::default);
-    let observers = Observers {
-        store_status: store_status.clone(),
-        leases: leases.clone(),
-        auth: auth.clone(),
-        events,
-        backup: backup.clone(),
-    };
-    let mut at_open = None;
-    let mut config = config;
-    let options = Options::of_member(config.id.0);
-    let mut node = config.node();
-    node.peer_runtime = runtimes.for_peers();
-    let (handle, running) = quorate::start(node, |disk| {
-        let machine = KvMachine::open(disk, options, observers)?;
-        let (revision, compacted) = (machine.kv().revision(), machine.kv().compacted_revision());
-        at_open = Some((revision, compacted, machine.shared()));
-        Ok(machine)
-    })
-    .await?;
-    // The ids in the data directory count. Those in the flags may date from before this member's cluster
-    // changed.
-    let owner = handle.status();
-    (config.id, config.cluster) = (owner.id, owner.cluster);
-    let (revision, compacted, kv) = at_open.expect("a node that has started has opened its machine");
-    let options = HubOptions {
-        fragment_bytes: config.max_request_bytes,
-        ..HubOptions::default()
-    };
-    let hub = Hub::new(options, revision, compacted);
-    let (hub, hub_task) = hub::connect(
-        hub,
-        handle.clone(),
-        config.cluster,
-        config.progress_interval,
-        events_out,
-        auth.subscribe(),
-    );
+    let max_connections = max_connections(raise_descriptor_limit());
 
-    let client_urls = match config.advertise_clients.is_empty() {
-        true => client_urls(&ports, &sockets),
-        false => config.advertise_clients.clone(),
-    };
-    let (caught_up, ready) = watch::channel(false);
-    let (fail, failed) = mpsc::channel(1);
-    let extensive_metrics = config.extensive_metrics;
-    let ctx = Arc::new(Context {
-        ready,
-        attributes: Arc::new(MemberAttributes::new(config.id, &config.name, client_urls)),
-        status: handle.subscribe(),
-        handle: handle.clone(),
-        kv: None,
-        config: Arc::new(config),
-        store_status,
-        leases,
-        auth,
-        hub,
-        fail,
-        backup,
-        snapshots: Arc::new(Semaphore::new(SNAPSHOTS)),
-        list_threads: ListThreads::new(),
-        calls: Arc::new(Calls::new(extensive_metrics)),
-        round_trips: Default::default(),
-        health_checks: Default::default(),
-        started: SystemTime::now(),
-        connections: Default::default(),
-    });
-    let (stop, stopped) = watch::channel(false);
-    let mut tasks = JoinSet::new();
-    let (connected, connections) = mpsc::channel(1);
-    let mut helpers = start_helpers(&ctx, caught_up);
-    helpers.spawn_on(hub_task.run(), &clients_on);
-    let mut threads = ClientThread::on(runtimes.for_clients(), &ctx, &kv);
-    if threads.is_empty() {
-        threads.push(ClientThread::new(clients_on.clone(), ctx));
+    let backup = config.backup.clone().map(Backup::new);
+    let mut node = config.node_config();
+    node.peer_runtime = runtimes.for_peers();
+    let mut options = config.replica_options();
+    if options.client_urls.is_empty() {
+        options.client_urls = client_urls(&ports, &sockets);
     }
+    options.archiver = backup.as_ref().map(Backup::archiver);
+    options.watch_runtime = Some(clients_on.clone());
+    let (replica, mut running) = Replica::start(node, options).await?;
+    if let Some(backup) = &backup {
+        running.spawn(backup.clone().run(replica.clone()));
+    }
+
+    let etcd = quorate_etcd::Options {
+        slow_request: config.slow_request,
+        extensive_metrics: config.extensive_metrics,
+    };
+    let ctx = Arc::new(Context {
+        config: Arc::new(config),
+        etcd: Frontend::new(replica.clone(), etcd),
+        replica,
+        backup,
+        round_trips: Arc::default(),
+        health_checks: Arc::default(),
+        started: SystemTime::now(),
+        connections: Arc::default(),
+    });
+    let measured = ctx.clone();
+    running.spawn(supervise("round-trip metrics", move || {
+        round_trips::measure(measured.clone())
+    }));
+
+    let threads = client_threads(&runtimes, &ctx);
+    let (stop, stopped) = watch::channel(false);
+    let (open, connections) = Connections::new(max_connections, ctx.connections.clone());
+    let mut tasks = JoinSet::new();
     for (port, (socket, _)) in ports.iter().zip(sockets) {
-        let listener = Listener {
-            socket,
-            tls: tls.clone().filter(|_| port.tls),
-            serves: port.serves,
-        };
-        let threads = threads.clone();
-        let accept = listener::accept(
-            listener,
-            threads,
-            stopped.clone(),
-            connected.clone(),
-            slots.clone(),
-        );
+        let listener = Listener::new(socket, port, tls.as_ref(), &ctx.config);
+        let workers = threads.iter().map(|thread| Worker {
+            runtime: thread.runtime.clone(),
+            handler: Arc::new(HttpHandler::new(thread.ctx.clone(), port.serves)),
+            load: thread.load.clone(),
+        });
+        let accept = listener::accept(listener, workers.collect(), open.clone(), stopped.clone());
         tasks.spawn_on(accept, &clients_on);
     }
     Ok(Server {
-        handle,
+        handle: ctx.replica.node().clone(),
         running,
         addresses,
         stop,
         tasks,
-        helpers,
         connections,
-        failed,
         _runtimes: runtimes,
     })
+}
+
+/// A thread that serves the clients of all ports.
+struct ClientThread {
+    runtime: Runtime,
+    ctx: Arc<Context>,
+    load: Arc<()>,
+}
+
+/// The threads for clients, or the current one if there are none.
+fn client_threads(runtimes: &Runtimes, ctx: &Arc<Context>) -> Vec<ClientThread> {
+    let thread = |runtime, ctx| ClientThread {
+        runtime,
+        ctx,
+        load: Arc::default(),
+    };
+    let dedicated = |runtime: Runtime| thread(runtime.clone(), Arc::new(ctx.for_thread(&runtime)));
+    let mut threads: Vec<_> = runtimes.for_clients().map(dedicated).collect();
+    if threads.is_empty() {
+        threads.push(thread(Runtime::current(), ctx.clone()));
+    }
+    threads
 }
 
 impl Server {
@@ -242,18 +214,7 @@ impl Server {
     /// # Errors
     /// Why it could not go on.
     pub async fn ended(&mut self) -> Result<(), Fatal> {
-        let why = tokio::select! {
-            ended = &mut self.running => return ended,
-            Some(fatal) = self.failed.recv() => {
-                self.handle.shutdown().await;
-                return Err(fatal);
-            }
-            why = panicked(&mut self.helpers) => why,
-            why = panicked(&mut self.tasks) => why,
-        };
-        tracing::error!(%why, "a part of this server panicked: stopping");
-        self.handle.shutdown().await;
-        Err(Fatal::Panic(why))
+        self.running.ended(first_panic(&mut self.tasks)).await
     }
 
     /// Ends the server in order: no new connections, leadership handed over, everything written.
@@ -267,15 +228,14 @@ impl Server {
             handle,
             running,
             mut connections,
-            helpers: _helpers,
             ..
         } = self;
         // Whatever is in flight is answered by the ending node, and the answers get a moment to leave.
         handle.shutdown().await;
         if tokio::time::timeout(GRACE, connections.recv()).await.is_err() {
-            tracing::debug!("some clients did not hang up");
+            tracing::debug!("some clients were still connected at shutdown");
         }
-        running.await
+        running.join().await
     }
 }
 
@@ -289,7 +249,7 @@ fn bind(
     let _entered = runtime.enter();
     let bind = |port: &Port| -> io::Result<(Socket, Option<SocketAddr>)> {
         if port.tls && !has_certificate {
-            return Err(io::Error::other("there is no certificate for it"));
+            return Err(io::Error::other("no TLS certificate is configured"));
         }
         let socket = Socket::bind(&port.address, open)?;
         let address = socket.address()?;
@@ -315,44 +275,6 @@ fn client_urls(ports: &[Port], sockets: &[(Socket, Option<SocketAddr>)]) -> Vec<
     clients.filter_map(url).collect()
 }
 
-/// Starts the background tasks that need only the context. One of them sets `caught_up`.
-fn start_helpers(ctx: &Arc<Context>, caught_up: watch::Sender<bool>) -> JoinSet<()> {
-    let mut helpers = JoinSet::new();
-    helpers.spawn(peer_requests::serve(ctx.clone(), ctx.handle.peer_requests()));
-    helpers.spawn(leases::run(ctx.clone()));
-    helpers.spawn(space::run(ctx.clone()));
-    helpers.spawn(ready::run(ctx.clone(), caught_up));
-    // The backup supervises itself, on its own thread.
-    helpers.spawn(archive::keep(ctx.clone()));
-    helpers.spawn(optional(ctx, "member attributes", members::exchange_attributes));
-    helpers.spawn(optional(ctx, "member publication", members::publish));
-    helpers.spawn(optional(ctx, "auto compaction", auto_compaction::run));
-    helpers.spawn(optional(ctx, "consistency checks", consistency::run));
-    helpers.spawn(optional(ctx, "round-trip metrics", round_trips::measure));
-    helpers
-}
-
-/// A task that the server can serve without. It is restarted after a panic.
-fn optional<F: Future<Output = ()>>(
-    ctx: &Arc<Context>,
-    name: &'static str,
-    task: fn(Arc<Context>) -> F,
-) -> impl Future<Output = ()> + use<F> {
-    let ctx = ctx.clone();
-    supervise(name, move || task(ctx.clone()))
-}
-
-/// Waits until a task panics, and returns the panic's message. Tasks that end without a panic are ignored.
-async fn panicked(tasks: &mut JoinSet<()>) -> String {
-    loop {
-        match tasks.join_next().await {
-            Some(Err(error)) if error.is_panic() => return error.to_string(),
-            Some(_) => {}
-            None => std::future::pending().await,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -373,7 +295,7 @@ mod tests {
         let mut config = ServerConfig::new(NodeId(7), 77, members, &dir);
         config.listen_clients = vec![([127, 0, 0, 1], 0).into()];
         let mut server = start(config).await.unwrap();
-        server.helpers.spawn(async { panic!("a bug of this test") });
+        server.running.spawn(async { panic!("a bug of this test") });
         let ended = tokio::time::timeout(Duration::from_secs(120), server.ended()).await;
         let fatal = ended.expect("it ends").unwrap_err();
         assert!(

@@ -277,6 +277,12 @@ impl Kv {
         }
     }
 
+    /// The ID from the first [history marker](crate::Command::history_marker), under which this cluster's
+    /// backups are stored. 0 until backups begin.
+    pub fn history_id(&self) -> u64 {
+        self.meta.auth.history()
+    }
+
     /// Reads the events of whole revisions from `from` on, until they have about `max_bytes`.
     pub fn history(&self, from: i64, max_bytes: usize, prev_kv: bool) -> Result<History, Error> {
         let reader = self.reader();

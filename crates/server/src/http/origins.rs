@@ -2,7 +2,7 @@
 //! to servers on the user's own machine and network, and names the page's origin in a header. Other clients
 //! send no such header.
 
-use tonic::codegen::http::{HeaderMap, HeaderValue, Request, header};
+use axum::http::{HeaderMap, HeaderValue, Request, header};
 
 use crate::config::ServerConfig;
 

@@ -3,14 +3,21 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use axum::response::Response;
 use quorate::MetricsText;
 use quorate_kv::{AlarmKind, RangeRequest};
-use tonic::body::Body;
-use tonic::codegen::http::{Response, StatusCode};
+use quorate_replica::{Replica, alarm_name};
 
-use super::{Query, TEXT, not_found, text};
-use crate::context::Context;
-use crate::grpc::Api;
+use super::{Ctx, TEXT, not_found, text};
+
+/// The query parameters in order. `exclude` may be repeated.
+type Parameters = Query<Vec<(String, String)>>;
+
+fn has_value(query: &Parameters, name: &str, value: &str) -> bool {
+    query.iter().any(|(n, v)| n == name && v == value)
+}
 
 /// Counts the answers of `/health`.
 #[derive(Debug, Default)]
@@ -46,11 +53,11 @@ impl HealthChecks {
 
 /// `/health` checks alarms first, then the leader, then a read. `serializable=true` restricts it to this
 /// member. `exclude=` names an alarm to ignore.
-pub(super) async fn health(api: &Api, query: &Query) -> Response<Body> {
-    let serializable = query.has_value("serializable", "true");
-    let failure = health_failure(&api.ctx, query, serializable).await;
+pub(super) async fn health(State(ctx): Ctx, query: Parameters) -> Response {
+    let serializable = has_value(&query, "serializable", "true");
+    let failure = health_failure(&ctx.replica, &query, serializable).await;
     let healthy = failure.is_none();
-    api.ctx.health_checks.count(healthy);
+    ctx.health_checks.count(healthy);
     let reason = serde_json::Value::from(failure.unwrap_or_default());
     let content = format!(r#"{{"health":"{healthy}","reason":{reason}}}"#);
     match healthy {
@@ -59,32 +66,25 @@ pub(super) async fn health(api: &Api, query: &Query) -> Response<Body> {
     }
 }
 
-async fn health_failure(ctx: &Context, query: &Query, serializable: bool) -> Option<String> {
-    match ctx.handle.local(|machine| machine.kv().alarms()).await {
+async fn health_failure(replica: &Replica, query: &Parameters, serializable: bool) -> Option<String> {
+    match replica.node().local(|machine| machine.kv().alarms()).await {
         Ok(alarms) => {
             for alarm in alarms {
                 let name = alarm_name(alarm.kind);
-                if !query.has_value("exclude", name) {
+                if !has_value(query, "exclude", name) {
                     return Some(format!("ALARM {name}"));
                 }
             }
         }
         Err(error) => return Some(format!("RANGE ERROR:{error}")),
     }
-    if !serializable && ctx.leader().is_none() {
+    if !serializable && replica.leader().is_none() {
         return Some("RAFT NO LEADER".into());
     }
-    read(ctx, serializable)
+    read(replica, serializable)
         .await
         .err()
         .map(|error| format!("RANGE ERROR:{error}"))
-}
-
-pub(crate) fn alarm_name(kind: AlarmKind) -> &'static str {
-    match kind {
-        AlarmKind::NoSpace => "NOSPACE",
-        AlarmKind::Corrupt => "CORRUPT",
-    }
 }
 
 const LIVEZ: [&str; 1] = ["serializable_read"];
@@ -95,19 +95,32 @@ const READYZ: [&str; 4] = [
     "non_learner",
 ];
 
-/// Serves `/livez`, `/readyz`, and a single check such as `/readyz/NAME`.
-pub(super) async fn check(api: &Api, path: &str, query: &Query) -> Response<Body> {
-    let (root, one) = match path[1..].split_once('/') {
-        Some((root, one)) => (root, Some(one)),
-        None => (&path[1..], None),
+pub(super) async fn livez(State(ctx): Ctx, one: Option<Path<String>>, query: Parameters) -> Response {
+    check(&ctx.replica, Probe::Liveness, one.map(|one| one.0), &query).await
+}
+
+pub(super) async fn readyz(State(ctx): Ctx, one: Option<Path<String>>, query: Parameters) -> Response {
+    check(&ctx.replica, Probe::Readiness, one.map(|one| one.0), &query).await
+}
+
+#[derive(Clone, Copy)]
+enum Probe {
+    Liveness,
+    Readiness,
+}
+
+/// Runs all checks of a probe, or the one that the path names.
+async fn check(replica: &Replica, probe: Probe, one: Option<String>, query: &Parameters) -> Response {
+    let all: &[&'static str] = match probe {
+        Probe::Liveness => &LIVEZ,
+        Probe::Readiness => &READYZ,
     };
-    let all: &[&'static str] = if root == "livez" { &LIVEZ } else { &READYZ };
-    let wanted: Vec<&'static str> = match one {
+    let wanted: Vec<&'static str> = match &one {
         Some(one) => all.iter().copied().filter(|name| *name == one).collect(),
         None => all
             .iter()
             .copied()
-            .filter(|name| !query.has_value("exclude", name))
+            .filter(|name| !has_value(query, "exclude", name))
             .collect(),
     };
     if one.is_some() && wanted.is_empty() {
@@ -116,9 +129,9 @@ pub(super) async fn check(api: &Api, path: &str, query: &Query) -> Response<Body
     let mut report = String::new();
     let mut failed = false;
     for name in wanted {
-        let checked = match root {
-            "livez" => alive(&api.ctx).await,
-            _ => run(&api.ctx, name).await,
+        let checked = match probe {
+            Probe::Liveness => alive(replica).await,
+            Probe::Readiness => run(replica, name).await,
         };
         match checked {
             Ok(()) => report += &format!("[+]{name} ok\n"),
@@ -131,7 +144,7 @@ pub(super) async fn check(api: &Api, path: &str, query: &Query) -> Response<Body
     if failed {
         return text(StatusCode::SERVICE_UNAVAILABLE, TEXT, report + "\n");
     }
-    let report = if query.has("verbose") {
+    let report = if query.iter().any(|(name, _)| name == "verbose") {
         report
     } else {
         String::new()
@@ -141,20 +154,20 @@ pub(super) async fn check(api: &Api, path: &str, query: &Query) -> Response<Body
 
 /// Reads this member's own state. While a snapshot is being restored, perhaps for minutes, there is nothing
 /// to read, and the member counts as alive. Ending the process for that would only make it begin again.
-async fn alive(ctx: &Context) -> Result<(), String> {
-    let mut status = ctx.status.clone();
+async fn alive(replica: &Replica) -> Result<(), String> {
+    let mut status = replica.node().subscribe();
     tokio::select! {
         biased;
         Ok(_) = status.wait_for(|now| now.restoring) => Ok(()),
-        read = read(ctx, true) => read,
+        read = read(replica, true) => read,
     }
 }
 
-async fn run(ctx: &Context, check: &str) -> Result<(), String> {
+async fn run(replica: &Replica, check: &str) -> Result<(), String> {
     match check {
         "data_corruption" => {
-            let alarms = ctx
-                .handle
+            let alarms = replica
+                .node()
                 .local(|machine| machine.kv().alarms())
                 .await
                 .map_err(|e| e.to_string())?;
@@ -163,9 +176,9 @@ async fn run(ctx: &Context, check: &str) -> Result<(), String> {
                 false => Ok(()),
             }
         }
-        "serializable_read" => read(ctx, true).await,
-        "linearizable_read" => read(ctx, false).await,
-        "non_learner" => match ctx.is_learner() {
+        "serializable_read" => read(replica, true).await,
+        "linearizable_read" => read(replica, false).await,
+        "non_learner" => match replica.is_learner() {
             true => Err("not supported for learner".to_owned()),
             false => Ok(()),
         },
@@ -174,7 +187,7 @@ async fn run(ctx: &Context, check: &str) -> Result<(), String> {
 }
 
 /// Reads one key, which need not exist.
-async fn read(ctx: &Context, serializable: bool) -> Result<(), String> {
+async fn read(replica: &Replica, serializable: bool) -> Result<(), String> {
     let range = RangeRequest {
         key: "a".into(),
         limit: 1,
@@ -183,9 +196,9 @@ async fn read(ctx: &Context, serializable: bool) -> Result<(), String> {
     };
     let find = move |machine: &crate::KvMachine| machine.kv().range(&range).map(|_| ());
     let result = if serializable {
-        ctx.handle.local(find).await
+        replica.node().local(find).await
     } else {
-        ctx.handle.read(find).await
+        replica.node().read(find).await
     };
     result.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
 }

@@ -2,17 +2,16 @@
 
 use std::fs;
 
+use quorate_replica::Replica;
 use rustix::process::{Resource, getrlimit};
 use serde_json::json;
 
-use crate::context::Context;
-
 /// The variables of etcd that mean something here, under its names.
-pub(super) fn render(ctx: &Context) -> String {
+pub(super) fn render(replica: &Replica) -> String {
     let arguments: Vec<String> = std::env::args_os()
         .map(|argument| argument.to_string_lossy().into_owned())
         .collect();
-    let (status, resident) = (ctx.handle.status(), resident_bytes());
+    let (status, resident) = (replica.node().status(), resident_bytes());
     let id = |id: u64| format!("{id:x}");
     let page = json!({
         "cmdline": arguments,

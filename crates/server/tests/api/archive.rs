@@ -144,7 +144,7 @@ async fn any_moment_comes_back() {
         too_early
             .expect("not saved")
             .to_string()
-            .contains("nothing that is as old")
+            .contains("earlier than the oldest snapshot")
     );
     let saved = status(&archive).await.expect("readable")[0];
     assert_eq!(
@@ -152,8 +152,8 @@ async fn any_moment_comes_back() {
         (1, 1, Some(7))
     );
     for (backup, revision, expected) in [
-        (None, 8, "the nearest before it is 7".to_owned()),
-        (Some(1), 7, format!("there are {:016x}", saved.history)),
+        (None, 8, "the nearest earlier revision is 7".to_owned()),
+        (Some(1), 7, format!("available backups: {:016x}", saved.history)),
     ] {
         let copy = scratch.0.join(format!("copy-{revision}.db"));
         let fetched = fetch(&archive, backup, Moment::Revision(revision), &copy).await;
@@ -177,7 +177,7 @@ async fn any_moment_comes_back() {
     }
     let damaged = fetch(&archive, None, Moment::Latest, &copy).await.err();
     let why = damaged.expect("it is damaged").to_string();
-    assert!(why.contains("/changes/") && why.contains("is damaged: "), "{why}");
+    assert!(why.contains("/changes/") && why.contains("is corrupt: "), "{why}");
 }
 
 #[tokio::test]
@@ -336,7 +336,7 @@ async fn what_comes_before_a_damaged_or_missing_end_can_be_restored() {
     fs::write(&last, bytes).expect("written");
     for moment in [Moment::Revision(4), Moment::Latest] {
         let why = is_refused(moment).await;
-        let expected = "is damaged: the latest revision before it is 3, which --at 3 restores";
+        let expected = "is corrupt: the last restorable revision before it is 3; use --at 3 to restore it";
         assert!(why.contains(expected), "{why}");
     }
     for revision in [2, 3] {

@@ -321,4 +321,6 @@ async fn pages_have_etcds_content() {
         (503, r#"{"health":"false","reason":"ALARM NOSPACE"}"#)
     );
     assert_eq!(http(at, "GET", "/health?exclude=NOSPACE", "").await.0, 200);
+    let encoded = "/health?exclude=CORRUPT&ex%63lude=NO%53PACE";
+    assert_eq!(http(at, "GET", encoded, "").await.0, 200);
 }

@@ -202,12 +202,12 @@ async fn damaged_and_foreign_files_are_refused() {
     let mut page = whole.clone();
     page[3 * 4096] ^= 1;
     for (bytes, why) in [
-        (&damaged[..], "the checksum is wrong"),
-        (&page, "page 3 is damaged"),
-        (&whole[..whole.len() / 2], "it is cut short"),
-        (&whole[..whole.len() - 1], "its length is that of no snapshot"),
-        (b"", "no database of etcd"),
-        (&[7; 10_000], "no database of etcd"),
+        (&damaged[..], "checksum mismatch"),
+        (&page, "page 3 is corrupt"),
+        (&whole[..whole.len() / 2], "the file is truncated"),
+        (&whole[..whole.len() - 1], "size is not valid for a snapshot"),
+        (b"", "not an etcd database"),
+        (&[7; 10_000], "not an etcd database"),
     ] {
         let error = open(bytes, false).err().expect("refused").to_string();
         assert!(error.contains(why), "{error}");
@@ -240,7 +240,7 @@ async fn a_restore_that_was_interrupted_begins_again() {
         .await
         .expect_err("refused")
         .to_string();
-    assert!(error.contains("do it again"), "{error}");
+    assert!(error.contains("run the restore again"), "{error}");
 
     let restore = || {
         Snapshot::open(&file, false)
@@ -249,7 +249,7 @@ async fn a_restore_that_was_interrupted_begins_again() {
     };
     assert_eq!(restore().expect("restored").revision, 305);
     let error = restore().expect_err("it is there already").to_string();
-    assert!(error.contains("a member's data is there already"), "{error}");
+    assert!(error.contains("it already contains a member's data"), "{error}");
     let server = quorate_server::start(config.clone()).await.expect("a server");
     wait_for_leader(&server).await;
     server.shutdown().await.expect("ended");

@@ -268,7 +268,7 @@ async fn an_outage_with_a_restart_leaves_no_gap() {
     assert_eq!(site.keys(None, Moment::Revision(5)).await, "common:2 large:2");
     let unknown = site.keys(None, Moment::Time(meanwhile)).await;
     assert!(
-        unknown.contains("times of the changes after revision 3"),
+        unknown.contains("after revision 3 have no timestamps"),
         "{unknown}"
     );
 }
@@ -300,12 +300,12 @@ async fn changes_that_were_never_archived_are_a_gap() {
     assert!(
         site.keys(None, Moment::Revision(4))
             .await
-            .contains("the nearest before it is 3")
+            .contains("the nearest earlier revision is 3")
     );
     assert!(
         site.keys(None, Moment::Time(meanwhile))
             .await
-            .contains("were not saved")
+            .contains("no changes for that time")
     );
     assert_eq!(site.keys(None, Moment::Revision(3)).await, "common:2");
 
@@ -370,7 +370,10 @@ async fn damage_never_makes_the_other_history_look_like_the_only_one() {
     let refusal = delete_timeline(&site.open(), &all, ids[0], true)
         .await
         .expect_err("it is needed");
-    assert!(refusal.to_string().contains("may need this one"), "{refusal}");
+    assert!(
+        refusal.to_string().contains("may depend on this one"),
+        "{refusal}"
+    );
 
     fs::write(new.join("complete-until"), head).expect("written");
     fs::remove_file(new.join("timeline")).expect("removed");
@@ -435,7 +438,7 @@ async fn an_abandoned_timeline_never_stands_in_for_a_deleted_descendant() {
     fs::remove_dir_all(second).expect("removed");
     assert_eq!(site.keys(None, Moment::Latest).await, "common:2 second:1 third:1");
     let error = site.keys(None, Moment::Time(during_second)).await;
-    assert!(error.contains("were not saved"), "{error}");
+    assert!(error.contains("no changes for that time"), "{error}");
 }
 
 #[tokio::test]
@@ -475,7 +478,7 @@ async fn a_state_that_differs_from_its_recorded_hash_is_refused() {
         }
         let error = site.keys(None, Moment::Latest).await;
         assert!(
-            error.contains(&format!("at revision {revision} differs from the hash")),
+            error.contains(&format!("at revision {revision} does not match the hash")),
             "{error}"
         );
     }
@@ -508,7 +511,7 @@ async fn an_archive_that_the_last_release_has_mixed_is_refused() {
     for moment in [Moment::Latest, Moment::Revision(13)] {
         let error = site.keys(None, moment).await;
         assert!(
-            error.contains("mixes two histories") && error.contains("--at 12"),
+            error.contains("two diverging histories") && error.contains("--at 12"),
             "{error}"
         );
     }

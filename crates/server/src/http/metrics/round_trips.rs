@@ -6,13 +6,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::{MetricsText, PeerRequestError};
+use quorate::{Histogram, MetricsText, PeerRequestError};
 use quorate_base::NodeId;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::histogram::Histogram;
-use crate::context::Context;
+use crate::http::Context;
 
 /// The bounds of etcd's buckets in seconds.
 const BOUNDS: [f64; 16] = [
@@ -24,12 +23,12 @@ const PAUSE: Duration = Duration::from_secs(5);
 
 /// The measured times, for each other member that has ever answered.
 #[derive(Debug, Default)]
-pub(crate) struct RoundTrips(Mutex<BTreeMap<NodeId, Arc<Histogram<16>>>>);
+pub(crate) struct RoundTrips(Mutex<BTreeMap<NodeId, Arc<Histogram>>>);
 
 impl RoundTrips {
-    fn to(&self, peer: NodeId) -> Arc<Histogram<16>> {
+    fn to(&self, peer: NodeId) -> Arc<Histogram> {
         let mut peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let new = || Arc::new(Histogram::new(&BOUNDS));
+        let new = || Arc::new(Histogram::with_bounds(&BOUNDS));
         peers.entry(peer).or_insert_with(new).clone()
     }
 
@@ -39,14 +38,14 @@ impl RoundTrips {
         page.family(name, "histogram", about);
         let peers = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for (peer, histogram) in peers {
-            histogram.render(page, name, &format!("To=\"{:x}\"", peer.0));
+            page.histogram_samples(name, &format!("To=\"{:x}\"", peer.0), &histogram);
         }
     }
 }
 
 /// Measures until the server ends.
 pub(crate) async fn measure(ctx: Arc<Context>) {
-    let mut status = ctx.status.clone();
+    let mut status = ctx.replica.node().subscribe();
     // These tasks run side by side, so a member that does not answer does not delay the measurement of the
     // others.
     let mut asking = JoinSet::new();
@@ -67,7 +66,7 @@ pub(crate) async fn measure(ctx: Arc<Context>) {
 async fn ask(ctx: Arc<Context>, peer: NodeId) {
     let begun = Instant::now();
     // An empty request names no kind of request, so members of every release refuse it at once.
-    let answer = ctx.handle.ask(peer, Bytes::new()).await;
+    let answer = ctx.replica.node().ask(peer, Bytes::new()).await;
     if let Ok(_) | Err(PeerRequestError::Refused) = answer {
         ctx.round_trips.to(peer).observe(begun.elapsed());
     }

@@ -1,0 +1,22 @@
+//! Continuous backups in a directory or an object store. `quorate-archive` has the format and makes the
+//! decisions; this module gives it I/O.
+//!
+//! `objects` is the store, `s3` and `http` configure an object store, and `transfer` moves snapshots.
+//! `keeper` runs the writer on the leader, `member` connects it to the node, and `state` is what it shares
+//! with the rest of the server. `restore` and `status` read an archive.
+
+mod http;
+mod keeper;
+mod member;
+mod objects;
+mod restore;
+mod s3;
+mod state;
+mod status;
+mod transfer;
+
+pub use keeper::{Backup, BackupOptions};
+pub use objects::{Archive, ArchiveError, Place};
+pub use quorate_archive::{Cause, Gap, Parent, Proof, Span, Timeline};
+pub use restore::{Fetched, Moment, MomentError, Recovery, fetch};
+pub use status::{Saved, delete_timeline, status, timelines};

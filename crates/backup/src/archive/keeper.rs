@@ -1,0 +1,266 @@
+//! Runs the backup on a thread of its own, so that hashing, TLS and a slow store never delay Raft. The leader
+//! writes the archive. A follower only learns from the leader how far the archive is, and keeps the later
+//! entries in its log in case it has to take over.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use quorate::{LogReader, MetricsText, Status};
+use quorate_archive::{Limits, Position, Writer};
+use quorate_replica::supervise::supervise;
+use quorate_replica::{Archiver, Replica};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+
+use super::member::{Failures, Leader, PAUSE};
+use super::objects::{Archive, ArchiveError, Objects, Place};
+use super::state::{BackupState, MAX_RETAINED_BYTES, SLOW, now};
+
+/// How long a stopped member tries to archive its last entries. The node closes its log a second later.
+const LAST_ENTRIES: Duration = Duration::from_secs(4);
+/// How long it then waits for cancelled uploads to be aborted.
+const LAST_ABORTS: Duration = Duration::from_millis(900);
+
+/// How a server keeps an archive.
+#[derive(Clone, Debug)]
+pub struct BackupOptions {
+    /// Where it is.
+    pub place: Place,
+    /// Every moment of this time can be restored.
+    pub retention: Duration,
+}
+
+/// The continuous backup of one member. Clones share their state.
+#[derive(Clone, Debug)]
+pub struct Backup {
+    options: BackupOptions,
+    state: Arc<BackupState>,
+}
+
+impl Backup {
+    /// A backup that has not started yet.
+    pub fn new(options: BackupOptions) -> Backup {
+        let state = Arc::default();
+        Backup { options, state }
+    }
+
+    /// The value for `quorate_replica::Options::archiver`.
+    pub fn archiver(&self) -> Arc<dyn Archiver> {
+        self.state.clone()
+    }
+
+    /// Keeps the archive of the replica that was started with [`archiver`](Backup::archiver), until its node has
+    /// stopped or this future is dropped. It restarts itself after a panic.
+    // Boxed so that the writer is compiled in this crate, which is optimized less than the server.
+    #[inline(never)]
+    pub fn run(self, replica: Arc<Replica>) -> BoxFuture<'static, ()> {
+        Box::pin(keep(replica, self.options, self.state))
+    }
+
+    /// Adds the backup's series.
+    pub fn render_metrics(&self, page: &mut MetricsText) {
+        self.state.render(page);
+    }
+}
+
+async fn keep(replica: Arc<Replica>, options: BackupOptions, state: Arc<BackupState>) {
+    let log = replica.node().log_reader();
+    let (mut ended, cancel) = oneshot::channel::<()>();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let keeper = Keeper {
+        replica,
+        options,
+        state: state.clone(),
+        log,
+    };
+    let thread = runtime.and_then(|runtime| {
+        std::thread::Builder::new()
+            .name("quorate-backup".into())
+            .spawn(move || {
+                runtime.block_on(async {
+                    tokio::select! {
+                        () = supervise("backup", || keeper.run()) => {}
+                        _ = cancel => {}
+                    }
+                });
+                drop(keeper);
+                // A hung file system must not keep this thread alive.
+                runtime.shutdown_background();
+            })
+    });
+    match thread {
+        Ok(_) => ended.closed().await,
+        Err(error) => Failures::default().add(&state, &error),
+    }
+}
+
+struct Keeper {
+    replica: Arc<Replica>,
+    options: BackupOptions,
+    state: Arc<BackupState>,
+    log: LogReader,
+}
+
+/// Counts a panic as a failed attempt.
+struct CountPanic<'a>(&'a BackupState);
+
+impl Drop for CountPanic<'_> {
+    fn drop(&mut self) {
+        self.0
+            .failures
+            .fetch_add(std::thread::panicking().into(), Relaxed);
+    }
+}
+
+/// Whether a member that has led continues to write. A member that is stopping does, since its successor may
+/// be stopping too.
+fn is_in_charge(status: &Status) -> bool {
+    status.is_leader() || status.stopping
+}
+
+impl Keeper {
+    async fn run(&self) {
+        let _panics = CountPanic(&self.state);
+        let (uploads, mut uploads_done) = mpsc::channel(1);
+        tokio::select! {
+            () = self.take_turns(uploads) => {}
+            () = self.monitor() => {}
+            () = self.confirm_current() => {}
+        }
+        // Aborts that take longer are left to the bucket's lifecycle rule.
+        let _ = timeout(LAST_ABORTS, uploads_done.recv()).await;
+    }
+
+    /// Follows and leads in turn, until the node has stopped.
+    async fn take_turns(&self, uploads: mpsc::Sender<()>) {
+        let failures = Failures::default();
+        let mut status = self.replica.node().subscribe();
+        loop {
+            tokio::select! {
+                biased;
+                _ = status.wait_for(Status::is_leader) => {}
+                () = self.log.stopped() => return,
+                () = self.follow() => {}
+            }
+            // After a panic, the age counts on from before it.
+            let _ = self
+                .state
+                .leading_since
+                .compare_exchange(0, now(), Relaxed, Relaxed);
+            tokio::select! {
+                () = self.lead(&failures, uploads.clone()) => return,
+                _ = status.wait_for(|now| !is_in_charge(now)) => {}
+            }
+        }
+    }
+
+    async fn open(&self) -> Result<Archive, ArchiveError> {
+        let place = self.options.place.clone();
+        // A directory on another machine may take its time.
+        let archive = tokio::task::spawn_blocking(move || place.open());
+        archive.await.map_err(std::io::Error::other)?
+    }
+
+    async fn follow(&self) {
+        self.state.leading_since.store(0, Relaxed);
+        self.state.saved.store(0, Relaxed);
+        self.state.gaps.store(0, Relaxed);
+        let check = async {
+            // Otherwise a mistake would show only when this member leads.
+            if let Err(error) = self.open().await {
+                tracing::warn!(%error, "the backup destination is not usable; writes are not affected");
+            }
+        };
+        let poll = async {
+            loop {
+                // A leader of an earlier release refuses the request. The log then keeps up to its limit.
+                if let Some(leader) = self.replica.leader()
+                    && let Some(position) = self.replica.archive_position_at(leader).await
+                    && let Some(position) = Position::from_bytes(&position)
+                {
+                    self.state.set_position(position);
+                }
+                sleep(PAUSE).await;
+            }
+        };
+        tokio::join!(check, poll);
+    }
+
+    /// Writes the archive until the node has stopped.
+    async fn lead(&self, failures: &Failures, uploads: mpsc::Sender<()>) {
+        let open = async {
+            loop {
+                match self.open().await {
+                    Ok(archive) => return archive,
+                    Err(error) => failures.add(&self.state, &error),
+                }
+                sleep(PAUSE).await;
+            }
+        };
+        let archive = tokio::select! {
+            archive = open => archive,
+            () = self.log.stopped() => return,
+        };
+        let member = Leader {
+            replica: &self.replica,
+            state: &self.state,
+            log: &self.log,
+            archive: &archive,
+            failures,
+            uploads,
+        };
+        let retention = u64::try_from(self.options.retention.as_millis()).unwrap_or(u64::MAX);
+        let store = Objects(&archive);
+        let mut writer = Writer::new(&store, &member, Limits::new(retention));
+        tokio::select! {
+            never = writer.run() => match never {},
+            () = self.log.stopped() => {}
+        }
+        match timeout(LAST_ENTRIES, writer.finish()).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => tracing::warn!(%error, "the latest changes were not backed up before shutdown"),
+            Err(_) => tracing::warn!(
+                "the latest changes were not backed up before shutdown: the backup destination timed out"
+            ),
+        }
+    }
+
+    /// Tells the journal that this member applies entries as they are committed, so that its times hold.
+    async fn confirm_current(&self) {
+        loop {
+            let began = now();
+            if self.replica.node().catch_up().await.is_ok() {
+                self.state.journal().confirm_current(began);
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Limits the retained log to half of the disk space that it could use, and reports a backup that lags.
+    async fn monitor(&self) {
+        let mut was_slow = false;
+        loop {
+            let retained = self.log.retained_bytes();
+            self.state.retained_bytes.store(retained, Relaxed);
+            if let Ok(disk) = rustix::fs::statvfs(self.replica.data_dir()) {
+                let usable = disk
+                    .f_bavail
+                    .saturating_mul(disk.f_frsize)
+                    .saturating_add(retained);
+                self.state
+                    .retain_bytes
+                    .store(MAX_RETAINED_BYTES.min(usable / 2), Relaxed);
+            }
+            let behind = self.state.behind();
+            let is_slow = behind.is_some_and(|behind| behind > SLOW);
+            match (std::mem::replace(&mut was_slow, is_slow), is_slow) {
+                (false, true) => tracing::warn!("the backup is falling behind; writes are not affected"),
+                (true, false) if behind.is_some() => tracing::info!("the backup has caught up"),
+                _ => {}
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! This server as the archive's writer sees it.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use quorate::{Index, LogReadError, LogReader, StateMachine};
+use quorate_archive::{
+    Applied, Entry, Error, Hash, LogRead, Member, Millis, Parent, Position, Report, state_hash,
+};
+use quorate_kv::{Kv, ReadView};
+use quorate_replica::Replica;
+use ring::rand::{SecureRandom, SystemRandom};
+use tokio::sync::mpsc;
+
+use super::objects::Archive;
+use super::state::{BackupState, now};
+use crate::export;
+
+/// The pause between two rounds. If the whole cluster is lost, so are the changes of about this time.
+pub(super) const PAUSE: Duration = Duration::from_secs(2);
+/// Bytes of one read of the log.
+const READ_BYTES: usize = 1 << 20;
+/// A lasting failure is logged this often.
+const LOG_INTERVAL: Millis = 60_000;
+
+/// Counts failures, and logs them without flooding the log.
+#[derive(Default)]
+pub(super) struct Failures {
+    logged: Cell<Option<Millis>>,
+}
+
+impl Failures {
+    pub fn add(&self, state: &BackupState, error: &dyn std::fmt::Display) {
+        state.failures.fetch_add(1, Relaxed);
+        if self
+            .logged
+            .get()
+            .is_none_or(|logged| now().abs_diff(logged) >= LOG_INTERVAL)
+        {
+            self.logged.set(Some(now()));
+            tracing::warn!(%error, "cannot write the backup: retrying; writes are not affected");
+        }
+    }
+}
+
+pub(super) struct Leader<'a> {
+    pub replica: &'a Replica,
+    pub state: &'a BackupState,
+    pub log: &'a LogReader,
+    pub archive: &'a Archive,
+    pub failures: &'a Failures,
+    /// Held by uploads until they are complete or aborted.
+    pub uploads: mpsc::Sender<()>,
+}
+
+fn applied(kv: &Kv) -> Applied {
+    Applied {
+        index: kv.applied().index.0,
+        revision: kv.revision(),
+        history: kv.history_id(),
+    }
+}
+
+impl Member for Leader<'_> {
+    type View = Arc<ReadView>;
+
+    fn now(&self) -> Millis {
+        now()
+    }
+
+    fn random(&self) -> Result<u64, Error> {
+        let mut bytes = [0; 8];
+        let filled = SystemRandom::new().fill(&mut bytes);
+        filled.map_err(|_| Error::io("cannot generate a random number"))?;
+        Ok(u64::from_le_bytes(bytes))
+    }
+
+    fn cluster(&self) -> u64 {
+        self.replica.cluster_id()
+    }
+
+    fn restored_from(&self) -> Option<Parent> {
+        self.state.restored_from.get().cloned()
+    }
+
+    fn position(&self) -> Option<Position> {
+        self.state.position()
+    }
+
+    fn applied(&self) -> u64 {
+        self.log.applied().0
+    }
+
+    fn report(&self, report: Report) {
+        match report {
+            Report::Position(position) => self.state.set_position(position),
+            Report::Complete(time) => self.state.saved.store(time, Relaxed),
+            Report::Gaps(gaps) => self.state.gaps.store(gaps as u64, Relaxed),
+            Report::Failed(error) => self.failures.add(self.state, &error),
+        }
+    }
+
+    async fn pause(&self) {
+        tokio::time::sleep(PAUSE).await;
+    }
+
+    async fn catch_up(&self) -> Result<Applied, Error> {
+        self.replica
+            .read_unchecked(false, applied)
+            .await
+            .map_err(Error::io)
+    }
+
+    async fn confirm_leadership(&self) -> Result<(), Error> {
+        self.replica
+            .node()
+            .confirm_leadership()
+            .await
+            .map(drop)
+            .map_err(Error::io)
+    }
+
+    async fn mark(&self, id: u64) -> Result<u64, Error> {
+        match self.replica.mark_history(id).await {
+            Ok(index) => Ok(index.0),
+            Err(quorate_replica::Error::UpgradeRequired) => Err(Error::io(
+                "backups start once all members run a release that supports them",
+            )),
+            Err(error) => Err(Error::io(error)),
+        }
+    }
+
+    async fn read_log(&self, first: u64, last: u64) -> Result<LogRead, Error> {
+        let entries = match self.log.read(Index(first), Index(last), READ_BYTES).await {
+            Ok(entries) => entries,
+            Err(LogReadError::Compacted { first }) => return Ok(LogRead::Compacted { first: first.0 }),
+            Err(error) => return Err(Error::io(error)),
+        };
+        let entries = entries.into_iter().map(|entry| {
+            let mut entry = Entry::new(entry.at, entry.command.map(|command| (command, entry.proposal)));
+            // Applying needs this lock too, so it is held for one entry at a time.
+            self.state.journal().annotate(&mut entry);
+            entry
+        });
+        Ok(LogRead::Entries(entries.collect()))
+    }
+
+    async fn view(&self) -> Result<(Self::View, Applied), Error> {
+        let view = |kv: &Kv| (Arc::new(kv.read_view()), applied(kv));
+        self.replica.read_unchecked(true, view).await.map_err(Error::io)
+    }
+
+    async fn hash(&self, view: &Self::View) -> Result<Hash, Error> {
+        let view = view.clone();
+        let hash = tokio::task::spawn_blocking(move || state_hash(&view));
+        hash.await.map_err(Error::io)?
+    }
+
+    async fn upload(&self, view: Self::View, path: &str) -> Result<(), Error> {
+        let view = Arc::into_inner(view).expect("its hash is complete");
+        let parts = export(view, self.replica.members_unchecked());
+        self.archive
+            .upload(path, parts, self.uploads.clone())
+            .await
+            .map_err(Error::io)
+    }
+}

@@ -1,0 +1,245 @@
+//! Where an archive is kept: a directory or an object store, behind one interface.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt};
+use quorate::DirDisk;
+use quorate_archive::{Error, Object, Store};
+use thiserror::Error;
+
+use super::s3;
+
+/// Why an archive cannot be used.
+#[derive(Debug, Error)]
+pub enum ArchiveError {
+    /// The URL is not one of an archive, or the settings of its object store are invalid.
+    #[error("cannot use {url:?} for backups: {why}")]
+    Url {
+        /// The URL.
+        url: String,
+        /// What is wrong.
+        why: String,
+    },
+    /// The directory or the object store failed.
+    #[error("cannot access the archive: {0}")]
+    Store(#[from] object_store::Error),
+    /// An object is not what was written.
+    #[error("{0} in the archive is corrupt")]
+    Damaged(String),
+    /// The snapshot to be written has failed.
+    #[error("cannot write a snapshot: {0}")]
+    Snapshot(#[from] io::Error),
+    /// What was asked for is not there.
+    #[error("{0}")]
+    Absent(String),
+}
+
+impl ArchiveError {
+    pub(super) fn of(error: Error) -> ArchiveError {
+        match error {
+            Error::Io(error) | Error::Denied(error) => match error.downcast() {
+                Ok(error) => *error,
+                Err(other) => ArchiveError::Snapshot(io::Error::other(other)),
+            },
+            Error::Damaged(path) => ArchiveError::Damaged(path),
+            Error::Ambiguous(_)
+            | Error::Unfinished(_)
+            | Error::TooEarly
+            | Error::TimeNotSaved
+            | Error::RevisionNotSaved { .. } => ArchiveError::Absent(format!(
+                "{error} (run `quorate backup status` to see what the backup contains)"
+            )),
+            other => ArchiveError::Absent(other.to_string()),
+        }
+    }
+}
+
+fn failed(error: impl Into<ArchiveError>) -> Error {
+    Error::io(error.into())
+}
+
+fn is_denied(error: &object_store::Error) -> bool {
+    let causes = std::iter::successors(std::error::Error::source(error), |cause| (*cause).source());
+    let mut causes = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());
+    matches!(error, object_store::Error::PermissionDenied { .. })
+        || causes.any(|cause| cause.kind() == io::ErrorKind::PermissionDenied)
+}
+
+/// Where an archive is kept. Its directory need not be there yet.
+#[derive(Clone, Debug)]
+pub struct Place(String);
+
+impl Place {
+    /// Checks the URL, and the settings of an object store. Touches no directory and opens no connection.
+    ///
+    /// # Errors
+    /// If the URL can name no archive.
+    pub fn new(url: &str) -> Result<Place, ArchiveError> {
+        if directory(url).is_none() {
+            Archive::open(url)?;
+        }
+        Ok(Place(url.to_owned()))
+    }
+
+    /// Opens the archive. If its directory is missing, makes it, for its owner alone.
+    ///
+    /// # Errors
+    /// If there can be no archive now.
+    pub fn open(&self) -> Result<Archive, ArchiveError> {
+        if let Some(path) = directory(&self.0) {
+            DirDisk::open(path).map_err(|error| wrong(&self.0, error))?;
+        }
+        Archive::open(&self.0)
+    }
+}
+
+/// A directory or a part of an object store.
+#[derive(Clone, Debug)]
+pub struct Archive {
+    pub(super) store: Arc<dyn ObjectStore>,
+    prefix: Path,
+    /// Where the objects are files.
+    directory: Option<PathBuf>,
+}
+
+/// The directory that a URL means, if it means one.
+fn directory(url: &str) -> Option<&str> {
+    let path = url.strip_prefix("file://").unwrap_or(url);
+    (!path.is_empty() && !path.contains("://")).then_some(path)
+}
+
+fn wrong(url: &str, why: impl ToString) -> ArchiveError {
+    ArchiveError::Url {
+        url: url.to_owned(),
+        why: why.to_string(),
+    }
+}
+
+impl Archive {
+    /// Opens `s3://bucket/path`, `file:///path`, or a path. The keys and the address of an object store come
+    /// from the environment variables that Amazon's own tools read.
+    ///
+    /// # Errors
+    /// If that is no place for an archive.
+    pub fn open(url: &str) -> Result<Archive, ArchiveError> {
+        if let Some(rest) = url.strip_prefix("s3://") {
+            let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
+            let store = s3::open(bucket, &s3::environment()).map_err(|error| wrong(url, error))?;
+            return Ok(Archive::in_store(Arc::new(store), Path::from(path)));
+        }
+        let path = directory(url).ok_or_else(|| wrong(url, "it must be a directory or s3://BUCKET/PATH"))?;
+        if !std::path::Path::new(path).is_dir() {
+            return Err(wrong(url, "no such directory"));
+        }
+        let store = LocalFileSystem::new_with_prefix(path)?;
+        Ok(Archive {
+            store: Arc::new(store.with_fsync(true).with_automatic_cleanup(true)),
+            prefix: Path::default(),
+            directory: Some(path.into()),
+        })
+    }
+
+    pub(super) fn in_store(store: Arc<dyn ObjectStore>, prefix: Path) -> Archive {
+        Archive {
+            store,
+            prefix,
+            directory: None,
+        }
+    }
+
+    pub(super) fn location(&self, path: &str) -> Path {
+        self.prefix.parts().chain(Path::from(path).parts()).collect()
+    }
+
+    /// Writes an object. A file is for its owner alone, and so are the folders made for it: the library
+    /// leaves both to the umask.
+    pub(super) async fn write(
+        &self,
+        path: &str,
+        write: impl Future<Output = Result<(), ArchiveError>>,
+    ) -> Result<(), ArchiveError> {
+        let Some(directory) = &self.directory else {
+            return write.await;
+        };
+        let file = directory.join(path);
+        let folder = file.parent().expect("each object has a folder").to_owned();
+        let called = folder.display().to_string();
+        let made = tokio::task::spawn_blocking(|| DirDisk::open(folder)).await;
+        made.map_err(io::Error::other)?
+            .map_err(|error| wrong(&called, error))?;
+        write.await?;
+        let for_owner = Permissions::from_mode(0o600);
+        // It stays as it is on a file system without modes.
+        let _ = tokio::task::spawn_blocking(|| fs::set_permissions(file, for_owner)).await;
+        Ok(())
+    }
+}
+
+/// An [`Archive`] as `quorate-archive` uses it.
+pub(super) struct Objects<'a>(pub &'a Archive);
+
+impl Store for Objects<'_> {
+    async fn folders(&self) -> Result<Vec<String>, Error> {
+        let found = self.0.store.list_with_delimiter(Some(&self.0.prefix)).await;
+        let folders = found.map_err(failed)?.common_prefixes;
+        Ok(folders
+            .iter()
+            .filter_map(Path::filename)
+            .map(str::to_owned)
+            .collect())
+    }
+
+    async fn list(&self, folder: &str) -> Result<Vec<Object>, Error> {
+        let objects = self.0.store.list(Some(&self.0.location(folder)));
+        let objects = objects.map_ok(|object| {
+            let parts = object.location.prefix_match(&self.0.prefix);
+            Object {
+                path: parts.into_iter().flatten().collect::<Path>().into(),
+                bytes: object.size,
+                modified: object.last_modified.timestamp_millis(),
+            }
+        });
+        objects.try_collect().await.map_err(failed)
+    }
+
+    async fn get(&self, path: &str) -> Result<Option<Bytes>, Error> {
+        match self.0.store.get(&self.0.location(path)).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) if is_denied(&error) => Err(Error::Denied(ArchiveError::from(error).into())),
+            found => found.map_err(failed)?.bytes().await.map(Some).map_err(failed),
+        }
+    }
+
+    async fn put(&self, path: &str, content: Bytes) -> Result<(), Error> {
+        let put = async {
+            self.0.store.put(&self.0.location(path), content.into()).await?;
+            Ok(())
+        };
+        self.0.write(path, put).await.map_err(failed)
+    }
+
+    /// A database of etcd is whole pages, followed by a SHA-256.
+    fn is_snapshot_size(&self, bytes: u64) -> bool {
+        bytes > 32 && bytes % 512 == 32
+    }
+
+    async fn delete(&self, paths: Vec<String>) -> Result<(), Error> {
+        let paths: Vec<_> = paths.iter().map(|path| Ok(self.0.location(path))).collect();
+        let mut results = self.0.store.delete_stream(stream::iter(paths).boxed());
+        while let Some(result) = results.next().await {
+            match result {
+                Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
+                Err(error) => return Err(failed(error)),
+            }
+        }
+        Ok(())
+    }
+}

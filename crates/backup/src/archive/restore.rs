@@ -1,0 +1,248 @@
+//! Point-in-time recovery: downloads a snapshot and the entries after it, and makes a data directory of them.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::sync::mpsc;
+
+use prost::Message;
+use quorate::{Disk, LogId, StateMachine};
+use quorate_archive::{Entry, Error, Parent, Plan, Proof, Target, choose, lineage, timelines};
+use quorate_base::disk::replace_file;
+use quorate_kv::Kv;
+
+use super::objects::{Archive, ArchiveError, Objects};
+use crate::NodeConfigSource;
+use crate::replay::Replay;
+use crate::{Bump, Restored, Snapshot, SnapshotError};
+
+/// The file in a restored data directory that names the timeline it came from. An interrupted restore
+/// removes it as a part of the store.
+const ORIGIN: &str = "store.origin";
+
+/// The state to restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Moment {
+    /// The last that is saved.
+    Latest,
+    /// As of a time, in milliseconds since 1970.
+    Time(u64),
+    /// As of a revision.
+    Revision(i64),
+}
+
+/// A state that was copied out of an archive.
+pub struct Fetched {
+    /// The state.
+    pub snapshot: Snapshot,
+    /// The archive has every change that was committed until this time, in milliseconds since 1970.
+    pub until: u64,
+}
+
+/// Why the state of a moment cannot be had.
+#[derive(Debug, thiserror::Error)]
+pub enum MomentError {
+    /// The archive.
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    /// The snapshot in it.
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
+    /// The copy of it.
+    #[error("cannot copy the snapshot: {0}")]
+    Copy(#[from] io::Error),
+}
+
+/// Like [`Recovery::fetch`], for a caller that does not need the proof.
+///
+/// # Errors
+/// If the moment is not saved, or the archive fails.
+pub async fn fetch(
+    archive: &Archive,
+    history: Option<u64>,
+    moment: Moment,
+    copy: &Path,
+) -> Result<Fetched, MomentError> {
+    Ok(Recovery::fetch(archive, history, moment, true, copy)
+        .await?
+        .fetched)
+}
+
+/// A downloaded state, ready to be restored.
+pub struct Recovery {
+    /// The state.
+    pub fetched: Fetched,
+    /// The timeline that it is from.
+    pub timeline: u64,
+    /// Whether that timeline was chosen from several.
+    pub was_chosen: bool,
+    outcome: mpsc::Receiver<Result<Proof, Error>>,
+}
+
+impl Recovery {
+    /// Copies what is needed for a moment into the new file `copy`. Without `timeline`, it uses the only one
+    /// that fits.
+    ///
+    /// # Errors
+    /// If the moment is not saved, several timelines have it, or the archive fails.
+    pub async fn fetch(
+        archive: &Archive,
+        timeline: Option<u64>,
+        moment: Moment,
+        compares_hashes: bool,
+        copy: &Path,
+    ) -> Result<Recovery, MomentError> {
+        let target = match moment {
+            Moment::Latest => Target::Latest,
+            Moment::Time(time) => Target::Time(time),
+            Moment::Revision(revision) => Target::Revision(revision),
+        };
+        let store = Objects(archive);
+        let all = match timeline {
+            Some(id) => lineage(&store, id).await,
+            None => timelines(&store).await,
+        };
+        let all = all.map_err(ArchiveError::of)?;
+        let chosen = choose(&all, timeline, target).map_err(ArchiveError::of)?;
+        let plan = Plan::new(chosen, target).map_err(ArchiveError::of)?;
+
+        // The entries may not fit in memory. They wait in a file without a name.
+        let mut spool = BufWriter::new(create(copy)?);
+        fs::remove_file(copy)?;
+        let mut count = 0;
+        let keep = |entry: Entry| {
+            count += 1;
+            write_entry(&mut spool, &entry).map_err(Error::io)
+        };
+        let mut replay = plan.fetch(&store, keep).await.map_err(ArchiveError::of)?;
+        if !compares_hashes {
+            replay.skip_state_hashes();
+        }
+        let spool = spool.into_inner().map_err(io::IntoInnerError::into_error)?;
+        archive.download(&plan.snapshot(), &mut create(copy)?).await?;
+        let snapshot = Snapshot::open(copy, false).map_err(|error| {
+            let (path, why) = (plan.snapshot(), error.to_string());
+            let why = why.strip_prefix(&format!("{}: ", copy.display())).unwrap_or(&why);
+            ArchiveError::Absent(format!(
+                "{path} in the archive is corrupt: {why}; move it out of the archive to restore from an \
+                 earlier snapshot"
+            ))
+        })?;
+
+        let (report, outcome) = mpsc::channel();
+        let id = chosen.id();
+        let apply = move |store: &mut Replay, disk: &dyn Disk| {
+            let result = apply_all(store, replay.clone(), &spool, count);
+            let revision = result.as_ref().map(|proof| proof.revision);
+            let revision = revision.map_err(|error| io::Error::other(error.to_string()));
+            // The caller of `fetch` has no receiver, and gets the message alone.
+            let _ = report.send(result);
+            let origin = Parent::restored(id, revision?);
+            forget_history(&mut store.0)?;
+            replace_file(disk, ORIGIN, &format!("{ORIGIN}.new"), &origin.to_bytes())
+        };
+        let fetched = Fetched {
+            snapshot: snapshot.followed_by_archive(Box::new(apply)),
+            until: plan.complete_until(),
+        };
+        Ok(Recovery {
+            fetched,
+            timeline: id,
+            was_chosen: timeline.is_none() && all.len() > 1,
+            outcome,
+        })
+    }
+
+    /// Makes the data directory of a founding member, and says what is proven about its state.
+    ///
+    /// # Errors
+    /// If the state is not the one that the cluster recorded, or the directory cannot be made.
+    pub fn restore(
+        mut self,
+        config: &dyn NodeConfigSource,
+        bump: Bump,
+    ) -> Result<(Restored, Proof), MomentError> {
+        let restored = self.fetched.snapshot.restore(config, bump);
+        let proof = self
+            .outcome
+            .try_recv()
+            .ok()
+            .transpose()
+            .map_err(ArchiveError::of)?;
+        Ok((restored?, proof.expect("a restore applies the entries")))
+    }
+}
+
+fn create(path: &Path) -> io::Result<File> {
+    File::options()
+        .read(true)
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+}
+
+fn write_entry(spool: &mut impl Write, entry: &Entry) -> io::Result<()> {
+    let bytes = entry.encode_to_vec();
+    spool.write_all(&bytes.len().to_le_bytes())?;
+    spool.write_all(&bytes)
+}
+
+fn read_entry(spool: &mut impl Read) -> io::Result<Entry> {
+    let mut length = [0; size_of::<usize>()];
+    spool.read_exact(&mut length)?;
+    let mut bytes = vec![0; usize::from_le_bytes(length)];
+    spool.read_exact(&mut bytes)?;
+    Entry::decode(bytes::Bytes::from(bytes)).map_err(io::Error::other)
+}
+
+fn apply_all(
+    store: &mut Replay,
+    mut replay: quorate_archive::Replay,
+    spool: &File,
+    count: u64,
+) -> Result<Proof, Error> {
+    let mut spool = BufReader::new(spool);
+    spool.rewind().map_err(Error::io)?;
+    replay.begin(&store.0)?;
+    for _ in 0..count {
+        replay.apply(&mut store.0, &read_entry(&mut spool).map_err(Error::io)?)?;
+        store.applied().map_err(Error::io)?;
+    }
+    replay.finish(&store.0)
+}
+
+/// A restored cluster needs a history id of its own, but a replayed marker has set the old one.
+fn forget_history(kv: &mut Kv) -> io::Result<()> {
+    if kv.history_id() != 0 {
+        let mut auth = kv.read_view().contents().map_err(io::Error::other)?.auth;
+        auth.history = 0;
+        let last = kv.applied();
+        kv.complete(
+            LogId {
+                index: last.index.next(),
+                ..last
+            },
+            auth,
+        );
+    }
+    Ok(())
+}
+
+/// The timeline that this data directory was restored from. It only labels the next timeline, so a member
+/// starts without it.
+pub(super) fn read_origin(disk: &dyn Disk) -> Option<Parent> {
+    let read = || {
+        let file = disk.open(ORIGIN, false)?;
+        let mut bytes = vec![0; file.len()?.min(1024) as usize];
+        file.read_at(0, &mut bytes)?;
+        Parent::from_bytes(&bytes.into()).ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))
+    };
+    let report = |error: &io::Error| {
+        if error.kind() != io::ErrorKind::NotFound {
+            tracing::warn!(%error, "cannot read {ORIGIN}: the next backup timeline will not name its parent");
+        }
+    };
+    read().inspect_err(report).ok()
+}

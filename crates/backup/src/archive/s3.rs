@@ -1,0 +1,156 @@
+//! Configures an S3 client from the `AWS_*` variables. The client puts their values into URLs and headers
+//! only when it sends a request, and panics on invalid ones, so they are checked here first.
+
+use std::path::PathBuf;
+
+use hyper::Uri;
+use hyper::header::HeaderValue;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
+use reqwest::tls::Certificate;
+use thiserror::Error;
+
+use super::http::Connector;
+
+const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
+
+/// An invalid setting. Messages never repeat a credential.
+#[derive(Debug, Error)]
+pub(super) enum SettingError {
+    #[error("{0:?} is not a valid bucket name")]
+    Bucket(String),
+    #[error("{name}={value:?} is not a URL that begins with http:// or https://")]
+    Url { name: String, value: String },
+    #[error("{name}={value:?} is not a valid region")]
+    Region { name: String, value: String },
+    #[error("{0} contains a line break or another control character")]
+    Header(String),
+    #[error("{CA_BUNDLE}: cannot read {}: {source}", path.display())]
+    UnreadableBundle { path: PathBuf, source: std::io::Error },
+    #[error("{CA_BUNDLE}: {} has no PEM certificates", .0.display())]
+    EmptyBundle(PathBuf),
+    #[error(transparent)]
+    Client(#[from] object_store::Error),
+}
+
+/// The `AWS_*` variables. Empty ones count as unset.
+pub(super) fn environment() -> Vec<(String, String)> {
+    let all = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    all.filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty())
+        .collect()
+}
+
+pub(super) fn open(bucket: &str, variables: &[(String, String)]) -> Result<AmazonS3, SettingError> {
+    if !is_name(bucket) {
+        return Err(SettingError::Bucket(bucket.to_owned()));
+    }
+    #[allow(
+        deprecated,
+        reason = "it lacks post-quantum key exchange; the provider that has it takes a minute to build"
+    )]
+    let provider = rustls::crypto::ring::default_provider();
+    // Fails if there is one already, which is as good.
+    let _ = provider.install_default();
+    let (mut builder, mut roots) = (AmazonS3Builder::new(), None);
+    for (name, value) in variables {
+        if name == CA_BUNDLE {
+            roots = Some(read_bundle(value.into())?);
+        } else if let Ok(key) = name.to_ascii_lowercase().parse() {
+            check(key, name, value)?;
+            builder = builder.with_config(key, value);
+        }
+    }
+    let builder = builder
+        .with_bucket_name(bucket)
+        // Counts only where the address begins with http://.
+        .with_allow_http(true)
+        .with_http_connector(Connector { roots });
+    Ok(builder.build()?)
+}
+
+fn is_name(text: &str) -> bool {
+    !text.is_empty()
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+}
+
+fn is_url(text: &str) -> bool {
+    let is_http = |uri: Uri| matches!(uri.scheme_str(), Some("http" | "https"));
+    text.parse().is_ok_and(is_http) && reqwest::Url::parse(text).is_ok()
+}
+
+fn check(key: Key, name: &str, value: &str) -> Result<(), SettingError> {
+    let (name, text) = (name.to_owned(), value.to_owned());
+    match key {
+        Key::Endpoint
+        | Key::S3Endpoint
+        | Key::MetadataEndpoint
+        | Key::StsEndpoint
+        | Key::ContainerCredentialsFullUri
+            if !is_url(value) =>
+        {
+            Err(SettingError::Url { name, value: text })
+        }
+        Key::Region | Key::DefaultRegion if !is_name(value) => {
+            Err(SettingError::Region { name, value: text })
+        }
+        Key::AccessKeyId | Key::SecretAccessKey | Key::Token if HeaderValue::from_str(value).is_err() => {
+            Err(SettingError::Header(name))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn read_bundle(path: PathBuf) -> Result<Vec<Certificate>, SettingError> {
+    let pem = match std::fs::read(&path) {
+        Ok(pem) => pem,
+        Err(source) => return Err(SettingError::UnreadableBundle { path, source }),
+    };
+    let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem);
+    let roots = Certificate::from_pem_bundle(pem).ok();
+    roots
+        .filter(|roots| !roots.is_empty())
+        .ok_or(SettingError::EmptyBundle(path))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// A client with dummy credentials. `variables` must not remove the loopback endpoint.
+    pub fn client(endpoint: &str, variables: &[(&str, &str)]) -> Result<AmazonS3, SettingError> {
+        let usual = [
+            ("AWS_ACCESS_KEY_ID", "dummy"),
+            ("AWS_SECRET_ACCESS_KEY", "dummy"),
+            ("AWS_ENDPOINT", endpoint),
+        ];
+        let all = usual
+            .iter()
+            .chain(variables)
+            .map(|(name, value)| (name.to_string(), value.to_string()));
+        open("bucket", &all.collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn invalid_settings_are_refused_by_name() {
+        let endpoint = "http://127.0.0.1:1";
+        assert!(client(endpoint, &[("AWS_REGION", "eu-central-1")]).is_ok());
+        for (name, value) in [
+            ("AWS_ENDPOINT", "127.0.0.1:9000"),
+            ("AWS_ENDPOINT_URL", "http://127.0.0.1:9000 "),
+            ("AWS_ENDPOINT_URL_S3", "http://127.0.0.1:90000"),
+            ("AWS_ENDPOINT", "http:/127.0.0.1"),
+            ("AWS_REGION", "eu central"),
+            ("AWS_ACCESS_KEY_ID", "secret\n"),
+            ("AWS_SESSION_TOKEN", "secret\r"),
+            ("AWS_CA_BUNDLE", "/nonexistent/bundle.pem"),
+            ("AWS_CA_BUNDLE", "Cargo.toml"),
+            ("AWS_TIMEOUT", "soon"),
+        ] {
+            let error = client(endpoint, &[(name, value)]).expect_err(name).to_string();
+            assert!(error.contains(name) && !error.contains("secret"), "{error}");
+        }
+        assert!(matches!(open("my bucket", &[]), Err(SettingError::Bucket(_))));
+    }
+}

@@ -1,0 +1,133 @@
+//! What the backup shares with the state machine, the other members and the metrics.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use quorate::{Index, LogRetention, MetricsText};
+use quorate_archive::{Journal, Millis, Parent, Position};
+use quorate_replica::Archiver;
+
+/// The log keeps at most this many bytes of entries that are not archived yet.
+pub(super) const MAX_RETAINED_BYTES: u64 = 2 << 30;
+
+/// A backup that is this far behind counts as slow.
+pub(super) const SLOW: Millis = 20_000;
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct BackupState {
+    journal: Mutex<Journal>,
+    position: Mutex<Option<Position>>,
+    /// Zero until the member learns how far the archive is: the log keeps everything meanwhile.
+    retain_after: AtomicU64,
+    pub(super) retain_bytes: AtomicU64,
+    pub(super) retained_bytes: AtomicU64,
+    /// When this member began to write; zero on members that do not.
+    pub(super) leading_since: AtomicU64,
+    /// Until when everything is saved; zero until this member has completed a round.
+    pub(super) saved: AtomicU64,
+    pub(super) failures: AtomicU64,
+    pub(super) gaps: AtomicU64,
+    pub(super) restored_from: OnceLock<Parent>,
+}
+
+pub(super) fn now() -> Millis {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+impl Default for BackupState {
+    fn default() -> BackupState {
+        BackupState {
+            journal: Mutex::default(),
+            position: Mutex::default(),
+            retain_after: AtomicU64::new(0),
+            retain_bytes: AtomicU64::new(MAX_RETAINED_BYTES),
+            retained_bytes: AtomicU64::new(0),
+            leading_since: AtomicU64::new(0),
+            saved: AtomicU64::new(0),
+            failures: AtomicU64::new(0),
+            gaps: AtomicU64::new(0),
+            restored_from: OnceLock::new(),
+        }
+    }
+}
+
+impl Archiver for BackupState {
+    fn opened(&self, disk: &dyn quorate::Disk, applied: Index, revision: i64) {
+        *self.journal() = Journal::new(applied.0, revision, now());
+        if let Some(parent) = super::restore::read_origin(disk) {
+            self.restored_from.get_or_init(|| parent);
+        }
+    }
+
+    fn applied(&self, index: Index, revision: i64) {
+        self.journal().record(index.0, revision, now());
+    }
+
+    fn log_retention(&self) -> LogRetention {
+        LogRetention::new(
+            Index(self.retain_after.load(Relaxed)),
+            self.retain_bytes.load(Relaxed),
+        )
+    }
+
+    fn encoded_position(&self) -> Bytes {
+        self.position()
+            .map(|position| position.to_bytes())
+            .unwrap_or_default()
+            .into()
+    }
+}
+
+impl BackupState {
+    pub(super) fn journal(&self) -> MutexGuard<'_, Journal> {
+        self.journal.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// How far the archive is, as far as this member knows.
+    pub fn position(&self) -> Option<Position> {
+        *self.position.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn set_position(&self, position: Position) {
+        *self.position.lock().unwrap_or_else(PoisonError::into_inner) = Some(position);
+        self.retain_after.store(position.retain_after(), Relaxed);
+        self.journal().forget(position.retain_after());
+    }
+
+    /// The age of the latest restorable state. A new leader does not know it at first. If it stays unknown for
+    /// long, the age of the leadership stands in as a lower bound.
+    pub(super) fn behind(&self) -> Option<Millis> {
+        let age = |time: &AtomicU64| {
+            Some(time.load(Relaxed))
+                .filter(|time| *time > 0)
+                .map(|time| now().saturating_sub(time))
+        };
+        age(&self.saved).or(age(&self.leading_since).filter(|age| *age > SLOW))
+    }
+
+    /// Adds the backup's series to the metrics.
+    pub fn render(&self, page: &mut MetricsText) {
+        if let Some(behind) = self.behind() {
+            let about = "How far the backup is behind, on the member that writes it.";
+            page.gauge("quorate_backup_seconds_behind", about, behind as f64 / 1000.0);
+        }
+        let about = "Attempts to write the backup that failed.";
+        page.counter(
+            "quorate_backup_failures_total",
+            about,
+            self.failures.load(Relaxed),
+        );
+        let about = "Ranges of this cluster's revisions that cannot be restored, on the member that writes.";
+        page.gauge("quorate_backup_gaps", about, self.gaps.load(Relaxed));
+        let about = "Bytes of the log that this member keeps until they are archived.";
+        page.gauge(
+            "quorate_backup_lag_bytes",
+            about,
+            self.retained_bytes.load(Relaxed),
+        );
+    }
+}

@@ -1,0 +1,49 @@
+//! Backups, restores and imports. Snapshots are in etcd's format, so etcd's tools read ours and we read theirs.
+//!
+//! | Modules | Job |
+//! | --- | --- |
+//! | [`archive`] | Continuous backups and point-in-time recovery |
+//! | `export`, `import` | Write a member's state as a snapshot; create a data directory from one |
+//! | `bbolt`, `buckets`, `log` | etcd's database and write-ahead log |
+//! | `replay` | Applies the requests that follow a snapshot |
+//! | `live`, `hash` | Copy a cluster that still takes writes, and verify the copy |
+
+use std::io;
+use std::ops::Deref;
+
+pub mod archive;
+mod bbolt;
+mod buckets;
+mod export;
+mod hash;
+mod import;
+mod live;
+mod log;
+mod replay;
+
+pub use export::{Part, export};
+pub use import::{Bump, Restored, Snapshot, SnapshotError, Summary};
+pub use live::{Granted, LiveCopy};
+
+/// The etcd cluster and storage version that snapshots record and that clients are told.
+pub const CLUSTER_VERSION: &str = "3.6.0";
+
+/// Describes the member for which a restore creates a data directory. A server's configuration does.
+pub trait NodeConfigSource {
+    /// The configuration of the member's Raft node.
+    fn node_config(&self) -> quorate::Config;
+}
+
+impl<P: Deref<Target: NodeConfigSource>> NodeConfigSource for P {
+    fn node_config(&self) -> quorate::Config {
+        (**self).node_config()
+    }
+}
+
+fn unreadable(what: &str) -> io::Error {
+    invalid(&format!("it contains an invalid {what}"))
+}
+
+fn invalid(text: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, text)
+}

@@ -1,0 +1,90 @@
+//! Errors as gRPC statuses, with etcd's codes and texts.
+
+use quorate_replica::Error;
+use tonic::{Code, Status};
+
+/// The status for an error of the replica or the store.
+pub(crate) fn status(error: impl Into<Error>) -> Status {
+    let error = error.into();
+    Status::new(Code::from_i32(error.code() as i32), error.to_string())
+}
+
+/// The member is shutting down.
+pub(crate) fn stopped() -> Status {
+    status(Error::Stopped)
+}
+
+/// The message is longer than any request may be. The words are those of etcd's gRPC library.
+pub(crate) fn message_too_long(limit: usize) -> Status {
+    Status::resource_exhausted(format!("grpc: received message larger than max ({limit})"))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate::{ProposeError, Reason};
+
+    const REASONS: [Reason; 8] = [
+        Reason::NoLeader,
+        Reason::LeaderChanged,
+        Reason::LinkDown,
+        Reason::Timeout,
+        Reason::TooLarge,
+        Reason::Stopped,
+        Reason::Busy,
+        Reason::NoSpace,
+    ];
+
+    #[test]
+    fn clients_get_a_timeout_if_the_fate_of_a_request_is_unknown() {
+        for reason in REASONS {
+            let status = super::status(ProposeError::Unknown(reason));
+            assert_eq!(status.code(), tonic::Code::Unavailable, "{reason:?}");
+            assert!(
+                status.message().starts_with("etcdserver: request timed out"),
+                "{reason:?}: {status}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_request_that_was_not_done_gets_etcds_error() {
+        let said = |reason| {
+            let status = super::status(ProposeError::NotDone(reason));
+            (status.code(), status.message().to_owned())
+        };
+        for (reason, code, text) in [
+            (
+                Reason::NoLeader,
+                tonic::Code::Unavailable,
+                "etcdserver: no leader",
+            ),
+            (
+                Reason::LeaderChanged,
+                tonic::Code::Unavailable,
+                "etcdserver: leader changed",
+            ),
+            (
+                Reason::TooLarge,
+                tonic::Code::InvalidArgument,
+                "etcdserver: request is too large",
+            ),
+            (
+                Reason::Stopped,
+                tonic::Code::Unavailable,
+                "etcdserver: server stopped",
+            ),
+            (
+                Reason::Busy,
+                tonic::Code::Unknown,
+                "etcdserver: too many requests",
+            ),
+            (
+                Reason::NoSpace,
+                tonic::Code::ResourceExhausted,
+                "etcdserver: mvcc: database space exceeded",
+            ),
+        ] {
+            assert_eq!(said(reason), (code, text.to_owned()));
+        }
+    }
+}

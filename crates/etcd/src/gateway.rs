@@ -1,0 +1,319 @@
+//! The JSON gateway, with one POST path for each method of the API. It calls the services directly, without a
+//! gRPC connection.
+
+mod body;
+mod time_limit;
+mod websocket;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::State;
+use axum::routing::any;
+use bytes::Bytes;
+use prost::{Message, Name};
+use quorate_proto::etcdserverpb::SnapshotRequest;
+use quorate_proto::etcdserverpb::auth_server::Auth;
+use quorate_proto::etcdserverpb::cluster_server::Cluster;
+use quorate_proto::etcdserverpb::kv_server::Kv;
+use quorate_proto::etcdserverpb::lease_server::Lease;
+use quorate_proto::etcdserverpb::maintenance_server::Maintenance;
+use quorate_proto::json;
+use quorate_proto::v3electionpb::LeaderRequest;
+use quorate_proto::v3electionpb::election_server::Election;
+use quorate_proto::v3lockpb::lock_server::Lock;
+use quorate_replica::Caller;
+use tokio::time::{Instant, timeout_at};
+use tokio_stream::{Stream, StreamExt};
+use tonic::codegen::http::header::{AUTHORIZATION, CONTENT_TYPE};
+use tonic::codegen::http::request::Parts;
+use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
+use tonic::{Code, Status};
+
+use crate::caller::{self, Peer, request_from};
+use crate::grpc::unary::nested_too_deep;
+use crate::grpc::{Api, FramedResponse, Shared, slow};
+use body::Lines;
+use time_limit::UntilDeadline;
+
+const JSON: &str = "application/json";
+const TEXT: &str = "text/plain; charset=utf-8";
+
+/// The routes for everything below `/v3/` and `/v3beta/`. Unknown calls get a JSON error.
+pub(crate) fn routes(shared: Arc<Shared>) -> Router {
+    let paths = ["/v3/", "/v3/{*call}", "/v3beta/", "/v3beta/{*call}"];
+    let add = |router: Router<_>, path| router.route(path, any(route));
+    paths.into_iter().fold(Router::new(), add).with_state(shared)
+}
+
+async fn route(State(shared): State<Arc<Shared>>, request: Request<Body>) -> Response<Body> {
+    let remote = request.extensions().get::<Peer>().and_then(|peer| peer.address);
+    let api = Api::new(shared, remote);
+    // The part after the version.
+    let call = request
+        .uri()
+        .path()
+        .splitn(3, '/')
+        .nth(2)
+        .unwrap_or_default()
+        .to_owned();
+    if websocket::is_asked_for(request.headers()) {
+        websocket::serve(api, call, request)
+    } else {
+        serve(api, &call, request).await
+    }
+}
+
+/// Reads the body of a request that needs none.
+pub(crate) async fn discard(body: Body, shared: &Shared) {
+    body::discard(body, limit(shared)).await;
+}
+
+/// How long a request's text may be.
+fn limit(shared: &Shared) -> usize {
+    // Base64 turns three bytes into four.
+    shared.message_limit() / 3 * 4
+}
+
+/// A complete response.
+fn text(status: StatusCode, kind: &'static str, content: impl Into<Bytes>) -> Response<Body> {
+    let mut response = Response::new(Body::from(content.into()));
+    *response.status_mut() = status;
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+}
+
+/// Whether a call takes more than one request.
+fn takes_many(call: &str) -> bool {
+    matches!(call, "watch" | "lease/keepalive")
+}
+
+/// Serves a call. `call` is its path without the version.
+async fn serve(api: Api, call: &str, request: Request<Body>) -> Response<Body> {
+    let limit = limit(&api.shared);
+    let (parts, body) = request.into_parts();
+    if parts.method == Method::POST {
+        let deadline = match time_limit::deadline(&parts.headers) {
+            Ok(deadline) => deadline,
+            Err(status) => {
+                body::discard(body, limit).await;
+                return failed(&status);
+            }
+        };
+        let served = dispatch(api, call, identify(&parts), body, limit, deadline);
+        return match deadline {
+            Some(at) => timeout_at(at, served)
+                .await
+                .unwrap_or_else(|_| failed(&time_limit::exceeded())),
+            None => served.await,
+        };
+    }
+    body::discard(body, limit).await;
+    failed(&match is_known(call) {
+        true => Status::unimplemented("Method Not Allowed"),
+        false => Status::not_found("Not Found"),
+    })
+}
+
+macro_rules! calls {
+    ($($($path:literal)|+ => $method:ident,)*) => {
+        fn is_known(call: &str) -> bool {
+            matches!(call, "watch" | "lease/keepalive" | "maintenance/snapshot" | "election/observe" $($(| $path)+)*)
+        }
+
+        async fn unary(api: &Api, call: &str, caller: Caller, body: &[u8]) -> Result<Vec<u8>, Status> {
+            match call {
+                $($($path)|+ => api.$method(request_from(&caller, read(body)?)).await.map(|r| json::encode(r.get_ref())),)*
+                _ => Err(Status::not_found("Not Found")),
+            }
+        }
+    };
+}
+
+calls! {
+    "kv/range" => range,
+    "kv/put" => put,
+    "kv/deleterange" => delete_range,
+    "kv/txn" => txn,
+    "kv/compaction" => compact,
+    "lease/grant" => lease_grant,
+    "lease/revoke" | "kv/lease/revoke" => lease_revoke,
+    "lease/timetolive" | "kv/lease/timetolive" => lease_time_to_live,
+    "lease/leases" | "kv/lease/leases" => lease_leases,
+    "cluster/member/add" => member_add,
+    "cluster/member/remove" => member_remove,
+    "cluster/member/update" => member_update,
+    "cluster/member/list" => member_list,
+    "cluster/member/promote" => member_promote,
+    "maintenance/alarm" => alarm,
+    "maintenance/status" => status,
+    "maintenance/defragment" => defragment,
+    "maintenance/hash" => hash,
+    "maintenance/hashkv" => hash_kv,
+    "maintenance/transfer-leadership" => move_leader,
+    "maintenance/downgrade" => downgrade,
+    "auth/enable" => auth_enable,
+    "auth/disable" => auth_disable,
+    "auth/status" => auth_status,
+    "auth/authenticate" => authenticate,
+    "auth/user/add" => user_add,
+    "auth/user/get" => user_get,
+    "auth/user/list" => user_list,
+    "auth/user/delete" => user_delete,
+    "auth/user/changepw" => user_change_password,
+    "auth/user/grant" => user_grant_role,
+    "auth/user/revoke" => user_revoke_role,
+    "auth/role/add" => role_add,
+    "auth/role/get" => role_get,
+    "auth/role/list" => role_list,
+    "auth/role/delete" => role_delete,
+    "auth/role/grant" => role_grant_permission,
+    "auth/role/revoke" => role_revoke_permission,
+    "lock/lock" => lock,
+    "lock/unlock" => unlock,
+    "election/campaign" => campaign,
+    "election/proclaim" => proclaim,
+    "election/leader" => leader,
+    "election/resign" => resign,
+}
+
+/// The caller of a request. `Authorization` has the token, and `Grpc-Metadata-` makes any header one of gRPC.
+/// As in etcd, a certificate names no user here.
+fn identify(parts: &Parts) -> Caller {
+    let mut metadata = HeaderMap::new();
+    for (name, value) in &parts.headers {
+        let grpc = name.as_str().strip_prefix("grpc-metadata-");
+        let name = grpc.or((name == AUTHORIZATION).then_some("authorization"));
+        if let Some(Ok(name)) = name.map(HeaderName::try_from) {
+            metadata.insert(name, value.clone());
+        }
+    }
+    let peer = parts.extensions.get::<Peer>().map(|peer| Peer {
+        address: peer.address,
+        certificate_name: None,
+    });
+    caller::from_metadata(&metadata, peer)
+}
+
+async fn dispatch(
+    api: Api,
+    call: &str,
+    caller: Caller,
+    body: Body,
+    limit: usize,
+    deadline: Option<Instant>,
+) -> Response<Body> {
+    match call {
+        "watch" => match api
+            .open_watch(body::messages(body, limit), caller::without_leader_check(&caller))
+            .await
+        {
+            Ok(responses) => {
+                let responses = responses.map(|response| response.map(FramedResponse::into_message));
+                streamed(responses, deadline)
+            }
+            Err(status) => stream_failed(&status),
+        },
+        "lease/keepalive" => {
+            match body::first(
+                api.keep_alive(body::messages(body, limit), caller::without_leader_check(&caller)),
+            )
+            .await
+            {
+                Ok(responses) => streamed(responses, deadline),
+                Err(status) => stream_failed(&status),
+            }
+        }
+        "maintenance/snapshot" => match collected::<SnapshotRequest>(body, limit).await {
+            Ok(_) => match api.send_snapshot(&caller).await {
+                Ok(responses) => streamed(responses, deadline),
+                Err(status) => stream_failed(&status),
+            },
+            Err(status) => stream_failed(&status),
+        },
+        "election/observe" => match collected::<LeaderRequest>(body, limit).await {
+            Ok(request) => match body::first(api.observe_leader(request.name, caller)).await {
+                Ok(responses) => streamed(responses, deadline),
+                Err(status) => stream_failed(&status),
+            },
+            Err(status) => stream_failed(&status),
+        },
+        _ => {
+            let result = match body::collect(body, limit).await {
+                Ok(body) => {
+                    let begun = std::time::Instant::now();
+                    let result = unary(&api, call, caller, &body).await;
+                    slow::check(&api, begun, &format!("/v3/{call}"), result.as_ref().err());
+                    result
+                }
+                Err(status) => Err(status),
+            };
+            match result {
+                Ok(json) => with_grpc_header(text(StatusCode::OK, JSON, json)),
+                Err(status) => failed(&status),
+            }
+        }
+    }
+}
+
+async fn collected<M: Message + Name + Default>(body: Body, limit: usize) -> Result<M, Status> {
+    body::collect(body, limit).await.and_then(|body| read(&body))
+}
+
+fn read<M: Message + Name + Default>(body: &[u8]) -> Result<M, Status> {
+    json::decode(body).map_err(|error| {
+        let text = error.to_string();
+        nested_too_deep(&text).unwrap_or_else(|| Status::invalid_argument(text))
+    })
+}
+
+/// A line for each response, up to the deadline.
+fn streamed<S, M>(responses: S, deadline: Option<Instant>) -> Response<Body>
+where
+    S: Stream<Item = Result<M, Status>> + Send + Unpin + 'static,
+    M: Message + Name + 'static,
+{
+    let responses = UntilDeadline::new(responses, deadline);
+    let mut response = text(StatusCode::OK, JSON, "");
+    *response.body_mut() = Body::new(Lines::new(responses));
+    with_grpc_header(response)
+}
+
+/// Adds the header that etcd's gateway passes on from the gRPC response.
+fn with_grpc_header(mut response: Response<Body>) -> Response<Body> {
+    response.headers_mut().insert(
+        "grpc-metadata-content-type",
+        HeaderValue::from_static("application/grpc"),
+    );
+    response
+}
+
+fn failed(status: &Status) -> Response<Body> {
+    text(http_status(status.code()), JSON, body::error(status))
+}
+
+fn stream_failed(status: &Status) -> Response<Body> {
+    text(http_status(status.code()), JSON, body::only_error(status))
+}
+
+/// The HTTP status of a gRPC code, as the gateway of etcd 3.6 maps it.
+fn http_status(code: Code) -> StatusCode {
+    let number = match code {
+        Code::Ok => 200,
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => 400,
+        Code::Unauthenticated => 401,
+        Code::PermissionDenied => 403,
+        Code::NotFound => 404,
+        Code::AlreadyExists | Code::Aborted => 409,
+        Code::ResourceExhausted => 429,
+        Code::Cancelled => 499,
+        Code::Unknown | Code::Internal | Code::DataLoss => 500,
+        Code::Unimplemented => 501,
+        Code::Unavailable => 503,
+        Code::DeadlineExceeded => 504,
+    };
+    StatusCode::from_u16(number).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+}

@@ -1,0 +1,332 @@
+//! A queue of leased keys under `name/`. Each client waits only for the key that was created just before its
+//! own, so that one release wakes one client. Every step is a request of the client's own, with its
+//! permissions.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use quorate_proto::etcdserverpb::kv_server::Kv;
+use quorate_proto::etcdserverpb::{self as pb, compare, range_request, request_op, response_op};
+use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
+use quorate_replica::Caller;
+use tokio_stream::StreamExt;
+use tonic::Status;
+
+use crate::caller::{self, request_from};
+use crate::errors;
+use crate::grpc::Api;
+use crate::grpc::watch::Responses;
+
+/// A client's key in a queue. It is deleted if the client gives up waiting or hangs up.
+pub(super) struct QueueKey {
+    api: Api,
+    caller: Caller,
+    key: Bytes,
+    /// The key's create revision.
+    revision: i64,
+    header: Option<pb::ResponseHeader>,
+    /// The range of the queue's keys.
+    queue: (Bytes, Bytes),
+    /// Whether it was the first key when it was put or found.
+    is_first: bool,
+    /// Whether the key is deleted when this is dropped.
+    waiting: bool,
+}
+
+/// The keys of a queue, as `key` and `range_end`.
+pub(super) fn range(name: &[u8]) -> (Bytes, Bytes) {
+    let mut key = BytesMut::with_capacity(name.len() + 1);
+    key.put_slice(name);
+    key.put_u8(b'/');
+    let mut end = key.clone();
+    // The byte after the slash.
+    *end.last_mut().expect("the slash") = b'0';
+    (key.freeze(), end.freeze())
+}
+
+/// Go's `%x` of the lease, which etcd's libraries use.
+fn own_key(prefix: &[u8], lease: i64) -> Bytes {
+    let sign = if lease < 0 { "-" } else { "" };
+    let mut key = prefix.to_vec();
+    key.extend(format!("{sign}{:x}", lease.unsigned_abs()).bytes());
+    key.into()
+}
+
+pub(super) fn put(key: &Bytes, value: Bytes, lease: i64) -> request_op::Request {
+    request_op::Request::RequestPut(pb::PutRequest {
+        key: key.clone(),
+        value,
+        lease,
+        ..Default::default()
+    })
+}
+
+fn get(key: &Bytes) -> pb::RangeRequest {
+    pb::RangeRequest {
+        key: key.clone(),
+        ..Default::default()
+    }
+}
+
+/// Reads the first or the last key that was created in a queue.
+fn by_creation((key, range_end): &(Bytes, Bytes), order: range_request::SortOrder) -> pb::RangeRequest {
+    pb::RangeRequest {
+        range_end: range_end.clone(),
+        limit: 1,
+        sort_order: order as i32,
+        sort_target: range_request::SortTarget::Create as i32,
+        ..get(key)
+    }
+}
+
+/// A transaction on the condition that a key was created at this revision; 0: that it is not there.
+fn if_created_at(
+    key: &Bytes,
+    revision: i64,
+    then: Vec<request_op::Request>,
+    otherwise: Vec<request_op::Request>,
+) -> pb::TxnRequest {
+    let ops = |all: Vec<request_op::Request>| {
+        let ops = all.into_iter().map(|request| pb::RequestOp {
+            request: Some(request),
+        });
+        ops.collect()
+    };
+    pb::TxnRequest {
+        compare: vec![pb::Compare {
+            result: compare::CompareResult::Equal as i32,
+            target: compare::CompareTarget::Create as i32,
+            key: key.clone(),
+            target_union: Some(compare::TargetUnion::CreateRevision(revision)),
+            ..Default::default()
+        }],
+        success: ops(then),
+        failure: ops(otherwise),
+    }
+}
+
+/// The header for one event of a response that may have several revisions.
+pub(super) fn event_header(header: pb::ResponseHeader, kv: &KeyValue) -> pb::ResponseHeader {
+    pb::ResponseHeader {
+        revision: kv.mod_revision,
+        ..header
+    }
+}
+
+impl Api {
+    /// Puts the key of this lease into a queue, or finds it there.
+    pub(super) async fn enter_queue(
+        &self,
+        caller: &Caller,
+        name: &[u8],
+        lease: i64,
+        value: Bytes,
+    ) -> Result<QueueKey, Status> {
+        let queue = range(name);
+        let key = own_key(&queue.0, lease);
+        let put = put(&key, value.clone(), lease);
+        let read = request_op::Request::RequestRange;
+        let first = by_creation(&queue, range_request::SortOrder::Ascend);
+        let txn = if_created_at(
+            &key,
+            0,
+            vec![put, read(first.clone())],
+            vec![read(get(&key)), read(first)],
+        );
+        let entered = self.txn(request_from(caller, txn)).await?.into_inner();
+        let mut found = entered.responses.into_iter().filter_map(|op| match op.response {
+            Some(response_op::Response::ResponseRange(found)) => found.kvs.into_iter().next(),
+            _ => None,
+        });
+        let missing = || Status::internal("etcdserver: a key that exists is not found");
+        let revision = entered.header.map_or(0, |header| header.revision);
+        let mut place = QueueKey::of(self, caller.clone(), key.clone(), revision);
+        (place.header, place.queue) = (entered.header, queue);
+        if entered.succeeded {
+            place.is_first = found.next().ok_or_else(missing)?.key == key;
+        } else {
+            let own = found.next().ok_or_else(missing)?;
+            place.revision = own.create_revision;
+            place.is_first = found.next().ok_or_else(missing)?.key == key;
+            if own.value != value {
+                let changed = place.if_unchanged(self::put(&key, value, lease)).await?;
+                changed.ok_or_else(|| Status::unknown("election: not leader"))?;
+            }
+        }
+        place.waiting = !place.is_first;
+        Ok(place)
+    }
+
+    /// Waits until all keys that were created earlier are gone. Returns the client's own key, or the error
+    /// `expired` if that is gone by then.
+    pub(super) async fn wait_in_queue(
+        &self,
+        mut place: QueueKey,
+        expired: &'static str,
+    ) -> Result<(Option<pb::ResponseHeader>, Bytes), Status> {
+        if place.is_first {
+            return Ok((place.header, place.key.clone()));
+        }
+        loop {
+            let before = pb::RangeRequest {
+                max_create_revision: place.revision - 1,
+                keys_only: true,
+                ..by_creation(&place.queue, range_request::SortOrder::Descend)
+            };
+            let found = self
+                .range(request_from(&place.caller, before))
+                .await?
+                .into_inner();
+            let Some(before) = found.kvs.into_iter().next() else {
+                break;
+            };
+            let from = found.header.map_or(0, |header| header.revision);
+            let events = self.watch_keys(&place.caller, before.key, Bytes::new(), from);
+            events.await?.deletion().await?;
+        }
+        // The lease may have ended in the meantime.
+        let own = self
+            .range(request_from(&place.caller, get(&place.key)))
+            .await?
+            .into_inner();
+        if own
+            .kvs
+            .first()
+            .is_none_or(|own| own.create_revision != place.revision)
+        {
+            return Err(Status::unknown(expired));
+        }
+        place.header = own.header;
+        place.waiting = false;
+        Ok((place.header, place.key.clone()))
+    }
+
+    /// The key that was created first in a queue.
+    pub(super) async fn first_in_queue(
+        &self,
+        caller: &Caller,
+        name: &[u8],
+    ) -> Result<pb::RangeResponse, Status> {
+        let first = by_creation(&range(name), range_request::SortOrder::Ascend);
+        Ok(self.range(request_from(caller, first)).await?.into_inner())
+    }
+
+    /// Watches keys from a revision on.
+    pub(super) async fn watch_keys(
+        &self,
+        caller: &Caller,
+        key: Bytes,
+        range_end: Bytes,
+        start_revision: i64,
+    ) -> Result<KeyEvents, Status> {
+        let create = pb::WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            ..Default::default()
+        };
+        let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
+        let requests = tokio_stream::iter([Ok(pb::WatchRequest { request_union })]);
+        let responses = self
+            .open_watch(requests, caller::without_leader_check(caller))
+            .await?;
+        let waiting = Vec::new().into_iter();
+        Ok(KeyEvents { responses, waiting })
+    }
+}
+
+/// The events of one watcher, each with the header of its response.
+pub(super) struct KeyEvents {
+    responses: Responses,
+    waiting: std::vec::IntoIter<(pb::ResponseHeader, Event)>,
+}
+
+impl KeyEvents {
+    /// The next event; `None` if the watcher missed some, which are compacted.
+    pub(super) async fn next(&mut self) -> Result<Option<(pb::ResponseHeader, Event)>, Status> {
+        loop {
+            if let Some(event) = self.waiting.next() {
+                return Ok(Some(event));
+            }
+            let response = self
+                .responses
+                .next()
+                .await
+                .unwrap_or_else(|| Err(errors::stopped()))?;
+            let response = response.into_message();
+            if response.canceled {
+                return match response.compact_revision {
+                    0 => Err(Status::unknown(response.cancel_reason)),
+                    _ => Ok(None),
+                };
+            }
+            let header = response.header.unwrap_or_default();
+            let events: Vec<_> = response.events.into_iter().map(|event| (header, event)).collect();
+            self.waiting = events.into_iter();
+        }
+    }
+
+    /// Waits until a key is deleted, or until that may have been missed.
+    async fn deletion(&mut self) -> Result<(), Status> {
+        while let Some((_, event)) = self.next().await? {
+            if event.r#type == EventType::Delete as i32 {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl QueueKey {
+    /// A key that was put into a queue before.
+    pub(super) fn of(api: &Api, caller: Caller, key: Bytes, revision: i64) -> QueueKey {
+        QueueKey {
+            api: api.clone(),
+            caller,
+            key,
+            revision,
+            header: None,
+            queue: (Bytes::new(), Bytes::new()),
+            is_first: false,
+            waiting: false,
+        }
+    }
+
+    pub(super) fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    /// The header of the response to the request that entered the queue.
+    pub(super) fn header(&self) -> Option<pb::ResponseHeader> {
+        self.header
+    }
+
+    /// Carries out a request if the key is still the same. Returns `None` if it is not.
+    pub(super) async fn if_unchanged(
+        &self,
+        request: request_op::Request,
+    ) -> Result<Option<pb::ResponseHeader>, Status> {
+        let txn = if_created_at(&self.key, self.revision, vec![request], Vec::new());
+        let done = self.api.txn(request_from(&self.caller, txn)).await?.into_inner();
+        Ok(done.header.filter(|_| done.succeeded))
+    }
+
+    /// Deletes the key if it is still the same.
+    pub(super) async fn leave(&self) -> Result<Option<pb::ResponseHeader>, Status> {
+        let delete = request_op::Request::RequestDeleteRange(pb::DeleteRangeRequest {
+            key: self.key.clone(),
+            ..Default::default()
+        });
+        let txn = if_created_at(&self.key, self.revision, vec![delete], Vec::new());
+        let done = self.api.txn(request_from(&self.caller, txn)).await?;
+        Ok(done.into_inner().header)
+    }
+}
+
+impl Drop for QueueKey {
+    fn drop(&mut self) {
+        if std::mem::take(&mut self.waiting) {
+            let place = QueueKey::of(&self.api, self.caller.clone(), self.key.clone(), self.revision);
+            // If this fails, the key goes with its lease.
+            tokio::spawn(async move { drop(place.leave().await) });
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The gRPC health checking protocol. A member is `SERVING` until its node stops, even without a leader, as
+//! in etcd. It can still answer serializable reads, and clients that check the health would not send them
+//! otherwise.
+
+use std::collections::HashMap;
+
+use quorate_proto::health as pb;
+use quorate_proto::health::health_check_response::ServingStatus;
+use quorate_replica::Replica;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+use super::{Api, ResponseStream};
+use crate::errors;
+
+#[tonic::async_trait]
+impl pb::health_server::Health for Api {
+    type WatchStream = ResponseStream<pb::HealthCheckResponse>;
+
+    async fn check(
+        &self,
+        request: Request<pb::HealthCheckRequest>,
+    ) -> Result<Response<pb::HealthCheckResponse>, Status> {
+        if !request.into_inner().service.is_empty() {
+            return Err(Status::not_found("unknown service"));
+        }
+        let status = serving(self.replica());
+        Ok(Response::new(pb::HealthCheckResponse {
+            status: status as i32,
+        }))
+    }
+
+    async fn list(
+        &self,
+        _: Request<pb::HealthListRequest>,
+    ) -> Result<Response<pb::HealthListResponse>, Status> {
+        let status = serving(self.replica()) as i32;
+        let server = (String::new(), pb::HealthCheckResponse { status });
+        Ok(Response::new(pb::HealthListResponse {
+            statuses: HashMap::from([server]),
+        }))
+    }
+
+    async fn watch(
+        &self,
+        request: Request<pb::HealthCheckRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let status = match request.into_inner().service.as_str() {
+            "" => serving(self.replica()),
+            _ => ServingStatus::ServiceUnknown,
+        };
+        let first = pb::HealthCheckResponse {
+            status: status as i32,
+        };
+        let replica = self.replica().clone();
+        let (out, responses) = mpsc::channel(1);
+        tokio::spawn(async move {
+            // This fails only if the client has hung up, here and below.
+            let _ = out.send(Ok(first)).await;
+            tokio::select! {
+                () = replica.stopping() => {}
+                () = out.closed() => return,
+            }
+            // An end without an error would tell the client that the status never changes again.
+            let _ = out.send(Err(errors::stopped())).await;
+        });
+        Ok(Response::new(Box::pin(ReceiverStream::new(responses))))
+    }
+}
+
+fn serving(replica: &Replica) -> ServingStatus {
+    if replica.is_stopping() {
+        ServingStatus::NotServing
+    } else {
+        ServingStatus::Serving
+    }
+}

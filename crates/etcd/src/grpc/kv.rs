@@ -1,0 +1,136 @@
+//! The KV service.
+
+use quorate_kv::{RangeRequest, convert};
+use quorate_proto::etcdserverpb as pb;
+use quorate_replica::{Caller, Page, RangeRead};
+use tokio::sync::oneshot;
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+use super::unary::{self, Framed};
+use super::{Api, ResponseStream, pieces};
+use crate::caller;
+use crate::errors::status;
+
+impl Api {
+    /// Converts a range request. As in etcd, an admission error takes precedence over an invalid sort option.
+    async fn convert_range(
+        &self,
+        caller: &Caller,
+        request: pb::RangeRequest,
+        on_learner: bool,
+    ) -> Result<RangeRequest, Status> {
+        match convert::range(request) {
+            Ok(range) => Ok(range),
+            Err(error) => {
+                self.replica()
+                    .admit_read(caller, on_learner)
+                    .await
+                    .map_err(status)?;
+                Err(status(error))
+            }
+        }
+    }
+
+    fn range_response(&self, found: quorate_kv::RangeResponse) -> pb::RangeResponse {
+        convert::range_response(self.header_at(found.revision), found)
+    }
+
+    /// A range as a framed message. One that takes long is encoded on the thread that reads it, so that the
+    /// node's thread does not wait, and most memory is freed where it was taken.
+    pub(super) async fn framed_range(&self, request: Request<pb::RangeRequest>) -> Result<Framed, Status> {
+        let (request, caller) = caller::split(request);
+        let serializable = request.serializable;
+        let range = self.convert_range(&caller, request, serializable).await?;
+        let read = self.replica().start_range(&caller, range, serializable).await;
+        let scan = match read.map_err(status)? {
+            RangeRead::Done(found) => return unary::framed(&self.range_response(found)).map(Framed::Whole),
+            RangeRead::Scan(scan) => scan,
+        };
+        let (framed, answer) = oneshot::channel();
+        let api = self.clone();
+        tokio::task::spawn_blocking(move || match scan.run() {
+            Ok(found) => pieces::send(api.range_response(found), framed),
+            // Nobody waits for the answer if the client is gone.
+            Err(error) => drop(framed.send(Err(status(error)))),
+        });
+        let broken = |_| Err(Status::internal("etcdserver: the read failed"));
+        answer.await.unwrap_or_else(broken)
+    }
+}
+
+#[tonic::async_trait]
+impl pb::kv_server::Kv for Api {
+    type RangeStreamStream = ResponseStream<pb::RangeStreamResponse>;
+
+    async fn range_stream(
+        &self,
+        request: Request<pb::RangeRequest>,
+    ) -> Result<Response<Self::RangeStreamStream>, Status> {
+        let (request, caller) = caller::split(request);
+        let serializable = request.serializable;
+        let range = self.convert_range(&caller, request, false).await?;
+        let pages = self.replica().range_pages(&caller, range, serializable).await;
+        let api = self.clone();
+        let responses = ReceiverStream::new(pages.map_err(status)?).map(move |page| {
+            let Page { range, revision } = page.map_err(status)?;
+            let header = revision.and_then(|revision| api.header_at(revision));
+            let range_response = Some(convert::range_response(header, range));
+            Ok(pb::RangeStreamResponse { range_response })
+        });
+        Ok(Response::new(Box::pin(responses)))
+    }
+
+    async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
+        let (request, caller) = caller::split(request);
+        let serializable = request.serializable;
+        let range = self.convert_range(&caller, request, serializable).await?;
+        let found = self.replica().range(&caller, range, serializable).await;
+        Ok(Response::new(self.range_response(found.map_err(status)?)))
+    }
+
+    async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
+        let (request, caller) = caller::split(request);
+        let put = self.replica().put(&caller, convert::put(request));
+        let done = put.await.map_err(status)?;
+        Ok(Response::new(convert::put_response(
+            self.header_at(done.revision),
+            done,
+        )))
+    }
+
+    async fn delete_range(
+        &self,
+        request: Request<pb::DeleteRangeRequest>,
+    ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
+        let (request, caller) = caller::split(request);
+        let delete = self
+            .replica()
+            .delete_range(&caller, convert::delete_range(request));
+        let done = delete.await.map_err(status)?;
+        let header = self.header_at(done.revision);
+        Ok(Response::new(convert::delete_range_response(header, done)))
+    }
+
+    async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
+        let (request, caller) = caller::split(request);
+        let serializable = convert::is_serializable(&request);
+        let txn = self.replica().txn(&caller, convert::txn(request), serializable);
+        let done = txn.await.map_err(status)?;
+        Ok(Response::new(convert::txn_response(
+            self.header_at(done.revision),
+            done,
+        )))
+    }
+
+    async fn compact(
+        &self,
+        request: Request<pb::CompactionRequest>,
+    ) -> Result<Response<pb::CompactionResponse>, Status> {
+        let (pb::CompactionRequest { revision, physical }, caller) = caller::split(request);
+        let compacted = self.replica().compact(&caller, revision, physical).await;
+        let header = self.header_at(compacted.map_err(status)?);
+        Ok(Response::new(pb::CompactionResponse { header }))
+    }
+}

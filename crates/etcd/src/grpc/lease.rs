@@ -1,0 +1,84 @@
+//! The Lease service.
+
+mod keep_alive;
+
+use quorate_proto::etcdserverpb as pb;
+use quorate_replica::Reply;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::{Api, ResponseStream};
+use crate::caller;
+use crate::errors::status;
+
+#[tonic::async_trait]
+impl pb::lease_server::Lease for Api {
+    type LeaseKeepAliveStream = ResponseStream<pb::LeaseKeepAliveResponse>;
+
+    async fn lease_grant(
+        &self,
+        request: Request<pb::LeaseGrantRequest>,
+    ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
+        let (request, caller) = caller::split(request);
+        let granted = self.replica().grant_lease(&caller, request.id, request.ttl).await;
+        let Reply {
+            revision,
+            value: (id, ttl),
+        } = granted.map_err(status)?;
+        Ok(Response::new(pb::LeaseGrantResponse {
+            header: self.header_at(revision),
+            id,
+            ttl,
+            error: String::new(),
+        }))
+    }
+
+    async fn lease_revoke(
+        &self,
+        request: Request<pb::LeaseRevokeRequest>,
+    ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
+        let (request, caller) = caller::split(request);
+        let revision = self.replica().revoke_lease(&caller, request.id).await;
+        let header = self.header_at(revision.map_err(status)?);
+        Ok(Response::new(pb::LeaseRevokeResponse { header }))
+    }
+
+    async fn lease_keep_alive(
+        &self,
+        request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
+    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
+        let (requests, caller) = caller::split(request);
+        self.replica().check_leader(&caller).await.map_err(status)?;
+        Ok(Response::new(self.keep_alive(requests, caller)))
+    }
+
+    async fn lease_time_to_live(
+        &self,
+        request: Request<pb::LeaseTimeToLiveRequest>,
+    ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
+        let (pb::LeaseTimeToLiveRequest { id, keys }, caller) = caller::split(request);
+        let remaining = self.replica().lease_time_to_live(&caller, id, keys).await;
+        let (ttl, granted_ttl, keys) = match remaining.map_err(status)? {
+            Some(left) => (left.ttl, left.granted, left.keys),
+            None => (-1, 0, Vec::new()),
+        };
+        Ok(Response::new(pb::LeaseTimeToLiveResponse {
+            header: self.header(),
+            id,
+            ttl,
+            granted_ttl,
+            keys,
+        }))
+    }
+
+    async fn lease_leases(
+        &self,
+        request: Request<pb::LeaseLeasesRequest>,
+    ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
+        let (_, caller) = caller::split(request);
+        let ids = self.replica().list_leases(&caller).await.map_err(status)?;
+        Ok(Response::new(pb::LeaseLeasesResponse {
+            header: self.header(),
+            leases: ids.into_iter().map(|id| pb::LeaseStatus { id }).collect(),
+        }))
+    }
+}

@@ -1,0 +1,164 @@
+//! The Watch service connects a client's stream with the replica, which decides what is delivered when. The
+//! generated server would encode every event anew for every watcher, so the call is served by hand.
+
+mod body;
+mod framing;
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::task::{self, Poll, ready};
+
+use quorate_kv::convert;
+use quorate_proto::etcdserverpb as pb;
+use quorate_replica::{Caller, WatchControl, WatchStream};
+use tokio::sync::oneshot;
+use tokio_stream::{Stream, StreamExt};
+use tonic::body::Body;
+use tonic::codec::CompressionEncoding;
+use tonic::codegen::http::{self, HeaderMap, HeaderValue, header};
+use tonic::codegen::{BoxFuture, Service};
+use tonic::metadata::MetadataValue;
+use tonic::server::NamedService;
+use tonic::{Status, Streaming};
+use tonic_prost::ProstDecoder;
+
+use super::Api;
+use crate::caller;
+use crate::errors::status;
+use body::WatchBody;
+use framing::FrameSink;
+pub(crate) use framing::{FrameCache, FramedResponse};
+
+/// The service's only call.
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
+
+/// The Watch service as gRPC.
+#[derive(Clone)]
+pub(super) struct WatchService {
+    api: Api,
+    /// The largest request.
+    limit: usize,
+}
+
+impl WatchService {
+    pub fn new(api: Api, limit: usize) -> WatchService {
+        WatchService { api, limit }
+    }
+
+    async fn watch(self, request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
+        if request.uri().path() != WATCH {
+            return Err(Status::unimplemented(""));
+        }
+        let encoding = encoding(request.headers())?;
+        let (mut parts, body) = request.into_parts();
+        let caller = caller::from_metadata(&parts.headers, parts.extensions.remove());
+        let requests = Streaming::new_request(ProstDecoder::default(), body, encoding, Some(self.limit));
+        let responses = self.api.open_watch(requests, caller).await?;
+        let mut response = http::Response::new(Body::new(WatchBody::new(responses)));
+        let kind = HeaderValue::from_static("application/grpc");
+        response.headers_mut().insert(header::CONTENT_TYPE, kind);
+        Ok(response)
+    }
+}
+
+impl NamedService for WatchService {
+    const NAME: &'static str = pb::watch_server::SERVICE_NAME;
+}
+
+impl Service<http::Request<Body>> for WatchService {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<Self::Response, Self::Error>;
+
+    fn poll_ready(&mut self, _: &mut task::Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let watch = self.clone().watch(request);
+        Box::pin(async move { Ok(watch.await.unwrap_or_else(Status::into_http)) })
+    }
+}
+
+/// How the requests are compressed. Any other encoding is refused with the words of the other services.
+fn encoding(headers: &HeaderMap) -> Result<Option<CompressionEncoding>, Status> {
+    let Some(encoding) = headers.get("grpc-encoding") else {
+        return Ok(None);
+    };
+    match encoding.as_bytes() {
+        b"identity" => Ok(None),
+        b"gzip" => Ok(Some(CompressionEncoding::Gzip)),
+        other => {
+            let text = format!(
+                "Content is compressed with `{}` which isn't supported",
+                String::from_utf8_lossy(other)
+            );
+            let mut status = Status::unimplemented(text);
+            let accepted = MetadataValue::from_static("gzip,identity");
+            status.metadata_mut().insert("grpc-accept-encoding", accepted);
+            Err(status)
+        }
+    }
+}
+
+impl Api {
+    /// Opens a watch stream over any source of requests. The end of the requests does not end the stream,
+    /// since a client without further requests may still listen. Dropping the receiver ends it.
+    pub async fn open_watch<R>(&self, requests: R, caller: Caller) -> Result<Responses, Status>
+    where
+        R: Stream<Item = Result<pb::WatchRequest, Status>> + Send + Unpin + 'static,
+    {
+        let sink = FrameSink(self.shared.clone());
+        let (control, stream) = self.replica().watch(caller, sink).await.map_err(status)?;
+        let (failed, request_error) = oneshot::channel();
+        tokio::spawn(async move {
+            tokio::select! {
+                () = forward(requests, &control, failed) => {}
+                () = control.dropped() => {}
+            }
+        });
+        Ok(Responses {
+            stream,
+            request_error,
+        })
+    }
+}
+
+async fn forward<R>(mut requests: R, control: &WatchControl, failed: oneshot::Sender<Status>)
+where
+    R: Stream<Item = Result<pb::WatchRequest, Status>> + Unpin,
+{
+    use pb::watch_request::RequestUnion;
+    while let Some(request) = requests.next().await {
+        match request.map(|request| request.request_union) {
+            Ok(Some(RequestUnion::CreateRequest(create))) => control.create(convert::watch(create)).await,
+            Ok(Some(RequestUnion::CancelRequest(cancel))) => control.cancel(cancel.watch_id).await,
+            Ok(Some(RequestUnion::ProgressRequest(_))) => control.request_progress().await,
+            // etcd ignores a request that asks for nothing.
+            Ok(None) => {}
+            // The request is malformed or the client is gone.
+            Err(status) => {
+                let _ = failed.send(status);
+                return control.close().await;
+            }
+        }
+    }
+}
+
+/// The responses of one watch stream. The last item is always an error: only the client ends a watch without.
+pub(crate) struct Responses {
+    stream: WatchStream<FramedResponse>,
+    /// Why [`forward`] closed the stream.
+    request_error: oneshot::Receiver<Status>,
+}
+
+impl Stream for Responses {
+    type Item = Result<FramedResponse, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<Option<Self::Item>> {
+        Poll::Ready(match ready!(Pin::new(&mut self.stream).poll_next(cx)) {
+            Some(response) => Some(response.map_err(status)),
+            None => self.request_error.try_recv().ok().map(Err),
+        })
+    }
+}

@@ -1,0 +1,116 @@
+//! Admission: whether this member serves a request now. The order of the checks is etcd's, and decides which
+//! error a client gets when several apply.
+
+use quorate::Reason;
+use tokio::sync::watch;
+
+use crate::{Caller, Error, Replica};
+
+impl Replica {
+    /// Checks that this member is not a learner and knows a leader if the caller requires one, then waits until
+    /// it has caught up after its start.
+    ///
+    /// The request methods do this themselves. A front end needs it only before an error of its own, or for an
+    /// operation that it composes of several requests.
+    ///
+    /// # Errors
+    /// If this member does not serve the request.
+    pub async fn admit(&self, caller: &Caller) -> Result<(), Error> {
+        self.admit_read(caller, false).await
+    }
+
+    /// Like [`admit`](Replica::admit), but learners serve a read that is `serializable`.
+    ///
+    /// # Errors
+    /// If this member does not serve the request.
+    pub async fn admit_read(&self, caller: &Caller, serializable: bool) -> Result<(), Error> {
+        if !serializable {
+            self.check_learner()?;
+        }
+        self.check_leader(caller).await?;
+        self.ready().await
+    }
+
+    /// Like [`admit`](Replica::admit), for a request that needs the `root` role.
+    ///
+    /// # Errors
+    /// If this member does not serve the request, or the user lacks the role.
+    pub async fn admit_root(&self, caller: &Caller) -> Result<(), Error> {
+        self.admit(caller).await?;
+        self.check_root(caller).await
+    }
+
+    /// Fails if the caller requires a leader and none is known. A member that has just started waits for one
+    /// first: etcd accepts no clients before that, and its clients give up a watch that is refused this way.
+    ///
+    /// # Errors
+    /// If there is no leader.
+    pub async fn check_leader(&self, caller: &Caller) -> Result<(), Error> {
+        if !caller.require_leader || self.leader().is_some() {
+            return Ok(());
+        }
+        if *self.ready.borrow() {
+            return Err(Error::NO_LEADER);
+        }
+        self.wait_for(&self.status, |now| now.leader.is_some() || now.stopping)
+            .await
+    }
+
+    /// Completes when a stream of this caller must end, with the reason.
+    pub async fn interruption(&self, caller: &Caller) -> Error {
+        tokio::select! {
+            () = self.leaderless(), if caller.require_leader => Error::NO_LEADER,
+            () = self.stopping() => Error::Stopped,
+        }
+    }
+
+    pub(crate) fn check_learner(&self) -> Result<(), Error> {
+        if self.is_learner() {
+            Err(Error::Learner)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Fails until every member supports this feature level.
+    pub(crate) fn check_level(&self, level: u32) -> Result<(), Error> {
+        if self.status.borrow().membership.level >= level {
+            Ok(())
+        } else {
+            Err(Error::UpgradeRequired)
+        }
+    }
+
+    /// For requests that would grow the stores. Refuses them while this member's disk is full, or while the
+    /// NOSPACE alarm of any member is on. As in etcd, an invalid token is refused first.
+    pub(crate) async fn check_space(&self, caller: &Caller) -> Result<(), Error> {
+        if self.store_status.no_space_alarm() || self.disk_full() {
+            self.requester(caller).await?;
+            return Err(quorate_kv::Error::NoSpace.into());
+        }
+        Ok(())
+    }
+
+    /// Waits until this member has caught up after its start, but no longer than a request may take.
+    pub(crate) async fn ready(&self) -> Result<(), Error> {
+        if *self.ready.borrow() {
+            return Ok(());
+        }
+        self.wait_for(&self.ready, |ready| *ready).await
+    }
+
+    /// Waits for a condition, but no longer than a request may take.
+    async fn wait_for<T>(
+        &self,
+        value: &watch::Receiver<T>,
+        condition: impl FnMut(&T) -> bool,
+    ) -> Result<(), Error> {
+        let mut value = value.clone();
+        match tokio::time::timeout(self.config.timeout, value.wait_for(condition)).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) => Err(Error::NotExecuted(Reason::Stopped)),
+            Err(_) if self.leader().is_none() => Err(Error::NO_LEADER),
+            Err(_) => Err(Error::NotExecuted(Reason::Timeout)),
+        }
+    }
+}

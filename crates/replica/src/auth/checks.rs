@@ -1,0 +1,66 @@
+//! Identifies the sender of a request and checks it before the request goes on.
+
+use quorate_kv::{AuthError, Requester};
+
+use super::tokens;
+use crate::{Caller, Credentials, Error, Replica};
+
+/// The user who owns a watcher, or why the user is not known.
+pub(crate) type WatchOwner = Result<Option<Requester>, AuthError>;
+
+impl Replica {
+    /// The user who sent a request. `None` if authentication is off, or if the request names no user.
+    pub(crate) async fn requester(&self, caller: &Caller) -> Result<Option<Requester>, Error> {
+        if !self.auth.is_enabled() {
+            return Ok(None);
+        }
+        let signer = self.await_token(&caller.credentials).await?;
+        Ok(self
+            .auth
+            .requester(&caller.credentials, signer, &self.auth.state())?)
+    }
+
+    /// Refuses a request that does not come from a user who may do everything.
+    pub(crate) async fn check_root(&self, caller: &Caller) -> Result<(), Error> {
+        let who = self.requester(caller).await?;
+        Ok(self.auth.state().check_root(who.as_ref())?)
+    }
+
+    /// Refuses a request that comes from no user.
+    pub(crate) async fn check_user(&self, caller: &Caller) -> Result<(), Error> {
+        let who = self.requester(caller).await?;
+        Ok(self.auth.state().check_user(who.as_ref())?)
+    }
+
+    /// The user for whom a watcher is created. While authentication is off, this is the user of the client's
+    /// certificate: authentication may be switched on while the watcher lives.
+    pub(crate) async fn watch_owner(&self, credentials: &Credentials) -> WatchOwner {
+        let auth = self.auth.state();
+        if !auth.is_enabled() {
+            let revision = auth.revision();
+            let user = self.auth.certificate_user(credentials);
+            return Ok(user.map(|user| Requester { user, revision }));
+        }
+        // A token that this member cannot look up now is invalid here.
+        let signer = self.await_token(credentials).await;
+        let signer = signer.map_err(|_| AuthError::InvalidToken)?;
+        self.auth.requester(credentials, signer, &self.auth.state())
+    }
+
+    /// Waits until this member knows the token, if another member may have just issued it. Checks the signature
+    /// of a signed token here, once, and returns its user: that takes long, and the reads that need the user
+    /// hold up the node.
+    pub(crate) async fn await_token(&self, credentials: &Credentials) -> Result<Option<Requester>, Error> {
+        let Some(token) = &credentials.token else {
+            return Ok(None);
+        };
+        if let Some(jwt) = &self.auth.jwt {
+            return Ok(Some(jwt.user(token)?));
+        }
+        let login = tokens::split(token);
+        if login.is_some_and(|(_, index)| index > self.status.borrow().applied.0) {
+            self.sync().await?;
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,365 @@
+//! Watch fan-out. One task owns the [`Hub`]. It feeds the hub with applied events and with history, and puts
+//! the hub's responses into the streams' sinks. Applying only puts batches into a channel and never waits
+//! for a watcher. The hub in `quorate-kv` decides which watcher gets which event.
+//!
+//! Memory is bounded. A stream's queue holds a few responses; when it is full, the task adds nothing until
+//! the client has taken one. A watcher whose queue in the hub is full reads history instead.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate::{Handle, ReadError};
+use quorate_kv::watch::{Hub, StreamId, WatchRequest, WatchResponse};
+use quorate_kv::{Access, Auth, AuthError, EventBatch, History, Requester};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
+
+mod progress;
+pub(crate) mod queue;
+
+use crate::Error;
+use crate::auth::WatchOwner;
+use crate::machine::KvMachine;
+
+use progress::ProgressTimers;
+
+/// Clients' requests that wait for the hub.
+const REQUEST_QUEUE: usize = 1024;
+
+/// Batches of events that the task takes at once.
+const MAX_BATCHES: usize = 128;
+
+/// The pause before history that could not be read is read again.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The hub's end of a stream: a [`WatchSink`](crate::WatchSink) and its queue, whatever the sink produces.
+pub(crate) trait Outlet: Send {
+    /// Queues the responses that `next` returns, as far as there is room. Returns `false` if the stream has been
+    /// dropped.
+    fn fill(&mut self, next: &mut dyn FnMut() -> Option<WatchResponse>) -> bool;
+
+    fn cancel_reason(&self, error: AuthError) -> &'static str;
+
+    /// Ends the stream after the queued responses, with an error if there is one.
+    fn end(self: Box<Self>, error: Option<Error>);
+}
+
+/// What streams ask of the hub's task.
+pub(crate) enum HubRequest {
+    Open {
+        out: Box<dyn Outlet>,
+        reply: oneshot::Sender<StreamId>,
+    },
+    Create(StreamId, WatchRequest, WatchOwner),
+    Cancel(StreamId, i64),
+    Progress(StreamId),
+    End(StreamId, Option<Error>),
+}
+
+/// Sent by a [`WatchStream`](crate::WatchStream). At most one of each kind is under way for a stream, so the channel needs no
+/// bound.
+pub(crate) enum Signal {
+    /// The stream's queue was full and has room again.
+    Room(StreamId),
+    Close(StreamId),
+}
+
+/// Access to the hub's task.
+#[derive(Clone, Debug)]
+pub(crate) struct HubClient {
+    pub requests: mpsc::Sender<HubRequest>,
+    pub signals: mpsc::UnboundedSender<Signal>,
+    stream_count: Arc<AtomicUsize>,
+    /// Synced watchers, and those that read older events.
+    watchers: Arc<[AtomicUsize; 2]>,
+}
+
+impl HubClient {
+    /// The numbers of synced watchers and of those that read older events, for the metrics.
+    pub fn watchers(&self) -> (usize, usize) {
+        (self.watchers[0].load(Relaxed), self.watchers[1].load(Relaxed))
+    }
+
+    /// The number of open streams, for the metrics.
+    pub fn streams(&self) -> usize {
+        self.stream_count.load(Relaxed)
+    }
+}
+
+/// The task's end of a client's stream.
+struct OpenStream {
+    /// The user for whom the last watcher was created.
+    owner: Option<String>,
+    out: Box<dyn Outlet>,
+}
+
+type HistoryRead =
+    Pin<Box<dyn Future<Output = Result<Result<History, quorate_kv::Error>, ReadError>> + Send>>;
+
+/// The task's state.
+pub(crate) struct HubTask {
+    hub: Hub,
+    streams: BTreeMap<StreamId, OpenStream>,
+    history_read: Option<HistoryRead>,
+    handle: Handle<KvMachine>,
+    progress: ProgressTimers,
+    requests: mpsc::Receiver<HubRequest>,
+    signals: mpsc::UnboundedReceiver<Signal>,
+    events: mpsc::UnboundedReceiver<Arc<EventBatch>>,
+    stream_count: Arc<AtomicUsize>,
+    watchers: Arc<[AtomicUsize; 2]>,
+    /// Users and roles, published before the events that follow their change.
+    auth: watch::Receiver<Arc<Auth>>,
+}
+
+/// Connects a hub with the node and the streams. `events` must hold every batch applied since the store was
+/// opened at the hub's revisions.
+pub(crate) fn connect(
+    hub: Hub,
+    handle: Handle<KvMachine>,
+    progress: Duration,
+    events: mpsc::UnboundedReceiver<Arc<EventBatch>>,
+    auth: watch::Receiver<Arc<Auth>>,
+) -> (HubClient, HubTask) {
+    let (requests, requests_in) = mpsc::channel(REQUEST_QUEUE);
+    let (signals, signals_in) = mpsc::unbounded_channel();
+    let (stream_count, watchers) = (Arc::new(AtomicUsize::new(0)), Arc::default());
+    let task = HubTask {
+        hub,
+        streams: BTreeMap::new(),
+        history_read: None,
+        handle,
+        progress: ProgressTimers::new(progress),
+        requests: requests_in,
+        signals: signals_in,
+        events,
+        stream_count: stream_count.clone(),
+        watchers: Arc::clone(&watchers),
+        auth,
+    };
+    (
+        HubClient {
+            requests,
+            signals,
+            stream_count,
+            watchers,
+        },
+        task,
+    )
+}
+
+impl HubTask {
+    /// Runs until the state machine is gone.
+    pub async fn run(mut self) {
+        let mut batches = Vec::with_capacity(MAX_BATCHES);
+        let mut progress_timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
+        loop {
+            let due = self.progress.next();
+            if let Some(due) = due
+                && due != progress_timer.deadline()
+            {
+                progress_timer.as_mut().reset(due);
+            }
+            tokio::select! {
+                taken = self.events.recv_many(&mut batches, MAX_BATCHES) => {
+                    if taken == 0 {
+                        return;
+                    }
+                    self.publish(batches.drain(..));
+                }
+                Some(request) = self.requests.recv() => {
+                    // The client may know of the events that are here now, and a new watcher gets only later
+                    // ones.
+                    for _ in 0..self.events.len() {
+                        if let Ok(batch) = self.events.try_recv() {
+                            self.publish([batch]);
+                        }
+                    }
+                    self.on_request(request);
+                }
+                Some(signal) = self.signals.recv() => match signal {
+                    Signal::Room(stream) => self.deliver(stream),
+                    Signal::Close(stream) => self.close(stream),
+                },
+                read = finished(&mut self.history_read) => self.on_history(read),
+                () = progress_timer.as_mut(), if due.is_some() => {
+                    while let Some(stream) = self.progress.take(Instant::now()) {
+                        self.hub.notify_progress(stream);
+                    }
+                }
+                Ok(()) = self.auth.changed() => {
+                    self.auth.mark_changed();
+                    self.check_owners();
+                }
+            }
+            for stream in self.hub.take_overrun() {
+                self.end(stream, Some(Error::WatchOverrun));
+            }
+            for stream in self.hub.take_ready() {
+                self.deliver(stream);
+            }
+            self.read_history();
+            let (synced, behind) = self.hub.watchers();
+            self.watchers[0].store(synced, Relaxed);
+            self.watchers[1].store(behind, Relaxed);
+        }
+    }
+
+    fn publish(&mut self, batches: impl IntoIterator<Item = Arc<EventBatch>>) {
+        self.check_owners();
+        batches.into_iter().for_each(|batch| self.hub.publish(&batch));
+    }
+
+    fn on_request(&mut self, request: HubRequest) {
+        match request {
+            HubRequest::Open { out, reply } => {
+                let id = self.hub.open();
+                self.streams.insert(id, OpenStream { owner: None, out });
+                self.progress.schedule(id, Instant::now());
+                self.stream_count.store(self.streams.len(), Relaxed);
+                if reply.send(id).is_err() {
+                    self.close(id);
+                }
+            }
+            HubRequest::Create(stream, request, owner) if self.streams.contains_key(&stream) => {
+                self.create(stream, request, owner)
+            }
+            HubRequest::Cancel(stream, id) if self.streams.contains_key(&stream) => {
+                self.hub.cancel(stream, id)
+            }
+            HubRequest::Progress(stream) if self.streams.contains_key(&stream) => {
+                self.hub.request_progress(stream)
+            }
+            HubRequest::End(stream, error) => self.end(stream, error),
+            // The stream has been closed in the meantime.
+            HubRequest::Create(..) | HubRequest::Cancel(..) | HubRequest::Progress(..) => {}
+        }
+    }
+
+    /// Creates a watcher if its owner may read the keys.
+    fn create(&mut self, stream: StreamId, request: WatchRequest, owner: WatchOwner) {
+        self.check_owners();
+        let auth = self.auth.borrow().clone();
+        let key = match request.key.is_empty() {
+            true => Bytes::from_static(b"\0"),
+            false => request.key.clone(),
+        };
+        let may = owner.and_then(|owner| {
+            auth.check_keys(owner.as_ref(), Access::Read, &key, &request.range_end)?;
+            Ok(owner)
+        });
+        match may {
+            Ok(owner) => {
+                if let Some(open) = self.streams.get_mut(&stream) {
+                    open.owner = owner.map(|owner| owner.user);
+                }
+                self.hub.create(stream, request);
+            }
+            // etcd refuses such a revision first.
+            Err(_) if request.start_revision < 0 => self.hub.create(stream, request),
+            Err(error) => {
+                let reason = self.streams[&stream].out.cancel_reason(error);
+                self.hub.refuse(stream, reason);
+            }
+        }
+    }
+
+    /// Cancels the watchers whose owners may not read the keys any more. No event that was applied after the
+    /// change is delivered to them, since this runs before each delivery.
+    fn check_owners(&mut self) {
+        if !self.auth.has_changed().unwrap_or(false) {
+            return;
+        }
+        let auth = self.auth.borrow_and_update().clone();
+        if !auth.is_enabled() {
+            return;
+        }
+        let streams = &self.streams;
+        self.hub.cancel_if(|stream, key, range_end| {
+            let open = streams.get(&stream)?;
+            let revision = auth.revision();
+            let owner = open.owner.clone().map(|user| Requester { user, revision });
+            let may = auth.check_keys(owner.as_ref(), Access::Read, key, range_end);
+            may.err().map(|error| open.out.cancel_reason(error))
+        });
+    }
+
+    fn close(&mut self, stream: StreamId) {
+        self.end(stream, None);
+    }
+
+    fn end(&mut self, stream: StreamId, error: Option<Error>) {
+        if let Some(open) = self.streams.remove(&stream) {
+            open.out.end(error);
+            self.progress.forget(stream);
+            self.hub.close(stream);
+            self.stream_count.store(self.streams.len(), Relaxed);
+        }
+    }
+
+    /// Moves the hub's responses for a stream into its queue, as far as there is room.
+    fn deliver(&mut self, stream: StreamId) {
+        let Some(open) = self.streams.get_mut(&stream) else {
+            return;
+        };
+        if !open.out.fill(&mut || self.hub.next(stream)) {
+            self.close(stream);
+        }
+    }
+
+    /// Starts to read history if a watcher wants it and no read is running.
+    fn read_history(&mut self) {
+        if self.history_read.is_none() {
+            self.read_history_after(Duration::ZERO);
+        }
+    }
+
+    fn read_history_after(&mut self, pause: Duration) {
+        self.history_read = self.hub.wants_history().map(|wanted| {
+            let handle = self.handle.clone();
+            let history_read: HistoryRead = Box::pin(async move {
+                if !pause.is_zero() {
+                    tokio::time::sleep(pause).await;
+                }
+                handle
+                    .local(move |machine| {
+                        machine
+                            .kv()
+                            .history(wanted.from, wanted.max_bytes, wanted.prev_kv)
+                    })
+                    .await
+            });
+            history_read
+        });
+    }
+
+    fn on_history(&mut self, read: Result<Result<History, quorate_kv::Error>, ReadError>) {
+        match read {
+            Ok(Ok(history)) => {
+                self.history_read = None;
+                self.check_owners();
+                self.hub.history(&history);
+            }
+            Ok(Err(error)) => {
+                tracing::error!(%error, "cannot read history for watchers: retrying");
+                self.read_history_after(RETRY);
+            }
+            // The node is busy, restores a snapshot or stops.
+            Err(_) => self.read_history_after(RETRY),
+        }
+    }
+}
+
+/// The result of the running read. Never completes if none is running.
+async fn finished(
+    history_read: &mut Option<HistoryRead>,
+) -> Result<Result<History, quorate_kv::Error>, ReadError> {
+    match history_read {
+        Some(history_read) => history_read.await,
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,176 @@
+//! Clients' requests about leases. Grants and revocations go through the log; the leader handles renewals and
+//! remaining times.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_kv::lease::granted_ttl;
+use quorate_kv::{Access, Command, Response};
+use ring::rand::{SystemRandom, generate};
+
+use super::Remaining;
+use crate::replica::{Rows, blocking_read};
+use crate::{Caller, Error, Replica, Reply};
+
+impl Replica {
+    /// Grants a lease for `ttl` seconds, and returns its ID and the TTL granted, which may be longer. If `id`
+    /// is 0, a random one is chosen.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn grant_lease(&self, caller: &Caller, id: i64, ttl: i64) -> Result<Reply<(i64, i64)>, Error> {
+        self.admit(caller).await?;
+        self.check_user(caller).await?;
+        self.check_space(caller).await?;
+        let ttl = granted_ttl(ttl, min_ttl(self.config.election))?;
+        loop {
+            let command = Command::grant(if id == 0 { random_id()? } else { id }, ttl);
+            let applied = match self.propose(&command, caller).await {
+                // The random ID is in use.
+                Err(Error::Store(quorate_kv::Error::LeaseExists)) if id == 0 => continue,
+                other => other?,
+            };
+            let Response::LeaseGrant { id, ttl } = applied.response else {
+                return Err(Error::mismatched_response());
+            };
+            return Ok(Reply {
+                revision: applied.revision,
+                value: (id, ttl),
+            });
+        }
+    }
+
+    /// Revokes a lease and deletes its keys. Returns the store's revision.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn revoke_lease(&self, caller: &Caller, id: i64) -> Result<i64, Error> {
+        self.admit(caller).await?;
+        self.check_user(caller).await?;
+        let command = Command::LeaseRevoke { id, expiry: None };
+        Ok(self.propose(&command, caller).await?.revision)
+    }
+
+    /// The remaining time of a lease, with its keys if `keys` is set. `None` if there is no such lease.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn lease_time_to_live(
+        &self,
+        caller: &Caller,
+        id: i64,
+        keys: bool,
+    ) -> Result<Option<Remaining>, Error> {
+        self.admit(caller).await?;
+        self.check_user(caller).await?;
+        let remaining = super::time_to_live(self, id, keys).await?;
+        if let Some(remaining) = &remaining {
+            let (who, auth) = (self.requester(caller).await?, self.auth.state());
+            for key in &remaining.keys {
+                auth.check_keys(who.as_ref(), Access::Read, key, &Bytes::new())?;
+            }
+        }
+        Ok(remaining)
+    }
+
+    /// The IDs of all leases.
+    ///
+    /// # Errors
+    /// As in etcd, a user who may not read some key of a lease sees no leases at all.
+    pub async fn list_leases(&self, caller: &Caller) -> Result<Vec<i64>, Error> {
+        self.admit(caller).await?;
+        let viewed = self.read_for(caller, false, Rows::InMemory, |kv, who| {
+            Ok((kv.read_view(), who.cloned()))
+        });
+        let (view, who) = viewed.await?;
+        let listed = blocking_read(move || view.leases_for(who.as_ref())).await?;
+        Ok(listed.into_iter().map(|lease| lease.id).collect())
+    }
+
+    /// Admits a stream of lease renewals. It should end at the next [`interruption`](Replica::interruption).
+    ///
+    /// # Errors
+    /// If this member is a learner, or does not catch up in time.
+    pub async fn lease_renewer(self: &Arc<Self>, caller: Caller) -> Result<LeaseRenewer, Error> {
+        self.check_learner()?;
+        self.ready().await?;
+        let replica = self.clone();
+        Ok(LeaseRenewer { replica, caller })
+    }
+}
+
+/// Renews leases for one caller.
+#[derive(Debug)]
+pub struct LeaseRenewer {
+    replica: Arc<Replica>,
+    caller: Caller,
+}
+
+/// The result of [`LeaseRenewer::renew`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Renewed {
+    /// The remaining seconds of each lease before the first refused one. `None` if a lease does not exist.
+    pub ttls: Vec<Option<i64>>,
+    /// Why the next lease was refused. The leases after it are not renewed either.
+    pub refusal: Option<Error>,
+}
+
+impl LeaseRenewer {
+    /// Renews leases with one round trip to a majority. A user may renew a lease only with write permission
+    /// for all of its keys.
+    ///
+    /// # Errors
+    /// See [`Error`]. A renewal is always safe to retry.
+    pub async fn renew(&self, ids: &[i64]) -> Result<Renewed, Error> {
+        let refused = self.first_refused(ids).await?;
+        let allowed = refused.as_ref().map_or(ids.len(), |(at, _)| *at);
+        Ok(Renewed {
+            ttls: super::renew(&self.replica, &ids[..allowed]).await?,
+            refusal: refused.map(|(_, error)| error.into()),
+        })
+    }
+
+    async fn first_refused(&self, ids: &[i64]) -> Result<Option<(usize, quorate_kv::Error)>, Error> {
+        if !self.replica.auth.is_enabled() {
+            return Ok(None);
+        }
+        let ids = ids.to_vec();
+        let check = self
+            .replica
+            .read_for(&self.caller, true, Rows::OnDisk, move |kv, who| {
+                kv.auth().check_user(who)?;
+                let refused = |id: &i64| kv.check_lease_keys(who, Access::Write, *id).err();
+                Ok(ids
+                    .iter()
+                    .enumerate()
+                    .find_map(|(at, id)| Some((at, refused(id)?))))
+            });
+        check.await
+    }
+}
+
+/// The shortest lease in seconds: one and a half election timeouts, rounded up, so that an election alone
+/// never expires a lease.
+fn min_ttl(election: Duration) -> i64 {
+    let millis = election.as_millis().saturating_mul(3).div_ceil(2);
+    i64::try_from(millis.div_ceil(1000)).unwrap_or(i64::MAX).max(1)
+}
+
+/// A positive 63-bit number that is almost certainly unused.
+fn random_id() -> Result<i64, Error> {
+    let random = generate::<[u8; 8]>(&SystemRandom::new())
+        .map_err(|_| Error::Internal("the system's random number generator failed".into()))?;
+    Ok((i64::from_le_bytes(random.expose()) & i64::MAX).max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_minimum_ttl_follows_the_election_timeout() {
+        assert_eq!(min_ttl(Duration::from_secs(1)), 2);
+        assert_eq!(min_ttl(Duration::from_secs(5)), 8);
+    }
+}

@@ -1,0 +1,85 @@
+//! The replicated key-value store as a Rust API. A [`Replica`] is one member of a cluster. Its request methods
+//! take a [`Caller`] and apply admission, authorization, validation and the quota themselves, so a front end
+//! only decodes a request, calls one of them and encodes the result. Nothing here knows gRPC or HTTP.
+//!
+//! ```no_run
+//! use quorate_kv::PutRequest;
+//! use quorate_replica::{Caller, Options, Replica};
+//!
+//! # async fn example(node: quorate::Config) -> Result<(), Box<dyn std::error::Error>> {
+//! let (replica, running) = Replica::start(node, Options::default()).await?;
+//! let put = PutRequest {
+//!     key: "greeting".into(),
+//!     value: "hello".into(),
+//!     ..PutRequest::default()
+//! };
+//! let written = replica.put(&Caller::default(), put).await?;
+//! println!("written at revision {}", written.revision);
+//! replica.node().shutdown().await;
+//! running.join().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! | Modules | Job |
+//! | --- | --- |
+//! | `start`, `options`, `replica` | Startup and shutdown; the state that requests share |
+//! | `caller`, `admission`, `error` | Who sends a request, whether this member serves it, and why not |
+//! | `keys`, `watch`, `leases`, `auth`, `changes`, `maintenance` | The requests |
+//! | [`machine`], `shared_kv`, `list_threads` | The store as the Raft state machine, and reads on other threads |
+//! | `hub` | Watch fan-out |
+//! | `ready`, `space`, `auto_compaction`, `consistency`, `members`, [`supervise`] | Background tasks |
+//! | `peer_requests` | Requests between members |
+//! | `archiver`, `metrics` | What backups and monitoring observe |
+//! | [`ids`], `urls`, [`recover`] | Member identities, and recovery from a lost quorum |
+//!
+//! The store's rules are in `quorate-kv`; Raft's are in `quorate-raft` and `quorate-node`.
+
+mod admission;
+mod archiver;
+mod auth;
+mod auto_compaction;
+mod caller;
+mod changes;
+mod consistency;
+mod error;
+mod hub;
+pub mod ids;
+mod keys;
+mod leases;
+mod list_threads;
+pub mod machine;
+mod maintenance;
+mod members;
+mod metrics;
+mod options;
+mod peer_requests;
+mod ready;
+pub mod recover;
+mod replica;
+mod shared_kv;
+mod space;
+mod start;
+pub mod supervise;
+mod urls;
+mod watch;
+
+pub use archiver::Archiver;
+pub use auth::jwt::{Jwt, JwtError, JwtOptions};
+pub use auth::{AuthOptions, AuthStatus, LoginError, stored_hash};
+pub use auto_compaction::Retention;
+pub use caller::{Caller, Credentials};
+pub use changes::MembershipError;
+pub use consistency::ConsistencyChecks;
+pub use error::{Code, Error};
+pub use keys::{Page, RangeRead, Scan, UnpageableRange};
+pub use leases::{LeaseRenewer, Remaining, Renewed};
+pub use machine::KvMachine;
+pub use maintenance::{MemberStatus, SnapshotView};
+pub use members::MemberInfo;
+pub use metrics::alarm_name;
+pub use options::Options;
+pub use replica::{Replica, Reply};
+pub use start::Running;
+pub use urls::{Member, peer_address, peer_url};
+pub use watch::{Unencoded, WatchControl, WatchSink, WatchStream};

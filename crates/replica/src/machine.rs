@@ -1,0 +1,282 @@
+//! The key-value store as the replicated state machine: [`Kv`], and what the rest of the server needs from
+//! it. Watchers get events, the leader's lessor gets grants and revocations, headers get the revision.
+//! Nothing here changes what a command does.
+
+use std::io;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
+use std::time::Instant;
+
+use bytes::Bytes;
+use quorate_base::{Disk, Index, Job, LogId, LogRetention, SnapshotReader, StateMachine};
+use quorate_kv::{AlarmKind, Applied, Command, Error, EventBatch, Kv, Options, Response};
+use tokio::sync::{Notify, mpsc};
+
+use crate::archiver::Archiver;
+use crate::auth::Authentication;
+use crate::leases::Leases;
+use crate::metrics::Operations;
+use crate::shared_kv::SharedKv;
+
+/// The state of the store, which every task can read at any time.
+#[derive(Debug, Default)]
+pub(crate) struct StoreStatus {
+    revision: AtomicI64,
+    disk_full: AtomicBool,
+    /// Whether puts are refused because of the NOSPACE alarm.
+    no_space_alarm: AtomicBool,
+    /// Whether the keys of some member are known to be damaged.
+    corrupt_alarm: AtomicBool,
+    /// Counts for the metrics.
+    pub operations: Operations,
+    /// Notified when background work of the store has ended.
+    pub work_done: Notify,
+}
+
+impl StoreStatus {
+    /// The store's revision after the last applied batch.
+    pub fn revision(&self) -> i64 {
+        self.revision.load(Relaxed)
+    }
+
+    /// Whether the store found the disk of this member full.
+    pub fn disk_full(&self) -> bool {
+        self.disk_full.load(Relaxed)
+    }
+
+    /// Whether puts are refused for the NOSPACE alarm of any member.
+    pub fn no_space_alarm(&self) -> bool {
+        self.no_space_alarm.load(Relaxed)
+    }
+
+    /// Whether there is a CORRUPT alarm, for whichever member.
+    pub fn corrupt_alarm(&self) -> bool {
+        self.corrupt_alarm.load(Relaxed)
+    }
+}
+
+/// What the rest of the server needs from the state machine.
+pub(crate) struct Observers {
+    pub store_status: Arc<StoreStatus>,
+    pub leases: Arc<Leases>,
+    pub auth: Arc<Authentication>,
+    /// Every batch of events, for the watch hub. The channel has no bound, because applying must not wait for
+    /// watchers. The hub's task does nothing slow, and takes many batches at once, so the channel stays
+    /// short.
+    pub events: mpsc::UnboundedSender<Arc<EventBatch>>,
+    /// Present if the server keeps an archive.
+    pub backup: Option<Arc<dyn Archiver>>,
+}
+
+/// The replicated state machine of a server.
+pub struct KvMachine {
+    kv: Arc<SharedKv>,
+    observers: Observers,
+}
+
+impl KvMachine {
+    /// Opens the store. Events begin after the store's present revision.
+    pub(crate) fn open(disk: Arc<dyn Disk>, options: Options, observers: Observers) -> io::Result<KvMachine> {
+        let kv = Kv::open(disk.clone(), options)?;
+        if let Some(backup) = &observers.backup {
+            backup.opened(&*disk, kv.applied().index, kv.revision());
+        }
+        let machine = KvMachine {
+            kv: Arc::new(SharedKv::new(kv)),
+            observers,
+        };
+        machine.publish_state(&machine.kv.read());
+        Ok(machine)
+    }
+
+    /// The store.
+    pub fn kv(&self) -> impl Deref<Target = Kv> {
+        self.kv.read()
+    }
+
+    /// The store for clients' threads.
+    pub(crate) fn shared(&self) -> Arc<SharedKv> {
+        self.kv.clone()
+    }
+
+    fn note_for_backup(&self, kv: &Kv) {
+        if let Some(backup) = &self.observers.backup {
+            backup.applied(kv.applied().index, kv.revision());
+        }
+    }
+
+    fn publish_state(&self, kv: &Kv) {
+        self.observers.store_status.revision.store(kv.revision(), Relaxed);
+        let alarms = kv.alarms();
+        let raised = |kind| alarms.iter().any(|alarm| alarm.kind == kind);
+        let corrupt_alarm = raised(AlarmKind::Corrupt);
+        self.observers
+            .store_status
+            .corrupt_alarm
+            .store(corrupt_alarm, Relaxed);
+        // CORRUPT refuses puts, too, and its error comes before that of NOSPACE.
+        let no_space_alarm = raised(AlarmKind::NoSpace) && !corrupt_alarm;
+        self.observers
+            .store_status
+            .no_space_alarm
+            .store(no_space_alarm, Relaxed);
+        self.observers
+            .store_status
+            .disk_full
+            .store(kv.space_low(), Relaxed);
+        self.observers.auth.publish(kv.auth());
+    }
+}
+
+impl StateMachine for KvMachine {
+    type Output = Result<Applied, Error>;
+
+    fn apply(&mut self, at: LogId, command: &Bytes) -> Self::Output {
+        let mut kv = self.kv.write();
+        let started = Instant::now();
+        let output = kv.apply(at, command);
+        let timings = &self.observers.store_status.operations.timings;
+        timings.applied(command, &output, started);
+        self.note_for_backup(&kv);
+        if let Ok(applied) = &output {
+            self.observers.store_status.operations.applied(applied);
+            self.observers.leases.applied(&kv, command, applied);
+            if let Response::Auth { index } = applied.response {
+                let command = Command::decode(command).expect("it was just applied");
+                self.observers.auth.applied(kv.auth(), &command, index.0);
+            }
+        }
+        output
+    }
+
+    fn skip(&mut self, at: LogId) {
+        let mut kv = self.kv.write();
+        kv.skip(at);
+        self.note_for_backup(&kv);
+    }
+
+    fn batch_applied(&mut self) {
+        let events = {
+            let mut kv = self.kv.write();
+            kv.batch_applied();
+            self.publish_state(&kv);
+            kv.take_events()
+        };
+        if let Some(batch) = events {
+            // Fails only while the server stops.
+            let _ = self.observers.events.send(batch);
+        }
+        self.kv.publish();
+    }
+
+    fn applied(&self) -> LogId {
+        self.kv.read().applied()
+    }
+
+    fn durable(&self) -> Index {
+        self.kv.read().durable()
+    }
+
+    fn job(&mut self, urgent: bool) -> Option<Job> {
+        let mut kv = self.kv.write();
+        let job = kv.job(urgent);
+        self.observers.store_status.operations.timings.observe_jobs(&kv);
+        self.publish_state(&kv);
+        drop(kv);
+        self.observers.store_status.work_done.notify_waiters();
+        job
+    }
+
+    fn log_is_out_of_room(&mut self, out: bool) {
+        self.kv.write().log_is_out_of_room(out);
+    }
+
+    fn waits_for_room(&self) -> bool {
+        self.kv.read().waits_for_room()
+    }
+
+    fn backlog(&self) -> bool {
+        self.kv.read().backlog()
+    }
+
+    fn log_retention(&self) -> Option<LogRetention> {
+        self.observers
+            .backup
+            .as_ref()
+            .map(|backup| backup.log_retention())
+    }
+
+    fn snapshot(&self) -> io::Result<Box<dyn SnapshotReader>> {
+        self.kv.read().snapshot()
+    }
+
+    fn restore(&mut self, at: LogId, source: &mut dyn io::Read) -> io::Result<()> {
+        // This takes minutes if the snapshot is large, and clients' threads must not wait for a lock.
+        let mut kv = self.kv.take().expect("a machine has its store");
+        let restored = kv.restore(at, source);
+        self.kv.put(kv);
+        restored?;
+        self.note_for_backup(&self.kv.read());
+        // Clients' threads read the new state from here on. They also need its users and alarms at once.
+        self.batch_applied();
+        Ok(())
+    }
+}
+
+impl Drop for KvMachine {
+    /// Clients' threads may live on, but the data directory is free now.
+    fn drop(&mut self) {
+        drop(self.kv.take());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::auth::AuthOptions;
+    use quorate::DirDisk;
+    use quorate_base::Term;
+
+    const TERM: Term = Term(3);
+
+    fn apply(machine: &mut KvMachine, command: &Command) -> Response {
+        let at = LogId {
+            term: TERM,
+            index: machine.applied().index.next(),
+        };
+        let applied = machine
+            .apply(at, &command.encode())
+            .expect("nothing is wrong with it");
+        applied.response
+    }
+
+    #[test]
+    fn a_late_expiry_does_not_revoke_a_lease_granted_anew() {
+        let dir = std::env::temp_dir().join(format!("quorate-machine-{}", std::process::id()));
+        let (store_status, leases) = (Arc::new(StoreStatus::default()), Arc::new(Leases::default()));
+        let auth = Arc::new(Authentication::new(&AuthOptions::default()));
+        let (events, _hub) = mpsc::unbounded_channel();
+        let disk = Arc::new(DirDisk::open(&dir).expect("a directory"));
+        let observers = Observers {
+            store_status,
+            leases: leases.clone(),
+            auth,
+            events,
+            backup: None,
+        };
+        let mut machine = KvMachine::open(disk, Options::default(), observers).expect("a store");
+
+        leases.promote(TERM, Vec::new());
+        apply(&mut machine, &Command::grant(7, 5));
+        let late = leases.expire_all()[0].1.clone();
+        // A client revokes the lease and takes the id anew before the expiry is applied.
+        apply(&mut machine, &Command::LeaseRevoke { id: 7, expiry: None });
+        apply(&mut machine, &Command::grant(7, 60));
+        assert_eq!(apply(&mut machine, &late), Response::LeaseRevoke { void: true });
+        let due = leases.expire_all()[0].1.clone();
+        assert_eq!(apply(&mut machine, &due), Response::LeaseRevoke { void: false });
+        drop(machine);
+        std::fs::remove_dir_all(dir).expect("the directory is still there");
+    }
+}

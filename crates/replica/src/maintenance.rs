@@ -1,0 +1,184 @@
+//! Maintenance requests: a member's status, alarms, defragmentation, hashes, snapshots and leadership transfer.
+
+use std::time::Duration;
+
+use quorate::TransferError;
+use quorate_base::NodeId;
+use quorate_kv::{Alarm, AlarmAction, AlarmKind, Command, HashKv, Kv, NoRoom, ReadView, Response, Size};
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::replica::blocking_read;
+use crate::{Caller, Error, MemberInfo, Replica, Reply, space};
+
+/// How often a defragmentation is tried. A full disk may have room for the copy a moment later, since the log
+/// removes what the last flush made durable.
+const DEFRAGMENTATIONS: u32 = 10;
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// The state of one member.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct MemberStatus {
+    /// The state of its Raft node.
+    pub node: quorate::Status,
+    /// The size of its store.
+    pub size: Size,
+    /// The size that the store can reach: its quota, or what the disk has space for. `None` if unknown.
+    pub max_size: Option<u64>,
+    /// The cluster's active alarms.
+    pub alarms: Vec<Alarm>,
+}
+
+/// Everything that a snapshot contains.
+#[non_exhaustive]
+pub struct SnapshotView {
+    /// The store.
+    pub view: ReadView,
+    /// The members.
+    pub members: Vec<MemberInfo>,
+    /// Hold this until the snapshot is sent. It limits the number of concurrent snapshots.
+    pub permit: OwnedSemaphorePermit,
+}
+
+impl Replica {
+    /// The state of this member. Learners answer too, and so does a member that has not caught up or has no
+    /// leader.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn status(&self, caller: &Caller) -> Result<MemberStatus, Error> {
+        self.check_user(caller).await?;
+        let read = self
+            .handle
+            .local(|machine| (machine.kv().size(), machine.kv().alarms()));
+        let (size, alarms) = read.await?;
+        Ok(MemberStatus {
+            node: self.handle.status(),
+            max_size: space::largest_size(self, size.total),
+            size,
+            alarms,
+        })
+    }
+
+    /// Lists, raises or clears alarms, and returns those concerned. Changes need the `root` role. The arguments
+    /// are those of [`Command::Alarm`].
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn alarm(
+        &self,
+        caller: &Caller,
+        action: AlarmAction,
+        member: u64,
+        kind: Option<AlarmKind>,
+    ) -> Result<Reply<Vec<Alarm>>, Error> {
+        self.admit(caller).await?;
+        match action {
+            AlarmAction::Get => self.check_user(caller).await?,
+            AlarmAction::Activate | AlarmAction::Deactivate => self.check_root(caller).await?,
+        }
+        let applied = self
+            .propose(&Command::Alarm { action, member, kind }, caller)
+            .await?;
+        match applied.response {
+            Response::Alarm(value) => Ok(Reply {
+                revision: applied.revision,
+                value,
+            }),
+            _ => Err(Error::mismatched_response()),
+        }
+    }
+
+    /// Returns the store's unused space to the file system. The member keeps serving meanwhile. Needs the `root`
+    /// role.
+    ///
+    /// # Errors
+    /// [`Error::Defragment`] if the disk has no space for the copy.
+    pub async fn defragment(&self, caller: &Caller) -> Result<(), Error> {
+        self.check_learner()?;
+        self.check_root(caller).await?;
+        for _ in 1..DEFRAGMENTATIONS {
+            if self.defragment_once().await?.is_ok() {
+                return Ok(());
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        self.defragment_once().await?.map_err(Error::Defragment)
+    }
+
+    /// A hash of this member's whole store. Needs the `root` role.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn hash(&self, caller: &Caller) -> Result<u32, Error> {
+        let view = self.view_for_root(caller).await?;
+        blocking_read(move || view.hash()).await
+    }
+
+    /// A hash of this member's keys up to a revision; 0 means the latest. Needs the `root` role.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn hash_kv(&self, caller: &Caller, revision: i64) -> Result<HashKv, Error> {
+        let view = self.view_for_root(caller).await?;
+        blocking_read(move || view.hash_kv(revision)).await
+    }
+
+    /// This member's state for a snapshot. Waits while too many snapshots are in progress. Learners serve
+    /// snapshots too. Needs the `root` role.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn snapshot(&self, caller: &Caller) -> Result<SnapshotView, Error> {
+        // Before it is ready, this member may lack changes that clients have already seen.
+        self.ready().await?;
+        self.check_root(caller).await?;
+        let permit = self.snapshots.clone().acquire_owned().await;
+        Ok(SnapshotView {
+            permit: permit.map_err(|_| Error::Stopped)?,
+            view: self.read_unchecked(true, Kv::read_view).await?,
+            members: self.members_unchecked(),
+        })
+    }
+
+    /// Transfers leadership from this member to a voter. Needs the `root` role.
+    ///
+    /// # Errors
+    /// [`Error::Transfer`] if this member is not the leader, or the target does not take over.
+    pub async fn transfer_leadership(&self, caller: &Caller, target: NodeId) -> Result<(), Error> {
+        self.admit_root(caller).await?;
+        let now = self.handle.status();
+        if !now.is_leader() {
+            return Err(TransferError::NotLeader(now.leader).into());
+        }
+        if !now.membership.voters.contains(&target) {
+            return Err(TransferError::NotMember.into());
+        }
+        self.handle.transfer(Some(target)).await?;
+        Ok(())
+    }
+
+    async fn view_for_root(&self, caller: &Caller) -> Result<ReadView, Error> {
+        self.check_learner()?;
+        self.check_root(caller).await?;
+        self.read_unchecked(true, Kv::read_view).await
+    }
+
+    async fn defragment_once(&self) -> Result<Result<(), NoRoom>, Error> {
+        let started = self.handle.local(|machine| machine.kv().defragment()).await?;
+        let mut status = self.status.clone();
+        loop {
+            // This registers before the check, so that no work that ends in between is missed.
+            let work_done = self.store_status.work_done.notified();
+            tokio::pin!(work_done);
+            work_done.as_mut().enable();
+            if let Some(end) = started.end() {
+                return Ok(end);
+            }
+            tokio::select! {
+                () = work_done => {}
+                _ = status.wait_for(|now| now.stopping) => return Err(Error::Stopped),
+            }
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! The settings of a replica beyond those of its Raft node.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_base::NodeId;
+use tokio::runtime::Handle as Runtime;
+
+use crate::{Archiver, AuthOptions, ConsistencyChecks, Retention};
+
+/// How to run a [`Replica`](crate::Replica). Start from the default, which follows etcd, and set fields.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// The client URLs that the member list shows for this member.
+    pub client_urls: Vec<String>,
+    /// How users log in.
+    pub auth: AuthOptions,
+    /// How much history automatic compaction keeps. `None` turns it off.
+    pub auto_compaction: Option<Retention>,
+    /// The maximum size of the store in bytes. `None`: limited only by the disk.
+    pub quota: Option<u64>,
+    /// When members compare their keys.
+    pub consistency: ConsistencyChecks,
+    /// Whether membership changes that would lose the quorum are refused.
+    pub strict_reconfig_check: bool,
+    /// The maximum number of learners that are not promoted automatically.
+    pub max_learners: usize,
+    /// The maximum number of operations in a transaction.
+    pub max_txn_ops: usize,
+    /// The interval of progress notifications to idle watchers.
+    pub progress_interval: Duration,
+    /// Observes applied entries for a continuous backup.
+    pub archiver: Option<Arc<dyn Archiver>>,
+    /// The runtime that delivers watch events. `None`: the current one.
+    pub watch_runtime: Option<Runtime>,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options {
+            client_urls: Vec::new(),
+            auth: AuthOptions::default(),
+            auto_compaction: None,
+            quota: None,
+            consistency: ConsistencyChecks::default(),
+            strict_reconfig_check: true,
+            max_learners: 1,
+            max_txn_ops: quorate_kv::check::MAX_TXN_OPS,
+            progress_interval: Duration::from_secs(600),
+            archiver: None,
+            watch_runtime: None,
+        }
+    }
+}
+
+/// The part of the node's configuration that requests need.
+#[derive(Debug)]
+pub(crate) struct NodeConfig {
+    pub id: NodeId,
+    pub cluster: u64,
+    pub data_dir: PathBuf,
+    pub heartbeat: Duration,
+    pub election: Duration,
+    /// How long a request may take.
+    pub timeout: Duration,
+    pub max_request_bytes: usize,
+}
+
+impl NodeConfig {
+    pub fn of(node: &quorate::Config) -> NodeConfig {
+        NodeConfig {
+            id: node.id,
+            cluster: node.cluster,
+            data_dir: node.data_dir.clone(),
+            heartbeat: node.heartbeat,
+            election: node.election,
+            timeout: node.timeout,
+            max_request_bytes: node.max_proposal,
+        }
+    }
+}

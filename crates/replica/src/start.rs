@@ -1,0 +1,187 @@
+//! Starts a replica with its background tasks, and reports when it has ended.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use quorate::{Fatal, Handle, StartError};
+use quorate_kv::watch::{Hub, HubOptions};
+use tokio::runtime::Handle as Runtime;
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::task::JoinSet;
+
+use crate::auth::Authentication;
+use crate::leases::Leases;
+use crate::list_threads::ListThreads;
+use crate::machine::{KvMachine, Observers, StoreStatus};
+use crate::members::MemberAttributes;
+use crate::options::NodeConfig;
+use crate::supervise::{first_panic, supervise};
+use crate::{
+    Options, Replica, auto_compaction, consistency, hub, leases, members, peer_requests, ready, space,
+};
+
+/// At most this many clients get a snapshot at a time. Others wait.
+const SNAPSHOTS: usize = 4;
+
+impl Replica {
+    /// Starts a member on the current tokio runtime. Requests for data wait until it has caught up with what
+    /// it served before its restart.
+    ///
+    /// # Errors
+    /// If the node does not start. Nothing is left running then.
+    // Boxed so that the node is compiled once, in this crate, and not in each crate that awaits this.
+    #[inline(never)]
+    pub fn start(
+        node: quorate::Config,
+        options: Options,
+    ) -> BoxFuture<'static, Result<(Arc<Replica>, Running), StartError>> {
+        Box::pin(Replica::assemble(node, options))
+    }
+
+    async fn assemble(
+        node: quorate::Config,
+        options: Options,
+    ) -> Result<(Arc<Replica>, Running), StartError> {
+        let (store_status, leases) = (Arc::new(StoreStatus::default()), Arc::new(Leases::default()));
+        let auth = Arc::new(Authentication::new(&options.auth));
+        let (events, events_out) = mpsc::unbounded_channel();
+        let observers = Observers {
+            store_status: store_status.clone(),
+            leases: leases.clone(),
+            auth: auth.clone(),
+            events,
+            backup: options.archiver.clone(),
+        };
+        let (mut config, name) = (NodeConfig::of(&node), node.name.clone());
+        let store_options = quorate_kv::Options::of_member(node.id.0);
+        let mut at_open = None;
+        let (handle, node) = quorate::start(node, |disk| {
+            let machine = KvMachine::open(disk, store_options, observers)?;
+            let (revision, compacted) = (machine.kv().revision(), machine.kv().compacted_revision());
+            at_open = Some((revision, compacted, machine.shared()));
+            Ok(machine)
+        })
+        .await?;
+        // The IDs in the data directory count. Those in the configuration may date from before this member's
+        // cluster changed.
+        let owner = handle.status();
+        (config.id, config.cluster) = (owner.id, owner.cluster);
+        let (revision, compacted, kv) = at_open.expect("a node that has started has opened its machine");
+        let hub_options = HubOptions {
+            fragment_bytes: config.max_request_bytes,
+            ..HubOptions::default()
+        };
+        let (hub, hub_task) = hub::connect(
+            Hub::new(hub_options, revision, compacted),
+            handle.clone(),
+            options.progress_interval,
+            events_out,
+            auth.subscribe(),
+        );
+        let watch_runtime = options.watch_runtime.clone().unwrap_or_else(Runtime::current);
+        let (caught_up, ready) = watch::channel(false);
+        let (fail, failed) = mpsc::channel(1);
+        let replica = Arc::new(Replica {
+            attributes: Arc::new(MemberAttributes::new(
+                config.id,
+                &name,
+                options.client_urls.clone(),
+            )),
+            config: Arc::new(config),
+            options: Arc::new(options),
+            status: handle.subscribe(),
+            handle: handle.clone(),
+            kv,
+            off_thread: false,
+            store_status,
+            leases,
+            auth,
+            hub,
+            ready,
+            fail,
+            snapshots: Arc::new(Semaphore::new(SNAPSHOTS)),
+            list_threads: ListThreads::new(),
+        });
+        let mut tasks = JoinSet::new();
+        tasks.spawn(peer_requests::serve(replica.clone(), handle.peer_requests()));
+        tasks.spawn(leases::run(replica.clone()));
+        tasks.spawn(space::run(replica.clone()));
+        tasks.spawn(ready::run(replica.clone(), caught_up));
+        tasks.spawn(optional(
+            &replica,
+            "member attributes",
+            members::exchange_attributes,
+        ));
+        tasks.spawn(optional(&replica, "member publication", members::publish));
+        tasks.spawn(optional(&replica, "auto compaction", auto_compaction::run));
+        tasks.spawn(optional(&replica, "consistency checks", consistency::run));
+        tasks.spawn_on(hub_task.run(), &watch_runtime);
+        let running = Running {
+            handle,
+            node,
+            tasks,
+            failed,
+        };
+        Ok((replica, running))
+    }
+}
+
+/// A task that the member can serve without. It is restarted after a panic.
+fn optional<F: Future<Output = ()>>(
+    replica: &Arc<Replica>,
+    name: &'static str,
+    task: fn(Arc<Replica>) -> F,
+) -> impl Future<Output = ()> + use<F> {
+    let replica = replica.clone();
+    supervise(name, move || task(replica.clone()))
+}
+
+/// Owns the node and the background tasks of a [`Replica`]. Dropping it cancels the tasks.
+#[derive(Debug)]
+pub struct Running {
+    handle: Handle<KvMachine>,
+    node: quorate::Running,
+    tasks: JoinSet<()>,
+    /// Why this member must stop, if one of its tasks finds a reason.
+    failed: mpsc::Receiver<Fatal>,
+}
+
+impl Running {
+    /// Runs a task for as long as the replica runs. If it panics, the member stops; wrap it in [`supervise`] to
+    /// restart it instead.
+    pub fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(task);
+    }
+
+    /// Completes when the node has ended by itself, or had to be stopped because a task panicked: a member
+    /// without watches, or one whose leases never expire, looks healthy and is not. `other_panic` completes
+    /// with the message of such a panic elsewhere in the process. Do not call this again after it has completed.
+    ///
+    /// # Errors
+    /// Why the member could not continue.
+    pub async fn ended(&mut self, other_panic: impl Future<Output = String>) -> Result<(), Fatal> {
+        let why = tokio::select! {
+            ended = &mut self.node => return ended,
+            Some(fatal) = self.failed.recv() => {
+                self.handle.shutdown().await;
+                return Err(fatal);
+            }
+            why = first_panic(&mut self.tasks) => why,
+            why = other_panic => why,
+        };
+        tracing::error!(%why, "a part of this server panicked: stopping");
+        self.handle.shutdown().await;
+        Err(Fatal::Panic(why))
+    }
+
+    /// Waits for the node to end after [`Handle::shutdown`], then cancels the tasks.
+    ///
+    /// # Errors
+    /// If the node failed before or during the shutdown.
+    pub async fn join(self) -> Result<(), Fatal> {
+        let Running {
+            node, tasks: _tasks, ..
+        } = self;
+        node.await
+    }
+}

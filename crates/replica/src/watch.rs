@@ -1,0 +1,212 @@
+//! Watch streams. A stream carries any number of watchers. Its [`WatchControl`] creates and cancels them, the
+//! hub passes their events to the stream's [`WatchSink`], and the [`WatchStream`] yields what the sink made of
+//! them.
+
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, ready};
+
+use futures_util::Stream;
+use quorate_kv::AuthError;
+use quorate_kv::watch::{StreamId, WatchRequest, WatchResponse};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::hub::queue::{self, queue};
+use crate::hub::{HubRequest, Outlet, Signal};
+use crate::{Caller, Credentials, Error, Replica};
+
+/// Responses that wait in one stream's queue.
+const STREAM_QUEUE: usize = 16;
+
+/// Turns the events of one stream into the messages of a protocol.
+///
+/// One task calls the sinks of all streams, so they must not block. Watchers that get the same events share
+/// them, and `quorate_kv::watch::Events` lets a sink encode them once for all.
+pub trait WatchSink: Send + 'static {
+    /// What the stream yields.
+    type Message: Send + 'static;
+
+    /// Converts the next response of the stream.
+    fn message(&mut self, response: WatchResponse) -> Self::Message;
+
+    /// The `cancel_reason` of a watcher that is refused or cancelled because its user may not read the keys.
+    fn cancel_reason(&self, error: AuthError) -> &'static str;
+}
+
+/// A sink that passes responses on as they are.
+#[derive(Clone, Copy, Debug)]
+pub struct Unencoded;
+
+impl WatchSink for Unencoded {
+    type Message = WatchResponse;
+
+    fn message(&mut self, response: WatchResponse) -> WatchResponse {
+        response
+    }
+
+    fn cancel_reason(&self, error: AuthError) -> &'static str {
+        match error {
+            AuthError::InvalidToken | AuthError::OldRevision | AuthError::UserEmpty => "not authenticated",
+            _ => "permission denied",
+        }
+    }
+}
+
+/// Set when the hub ends a stream: to its error, or to `None` if its owner closed it.
+type Ending = Arc<OnceLock<Option<Error>>>;
+
+impl Replica {
+    /// Opens a watch stream. It stays open until the [`WatchStream`] is dropped or has ended, even without its
+    /// [`WatchControl`].
+    ///
+    /// # Errors
+    /// If this member does not serve the request. Permissions are checked for each watcher, and again whenever
+    /// they change.
+    pub async fn watch<S: WatchSink>(
+        self: &Arc<Self>,
+        caller: Caller,
+        sink: S,
+    ) -> Result<(WatchControl, WatchStream<S::Message>), Error> {
+        self.check_leader(&caller).await?;
+        self.check_learner()?;
+        self.ready().await?;
+        let (out, responses) = queue(STREAM_QUEUE);
+        let ending = Ending::default();
+        let out = Box::new(SinkOutlet {
+            sink,
+            out,
+            ending: ending.clone(),
+        });
+        let (reply, id) = oneshot::channel();
+        let open = self.hub.requests.send(HubRequest::Open { out, reply });
+        open.await.map_err(|_| Error::Stopped)?;
+        let id = id.await.map_err(|_| Error::Stopped)?;
+        let (alive, dropped) = watch::channel(());
+        let control = WatchControl {
+            id,
+            replica: self.clone(),
+            credentials: caller.credentials,
+            dropped,
+        };
+        if caller.require_leader {
+            tokio::spawn(control.clone().end_without_leader());
+        }
+        let stream = WatchStream {
+            id,
+            responses,
+            ending,
+            has_ended: false,
+            signals: self.hub.signals.clone(),
+            _alive: alive,
+        };
+        Ok((control, stream))
+    }
+}
+
+struct SinkOutlet<S: WatchSink> {
+    sink: S,
+    out: queue::Sender<S::Message>,
+    ending: Ending,
+}
+
+impl<S: WatchSink> Outlet for SinkOutlet<S> {
+    fn fill(&mut self, next: &mut dyn FnMut() -> Option<WatchResponse>) -> bool {
+        self.out.fill(|| Some(self.sink.message(next()?)))
+    }
+
+    fn cancel_reason(&self, error: AuthError) -> &'static str {
+        self.sink.cancel_reason(error)
+    }
+
+    fn end(self: Box<Self>, error: Option<Error>) {
+        // The queue closes after this, when `self` is dropped.
+        self.ending.get_or_init(|| error);
+    }
+}
+
+/// Sends requests to one watch stream. Their results, and a shutdown of the member, show in the [`WatchStream`].
+#[derive(Clone, Debug)]
+pub struct WatchControl {
+    id: StreamId,
+    replica: Arc<Replica>,
+    credentials: Credentials,
+    /// Closes when the stream is dropped. Nothing is ever sent.
+    dropped: watch::Receiver<()>,
+}
+
+impl WatchControl {
+    /// Creates a watcher.
+    pub async fn create(&self, request: WatchRequest) {
+        let owner = self.replica.watch_owner(&self.credentials).await;
+        self.send(HubRequest::Create(self.id, request, owner)).await;
+    }
+
+    /// Cancels a watcher.
+    pub async fn cancel(&self, watch_id: i64) {
+        self.send(HubRequest::Cancel(self.id, watch_id)).await;
+    }
+
+    /// Asks for a response with the revision that all watchers of the stream have reached.
+    pub async fn request_progress(&self) {
+        self.send(HubRequest::Progress(self.id)).await;
+    }
+
+    /// Ends the stream without an error, after the responses that are queued.
+    pub async fn close(&self) {
+        self.send(HubRequest::End(self.id, None)).await;
+    }
+
+    /// Completes when the [`WatchStream`] has been dropped.
+    pub async fn dropped(&self) {
+        let _ = self.dropped.clone().changed().await;
+    }
+
+    async fn end_without_leader(self) {
+        tokio::select! {
+            () = self.replica.leaderless() => self.send(HubRequest::End(self.id, Some(Error::NO_LEADER))).await,
+            () = self.dropped() => {}
+        }
+    }
+
+    async fn send(&self, request: HubRequest) {
+        // A hub that is gone has ended the stream already.
+        let _ = self.replica.hub.requests.send(request).await;
+    }
+}
+
+/// The messages of one watch stream. The last item is an error unless [`WatchControl::close`] ended it.
+#[derive(Debug)]
+pub struct WatchStream<M> {
+    id: StreamId,
+    responses: queue::Receiver<M>,
+    ending: Ending,
+    has_ended: bool,
+    signals: mpsc::UnboundedSender<Signal>,
+    /// Its drop ends the tasks that serve this stream.
+    _alive: watch::Sender<()>,
+}
+
+impl<M> Stream for WatchStream<M> {
+    type Item = Result<M, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Some(response) = ready!(self.responses.poll_take(cx)) else {
+            if std::mem::replace(&mut self.has_ended, true) {
+                return Poll::Ready(None);
+            }
+            // The hub records no ending if it has ended with the node.
+            let error = self.ending.get().cloned().unwrap_or(Some(Error::Stopped));
+            return Poll::Ready(error.map(Err));
+        };
+        if self.responses.hub_waits() {
+            let _ = self.signals.send(Signal::Room(self.id));
+        }
+        Poll::Ready(Some(Ok(response)))
+    }
+}
+
+impl<M> Drop for WatchStream<M> {
+    fn drop(&mut self) {
+        let _ = self.signals.send(Signal::Close(self.id));
+    }
+}

@@ -1,0 +1,194 @@
+//! The replica as a front end uses it: no protocol, only its Rust API.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use quorate::NodeId;
+use quorate_kv::watch::WatchRequest;
+use quorate_kv::{AlarmAction, AlarmKind, AuthChange, AuthError, PutRequest, RangeRequest};
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::quoratepb::auth_command::Change;
+use quorate_proto::quoratepb::{HistoryBegin, Login};
+use quorate_replica::{Caller, Error, Options, Replica, Running, Unencoded};
+
+/// A cluster of one member.
+struct One {
+    replica: Arc<Replica>,
+    running: Running,
+    dir: PathBuf,
+}
+
+impl One {
+    async fn start(test: &str) -> One {
+        let dir = std::env::temp_dir().join(format!("quorate-replica-{}-{test}", std::process::id()));
+        let members = BTreeMap::from([(NodeId(1), quorate::Member::new("one", "127.0.0.1:0"))]);
+        let mut node = quorate::Config::new(NodeId(1), 1, "one", members, &dir);
+        // A busy machine must not make requests time out.
+        node.timeout *= 20;
+        let mut options = Options::default();
+        options.auth.bcrypt_cost = 4;
+        let (replica, running) = Replica::start(node, options).await.unwrap();
+        One {
+            replica,
+            running,
+            dir,
+        }
+    }
+
+    /// Enables authentication with the users `root` and `guest`, who has no role.
+    async fn enable_auth(&self) {
+        let mut status = self.replica.node().subscribe();
+        status.wait_for(|now| now.membership.level >= 3).await.unwrap();
+        let user = |name: &str| {
+            Change::UserAdd(pb::AuthUserAddRequest {
+                name: name.into(),
+                password: "secret".into(),
+                ..Default::default()
+            })
+        };
+        let grant = Change::UserGrantRole(pb::AuthUserGrantRoleRequest {
+            user: "root".into(),
+            role: "root".into(),
+        });
+        for change in [
+            user("root"),
+            user("guest"),
+            grant,
+            Change::Enable(Default::default()),
+        ] {
+            self.replica
+                .change_auth(&Caller::default(), AuthChange(change))
+                .await
+                .unwrap();
+        }
+    }
+
+    async fn login(&self, user: &str) -> Caller {
+        let mut caller = Caller::default();
+        let token = self.replica.login(&caller, user.into(), "secret").await.unwrap();
+        caller.credentials.token = Some(token.value.into());
+        caller
+    }
+
+    async fn stop(self) {
+        self.replica.node().shutdown().await;
+        self.running.join().await.unwrap();
+        std::fs::remove_dir_all(self.dir).unwrap();
+    }
+}
+
+fn put(key: &'static str) -> PutRequest {
+    PutRequest {
+        key: key.into(),
+        value: "value".into(),
+        ..PutRequest::default()
+    }
+}
+
+fn get(key: &'static str) -> RangeRequest {
+    RangeRequest {
+        key: key.into(),
+        ..RangeRequest::default()
+    }
+}
+
+fn watch(key: &'static str) -> WatchRequest {
+    WatchRequest {
+        key: key.into(),
+        ..WatchRequest::default()
+    }
+}
+
+#[tokio::test]
+async fn a_sink_gets_the_events_of_a_lease_and_its_key() {
+    let (one, anyone) = (One::start("events").await, Caller::default());
+    let replica = &one.replica;
+    let (control, mut stream) = replica.watch(anyone.clone(), Unencoded).await.unwrap();
+    control.create(watch("key")).await;
+    assert!(stream.next().await.unwrap().unwrap().created);
+
+    let (lease, _) = replica.grant_lease(&anyone, 0, 600).await.unwrap().value;
+    let written = replica
+        .put(&anyone, PutRequest { lease, ..put("key") })
+        .await
+        .unwrap();
+    let found = replica.range(&anyone, get("key"), false).await.unwrap();
+    assert_eq!(
+        (found.kvs[0].lease, found.kvs[0].mod_revision),
+        (lease, written.revision)
+    );
+    let revoked = replica.revoke_lease(&anyone, lease).await.unwrap();
+
+    let mut revisions = Vec::new();
+    while revisions.len() < 2 {
+        let response = stream.next().await.unwrap().unwrap();
+        revisions.extend(response.events.iter().map(|event| event.kv.mod_revision));
+    }
+    assert_eq!(revisions, [written.revision, revoked]);
+    control.close().await;
+    assert!(
+        stream.next().await.is_none(),
+        "a closed stream ends without an error"
+    );
+
+    let (_, mut open) = replica.watch(anyone, Unencoded).await.unwrap();
+    one.stop().await;
+    assert_eq!(open.next().await.unwrap().unwrap_err(), Error::Stopped);
+}
+
+#[tokio::test]
+async fn validation_and_the_quota_need_no_front_end() {
+    let (one, anyone) = (One::start("quota").await, Caller::default());
+    let replica = &one.replica;
+    let refused = replica.put(&anyone, put("")).await;
+    assert_eq!(refused, Err(quorate_kv::Error::EmptyKey.into()));
+    let alarm = replica.alarm(&anyone, AlarmAction::Activate, 9, Some(AlarmKind::NoSpace));
+    alarm.await.unwrap();
+    let full = Error::Store(quorate_kv::Error::NoSpace);
+    assert_eq!(replica.put(&anyone, put("key")).await.unwrap_err(), full);
+    assert_eq!(replica.grant_lease(&anyone, 0, 60).await.unwrap_err(), full);
+    one.stop().await;
+}
+
+#[tokio::test]
+async fn authorization_needs_no_front_end() {
+    let one = One::start("auth").await;
+    one.enable_auth().await;
+    let (replica, root, guest) = (&one.replica, one.login("root").await, one.login("guest").await);
+    let denied = Error::from(AuthError::PermissionDenied);
+    let revision = replica.put(&root, put("key")).await.unwrap().revision;
+    assert_eq!(replica.put(&guest, put("key")).await.unwrap_err(), denied);
+    assert_eq!(replica.range(&guest, get("key"), true).await.unwrap_err(), denied);
+    assert_eq!(
+        replica.compact(&guest, revision, false).await.unwrap_err(),
+        denied
+    );
+    assert_eq!(replica.snapshot(&guest).await.err().unwrap(), denied);
+    let anonymous = replica.range(&Caller::default(), get("key"), false).await;
+    assert_eq!(anonymous.unwrap_err(), AuthError::UserEmpty.into());
+    assert!(!format!("{root:?}").contains(root.credentials.token.as_deref().unwrap()));
+
+    let (control, mut stream) = replica.watch(guest, Unencoded).await.unwrap();
+    control.create(watch("key")).await;
+    let refused = stream.next().await.unwrap().unwrap();
+    assert_eq!(
+        (refused.canceled, refused.cancel_reason),
+        (true, "permission denied")
+    );
+
+    // Not even root may propose the entries that only members make.
+    let forged = Change::Login(Login {
+        user: "guest".into(),
+        token_hash: vec![0; 32].into(),
+        revision: replica.auth_status(&root).await.unwrap().value.revision,
+    });
+    for change in [forged, Change::HistoryBegin(HistoryBegin { id: 7 })] {
+        assert_eq!(
+            replica.change_auth(&root, AuthChange(change)).await.unwrap_err(),
+            denied
+        );
+    }
+    one.stop().await;
+}

@@ -1,0 +1,154 @@
+//! The HTTP side of the client ports: the routes for the JSON gateway, health checks, metrics and the version.
+//! `connection` serves them, and lets gRPC calls bypass the router.
+
+mod authority;
+mod connection;
+mod cork;
+pub(crate) mod metrics;
+mod origins;
+mod probes;
+mod variables;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::time::SystemTime;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::handler::Handler;
+use axum::http::{Method, StatusCode, header};
+use axum::middleware::{Next, from_fn_with_state, map_request_with_state};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::{MethodRouter, any, get};
+use bytes::Bytes;
+use quorate_backup::archive::Backup;
+use quorate_etcd::Frontend;
+use quorate_replica::Replica;
+use tokio::runtime::Handle as Runtime;
+
+use crate::config::{API_VERSION, CLUSTER_VERSION, ServerConfig, Serves};
+pub(crate) use connection::HttpHandler;
+use metrics::round_trips::RoundTrips;
+use origins::PageOrigin;
+use probes::HealthChecks;
+
+const JSON: &str = "application/json";
+const TEXT: &str = "text/plain; charset=utf-8";
+/// Prometheus' text format.
+const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// What the routes on one thread share.
+#[derive(Clone)]
+pub(crate) struct Context {
+    pub config: Arc<ServerConfig>,
+    pub replica: Arc<Replica>,
+    pub etcd: Frontend,
+    pub backup: Option<Backup>,
+    pub round_trips: Arc<RoundTrips>,
+    pub health_checks: Arc<HealthChecks>,
+    pub started: SystemTime,
+    /// Open client connections.
+    pub connections: Arc<AtomicUsize>,
+}
+
+impl Context {
+    /// The same for the thread of another runtime.
+    pub fn for_thread(&self, runtime: &Runtime) -> Context {
+        let replica = self.replica.for_thread(runtime);
+        Context {
+            etcd: self.etcd.for_thread(replica.clone()),
+            replica,
+            ..self.clone()
+        }
+    }
+}
+
+type Ctx = State<Arc<Context>>;
+
+/// The routes of a port. One of `--listen-metrics-urls` has only metrics, health checks and the version.
+fn routes(ctx: &Arc<Context>, serves: Serves) -> Router {
+    let mut pages = Router::new()
+        .route("/version", page(version))
+        .route("/metrics", page(metrics))
+        .route("/health", page(probes::health))
+        .route("/livez", page(probes::livez))
+        .route("/livez/{*check}", page(probes::livez))
+        .route("/readyz", page(probes::readyz))
+        .route("/readyz/{*check}", page(probes::readyz))
+        .fallback(async || not_found());
+    if serves != Serves::Metrics {
+        pages = pages
+            .route("/debug/vars", page(variables))
+            .route("/v3", any(async || Redirect::temporary("/v3/")));
+    }
+    let mut router = pages
+        .layer(map_request_with_state(ctx.clone(), discard_body))
+        .with_state(ctx.clone());
+    if serves == Serves::Metrics {
+        return router;
+    }
+    if ctx.config.json_gateway {
+        router = router.merge(ctx.etcd.gateway());
+    }
+    router.layer(from_fn_with_state(ctx.clone(), check_origin))
+}
+
+/// A route for `GET` and `HEAD`. Other methods get etcd's response.
+fn page<T: 'static>(handler: impl Handler<T, Arc<Context>>) -> MethodRouter<Arc<Context>> {
+    get(handler).fallback(async || {
+        let refused = text(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n");
+        ([(header::ALLOW, "GET")], refused)
+    })
+}
+
+/// Refuses requests from web pages of other origins, and answers CORS preflight requests.
+async fn check_origin(State(ctx): Ctx, request: Request, next: Next) -> Response {
+    let sender = origins::page_origin(&ctx.config, &request);
+    if let PageOrigin::Refused(origin) = sender {
+        ctx.etcd.discard_body(request.into_body()).await;
+        let why = format!("cross-origin requests from {origin:?} are rejected; use --cors to allow them\n");
+        return text(StatusCode::FORBIDDEN, TEXT, why);
+    }
+    let mut response = if request.method() == Method::OPTIONS {
+        ctx.etcd.discard_body(request.into_body()).await;
+        // A browser asks what it may do. The headers added below tell it.
+        text(StatusCode::OK, TEXT, "")
+    } else {
+        next.run(request).await
+    };
+    if let PageOrigin::Allowed(origin) = sender {
+        origins::allow(response.headers_mut(), origin);
+    }
+    response
+}
+
+async fn discard_body(State(ctx): Ctx, request: Request) -> Request {
+    let (parts, body) = request.into_parts();
+    ctx.etcd.discard_body(body).await;
+    Request::from_parts(parts, Body::empty())
+}
+
+async fn version() -> Response {
+    let versions = format!(
+        r#"{{"etcdserver":"{API_VERSION}","etcdcluster":"{CLUSTER_VERSION}","storage":"{CLUSTER_VERSION}"}}"#
+    );
+    text(StatusCode::OK, JSON, versions)
+}
+
+async fn metrics(State(ctx): Ctx) -> Response {
+    text(StatusCode::OK, METRICS, metrics::render(&ctx).await)
+}
+
+async fn variables(State(ctx): Ctx) -> Response {
+    text(StatusCode::OK, JSON, variables::render(&ctx.replica))
+}
+
+fn not_found() -> Response {
+    text(StatusCode::NOT_FOUND, TEXT, "404 page not found\n")
+}
+
+/// A complete response.
+fn text(status: StatusCode, kind: &'static str, content: impl Into<Bytes>) -> Response {
+    (status, [(header::CONTENT_TYPE, kind)], content.into()).into_response()
+}

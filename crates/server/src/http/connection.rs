@@ -1,0 +1,127 @@
+//! Serves HTTP/1.1 and HTTP/2 on a connection. gRPC calls go straight to the etcd front end; all other requests
+//! go through the router. What is not HTTP closes its connection and nothing else.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::{Request, header};
+use axum::response::Response;
+use futures_util::future::BoxFuture;
+use hyper::body::Incoming;
+use hyper::service::Service;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use hyper_util::service::TowerToHyperService;
+use quorate_etcd::{GrpcResponse, Peer, is_grpc};
+use tokio::sync::watch;
+
+use super::authority::AnyAuthority;
+use super::cork::{Cork, drive};
+use super::{Context, not_found, routes};
+use crate::config::Serves;
+use crate::listener::{ByteStream, Connection, ConnectionHandler, ConnectionSlot};
+
+/// Bytes of headers that a request may have: the default of etcd's gRPC library. Users' tokens are in
+/// headers.
+const MAX_HEADERS: u32 = 16 << 20;
+
+/// Bytes that a client may send on all its streams before they are read. `h2` takes many small unread frames
+/// for an attack and ends the connection, but allows more of them in a larger window. etcd's Go client sends
+/// each lease renewal in a frame of its own, 15 bytes long. With this window, `h2` allows as many of these as
+/// fit into the window of one stream, 1 MiB. Then the client waits.
+const CONNECTION_WINDOW: u32 = 40 << 20;
+
+/// The handler for a port that speaks HTTP.
+pub(crate) struct HttpHandler {
+    ctx: Arc<Context>,
+    serves: Serves,
+    router: Router,
+}
+
+impl HttpHandler {
+    pub fn new(ctx: Arc<Context>, serves: Serves) -> HttpHandler {
+        let router = routes(&ctx, serves);
+        HttpHandler { ctx, serves, router }
+    }
+}
+
+impl ConnectionHandler for HttpHandler {
+    fn serve(self: Arc<Self>, connection: Connection) -> BoxFuture<'static, ()> {
+        let service = ConnectionService {
+            handler: self,
+            peer: Peer {
+                address: connection.address,
+                certificate_name: connection.certificate_name,
+            },
+            slot: connection.slot,
+        };
+        Box::pin(serve_connection(connection.stream, service, connection.stop))
+    }
+}
+
+/// Serves the requests of one connection.
+struct ConnectionService {
+    handler: Arc<HttpHandler>,
+    peer: Peer,
+    slot: ConnectionSlot,
+}
+
+impl Service<Request<Incoming>> for ConnectionService {
+    type Response = Response;
+    type Error = Infallible;
+    type Future = GrpcResponse;
+
+    fn call(&self, mut request: Request<Incoming>) -> Self::Future {
+        let HttpHandler { ctx, serves, router } = &*self.handler;
+        if matches!(serves, Serves::Everything | Serves::Grpc) && is_grpc(&request) {
+            return ctx.etcd.serve_grpc(&self.peer, request);
+        }
+        if *serves == Serves::Grpc {
+            return Box::pin(async { Ok(not_found()) });
+        }
+        if request.headers().contains_key(header::UPGRADE) {
+            request.extensions_mut().insert(self.slot.clone());
+        }
+        request.extensions_mut().insert(self.peer.clone());
+        Box::pin(TowerToHyperService::new(router.clone()).call(request.map(Body::new)))
+    }
+}
+
+async fn serve_connection(
+    stream: impl ByteStream + 'static,
+    service: ConnectionService,
+    mut stop: watch::Receiver<bool>,
+) {
+    let config = &service.handler.ctx.config;
+    let mut server = auto::Builder::new(TokioExecutor::new());
+    // A client may be silent between two requests for as long as it likes.
+    server.http1().timer(TokioTimer::new()).header_read_timeout(None);
+    server
+        .http2()
+        .timer(TokioTimer::new())
+        // Pings also find a client that is gone behind a proxy that is still there.
+        .keep_alive_interval(config.keep_alive_interval)
+        .keep_alive_timeout(config.keep_alive_timeout)
+        // A client has one stream for each call in flight.
+        .max_concurrent_streams(config.max_concurrent_streams)
+        .max_header_list_size(MAX_HEADERS)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        // Clients cancel calls and watches in bursts.
+        .max_pending_accept_reset_streams(4096);
+    let cork = Cork::new(AnyAuthority::new(stream));
+    let connection = server.serve_connection_with_upgrades(TokioIo::new(cork.clone()), service);
+    tokio::pin!(connection);
+    tokio::select! {
+        ended = drive(connection.as_mut(), &cork) => return log_end(ended),
+        _ = stop.wait_for(|stop| *stop) => connection.as_mut().graceful_shutdown(),
+    }
+    log_end(drive(connection.as_mut(), &cork).await);
+}
+
+fn log_end(ended: Result<(), Box<dyn std::error::Error + Send + Sync>>) {
+    if let Err(error) = ended {
+        tracing::debug!(%error, "a client connection ended");
+    }
+}

@@ -1,0 +1,67 @@
+//! `/metrics` in Prometheus' text format, with the names that dashboards and alerts for etcd read. The
+//! library, the replica, the etcd front end and the backup each write their own series. [`round_trips`] has
+//! those of round trips to other members, and [`process`] those of the process.
+
+mod process;
+pub(crate) mod round_trips;
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::SystemTime;
+
+use quorate::MetricsText;
+
+use super::Context;
+use crate::config::{API_VERSION, CLUSTER_VERSION};
+
+/// Returns the whole page.
+pub(super) async fn render(ctx: &Context) -> String {
+    let (metrics, status) = (ctx.replica.node().metrics(), ctx.replica.node().status());
+    let mut page = MetricsText::default();
+    page.etcd_server(metrics, &status);
+    page.family("etcd_server_version", "gauge", "1 under the version of the API.");
+    page.sample(
+        "etcd_server_version",
+        &format!("server_version=\"{API_VERSION}\""),
+        1,
+    );
+    page.family(
+        "etcd_cluster_version",
+        "gauge",
+        "1 under the version of the cluster.",
+    );
+    let (minor, _) = CLUSTER_VERSION.rsplit_once('.').expect("three numbers");
+    page.sample("etcd_cluster_version", &format!("cluster_version=\"{minor}\""), 1);
+    page.counter(
+        "etcd_server_slow_apply_total",
+        "How often requests waited long while others were applied.",
+        metrics.apply_stalls.get(),
+    );
+    page.etcd_disk_and_network(metrics, &status);
+    ctx.round_trips.render(&mut page);
+    ctx.health_checks.render(&mut page);
+    ctx.replica.render_metrics(&mut page).await;
+    ctx.etcd.render_metrics(&mut page);
+    process::render(&mut page, ctx.started);
+    page.quorate(metrics, &status);
+    page.gauge(
+        "quorate_client_connections",
+        "Open client connections.",
+        ctx.connections.load(Relaxed),
+    );
+    if let Some(backup) = &ctx.backup {
+        backup.render_metrics(&mut page);
+    }
+    let about = "Seconds until this member's certificate expires.";
+    page.family("quorate_tls_expires_seconds", "gauge", about);
+    let certificates = [("client", &ctx.config.client_tls), ("peer", &ctx.config.peer_tls)];
+    let expiring = certificates.map(|(to, tls)| tls.as_ref().and_then(|tls| Some((to, tls.expires()?))));
+    for (to, expires) in expiring.into_iter().flatten() {
+        let left = expires.duration_since(SystemTime::now()).unwrap_or_default();
+        page.sample(
+            "quorate_tls_expires_seconds",
+            &format!("to=\"{to}\""),
+            left.as_secs(),
+        );
+    }
+    page.to_string()
+}
