@@ -268,8 +268,8 @@ impl World {
     /// (docs/wal.md, "What cannot be told"). The member is replaced.
     pub(crate) fn may_be_torn(&self, id: NodeId, why: &str) -> bool {
         let ambiguous = [
-            "a sector with a single one bit became zero",
-            "the footer's last one bit became zero",
+            "a sector's only set bit was cleared",
+            "the footer's last set bit was cleared",
         ];
         let host = &self.hosts[&id];
         let down = host.process.is_none() && !host.impostor;

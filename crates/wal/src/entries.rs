@@ -21,7 +21,7 @@ impl Extent {
         match record {
             Record::Entry { index, .. } if *index != self.last.next() => {
                 reached!("wal.extent.entry_not_next");
-                return Err("an entry that is not the one after the last");
+                return Err("an entry with a non-consecutive index");
             }
             Record::Entry { index, .. } => self.last = *index,
             Record::State(_) => {}
@@ -32,7 +32,7 @@ impl Extent {
             Record::Truncate { after } => self.last = self.last.min(*after),
             Record::Mark { index, .. } if *index < self.start => {
                 reached!("wal.extent.mark_goes_back");
-                return Err("a mark that goes back");
+                return Err("a mark before the previous mark");
             }
             Record::Mark { index, .. } => {
                 reached!("wal.extent.mark_beyond_end", *index > self.last);

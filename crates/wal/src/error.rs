@@ -11,7 +11,7 @@ const LOST: &str = "acknowledged entries may be lost, so this member must not st
 
 /// A place in the log that no longer holds what was durable there.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{file} is damaged at offset {offset}: {why}{}; {LOST}: {REJOIN}", .index.map(|i| format!(" (first index in doubt: {i})")).unwrap_or_default())]
+#[error("{file} is corrupt at offset {offset}: {why}{}; {LOST}: {REJOIN}", .index.map(|i| format!(" (first affected index: {i})")).unwrap_or_default())]
 pub struct Damage {
     /// The segment's file name.
     pub file: String,
@@ -57,13 +57,13 @@ pub enum OpenError {
     #[error("the log cannot be opened: {0}")]
     Damaged(#[from] Damage),
     /// A segment between two others is missing.
-    #[error("the log cannot be opened: segment {file} is missing between others; {LOST}: {REJOIN}")]
+    #[error("the log cannot be opened: segment {file} is missing; {LOST}: {REJOIN}")]
     MissingSegment {
         /// The missing file.
         file: String,
     },
     /// There is no log although [`Options::must_exist`](crate::Options::must_exist) was set.
-    #[error("the log cannot be opened: there is no segment at all; {LOST}: {REJOIN}")]
+    #[error("the log cannot be opened: no segment files were found; {LOST}: {REJOIN}")]
     Missing,
     /// A segment belongs to another log.
     #[error(
@@ -79,7 +79,8 @@ pub enum OpenError {
     },
     /// A segment has a format that this program does not know.
     #[error(
-        "the log cannot be opened: {file} has format version {found}, this program reads version {supported}"
+        "the log cannot be opened: {file} has format version {found}, but this release supports version \
+         {supported}"
     )]
     Version {
         /// The file.
@@ -92,8 +93,8 @@ pub enum OpenError {
     /// The log also holds records of a group that this program does not have. The program would remove them
     /// with old segments.
     #[error(
-        "the log cannot be opened: {file} holds records of group {:016x} (at offset {offset}), and this program has group 0 only: start the \
-         release that wrote them", .group.0
+        "the log cannot be opened: {file} contains records of group {:016x} (at offset {offset}), but this \
+         release supports only group 0: use the release that wrote them", .group.0
     )]
     Group {
         /// The file.
@@ -112,7 +113,7 @@ pub enum WriteError {
     #[error("the log cannot be written: {0}")]
     Disk(#[from] DiskError),
     /// An earlier call failed.
-    #[error("the log is closed for writing since an earlier failure: {0}")]
+    #[error("the log is closed for writing after an earlier failure: {0}")]
     Closed(String),
 }
 

@@ -100,14 +100,12 @@ impl SegmentHeader {
     /// newer log from a broken one.
     pub(crate) fn decode(sector: &Sector) -> Result<SegmentHeader, HeaderError> {
         if sector[..8] != SEGMENT_MAGIC {
-            return Err(HeaderError::Invalid("the file does not begin like a log segment"));
+            return Err(HeaderError::Invalid("the file is not a log segment"));
         }
         let mut unsigned = *sector;
         put(&mut unsigned, 12, &[0; 4]);
         if crc32c::crc32c(&unsigned) != get_u32(sector, 12) {
-            return Err(HeaderError::Invalid(
-                "the checksum of the segment's header is wrong",
-            ));
+            return Err(HeaderError::Invalid("checksum mismatch in the segment header"));
         }
         let version = get_u32(sector, 8);
         if version != VERSION {
@@ -117,9 +115,7 @@ impl SegmentHeader {
             .ok()
             .filter(|&length| length as usize >= SECTOR && (length as usize).is_multiple_of(SECTOR));
         let Some(length) = length else {
-            return Err(HeaderError::Invalid(
-                "the segment's header names an impossible length",
-            ));
+            return Err(HeaderError::Invalid("invalid length in the segment header"));
         };
         let id = SegmentId {
             identity: get_u64(sector, 16),

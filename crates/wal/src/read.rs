@@ -97,7 +97,7 @@ impl Wal {
                 (Stored::Record(Record::Entry { index: found, body }), _) if found == index => {
                     bodies.push(parts::detach(body, bytes.len()))
                 }
-                _ => return Err(damage("another record than the entry written there").into()),
+                _ => return Err(damage("the record is not the expected entry").into()),
             }
         }
         Ok(())

@@ -119,7 +119,7 @@ pub(crate) fn decode(
 ) -> Result<(Stored, usize), &'static str> {
     if bytes.len() < HEADER {
         reached!("wal.record.cut_header");
-        return Err("the frame ends inside a record's header");
+        return Err("the frame ends inside a record header");
     }
     let length = get_u32(bytes, 4) as usize;
     let index = Index(get_u64(bytes, 8));
@@ -130,7 +130,7 @@ pub(crate) fn decode(
     };
     if segment_id.checksum(offset, &bytes[4..end]) != get_u32(bytes, 0) {
         reached!("wal.record.checksum");
-        return Err("a record's checksum is wrong");
+        return Err("record checksum mismatch");
     }
     if bytes[17..HEADER] != [0; 3] {
         reached!("wal.record.reserved_bytes");
@@ -151,7 +151,7 @@ pub(crate) fn decode(
         }
         _ => {
             reached!("wal.record.unknown_kind");
-            return Err("a record is of no known kind");
+            return Err("unknown record type");
         }
     };
     Ok((Stored::Record(record), end))
@@ -182,11 +182,7 @@ mod tests {
             (ENTRY | GROUP, b"1234567"),
             (ENTRY | GROUP, &[0; 8]),
         ] {
-            assert_eq!(
-                decoded(kind, body),
-                Err("a record is of no known kind"),
-                "{kind} {body:?}"
-            );
+            assert_eq!(decoded(kind, body), Err("unknown record type"), "{kind} {body:?}");
         }
         for (kind, body) in [
             (TRUNCATE, &b""[..]),
@@ -212,7 +208,7 @@ mod tests {
         let mut bytes = [&Parts { kind, index, body }.header(segment_id, 512)[..], body].concat();
         for cut in 0..bytes.len() {
             let said = match cut {
-                0..HEADER => "the frame ends inside a record's header",
+                0..HEADER => "the frame ends inside a record header",
                 _ => "a record is longer than its frame",
             };
             let cut = decode(segment_id, 512, &Bytes::copy_from_slice(&bytes[..cut]));
@@ -228,7 +224,7 @@ mod tests {
         }
         bytes[16] = MARK;
         let wrong = decode(segment_id, 512, &bytes.into());
-        assert_eq!(wrong, Err("a record's checksum is wrong"));
+        assert_eq!(wrong, Err("record checksum mismatch"));
         for mark in ["cut_header", "longer_than_frame", "reserved_bytes", "checksum"] {
             assert!(quorate_marks::hits(&format!("wal.record.{mark}")) > 0, "{mark}");
         }

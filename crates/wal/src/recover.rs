@@ -132,7 +132,7 @@ impl Replay {
         match self.torn {
             Some(torn) => {
                 reached!("wal.damage.torn_before_more");
-                Err(self.damage(torn, "parts of a frame are missing after which more was written"))
+                Err(self.damage(torn, "an incomplete frame is followed by later writes"))
             }
             None => Ok(()),
         }
@@ -145,22 +145,16 @@ impl Replay {
             let oldest = self.last_frame.is_none() && at.segment > 1;
             if !oldest && shape.synced != at {
                 reached!("wal.damage.frame_of_elsewhere");
-                return Err(self.damage(at, "a frame that belongs elsewhere"));
+                return Err(self.damage(at, "a misplaced frame"));
             }
         } else if shape.synced != self.end || self.end.segment + 1 != at.segment {
             reached!("wal.damage.frames_missing");
-            return Err(self.damage(
-                self.end,
-                "the next segment does not follow from what is here: frames are missing",
-            ));
+            return Err(self.damage(self.end, "frames are missing before the next segment"));
         }
         match self.sequence {
             Some(expected) if expected != shape.sequence => {
                 reached!("wal.damage.frame_out_of_sequence");
-                Err(self.damage(
-                    at,
-                    "a frame's sequence number does not follow from the one before",
-                ))
+                Err(self.damage(at, "a frame's sequence number is not consecutive"))
             }
             _ => Ok(()),
         }
@@ -191,7 +185,7 @@ impl Replay {
             }
             _ => {
                 reached!("wal.damage.extent_misplaced");
-                Err("a segment's first record, and no other, tells the extent of the log")
+                Err("the extent record is missing or is not the segment's first record")
             }
         };
         let visited = scan::records(segment.id, image, at.offset, &shape, count, visit);
@@ -217,7 +211,7 @@ impl Replay {
             Ok(())
         } else {
             reached!("wal.damage.extent_of_another_log");
-            Err("the segment was begun with another log before it")
+            Err("the segment's extent record does not match the preceding segments")
         }
     }
 
@@ -236,7 +230,7 @@ impl Replay {
         let (first, last) = (segments[0].number(), segments[segments.len() - 1].number());
         if self.last_frame.is_none() && first > 1 {
             reached!("wal.damage.oldest_lost_first_frame");
-            return Err(self.damage(self.end, "the oldest segment has lost its first frame"));
+            return Err(self.damage(self.end, "the first frame of the oldest segment is missing"));
         }
         if last > self.end.segment + 1 {
             let lost = Position {
@@ -244,7 +238,7 @@ impl Replay {
                 offset: SECTOR as u32,
             };
             reached!("wal.damage.empty_segment_between");
-            return Err(self.damage(lost, "a segment without frames, followed by another"));
+            return Err(self.damage(lost, "an empty segment is followed by another segment"));
         }
         if self.entries.has_unseen() {
             reached!("wal.damage.oldest_segment_missing");
@@ -446,7 +440,7 @@ mod tests {
 
     #[test]
     fn records_that_do_not_follow_are_refused_with_their_offset() {
-        const EXTENT: &str = "a segment's first record, and no other";
+        const EXTENT: &str = "the extent record is missing or is not";
         let first = (SECTOR + FRAME_HEADER) as u64;
         let second = first + HEADER as u64 + 8;
         // A frame takes one sector of data and one of footer.
@@ -456,18 +450,26 @@ mod tests {
             (&[&[Base(0, 0), Base(0, 0)]], second, EXTENT),
             (&[&[Base(0, 0), entry(1)], &[Base(0, 1)]], next_frame, EXTENT),
             (&[&[Base(5, 3)]], first, "an extent that ends before it begins"),
-            (&[&[Base(0, 0), entry(2)]], second, "an entry that is not"),
+            (
+                &[&[Base(0, 0), entry(2)]],
+                second,
+                "an entry with a non-consecutive index",
+            ),
             (
                 &[&[Base(0, 0), entry(1)], &[entry(1)]],
                 next_frame,
-                "an entry that is not",
+                "an entry with a non-consecutive index",
             ),
             (
                 &[&[Base(3, 3), truncate(2)]],
                 second,
                 "a truncation before the mark",
             ),
-            (&[&[Base(3, 3), mark(2)]], second, "a mark that goes back"),
+            (
+                &[&[Base(3, 3), mark(2)]],
+                second,
+                "a mark before the previous mark",
+            ),
         ];
         for (frames, offset, why) in cases {
             let (file, at, said) = Log::default().segment(1, frames).refused();
@@ -504,7 +506,7 @@ mod tests {
                 (file, at),
                 (segment::file_name(2), (SECTOR + FRAME_HEADER) as u64)
             );
-            assert!(why.contains("another log before it"), "{why}");
+            assert!(why.contains("does not match the preceding segments"), "{why}");
         }
     }
 
@@ -521,7 +523,7 @@ mod tests {
             if refused {
                 let (_, at, why) = log.refused();
                 let begins = SECTOR + (wrong as usize - 1) * 2 * SECTOR;
-                assert_eq!((at, &why[..]), (begins as u64, "a frame that belongs elsewhere"));
+                assert_eq!((at, &why[..]), (begins as u64, "a misplaced frame"));
             } else {
                 let replay = Replay::of(&log.segments).unwrap();
                 assert_eq!(replay.entries.extent().last, Index(2));
@@ -539,6 +541,6 @@ mod tests {
             .segment(3, &[&[Base(0, 1), entry(2)]]);
         let (file, at, why) = log.refused();
         assert_eq!((file, at), (segment::file_name(1), 3 * SECTOR as u64));
-        assert!(why.contains("does not follow"), "{why}");
+        assert!(why.contains("frames are missing"), "{why}");
     }
 }

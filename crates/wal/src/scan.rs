@@ -64,7 +64,7 @@ pub(crate) fn classify(segment_id: SegmentId, image: &[u8], at: u32) -> Found {
     let one_bit = image[start..].iter().map(|byte| byte.count_ones()).sum::<u32>() == 1;
     if first[0] != 0 || one_bit && !is_zero(first) {
         reached!("wal.damage.neither_frame_nor_zeros");
-        return damaged(start, "neither a frame nor zeros");
+        return damaged(start, "expected a frame or zeros");
     }
     classify_remains(segment_id, image, start)
 }
@@ -72,7 +72,7 @@ pub(crate) fn classify(segment_id: SegmentId, image: &[u8], at: u32) -> Found {
 /// Classifies the bytes from `start` on, where a frame may begin. The first sector begins with zeros, but not
 /// all bytes are zero.
 fn classify_remains(segment_id: SegmentId, image: &[u8], start: usize) -> Found {
-    const LATER: &str = "zeros, but a later frame shows that a frame was durable here";
+    const LATER: &str = "found zeros where a later frame shows that a frame had been synced";
     let mut shape = None;
     for at in (start + SECTOR..image.len()).step_by(SECTOR) {
         if format::decode_frame_header(segment_id, at as u32, sector(image, at)).is_some() {
@@ -114,7 +114,7 @@ fn classify_frame(
     let end = start + shape.size();
     if end > image.len() {
         reached!("wal.damage.longer_than_segment");
-        return damaged(start, "a frame that is longer than its segment");
+        return damaged(start, "a frame extends past the end of its segment");
     }
     let lost = match lost_sectors(segment_id, image, start, shape) {
         Ok(lost) => lost,
@@ -129,13 +129,13 @@ fn classify_frame(
             },
             None => {
                 reached!("wal.damage.frame_without_header");
-                damaged(start, "a frame without its header")
+                damaged(start, "a frame header is missing")
             }
         };
     };
     if !is_zero(&image[end..]) {
         reached!("wal.damage.zeros_before_more");
-        return damaged(first, "zeros inside a frame after which more was written");
+        return damaged(first, "a partly zeroed frame is followed by later writes");
     }
     if let [only] = &lost[..]
         && let Some(why) = only.why_not_torn(segment_id)
@@ -171,16 +171,16 @@ impl Lost {
         match self.missing {
             Missing::Data { sum } if is_sum_of_one_bit(segment_id, self.at, sum) => {
                 reached!("wal.damage.single_one_bit");
-                Some("a sector with a single one bit became zero")
+                Some("a sector's only set bit was cleared")
             }
             Missing::End { bit: true } => {
                 reached!("wal.damage.footer_lost_one_bit");
-                Some("the footer's last one bit became zero")
+                Some("the footer's last set bit was cleared")
             }
             // Recovery overwrites only torn frames, and this frame is whole otherwise.
             Missing::Wiped => {
                 reached!("wal.damage.only_front_zero");
-                Some("the sector's checksum is wrong")
+                Some("sector checksum mismatch")
             }
             Missing::Data { .. } | Missing::Footer | Missing::End { bit: false } => None,
         }
@@ -211,14 +211,14 @@ fn lost_sectors(segment_id: SegmentId, image: &[u8], start: usize, shape: Shape)
                 Missing::Wiped
             } else {
                 reached!("wal.damage.other_footer");
-                return Err(damaged(at, "not the footer that the frame should have"));
+                return Err(damaged(at, "the footer does not match the frame"));
             };
             lost.push(Lost { at, missing });
             continue;
         };
         if let Some(cut) = cut {
             reached!("wal.damage.footer_after_cut");
-            return Err(damaged(cut, "not the footer that the frame should have"));
+            return Err(damaged(cut, "the footer does not match the frame"));
         }
         for i in 0..SUMS.min(data - part * SUMS) {
             let at = start + (part * SUMS + i) * SECTOR;
@@ -234,7 +234,7 @@ fn lost_sectors(segment_id: SegmentId, image: &[u8], start: usize, shape: Shape)
                 Missing::Wiped
             } else {
                 reached!("wal.damage.sector_checksum");
-                return Err(damaged(at, "the sector's checksum is wrong"));
+                return Err(damaged(at, "sector checksum mismatch"));
             };
             lost.push(Lost { at, missing });
         }
@@ -338,7 +338,7 @@ pub(crate) fn records(
         Ok(())
     } else {
         reached!("wal.damage.more_than_its_records");
-        Err((offset as u32, "a frame holds more than its records"))
+        Err((offset as u32, "a frame has extra data after its records"))
     }
 }
 
@@ -381,7 +381,7 @@ mod tests {
         };
         assert_eq!(found(own, shape, 0), whole);
         let other = Shape { sequence: 4, ..shape };
-        let wrong = damaged(2 * SECTOR, "not the footer that the frame should have");
+        let wrong = damaged(2 * SECTOR, "the footer does not match the frame");
         for (start, footer, part) in [(0, shape, 0), (own, other, 0), (own, shape, 1), (0, other, 1)] {
             assert_eq!(found(start, footer, part), wrong);
         }
@@ -411,14 +411,17 @@ mod tests {
         let footer = format::encode_footer(PLACE, 2 * at, at, &shape(FRAME_HEADER), 0, &sums);
         image[2 * SECTOR..3 * SECTOR].copy_from_slice(&footer);
         let found = classify(PLACE, &image, at);
-        assert_eq!(found, damaged(SECTOR, "a frame without its header"));
+        assert_eq!(found, damaged(SECTOR, "a frame header is missing"));
         assert!(quorate_marks::hits("wal.damage.frame_without_header") > 0);
 
         let (mut image, long) = (vec![0; 4 * SECTOR], shape(3 * SECTOR));
         let header = format::encode_frame_header(PLACE, at, &long, 1);
         image[SECTOR..][..FRAME_HEADER].copy_from_slice(&header);
         let found = classify(PLACE, &image, at);
-        assert_eq!(found, damaged(SECTOR, "a frame that is longer than its segment"));
+        assert_eq!(
+            found,
+            damaged(SECTOR, "a frame extends past the end of its segment")
+        );
         assert!(quorate_marks::hits("wal.damage.longer_than_segment") > 0);
     }
 
@@ -451,7 +454,7 @@ mod tests {
     /// Each case differs in one step from a write that was cut short, and no crash leaves it.
     #[test]
     fn what_only_looks_like_a_write_cut_short_is_damage() {
-        const FOOTER: &str = "not the footer that the frame should have";
+        const FOOTER: &str = "the footer does not match the frame";
         let at = SECTOR as u32;
         let (whole, shape) = frame(SUMS + 1);
         let end = SECTOR as u32 + shape.size() as u32;
@@ -492,7 +495,7 @@ mod tests {
         image[SECTOR..SECTOR + 40].fill(0);
         assert_eq!(
             classify(PLACE, &image, at),
-            damaged(SECTOR, "the sector's checksum is wrong")
+            damaged(SECTOR, "sector checksum mismatch")
         );
         assert!(quorate_marks::hits("wal.damage.only_front_zero") > 0);
         image[7 * SECTOR..8 * SECTOR].fill(0);
@@ -501,7 +504,7 @@ mod tests {
         let mut image = whole.clone();
         image[7 * SECTOR..8 * SECTOR].fill(0);
         image[9 * SECTOR..9 * SECTOR + 40].fill(0);
-        let wrong = damaged(9 * SECTOR, "the sector's checksum is wrong");
+        let wrong = damaged(9 * SECTOR, "sector checksum mismatch");
         assert_eq!(classify(PLACE, &image, at), wrong);
         image[SECTOR..2 * SECTOR].fill(0);
         assert_eq!(classify(PLACE, &image, at), Found::Torn { shape: Some(shape) });
@@ -530,7 +533,7 @@ mod tests {
         let mut image = vec![0; whole.len()];
         image[SECTOR..SECTOR + 17].copy_from_slice(&whole[SECTOR..SECTOR + 17]);
         assert_eq!(classify(PLACE, &image, at), Found::Torn { shape: None });
-        let neither = damaged(SECTOR, "neither a frame nor zeros");
+        let neither = damaged(SECTOR, "expected a frame or zeros");
         image[3 * SECTOR] = 1;
         assert_eq!(classify(PLACE, &image, at), neither);
         let mut image = vec![0; whole.len()];
@@ -556,7 +559,7 @@ mod tests {
             if one_bit {
                 assert_eq!(
                     judged,
-                    damaged(2 * SECTOR, "the footer's last one bit became zero")
+                    damaged(2 * SECTOR, "the footer's last set bit was cleared")
                 );
                 found += 1;
             } else {
@@ -572,7 +575,7 @@ mod tests {
         let image = Bytes::from(vec![0; 3 * SECTOR]);
         let found = records(PLACE, &image, SECTOR as u32, &shape, 0, &mut |_, _| Ok(()));
         let offset = (SECTOR + FRAME_HEADER) as u32;
-        assert_eq!(found, Err((offset, "a frame holds more than its records")));
+        assert_eq!(found, Err((offset, "a frame has extra data after its records")));
         assert!(quorate_marks::hits("wal.damage.more_than_its_records") > 0);
     }
 }

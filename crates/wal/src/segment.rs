@@ -73,7 +73,7 @@ impl Segment {
         let length = file.len().map_err(DiskError::new("measure", &name))?;
         if length < SECTOR as u64 {
             reached!("wal.open.shorter_than_header");
-            return Err(damage(length, "the file is shorter than a segment's header").into());
+            return Err(damage(length, "the file is shorter than a segment header").into());
         }
         let mut sector = ZEROS;
         file.read_at(0, &mut sector)
@@ -103,12 +103,15 @@ impl Segment {
         }
         if header.id.segment != number {
             reached!("wal.open.under_another_name");
-            let why = format!("the file is segment {} under another's name", header.id.segment);
+            let why = format!(
+                "the file contains segment {}, which does not match its name",
+                header.id.segment
+            );
             return Err(damage(0, &why).into());
         }
         if u64::from(header.length) != length {
             reached!("wal.open.other_length");
-            let why = format!("the file is {length} bytes long, not {}", header.length);
+            let why = format!("the file is {length} bytes long, expected {}", header.length);
             return Err(damage(length.min(u64::from(header.length)), &why).into());
         }
         Ok(Segment {

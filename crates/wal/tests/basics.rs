@@ -314,10 +314,10 @@ fn segments_have_the_length_asked_for_in_whole_sectors() {
 #[test]
 fn a_record_that_does_not_continue_the_log_panics() {
     let mistakes = [
-        (entry(7, "seven"), "an entry that is not the one after the last"),
-        (entry(5, "five"), "an entry that is not the one after the last"),
+        (entry(7, "seven"), "an entry with a non-consecutive index"),
+        (entry(5, "five"), "an entry with a non-consecutive index"),
         (truncate(2), "a truncation before the mark"),
-        (mark(2, b"two"), "a mark that goes back"),
+        (mark(2, b"two"), "a mark before the previous mark"),
     ];
     for (mistake, why) in mistakes {
         let disk = MemDisk::default();

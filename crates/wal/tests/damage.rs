@@ -109,7 +109,7 @@ fn every_truncation_is_reported() {
                 panic!("{name} cut to {length}: {error:?}");
             };
             assert_eq!(
-                damage.why.contains("shorter than a segment's header"),
+                damage.why.contains("shorter than a segment header"),
                 length < SECTOR
             );
             assert_eq!((damage.file, damage.offset), (name.clone(), length as u64));
@@ -238,7 +238,7 @@ fn an_impossible_length_is_reported() {
         bytes[32..40].copy_from_slice(&(length as u64).to_le_bytes());
         correct_checksum(bytes);
         let error = open(&MemDisk::of(&files), LENGTH).unwrap_err();
-        assert!(error.to_string().contains("impossible length"), "{error}");
+        assert!(error.to_string().contains("invalid length"), "{error}");
     }
 }
 
@@ -276,10 +276,7 @@ fn a_cold_read_of_another_entry_is_an_error() {
     let segment = quorate_base::Disk::open(&disk, name, false).unwrap();
     segment.write_at(0, &other.files()[name]).unwrap();
     let error = wal.read(1.into(), 1.into(), 9).unwrap_err();
-    assert!(
-        error.to_string().contains("another record than the entry"),
-        "{error}"
-    );
+    assert!(error.to_string().contains("not the expected entry"), "{error}");
 }
 
 #[test]
