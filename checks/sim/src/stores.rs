@@ -186,7 +186,7 @@ impl World {
 
 /// The damaged bytes of the store that an error names.
 pub(crate) fn damaged_bytes(why: &str) -> Option<Range<u64>> {
-    let (_, place) = why.split_once("the file `store` is damaged at bytes ")?;
+    let (_, place) = why.split_once("the file `store` is corrupt at bytes ")?;
     let (first, rest) = place.split_once(" to ")?;
     let (last, _) = rest.split_once(':')?;
     Some(first.parse().ok()?..last.parse::<u64>().ok()? + 1)
@@ -201,7 +201,7 @@ mod tests {
         let damage = quorate_kv::error::Damage {
             file: STORE.to_owned(),
             bytes: 8192..8704,
-            why: "they are not what was written there".to_owned(),
+            why: "checksum mismatch".to_owned(),
         };
         let message = format!("flushing: {damage}");
         assert_eq!(damaged_bytes(&message), Some(8192..8704));

@@ -38,10 +38,10 @@ const MAX_DEPTH: u32 = 130;
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum DecodeError {
     /// The bytes end before the command does.
-    #[error("{0} is cut short")]
+    #[error("{0} is truncated")]
     Short(&'static str),
     /// A number, tag or version is not defined.
-    #[error("{what} {value} is not defined")]
+    #[error("unknown {what} {value}")]
     Undefined {
         /// The field.
         what: &'static str,
@@ -49,13 +49,13 @@ pub enum DecodeError {
         value: u64,
     },
     /// Transactions are nested more than 130 levels deep.
-    #[error("transactions nested too deep")]
+    #[error("transactions are nested too deeply")]
     Deep,
     /// A part is not the expected protobuf message.
     #[error("{0}")]
     Protobuf(#[from] prost::DecodeError),
     /// Bytes follow the command.
-    #[error("{0} bytes too many")]
+    #[error("{0} unexpected trailing bytes")]
     Trailing(usize),
 }
 
@@ -141,7 +141,7 @@ fn decode(bytes: &Bytes) -> Result<(Option<Requester>, Command), DecodeError> {
     if tag == REQUESTER {
         who = Some(Requester {
             user: String::from_utf8_lossy(&input.bytes("user")?).into_owned(),
-            revision: input.varint("revision of users and roles")?,
+            revision: input.varint("auth revision")?,
         });
         tag = input.byte("tag")?;
     }
@@ -192,7 +192,7 @@ fn decode(bytes: &Bytes) -> Result<(Option<Requester>, Command), DecodeError> {
         },
         AUTH => match AuthCommand::decode(std::mem::take(&mut input.0))?.change {
             Some(change) => Command::Auth(AuthChange(change)),
-            None => return undefined("change of users and roles", 0),
+            None => return undefined("auth change", 0),
         },
         other => return undefined("command tag", other),
     };

@@ -73,8 +73,8 @@ impl AuthChange {
     pub fn describe(&self) -> (&'static str, &str, &str) {
         use auth_command::Change;
         match &self.0 {
-            Change::Enable(_) => ("switched authentication on", "", ""),
-            Change::Disable(_) => ("switched authentication off", "", ""),
+            Change::Enable(_) => ("enabled authentication", "", ""),
+            Change::Disable(_) => ("disabled authentication", "", ""),
             Change::UserAdd(user) => ("added a user", &user.name, ""),
             Change::UserDelete(user) => ("deleted a user", &user.name, ""),
             Change::UserChangePassword(user) => ("changed a user's password", &user.name, ""),
@@ -84,7 +84,7 @@ impl AuthChange {
             Change::RoleDelete(role) => ("deleted a role", "", &role.role),
             Change::RoleGrantPermission(grant) => ("granted a permission to a role", "", &grant.name),
             Change::RoleRevokePermission(revoke) => ("revoked a permission from a role", "", &revoke.role),
-            Change::HistoryBegin(_) => ("began a history for backups", "", ""),
+            Change::HistoryBegin(_) => ("started a backup history", "", ""),
             Change::Login(login) => ("logged in", &login.user, ""),
         }
     }

@@ -8,14 +8,15 @@ use thiserror::Error;
 use crate::auth::AuthError;
 
 /// What to do about a store that must not be used. Error messages contain it.
-pub(crate) const REMEDY: &str = "This member cannot go on with it: replace the member, or remove it from the cluster and let it join again with an \
-                                 empty data directory, never empty under its old identity";
+pub(crate) const REMEDY: &str = "This member cannot continue: replace it, or remove it from the cluster and \
+     add it again with an empty data directory. Never restart it with an empty data directory under its \
+     old member ID";
 
 /// A part of the store's file that does not contain what was last written there. It is the inner error of an
 /// [`std::io::Error`] of kind [`InvalidData`](std::io::ErrorKind::InvalidData).
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error(
-    "the file `{file}` is damaged at bytes {} to {}: {why}. {REMEDY}",
+    "the file `{file}` is corrupt at bytes {} to {}: {why}. {REMEDY}",
     .bytes.start, .bytes.end - 1
 )]
 pub struct Damage {

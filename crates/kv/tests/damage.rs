@@ -139,7 +139,7 @@ fn answers(kv: &Kv) -> Vec<Result<String, String>> {
 fn is_damage(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::InvalidData
         && error.get_ref().is_some_and(|inner| inner.is::<Damage>())
-        && error.to_string().contains("the file `store` is damaged at bytes")
+        && error.to_string().contains("the file `store` is corrupt at bytes")
 }
 
 /// The correct answers, and the state after the next commands.
@@ -191,7 +191,7 @@ impl Right {
         for (found, right) in answers(kv).into_iter().zip(&self.answers) {
             match found {
                 Err(why) => {
-                    assert!(why.contains("the file `store` is damaged at"), "{what}: {why}");
+                    assert!(why.contains("the file `store` is corrupt at"), "{what}: {why}");
                     noticed = true;
                 }
                 found => assert!(found == *right, "{what}: another answer"),
@@ -207,7 +207,7 @@ impl Right {
             let applied = catch_unwind(AssertUnwindSafe(|| kv.apply(at, &command(n).encode())));
             if let Err(panic) = applied {
                 let text = panic.downcast_ref::<String>().expect("a message");
-                assert!(text.contains("the file `store` is damaged at"), "{what}: {text}");
+                assert!(text.contains("the file `store` is corrupt at"), "{what}: {text}");
                 return true;
             }
         }
@@ -219,7 +219,7 @@ impl Right {
         }
         match kv.hash() {
             Ok(hash) => assert_eq!(hash, self.then, "{what}"),
-            Err(Error::Storage(why)) => assert!(why.contains("is damaged at"), "{what}: {why}"),
+            Err(Error::Storage(why)) => assert!(why.contains("is corrupt at"), "{what}: {why}"),
             Err(other) => panic!("{what}: {other}"),
         }
         false

@@ -179,5 +179,5 @@ fn a_later_version_of_the_file_is_refused() {
     head[508..].copy_from_slice(&sum.to_le_bytes());
     file.write_at(0, &head).unwrap();
     let error = Kv::open(Arc::new(disk), Options::default()).unwrap_err();
-    assert!(error.to_string().contains("has version 2"), "{error}");
+    assert!(error.to_string().contains("has format version 2"), "{error}");
 }

@@ -257,7 +257,7 @@ impl<'a> Writes<'a> {
     fn range_in_txn(&self, range: &RangeRequest) -> Result<RangeResponse, Error> {
         match self.reader().range(range) {
             Err(Error::Storage(e)) => {
-                panic!("the store cannot be read, and nothing can be applied without it: {e}")
+                panic!("cannot apply entries because the store cannot be read: {e}")
             }
             answer => answer,
         }

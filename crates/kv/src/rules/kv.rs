@@ -335,7 +335,7 @@ impl Kv {
             // Other members may have applied what this disk cannot read. Going on would let the members
             // diverge.
             Err(Error::Storage(why)) => {
-                panic!("the store cannot be read, and nothing can be applied without it: {why}")
+                panic!("cannot apply entries because the store cannot be read: {why}")
             }
             output => output,
         }

@@ -93,18 +93,20 @@ impl ChecksummedFile {
         let len = file.len()?;
         let this = ChecksummedFile::new(name, file);
         if len < HEAD * BLOCK {
-            return Err(this.damaged(0..HEAD * BLOCK, "the file ends before"));
+            return Err(this.damaged(0..HEAD * BLOCK, "unexpected end of file"));
         }
         let mut head = [0; SECTOR];
         this.file.read_at(0, &mut head)?;
         if !checksum_matches(&head, 0, NO_BLOCK) || head[..8] != *MAGIC {
-            return Err(this.damaged(0..SECTOR as u64, "it does not begin as a store does"));
+            return Err(this.damaged(0..SECTOR as u64, "invalid file header"));
         }
         let version = u32::from_le_bytes(head[8..12].try_into().expect("four bytes"));
         if version != VERSION {
             let name = &this.name;
-            let text =
-                format!("the file `{name}` has version {version}, this program knows version {VERSION}");
+            let text = format!(
+                "the file `{name}` has format version {version}, but this release supports version \
+                     {VERSION}"
+            );
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         let generation = u64::from_le_bytes(head[12..20].try_into().expect("eight bytes"));
@@ -153,7 +155,7 @@ impl ChecksummedFile {
     fn read(&self, at: u64, out: &mut [u8]) -> io::Result<()> {
         let bytes = at..at + out.len() as u64;
         self.file.read_at(at, out).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => self.damaged(bytes, "the file ends before"),
+            io::ErrorKind::UnexpectedEof => self.damaged(bytes, "unexpected end of file"),
             _ => error,
         })
     }
@@ -166,7 +168,7 @@ impl ChecksummedFile {
         let not_yet = sector == [0; SECTOR] && self.no_header.load(Ordering::Relaxed);
         if !not_yet && !checksum_matches(&sector, self.generation, 0) {
             let at = place(0);
-            return Err(self.damaged(at..at + SECTOR as u64, "they are not what was written there"));
+            return Err(self.damaged(at..at + SECTOR as u64, "checksum mismatch"));
         }
         for (at, byte) in (offset as usize..).zip(out) {
             *byte = if at < CONTENT { sector[at] } else { 0 };
@@ -261,7 +263,7 @@ impl DiskFile for ChecksummedFile {
             for ((block, data), sum) in blocks.zip(run.chunks_exact(BLOCK as usize)).zip(sums) {
                 if sum_of(self.generation, block, data) != sum {
                     let at = place(block);
-                    return Err(self.damaged(at..at + BLOCK, "they are not what was written there"));
+                    return Err(self.damaged(at..at + BLOCK, "checksum mismatch"));
                 }
             }
         }

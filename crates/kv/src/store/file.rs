@@ -44,9 +44,8 @@ impl File {
     pub(crate) fn open(disk: &dyn Disk, options: &Options) -> io::Result<File> {
         let file = disk.open(FILE, false)?;
         if file.is_empty()? {
-            let text = format!(
-                "{FILE} is empty, though it was written whole before it got its name: the disk lost it"
-            );
+            let text =
+                format!("{FILE} is empty although it was completely written: the disk has lost its contents");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         File::new(ChecksummedFile::open(FILE, file)?, options)
@@ -111,7 +110,7 @@ impl File {
         // If the rename or the sync fails, nobody knows which file has the name. So the process must not go
         // on with the old one, and even "disk full" becomes an error that ends it.
         let placed = disk.rename(NEW_FILE, FILE).and_then(|()| disk.sync_dir());
-        placed.map_err(|error| io::Error::other(format!("putting a new {FILE} in place: {error}")))
+        placed.map_err(|error| io::Error::other(format!("cannot replace {FILE}: {error}")))
     }
 
     /// Ensures that all commits are on the disk, and none waits in memory for room.
@@ -142,7 +141,7 @@ impl File {
         let txn = self.db.begin_read().map_err(engine)?;
         let table = txn.open_table(meta::TABLE).map_err(engine)?;
         let row = table.get(meta::KEY).map_err(engine)?;
-        let row = row.ok_or_else(|| invalid(format!("{FILE} holds no state record")))?;
+        let row = row.ok_or_else(|| invalid(format!("{FILE} has no state record")))?;
         let mut flushed = Flushed::decode(row.value(), &[Format::Store, Format::ExtendedStore])
             .map_err(|e| invalid(format!("state record of {FILE}: {e}")))?;
         flushed.recent = recent(&txn)?;

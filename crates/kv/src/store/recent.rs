@@ -421,7 +421,7 @@ fn read_part(part: &[u8]) -> io::Result<(Sweep, Sweep, Rows<'_>)> {
 fn damaged() -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        "a part of the table `recent` is damaged",
+        "a row of the table `recent` is corrupt",
     )
 }
 

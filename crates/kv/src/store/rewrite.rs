@@ -290,9 +290,7 @@ pub struct Defragmentation {
 
 /// The disk has no room for a copy of what the store holds, which a defragmentation makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "no space left on device: a defragmentation copies what the store holds, and there is no room for that"
-)]
+#[error("no space left on device: defragmentation needs enough free space for a copy of the store")]
 pub struct NoRoom;
 
 impl Defragmentation {

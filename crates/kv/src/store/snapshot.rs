@@ -181,7 +181,7 @@ pub(crate) fn receive(file: &File, at: LogId, source: &mut dyn Read) -> io::Resu
     let mut magic = [0; MAGIC.len()];
     input.fill(&mut magic)?;
     if magic != MAGIC {
-        return Err(invalid("not a snapshot of this version"));
+        return Err(invalid("not a snapshot, or an unsupported format version"));
     }
     let (tag, _, state) = input.record()?;
     if tag != STATE {
@@ -189,7 +189,10 @@ pub(crate) fn receive(file: &File, at: LogId, source: &mut dyn Read) -> io::Resu
     }
     let mut state = Flushed::decode(&state, &[Format::Snapshot]).map_err(undecodable)?;
     if state.meta.applied != at {
-        return Err(invalid(&format!("of entry {}, not of {at}", state.meta.applied)));
+        return Err(invalid(&format!(
+            "taken at entry {}, expected entry {at}",
+            state.meta.applied
+        )));
     }
     let mut rows = 0u64;
     loop {
@@ -213,7 +216,7 @@ pub(crate) fn receive(file: &File, at: LogId, source: &mut dyn Read) -> io::Resu
         file.ensure_written(None)?;
         if let Some((crc, key, value)) = trailer {
             if key != rows.to_be_bytes() || value != crc.to_be_bytes() {
-                return Err(invalid("the checksum is wrong"));
+                return Err(invalid("checksum mismatch"));
             }
             return Ok(state);
         }

@@ -29,7 +29,7 @@ pub(crate) enum ReadError {
     Engine(Box<redb::Error>),
     #[error(transparent)]
     Damaged(#[from] Damage),
-    #[error("a row of table {table}: {error}")]
+    #[error("cannot decode a row of table {table}: {error}")]
     Row { table: String, error: DecodeError },
 }
 
@@ -64,7 +64,7 @@ impl From<ReadError> for error::Error {
 pub(crate) fn fatal<T>(result: Result<T, ReadError>) -> T {
     match result {
         Ok(value) => value,
-        Err(e) => panic!("the store cannot be read, and nothing can be applied without it: {e}"),
+        Err(e) => panic!("cannot apply entries because the store cannot be read: {e}"),
     }
 }
 

@@ -35,7 +35,7 @@ impl RecordingDisk {
     pub(crate) fn check(&self) -> io::Result<()> {
         match self.error.get() {
             None => Ok(()),
-            Some(error) => Err(io::Error::other(format!("writing the store: {error}"))),
+            Some(error) => Err(io::Error::other(format!("cannot write the store: {error}"))),
         }
     }
 
