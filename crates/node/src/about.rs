@@ -47,7 +47,7 @@ impl About {
         let text = |part: &Bytes| {
             let text = std::str::from_utf8(part);
             text.map(str::to_owned)
-                .map_err(|_| DecodeError::Invalid("a member's description is not text"))
+                .map_err(|_| DecodeError::Invalid("a member's description is not valid UTF-8"))
         };
         let [name, extra, addresses @ ..] = &parts[..] else {
             return Err(DecodeError::Short);

@@ -158,15 +158,13 @@ impl Applier {
                     self.hand_out(log, &bodies, proposals, out);
                     return true;
                 }
-                "the log gave another entry"
+                "the log returned a different entry"
             }
             Err(why) => why.as_str(),
         };
         reached!("node.apply.unreadable");
         let index = self.handed.next();
-        out.effects.fatal = Some(format!(
-            "the committed entry {index} cannot be read from the log: {why}"
-        ));
+        out.effects.fatal = Some(format!("cannot read committed entry {index} from the log: {why}"));
         true
     }
 
@@ -181,7 +179,7 @@ impl Applier {
                 other => {
                     reached!("node.apply.not_what_log_has");
                     out.effects.fatal = Some(format!(
-                        "the committed entry {index} is not what the log has: {other:?}"
+                        "committed entry {index} does not match the entry in the log: {other:?}"
                     ));
                     return;
                 }

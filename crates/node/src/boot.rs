@@ -26,7 +26,7 @@ pub use survey::Survey;
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum BootError {
     /// A record is not understood.
-    #[error("the log holds a {what} that this program cannot read: {why}")]
+    #[error("cannot decode a log record ({what}): {why}")]
     Unreadable {
         /// The kind of record, and where.
         what: String,
@@ -34,7 +34,7 @@ pub enum BootError {
         why: DecodeError,
     },
     /// Entries do not follow each other.
-    #[error("the log goes on with entry {found} where {expected} should be")]
+    #[error("the log has a gap: found entry {found}, expected entry {expected}")]
     Gap {
         /// The index that should come.
         expected: Index,
@@ -42,7 +42,7 @@ pub enum BootError {
         found: Index,
     },
     /// The terms of the log are impossible.
-    #[error("entry {at} has a term {why}: this is not a log that Raft wrote")]
+    #[error("the log is invalid: the term of entry {at} is {why}")]
     Terms {
         /// The entry.
         at: LogId,
@@ -50,7 +50,10 @@ pub enum BootError {
         why: &'static str,
     },
     /// The recorded commit index is beyond the end.
-    #[error("the log ends at {last}, but {commit} was committed: its end is lost; {REJOIN}")]
+    #[error(
+        "the log ends at entry {last}, but entry {commit} was committed: the end of the log is missing; \
+         {REJOIN}"
+    )]
     CommitLost {
         /// The commit index.
         commit: Index,
@@ -59,7 +62,8 @@ pub enum BootError {
     },
     /// The store is ahead of the log.
     #[error(
-        "the store has applied {machine}, but the log ends at {last}: one of them was replaced or lost; {REJOIN}"
+        "the store has applied entry {machine}, but the log ends at entry {last}: one of them was replaced \
+         or lost; {REJOIN}"
     )]
     MachineAhead {
         /// What the state machine has.
@@ -69,7 +73,8 @@ pub enum BootError {
     },
     /// The store lacks entries that the log no longer has.
     #[error(
-        "the store has applied {machine}, but the log starts after {base}: the store was replaced or lost; {REJOIN}"
+        "the store has applied entry {machine}, but the log starts after entry {base}: the store was \
+         replaced or lost; {REJOIN}"
     )]
     MachineBehind {
         /// What the state machine has.
@@ -79,7 +84,8 @@ pub enum BootError {
     },
     /// The store and the log have different histories.
     #[error(
-        "the store has applied {machine}, but the log has entry {index} of term {term}: they do not belong together"
+        "the store does not match the log: it has applied entry {machine}, but entry {index} in the log has \
+         term {term}"
     )]
     Diverged {
         /// What the state machine has.
@@ -91,7 +97,8 @@ pub enum BootError {
     },
     /// The log was written by a later release.
     #[error(
-        "the cluster's feature level is {level}, this release understands {features}: start a later release"
+        "the cluster's feature level is {level}, but this release supports only level {features}: upgrade \
+         this member"
     )]
     Level {
         /// The level in the log.
@@ -100,7 +107,7 @@ pub enum BootError {
         features: u32,
     },
     /// The initial configuration has no voter.
-    #[error("the initial configuration has no voter")]
+    #[error("the initial configuration has no voters")]
     NoVoters,
 }
 
@@ -270,7 +277,7 @@ fn check_terms(base: &SnapMeta, entries: &[EntryShape], hard: &HardState) -> Res
             reached!("node.boot.term_falls");
             return Err(BootError::Terms {
                 at,
-                why: "below that of the entry before it",
+                why: "lower than that of the previous entry",
             });
         }
         last = at;
@@ -279,7 +286,7 @@ fn check_terms(base: &SnapMeta, entries: &[EntryShape], hard: &HardState) -> Res
         reached!("node.boot.term_above_recorded");
         return Err(BootError::Terms {
             at: last,
-            why: "above the recorded current term",
+            why: "higher than the recorded current term",
         });
     }
     Ok(last)

@@ -370,7 +370,8 @@ impl Changes {
             if config.level > self.features {
                 reached!("node.level.beyond_this_release");
                 out.effects.fatal = Some(format!(
-                    "the cluster's feature level is {}, this release understands {}: upgrade it",
+                    "the cluster's feature level is {}, but this release supports only level {}: upgrade \
+                     this member",
                     config.level, self.features
                 ));
             }

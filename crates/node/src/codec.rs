@@ -10,16 +10,16 @@ use thiserror::Error;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum DecodeError {
     /// They end too early.
-    #[error("the bytes end too early")]
+    #[error("unexpected end of data")]
     Short,
     /// Something follows the end.
-    #[error("{0} bytes are left over at the end")]
+    #[error("{0} unexpected trailing bytes")]
     Trailing(usize),
     /// They were written by a later version of this program.
-    #[error("format version {0} is not known to this program")]
+    #[error("unsupported format version {0}")]
     Version(u8),
     /// A tag has no meaning.
-    #[error("{0} has no meaning as {1}")]
+    #[error("{0} is not valid as {1}")]
     Tag(u8, &'static str),
     /// A value contradicts the rest.
     #[error("{0}")]
@@ -75,7 +75,7 @@ impl Reader {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            other => Err(DecodeError::Tag(other, "a truth value")),
+            other => Err(DecodeError::Tag(other, "a boolean")),
         }
     }
 
@@ -122,7 +122,7 @@ impl Reader {
             let promote = match self.u8()? {
                 0 => Promote::Never,
                 1 => Promote::WhenCaughtUp,
-                other => return Err(DecodeError::Tag(other, "a learner's future")),
+                other => return Err(DecodeError::Tag(other, "a learner's promotion mode")),
             };
             config.learners.insert(id, promote);
         }

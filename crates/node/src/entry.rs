@@ -87,7 +87,7 @@ impl Entry {
                 reader.end()?;
                 Content::Config(config)
             }
-            other => return Err(DecodeError::Tag(other, "a kind of entry")),
+            other => return Err(DecodeError::Tag(other, "an entry type")),
         };
         Ok(Entry { at, content })
     }
@@ -264,7 +264,7 @@ mod tests {
         other[0] = 0x1f;
         assert_eq!(
             Entry::decode(&other.into()),
-            Err(DecodeError::Tag(15, "a kind of entry"))
+            Err(DecodeError::Tag(15, "an entry type"))
         );
     }
 }

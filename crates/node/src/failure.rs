@@ -23,7 +23,7 @@ pub enum Reason {
     #[error("leader changed")]
     LeaderChanged,
     /// The link to the leader broke.
-    #[error("the link to the leader broke")]
+    #[error("the connection to the leader was lost")]
     LinkDown,
     /// It took too long.
     #[error("request timed out")]
@@ -46,7 +46,7 @@ pub enum Reason {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]
 pub enum ChangeError {
     /// The membership was not changed, and will not be.
-    #[error("not done: {0}")]
+    #[error("not executed: {0}")]
     NotDone(ChangeRefusal),
     /// The membership may have been changed, or may yet be.
     #[error("outcome unknown: {0}")]
@@ -57,37 +57,37 @@ pub enum ChangeError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]
 pub enum ChangeRefusal {
     /// Another change was under way until this one's deadline.
-    #[error("another membership change is under way")]
+    #[error("another membership change is in progress")]
     Pending,
     /// Leadership was being transferred until this change's deadline.
-    #[error("leadership is being handed over")]
+    #[error("a leadership transfer is in progress")]
     Transferring,
     /// A learner is too far behind to become a voter.
     #[error("learner {:x} has not caught up with the leader yet", .0.0)]
     NotCaughtUp(NodeId),
     /// Of the voters after the change, no majority is alive. Can be forced.
-    #[error("too few of the members that would vote then are alive")]
+    #[error("too few members are active for a quorum after the change")]
     WouldLoseQuorum,
     /// It names a node that is no member.
-    #[error("{:x} is no member", .0.0)]
+    #[error("{:x} is not a member", .0.0)]
     NotMember(NodeId),
     /// It adds a node that is a member already.
-    #[error("{:x} is a member already", .0.0)]
+    #[error("{:x} is already a member", .0.0)]
     AlreadyMember(NodeId),
     /// It adds a member that was removed before. Ids are never used again.
-    #[error("{:x} was a member before and was removed for good", .0.0)]
+    #[error("member {:x} was permanently removed, and its ID cannot be reused", .0.0)]
     WasRemoved(NodeId),
     /// It promotes a member that votes already.
-    #[error("{:x} is no learner", .0.0)]
+    #[error("{:x} is not a learner", .0.0)]
     NotLearner(NodeId),
     /// It leaves no voter.
-    #[error("no voter would be left")]
+    #[error("the change would leave no voters")]
     NoVoters,
     /// It changes nothing.
-    #[error("the change changes nothing")]
+    #[error("the change has no effect")]
     Nothing,
     /// Some member runs a release that does not know membership changes.
-    #[error("some members run a release that does not know membership changes: upgrade all of them first")]
+    #[error("some members run a release that does not support membership changes: upgrade all members first")]
     Level,
     /// A reason for which any request can fail.
     #[error(transparent)]

@@ -166,8 +166,11 @@ impl Appends {
             reached!("node.fill.read_failed", held);
             if held {
                 // Another try would fail too, and the follower would wait for ever.
-                let (index, why) = (job.range.first(), failed.unwrap_or("the log gave another entry"));
-                out.effects.fatal = Some(format!("the entry {index} cannot be read from the log: {why}"));
+                let (index, why) = (
+                    job.range.first(),
+                    failed.unwrap_or("the log returned a different entry"),
+                );
+                out.effects.fatal = Some(format!("cannot read entry {index} from the log: {why}"));
             }
             self.give_up(to, out);
             return true;

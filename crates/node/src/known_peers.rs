@@ -82,9 +82,9 @@ pub enum KnownPeersError {
     Io(#[from] io::Error),
     /// The content is invalid.
     #[error(
-        "the file {FILE:?}, where this node keeps what it has seen of the other members, is damaged ({0}). If its disk is in doubt, replace this \
-         member. If it is not, remove that one file: the node then takes every member as it is, and cannot tell once whether one of them \
-         has come back with lost or old data"
+        "the file {FILE:?}, which records the identities of the other members, is corrupt ({0}). If the \
+         disk may be faulty, replace this member. Otherwise delete only that file: the node then trusts \
+         each member on its next connection, even one whose data was lost or restored from an old copy"
     )]
     Damaged(String),
 }
@@ -243,14 +243,14 @@ impl KnownPeers {
         let damaged = |what: &str| KnownPeersError::Damaged(what.to_owned());
         let (covered, crc) = bytes
             .split_last_chunk::<4>()
-            .ok_or_else(|| damaged("it is too short"))?;
+            .ok_or_else(|| damaged("the file is truncated"))?;
         if !covered.starts_with(&MAGIC) {
             reached!("node.known_peers.file_begins_otherwise");
-            return Err(damaged("it does not begin as such a file does"));
+            return Err(damaged("invalid file header"));
         }
         if crc32c::crc32c(covered) != u32::from_le_bytes(*crc) {
             reached!("node.known_peers.file_checksum");
-            return Err(damaged("its checksum is wrong"));
+            return Err(damaged("checksum mismatch"));
         }
         let mut reader = Reader::new(Bytes::copy_from_slice(&covered[MAGIC.len()..]));
         let read = |error: DecodeError| KnownPeersError::Damaged(error.to_string());
@@ -259,7 +259,7 @@ impl KnownPeers {
                 .and_then(|peers| reader.end().map(|()| peers))
                 .map_err(read),
             other => Err(KnownPeersError::Damaged(format!(
-                "format {other}, this program reads format {FORMAT}"
+                "format version {other}, but this release supports version {FORMAT}"
             ))),
         }
     }
@@ -292,7 +292,9 @@ impl KnownPeers {
         let len = file.len()?;
         if len > most {
             reached!("node.known_peers.file_too_long");
-            return Err(KnownPeersError::Damaged(format!("it has {len} bytes")));
+            return Err(KnownPeersError::Damaged(format!(
+                "unexpected length of {len} bytes"
+            )));
         }
         let mut bytes = vec![0; len as usize];
         file.read_at(0, &mut bytes)?;
@@ -304,7 +306,7 @@ impl KnownPeers {
         if peers.me != me {
             reached!("node.known_peers.file_of_another_member");
             return Err(KnownPeersError::Damaged(format!(
-                "it belongs to member {:x}, this is {:x}",
+                "it belongs to member {:x}, but this is member {:x}",
                 peers.me.0, me.0
             )));
         }

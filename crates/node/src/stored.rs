@@ -60,13 +60,13 @@ impl LogStart {
             0 => Origin::Founded,
             1 => Origin::Compacted,
             2 => Origin::Installed,
-            other => return Err(DecodeError::Tag(other, "the origin of a log")),
+            other => return Err(DecodeError::Tag(other, "a log origin")),
         };
         let meta = reader.snap_meta()?;
         reader.end()?;
         if meta.last.index != index {
             return Err(DecodeError::Invalid(
-                "a mark's body names another index than its record",
+                "the index in a mark's body does not match its record",
             ));
         }
         Ok(LogStart { origin, meta })

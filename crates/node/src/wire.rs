@@ -316,7 +316,7 @@ pub fn decode(frame: Bytes) -> Result<PeerMessage, DecodeError> {
                 1 => SnapshotOutcome::Done,
                 2 => SnapshotOutcome::Refused,
                 3 => SnapshotOutcome::Checking,
-                other => return Err(DecodeError::Tag(other, "the outcome of a snapshot")),
+                other => return Err(DecodeError::Tag(other, "a snapshot result")),
             },
         },
         other => PeerMessage::Raft(decode_raft(version, other, &mut reader)?),
@@ -395,7 +395,7 @@ fn decode_raft(version: u8, tag: u8, reader: &mut Reader) -> Result<Message, Dec
         kind::NEWER_TERM => Body::NewerTerm,
         other => {
             reached!("node.wire.unknown_kind");
-            return Err(DecodeError::Tag(other, "a kind of message"));
+            return Err(DecodeError::Tag(other, "a message type"));
         }
     };
     Ok(Message { term, body })

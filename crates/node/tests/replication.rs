@@ -49,7 +49,7 @@ fn a_leader_that_cannot_read_an_entry_for_a_follower_ends() {
     cluster.heal();
     cluster.pass(2_000_000_000);
     let why = cluster.host(leader).ended.clone();
-    assert!(why.is_some_and(|why| why.contains("cannot be read from the log: damaged")));
+    assert!(why.is_some_and(|why| why.contains("from the log: damaged")));
     cluster.elect();
     cluster.run_until("the follower to get on", |cluster| {
         cluster.node(slow).raft().commit() >= Index(50)

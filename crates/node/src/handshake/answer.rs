@@ -133,7 +133,9 @@ impl Welcome {
             return Err(DecodeError::Short);
         };
         if crc32c::crc32c(covered) != u32::from_le_bytes(*crc) {
-            return Err(DecodeError::Invalid("the checksum of an answer is wrong"));
+            return Err(DecodeError::Invalid(
+                "checksum mismatch in the handshake response",
+            ));
         }
         let mut reader = Reader::new(body.slice(..covered.len()));
         let welcome = Welcome {
@@ -151,7 +153,7 @@ pub fn answer_len(head: &[u8; ANSWER_HEAD]) -> Result<usize, DecodeError> {
     let len = u32::from_le_bytes([head[1], head[2], head[3], head[4]]) as usize;
     let most = if head[0] == 4 { MAX_LEN.1 } else { MAX_LEN.0 };
     if len > most {
-        return Err(DecodeError::Invalid("the answer to the greeting is too long"));
+        return Err(DecodeError::Invalid("the handshake response is too long"));
     }
     Ok(len)
 }

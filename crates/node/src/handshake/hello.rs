@@ -181,7 +181,7 @@ impl Hello {
             return Err(DecodeError::Short);
         };
         if crc32c::crc32c(covered) != u32::from_le_bytes(*crc) {
-            return Err(DecodeError::Invalid("a greeting's checksum is wrong"));
+            return Err(DecodeError::Invalid("checksum mismatch in the handshake request"));
         }
         let mut reader = Reader::new(bytes.slice(MAGIC.len() + 4..covered.len()));
         let word = reader.u32()?;
@@ -259,7 +259,7 @@ impl NodeInfo {
             let text = reader.bytes(len)?;
             match std::str::from_utf8(&text) {
                 Ok(text) if len <= MAX_ADDRESSES.1 => info.addresses.push(text.to_owned()),
-                _ => return Err(DecodeError::Invalid("an address is not one")),
+                _ => return Err(DecodeError::Invalid("invalid address")),
             }
         }
         Ok(info)

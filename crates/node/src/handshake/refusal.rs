@@ -13,22 +13,23 @@ use super::{Hello, PROTOCOL, Verdict};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Refusal {
     /// The dialler does not speak the protocol between members, or its greeting is damaged.
-    #[error("the other side does not speak Quorate's peer protocol")]
+    #[error("the remote side does not use Quorate's peer protocol")]
     NotAPeer,
     /// The two programs speak different protocols.
     #[error(
-        "the peer speaks protocol version {theirs}, this node speaks {PROTOCOL}: {}", protocol_remedy(.theirs)
+        "the peer uses protocol version {theirs}, but this node uses version {PROTOCOL}: {}", protocol_remedy(.theirs)
     )]
     Protocol {
         /// The dialler's version.
         theirs: u32,
     },
     /// The greeting is for a Raft group that the listener's process does not have.
-    #[error("the peer asks for group {:016x}, which this process does not have", .0.0)]
+    #[error("the peer requested Raft group {:016x}, which this process does not host", .0.0)]
     Group(GroupId),
     /// The two belong to different clusters.
     #[error(
-        "the peer belongs to cluster {theirs:x}, this node to {ours:x}: check both sides' initial cluster, token, and how their data directories were made"
+        "cluster ID mismatch: the peer belongs to cluster {theirs:x}, this node to {ours:x}. Check the \
+         initial cluster and the cluster token on both, and how their data directories were created"
     )]
     WrongCluster {
         /// The listener's.
@@ -37,7 +38,7 @@ pub enum Refusal {
         theirs: u64,
     },
     /// The dialler means to reach another member.
-    #[error("the peer means to reach member {:x}, but this is {:x}: check the peer URLs", .meant.0, .ours.0)]
+    #[error("member ID mismatch: the peer expected member {:x}, but this is member {:x}. Check the peer URLs", .meant.0, .ours.0)]
     WrongMember {
         /// The listener.
         ours: NodeId,
@@ -45,21 +46,23 @@ pub enum Refusal {
         meant: NodeId,
     },
     /// The dialler claims the listener's id, or the id 0, which no member has.
-    #[error("the peer calls itself {:x}, which it cannot be", .named.0)]
+    #[error("the peer claims member ID {:x}, which is zero or this node's own ID", .named.0)]
     Impostor {
         /// The name it gives.
         named: NodeId,
     },
     /// The dialler shows the certificate of a client.
     #[error(
-        "this is the certificate of a client: it names no host, and is not good for servers (`serverAuth`). A member needs one that is valid \
-         for the host in its peer address, as `quorate cert add DIR --member NAME=HOST` makes it"
+        "the peer presented a client certificate, which names no host and lacks `serverAuth`. A member \
+         needs a certificate that is valid for the host in its peer address: create one with `quorate cert \
+         add DIR --member NAME=HOST`"
     )]
     ClientCertificate,
     /// The dialler shows the certificate of another member.
     #[error(
-        "this is the certificate of member {:x}, and the peer says that it is member {:x}: give that member a certificate for its own \
-         host. If it has taken over the address of the other one, start this node with its new peer address", .owner.0, .id.0
+        "the peer presented the certificate of member {:x}, but claims to be member {:x}: issue it a \
+         certificate for its own host. If it has taken over the other member's address, restart this node \
+         with the new peer address", .owner.0, .id.0
     )]
     OtherCertificate {
         /// The dialler.
@@ -72,7 +75,8 @@ pub enum Refusal {
     Lane,
     /// The cluster uses features that the dialler does not know.
     #[error(
-        "the cluster uses features of level {level}, the peer knows {theirs}: start it with the release that the others run"
+        "the cluster's feature level is {level}, but the peer supports only level {theirs}: upgrade it to \
+         the release that the other members run"
     )]
     Features {
         /// The dialler's.
@@ -82,7 +86,8 @@ pub enum Refusal {
     },
     /// Lease reads are safe only if all members agree on them.
     #[error(
-        "lease reads must be on with the same election timeout on all members, or off on all (the peer: {}, this node: {})",
+        "lease reads must be enabled with the same election timeout on all members, or disabled on all (the \
+         peer: {}, this node: {})",
         leases(.theirs), leases(.ours)
     )]
     Leases {
@@ -92,17 +97,17 @@ pub enum Refusal {
         theirs: Option<u32>,
     },
     /// The listener remembers more peers than any cluster has.
-    #[error("too many different members have shown up here")]
+    #[error("too many distinct members have connected to this node")]
     Crowded,
     /// The listener does not know the membership itself yet.
-    #[error("this node has not joined the cluster itself yet: ask another member")]
+    #[error("this node has not joined the cluster yet: try another member")]
     NotJoined,
     /// The listener could not record what it has seen of the dialler.
-    #[error("what the peer shows cannot be recorded here at the moment")]
+    #[error("this node cannot record the peer's identity at the moment")]
     NotRecorded,
     /// The dialler was removed from the cluster.
     #[error(
-        "member {:x} was removed from this cluster and cannot come back under this id: to let this machine join again, empty its data \
+        "member {:x} was removed from this cluster and its ID cannot be reused: to rejoin, empty its data \
          directory and add it as a new member", .id.0
     )]
     Removed {
@@ -111,10 +116,11 @@ pub enum Refusal {
     },
     /// The dialler's cluster was founded by other members than the listener's.
     #[error(
-        "member {:x} founded its cluster with other members than this one was founded with. Those are two clusters, although they have one \
-         number, and nothing that one has acknowledged is in the other. To bring the member into this cluster, empty its data directory, add it \
-         here (`change_membership`) and let it `join`: a longer list of members at the start does not do that. To found a cluster anew, give \
-         all its members the same list, empty data directories, and a number that was never used", .id.0
+        "member {:x} was bootstrapped with a different initial member list. The two clusters share a \
+         cluster ID but no data. To move the member into this cluster, empty its data directory, add it \
+         here (`change_membership`) and let it `join`; extending the initial member list does not add a \
+         member. To bootstrap a new cluster, give all members the same list, empty data directories and an \
+         unused cluster ID", .id.0
     )]
     Founding {
         /// The dialler.
@@ -124,9 +130,9 @@ pub enum Refusal {
     },
     /// The listener knows another data directory under this id.
     #[error(
-        "member {:x} is known here with another data directory (incarnation {known:016x}, now {shown:016x}): its data was lost, or \
-         two machines have one id. With what it has forgotten it could vote twice and lose committed entries, so it is not let in: \
-         {REMEDY}", .id.0
+        "member {:x} was last seen with a different data directory (incarnation {known:016x}, now \
+         {shown:016x}): its data was lost, or two machines share one ID. It is rejected because it could \
+         vote twice and lose committed entries: {REMEDY}", .id.0
     )]
     Wiped {
         /// The dialler.
@@ -138,9 +144,10 @@ pub enum Refusal {
     },
     /// The data directory is older than the listener has seen it.
     #[error(
-        "the data of member {:x} is older than what was seen of it: {older}. It was put back from an old copy, or another process was started \
-         from a copy of it and is this member now. With what it has forgotten it could vote twice and lose committed entries, so it is not let \
-         in. If another process runs as this member, stop this one for good. Otherwise: {REMEDY}", .id.0
+        "the data directory of member {:x} is older than when it was last seen: {older}. It was restored \
+         from an old copy, or another process started from a copy now runs as this member. It is rejected \
+         because it could vote twice and lose committed entries. If another process runs as this member, \
+         stop this one permanently. Otherwise, {REMEDY}", .id.0
     )]
     OlderData {
         /// The dialler.
@@ -150,9 +157,10 @@ pub enum Refusal {
     },
     /// The data directory has another history than the listener has seen: it comes from a copy.
     #[error(
-        "the data of member {:x} is not what was last seen of it, since its start {boot} was another one. Either it was put back from an \
-         older copy, or another process runs from a copy of it. With what it has forgotten it could vote twice and lose committed entries, \
-         so it is not let in. If another process runs as this member, stop this one for good. Otherwise: {REMEDY}", .id.0
+        "the data directory of member {:x} has diverged from the one last seen, at start number {boot}. It \
+         was restored from an old copy, or another process runs from a copy of it. It is rejected because \
+         it could vote twice and lose committed entries. If another process runs as this member, stop this \
+         one permanently. Otherwise, {REMEDY}", .id.0
     )]
     Duplicate {
         /// The dialler.
@@ -163,14 +171,14 @@ pub enum Refusal {
 }
 
 /// How to bring back a machine whose member id cannot be used again.
-const REMEDY: &str = "to bring this machine back, remove the member from the cluster, empty its data directory, and add it as a new member, \
-                      which gets a new id";
+const REMEDY: &str =
+    "remove the member from the cluster, empty its data directory, and add it as a new member with a new ID";
 
 /// In which respect a data directory is older than it was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Older {
     /// It has fewer starts.
-    #[error("this is its start {shown}, and its start {seen} has been seen")]
+    #[error("its start count is {shown}, but {seen} was seen before")]
     Boot {
         /// Now.
         shown: u64,
@@ -178,7 +186,7 @@ pub enum Older {
         seen: u64,
     },
     /// Its term is lower.
-    #[error("it starts in term {shown}, and has been seen in term {seen}")]
+    #[error("its term is {shown}, but {seen} was seen before")]
     Term {
         /// Now.
         shown: Term,
@@ -186,7 +194,7 @@ pub enum Older {
         seen: Term,
     },
     /// Its log is shorter.
-    #[error("its log ends at {shown}, and it had acknowledged {seen}")]
+    #[error("its log ends at entry {shown}, but it had acknowledged entry {seen}")]
     Log {
         /// Now.
         shown: Index,
@@ -198,10 +206,10 @@ pub enum Older {
 fn protocol_remedy(theirs: &u32) -> &'static str {
     match theirs {
         1 => {
-            "version 1 is accepted only from a member that has never spoken version 2. Set `Config::features` \
+            "version 1 is accepted only from a member that has never used version 2. Set `Config::features` \
              to 2 on the peer, or upgrade it"
         }
-        _ => "bring both to compatible releases",
+        _ => "run compatible releases on both",
     }
 }
 

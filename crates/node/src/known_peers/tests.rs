@@ -197,7 +197,7 @@ fn damage_to_the_file_is_always_noticed() {
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
         let error = KnownPeers::decode(&flipped).unwrap_err();
-        assert!(error.to_string().contains("remove that one file"), "{error}");
+        assert!(error.to_string().contains("delete only that file"), "{error}");
     }
 }
 

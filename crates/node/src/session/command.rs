@@ -64,7 +64,7 @@ pub enum SessionCommand {
 
 /// Bytes that are no [`SessionCommand`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("not a command of a session")]
+#[error("not a session command")]
 pub struct NotACommand;
 
 impl SessionCommand {

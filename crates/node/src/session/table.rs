@@ -159,7 +159,12 @@ impl SessionTable {
     /// # Errors
     /// [`io::ErrorKind::InvalidData`] if the bytes are anything else.
     pub fn load(saved: &[u8]) -> io::Result<SessionTable> {
-        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "this is no saved table of sessions");
+        let damaged = || {
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                "invalid session table in the saved state",
+            )
+        };
         let Some((&FORMAT, mut rest)) = saved.split_first() else {
             return Err(damaged());
         };

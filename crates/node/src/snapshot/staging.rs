@@ -134,7 +134,8 @@ impl End {
     }
 
     fn put(&mut self, crc: u32, bytes: &[u8]) -> io::Result<()> {
-        let len = u32::try_from(bytes.len()).map_err(|_| invalid("a piece is longer than a frame can be"))?;
+        let len = u32::try_from(bytes.len())
+            .map_err(|_| invalid("a snapshot chunk exceeds the maximum frame size"))?;
         let head = PieceHead { len, crc };
         let encoded = head.encode(self.salt);
         self.file
@@ -220,7 +221,7 @@ impl Staging {
         let len = u32::try_from(about.len())
             .ok()
             .filter(|len| *len <= MAX_ABOUT)
-            .ok_or_else(|| invalid("the description of a transfer is too long"))?;
+            .ok_or_else(|| invalid("the snapshot transfer header is too long"))?;
         header.extend_from_slice(&len.to_le_bytes());
         header.extend_from_slice(about);
         let salt = crc32c::crc32c(&header);
@@ -444,7 +445,7 @@ impl StagingReader {
     pub fn open(disk: &dyn Disk) -> io::Result<StagingReader> {
         let file = disk.open(STAGING, false)?;
         let size = file.len()?;
-        let (_, salt, at) = header(&file, size)?.ok_or_else(|| invalid("the header is damaged"))?;
+        let (_, salt, at) = header(&file, size)?.ok_or_else(|| invalid("the header is corrupt"))?;
         let (len, crc) = (0, 0);
         let end = End {
             file,
@@ -473,7 +474,7 @@ impl Read for StagingReader {
             let (head, piece) = self
                 .end
                 .next(self.size)?
-                .ok_or_else(|| invalid(&format!("damaged or cut off at byte {at}")))?;
+                .ok_or_else(|| invalid(&format!("corrupt or truncated at byte {at}")))?;
             self.end.advance(head);
             self.done = head.len == 0;
             self.piece = io::Cursor::new(piece);

@@ -59,7 +59,7 @@ fn change(reader: &mut Reader) -> Result<Change, DecodeError> {
             promote: match reader.u8()? {
                 0 => Promote::Never,
                 1 => Promote::WhenCaughtUp,
-                other => return Err(DecodeError::Tag(other, "a learner's future")),
+                other => return Err(DecodeError::Tag(other, "a learner's promotion mode")),
             },
             about: about(reader)?,
         },
@@ -118,7 +118,7 @@ pub(super) fn end(reader: &mut Reader) -> Result<ChangeEnd, DecodeError> {
         0 => ChangeEnd::Done(Index(reader.u64()?)),
         1 => ChangeEnd::Unknown,
         2 => ChangeEnd::Refused(refused(reader)?),
-        other => return Err(DecodeError::Tag(other, "the end of a membership change")),
+        other => return Err(DecodeError::Tag(other, "a membership change result")),
     })
 }
 
@@ -137,6 +137,6 @@ fn refused(reader: &mut Reader) -> Result<ChangeRefused, DecodeError> {
         20 => ChangeRefused::Bad(BadChange::NoVoters),
         21 => ChangeRefused::Bad(BadChange::LowerLevel),
         22 => ChangeRefused::Bad(BadChange::Nothing),
-        other => return Err(DecodeError::Tag(other, "the reason of a refusal")),
+        other => return Err(DecodeError::Tag(other, "a rejection reason")),
     })
 }
