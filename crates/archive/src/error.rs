@@ -10,7 +10,7 @@ pub enum Error {
     #[error(transparent)]
     Io(Box<dyn std::error::Error + Send + Sync>),
     /// An object does not match its checksum or its name.
-    #[error("{0} in the archive is damaged")]
+    #[error("{0} in the archive is corrupt")]
     Damaged(String),
     /// The store refuses to read an object, for example because it belongs to another user.
     #[error(transparent)]
@@ -19,7 +19,7 @@ pub enum Error {
     #[error("{0} is missing from the archive")]
     Missing(String),
     /// A timeline was written by a later release.
-    #[error("timeline {timeline:016x} has format {format}, which needs a later release")]
+    #[error("timeline {timeline:016x} has format version {format}, which requires a later release")]
     Format {
         /// The timeline.
         timeline: u64,
@@ -30,13 +30,13 @@ pub enum Error {
     #[error("entry {0} was compacted before it was archived")]
     Compacted(u64),
     /// The member stopped before its writer had found where to append.
-    #[error("the writer had not taken over the archive yet")]
+    #[error("the backup writer stopped before it had opened the archive")]
     NotStarted,
     /// The archive has no restorable timeline.
-    #[error("there is no backup")]
+    #[error("no backup found")]
     Empty,
     /// The named timeline does not exist.
-    #[error("there is no backup {wanted:016x}: there are {}", ids(.present))]
+    #[error("backup {wanted:016x} not found; available backups: {}", ids(.present))]
     UnknownTimeline {
         /// The id that was asked for.
         wanted: u64,
@@ -44,19 +44,19 @@ pub enum Error {
         present: Vec<u64>,
     },
     /// Several timelines have the target.
-    #[error("there are several backups ({}): name one with --backup", ids(.0))]
+    #[error("there are several backups ({}): select one with --backup", ids(.0))]
     Ambiguous(Vec<u64>),
     /// The named timeline cannot restore anything.
     #[error("timeline {0:016x} has no complete snapshot")]
     NoSnapshot(u64),
     /// The latest timeline cannot restore anything yet.
-    #[error("the latest timeline, {0:016x}, has no complete snapshot: name an earlier one with --backup")]
+    #[error("the latest timeline, {0:016x}, has no complete snapshot: select an earlier one with --backup")]
     Unfinished(u64),
     /// The target is before the first snapshot.
-    #[error("the backup has nothing that is as old as that")]
+    #[error("the recovery target is earlier than the oldest snapshot in the backup")]
     TooEarly,
     /// The revision is in a gap, or after the end.
-    #[error("revision {wanted} is not saved: the nearest before it is {nearest}")]
+    #[error("revision {wanted} is not in the backup: the nearest earlier revision is {nearest}")]
     RevisionNotSaved {
         /// The target.
         wanted: i64,
@@ -64,20 +64,24 @@ pub enum Error {
         nearest: i64,
     },
     /// The time is in a gap.
-    #[error("the changes of that time were not saved: name a revision instead")]
+    #[error("the backup has no changes for that time: specify a revision instead")]
     TimeNotSaved,
     /// The writer did not know when it first applied the entries around the target time.
     #[error(
-        "the times of the changes after revision {0} are not known, since the member that saved them was catching up: name a revision"
+        "the changes after revision {0} have no timestamps, because the member that archived them was \
+         catching up: specify a revision instead"
     )]
     TimeUnknown(i64),
     /// The last pieces are missing, as in an incomplete copy of the archive.
     #[error(
-        "the changes after revision {0} are missing in the backup: --at {0} restores the keys up to there"
+        "the changes after revision {0} are missing from the backup: use --at {0} to restore up to that \
+         revision"
     )]
     EndMissing(i64),
     /// A piece that the target needs is unusable.
-    #[error("{cause}: the latest revision before it is {revision}, which --at {revision} restores")]
+    #[error(
+        "{cause}: the last restorable revision before it is {revision}; use --at {revision} to restore it"
+    )]
     Interrupted {
         /// What is wrong with the piece.
         cause: Box<Error>,
@@ -85,13 +89,15 @@ pub enum Error {
         revision: i64,
     },
     /// The entries do not continue one history.
-    #[error("the backup mixes two histories: entry {index} does not follow from the entries before it")]
+    #[error(
+        "the backup contains two diverging histories: entry {index} does not continue the preceding entries"
+    )]
     Mixed {
         /// The first entry that does not fit.
         index: u64,
     },
     /// The restored state is not the one that the cluster had.
-    #[error("the state at revision {revision} differs from the hash that the cluster recorded")]
+    #[error("the state at revision {revision} does not match the hash that the cluster recorded")]
     StateMismatch {
         /// Where the hashes were compared.
         revision: i64,
@@ -100,7 +106,7 @@ pub enum Error {
     #[error("timeline {0:016x} was written less than a minute ago: its cluster may still be running")]
     Active(u64),
     /// The timeline to delete has the only snapshot of a child.
-    #[error("timeline {0:016x} has no snapshot of its own and may need this one")]
+    #[error("timeline {0:016x} has no snapshot of its own and may depend on this one")]
     NeededBy(u64),
 }
 

@@ -236,7 +236,7 @@ impl<'a, S: Store, M: Member> Appender<'a, S, M> {
         if let Some(session) = &self.session
             && Head::read(store, session.position.timeline).await? != session.head
         {
-            tracing::debug!("the head of the backup has changed: reading the archive again");
+            tracing::debug!("the head of the backup has changed: rescanning the archive");
             self.session = None;
         }
         let session = match &mut self.session {
@@ -358,7 +358,7 @@ impl<'a, S: Store, M: Member> Appender<'a, S, M> {
             }
             Done::Audit(_, Err(Lost)) => {
                 tracing::warn!(
-                    "the backup lacks pieces that this member has written: reading the archive again"
+                    "pieces that this member wrote are missing from the backup: rescanning the archive"
                 );
                 self.session = None;
             }
