@@ -183,7 +183,7 @@ impl<'de> Deserialize<'de> for Whole {
             type Value = Whole;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a whole number")
+                f.write_str("an integer")
             }
 
             fn visit_i64<E>(self, n: i64) -> Result<Whole, E> {
@@ -195,7 +195,7 @@ impl<'de> Deserialize<'de> for Whole {
             }
 
             fn visit_f64<E: Error>(self, x: f64) -> Result<Whole, E> {
-                whole(x).ok_or_else(|| E::custom("not a whole number"))
+                whole(x).ok_or_else(|| E::custom("not an integer"))
             }
         }
         deserializer.deserialize_any(Number)
