@@ -182,8 +182,8 @@ impl<S: State> Checkpointed<S> {
 /// The error for a saved state that [`State::load`] refuses. Its checksum was right.
 fn unreadable(what: &str, error: &io::Error) -> io::Error {
     let why = format!(
-        "{what} is not damaged, but this program cannot read the state that another version saved: {error}. Start \
-         a version that reads it"
+        "{what} is intact, but this program cannot load the state, which another version saved: {error}. \
+         Run a version that can load it"
     );
     io::Error::new(error.kind(), why)
 }
@@ -203,7 +203,7 @@ impl<S: State> StateMachine for Checkpointed<S> {
         self.advance(at, command.len());
         explain_panic(
             || self.state.apply(at, command),
-            |panic| format!("{panic}; correct `apply`, then start again"),
+            |panic| format!("{panic}; fix `apply`, then restart"),
         )
     }
 

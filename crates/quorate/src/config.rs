@@ -122,10 +122,10 @@ impl Config {
     /// The first error in these values, if any.
     pub(crate) fn problem(&self) -> Option<String> {
         if self.id == NodeId::ZERO {
-            return Some("the member id must not be 0".into());
+            return Some("the member ID must not be 0".into());
         }
         if self.members.contains_key(&NodeId::ZERO) {
-            return Some("a member has the id 0".into());
+            return Some("a member has the ID 0".into());
         }
         if self.heartbeat < Duration::from_millis(1) {
             return Some("the heartbeat interval must be at least 1 ms".into());
@@ -137,14 +137,15 @@ impl Config {
             ));
         }
         if self.max_proposal == 0 || self.max_proposal > MAX_PROPOSAL {
-            return Some("the longest command must be between 1 byte and 1 GiB".into());
+            return Some("the maximum command size must be between 1 byte and 1 GiB".into());
         }
         if self.timeout.is_zero() {
             return Some("the request timeout must not be zero".into());
         }
         if !(1..=FEATURE_LEVEL).contains(&self.features) {
             return Some(format!(
-                "the features must be between 1 and {FEATURE_LEVEL}, which is what this release understands"
+                "the feature level must be between 1 and {FEATURE_LEVEL}, the highest that this release \
+                 supports"
             ));
         }
         None
@@ -160,8 +161,8 @@ impl Config {
         }
         if !listens {
             return Some(
-                "there are other members, and this one does not listen for them: call `Builder::listen`, or set \
-                 `Config::listen_peers`, for example to 0.0.0.0:7000"
+                "the cluster has other members, but this node has no peer listener: call `Builder::listen`, \
+                 or set `Config::listen_peers`, for example to 0.0.0.0:7000"
                     .into(),
             );
         }
@@ -171,8 +172,7 @@ impl Config {
             return None;
         }
         Some(format!(
-            "nobody can connect to the members: write their addresses as `host:port`, for example 10.0.0.1:7000, and \
-             not {:?}",
+            "member addresses must have the form `host:port`, for example 10.0.0.1:7000, not {:?}",
             self.members.values().next()?.addresses[0]
         ))
     }
@@ -181,10 +181,10 @@ impl Config {
     pub(crate) fn founding_problem(&self) -> Option<String> {
         let me = self.id.0;
         if self.join && self.members.keys().all(|id| *id == self.id) {
-            return Some("to join a cluster, a node must be told of another member".into());
+            return Some("joining a cluster requires the address of at least one other member".into());
         }
         if !self.join && !self.members.contains_key(&self.id) {
-            return Some(format!("the members do not include this one ({me:x})"));
+            return Some(format!("the member list does not include this member ({me:x})"));
         }
         None
     }
@@ -222,18 +222,23 @@ mod tests {
             wrong
                 .founding_problem()
                 .unwrap()
-                .contains("do not include this one")
+                .contains("does not include this member")
         );
         let alone = Config {
             join: true,
             ..sound()
         };
-        assert!(alone.founding_problem().unwrap().contains("another member"));
+        assert!(
+            alone
+                .founding_problem()
+                .unwrap()
+                .contains("at least one other member")
+        );
         let wrong = Config {
             features: FEATURE_LEVEL + 1,
             ..sound()
         };
-        assert!(wrong.problem().unwrap().contains("features"));
+        assert!(wrong.problem().unwrap().contains("feature level"));
         let wrong = Config {
             election: Duration::from_millis(499),
             ..sound()
@@ -243,6 +248,6 @@ mod tests {
             max_proposal: 0,
             ..sound()
         };
-        assert!(wrong.problem().unwrap().contains("longest command"));
+        assert!(wrong.problem().unwrap().contains("maximum command size"));
     }
 }

@@ -14,7 +14,7 @@ use thiserror::Error;
 #[derive(Debug, Error)]
 pub enum StartError {
     /// A value of the configuration is invalid.
-    #[error("the configuration is not usable: {0}")]
+    #[error("invalid configuration: {0}")]
     Config(String),
     /// A call of the operating system failed.
     #[error("cannot {what}: {source}")]
@@ -82,8 +82,8 @@ pub enum StartError {
     },
     /// A member of the cluster refused the data directory for good when it was last started.
     #[error(
-        "this data directory was refused when it was last started: {why} (If what the other member had recorded was wrong, and only then, \
-         remove the file {})", .file.display()
+        "this data directory was rejected by the cluster at its last start: {why} (Only if the other \
+         member's record was wrong, remove the file {})", .file.display()
     )]
     Refused {
         /// The file that records the refusal.
@@ -100,7 +100,7 @@ pub enum StartError {
         source: quorate_node::known_peers::KnownPeersError,
     },
     /// The `identity` file exists, but it or the `boots` file beside it cannot be read.
-    #[error("{} is damaged or was written by another program: {why}", .file.display())]
+    #[error("{} is corrupt or was written by another program: {why}", .file.display())]
     Identity {
         /// The file.
         file: PathBuf,
@@ -136,35 +136,35 @@ impl StartError {
 #[derive(Debug, Error)]
 pub enum Fatal {
     /// The log could not be written. Nothing that depended on the failed write was acknowledged.
-    #[error("the log cannot be written any more, so this node stops: {0}")]
+    #[error("this node is stopping because the log cannot be written: {0}")]
     Log(String),
     /// Staging an incoming snapshot failed.
-    #[error("a snapshot from the leader cannot be staged, so this node stops: {0}")]
+    #[error("this node is stopping because a snapshot from the leader cannot be staged: {0}")]
     Stage(String),
     /// This node could not record what the other members show in their greetings. It did not accept their
     /// connections.
-    #[error("what this node sees of the other members cannot be recorded, so it stops: {0}")]
+    #[error("this node is stopping because the peers' identities cannot be recorded: {0}")]
     Peers(String),
     /// The state machine could not write or replace its state.
-    #[error("the state machine failed, so this node stops: {0}")]
+    #[error("this node is stopping because the state machine failed: {0}")]
     Machine(String),
     /// The node found an error in its own data.
-    #[error("this node stops: {0}")]
+    #[error("this node is stopping: {0}")]
     Node(String),
     /// Another member refused this node for good. This data directory is not the one that the member knew,
     /// has lost data, or was founded with other members than the cluster.
-    #[error("this node must not take part in its cluster, so it stops: {0}")]
+    #[error("this node is stopping because it must not take part in the cluster: {0}")]
     Refused(String),
     /// This node was removed from the cluster for good. It has no more use for its data directory.
     #[error("the member has been permanently removed from the cluster")]
     Removed,
     /// The node was stopped, but its disk hangs. Everything that was acknowledged is on disk. The data
     /// directory stays in use until the process has ended.
-    #[error("the disk does not answer, so the data directory stays in use until this process has ended")]
+    #[error("the disk is stalled, so the data directory stays locked until this process exits")]
     DiskHangs,
     /// There was a panic: in the state machine, in the application's transport, or in Quorate itself. Or the
     /// node's tokio runtime was shut down.
-    #[error("this node stops after a panic: {0}")]
+    #[error("this node is stopping after a panic: {0}")]
     Panic(String),
 }
 
@@ -172,7 +172,7 @@ pub enum Fatal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]
 pub enum ProposeError {
     /// The command was not executed, and never will be.
-    #[error("not done: {0}")]
+    #[error("not executed: {0}")]
     NotDone(Reason),
     /// The command may have been executed, or may still be.
     #[error("outcome unknown: {0}")]
@@ -190,7 +190,7 @@ impl ProposeError {
 
 /// Why a read was not served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]
-#[error("not read: {0}")]
+#[error("read failed: {0}")]
 pub struct ReadError(pub Reason);
 
 /// Why leadership was not transferred.
@@ -200,10 +200,10 @@ pub enum TransferError {
     #[error("not the leader")]
     NotLeader(Option<NodeId>),
     /// There is no such voter, or no other voter at all.
-    #[error("no such member to hand leadership to")]
+    #[error("the leadership transfer has no valid target: it must be another voting member")]
     NotMember,
     /// The other member did not take over in time.
-    #[error("the transfer timed out")]
+    #[error("the leadership transfer timed out")]
     Timeout,
     /// The node is stopping.
     #[error("node is stopping")]
@@ -227,10 +227,10 @@ pub enum PeerRequestError {
     #[error("request is too large")]
     TooLarge,
     /// The connection broke before the answer. The request may have been carried out.
-    #[error("the link broke before the answer")]
+    #[error("the connection was lost before the response arrived")]
     Lost,
     /// There was no answer in time. The request may have been carried out.
-    #[error("no answer in time")]
+    #[error("request timed out")]
     Timeout,
     /// The node is stopping. The request may have been carried out.
     #[error("node is stopping")]

@@ -44,7 +44,7 @@ pub(crate) fn check_complete(disk: &dyn Disk, dir: &Path) -> Result<(), StartErr
         false => Ok(()),
         true => Err(StartError::Boot {
             dir: dir.to_owned(),
-            why: "it was being made from a backup, and that has not ended: do it again".into(),
+            why: "a restore into this directory did not finish: run the restore again".into(),
         }),
     }
 }
@@ -70,16 +70,17 @@ pub fn found(
     }
     let dir = std::mem::take(&mut config.data_dir);
     let cannot = |what: &str| StartError::io(format!("{what} {}", dir.display()));
-    let used = |what: &str| cannot("begin a cluster in")(io::Error::new(io::ErrorKind::AlreadyExists, what));
+    let used =
+        |what: &str| cannot("bootstrap a cluster in")(io::Error::new(io::ErrorKind::AlreadyExists, what));
     // This comes before the lock, which would leave its file in a directory of another program.
     if !is_unfinished(&dir) && !foreign(&dir).map_err(cannot("read"))?.is_empty() {
         return Err(used("it is not empty"));
     }
     let (disk, _lock) = open_directory(&dir)?;
     if !is_unfinished(&dir) && identity_in(&dir)?.is_some() {
-        return Err(used("a member's data is there already"));
+        return Err(used("it already contains a member's data"));
     }
-    begin_again(&*disk).map_err(cannot("write in"))?;
+    begin_again(&*disk).map_err(cannot("write to"))?;
     let (at, state) = fill(disk.clone(), FIRST).map_err(StartError::Machine)?;
     if config.token.is_some() {
         config.cluster = mixed(config.cluster, state);
@@ -92,7 +93,8 @@ pub fn found(
         token: config.token.as_deref(),
         joins: false,
     };
-    let mut identity = Identity::new(&claim, &mut random).map_err(StartError::io("draw a random number"))?;
+    let mut identity =
+        Identity::new(&claim, &mut random).map_err(StartError::io("generate a random number"))?;
     identity.set_members(&addresses(&config));
     let mut wal = Wal::open(disk.clone(), Options::new(identity.log()), &mut |_| ())?;
     let records = begun(at, founding(&config), config.features);
@@ -102,9 +104,9 @@ pub fn found(
     // The identity comes after all other files: without it the directory belongs to no member.
     identity
         .complete(&*disk)
-        .map_err(cannot("write the identity in"))?;
+        .map_err(cannot("write the identity file in"))?;
     let removed = disk.remove(UNFINISHED).and_then(|()| disk.sync_dir());
-    removed.map_err(cannot("write in"))?;
+    removed.map_err(cannot("write to"))?;
     Ok(config.cluster)
 }
 

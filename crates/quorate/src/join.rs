@@ -35,11 +35,12 @@ pub struct Joined {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum JoinError {
     /// No member has answered. For each address, the reason.
-    #[error("no member of the cluster answers: {}", listed(.0))]
+    #[error("no member of the cluster responded: {}", listed(.0))]
     Unreachable(Vec<(String, String)>),
     /// The cluster has no member with this node's addresses.
     #[error(
-        "cluster {cluster:x} has no member that is reached at {}: add it first, or correct its peer addresses. The members are {members}",
+        "cluster {cluster:x} has no member with the peer address {}: add it first, or correct its peer \
+         addresses. The members are {members}",
         .own.join(" or ")
     )]
     NotMember {
@@ -51,13 +52,13 @@ pub enum JoinError {
         members: String,
     },
     /// The cluster has several members with this node's addresses.
-    #[error("several members are said to be reached at this node's peer addresses: {}. Correct that first", ids(.0))]
+    #[error("several members have this node's peer addresses: {}. Correct their addresses first", ids(.0))]
     Ambiguous(Vec<NodeId>),
     /// The member votes, so it has run before.
     #[error(
-        "member {:x} votes in this cluster already, so it has run before, and its data must be what it was: start it on its data directory, which \
-         knows the cluster, without joining again. If its data is lost, remove the member from the cluster and add it as a new one, which gets a \
-         new id", .0.0
+        "member {:x} is already a voter in this cluster and cannot join again: start it with its existing \
+         data directory. If its data is lost, remove the member from the cluster and add it as a new \
+         member with a new ID", .0.0
     )]
     Votes(NodeId),
 }

@@ -46,7 +46,7 @@ pub(crate) fn open_state<S: StateMachine>(
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
 ) -> Result<Opened<S>, StartError> {
     let dir = config.data_dir.clone();
-    let drawn = || StartError::io("draw a random number");
+    let drawn = || StartError::io("generate a random number");
     let asked = (config.cluster, config.id);
     let mut identity = claim_directory(config, &**disk, listens)?;
     list_under_own_id(config);
@@ -61,8 +61,10 @@ pub(crate) fn open_state<S: StateMachine>(
     if refounds && asked != (config.cluster, config.id) {
         return Err(StartError::Boot {
             dir,
-            why: "it is empty, and this member was to found its cluster with another list of members: start it with that. If that list was wrong, \
-                  empty the data directories of all founders, as long as none has data. If the others have data, add this one as a new member"
+            why: "it is empty, and this member was first started with a different initial member list: \
+                 start it with that list. If that list was wrong and no member has data yet, empty the \
+                 data directories of all initial members. If the others have data, add this one as a new \
+                 member"
                 .into(),
         });
     }
@@ -84,7 +86,10 @@ pub(crate) fn open_state<S: StateMachine>(
         // If the node was started before, its log was empty. So the present configuration counts.
         identity
             .found_with(&**disk, &addresses(config))
-            .map_err(StartError::io(format!("write the identity in {}", dir.display())))?;
+            .map_err(StartError::io(format!(
+                "write the identity file in {}",
+                dir.display()
+            )))?;
     }
     let served = Served::new(node.raft().last().index > Index::ZERO);
     known_peers.begin(identity.founding(), served.clone(), node.raft().config());
@@ -92,14 +97,16 @@ pub(crate) fn open_state<S: StateMachine>(
     match refused::reserve(&**disk) {
         // A full disk must not prevent the start.
         Err(error) if is_full(&error) => {
-            tracing::warn!("the disk is full: should this node be refused, that cannot be noted")
+            tracing::warn!(
+                "the disk is full: if the cluster rejects this node, the rejection cannot be recorded"
+            )
         }
         reserved => reserved.map_err(StartError::io(format!("write refused.new in {}", dir.display())))?,
     }
     // This comes last, so that failed starts do not count. Peers remember only a limited number of starts.
     identity
         .begin(&**disk, nonce)
-        .map_err(StartError::io(format!("count this start in {}", dir.display())))?;
+        .map_err(StartError::io(format!("record this start in {}", dir.display())))?;
     Ok(Opened {
         wal,
         myself: own_greeting(config, &identity, &node, served),
@@ -132,7 +139,8 @@ pub(crate) fn open_log(
                 return Err(StartError::Boot {
                     dir: dir.to_owned(),
                     why: format!(
-                        "it was to begin a new cluster with entry {first}, but ends at {}: its end is lost",
+                        "it should start a new cluster at entry {first}, but ends at entry {}: the end of \
+                         the log is missing",
                         survey.last
                     ),
                 });
@@ -237,8 +245,9 @@ fn warn_about_unknown_members(config: &Config, identity: &Identity, node: &Node)
     if !unknown.is_empty() && identity.token().is_none() {
         tracing::warn!(
             strangers = unknown.join(" "),
-            "this node was started with members that its cluster does not have, and goes on without them: a list of members founds a cluster and \
-             never changes one. Add them with `change_membership` and let them `join` with empty data directories"
+            "ignoring configured members that are not in the cluster: the initial member list only \
+             bootstraps a cluster and never changes it. Add them with `change_membership` and let them \
+             `join` with empty data directories"
         );
     }
 }

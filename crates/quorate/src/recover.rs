@@ -78,10 +78,10 @@ pub enum RecoverError {
     #[error(transparent)]
     Open(#[from] StartError),
     /// No node was ever started on the directory.
-    #[error("there is no member's data here")]
+    #[error("the directory contains no member data")]
     Nothing,
     /// The directory belongs to a member that was added to a cluster and never received anything from it.
-    #[error("member {:x} was added to a cluster and never received anything of it: there is nothing to recover", .0.0)]
+    #[error("member {:x} was added to a cluster but never received any data: there is nothing to recover", .0.0)]
     NeverJoined(NodeId),
     /// The data belongs to another cluster than the caller has named.
     #[error("not confirmed: the data belongs to cluster {found:x}, not to {named:x}")]
@@ -108,7 +108,8 @@ impl fmt::Display for Remains {
         let (commit, applied) = (self.commit, self.applied.index);
         writeln!(
             f,
-            "its log ends with entry {last}, known to be committed up to {commit}, applied up to {applied}; its term is {}",
+            "its log ends at entry {last}, is committed up to at least {commit} and applied up to \
+             {applied}; its term is {}",
             self.term
         )?;
         let membership = &self.membership;
@@ -128,19 +129,20 @@ impl fmt::Display for Remains {
         if !membership.members.contains_key(&self.id) {
             writeln!(
                 f,
-                "at the end of its log it is no member itself: what it has is old"
+                "its own log shows that it is no longer a member: its data is out of date"
             )?;
         }
         if self.uncommitted() > 0 {
             writeln!(
                 f,
-                "its last {} entries may never have been acknowledged to anybody: they are kept",
+                "its last {} entries may never have been acknowledged to a client: they are kept",
                 self.uncommitted()
             )?;
         }
         write!(
             f,
-            "whatever the others have acknowledged after entry {last} is lost for good, and the new cluster refuses these members if they come back"
+            "anything that the other members acknowledged after entry {last} is lost permanently, and the \
+             new cluster rejects these members if they return"
         )
     }
 }
@@ -213,12 +215,15 @@ pub fn recover_on<S: StateMachine>(
         });
     }
     let (first, _) = survey.begin_alone(remains.id);
-    let new_cluster = random().map_err(StartError::io("draw a random number"))?;
+    let new_cluster = random().map_err(StartError::io("generate a random number"))?;
     // From this write on, the directory belongs to the new cluster. The records of peers name the old one, so
     // the next start ignores them.
     identity
         .replace_cluster(&*disk, new_cluster, first, &mut random)
-        .map_err(StartError::io(format!("write the identity in {}", dir.display())))?;
+        .map_err(StartError::io(format!(
+            "write the identity file in {}",
+            dir.display()
+        )))?;
     open_log(&mut identity, &disk, dir)?;
     Ok(Recovered {
         cluster: new_cluster,

@@ -114,7 +114,7 @@ async fn start_over<S: StateMachine>(
         return Err(StartError::Config(problem));
     }
     if config.transport.is_some() && !(config.listen_peers.is_empty() && resources.listeners.is_empty()) {
-        let both = "a transport of one's own listens by itself: leave out addresses and sockets to listen on";
+        let both = "a custom transport does its own listening: do not also set listen addresses or sockets";
         return Err(StartError::Config(both.into()));
     }
     let (disk, lock) = match resources.disk {
@@ -159,16 +159,14 @@ async fn start_over<S: StateMachine>(
             known_peers.close().await;
         };
         if tokio::time::timeout(shutdown_timeout, released).await.is_err() {
-            tracing::error!(
-                "the disk does not answer: the data directory stays in use until this process has ended"
-            );
+            tracing::error!("the disk is stalled: the data directory stays locked until this process exits");
             result = result.and(Err(Fatal::DiskHangs));
         } else if let Err(Fatal::Refused(why)) = &result
             // The node ends either way. Without the record it may start again, and is refused again. Only
             // after very many such starts do the peers no longer recognise it.
             && let Err(error) = refused::note(&*refusal_disk, incarnation, why)
         {
-            tracing::error!(%error, "cannot note that this data directory was refused");
+            tracing::error!(%error, "cannot record that this data directory was rejected");
         }
         drop(refusal_disk);
         drop(lock);

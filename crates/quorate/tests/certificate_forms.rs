@@ -128,7 +128,7 @@ async fn an_allowed_wildcard_admits_only_that_wildcard() {
     let (fixture, dir, authority) = (Fixture::load(), TempDir::new(), Authority::new());
     for (name, refusal) in [
         ("short wildcard: valid", None),
-        ("permitted name", Some("none of the names")),
+        ("permitted name", Some("none of the allowed names")),
     ] {
         let case = fixture.case(name);
         let (client, mut server) = fixture.options(case, &dir);

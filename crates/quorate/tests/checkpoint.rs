@@ -132,7 +132,7 @@ fn the_error_for_a_damaged_checkpoint_says_what_to_do() {
     assert_eq!(error.kind(), io::ErrorKind::InvalidData);
     let text = error.to_string();
     assert!(
-        text.contains("checksum") && text.contains("join again with an empty data directory"),
+        text.contains("checksum") && text.contains("add it again with an empty data directory"),
         "{text}"
     );
 }
@@ -225,5 +225,5 @@ async fn the_error_for_a_panic_names_the_entry_and_says_what_to_do() {
         panic!("another end");
     };
     assert!(why.starts_with("applying entry 2: a text"), "{why}");
-    assert!(why.ends_with("correct `apply`, then start again"), "{why}");
+    assert!(why.ends_with("fix `apply`, then restart"), "{why}");
 }

@@ -43,7 +43,7 @@ async fn a_damaged_record_of_the_peers_prevents_the_start() {
         .await
         .unwrap_err();
     assert!(matches!(error, StartError::Roster { .. }), "{error}");
-    assert!(error.to_string().contains("remove that one file"), "{error}");
+    assert!(error.to_string().contains("delete only that file"), "{error}");
     std::fs::remove_file(path).unwrap();
     cluster.start_member(1).await;
     cluster.connected().await;
@@ -110,6 +110,6 @@ async fn members_of_two_releases_work_together_during_an_upgrade() {
     let error = start_with(cluster.config(3), elsewhere(), Sum::open)
         .await
         .unwrap_err();
-    assert!(error.to_string().contains("start a later release"), "{error}");
+    assert!(error.to_string().contains("upgrade this member"), "{error}");
     cluster.stop_all().await;
 }

@@ -165,7 +165,7 @@ async fn each_mismatch_is_refused_with_its_reason() {
             "cluster",
         ),
         (Hello { to, ..guest() }, Verdict::Retry, "peer URLs"),
-        (Hello { from, ..guest() }, Verdict::Retry, "cannot be"),
+        (Hello { from, ..guest() }, Verdict::Retry, "this node's own ID"),
         (Hello { lane: 7, ..guest() }, Verdict::Retry, "connection"),
         (
             Hello {
@@ -173,7 +173,7 @@ async fn each_mismatch_is_refused_with_its_reason() {
                 ..guest()
             },
             Verdict::Retry,
-            "features of level",
+            "feature level",
         ),
         (
             Hello {
@@ -263,7 +263,7 @@ async fn protocol_1_does_not_bypass_the_check_of_data_directories() {
 
     let cluster = Cluster::start(1).await;
     let greeting = version1_greeting(1, 2, 1);
-    refused_for(cluster.address(1), &greeting, Verdict::Retry, "features of level").await;
+    refused_for(cluster.address(1), &greeting, Verdict::Retry, "feature level").await;
     cluster.stop_all().await;
 }
 
@@ -310,7 +310,7 @@ async fn a_member_with_other_or_older_data_is_refused_even_after_a_restart() {
         let refused = cluster.handle(1).metrics().impostors_refused.get();
         for (greeting, reason) in [
             (&wiped, "its data was lost"),
-            (&old_copy, "older than what was seen of it"),
+            (&old_copy, "older than when it was last seen"),
             (&twin, "another process"),
         ] {
             refused_for(cluster.address(1), &greeting.encode(), Verdict::Final, reason).await;
@@ -490,7 +490,7 @@ async fn a_member_of_another_cluster_is_refused_and_both_sides_log_it_once() {
         assert_eq!(handle.status().leader, None);
     }
     for (mine, theirs) in [("aa", "bb"), ("bb", "aa")] {
-        let words = format!("the peer belongs to cluster {theirs}, this node to {mine}");
+        let words = format!("cluster ID mismatch: the peer belongs to cluster {theirs}, this node to {mine}");
         let (listener, dialer) = (lines.with(&words), lines.with(&format!("refused: {words}")));
         assert_eq!((dialer.len(), listener.len()), (1, 2), "{listener:#?}");
     }

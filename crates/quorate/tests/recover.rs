@@ -46,7 +46,7 @@ async fn the_data_of_one_member_becomes_a_cluster_that_can_grow() {
     let said = remains.to_string();
     for part in [
         &format!("after entry {}", remains.last_log),
-        "lost for good",
+        "lost permanently",
         "may never have been acknowledged",
         &cluster.addresses[&NodeId(1)],
     ] {

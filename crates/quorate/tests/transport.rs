@@ -209,7 +209,7 @@ async fn a_custom_transport_excludes_addresses_to_listen_on() {
     assert!(
         refused
             .as_ref()
-            .is_some_and(|why| why.contains("listens by itself")),
+            .is_some_and(|why| why.contains("does its own listening")),
         "{refused:?}"
     );
 }

@@ -51,13 +51,14 @@ pub(super) fn read(disk: &dyn Disk) -> io::Result<Option<(LogId, Vec<u8>)>> {
     let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
     file.read_at(0, &mut bytes)?;
     if bytes.len() < HEADER || bytes[..7] != MAGIC[..7] {
-        return Err(damaged("it does not begin as a checkpoint does"));
+        return Err(damaged("invalid file header"));
     }
     if bytes[7] != MAGIC[7] {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
             format!(
-                "the file `{FILE}` has format {}, and this program knows only format {}: use the release that wrote it",
+                "the file `{FILE}` has format version {}, but this release supports only version {}: use \
+                 the release that wrote it",
                 bytes[7], MAGIC[7]
             ),
         ));
@@ -65,14 +66,14 @@ pub(super) fn read(disk: &dyn Disk) -> io::Result<Option<(LogId, Vec<u8>)>> {
     let body = bytes.split_off(HEADER);
     let number = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
     if number(28) != body.len() as u64 {
-        return Err(damaged("its length is not what it says"));
+        return Err(damaged("its length does not match its header"));
     }
     let at = LogId {
         term: Term(number(12)),
         index: Index(number(20)),
     };
     if bytes != header(at, &body) {
-        return Err(damaged("its checksum is wrong"));
+        return Err(damaged("checksum mismatch"));
     }
     Ok(Some((at, body)))
 }
@@ -93,8 +94,8 @@ fn damaged(why: &str) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
         format!(
-            "the file `{FILE}` is damaged: {why}. The log before it may be gone, so this member cannot go on: remove it from the \
-             cluster and let it join again with an empty data directory"
+            "the file `{FILE}` is corrupt: {why}. The log before it may have been compacted, so this member \
+             cannot continue: remove it from the cluster and add it again with an empty data directory"
         ),
     )
 }

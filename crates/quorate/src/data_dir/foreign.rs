@@ -80,13 +80,13 @@ fn is_ignored(entry: &fs::DirEntry) -> io::Result<bool> {
 /// Refuses a data directory with other, non-empty directories in it. A node and its state machine only have
 /// plain files there.
 pub(crate) fn refuse(dir: &Path) -> Result<(), StartError> {
-    let look = format!("look into the data directory {}", dir.display());
+    let look = format!("list the data directory {}", dir.display());
     let found = foreign(dir).map_err(StartError::io(look))?;
     let is_dir = |path: &&PathBuf| fs::symlink_metadata(path).is_ok_and(|of| of.is_dir());
     match found.iter().find(is_dir) {
         None => Ok(()),
         Some(theirs) => Err(StartError::Config(format!(
-            "the data directory {} holds something else's files ({}): a node needs a directory of its own",
+            "the data directory {} contains unrelated files ({}): a node needs a directory of its own",
             dir.display(),
             theirs.display()
         ))),

@@ -127,13 +127,13 @@ impl Identity {
             serde_json::from_slice(&bytes).map_err(|error| unreadable(error.to_string()))?;
         if found.format != FORMAT {
             return Err(unreadable(format!(
-                "format {}, this program reads format {FORMAT}",
+                "format version {}, but this release supports version {FORMAT}",
                 found.format
             )));
         }
         if found.group.0 != 0 {
             return Err(unreadable(format!(
-                "it belongs to group {:016x}, and this program has group 0 only",
+                "it belongs to group {:016x}, but this release supports only group 0",
                 found.group.0
             )));
         }
@@ -172,7 +172,7 @@ impl Identity {
     ) -> Result<Identity, StartError> {
         let before = Identity::read(disk, dir)?;
         let mut after = match before.clone() {
-            None => Identity::new(claim, draw).map_err(StartError::io("draw a random number"))?,
+            None => Identity::new(claim, draw).map_err(StartError::io("generate a random number"))?,
             Some(mut found) => {
                 found.check(dir, claim)?;
                 refused::check(disk, dir, found.incarnation.0)?;

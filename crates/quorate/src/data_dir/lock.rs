@@ -39,7 +39,7 @@ impl DirLock {
         }
         // Only the lock matters, not the file's text. A full disk, for example, must not prevent the start.
         if let Err(error) = write_pid(&mut file) {
-            tracing::warn!(%error, path = %path.display(), "cannot note in the lock file who holds it");
+            tracing::warn!(%error, path = %path.display(), "cannot write the process ID to the lock file");
         }
         Ok(DirLock { _file: file })
     }

@@ -34,13 +34,13 @@ pub struct CommittedEntry {
 #[non_exhaustive]
 pub enum LogReadError {
     /// The entry was compacted, or replaced by a snapshot.
-    #[error("the log begins with entry {first}")]
+    #[error("the entry is compacted: the log starts at entry {first}")]
     Compacted {
         /// The first entry in the log.
         first: Index,
     },
     /// The range is empty, or the node has not applied its first entry.
-    #[error("the entry is not applied yet")]
+    #[error("the entry has not been applied yet")]
     NotApplied,
     /// The log is closed.
     #[error("the node has stopped")]

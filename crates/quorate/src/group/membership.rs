@@ -53,7 +53,7 @@ impl Member {
                 extra,
             },
             Err(error) => {
-                tracing::error!(member = %format_args!("{:x}", id.0), %error, "the description of a member cannot be read");
+                tracing::error!(member = %format_args!("{:x}", id.0), %error, "cannot decode a member's description");
                 Member::default()
             }
         }

@@ -139,7 +139,7 @@ impl Disk for DirDisk {
         let file = make_private(file.into())?;
         #[cfg(target_os = "linux")]
         if create && let Err(error) = disable_copy_on_write(&file) {
-            tracing::warn!(%error, name, "cannot turn off copy-on-write: a full disk may stop this node");
+            tracing::warn!(%error, name, "cannot disable copy-on-write: a full disk may stop this node");
         }
         Ok(Arc::new(OpenFile(file)))
     }

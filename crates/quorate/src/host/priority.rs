@@ -7,7 +7,7 @@ pub fn lower_thread_priority() {
     // On Linux, `None` means this thread only. Every process may lower its priority, and a failure would do
     // no harm.
     if let Err(error) = rustix::process::setpriority_process(None, NICE) {
-        tracing::debug!(%error, "a thread keeps its priority");
+        tracing::debug!(%error, "cannot lower a thread's priority");
     }
 }
 

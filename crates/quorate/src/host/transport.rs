@@ -147,7 +147,7 @@ impl Transport for TcpTransport {
                 .iter()
                 .any(|tls| address.starts_with(tls))
             {
-                let why = "the address is reached over TLS, for which this member has no certificates";
+                let why = "the address requires TLS, but this member has no certificates";
                 return Err(io::Error::new(io::ErrorKind::Unsupported, why));
             }
             let stream = TcpStream::connect(address).await?;

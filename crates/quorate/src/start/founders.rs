@@ -56,7 +56,7 @@ impl Founders {
             .await
             .is_err()
         {
-            tracing::info!("not all founders are there: a majority is enough");
+            tracing::info!("not all initial members are reachable: bootstrapping with a majority");
         }
     }
 }

@@ -20,11 +20,11 @@ pub(crate) async fn start_secure<S: StateMachine>(
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
 ) -> Result<(Handle<S>, Running), StartError> {
     let missing = if config.transport.is_some() {
-        Some("a transport of one's own encrypts by itself: leave out either it or `tls`")
+        Some("a custom transport does its own encryption: set either the transport or `tls`, not both")
     } else if options.identity.is_none() {
         Some("members need a certificate for TLS: set `TlsOptions::identity`")
     } else if options.authorities.is_none() && !options.any_server {
-        Some("it is not said who signs the members' certificates: set `TlsOptions::authorities`")
+        Some("no CA is configured for the members' certificates: set `TlsOptions::authorities`")
     } else {
         None
     };

@@ -225,7 +225,7 @@ impl<S: StateMachine> MachineHost<S> {
         // Other threads may read what the machine publishes, and no batch need follow soon.
         machine.batch_applied();
         let at = machine.applied();
-        tracing::info!(upto = %at, "the snapshot is restored");
+        tracing::info!(upto = %at, "restored the snapshot");
         self.applied = at.index;
         self.shared.log.applied.store(at.index.0, Ordering::Release);
         self.machine = Some(machine);

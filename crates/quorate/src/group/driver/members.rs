@@ -151,7 +151,7 @@ impl<S: StateMachine> Driver<S> {
             return;
         }
         self.members.describe_at = now + 2 * self.election;
-        tracing::info!("describing the members in the log");
+        tracing::info!("recording the member descriptions in the log");
         // Nobody waits for the answer. If the change fails now, the leader tries again later.
         let token = self.replies.add_change(oneshot::channel().0);
         let (force, deadline) = (false, now + self.election);

@@ -327,7 +327,7 @@ impl<S: StateMachine> Driver<S> {
                 took = ?lasts,
                 applied,
                 waiting,
-                "the state machine is slow to apply commands: requests wait for it"
+                "the state machine is slow to apply commands: requests are delayed"
             );
         }
     }
@@ -373,7 +373,7 @@ impl<S: StateMachine> Driver<S> {
                 let applied = machine.applied();
                 if applied != at {
                     return Err(Fatal::Machine(format!(
-                        "restored a snapshot up to {at} and is at {applied}"
+                        "restored a snapshot at {at}, but reports {applied} as applied"
                     )));
                 }
                 self.machine.restored(machine, &mut self.replies, &mut events);
@@ -414,7 +414,7 @@ impl<S: StateMachine> Driver<S> {
     fn watch_disk(&mut self, now: Nanos) {
         if self.watchdog.reports_stall(now) {
             self.shared.metrics.disk_stalls.add(1);
-            tracing::warn!("the disk has not answered for half an election timeout");
+            tracing::warn!("the disk is stalled: no write has completed for half an election timeout");
         }
     }
 

@@ -48,11 +48,12 @@ impl LocalState {
 
     pub(crate) fn set_space(&mut self, space: Space) {
         match space {
-            Space::Ok => tracing::info!("there is room for the log again"),
-            Space::Low => tracing::error!("the disk is full: the log goes on in its reserve"),
+            Space::Ok => tracing::info!("disk space is available for the log again"),
+            Space::Low => tracing::error!("the disk is full: the log is using its reserved space"),
             Space::Out => {
                 tracing::error!(
-                    "the disk is full and the log's reserve nearly used up: proposals are refused"
+                    "the disk is full and the log's reserved space is almost exhausted: proposals are \
+                     rejected"
                 )
             }
         }
@@ -159,7 +160,7 @@ fn log_changes(before: &Status, now: &Status) {
     }
     let term = now.term.0;
     match (now.role, now.leader) {
-        (Role::Leader, _) => tracing::info!(term, last_log = %now.last_log, "elected: this node leads"),
+        (Role::Leader, _) => tracing::info!(term, last_log = %now.last_log, "this node is now the leader"),
         (_, Some(leader)) if before.leader != now.leader => {
             tracing::info!(term, leader = %format_args!("{:x}", leader.0), "following a leader");
         }

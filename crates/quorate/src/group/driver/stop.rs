@@ -62,7 +62,7 @@ impl<S: StateMachine> Driver<S> {
         if let Stop::Flush { upto, until } = self.stop {
             let flushed = self.machine.is_flushed(upto);
             if !flushed && now >= until {
-                tracing::warn!("the state machine is not flushed, and not waited for any longer");
+                tracing::warn!("timed out waiting for the state machine to flush");
             }
             if flushed || now >= until {
                 self.stop = Stop::Done;

@@ -32,16 +32,16 @@ pub enum SessionError {
         maybe_done: bool,
     },
     /// The command was not executed, and will not be unless it is proposed again.
-    #[error("not done: {0}")]
+    #[error("not executed: {0}")]
     NotDone(Reason),
     /// The command may have been executed, or may still be. [`Session::retry`] finds out.
     #[error("outcome unknown: {0}")]
     Unknown(Reason),
     /// Another client uses the same session, and has used the same or a higher number before.
-    #[error("another client uses this session")]
+    #[error("another client is using this session")]
     NotAlone,
     /// The state machine does not support sessions.
-    #[error("the state machine does not know sessions")]
+    #[error("the state machine does not support sessions")]
     NotUnderstood,
 }
 

@@ -66,7 +66,12 @@ impl<S: State<Output = Bytes>> State for Sessions<S> {
     }
 
     fn load(&mut self, saved: &[u8]) -> io::Result<()> {
-        let short = || io::Error::new(io::ErrorKind::InvalidData, "this is no saved state with sessions");
+        let short = || {
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the saved state has no valid session data",
+            )
+        };
         let (len, rest) = saved.split_first_chunk::<8>().ok_or_else(short)?;
         let len = usize::try_from(u64::from_le_bytes(*len)).map_err(|_| short())?;
         let (table, state) = rest.split_at_checked(len).ok_or_else(short)?;

@@ -47,8 +47,8 @@ const BULK_IDLE: Duration = Duration::from_secs(30);
 const DRAIN_TIME: Duration = Duration::from_secs(1);
 
 /// Why a peer that is no member does not let this node in.
-const LEFT_OVER: &str = "it is no member of this cluster, and refuses this node for good: if it is left over from an earlier cluster, \
-                         empty its data directory";
+const LEFT_OVER: &str = "it is not a member of this cluster and permanently rejects this node: if it is \
+     left over from an earlier cluster, empty its data directory";
 
 /// Dials one peer on one lane.
 pub(crate) struct Dialer {
@@ -185,9 +185,9 @@ impl Dialer {
         let peer = self.peer.0;
         (self.shared.reports)(match end {
             Failed::Removed => Report::Failed(Fatal::Removed),
-            Failed::ForGood(why) | Failed::Now(why) | Failed::Nobody(why) => Report::Failed(Fatal::Refused(
-                format!("member {peer:x} does not let it in: {why}"),
-            )),
+            Failed::ForGood(why) | Failed::Now(why) | Failed::Nobody(why) => {
+                Report::Failed(Fatal::Refused(format!("member {peer:x} rejected it: {why}")))
+            }
         });
     }
 
@@ -278,7 +278,7 @@ impl Dialer {
         if let Some(last) = last {
             addresses[..=last].rotate_right(1);
         }
-        let mut failed = "its address is not known".to_owned();
+        let mut failed = "its address is unknown".to_owned();
         // Whether nobody listens at the last address, and whether nobody listens at any.
         let (mut left, mut refused) = (false, !addresses.is_empty());
         let greeter = Greeter {
@@ -355,12 +355,12 @@ impl Dialer {
         };
         tokio::select! {
             why = write => why,
-            () = drain => "it is no member any more".to_owned(),
-            () = self.reconnect.notified(), if !bulk => "it does not answer".to_owned(),
+            () = drain => "it is no longer a member".to_owned(),
+            () = self.reconnect.notified(), if !bulk => "it is not responding".to_owned(),
             // The peer never writes on this connection. Whatever comes ends it.
             read = reading.read(&mut unexpected) => match read {
                 Ok(0) => "closed by the peer".to_owned(),
-                Ok(_) => "the peer speaks where it should listen".to_owned(),
+                Ok(_) => "unexpected data from the peer".to_owned(),
                 Err(error) => error.to_string(),
             },
         }
@@ -406,7 +406,7 @@ impl Greeter {
                 Verdict::Removed => Failed::Removed,
                 Verdict::Retry | Verdict::Protocol => Failed::Now(format!("refused: {why}")),
             }),
-            Answer::Welcome(_) => Err(Failed::Now("it answers another question".to_owned())),
+            Answer::Welcome(_) => Err(Failed::Now("unexpected handshake response".to_owned())),
         }
     }
 
@@ -424,7 +424,7 @@ impl Greeter {
             Ok((stream, answer))
         };
         let answered = timeout(TIMEOUT, answered).await;
-        answered.unwrap_or_else(|_| Err(Failed::Now("no answer".to_owned())))
+        answered.unwrap_or_else(|_| Err(Failed::Now("no response".to_owned())))
     }
 }
 

@@ -51,13 +51,13 @@ const GROUP: u8 = 0x80;
 pub(crate) enum FrameError {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("a frame of {0} bytes is over the limit of {1}")]
+    #[error("a frame of {0} bytes exceeds the limit of {1}")]
     TooLong(usize, usize),
-    #[error("a frame's checksum is wrong")]
+    #[error("frame checksum mismatch")]
     Checksum,
-    #[error("a frame is not understood: {0}")]
+    #[error("cannot decode a frame: {0}")]
     Content(String),
-    #[error("a frame of {0} bytes has begun and does not go on")]
+    #[error("timed out in the middle of a frame of {0} bytes")]
     Stalled(usize),
 }
 
@@ -81,12 +81,12 @@ fn wire_error(beginning: &[u8]) -> Option<String> {
         // It will be skipped.
         kind if kind & GROUP > 0 => None,
         // A refused request has no content.
-        kind => Some(format!("kind {kind}")),
+        kind => Some(format!("unexpected frame type {kind}")),
     }
 }
 
 fn decode(mut body: Bytes) -> Result<Arrived, FrameError> {
-    let short = || FrameError::Content("it is too short".into());
+    let short = || FrameError::Content("the frame is too short".into());
     let mut kind = body.try_get_u8().map_err(|_| short())?;
     if kind & GROUP > 0 {
         let group = GroupId(body.try_get_u64_le().map_err(|_| short())?);
@@ -107,6 +107,6 @@ fn decode(mut body: Bytes) -> Result<Arrived, FrameError> {
             answer: Some(body),
         })),
         REFUSED => Ok(Arrived::Request(RequestFrame::Answer { id, answer: None })),
-        _ => Err(FrameError::Content(format!("kind {kind}"))),
+        _ => Err(FrameError::Content(format!("unexpected frame type {kind}"))),
     }
 }

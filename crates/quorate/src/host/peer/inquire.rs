@@ -33,12 +33,14 @@ pub(crate) async fn inquire(
         match exchange(&mut stream, &Hello::inquiry(features, own).encode()).await? {
             Answer::Welcome(welcome) => Ok(welcome),
             Answer::Refused { why, .. } => Err(format!("refused: {why}")),
-            Answer::Accepted => Err("it takes this node for a member".to_owned()),
+            Answer::Accepted => {
+                Err("unexpected handshake response: it treats this node as a member".to_owned())
+            }
         }
     };
     timeout(TIMEOUT, asking)
         .await
-        .unwrap_or_else(|_| Err("no answer".to_owned()))
+        .unwrap_or_else(|_| Err("no response".to_owned()))
 }
 
 /// Why a connection ended before the greeting did. `hung_up` is the text for a transport that knows only that
@@ -56,7 +58,7 @@ pub(super) async fn exchange(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     greeting: &[u8],
 ) -> Result<Answer, String> {
-    let hung_up = |error| why_gone(&error, "it hung up on the greeting");
+    let hung_up = |error| why_gone(&error, "it closed the connection during the handshake");
     // The listener may refuse the greeting before it has read all of it. Its answer says more than a failed
     // write.
     let _ = stream.write_all(greeting).await;
@@ -65,7 +67,7 @@ pub(super) async fn exchange(
     stream.read_exact(&mut head).await.map_err(hung_up)?;
     if head.starts_with(&TLS_ALERT) {
         return Err(
-            "it speaks TLS, and this node does not: members with `https://` URLs need certificates".into(),
+            "it uses TLS, but this node does not: members with `https://` URLs need certificates".into(),
         );
     }
     let len = answer_len(&head).map_err(|error| error.to_string())?;

@@ -111,7 +111,7 @@ impl KnownPeersFile {
             state.urgent
         };
         self.save(wait_for).await.map_err(|error| {
-            tracing::error!(%error, "cannot record what a peer shows");
+            tracing::error!(%error, "cannot record a peer's identity");
             Refusal::NotRecorded
         })
     }
@@ -209,7 +209,7 @@ impl KnownPeersFile {
             (state.version, state.closed)
         };
         if !closed && let Err(error) = self.save(version).await {
-            tracing::warn!(%error, "cannot save what is known of the peers");
+            tracing::warn!(%error, "cannot save the peers' identities");
         }
         let _one = self.saving.lock().await;
         let mut state = self.state();
@@ -276,9 +276,7 @@ impl Saver {
         let result = match written {
             Err(error) if is_full(&error) => {
                 if !std::mem::replace(&mut state.full, true) {
-                    tracing::error!(
-                        "the disk is full: what is learned of the peers' identities is kept in memory only"
-                    );
+                    tracing::error!("the disk is full: the peers' identities are kept in memory only");
                 }
                 Ok(())
             }

@@ -100,7 +100,7 @@ impl Listener {
                 }
                 // The process has run out of file descriptors, most likely. The pause lets others be closed.
                 Err(error) => {
-                    tracing::warn!(%error, "cannot accept a peer's connection");
+                    tracing::warn!(%error, "cannot accept a peer connection");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             }
@@ -121,7 +121,7 @@ impl Listener {
             Ok(Ok(Some(admitted))) => admitted,
             Ok(Ok(None)) => return,
             Ok(Err(why)) => return self.complain(address, &why),
-            Err(_) => return self.complain(address, "no greeting in time"),
+            Err(_) => return self.complain(address, "the handshake timed out"),
         };
         let peer = hello.from;
         let current = Current {
@@ -200,11 +200,11 @@ impl Listener {
         stream: &mut Box<dyn Stream>,
         mut place: Place,
     ) -> Result<Option<(Hello, Lane)>, String> {
-        let gone = |error| why_gone(&error, "it hung up during the greeting");
+        let gone = |error| why_gone(&error, "it closed the connection during the handshake");
         let hello = tokio::select! {
             biased;
             read = read_greeting(stream) => read.map_err(gone)?,
-            () = place.lost() => return Err("too many connections that do not greet".to_owned()),
+            () = place.lost() => return Err("too many connections are waiting for a handshake".to_owned()),
         };
         drop(place);
         let certificate = certificate_of(&**stream);
@@ -222,7 +222,7 @@ impl Listener {
             // The refusal is logged whether or not the dialler gets it.
             let _ = write_answer(stream, &Answer::Refused { verdict, why }).await;
             return Err(format!(
-                "{STRANGER}. The certificate: {}",
+                "{STRANGER}. Certificate: {}",
                 certificate.unwrap_or_default()
             ));
         }
@@ -243,7 +243,7 @@ impl Listener {
                 }
                 Err(match certificate {
                     Some(shown) if refusal.is_about_the_certificate() => {
-                        format!("{refusal}. The certificate: {shown}")
+                        format!("{refusal}. Certificate: {shown}")
                     }
                     _ => refusal.to_string(),
                 })
@@ -313,7 +313,7 @@ impl Listener {
     fn complain(&self, address: &str, why: &str) {
         self.metrics.peer_refused.add(1);
         if self.is_news(address, why) {
-            tracing::warn!(%address, %why, "a connection on the peer port was refused");
+            tracing::warn!(%address, %why, "rejected a connection on the peer port");
         }
     }
 
@@ -322,7 +322,7 @@ impl Listener {
         self.metrics.frames_skipped.add(1);
         let (peer, group) = (format!("{:x}", from.0), format!("{:016x}", group.0));
         if self.is_news(&peer, &group) {
-            tracing::warn!(%peer, %group, "frames are skipped: this process does not have their group");
+            tracing::warn!(%peer, %group, "skipping frames for a Raft group that this process does not host");
         }
     }
 

@@ -103,7 +103,7 @@ impl Runtimes {
             if let Some(Err(error)) = task.join_next().await {
                 let why = match error.try_into_panic() {
                     Ok(panic) => panic_text(&*panic),
-                    Err(_) => "the runtime of the connections has ended".to_owned(),
+                    Err(_) => "the runtime for peer connections has shut down".to_owned(),
                 };
                 reports(Report::Failed(Fatal::Panic(why)));
             }

@@ -98,22 +98,28 @@ impl Contents {
         }
         if let Ok(until) = self.not_before.duration_since(now) {
             return Some(format!(
-                "it is not valid before {} hours from now: look at this machine's clock",
+                "it is not valid for another {} hours: check this machine's clock",
                 until.as_secs().div_ceil(3600)
             ));
         }
         if serves && self.hosts.is_empty() {
             return Some(
-                "it names no host in its subject alternative names, and clients ignore the common name: request one that does"
+                "it has no host in its subject alternative names, and clients ignore the common name: \
+                 reissue it with host names"
                     .to_owned(),
             );
         }
         if serves && !self.for_servers {
-            return Some("it is not meant for servers: request one with the purpose `serverAuth`".to_owned());
+            return Some(
+                "it is not valid for server authentication: reissue it with the extended key usage \
+                 `serverAuth`"
+                    .to_owned(),
+            );
         }
         if !serves && !self.for_clients {
             return Some(
-                "it is not meant for connecting to servers: request one with the purpose `clientAuth`"
+                "it is not valid for client authentication: reissue it with the extended key usage \
+                 `clientAuth`"
                     .to_owned(),
             );
         }

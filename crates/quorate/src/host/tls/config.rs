@@ -181,7 +181,7 @@ impl TlsOptions {
             suite.tls13().is_some() || self.cipher_suites.contains(&name(suite))
         };
         if let Some(unknown) = self.cipher_suites.iter().find(|suite| !suite.starts_with("TLS_")) {
-            return Err(TlsError::Options(format!("{unknown:?} is no cipher suite")));
+            return Err(TlsError::Options(format!("unknown cipher suite {unknown:?}")));
         }
         provider.cipher_suites.retain(chosen);
         if provider.cipher_suites.iter().all(|suite| suite.tls13().is_some()) {
@@ -191,7 +191,7 @@ impl TlsOptions {
                 .map(name)
                 .collect();
             return Err(TlsError::Options(format!(
-                "none of the cipher suites {} is safe and known here; those are {}",
+                "none of the cipher suites {} is both secure and supported; the supported suites are {}",
                 self.cipher_suites.join(", "),
                 known.join(", ")
             )));
@@ -205,13 +205,13 @@ impl TlsOptions {
             Some("TLS1.2") => Ok(2),
             Some("TLS1.3") => Ok(3),
             Some(other) => Err(TlsError::Options(format!(
-                "the TLS version {other:?} is neither TLS1.2 nor TLS1.3"
+                "unsupported TLS version {other:?}: use TLS1.2 or TLS1.3"
             ))),
         };
         let (min, max) = (number(&self.min_version, 2)?, number(&self.max_version, 3)?);
         if min > max {
             return Err(TlsError::Options(
-                "the lowest TLS version is above the highest".to_owned(),
+                "the minimum TLS version is higher than the maximum".to_owned(),
             ));
         }
         let all = [(2, &rustls::version::TLS12), (3, &rustls::version::TLS13)];
@@ -236,7 +236,7 @@ impl TlsOptions {
         if trust.is_empty() && !self.trusts_system() {
             return Err(TlsError::Content {
                 file: file.clone(),
-                why: "holds no authority that can be used".to_owned(),
+                why: "contains no usable CA certificate".to_owned(),
             });
         }
         // A client may never make a TLS connection, but a server could admit nobody.
@@ -338,7 +338,7 @@ impl TlsOptions {
         for name in &self.allowed_hostnames {
             let parent = name.strip_prefix("*.");
             let host = ServerName::try_from(parent.unwrap_or(name).to_owned());
-            let host = host.map_err(|_| TlsError::Options(format!("{name:?} is no host name")))?;
+            let host = host.map_err(|_| TlsError::Options(format!("{name:?} is not a valid host name")))?;
             match parent {
                 Some(_) => names.wildcards.push(name.clone()),
                 None => names.hosts.push(host),
@@ -357,7 +357,7 @@ fn check(own: &CertifiedKey, file: Option<&(PathBuf, PathBuf)>, serves: bool) ->
     let contents = Contents::of(own.cert.first()?)?;
     if let Some(why) = contents.problem(SystemTime::now(), serves) {
         let file = file.map(|(cert, _)| cert.display().to_string());
-        tracing::error!(file, "others will refuse the certificate: {why}");
+        tracing::error!(file, "other hosts will reject this certificate: {why}");
     }
     Some(contents.not_after)
 }

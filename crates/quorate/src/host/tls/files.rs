@@ -37,7 +37,8 @@ pub enum TlsError {
         why: String,
     },
     /// The key belongs to another certificate.
-    #[error("the key in {} belongs to no certificate in {}: use the key that the certificate was requested with", .key.display(), .cert.display())]
+    #[error("the private key in {} does not match any certificate in {}: use the key that the certificate was \
+         issued for", .key.display(), .cert.display())]
     OtherKey {
         /// The certificate's file.
         cert: PathBuf,
@@ -83,11 +84,11 @@ fn pem_text(bytes: &[u8]) -> Vec<u8> {
 pub(super) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let text = pem_text(&read(file)?);
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
-    let found = found.map_err(|error| content(file, format!("a certificate is damaged: {error}")))?;
+    let found = found.map_err(|error| content(file, format!("a certificate is malformed: {error}")))?;
     match found.is_empty() {
         true => Err(content(
             file,
-            "holds no certificate (-----BEGIN CERTIFICATE-----)",
+            "contains no certificate (-----BEGIN CERTIFICATE-----)",
         )),
         false => Ok(found),
     }
@@ -98,7 +99,7 @@ pub(super) fn revocation_lists(file: &Path) -> Result<Vec<CertRevocationList<'st
     let bytes = read(file)?;
     let text = pem_text(&bytes);
     let found: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&text).collect();
-    let found = found.map_err(|error| content(file, format!("a revocation list is damaged: {error}")))?;
+    let found = found.map_err(|error| content(file, format!("a revocation list is malformed: {error}")))?;
     let found = match (found.is_empty(), bytes.first()) {
         (false, _) => found,
         // A sequence in DER.
@@ -106,7 +107,7 @@ pub(super) fn revocation_lists(file: &Path) -> Result<Vec<CertRevocationList<'st
         (true, _) => {
             return Err(content(
                 file,
-                "holds no revocation list (-----BEGIN X509 CRL-----)",
+                "contains no revocation list (-----BEGIN X509 CRL-----)",
             ));
         }
     };
@@ -136,7 +137,7 @@ pub fn public_key(file: &Path) -> Result<SubjectPublicKeyInfoDer<'static>, TlsEr
             .ok()
             .and_then(|cert| Some(Fields::parse(&cert)?.public_key().to_vec().into())),
     };
-    let key = key.ok_or_else(|| content(file, "holds no public key (-----BEGIN PUBLIC KEY-----)"))?;
+    let key = key.ok_or_else(|| content(file, "contains no public key (-----BEGIN PUBLIC KEY-----)"))?;
     match x509::short_rsa_bits(&key) {
         Some(bits) => Err(content(
             file,
@@ -156,8 +157,8 @@ pub fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
         ));
     }
     let key = PrivateKeyDer::pem_slice_iter(&text).next();
-    let key = key.ok_or_else(|| content(file, "holds no private key (-----BEGIN PRIVATE KEY-----)"))?;
-    let key = key.map_err(|error| content(file, format!("the key is damaged: {error}")))?;
+    let key = key.ok_or_else(|| content(file, "contains no private key (-----BEGIN PRIVATE KEY-----)"))?;
+    let key = key.map_err(|error| content(file, format!("the key is malformed: {error}")))?;
     // As in etcd, the content decides the format, whatever the label says.
     Ok(PrivateKeyDer::try_from(key.secret_der().to_vec()).unwrap_or(key))
 }

@@ -92,14 +92,14 @@ impl Tls {
             if stamps != current.stamps {
                 match self.options.load() {
                     Ok(configs) => {
-                        tracing::info!("the certificates have changed, and the new ones are in use");
+                        tracing::info!("reloaded the TLS certificates");
                         (current.configs, current.stamps, current.error) = (configs, stamps, None);
                     }
                     // It is tried again: certificate and key may be replaced one after the other.
                     Err(error) => {
                         let error = error.to_string();
                         if current.error.as_ref() != Some(&error) {
-                            tracing::error!(%error, "the new certificates cannot be used: the old ones stay in use");
+                            tracing::error!(%error, "cannot reload the TLS certificates: the previous ones stay in use");
                             current.error = Some(error);
                         }
                     }
@@ -122,7 +122,7 @@ impl Tls {
     {
         let (server, unanswered) = (self.configs().server, self.unanswered.clone());
         let handshake = || async move {
-            let server = server.ok_or_else(|| io::Error::other("there is no certificate to serve with"))?;
+            let server = server.ok_or_else(|| io::Error::other("no server certificate is configured"))?;
             let mut place = unanswered.enter("");
             let accept = async {
                 let mut acceptor = LazyConfigAcceptor::new(Acceptor::default(), stream);
@@ -136,13 +136,13 @@ impl Tls {
             let accepted = tokio::select! {
                 biased;
                 accepted = tokio::time::timeout(TIMEOUT, accept) => accepted,
-                () = place.lost() => return Err(io::Error::other("too many TLS handshakes do not go on")),
+                () = place.lost() => return Err(io::Error::other("too many incomplete TLS handshakes")),
             };
             drop(place);
             match accepted {
                 Err(_) => Err(io::Error::new(
                     io::ErrorKind::TimedOut,
-                    "the TLS handshake took too long",
+                    "the TLS handshake timed out",
                 )),
                 Ok(Ok(stream)) => Ok(stream),
                 Ok(Err((error, stream))) => {
@@ -184,7 +184,7 @@ impl<T: Send + 'static> Future for Handshake<T> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         Poll::Ready(match ready!(self.0.poll_join_next(cx)) {
             Some(ended) => ended.unwrap_or_else(|error| Err(io::Error::other(error))),
-            None => Err(io::Error::other("the handshake has ended")),
+            None => Err(io::Error::other("the TLS handshake has already finished")),
         })
     }
 }
@@ -290,7 +290,7 @@ mod tests {
         assert!(connected.is_ok() && accepted.is_ok());
         for (_, handshake) in silent.drain(..9) {
             let why = handshake.await.unwrap_err().to_string();
-            assert!(why.contains("do not go on"), "{why}");
+            assert!(why.contains("incomplete TLS handshakes"), "{why}");
         }
     }
 }

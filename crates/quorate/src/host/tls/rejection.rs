@@ -17,7 +17,8 @@ pub(super) enum Rejection {
     )]
     IssuerNotCa,
     #[error(
-        "was issued by a trusted CA whose certificate has expired or is not valid yet: renew that in the CA file here"
+        "was issued by a trusted CA whose certificate has expired or is not valid yet: renew it in the \
+         local CA file"
     )]
     CaNotValidNow,
     #[error(
@@ -49,7 +50,8 @@ pub(super) enum Rejection {
     #[error("or its chain has a validity period that is malformed or begins before 1970: reissue it")]
     Validity,
     #[error(
-        "cannot be checked for revocation: its CA must sign the revocation list here, with SHA-2, and have the key usage cRLSign"
+        "cannot be checked for revocation: its CA must sign the local revocation list with SHA-2 and have \
+         the key usage cRLSign"
     )]
     RevocationList,
     #[error("has a chain that is too complex to verify: send only the certificates that lead to the CA")]

@@ -59,7 +59,7 @@ impl Thread {
                     // The sender is dropped only when the thread ends.
                     // In a box, so that those that wait take little memory.
                     Ok(_) => Box::pin(handshake()).await,
-                    Err(_) => Err(io::Error::other("too many TLS handshakes wait for their turn")),
+                    Err(_) => Err(io::Error::other("too many TLS handshakes are queued")),
                 }
             },
             runtime.handle(),

@@ -50,7 +50,8 @@ impl<S: StateMachine> Driver<S> {
                 Some(Ok(own_addresses)) => correct(handle, links, own_addresses).await,
                 // The others still reach it, and an operator can correct its description by hand.
                 Some(Err(error)) => {
-                    tracing::warn!(%error, "whether this member has moved is not known: the membership may keep its old address");
+                    tracing::warn!(%error, "cannot determine whether this member's peer address has \
+                         changed: the membership may keep the old address");
                 }
             }
         });
@@ -81,7 +82,7 @@ async fn correct<S: StateMachine>(handle: Handle<S>, links: Links, own_addresses
                 }
             }
             Err(why) => {
-                tracing::debug!(%why, "the membership does not say yet where this member is");
+                tracing::debug!(%why, "cannot update this member's peer address in the membership yet");
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(RETRY_PAUSES.1);
             }
@@ -122,7 +123,7 @@ async fn correct_once<S: StateMachine>(
     let change = vec![MemberChange::Describe { id, member }];
     match handle.change_membership(change, false).await {
         Ok(_) => {
-            tracing::info!(%from, %to, "this member has moved, and the membership says so now");
+            tracing::info!(%from, %to, "updated this member's peer address in the membership");
             Ok(true)
         }
         Err(ChangeError::NotDone(ChangeRefusal::Nothing)) => Ok(false),
