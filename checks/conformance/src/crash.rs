@@ -181,7 +181,9 @@ impl State {
         match &mut self.operations_left {
             Some(0) => {
                 self.off = true;
-                Err(io::Error::other("power failed inside a disk operation"))
+                Err(io::Error::other(
+                    "simulated power failure during a disk operation",
+                ))
             }
             Some(left) => {
                 *left -= 1;
@@ -292,7 +294,7 @@ struct Mounted {
 fn powered(disk: &CrashDisk, run: u64) -> io::Result<MutexGuard<'_, State>> {
     let state = disk.state();
     match state.off || state.run != run {
-        true => Err(io::Error::other("the machine has no power")),
+        true => Err(io::Error::other("the simulated machine is powered off")),
         false => Ok(state),
     }
 }

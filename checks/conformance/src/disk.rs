@@ -16,34 +16,40 @@ type Check = fn(&Arc<dyn Disk>) -> Outcome;
 /// All checks. Each is named by the sentence that it proves.
 const CHECKS: &[(&str, Check)] = &[
     (
-        "an absent file is NotFound, and made empty if it is to be created",
+        "opening a missing file returns NotFound, or creates an empty file if requested",
         absent_files,
     ),
     (
-        "what was written is read, wherever it is and however it overlaps",
+        "reads return what was written, at any offset and with overlapping writes",
         reads_what_was_written,
     ),
     (
-        "a read beyond the end is UnexpectedEof, up to the end it is not",
+        "a read past the end returns UnexpectedEof, and a read up to the end succeeds",
         reads_at_the_end,
     ),
-    ("a write beyond the end fills the gap with zeros", gaps_are_zeros),
-    ("set_len cuts, and what it adds is zeros", lengths),
+    ("a write past the end fills the gap with zeros", gaps_are_zeros),
+    ("set_len truncates, or extends with zeros", lengths),
+    ("a vectored write concatenates its buffers", vectored_writes),
+    ("two handles to one file see the same content", two_handles),
+    ("list returns exactly the existing files, sorted", listing),
     (
-        "a vectored write is its parts one after the other",
-        vectored_writes,
+        "a rename replaces its target, and open handles follow the file",
+        renames,
     ),
-    ("two handles of one file see the same", two_handles),
-    ("list names all files, sorted, and nothing else", listing),
-    ("a rename replaces, and open handles go with their file", renames),
-    ("removed files are gone, and their names free", removals),
-    ("renaming or removing an absent file is NotFound", absent_names),
+    ("removed files are gone, and their names can be reused", removals),
+    (
+        "renaming or removing a missing file returns NotFound",
+        absent_names,
+    ),
     ("syncing succeeds and changes nothing", syncing),
     (
-        "threads that write different files, or different parts of one, do not disturb each other",
+        "concurrent writes to different files or ranges do not interfere",
         threads,
     ),
-    ("a long random life leaves what a model of it leaves", random_life),
+    (
+        "a long random sequence of operations matches a reference model",
+        random_life,
+    ),
 ];
 
 /// Checks everything that the [`Disk`] and [`DiskFile`] traits promise while power does not fail. `fresh`
@@ -56,7 +62,7 @@ pub fn contract(mut fresh: impl FnMut() -> io::Result<Arc<dyn Disk>>) -> Result<
     for (check, run) in CHECKS {
         let outcome = match fresh() {
             Ok(disk) => run(&disk),
-            Err(error) => Err(format!("no fresh disk: {error}")),
+            Err(error) => Err(format!("cannot create a disk: {error}")),
         };
         outcome.map_err(|what| Failure { check, what })?;
         report.checks += 1;
@@ -73,7 +79,7 @@ fn write(file: &dyn DiskFile, offset: u64, data: &[u8]) -> Outcome {
 }
 
 fn content(file: &dyn DiskFile) -> Result<Vec<u8>, String> {
-    let mut bytes = vec![0xee; must("ask for the length", file.len())? as usize];
+    let mut bytes = vec![0xee; must("get the file length", file.len())? as usize];
     must("read a whole file", file.read_at(0, &mut bytes))?;
     Ok(bytes)
 }
@@ -81,26 +87,29 @@ fn content(file: &dyn DiskFile) -> Result<Vec<u8>, String> {
 /// The kind of the error. Fails the check if there was none.
 fn kind_of<T>(what: &str, result: io::Result<T>) -> Result<ErrorKind, String> {
     match result {
-        Ok(_) => Err(format!("{what} succeeds")),
+        Ok(_) => Err(format!("{what} unexpectedly succeeded")),
         Err(error) => Ok(error.kind()),
     }
 }
 
 fn absent_files(disk: &Arc<dyn Disk>) -> Outcome {
-    let kind = kind_of("opening an absent file", disk.open("absent", false))?;
-    ensure!(kind == ErrorKind::NotFound, "opening an absent file is {kind:?}");
+    let kind = kind_of("opening a missing file", disk.open("absent", false))?;
+    ensure!(
+        kind == ErrorKind::NotFound,
+        "opening a missing file returned {kind:?}"
+    );
     let names = must("list", disk.list())?;
-    ensure!(names.is_empty(), "a failed opening has made {names:?}");
+    ensure!(names.is_empty(), "a failed open created {names:?}");
     let file = create(&**disk, "made")?;
-    let empty = must("ask for the length", file.is_empty())?;
+    let empty = must("get the file length", file.is_empty())?;
     ensure!(empty, "a new file is not empty");
     write(&*file, 0, b"content")?;
     let again = create(&**disk, "made")?;
     ensure!(
         content(&*again)? == b"content",
-        "opening with `create` has changed a file that was there"
+        "opening with `create` changed an existing file"
     );
-    must("open a file that is there", disk.open("made", false)).map(drop)
+    must("open an existing file", disk.open("made", false)).map(drop)
 }
 
 fn reads_what_was_written(disk: &Arc<dyn Disk>) -> Outcome {
@@ -122,14 +131,14 @@ fn reads_what_was_written(disk: &Arc<dyn Disk>) -> Outcome {
         model[offset..offset + len].copy_from_slice(&data);
         ensure!(
             content(&*file)? == model,
-            "writing {len} bytes at {offset} left something else"
+            "wrong content after writing {len} bytes at offset {offset}"
         );
         let mut part = vec![0; len + 3];
         let from = offset.min(model.len() - part.len());
         must("read", file.read_at(from as u64, &mut part))?;
         ensure!(
             part == model[from..from + part.len()],
-            "a read at {from} gives something else"
+            "a read at offset {from} returned wrong data"
         );
     }
     Ok(())
@@ -140,12 +149,12 @@ fn reads_at_the_end(disk: &Arc<dyn Disk>) -> Outcome {
     write(&*file, 0, &[7; 1000])?;
     let mut bytes = [0; 10];
     must("read the last bytes", file.read_at(990, &mut bytes))?;
-    must("read nothing at the end", file.read_at(1000, &mut []))?;
+    must("read zero bytes at the end", file.read_at(1000, &mut []))?;
     for offset in [991, 1000, 5000, u64::MAX] {
-        let kind = kind_of("a read beyond the end", file.read_at(offset, &mut bytes))?;
+        let kind = kind_of("a read past the end", file.read_at(offset, &mut bytes))?;
         ensure!(
             kind == ErrorKind::UnexpectedEof || offset == u64::MAX,
-            "a read beyond the end is {kind:?}"
+            "a read past the end returned {kind:?}"
         );
     }
     Ok(())
@@ -158,11 +167,14 @@ fn gaps_are_zeros(disk: &Arc<dyn Disk>) -> Outcome {
     expected.extend(b"end");
     ensure!(
         content(&*file)? == expected,
-        "the gap before the first write is not zeros"
+        "the gap before the first write is not filled with zeros"
     );
     write(&*file, 9000, &[])?;
-    let len = must("ask for the length", file.len())?;
-    ensure!(len == 3003, "an empty write has made the file {len} bytes long");
+    let len = must("get the file length", file.len())?;
+    ensure!(
+        len == 3003,
+        "an empty write changed the file length to {len} bytes"
+    );
     Ok(())
 }
 
@@ -186,17 +198,20 @@ fn vectored_writes(disk: &Arc<dyn Disk>) -> Outcome {
         .chunks(8)
         .flat_map(|part| [IoSlice::new(part), IoSlice::new(&[])])
         .collect();
-    must("write in parts", file.write_vectored_at(5, &parts))?;
+    must("perform a vectored write", file.write_vectored_at(5, &parts))?;
     let mut expected = vec![0; 5];
     expected.extend(&bytes);
     ensure!(
         content(&*file)? == expected,
-        "the parts are not one after the other"
+        "the buffers were not written consecutively"
     );
-    must("write no parts", file.write_vectored_at(9999, &[]))?;
+    must(
+        "perform an empty vectored write",
+        file.write_vectored_at(9999, &[]),
+    )?;
     ensure!(
         content(&*file)? == expected,
-        "a write of no parts has changed the file"
+        "an empty vectored write changed the file"
     );
     Ok(())
 }
@@ -226,7 +241,7 @@ fn listing(disk: &Arc<dyn Disk>) -> Outcome {
     }
     names.sort_unstable();
     let listed = must("list", disk.list())?;
-    ensure!(listed == names, "{names:?} were made, and {listed:?} are listed");
+    ensure!(listed == names, "created {names:?}, but list returned {listed:?}");
     Ok(())
 }
 
@@ -238,7 +253,7 @@ fn renames(disk: &Arc<dyn Disk>) -> Outcome {
     let names = must("list", disk.list())?;
     ensure!(
         names == ["target"],
-        "after renaming `new` to `target` there are {names:?}"
+        "after renaming `new` to `target`, list returned {names:?}"
     );
     let found = must("open the renamed file", disk.open("target", false))?;
     ensure!(
@@ -248,7 +263,7 @@ fn renames(disk: &Arc<dyn Disk>) -> Outcome {
     write(&*new, 0, b"NEW")?;
     ensure!(
         content(&*found)? == b"NEW content",
-        "a handle opened before the rename writes elsewhere"
+        "a handle opened before the rename writes to a different file"
     );
     must("rename to itself", disk.rename("target", "target"))?;
     ensure!(
@@ -262,13 +277,16 @@ fn removals(disk: &Arc<dyn Disk>) -> Outcome {
     write(&*create(&**disk, "file")?, 0, b"old")?;
     must("remove", disk.remove("file"))?;
     let names = must("list", disk.list())?;
-    ensure!(names.is_empty(), "after the removal there is {names:?}");
+    ensure!(names.is_empty(), "after the removal, list returned {names:?}");
     let kind = kind_of("opening a removed file", disk.open("file", false))?;
-    ensure!(kind == ErrorKind::NotFound, "opening a removed file is {kind:?}");
+    ensure!(
+        kind == ErrorKind::NotFound,
+        "opening a removed file returned {kind:?}"
+    );
     let again = content(&*create(&**disk, "file")?)?;
     ensure!(
         again.is_empty(),
-        "a new file under the removed one's name has its content"
+        "a new file has the content of a removed file of the same name"
     );
     Ok(())
 }
@@ -276,11 +294,11 @@ fn removals(disk: &Arc<dyn Disk>) -> Outcome {
 fn absent_names(disk: &Arc<dyn Disk>) -> Outcome {
     write(&*create(&**disk, "there")?, 0, b"x")?;
     for (what, result) in [
-        ("renaming an absent file", disk.rename("absent", "there")),
-        ("removing an absent file", disk.remove("absent")),
+        ("renaming a missing file", disk.rename("absent", "there")),
+        ("removing a missing file", disk.remove("absent")),
     ] {
         let kind = kind_of(what, result)?;
-        ensure!(kind == ErrorKind::NotFound, "{what} is {kind:?}");
+        ensure!(kind == ErrorKind::NotFound, "{what} returned {kind:?}");
     }
     let there = must("open a file", disk.open("there", false))?;
     ensure!(
@@ -330,7 +348,7 @@ fn threads(disk: &Arc<dyn Disk>) -> Outcome {
         threads.into_iter().try_for_each(|thread| {
             thread
                 .join()
-                .unwrap_or_else(|_| Err("it panics when several threads use it".into()))
+                .unwrap_or_else(|_| Err("the disk panicked under concurrent use".into()))
         })
     })
 }
@@ -370,12 +388,15 @@ fn random_life(disk: &Arc<dyn Disk>) -> Outcome {
             let names = must("list", disk.list())?;
             ensure!(
                 names.iter().eq(model.keys()),
-                "step {step}: {names:?} in place of {:?}",
+                "step {step}: found {names:?}, expected {:?}",
                 model.keys()
             );
             for (name, expected) in &model {
                 let found = content(&*must("open", disk.open(name, false))?)?;
-                ensure!(found == *expected, "step {step}: {name} is not what was written");
+                ensure!(
+                    found == *expected,
+                    "step {step}: {name} differs from what was written"
+                );
             }
         }
     }

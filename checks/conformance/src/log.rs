@@ -11,7 +11,7 @@ use crate::{Effort, Failure, Medium, Outcome, Random, Report, ensure, must};
 /// Small segments, so that a short run has several.
 const SEGMENT_BYTES: u32 = 8192;
 
-const CHECK: &str = "the log on this disk loses nothing acknowledged";
+const CHECK: &str = "the log on this disk loses no acknowledged entries";
 
 /// Appends to a log, lets power fail inside every operation that `effort` allows, and recovers. `fresh`
 /// returns an empty medium for a seed.
@@ -59,7 +59,7 @@ struct Life {
 }
 
 fn open(medium: &mut impl Medium) -> Result<(Wal, Content), String> {
-    let disk = must("bring up the disk", medium.mount())?;
+    let disk = must("start the disk", medium.mount())?;
     let mut content = Content::default();
     let options = Options {
         segment_bytes: SEGMENT_BYTES,
@@ -89,7 +89,7 @@ fn live(wal: &mut Wal, mut content: Content, life: &mut Life) -> Result<(), Stri
         must("append", wal.append(&batches))?;
         life.possible = vec![content.clone()];
         if step % 3 == 1 && wal.needs_maintenance() {
-            must("keep the log up", wal.maintain())?;
+            must("run log maintenance", wal.maintain())?;
         }
     }
     Ok(())
@@ -129,7 +129,7 @@ fn run<M: Medium>(fresh: &mut impl FnMut(u64) -> M, effort: Effort, report: &mut
         .map_err(|what| format!("without a power failure: {what}"))?;
     for moment in effort.moments_of(whole.operations() - before) {
         for seed in 0..effort.outcomes {
-            let when = |what| format!("power failed in operation {moment}, outcome {seed}: {what}");
+            let when = |what| format!("power failure at operation {moment}, outcome {seed}: {what}");
             fail_at(fresh(seed), moment).map_err(when)?;
             report.crashes += 1;
         }
@@ -149,7 +149,7 @@ fn fail_at(mut medium: impl Medium, moment: u64) -> Outcome {
     let (wal, found) = open(&mut medium)?;
     ensure!(
         life.possible.contains(&found),
-        "entries {} to {} were found, acknowledged were {} to {}, or the bytes differ",
+        "recovered entries {} to {}, but {} to {} were acknowledged, or their contents differ",
         found.start + 1,
         found.last(),
         life.possible[0].start + 1,
@@ -158,10 +158,7 @@ fn fail_at(mut medium: impl Medium, moment: u64) -> Outcome {
     drop(wal);
     must("cut the power", medium.power_off())?;
     let (mut wal, again) = open(&mut medium)?;
-    ensure!(
-        again == found,
-        "the second recovery found something else than the first"
-    );
+    ensure!(again == found, "the second recovery differs from the first");
     let more = Record::Entry {
         index: Index(found.last() + 1),
         body: Bytes::from_static(b"goes on"),
@@ -172,9 +169,6 @@ fn fail_at(mut medium: impl Medium, moment: u64) -> Outcome {
     let (_, last) = open(&mut medium)?;
     let mut expected = found;
     expected.take(&more);
-    ensure!(
-        last == expected,
-        "what was appended after a recovery did not survive"
-    );
+    ensure!(last == expected, "entries appended after a recovery were lost");
     Ok(())
 }

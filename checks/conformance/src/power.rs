@@ -39,27 +39,28 @@ impl Known {
 
 const SCENARIOS: &[Scenario] = &[
     Scenario {
-        check: "what was written and synced, under a name that was synced, survives a power failure",
+        check: "synced data in a file with a synced directory entry survives a power failure",
         live: append_and_sync,
         judge: judge_appends,
     },
     Scenario {
-        check: "a power failure leaves each sector of a write under way old or new, and all others alone",
+        check: "a power failure leaves each sector of an in-progress write old or new, and other sectors \
+             unchanged",
         live: overwrite,
         judge: judge_overwrites,
     },
     Scenario {
-        check: "a file replaced by a rename is the old one or the new one as a whole",
+        check: "replacing a file by a rename is atomic",
         live: replace,
         judge: judge_replacements,
     },
     Scenario {
-        check: "names made, moved and removed before a sync of the directory stay so",
+        check: "creations, renames and removals are durable after a directory sync",
         live: rename_and_remove,
         judge: judge_names,
     },
     Scenario {
-        check: "a file that was made longer with set_len and synced is zeros up to its length",
+        check: "a file that was extended with set_len and synced contains zeros up to its length",
         live: lengthen,
         judge: judge_lengths,
     },
@@ -92,16 +93,13 @@ impl Scenario {
         let mut whole = fresh(0);
         let before = whole.operations();
         let mut known = Known::default();
-        let disk = must("bring up the disk", whole.mount())?;
-        must(
-            "live through it without a power failure",
-            (self.live)(&*disk, &mut known),
-        )?;
+        let disk = must("start the disk", whole.mount())?;
+        must("run without a power failure", (self.live)(&*disk, &mut known))?;
         (self.judge)(&*disk, &known).map_err(|what| format!("without a power failure: {what}"))?;
         let operations = whole.operations() - before;
         for moment in effort.moments_of(operations) {
             for seed in 0..effort.outcomes {
-                let when = |what| format!("power failed in operation {moment}, outcome {seed}: {what}");
+                let when = |what| format!("power failure at operation {moment}, outcome {seed}: {what}");
                 self.fail_at(fresh(seed), moment).map_err(when)?;
                 report.crashes += 1;
             }
@@ -111,14 +109,14 @@ impl Scenario {
 
     fn fail_at(&self, mut medium: impl Medium, moment: u64) -> Outcome {
         let mut known = Known::default();
-        let disk = must("bring up the disk", medium.mount())?;
+        let disk = must("start the disk", medium.mount())?;
         medium.cut_power_after(moment);
         // Mounting may have used some of the operations. Then the run ends well, and power fails after it.
         let _ = (self.live)(&*disk, &mut known);
         drop(disk);
         must("cut the power", medium.power_off())?;
         for time in ["", ", the second time"] {
-            let disk = must("bring up the disk after a power failure", medium.mount())?;
+            let disk = must("restart the disk after a power failure", medium.mount())?;
             (self.judge)(&*disk, &known).map_err(|what| format!("{what}{time}"))?;
             drop(disk);
             // What was found is durable, so another power failure must not change it.
@@ -133,7 +131,7 @@ fn content(disk: &dyn Disk, name: &str) -> Result<Option<Vec<u8>>, String> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => must("open a file", opened)?,
     };
-    let mut bytes = vec![0; must("ask for the length", file.len())? as usize];
+    let mut bytes = vec![0; must("get the file length", file.len())? as usize];
     must("read", file.read_at(0, &mut bytes))?;
     Ok(Some(bytes))
 }
@@ -162,14 +160,14 @@ fn judge_appends(disk: &dyn Disk, known: &Known) -> Outcome {
     let found = content(disk, "log")?;
     ensure!(
         found.is_some() || known.steps == 0,
-        "the file is gone, although its name was synced"
+        "the file is missing, although its directory entry was synced"
     );
     let found = found.unwrap_or_default();
     for n in 0..known.steps {
         let at = n as usize * APPEND_BYTES..(n as usize + 1) * APPEND_BYTES;
         ensure!(
             found.get(at.clone()) == Some(&piece(n, APPEND_BYTES)[..]),
-            "bytes {at:?} were synced, and are something else"
+            "bytes {at:?} were synced, but have changed"
         );
     }
     Ok(())
@@ -205,7 +203,10 @@ fn region(random: &mut Random) -> (u64, u64) {
 
 fn judge_overwrites(disk: &dyn Disk, known: &Known) -> Outcome {
     let Some(found) = content(disk, "sectors")? else {
-        ensure!(known.steps == 0, "the file is gone, although its name was synced");
+        ensure!(
+            known.steps == 0,
+            "the file is missing, although its directory entry was synced"
+        );
         return Ok(());
     };
     if known.steps == 0 {
@@ -214,7 +215,7 @@ fn judge_overwrites(disk: &dyn Disk, known: &Known) -> Outcome {
     let len = (SECTORS * SECTOR) as usize;
     ensure!(
         found.len() == len,
-        "it was synced with {len} bytes and has {}",
+        "the file was synced with {len} bytes, but has {}",
         found.len()
     );
     let mut old = vec![0; len];
@@ -234,7 +235,7 @@ fn judge_overwrites(disk: &dyn Disk, known: &Known) -> Outcome {
         let at = number * size..(number + 1) * size;
         ensure!(
             sector == &old[at.clone()] || sector == &new[at],
-            "sector {number} is neither what it was nor what it was to become"
+            "sector {number} has neither its old nor its new content"
         );
     }
     Ok(())
@@ -317,14 +318,14 @@ fn judge_names(disk: &dyn Disk, known: &Known) -> Outcome {
         if let Some(found) = found.filter(|_| known.steps >= 1) {
             ensure!(
                 contents.iter().any(|one| one.as_bytes() == found),
-                "`{name}` has another file's content: {found:?}"
+                "`{name}` has the content of a different file: {found:?}"
             );
         }
     }
     let last = content(disk, "d")?;
     ensure!(
         known.steps < 3 || last.as_deref() == Some(b"c"),
-        "`d` is not what was moved there last"
+        "`d` is not the file that was last renamed to it"
     );
     Ok(())
 }
@@ -360,16 +361,16 @@ fn judge_lengths(disk: &dyn Disk, known: &Known) -> Outcome {
     let len = found.len() as u64;
     ensure!(
         len >= known.steps * 1500,
-        "{} bytes were synced, {len} are left",
+        "{} bytes were synced, but only {len} remain",
         known.steps * 1500
     );
     ensure!(
         len <= known.begun * 1500,
-        "{len} bytes, more than there ever were"
+        "the file has {len} bytes, more than it ever had"
     );
     ensure!(
         found.iter().all(|byte| *byte == 0),
-        "there is something that was never written"
+        "the file contains data that was never written"
     );
     Ok(())
 }

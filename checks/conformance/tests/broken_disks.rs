@@ -257,22 +257,25 @@ impl BrokenFile {
 #[test]
 fn each_check_of_the_contract_can_fail() {
     let flaws = [
-        (AlwaysCreates, "an absent file is NotFound"),
-        (TruncatesOnOpen, "an absent file is NotFound"),
-        (DropsTheLastByteOfLongWrites, "what was written is read"),
-        (ReadsZerosBeyondTheEnd, "a read beyond the end"),
-        (FillsGapsWithGarbage, "a write beyond the end"),
-        (GrowsWithGarbage, "set_len cuts"),
+        (AlwaysCreates, "opening a missing file returns NotFound"),
+        (TruncatesOnOpen, "opening a missing file returns NotFound"),
+        (DropsTheLastByteOfLongWrites, "reads return what was written"),
+        (ReadsZerosBeyondTheEnd, "a read past the end"),
+        (FillsGapsWithGarbage, "a write past the end"),
+        (GrowsWithGarbage, "set_len truncates"),
         (WritesOnlyTheFirstPart, "a vectored write"),
-        (GivesEachHandleItsOwnFile, "an absent file is NotFound"),
-        (CachesTheLength, "two handles of one file"),
-        (ListsInReverse, "list names all files"),
+        (
+            GivesEachHandleItsOwnFile,
+            "opening a missing file returns NotFound",
+        ),
+        (CachesTheLength, "two handles to one file"),
+        (ListsInReverse, "list returns exactly"),
         (RenamesByCopying, "a rename replaces"),
         (LeavesRemovedContent, "removed files are gone"),
-        (RenamesAbsentFiles, "renaming or removing an absent file"),
+        (RenamesAbsentFiles, "renaming or removing a missing file"),
         (CannotSyncTwice, "syncing succeeds"),
-        (SharesABufferBetweenThreads, "threads that write"),
-        (DropsTheThousandthWrite, "a long random life"),
+        (SharesABufferBetweenThreads, "concurrent writes"),
+        (DropsTheThousandthWrite, "a long random sequence"),
     ];
     for (flaw, check) in flaws {
         let failure = disk::contract(|| Ok(broken(Arc::new(MemDisk::new()), flaw))).expect_err(check);
@@ -288,14 +291,14 @@ fn stacked(seed: u64, flaw: Flaw) -> impl quorate_conformance::Medium {
 #[test]
 fn each_check_of_power_failures_can_fail() {
     let flaws = [
-        (NeverSyncs, "what was written and synced"),
-        (NeverSyncsNames, "what was written and synced"),
-        (RewritesBlocks, "what was written and synced"),
+        (NeverSyncs, "synced data"),
+        (NeverSyncsNames, "synced data"),
+        (RewritesBlocks, "synced data"),
         (WritesTwice, "a power failure leaves each sector"),
-        (RenamesByCopying, "a file replaced by a rename"),
-        (SyncsNamesOnce, "a file replaced by a rename"),
-        (HidesWhatItRemoves, "names made, moved and removed"),
-        (DelaysOddLengths, "a file that was made longer"),
+        (RenamesByCopying, "replacing a file by a rename"),
+        (SyncsNamesOnce, "replacing a file by a rename"),
+        (HidesWhatItRemoves, "creations, renames and removals"),
+        (DelaysOddLengths, "a file that was extended"),
     ];
     for (flaw, check) in flaws {
         let failure = power::survival(|seed| stacked(seed, flaw), Effort::thorough()).expect_err(check);

@@ -231,9 +231,9 @@ fn a_machine_without_a_flaw_passes() {
 
 #[test]
 fn each_check_can_fail() {
-    let same = "the same log gives the same answers";
-    let restart = "a restart in order";
-    let snapshot = "a snapshot is the state when it was taken";
+    let same = "the same log produces the same responses";
+    let restart = "a clean restart";
+    let snapshot = "a snapshot contains the state";
     let restore = "restoring a snapshot gives its state";
     let crash = "a crash loses nothing";
     let flaws = [

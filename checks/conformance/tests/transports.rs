@@ -320,20 +320,23 @@ async fn failing(flaw: Flaw) -> String {
 fn each_check_can_fail() {
     let flaws = [
         (CorruptsAByte, "bytes arrive as they were written"),
-        (SendsFullPacketsOnly, "what was flushed arrives"),
-        (HidesTheEnd, "when one side drops its end"),
-        (LosesTheLastPacket, "when one side drops its end"),
-        (ConnectsAnywhere, "connecting to where nobody listens"),
-        (BuffersWithoutLimit, "connections do not wait for each other"),
-        (StopsListening, "connections that end at once"),
+        (SendsFullPacketsOnly, "flushed data arrives"),
+        (HidesTheEnd, "when one side drops the connection"),
+        (LosesTheLastPacket, "when one side drops the connection"),
+        (ConnectsAnywhere, "connecting to an address without a listener"),
+        (BuffersWithoutLimit, "connections do not block each other"),
+        (StopsListening, "connections that close immediately"),
         (BlocksReadsWhileWriting, "bytes arrive as they were written"),
-        (WritesAfterTheEnd, "when one side drops its end, the other cannot"),
-        (ConnectsForever, "connecting to where nobody listens"),
-        (BlocksOtherConnections, "connections do not wait for each other"),
-        (LosesDroppedAccepts, "an accept that is given up"),
-        (LocksAfterDroppedConnect, "a connect that is given up"),
+        (
+            WritesAfterTheEnd,
+            "when one side drops the connection, the other side's writes",
+        ),
+        (ConnectsForever, "connecting to an address without a listener"),
+        (BlocksOtherConnections, "connections do not block each other"),
+        (LosesDroppedAccepts, "a cancelled accept"),
+        (LocksAfterDroppedConnect, "a cancelled connect"),
         (LimitsConnections, "many connections"),
-        (ListensAfterDrop, "a transport that is dropped"),
+        (ListensAfterDrop, "a dropped transport"),
     ];
     // All run at once, since they mostly wait.
     std::thread::scope(|scope| {

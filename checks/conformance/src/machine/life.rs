@@ -64,7 +64,7 @@ where
             let applied = self.machine.applied();
             ensure!(
                 applied == entry.at,
-                "entry {} was applied, and `applied` says {applied}",
+                "entry {} was applied, but `applied` returns {applied}",
                 entry.at
             );
             self.after_entry()?;
@@ -112,11 +112,11 @@ where
         let (durable, applied) = (self.machine.durable(), self.machine.applied().index);
         ensure!(
             durable <= applied,
-            "entries up to {durable} are called durable, and only {applied} is applied"
+            "entries up to {durable} are reported durable, but only {applied} is applied"
         );
         ensure!(
             durable >= self.reported_durable,
-            "entries up to {} were called durable, and now only {durable}",
+            "the durable index went back from {} to {durable}",
             self.reported_durable
         );
         self.reported_durable = durable;
@@ -133,7 +133,9 @@ where
             }
             self.run_job()?;
         }
-        Err(format!("told to hurry, it still has work after {MAX_JOBS} jobs"))
+        Err(format!(
+            "the state machine still has work after {MAX_JOBS} calls of `job(true)`"
+        ))
     }
 }
 

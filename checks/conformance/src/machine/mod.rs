@@ -117,19 +117,19 @@ where
             outcome.map_err(|what| Failure { check, what })
         };
         run(
-            "the same log gives the same answers and the same state",
+            "the same log produces the same responses and the same state",
             self.deterministic(),
         )?;
         run("the commands change the state", self.has_effects())?;
-        run("a restart in order finds what was durable", self.restarts())?;
+        run("a clean restart preserves the durable state", self.restarts())?;
         run(
-            "a snapshot is the state when it was taken",
+            "a snapshot contains the state at the time it was taken",
             self.isolated_snapshots(),
         )?;
         run("restoring a snapshot gives its state, durably", self.restores())?;
         let mut crashes = 0;
         run(
-            "a crash loses nothing that was called durable",
+            "a crash loses nothing that was reported durable",
             self.crashes(effort, &mut crashes),
         )?;
         run(
@@ -141,7 +141,7 @@ where
     }
 
     fn open_on(&self, disk: &Arc<dyn Disk>) -> Result<S, String> {
-        let mut machine = must("open the machine", (self.open)(disk.clone()))?;
+        let mut machine = must("open the state machine", (self.open)(disk.clone()))?;
         self.tell_level(&mut machine);
         Ok(machine)
     }
@@ -180,7 +180,7 @@ where
             self.compare_answers(&life.answers, &answers)?;
             ensure!(
                 (self.digest)(&life.machine) == state,
-                "the states of two machines that were given the same log differ"
+                "two state machines that applied the same log have different states"
             );
         }
         Ok(())
@@ -204,9 +204,9 @@ where
         }
         first_answer.map_or(Ok(()), |answer| {
             Err(format!(
-                "no command has changed the state, so there is nothing to check. The first was answered {answer}. Use \
-                 commands that the machine executes: for one with `Sessions` these are `SessionCommand::Plain {{ command \
-                 }}.encode()`"
+                "no command changed the state, so there is nothing to check. The first command returned \
+                 {answer}. Use commands that the state machine executes: with `Sessions`, these are \
+                 `SessionCommand::Plain {{ command }}.encode()`"
             ))
         })
     }
@@ -215,7 +215,7 @@ where
         for (entry, (found, expected)) in self.log.iter().zip(found.iter().zip(expected)) {
             ensure!(
                 found == expected,
-                "entry {} was answered {found} by one machine and {expected} by another",
+                "entry {} returned {found} on one state machine and {expected} on another",
                 entry.at
             );
         }
@@ -227,16 +227,16 @@ where
         let (applied, durable) = (machine.applied(), machine.durable());
         ensure!(
             durable >= reported_durable,
-            "entries up to {reported_durable} were called durable, and {durable} is left"
+            "entries up to {reported_durable} were reported durable, but only those up to {durable} survived"
         );
         ensure!(
             applied.index == durable,
-            "just opened, it has applied up to {applied}, but calls {durable} durable"
+            "after opening, its applied index is {applied}, but its durable index is {durable}"
         );
         let known = self.log.iter().any(|entry| entry.at == applied);
         ensure!(
             known || applied == LogId::ZERO,
-            "just opened, it has applied up to {applied}, which was never in the log"
+            "after opening, it has applied {applied}, which was never in the log"
         );
         Ok(())
     }
@@ -250,14 +250,15 @@ where
         for (n, answer) in life.answers.iter().enumerate() {
             ensure!(
                 *answer == reference.0[from + n],
-                "entry {} is answered {answer} when it is applied again after a restart, and was answered {}",
+                "entry {} returned {answer} when it was replayed after a restart, but originally returned {}",
                 self.log[from + n].at,
                 reference.0[from + n]
             );
         }
         ensure!(
             (self.digest)(&life.machine) == reference.1,
-            "with the log applied again from {from} on, the state differs from that of a machine that never stopped"
+            "after replaying the log from {from}, the state differs from that of a state machine that never \
+             stopped"
         );
         Ok(())
     }
@@ -296,7 +297,7 @@ where
                 disk.cut_power_after(moment);
                 let reported_durable = self.life_with_crash(&disk, seed)?;
                 must("cut the power", disk.power_off())?;
-                let when = |what| format!("power failed in operation {moment}, outcome {seed}: {what}");
+                let when = |what| format!("power failure at operation {moment}, outcome {seed}: {what}");
                 let raw = must("mount", disk.mount())?;
                 let machine = self.open_on(&raw).map_err(when)?;
                 self.check_opened(&machine, reported_durable).map_err(when)?;

@@ -18,12 +18,12 @@ pub(super) fn read(reader: &mut dyn SnapshotReader, max: usize) -> Result<Vec<u8
         let piece: Bytes = must("read a snapshot", reader.read_chunk(max))?;
         ensure!(
             piece.len() <= max,
-            "{max} bytes of a snapshot were asked for, and {} came",
+            "requested {max} bytes of a snapshot, but received {}",
             piece.len()
         );
         if piece.is_empty() {
-            let after = must("read a snapshot beyond its end", reader.read_chunk(max))?;
-            ensure!(after.is_empty(), "a snapshot goes on after its end");
+            let after = must("read past the end of a snapshot", reader.read_chunk(max))?;
+            ensure!(after.is_empty(), "a snapshot returned data past its end");
             return Ok(bytes);
         }
         bytes.extend_from_slice(&piece);
@@ -57,7 +57,8 @@ where
             let durable = life.machine.durable();
             ensure!(
                 durable.0 == 0,
-                "it has no snapshots, yet calls {durable} durable: the log before that goes, and a member that needs it gets nothing"
+                "it does not support snapshots, but reports {durable} as durable: the log before that is \
+                 compacted, so a lagging member cannot catch up"
             );
             return Ok(None);
         }
@@ -77,13 +78,13 @@ where
             let machine = self.restored(&whole)?;
             ensure!(
                 (self.digest)(&machine) == whole.state,
-                "read while the machine went on, the snapshot as of {} is not the state as of then",
+                "the snapshot at {} changed when later entries were applied",
                 whole.at
             );
             let machine = self.restored(&pieces)?;
             ensure!(
                 (self.digest)(&machine) == whole.state,
-                "read in small pieces, a snapshot is another one"
+                "a snapshot differs when it is read in small chunks"
             );
         }
         Ok(())
@@ -100,25 +101,25 @@ where
     fn check_restored(&self, machine: S, disk: &Arc<dyn Disk>, taken: &Taken) -> Outcome {
         ensure!(
             machine.applied() == taken.at,
-            "restored as of {}, it has applied up to {}",
+            "after restoring a snapshot at {}, it has applied up to {}",
             taken.at,
             machine.applied()
         );
         ensure!(
             machine.durable() == taken.at.index,
-            "restored as of {}, only {} is durable",
+            "after restoring a snapshot at {}, only {} is durable",
             taken.at,
             machine.durable()
         );
         ensure!(
             (self.digest)(&machine) == taken.state,
-            "the restored state is not the one that the snapshot was taken of"
+            "the restored state differs from the state that the snapshot was taken of"
         );
         drop(machine);
         let machine = self.open_on(disk)?;
         ensure!(
             machine.applied() == taken.at && (self.digest)(&machine) == taken.state,
-            "opened again after a restore as of {}, it is something else, as of {}",
+            "after restoring a snapshot at {} and reopening, it has a different state, at {}",
             taken.at,
             machine.applied()
         );
@@ -171,7 +172,7 @@ where
                 let _ = catch_panic(|| life.machine.restore(taken.at, &mut &taken.bytes[..]));
                 let _ = catch_panic(|| drop(life));
                 must("cut the power", disk.power_off())?;
-                let when = |what| format!("power failed in operation {moment}, outcome {seed}: {what}");
+                let when = |what| format!("power failure at operation {moment}, outcome {seed}: {what}");
                 let raw = must("mount", disk.mount())?;
                 let machine = self.open_on(&raw).map_err(when)?;
                 self.check_opened(&machine, reported_durable).map_err(when)?;

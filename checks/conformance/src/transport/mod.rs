@@ -45,42 +45,41 @@ const CHECKS: &[Check] = &[
         "bytes arrive as they were written, in order, in both directions at once",
         |ends, patience| Box::pin(in_order(ends, patience)),
     ),
+    ("flushed data arrives without further writes", |ends, patience| {
+        Box::pin(prompt(ends, patience))
+    }),
     (
-        "what was flushed arrives without anything more being written",
-        |ends, patience| Box::pin(prompt(ends, patience)),
-    ),
-    (
-        "when one side drops its end, the other reads to the end of what was flushed, and no further",
+        "when one side drops the connection, the other reads all flushed data and then end of file",
         |ends, patience| Box::pin(ending(ends, patience)),
     ),
     (
-        "when one side drops its end, the other cannot go on writing",
+        "when one side drops the connection, the other side's writes fail",
         |ends, patience| Box::pin(broken_off(ends, patience)),
     ),
-    ("connecting to where nobody listens fails", |ends, patience| {
-        Box::pin(nobody(ends, patience))
-    }),
     (
-        "connections do not wait for each other, and a writer waits for its reader",
+        "connecting to an address without a listener fails",
+        |ends, patience| Box::pin(nobody(ends, patience)),
+    ),
+    (
+        "connections do not block each other, and a slow reader applies backpressure",
         |ends, patience| Box::pin(independent(ends, patience)),
     ),
     (
-        "connections that end at once do not keep others from being accepted",
+        "connections that close immediately do not prevent others from being accepted",
         |ends, patience| Box::pin(ended_at_once(ends, patience)),
     ),
+    ("a cancelled accept loses no connection", |ends, patience| {
+        Box::pin(accepts_given_up(ends, patience))
+    }),
     (
-        "an accept that is given up loses no connection",
-        |ends, patience| Box::pin(accepts_given_up(ends, patience)),
-    ),
-    (
-        "a connect that is given up does not keep others from connecting",
+        "a cancelled connect does not prevent other connections",
         |ends, patience| Box::pin(connects_given_up(ends, patience)),
     ),
     (
-        "many connections are made and served at once",
+        "many connections are established and served concurrently",
         |ends, patience| Box::pin(many(ends, patience)),
     ),
-    ("a transport that is dropped listens no more", |ends, patience| {
+    ("a dropped transport stops listening", |ends, patience| {
         Box::pin(dropped(ends, patience))
     }),
 ];
@@ -99,7 +98,7 @@ where
     for (check, run) in CHECKS {
         let outcome = match fresh().await {
             Ok(ends) => run(ends, patience).await,
-            Err(error) => Err(format!("no fresh ends: {error}")),
+            Err(error) => Err(format!("cannot create the endpoints: {error}")),
         };
         outcome.map_err(|what| Failure { check, what })?;
         report.checks += 1;
@@ -115,7 +114,7 @@ async fn soon<T>(
 ) -> Result<T, String> {
     match timeout(patience, happens).await {
         Ok(result) => must(what, result),
-        Err(_) => Err(format!("waited {patience:?} in vain to {what}")),
+        Err(_) => Err(format!("timed out after {patience:?} waiting to {what}")),
     }
 }
 
@@ -167,7 +166,7 @@ async fn in_order(ends: Ends, patience: Duration) -> Outcome {
             .position(|(read, written)| read != written);
         ensure!(
             wrong.is_none(),
-            "byte {} from the {who} is another one",
+            "byte {} from the {who} differs from what was sent",
             wrong.unwrap_or_default()
         );
     }
@@ -206,15 +205,22 @@ async fn ending(ends: Ends, patience: Duration) -> Outcome {
         drop(ending);
         let mut read = vec![0; last.len()];
         soon(
-            "read what was flushed before the end",
+            "read the data flushed before the close",
             patience,
             staying.read_exact(&mut read),
         )
         .await?;
-        ensure!(read == last, "what was flushed before the end is something else");
+        ensure!(
+            read == last,
+            "the data flushed before the close differs from what was sent"
+        );
         match timeout(patience, staying.read_u8()).await {
-            Err(_) => return Err(format!("waited {patience:?} in vain for the end of a connection")),
-            Ok(Ok(byte)) => return Err(format!("after the end there is another byte: {byte}")),
+            Err(_) => {
+                return Err(format!(
+                    "timed out after {patience:?} waiting for the connection to close"
+                ));
+            }
+            Ok(Ok(byte)) => return Err(format!("received a byte after the end of the stream: {byte}")),
             Ok(Err(_)) => {}
         }
     }
@@ -236,8 +242,16 @@ async fn broken_off(ends: Ends, patience: Duration) -> Outcome {
             false
         };
         match timeout(patience, flood).await {
-            Err(_) => return Err(format!("waited {patience:?} in vain for a write to fail")),
-            Ok(false) => return Err(format!("{MAX_BUFFERED} bytes were written to nobody")),
+            Err(_) => {
+                return Err(format!(
+                    "timed out after {patience:?} waiting for a write to fail"
+                ));
+            }
+            Ok(false) => {
+                return Err(format!(
+                    "{MAX_BUFFERED} bytes were written to a closed connection"
+                ));
+            }
             Ok(true) => {}
         }
     }
@@ -246,8 +260,8 @@ async fn broken_off(ends: Ends, patience: Duration) -> Outcome {
 
 async fn nobody(ends: Ends, patience: Duration) -> Outcome {
     match timeout(patience, ends.dials.connect(&ends.nowhere)).await {
-        Err(_) => Err(format!("waited {patience:?} in vain for an error")),
-        Ok(Ok(_)) => Err("there is a connection to nobody".to_owned()),
+        Err(_) => Err(format!("timed out after {patience:?} waiting for an error")),
+        Ok(Ok(_)) => Err("connecting succeeded although there is no listener".to_owned()),
         Ok(Err(_)) => Ok(()),
     }
 }
@@ -265,12 +279,12 @@ async fn independent(ends: Ends, patience: Duration) -> Outcome {
     let mut sent = 0;
     while let Ok(written) = timeout(BLOCKED_AFTER, stuck.write(&pattern[sent % pattern.len()..])).await {
         match must("write", written)? {
-            0 => return Err("a write writes nothing".to_owned()),
+            0 => return Err("a write accepted zero bytes".to_owned()),
             more => sent += more,
         }
         ensure!(
             sent < MAX_BUFFERED,
-            "{sent} bytes were written, and nobody has read any"
+            "{sent} bytes were accepted without backpressure, although none were read"
         );
     }
     for _ in 0..5 {
@@ -282,7 +296,7 @@ async fn independent(ends: Ends, patience: Duration) -> Outcome {
     let (flushed, arrived) = tokio::join!(
         soon("flush", patience, stuck.flush()),
         soon(
-            "read what a writer had to wait with",
+            "read the data of a blocked writer",
             patience,
             unread.read_exact(&mut read)
         ),
@@ -291,7 +305,7 @@ async fn independent(ends: Ends, patience: Duration) -> Outcome {
     ensure!(
         read.chunks(pattern.len())
             .all(|chunk| *chunk == pattern[..chunk.len()]),
-        "what a writer had to wait with is something else"
+        "the data of a blocked writer differs from what was sent"
     );
     ping_pong((stuck, unread), patience).await
 }
@@ -300,7 +314,7 @@ async fn ended_at_once(ends: Ends, patience: Duration) -> Outcome {
     for _ in 0..20 {
         drop(soon("connect", patience, ends.dials.connect(&ends.address)).await);
     }
-    still_served(&ends, "accept a connection after some that ended", patience).await
+    still_served(&ends, "accept a connection after others closed", patience).await
 }
 
 /// Checks that a connection that stays open is accepted. The transport may accept those that ended, or not.
@@ -390,7 +404,7 @@ async fn connects_given_up(ends: Ends, patience: Duration) -> Outcome {
     for turns in (0..5).cycle().take(50) {
         drop(poll_for_turns(turns, ends.dials.connect(&ends.address)).await);
     }
-    still_served(&ends, "be served after some connects were given up", patience).await
+    still_served(&ends, "be served after cancelled connects", patience).await
 }
 
 async fn many(ends: Ends, patience: Duration) -> Outcome {
@@ -401,7 +415,7 @@ async fn many(ends: Ends, patience: Duration) -> Outcome {
     // All stay open until the last one is accepted.
     let mut open = Vec::new();
     for _ in 0..CONNECTIONS {
-        open.push(soon("accept one of many", patience, ends.listens.accept()).await?);
+        open.push(soon("accept one of many connections", patience, ends.listens.accept()).await?);
     }
     for accepted in open {
         tasks.spawn(answer(accepted.stream));
@@ -426,5 +440,5 @@ async fn dropped(ends: Ends, patience: Duration) -> Outcome {
         }
         Ok(())
     };
-    soon("be refused where nobody listens any more", patience, refused).await
+    soon("be refused after the listener was dropped", patience, refused).await
 }
