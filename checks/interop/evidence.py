@@ -1,6 +1,6 @@
 """What the trace of one member says: when each entry of its log was durable, and when answers with a revision left it.
 
-Reads the bytes that went into system calls by what is documented outside of the program: the log's format by `docs/wal.md`,
+Reads the bytes that went into system calls by what is documented outside of the program: the log's format by `docs/internals/wal.md`,
 answers as HTTP/2 with gRPC or as HTTP/1.1 with JSON. Knows nothing of what was asked.
 """
 

@@ -48,7 +48,7 @@ def renewals(stage: Stage) -> None:
 
 
 def from_plain(stage: Stage) -> None:
-    """A cluster without TLS gets it under load, one member after the other, as docs/security.md says."""
+    """A cluster without TLS gets it under load, one member after the other, as docs/operations/security.md says."""
     with stage.play() as (cluster, load):
         credentials = Credentials(os.path.join(stage.dir, "certs"))
         names = [member.name for member in cluster.members]

@@ -265,7 +265,7 @@ impl World {
 
     /// Whether a node may refuse its log although the disk kept its promises. This happens after a crash
     /// during a write: one sector is missing that had a single one bit, which looks like a flipped bit
-    /// (docs/wal.md, "What cannot be told"). The member is replaced.
+    /// (docs/internals/wal.md, "Undetectable failures"). The member is replaced.
     pub(crate) fn may_be_torn(&self, id: NodeId, why: &str) -> bool {
         let ambiguous = [
             "a sector's only set bit was cleared",

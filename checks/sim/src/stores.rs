@@ -41,7 +41,7 @@ impl World {
                 }
             }
             Fault::StoreLostWrite { cached, astray } => {
-                // A lost write of the header cannot be detected (docs/store.md).
+                // A lost write of the header cannot be detected (docs/internals/store.md).
                 let header = layout::header().start as usize;
                 if !disk.lose_write(STORE, header, cached, astray) {
                     return false;

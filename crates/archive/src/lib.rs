@@ -9,7 +9,7 @@
 //!
 //! | what | where |
 //! | --- | --- |
-//! | the format (see `docs/backups.md`) | `names`, `piece`, `manifest`, `hash` |
+//! | the format (see `docs/internals/archive.md`) | `names`, `piece`, `manifest`, `hash` |
 //! | what an archive can restore | `listing`, `run`, `timeline`, `gaps` |
 //! | point-in-time recovery | `choose`, `fetch`, `replay` |
 //! | writing | `writer`, `takeover`, `journal`, `prune` |

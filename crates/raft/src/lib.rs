@@ -7,7 +7,7 @@
 //!
 //! Section numbers such as §3.5 are those of Diego Ongaro's thesis "Consensus: Bridging Theory and Practice".
 //! Figure 3.1 there is Figure 2 of the Raft paper, and Figure 3.7 is the paper's Figure 8. S-numbers are
-//! those of the invariants in `docs/verification.md`; [`invariants`] checks some of them.
+//! those of the invariants in `docs/internals/verification.md`; [`invariants`] checks some of them.
 //!
 //! # Where the rules are
 //! | rule | place |
@@ -33,7 +33,7 @@
 //! checker looks at only one of them. The feature changes no rule and adds no field. Only this crate's tests
 //! and the model checker turn it on.
 //!
-//! The glossary is in `docs/raft.md`.
+//! The glossary is in `docs/internals/raft.md`.
 
 pub mod config;
 mod core;

@@ -17,7 +17,7 @@ pub struct Message {
 /// The number of a leadership confirmation round. Rounds count up within one leader's term.
 pub type Round = u64;
 
-/// The kinds of message. The table in `docs/raft.md` says who sends each and what the answer is.
+/// The kinds of message. The table in `docs/internals/raft.md` says who sends each and what the answer is.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Body {
     /// "Would you vote for me in term `next`?" (§9.6). Changes nothing at the voter.

@@ -1,5 +1,5 @@
 //! The layout of segments, frames and footers: constants, encoding, decoding, and checksums bound to an
-//! offset. All functions are pure. `docs/wal.md` describes the same layout, and `record` has that of records.
+//! offset. All functions are pure. `docs/internals/wal.md` describes the same layout, and `record` has that of records.
 
 /// The unit that the disk writes as a whole. Frames begin and end at multiples of it.
 pub(crate) const SECTOR: usize = 512;

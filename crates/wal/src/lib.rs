@@ -5,7 +5,7 @@
 //! [`Wal::append`] makes batches of [`Record`]s durable with one write and one sync. [`Wal::open`] reads them
 //! back after a crash. It distinguishes a torn write from damage. A crash tears a write that was never
 //! acknowledged, so `open` cuts it off. Damage hits what was once durable, so `open` returns an error and
-//! drops nothing in silence. [`inspect()`] shows a log without opening it. `docs/wal.md` describes the format
+//! drops nothing in silence. [`inspect()`] shows a log without opening it. `docs/internals/wal.md` describes the format
 //! byte by byte.
 //!
 //! The modules: `format` (bytes of segments and frames), `record`, `frame` (writing), `scan` (classifies the

@@ -121,7 +121,7 @@ fn every_truncation_is_reported() {
 }
 
 /// A sector is replaced by zeros, noise, or a sector from elsewhere in the log. Only zeros inside the very
-/// last frame look like a crash (see `docs/wal.md`).
+/// last frame look like a crash (see `docs/internals/wal.md`).
 #[test]
 fn lost_and_misplaced_sectors_are_reported() {
     let (files, history) = small_log();

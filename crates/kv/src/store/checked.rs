@@ -1,5 +1,5 @@
 //! The store's file with a checksum for each of its blocks. redb sees a plain file. A read returns what was
-//! last written at that place of this file, or it fails with [`Damage`]. `docs/store.md` describes the bytes.
+//! last written at that place of this file, or it fails with [`Damage`]. `docs/internals/store.md` describes the bytes.
 //!
 //! redb verifies its own checksums only when it repairs a file. The checksums here stand apart from their
 //! blocks, so they also reveal a write that was lost or went to another place. They take four bytes for 4 KiB

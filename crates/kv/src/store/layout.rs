@@ -1,5 +1,5 @@
 //! The layout of the store's file: the head, then groups of redb's blocks, each after the block of their
-//! checksums. `docs/store.md` has a picture. `checked` reads and writes the bytes.
+//! checksums. `docs/internals/store.md` has a picture. `checked` reads and writes the bytes.
 
 use std::ops::Range;
 

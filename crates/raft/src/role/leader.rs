@@ -394,7 +394,7 @@ impl Leader {
         self.reads.forget_repetitions();
     }
 
-    /// The leader's part of the invariants S7 and S9 (`docs/verification.md` lists them).
+    /// The leader's part of the invariants S7 and S9 (`docs/internals/verification.md` lists them).
     pub fn check(&self, core: &Core) {
         let members = core.log.config().members();
         assert!(
