@@ -377,7 +377,7 @@ def alone(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
     new.start()
     new.wait_for("To switch over")
     new.processes[0].send_signal(signal.SIGUSR1)
-    new.wait_for("Not switched over. New members that are ready: 1 of 3, and a switch needs 2")
+    new.wait_for("Not switched over. New members ready: 1 of 3; a switchover requires 2")
     return [] if takes_writes(old.endpoints[0]) else ["alone: the old cluster takes no writes"]
 
 
@@ -408,7 +408,7 @@ def late_compaction(args: argparse.Namespace, old: Cluster, new: New) -> list[st
     new.wait_for("To switch over")
     new.processes[0].send_signal(signal.SIGUSR1)
     new.wait_for("Switched over")
-    if "after a new compaction is copied. The old cluster takes writes again" not in Path(new.logs[0]).read_text():
+    if "after a new compaction is copied.\nThe source cluster accepts writes again" not in Path(new.logs[0]).read_text():
         return [f"a late compaction: writes were not resumed (compacted: {gate.held.is_set()})"]
     old.wait_until_healthy(new.endpoints[0])
     theirs, ours = ({"compacted": post(endpoint, "maintenance/hashkv", {}).get("compact_revision")} for endpoint in (old.endpoints[0], new.endpoints[0]))

@@ -7,6 +7,7 @@
 //! | `bbolt`, `buckets`, `log` | etcd's database and write-ahead log |
 //! | `replay` | Applies the requests that follow a snapshot |
 //! | `live`, `hash` | Copy a cluster that still takes writes, and verify the copy |
+//! | [`migrate`] | Migration from a running etcd cluster |
 
 use std::io;
 use std::ops::Deref;
@@ -19,6 +20,7 @@ mod hash;
 mod import;
 mod live;
 mod log;
+pub mod migrate;
 mod replay;
 
 pub use export::{Part, export};

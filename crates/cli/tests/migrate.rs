@@ -22,7 +22,7 @@ async fn data_is_not_used_while_the_old_cluster_takes_writes() {
     new.add_flag(&format!("--data-dir={}", dir.path().join("new").display()));
     new.start_and_serve().await;
     new.kill();
-    refuses_to_move(&old, &new, "the old cluster takes writes again");
+    refuses_to_move(&old, &new, "the source cluster accepts writes again");
 }
 
 #[tokio::test]
@@ -79,13 +79,13 @@ async fn all_problems_of_a_migration_are_reported_at_once() {
     for problem in [
         "for example --data-dir",
         "more than one cluster",
-        "one of Quorate",
+        "runs Quorate, not etcd",
     ] {
         assert!(of_root.contains(problem), "{problem}: {of_root}");
     }
-    assert!(!of_root.contains("role root"), "{of_root}");
+    assert!(!of_root.contains("root role"), "{of_root}");
     let of_ann = said(&both, "ann:secret");
-    assert!(of_ann.contains("needs a user with the role root"), "{of_ann}");
+    assert!(of_ann.contains("requires a user with the root role"), "{of_ann}");
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn what_cannot_work_is_said_before_anything_is_made() {
         format!("--listen-metrics-urls=http://{taken}"),
     );
     for (flags, more, code, why) in [
-        (&new, "--name=default", 3, "the old cluster does not answer"),
+        (&new, "--name=default", 3, "the source cluster is unreachable"),
         (&new, "--initial-cluster-state=existing", 2, "its data from that"),
         (&new, "--no-such-flag", 2, "no-such-flag"),
         (&new, &peers, 1, "cannot listen on 127.0.0.1:"),
@@ -140,15 +140,15 @@ fn clients_are_passed_on_to_ports_only() {
     };
     for from in ["UNIX:///run/old.sock", "http://127.0.0.1:1,unixs:///run/old.sock"] {
         let said = migrate(from);
-        assert!(said.contains("cannot be passed on to unix"), "{from}: {said}");
+        assert!(said.contains("cannot be forwarded to unix"), "{from}: {said}");
     }
     let said = migrate("unix-host.invalid:1,unix:///run/old.sock");
-    assert!(said.contains("cannot be passed on to unix:"), "{said}");
+    assert!(said.contains("cannot be forwarded to unix:"), "{said}");
 
     let output = quorate(&["migrate", "--from", "127.0.0.1:1"], None);
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(
-        output.status.code() == Some(2) && said.contains("what the new member is"),
+        output.status.code() == Some(2) && said.contains("the new member's flags"),
         "{said}"
     );
 }

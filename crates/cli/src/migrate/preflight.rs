@@ -1,17 +1,14 @@
-//! Checks what `migrate` and `import` need before they copy anything. A copy can take long, so the checks do
-//! not stop at the first problem: the operator gets all of them at once.
+//! Collects the problems that `migrate` and `import` find before they copy anything. A copy can take long, so the
+//! operator gets all of them at once.
 
 mod import;
-mod source;
 
 use std::path::Path;
 
-use rustix::fs::{Access, access, statvfs};
+use quorate_backup::migrate::check_storage;
 
 use crate::client::Failure;
-use crate::output;
 pub use import::open_import;
-pub(super) use source::{Source, check_source};
 
 /// The problems that were found so far.
 #[derive(Default)]
@@ -45,37 +42,10 @@ impl Problems {
 
     /// Checks that the data directory can be created, and that its file system has `needed` free bytes.
     pub fn check_storage(&mut self, data_dir: &Path, needed: u64) {
-        let existing = data_dir.ancestors().find(|dir| dir.exists());
-        let existing = existing.unwrap_or(Path::new("."));
-        let cannot = |why: &dyn std::fmt::Display| {
-            let (data_dir, existing) = (data_dir.display(), existing.display());
-            Failure::refused(format!(
-                "cannot create the data directory {data_dir}: {existing}: {why}"
-            ))
-        };
-        if !existing.is_dir() {
-            return self.add(cannot(&"it is not a directory"));
-        }
-        if let Err(error) = access(existing, Access::WRITE_OK | Access::EXEC_OK) {
-            self.add(cannot(&error));
-        }
-        // The files of an interrupted attempt will be removed. Some file systems report no size.
-        if !quorate::is_unfinished(data_dir)
-            && let Ok(space) = statvfs(existing)
-            && space.f_blocks > 0
-            && let free = space.f_bfree.saturating_mul(space.f_frsize)
-            && free < needed
-        {
-            let (free, needed) = (size(free), size(needed));
-            self.add(cannot(&format!(
-                "it has {free} of free space, and at least {needed} are needed"
-            )));
+        for problem in check_storage(data_dir, needed) {
+            self.add(problem.into());
         }
     }
-}
-
-fn size(bytes: u64) -> String {
-    output::size(i64::try_from(bytes).unwrap_or(i64::MAX))
 }
 
 #[cfg(test)]

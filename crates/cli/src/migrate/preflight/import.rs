@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_server::backup::{Snapshot, SnapshotError};
+use quorate_backup::{Snapshot, SnapshotError};
 
 use super::Problems;
 use crate::client::Failure;
@@ -20,7 +20,7 @@ pub fn open_import(
         ([dir], wal_dir) => problems.record(open(dir, wal_dir)),
         (dirs, None) => open_most_recent(dirs, &mut problems),
         (_, Some(_)) => problems.record(Err(Failure::usage(
-            "--wal-dir goes with one directory: put each log where its member's directory is, as DIR/member/wal",
+            "--wal-dir only goes with one directory: with several, put each member's log in DIR/member/wal",
         ))),
     };
     let needed = source
@@ -38,7 +38,7 @@ fn open(dir: &Path, wal_dir: Option<&Path>) -> Result<Snapshot, Failure> {
     {
         let (dir, found) = (dir.display(), etcd_dir::names(&found));
         return Err(Failure::usage(format!(
-            "--from-etcd {dir}: the data of etcd is one directory below: name {found}"
+            "--from-etcd {dir}: the etcd data is in a subdirectory: use {found}"
         )));
     }
     Snapshot::of_data_dir(dir, wal_dir).map_err(refused)
@@ -53,7 +53,7 @@ fn open_most_recent(dirs: &[PathBuf], problems: &mut Problems) -> Option<Snapsho
     let (source, at) = problems.record(Snapshot::of_furthest(&readable).map_err(refused))?;
     if readable.len() == dirs.len() {
         let dir = output::readable(dirs[at].as_os_str().as_encoded_bytes());
-        eprintln!("The log in {dir} is the most recent one.");
+        eprintln!("Using {dir}, which has the most recent log.");
     }
     Some(source)
 }

@@ -1,64 +1,72 @@
-//! What the operator asks for while a copy is made: to switch over, or to end.
+//! The operator of a migration: Enter or SIGUSR1 requests the switchover, and a termination signal aborts.
 
 use std::io;
+use std::pin::Pin;
 
+use quorate_backup::migrate::{Operator, PeerListeners};
+use quorate_server::Address;
 use rustix::process::getpgrp;
 use rustix::termios::{QueueSelector, tcflush, tcgetpgrp};
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::sync::mpsc;
 
-use super::say;
+use super::report::say;
 use crate::client::Failure;
+use crate::serve;
 
-/// The request to switch over: `--switch`, or Enter or the signal USR1 when the copy is ready.
-pub struct SwitchRequest {
-    pub is_there: bool,
+/// The terminal and the signals of this process.
+pub struct Terminal {
     usr1: Signal,
     enter: Option<mpsc::Receiver<()>>,
+    /// Where the new member will listen for the others.
+    peer_addresses: Vec<Address>,
 }
 
-impl SwitchRequest {
-    /// `is_there` stands for `--switch`. From now on the signal does not end the process.
-    pub fn new(is_there: bool) -> Result<SwitchRequest, Failure> {
-        let usr1 = signal(SignalKind::user_defined1())?;
-        Ok(SwitchRequest {
-            is_there,
-            usr1,
+impl Terminal {
+    /// From now on SIGUSR1 does not end the process. This needs a runtime.
+    pub fn new(peer_addresses: Vec<Address>) -> Result<Terminal, Failure> {
+        let usr1 = signal(SignalKind::user_defined1());
+        Ok(Terminal {
+            usr1: usr1.map_err(|error| Failure::refused(error.to_string()))?,
             enter: None,
+            peer_addresses,
         })
     }
+}
 
-    /// Listens from now on: what was pressed or sent before does not count.
-    pub fn listen(&mut self) -> Result<(), Failure> {
-        self.is_there = false;
+impl Operator for Terminal {
+    fn prompt(&mut self) -> io::Result<()> {
         self.usr1 = signal(SignalKind::user_defined1())?;
         let enter = self.enter.get_or_insert_with(lines);
         while enter.try_recv().is_ok() {}
         let process = std::process::id();
         say(&format!(
-            "To switch over, press Enter here, or: kill -USR1 {process}"
+            "To switch over, press Enter or run: kill -USR1 {process}"
         ));
         Ok(())
     }
 
-    /// Whether the request is `--switch`, which holds until it can be met.
-    pub fn is_by_flag(&self) -> bool {
-        self.is_there && self.enter.is_none()
+    fn switch_requested(&mut self) -> Pin<Box<dyn Future<Output = ()> + '_>> {
+        Box::pin(async {
+            let pressed = async {
+                match &mut self.enter {
+                    Some(enter) => enter.recv().await,
+                    None => None,
+                }
+            };
+            tokio::select! {
+                Some(()) = pressed => {}
+                _ = self.usr1.recv() => {}
+            }
+        })
     }
 
-    /// Completes with the next request.
-    pub async fn wait(&mut self) {
-        let pressed = async {
-            match &mut self.enter {
-                Some(enter) => enter.recv().await,
-                None => None,
-            }
-        };
-        tokio::select! {
-            Some(()) = pressed => {}
-            _ = self.usr1.recv() => {}
-        }
-        self.is_there = true;
+    fn interrupted(&self) -> Pin<Box<dyn Future<Output = io::Result<()>>>> {
+        Box::pin(end())
+    }
+
+    fn listen_for_peers(&self) -> io::Result<PeerListeners> {
+        serve::bind(&self.peer_addresses).map_err(|failure| io::Error::other(failure.message))
     }
 }
 
@@ -83,7 +91,7 @@ fn lines() -> mpsc::Receiver<()> {
 
 /// Completes with SIGINT, SIGTERM or SIGHUP. From now on none of them ends the process by itself, not even
 /// later: a server goes on when its terminal is closed.
-pub async fn end() -> Result<(), Failure> {
+async fn end() -> io::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
@@ -95,7 +103,7 @@ pub async fn end() -> Result<(), Failure> {
     Ok(())
 }
 
-fn signal(kind: SignalKind) -> Result<Signal, Failure> {
+fn signal(kind: SignalKind) -> io::Result<Signal> {
     let signal = tokio::signal::unix::signal(kind);
-    signal.map_err(|error| Failure::refused(format!("cannot handle signals: {error}")))
+    signal.map_err(|error| io::Error::other(format!("cannot handle signals: {error}")))
 }

@@ -3,19 +3,16 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::io;
 use std::time::Duration;
 
+use quorate_client::{WatchError, follow};
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
-use quorate_server::backup::{Granted, LiveCopy};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::old::{LIMIT, Member, Old, Seen, State, UNREACHABLE};
-use super::preflight::Source;
-use super::{of_quorate, say};
-use crate::client::Failure;
-use crate::client::follow::follow;
+use super::old::{LIMIT, Member, Seen, SourceCluster, State};
+use super::{Error, Event, SourceTraits};
+use crate::{Granted, LiveCopy};
 
 /// Writes do not wait longer than this for the old cluster's last hash, which takes seconds for a large
 /// store.
@@ -36,51 +33,54 @@ pub struct Contents {
 
 impl Contents {
     /// Fails if the old cluster has another hash at this revision. Returns false if it cannot tell any more.
-    pub async fn compare(&self, member: &Member) -> Result<bool, Failure> {
+    pub async fn compare(&self, member: &Member) -> Result<bool, Error> {
         match member.hash(self.revision, self.compacted).await? {
             None => Ok(false),
             Some(hash) if hash == self.hash => Ok(true),
-            Some(hash) => Err(Failure::refused(format!(
-                "the copy differs from the old cluster at revision {}: its hash is {:x}, and that of {} is {hash:x}",
-                self.revision, self.hash, member.endpoint
-            ))),
+            Some(hash) => Err(Error::HashMismatch {
+                revision: self.revision,
+                copy: self.hash,
+                endpoint: member.endpoint.clone(),
+                theirs: hash,
+            }),
         }
     }
 }
 
 /// A copy that follows the old cluster.
 pub struct Following<'a> {
-    old: &'a Old,
+    old: &'a SourceCluster,
     copy: RefCell<&'a mut LiveCopy>,
     /// The latest revision that the old cluster has reported.
     latest: Cell<i64>,
     grown: Notify,
-    /// Whether a change could not be applied to the copy.
-    is_broken: Cell<bool>,
     /// The copy keeps of the compacted revision only what this source keeps; `None` keeps everything.
-    trims_to: Option<&'a Source>,
+    trims_to: Option<&'a SourceTraits>,
 }
 
 impl<'a> Following<'a> {
-    pub fn new(old: &'a Old, copy: &'a mut LiveCopy, trims_to: Option<&'a Source>) -> Following<'a> {
+    pub fn new(
+        old: &'a SourceCluster,
+        copy: &'a mut LiveCopy,
+        trims_to: Option<&'a SourceTraits>,
+    ) -> Following<'a> {
         Following {
             old,
             copy: RefCell::new(copy),
             latest: Cell::new(0),
             grown: Notify::new(),
-            is_broken: Cell::new(false),
             trims_to,
         }
     }
 
     /// Makes the copy equal to those of founders that began after the latest compaction.
-    pub fn trim(&self) -> Result<(), Failure> {
+    pub fn trim(&self) -> Result<(), Error> {
         let Some(source) = self.trims_to else {
             return Ok(());
         };
         let mut copy = self.copy.borrow_mut();
         copy.trim_compacted_revision(source.keeps_deletions)
-            .map_err(cannot_write)
+            .map_err(Error::Copy)
     }
 
     /// The latest revision of the copy.
@@ -89,7 +89,7 @@ impl<'a> Following<'a> {
     }
 
     /// The revision of the old cluster, and whether it takes writes.
-    pub async fn status(&self) -> Result<Seen, Failure> {
+    pub async fn status(&self) -> Result<Seen, Error> {
         let seen = self.old.insist(Member::status).await?;
         self.latest.set(seen.revision);
         Ok(seen)
@@ -97,7 +97,7 @@ impl<'a> Following<'a> {
 
     /// Compares the copy with the old cluster. Returns false if the old cluster can no longer tell its hash
     /// at that revision.
-    pub async fn equals_old(&self) -> Result<bool, Failure> {
+    pub async fn equals_old(&self) -> Result<bool, Error> {
         let mut contents = self.contents()?;
         let compared = self
             .old
@@ -105,9 +105,9 @@ impl<'a> Following<'a> {
             .await;
         if compared.is_err() {
             let hash = self.copy.borrow().hash_of_quorate(contents.revision);
-            contents.hash = hash.map_err(cannot_write)?;
+            contents.hash = hash.map_err(Error::Copy)?;
             if let Ok(true) = self.old.ask(async |member| contents.compare(member).await).await {
-                return Err(of_quorate());
+                return Err(Error::SourceIsQuorate);
             }
         }
         compared
@@ -115,8 +115,9 @@ impl<'a> Following<'a> {
 
     /// Applies all changes of the old cluster. If one member fails or lags behind, the next one is watched.
     /// Returns only when the copy cannot go on.
-    pub async fn watch(&self) -> Failure {
+    pub async fn watch(&self) -> Error {
         let mut patience = LIMIT;
+        let never = Notify::new();
         for member in self.old.members.iter().cycle() {
             let before = self.revision();
             let request = WatchCreateRequest {
@@ -125,20 +126,19 @@ impl<'a> Following<'a> {
                 start_revision: before + 1,
                 ..WatchCreateRequest::default()
             };
-            let changes = follow(&member.cluster, request, async |answer| {
-                let taken = self.take(answer).await;
-                taken.inspect_err(|_| self.is_broken.set(true))
+            let changes = follow(&member.cluster, request, &never, async |answer| {
+                self.take(answer).await
             });
             tokio::select! {
-                failure = changes => {
-                    if failure.message.contains("is compacted") {
-                        return Failure::refused(
-                            "the old cluster has compacted changes that were not copied yet: run this again, to begin with a new copy",
-                        );
-                    } else if self.is_broken.get() {
-                        return failure;
-                    } else if failure.code != UNREACHABLE {
-                        say(&format!("Trying again: {}: {}", member.endpoint, failure.message));
+                ended = changes => {
+                    match ended {
+                        WatchError::Compacted { .. } => return Error::Compacted,
+                        WatchError::Handler(error) => return error,
+                        WatchError::Request(error) if error.is_unreachable() => {}
+                        reason => self.old.report(Event::WatchRejected {
+                            endpoint: &member.endpoint,
+                            reason: &reason,
+                        }),
                     }
                     sleep(patience / 10).await;
                 }
@@ -166,7 +166,7 @@ impl<'a> Following<'a> {
     }
 
     /// Applies what the watch reports.
-    async fn take(&self, answer: &WatchResponse) -> Result<(), Failure> {
+    async fn take(&self, answer: &WatchResponse) -> Result<(), Error> {
         let leases = answer.events.iter().filter_map(|event| event.kv.as_ref());
         let mut leases: Vec<i64> = leases.map(|kv| kv.lease).filter(|lease| *lease != 0).collect();
         leases.sort_unstable();
@@ -180,13 +180,13 @@ impl<'a> Following<'a> {
         self.copy
             .borrow_mut()
             .apply(&answer.events)
-            .map_err(cannot_write)?;
+            .map_err(Error::Copy)?;
         self.grown.notify_one();
         Ok(())
     }
 
     /// Copies the TTLs of these leases. The old cluster has reached the revision `asked_at`.
-    async fn grant(&self, member: &Member, leases: &[i64], asked_at: i64) -> Result<(), Failure> {
+    async fn grant(&self, member: &Member, leases: &[i64], asked_at: i64) -> Result<(), Error> {
         for (id, ttl) in member.ttls(leases).await? {
             let mut copy = self.copy.borrow_mut();
             let granted = match ttl {
@@ -197,7 +197,7 @@ impl<'a> Following<'a> {
                     asked_at: 0,
                 },
             };
-            copy.grant(id, granted).map_err(cannot_write)?;
+            copy.grant(id, granted).map_err(Error::Copy)?;
         }
         Ok(())
     }
@@ -205,28 +205,28 @@ impl<'a> Following<'a> {
     /// Copies leases and compactions, which a watch does not report, and reads the copy's new contents for
     /// the hash, so that the switch has little to do. Returns false after a compaction, since that may have
     /// taken long.
-    pub async fn tend(&self, member: &Member) -> Result<bool, Failure> {
+    pub async fn tend(&self, member: &Member) -> Result<bool, Error> {
         self.check_users(member).await?;
         self.copy_leases(member).await?;
         let is_compacted = self.copy_compaction(member).await?;
         self.contents()?;
-        self.copy.borrow_mut().flush().map_err(cannot_write)?;
+        self.copy.borrow_mut().flush().map_err(Error::Copy)?;
         Ok(!is_compacted)
     }
 
     /// Takes the last changes of the old cluster, which is paused. After a compaction that is not copied yet,
     /// the whole store must be read again. If the caller `may_resume` writes, this returns `None` instead.
-    pub async fn finish(&self, member: &Member, may_resume: bool) -> Result<Option<Contents>, Failure> {
+    pub async fn finish(&self, member: &Member, may_resume: bool) -> Result<Option<Contents>, Error> {
         let seen = member.status().await?;
         if seen.state != State::Paused {
-            return Err(Failure::unreachable(format!("{} is not paused", member.endpoint)));
+            return Err(Error::NotPaused(member.endpoint.clone()));
         }
         self.latest.set(seen.revision);
         while self.revision() < seen.revision {
             self.grown.notified().await;
         }
         self.copy_leases(member).await?;
-        let doubtful = self.copy.borrow().doubtful_leases().map_err(cannot_write)?;
+        let doubtful = self.copy.borrow().doubtful_leases().map_err(Error::Copy)?;
         self.grant(member, &doubtful, seen.revision).await?;
         if !may_resume {
             self.copy_compaction(member).await?;
@@ -236,13 +236,13 @@ impl<'a> Following<'a> {
         self.check_users(member).await?;
         let mut contents = self.contents()?;
         if contents.revision != seen.revision {
-            return Err(Failure::refused(format!(
-                "the old cluster has revision {}, and the copy {}",
-                seen.revision, contents.revision
-            )));
+            return Err(Error::RevisionMismatch {
+                copy: contents.revision,
+                theirs: seen.revision,
+            });
         }
         contents.is_confirmed = match timeout(WAIT_FOR_HASH, contents.compare(member)).await {
-            Ok(Err(failure)) if failure.code != UNREACHABLE => return Err(failure),
+            Ok(Err(failure)) if !failure.is_unreachable() => return Err(failure),
             answer => matches!(answer, Ok(Ok(true))),
         };
         Ok(Some(contents))
@@ -250,9 +250,9 @@ impl<'a> Following<'a> {
 
     /// The latest revision of the copy, and its hash. This reads only what is new, except the first time and
     /// after a compaction.
-    fn contents(&self) -> Result<Contents, Failure> {
+    fn contents(&self) -> Result<Contents, Error> {
         let mut copy = self.copy.borrow_mut();
-        let hash = copy.hash().map_err(cannot_write)?;
+        let hash = copy.hash().map_err(Error::Copy)?;
         Ok(Contents {
             revision: copy.revision(),
             compacted: copy.compacted(),
@@ -261,17 +261,15 @@ impl<'a> Following<'a> {
         })
     }
 
-    async fn check_users(&self, member: &Member) -> Result<(), Failure> {
+    async fn check_users(&self, member: &Member) -> Result<(), Error> {
         let copied = self.copy.borrow().auth_revision();
         match member.auth_revision().await? {
-            Some(now) if now != copied => Err(Failure::refused(
-                "users or roles have changed since the copy began: run this again, to begin with a new copy",
-            )),
+            Some(now) if now != copied => Err(Error::AuthChanged),
             _ => Ok(()),
         }
     }
 
-    async fn copy_leases(&self, member: &Member) -> Result<(), Failure> {
+    async fn copy_leases(&self, member: &Member) -> Result<(), Error> {
         let theirs = member.leases().await?;
         let own: BTreeSet<i64> = self.copy.borrow().leases().keys().copied().collect();
         let unknown: Vec<i64> = theirs.difference(&own).copied().collect();
@@ -279,13 +277,13 @@ impl<'a> Following<'a> {
         for id in own.difference(&theirs) {
             // A lease with keys stays: the watch has yet to report that they are deleted, or this member does
             // not know the lease yet.
-            self.copy.borrow_mut().revoke(*id).map_err(cannot_write)?;
+            self.copy.borrow_mut().revoke(*id).map_err(Error::Copy)?;
         }
         Ok(())
     }
 
     /// The revision of the latest compaction, unless the copy has it.
-    async fn new_compaction(&self, member: &Member) -> Result<Option<i64>, Failure> {
+    async fn new_compaction(&self, member: &Member) -> Result<Option<i64>, Error> {
         let (known, latest) = {
             let copy = self.copy.borrow();
             (copy.compacted(), copy.revision())
@@ -295,16 +293,12 @@ impl<'a> Following<'a> {
     }
 
     /// Copies the latest compaction. Returns whether there was a new one.
-    async fn copy_compaction(&self, member: &Member) -> Result<bool, Failure> {
+    async fn copy_compaction(&self, member: &Member) -> Result<bool, Error> {
         let Some(compacted) = self.new_compaction(member).await? else {
             return Ok(false);
         };
-        self.copy.borrow_mut().compact(compacted).map_err(cannot_write)?;
+        self.copy.borrow_mut().compact(compacted).map_err(Error::Copy)?;
         self.trim()?;
         Ok(true)
     }
-}
-
-fn cannot_write(error: io::Error) -> Failure {
-    Failure::refused(format!("cannot go on with the copy: {error}"))
 }

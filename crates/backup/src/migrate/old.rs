@@ -8,15 +8,16 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
+use quorate_client::{Call, Cluster, Connection, Fault, metric};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{
     AlarmRequest, AlarmType, AuthStatusRequest, AuthUserListRequest, HashKvRequest, LeaseLeasesRequest,
     LeaseTimeToLiveRequest, RangeRequest, StatusRequest,
 };
-use quorate_server::ServerConfig;
 use rustix::system::uname;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -26,19 +27,14 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
-use super::args::MigrateArgs;
-use super::say;
-use crate::args::ServerArgs;
-use crate::client::login::Connection;
-use crate::client::{Call, Cluster, Failure, Fault, keys};
-use crate::output;
+use super::{Error, Event, Reporter, Target};
 
 /// The alarm is raised for a member that does not exist. Its id begins with this, and ends with the mark of
 /// the new cluster, so that `migrate` does not take a pause for another new cluster for its own.
 const PAUSED: u64 = u64::from_be_bytes(*b"\0quo\0\0\0\0");
 
 /// Tells new clusters apart. All members of one have the same mark.
-fn mark(config: &ServerConfig) -> u32 {
+fn mark(config: &Target) -> u32 {
     let mut hasher = DefaultHasher::new();
     config.cluster.hash(&mut hasher);
     if config.members.len() == 1 {
@@ -57,9 +53,6 @@ const LONGEST_LIMIT: Duration = Duration::from_secs(60);
 /// The limit in the checks before the copy. No write waits for them, and they include the first login.
 const CHECK_LIMIT: Duration = Duration::from_secs(15);
 
-/// The exit code of a failure after which another member is asked, or the same one again.
-pub const UNREACHABLE: u8 = 3;
-
 /// An old cluster that does not answer is mentioned this often.
 const TELL_EVERY: Duration = Duration::from_secs(5);
 
@@ -75,11 +68,12 @@ const FLEETING: [Code; 5] = [
     Code::ResourceExhausted,
 ];
 
-/// The old cluster.
-pub struct Old {
-    pub members: Vec<Member>,
+/// The etcd cluster that is copied.
+pub struct SourceCluster {
+    pub(super) members: Vec<Member>,
     /// The position of the member to ask first: the last one that has answered.
     first: Cell<usize>,
+    reporter: Reporter,
 }
 
 /// One of its members.
@@ -116,62 +110,68 @@ pub enum State {
     Corrupt,
 }
 
-impl Old {
-    /// `config` is that of a member of the new cluster.
-    pub fn new(args: &MigrateArgs, config: Option<&ServerConfig>) -> Result<Old, Failure> {
-        let servers = ServerArgs {
-            endpoints: args.from.clone(),
-            dial_timeout: 5 * LIMIT,
-        };
-        let cluster = Cluster::with_servers(&servers, &args.tls, None)?;
-        if let Some(socket) = cluster.endpoints().iter().find(|url| url.starts_with("unix")) {
-            return Err(Failure::usage(format!(
-                "--from: clients cannot be passed on to {socket}: name the member's port"
-            )));
-        }
+impl SourceCluster {
+    /// The source at the endpoints of `cluster`. A migration to `target` recognizes its own pause there.
+    pub fn new(cluster: &Cluster, target: Option<&Target>, reporter: Reporter) -> SourceCluster {
         let member = |endpoint: &String| Member {
             endpoint: endpoint.clone(),
             cluster: cluster.at(std::slice::from_ref(endpoint)),
             limit: Cell::new(LIMIT),
-            alarm: PAUSED | config.map_or(0, |config| mark(config).into()),
+            alarm: PAUSED | target.map_or(0, |target| mark(target).into()),
         };
-        Ok(Old {
+        SourceCluster {
             members: cluster.endpoints().iter().map(member).collect(),
             first: Cell::new(0),
-        })
+            reporter,
+        }
     }
 
-    /// The members, as a command line names them.
-    pub fn endpoints(&self) -> String {
-        let endpoints: Vec<&str> = self.members.iter().map(|member| &*member.endpoint).collect();
-        output::shell_word(&endpoints.join(","))
+    /// The members' URLs.
+    pub fn endpoints(&self) -> impl Iterator<Item = &str> {
+        self.members.iter().map(|member| &*member.endpoint)
+    }
+
+    /// Fails if the source accepts writes although a data directory of the new cluster `cluster` is complete.
+    pub async fn check_not_rolled_back(&self, cluster: u64) -> Result<(), Error> {
+        match self.ask(Member::status).await {
+            // The new cluster may have the old one's addresses.
+            Ok(seen) if seen.state == State::Serving && seen.cluster != cluster => Err(Error::StaleDataDir),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn report(&self, event: Event<'_>) {
+        (self.reporter)(event);
     }
 
     /// Asks the members in turn, until one answers.
-    pub async fn ask<T>(&self, what: impl AsyncFn(&Member) -> Result<T, Failure>) -> Result<T, Failure> {
+    pub(super) async fn ask<T>(&self, what: impl AsyncFn(&Member) -> Result<T, Error>) -> Result<T, Error> {
         let mut tried = Vec::new();
         let first = self.first.get();
         for at in (first..first + self.members.len()).map(|at| at % self.members.len()) {
             match what(&self.members[at]).await {
-                Err(failure) if failure.code == UNREACHABLE => tried.push(failure),
+                Err(failure) if failure.is_unreachable() => tried.push(failure),
                 answer => {
                     self.first.set(at);
                     return answer;
                 }
             }
         }
-        Err(no_answer(&tried))
+        Err(Error::Unreachable(tried))
     }
 
-    /// Like [`Old::ask`], but tries until a member answers.
-    pub async fn insist<T>(&self, what: impl AsyncFn(&Member) -> Result<T, Failure>) -> Result<T, Failure> {
+    /// Like [`SourceCluster::ask`], but tries until a member answers.
+    pub(super) async fn insist<T>(
+        &self,
+        what: impl AsyncFn(&Member) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let mut told = Instant::now();
         loop {
             match self.ask(&what).await {
-                Err(failure) if failure.code == UNREACHABLE => {
+                Err(failure) if failure.is_unreachable() => {
                     if told.elapsed() >= TELL_EVERY {
                         told = Instant::now();
-                        say(&format!("Still trying: {}", failure.message));
+                        self.report(Event::Retrying(&failure));
                     }
                 }
                 answer => return answer,
@@ -181,18 +181,9 @@ impl Old {
     }
 }
 
-/// The error if no member has answered.
-pub fn no_answer(tried: &[Failure]) -> Failure {
-    let reasons: Vec<&str> = tried.iter().map(|failure| &*failure.message).collect();
-    Failure::unreachable(format!(
-        "the old cluster does not answer:\n  {}",
-        reasons.join("\n  ")
-    ))
-}
-
 impl Member {
     /// Makes a call that changes nothing, or may be made twice.
-    async fn ask<T, F>(&self, call: impl Fn(Connection) -> F) -> Result<T, Failure>
+    async fn ask<T, F>(&self, call: impl Fn(Connection) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Status>>,
     {
@@ -204,23 +195,24 @@ impl Member {
             }
             Err(_) => {
                 self.limit.set((limit * 2).min(LONGEST_LIMIT));
-                Err(Fault(quorate_client::Fault::NoAnswer).failure(Call::Read, &self.endpoint))
+                Err(Fault::NoAnswer.into_error(Call::Read, &self.endpoint).into())
             }
         }
     }
 
     /// Like [`Member::ask`] without a time limit, for calls that take longer the larger the store is.
-    async fn ask_patiently<T, F>(&self, call: impl Fn(Connection) -> F) -> Result<T, Failure>
+    async fn ask_patiently<T, F>(&self, call: impl Fn(Connection) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Status>>,
     {
         let cluster = self.cluster.waiting();
         let answer = cluster.call_at(&self.endpoint, Call::Read, call).await;
-        answer.map_err(|fault| match &fault.0 {
-            quorate_client::Fault::Status(status) if FLEETING.contains(&status.code()) => {
-                Failure::unreachable(format!("{}: {}", self.endpoint, fault.text()))
+        answer.map_err(|fault| match &fault {
+            Fault::Status(status) if FLEETING.contains(&status.code()) => {
+                let endpoint = self.endpoint.clone();
+                quorate_client::Error::Unavailable { endpoint, fault }.into()
             }
-            _ => fault.failure(Call::Read, &self.endpoint),
+            _ => fault.into_error(Call::Read, &self.endpoint).into(),
         })
     }
 
@@ -232,7 +224,7 @@ impl Member {
         result
     }
 
-    pub async fn status(&self) -> Result<Seen, Failure> {
+    pub async fn status(&self) -> Result<Seen, Error> {
         let call = |channel| async move {
             let mut client = MaintenanceClient::new(channel);
             let mut status = client.status(StatusRequest {}).await?.into_inner();
@@ -269,8 +261,8 @@ impl Member {
             Ok(answer.and_then(|answer| answer.message_response))
         };
         let found = self.cluster.call_at(&self.endpoint, Call::Read, call).await;
-        let metric = quorate_client::metric(
-            self.cluster.client().dialer(),
+        let metric = metric(
+            self.cluster.dialer(),
             &self.endpoint,
             "quorate_client_connections",
         );
@@ -278,7 +270,7 @@ impl Member {
     }
 
     /// Makes a request that changes nothing, and needs the role `root` in every release.
-    pub async fn check_root(&self) -> Result<(), Failure> {
+    pub async fn check_root(&self) -> Result<(), Error> {
         let call = |channel| async move {
             let mut client = AuthClient::new(channel).max_decoding_message_size(usize::MAX);
             client.user_list(AuthUserListRequest {}).await
@@ -287,22 +279,22 @@ impl Member {
     }
 
     /// Refuses all writes from now on.
-    pub async fn pause(&self) -> Result<(), Failure> {
+    pub async fn pause(&self) -> Result<(), Error> {
         self.alarm(AlarmAction::Activate).await
     }
 
     /// Lets the old cluster take writes again.
-    pub async fn resume(&self) -> Result<(), Failure> {
+    pub async fn resume(&self) -> Result<(), Error> {
         self.alarm(AlarmAction::Deactivate).await?;
         // A request to pause that nobody waits for any more may still be on its way.
         sleep(LIMIT / 4).await;
         match self.status().await?.state {
-            State::Paused => Err(Failure::unreachable(format!("{} is paused", self.endpoint))),
+            State::Paused => Err(Error::StillPaused(self.endpoint.clone())),
             _ => Ok(()),
         }
     }
 
-    async fn alarm(&self, action: AlarmAction) -> Result<(), Failure> {
+    async fn alarm(&self, action: AlarmAction) -> Result<(), Error> {
         let request = AlarmRequest {
             action: action.into(),
             member_id: self.alarm,
@@ -314,7 +306,7 @@ impl Member {
 
     /// etcd's hash of all keys with their history, at a revision; `None` if changes or compactions came in
     /// between.
-    pub async fn hash(&self, revision: i64, compacted: i64) -> Result<Option<u32>, Failure> {
+    pub async fn hash(&self, revision: i64, compacted: i64) -> Result<Option<u32>, Error> {
         // For the compacted revision, etcd may return a hash of the keys before the compaction.
         let asked = if revision == compacted { 0 } else { revision };
         let call = |channel| async move {
@@ -332,9 +324,9 @@ impl Member {
 
     /// The compacted revision, which was `known` before and is at most `latest`. There is no request for it,
     /// but a read before it is refused.
-    pub async fn compacted(&self, known: i64, latest: i64) -> Result<i64, Failure> {
+    pub async fn compacted(&self, known: i64, latest: i64) -> Result<i64, Error> {
         let call = |channel| async move {
-            let mut kv = keys::kv(channel);
+            let mut kv = KvClient::new(channel);
             let mut is_readable = async |revision| {
                 let request = RangeRequest {
                     key: "\0".into(),
@@ -367,7 +359,7 @@ impl Member {
     }
 
     /// All leases.
-    pub async fn leases(&self) -> Result<BTreeSet<i64>, Failure> {
+    pub async fn leases(&self) -> Result<BTreeSet<i64>, Error> {
         let call = |channel| async move {
             let mut client = LeaseClient::new(channel).max_decoding_message_size(usize::MAX);
             client.lease_leases(LeaseLeasesRequest {}).await
@@ -377,7 +369,7 @@ impl Member {
     }
 
     /// The granted TTLs of these leases; 0 for one that has ended.
-    pub async fn ttls(&self, ids: &[i64]) -> Result<Vec<(i64, i64)>, Failure> {
+    pub async fn ttls(&self, ids: &[i64]) -> Result<Vec<(i64, i64)>, Error> {
         let mut found = Vec::with_capacity(ids.len());
         for some in ids.chunks(AT_ONCE) {
             let call = |channel: Connection| async move {
@@ -399,7 +391,7 @@ impl Member {
     }
 
     /// The revision of users and roles; `None` from etcd 3.4, which does not tell.
-    pub async fn auth_revision(&self) -> Result<Option<u64>, Failure> {
+    pub async fn auth_revision(&self) -> Result<Option<u64>, Error> {
         let call = |channel| async move {
             match AuthClient::new(channel).auth_status(AuthStatusRequest {}).await {
                 Ok(answer) => Ok(Some(answer.into_inner().auth_revision)),

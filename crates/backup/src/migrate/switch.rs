@@ -3,16 +3,12 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_server::backup::LiveCopy;
 use tokio::time::{sleep, timeout};
 
 use super::following::{Contents, Following};
 use super::old::{Member, State};
-use super::request::{self, SwitchRequest};
-use super::{Move, corrupt, majority, say, taken};
-use crate::client::Failure;
-use crate::client::progress::{Done, Progress};
-use crate::serve::{self, Listening};
+use super::{Error, Event, Move, Operator, PeerListeners, SourceWrites, majority};
+use crate::LiveCopy;
 
 /// How often the old cluster is asked how far it is, and whether it is paused.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -26,29 +22,65 @@ const LONGEST_SWITCH: Duration = Duration::from_secs(5);
 /// The old cluster gets its writes back within this time, or else the operator must see to it.
 const LONGEST_RETURN: Duration = Duration::from_secs(30);
 
+/// Whether a switchover is wanted.
+pub struct SwitchRequest<'a> {
+    operator: &'a mut dyn Operator,
+    is_there: bool,
+    has_prompted: bool,
+}
+
+impl<'a> SwitchRequest<'a> {
+    /// With `is_there`, the switchover needs no request from the operator.
+    pub fn new(operator: &'a mut dyn Operator, is_there: bool) -> SwitchRequest<'a> {
+        SwitchRequest {
+            operator,
+            is_there,
+            has_prompted: false,
+        }
+    }
+
+    /// Listens from now on: what was requested before does not count.
+    fn listen(&mut self) -> Result<(), Error> {
+        (self.is_there, self.has_prompted) = (false, true);
+        self.operator.prompt().map_err(Error::Operator)
+    }
+
+    /// Whether this is the request that was there from the start, which holds until it can be met.
+    fn is_standing(&self) -> bool {
+        self.is_there && !self.has_prompted
+    }
+
+    /// Completes with the next request.
+    async fn wait(&mut self) {
+        self.operator.switch_requested().await;
+        self.is_there = true;
+    }
+}
+
 impl Move<'_> {
     /// Returns when the old cluster is paused and the copy equals it.
     pub async fn follow(
         &self,
         copy: &mut LiveCopy,
-        request: &mut SwitchRequest,
-    ) -> Result<Contents, Failure> {
+        request: &mut SwitchRequest<'_>,
+    ) -> Result<Contents, Error> {
         // A single founder has nobody to agree with.
         let trims_to = (self.config.members.len() > 1).then_some(&self.source);
         let following = Following::new(self.old, copy, trims_to);
         following.trim()?;
+        let interrupted = request.operator.interrupted();
         tokio::select! {
             failure = following.watch() => Err(failure),
             last = self.lead(&following, request) => last,
-            ended = request::end() => Err(ended.err().unwrap_or_else(|| Failure::refused("interrupted"))),
+            ended = interrupted => Err(ended.map_or_else(Error::Operator, |()| Error::Interrupted)),
         }
     }
 
     async fn lead(
         &self,
         following: &Following<'_>,
-        request: &mut SwitchRequest,
-    ) -> Result<Contents, Failure> {
+        request: &mut SwitchRequest<'_>,
+    ) -> Result<Contents, Error> {
         let mut is_ready = false;
         loop {
             let is_paused = self.wait(following, request, &mut is_ready).await?;
@@ -67,13 +99,10 @@ impl Move<'_> {
                 if let Some(last) = last? {
                     return Ok(last);
                 }
-                let resumed = self.give_back().await;
-                say(&format!(
-                    "The switch is retried after a new compaction is copied. {resumed}"
-                ));
+                self.old.report(Event::SwitchPostponed(self.give_back().await));
                 continue;
             }
-            say(&format!("The switch takes too long. {}", self.give_back().await));
+            self.old.report(Event::SwitchTimedOut(self.give_back().await));
             if self.paused.get().is_none() {
                 request.listen()?;
             }
@@ -85,21 +114,21 @@ impl Move<'_> {
     async fn wait(
         &self,
         following: &Following<'_>,
-        request: &mut SwitchRequest,
+        request: &mut SwitchRequest<'_>,
         is_ready: &mut bool,
-    ) -> Result<bool, Failure> {
-        let (mut progress, mut tended, mut goal) = (Progress::new(), Instant::now(), i64::MAX);
+    ) -> Result<bool, Error> {
+        let (mut tended, mut goal) = (Instant::now(), i64::MAX);
         loop {
             self.accept_probes();
             let may_switch = *is_ready && request.is_there && self.has_majority(request).await?;
             let seen = following.status().await?;
             match seen.state {
-                State::Corrupt => return Err(corrupt()),
+                State::Corrupt => return Err(Error::Corrupt),
                 // Other members of this new cluster may have switched over.
                 State::Paused if self.config.members.len() > 1 || self.paused.get().is_some() => {
                     return Ok(true);
                 }
-                State::Paused | State::Taken => return Err(taken(self.old)),
+                State::Paused | State::Taken => return Err(Error::PausedByAnother),
                 State::Serving => self.forward()?,
             }
             // Whether the copy has reached the revision that the old cluster had at the last look.
@@ -111,12 +140,11 @@ impl Move<'_> {
                     return Ok(false);
                 }
                 if !*is_ready && following.equals_old().await? {
-                    progress.pause();
-                    *self.peer_ports.borrow_mut() = self.open_peer_ports()?;
-                    say("Ready: the copy equals the old cluster, and follows it");
+                    *self.peer_ports.borrow_mut() = open_peer_ports(request.operator)?;
+                    self.old.report(Event::Ready);
                     *is_ready = true;
                     if let Some(why) = majority::lacking(self.config).await {
-                        say(&why);
+                        self.old.report(Event::WaitingForMajority(&why));
                     }
                     if !request.is_there {
                         request.listen()?;
@@ -125,25 +153,16 @@ impl Move<'_> {
                 // The old cluster may have changed meanwhile, so the next look sets a new goal.
                 (goal, tended) = (i64::MAX, Instant::now());
             }
-            let (done, all) = (following.revision().unsigned_abs(), seen.revision.unsigned_abs());
-            // In a file, the line that says what to do stays the last one.
-            if !*is_ready || progress.is_on_terminal() {
-                progress.show("revisions copied", Some(Done { done, all }));
-            }
+            self.old.report(Event::Replicating {
+                copied: following.revision().unsigned_abs(),
+                latest: seen.revision.unsigned_abs(),
+                is_ready: *is_ready,
+            });
             tokio::select! {
                 () = sleep(LOOK_EVERY) => {}
                 () = request.wait(), if *is_ready && !request.is_there => {}
             }
         }
-    }
-
-    fn open_peer_ports(&self) -> Result<Listening, Failure> {
-        let opened = serve::bind(&self.peer_addresses)?;
-        for port in &opened.0 {
-            let set = port.set_nonblocking(true);
-            set.map_err(|error| Failure::refused(format!("a port for members: {error}")))?;
-        }
-        Ok(opened)
     }
 
     /// Closes the connections by which others see that this member is ready. Otherwise they would fill the
@@ -154,13 +173,13 @@ impl Move<'_> {
         }
     }
 
-    /// Whether enough new members are ready. If not, this refuses the request, but `--switch` waits for them.
-    async fn has_majority(&self, request: &mut SwitchRequest) -> Result<bool, Failure> {
+    /// Whether enough new members are ready. If not, this refuses the request, but a standing one waits.
+    async fn has_majority(&self, request: &mut SwitchRequest<'_>) -> Result<bool, Error> {
         let lacking = majority::lacking(self.config).await;
         if let Some(why) = &lacking
-            && !request.is_by_flag()
+            && !request.is_standing()
         {
-            say(&format!("Not switched over. {why}"));
+            self.old.report(Event::SwitchRefused(why));
             request.listen()?;
         }
         Ok(lacking.is_none())
@@ -168,26 +187,30 @@ impl Move<'_> {
 
     /// Lets the old cluster take writes again if only this process can have paused it. Returns what has
     /// become of it.
-    pub async fn give_back(&self) -> String {
-        let how = format!("quorate alarm disarm --endpoints {}", self.old.endpoints());
+    pub async fn give_back(&self) -> SourceWrites {
         if self.config.members.len() > 1 {
             return match self.old.ask(Member::status).await {
-                Ok(seen) if seen.state == State::Serving => String::new(),
-                _ => format!(
-                    "The old cluster refuses writes from the beginning of a switch. The same command goes on with it. To go back, stop \
-                     all new members for good, then: {how}"
-                ),
+                Ok(seen) if seen.state == State::Serving => SourceWrites::Unchanged,
+                _ => SourceWrites::LeftPaused,
             };
         }
         if self.paused.get().is_none() {
-            return String::new();
+            return SourceWrites::Unchanged;
         }
         match timeout(LONGEST_RETURN, self.old.insist(Member::resume)).await {
             Ok(Ok(())) => {
                 self.paused.set(None);
-                "The old cluster takes writes again".to_owned()
+                SourceWrites::Resumed
             }
-            _ => format!("The old cluster may refuse writes until this has succeeded: {how}"),
+            _ => SourceWrites::ResumeFailed,
         }
     }
+}
+
+fn open_peer_ports(operator: &dyn Operator) -> Result<PeerListeners, Error> {
+    let opened = operator.listen_for_peers().map_err(Error::Operator)?;
+    for port in &opened.0 {
+        port.set_nonblocking(true).map_err(Error::PeerListener)?;
+    }
+    Ok(opened)
 }

@@ -1,0 +1,224 @@
+//! Prints the events of a migration, and adds remedies to its errors.
+
+use std::io::{self, Write};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorate_backup::migrate::{
+    Aborted, Error, Event, NoMajority, Reporter, SourceWrites, StorageProblem, Switchover,
+};
+
+use crate::client::Failure;
+use crate::client::progress::{Done, Progress};
+use crate::{notify, output};
+
+/// Formats the messages about one source cluster.
+#[derive(Clone)]
+pub struct Printer {
+    /// The command that makes the source accept writes again.
+    disarm: String,
+    progress: Arc<Mutex<Progress>>,
+}
+
+impl Printer {
+    /// `endpoints` are those of the source cluster.
+    pub fn new(endpoints: &[String]) -> Printer {
+        let endpoints = output::shell_word(&endpoints.join(","));
+        Printer {
+            disarm: format!("quorate alarm disarm --endpoints {endpoints}"),
+            progress: Arc::new(Mutex::new(Progress::new())),
+        }
+    }
+
+    /// Prints each event that it receives.
+    pub fn reporter(&self) -> Reporter {
+        let printer = self.clone();
+        Arc::new(move |event| printer.event(event))
+    }
+
+    fn event(&self, event: Event<'_>) {
+        let text = match event {
+            Event::Started => {
+                return notify::tell("READY=1\nSTATUS=Copying; clients are forwarded to the source cluster");
+            }
+            Event::Downloading { received, total } => return self.show("saving", received, total),
+            // In a file, the line that says what to do stays the last one.
+            Event::Replicating { is_ready: true, .. } if !self.progress().is_on_terminal() => return,
+            Event::Replicating { copied, latest, .. } => {
+                return self.show("revisions copied", copied, latest);
+            }
+            Event::MemberUnusable(error) => format!("Warning: a source member is unavailable: {error}"),
+            Event::Learner(endpoint) => {
+                format!("Warning: {endpoint} is a learner and rejects most requests.\nRemove it from --from.")
+            }
+            Event::OverQuota { used, quota } => format!(
+                "Warning: etcd uses {}, but --quota-backend-bytes allows {}.\nThe new cluster may reject writes.",
+                size(used),
+                size(quota)
+            ),
+            Event::FoundPaused(writes) => {
+                self.with_writes("An earlier switchover paused the source cluster.", writes)
+            }
+            Event::Retrying(error) => format!("Retrying: {error}"),
+            Event::WatchRejected { endpoint, reason } => format!("Retrying: {endpoint}: {reason}"),
+            Event::Ready => {
+                "Ready: the copy matches the source cluster and keeps replicating its changes.".to_owned()
+            }
+            Event::WaitingForMajority(lacking) => no_majority(lacking),
+            Event::SwitchRefused(lacking) => format!("Not switched over. {}", no_majority(lacking)),
+            Event::SwitchPostponed(writes) => self.with_writes(
+                "The switchover will be retried after a new compaction is copied.",
+                writes,
+            ),
+            Event::SwitchTimedOut(writes) => self.with_writes("The switchover timed out.", writes),
+        };
+        self.say(&text);
+    }
+
+    /// Announces the switchover.
+    pub fn switched(&self, switchover: &Switchover) {
+        let paused = switchover.paused_for.map_or(String::new(), |paused| {
+            format!(" Writes have been paused for {} ms.", paused.as_millis())
+        });
+        self.say(&format!(
+            "Switched over at revision {}.{paused}\n\
+             Starting this member. The source cluster now rejects writes; stop it once no\n\
+             client uses its addresses.",
+            switchover.revision()
+        ));
+    }
+
+    /// Prints the result of a comparison that finished after the switchover.
+    pub fn verified(&self, revision: i64, result: Result<bool, Error>) {
+        self.say(&match result {
+            Ok(true) => format!("Verified: the copy matches the source cluster at revision {revision}."),
+            Ok(false) => format!("Cannot verify revision {revision}: the source cluster has changed since."),
+            Err(error) if error.is_unreachable() => format!("Cannot verify revision {revision}: {error}"),
+            Err(error) => format!(
+                "Warning: {error}\n\
+                 To roll back and lose all writes since the switchover, permanently stop all\n\
+                 new members, then run:\n  {}",
+                self.disarm
+            ),
+        });
+    }
+
+    /// The failure of a migration that has begun.
+    pub fn aborted(&self, aborted: Aborted) -> Failure {
+        self.progress().pause();
+        let failure = self.failure(aborted.error);
+        Failure {
+            message: self.with_writes(&failure.message, aborted.writes),
+            ..failure
+        }
+    }
+
+    /// An error with its exit code and remedy.
+    pub fn failure(&self, error: Error) -> Failure {
+        match error {
+            Error::PausedByAnother => Failure::refused(format!(
+                "{error}\nIf no new member is in use, resume writes with this command and try again:\n  {}",
+                self.disarm
+            )),
+            error => error.into(),
+        }
+    }
+
+    /// Appends the state of the source's writes to a message.
+    fn with_writes(&self, text: &str, writes: SourceWrites) -> String {
+        let disarm = &self.disarm;
+        match writes {
+            SourceWrites::Unchanged => text.to_owned(),
+            SourceWrites::Resumed => format!("{text}\nThe source cluster accepts writes again."),
+            SourceWrites::LeftPaused => format!(
+                "{text}\n\
+                 The source cluster rejects writes once a switchover has begun. The same\n\
+                 command continues the switchover. To roll back instead, permanently stop all\n\
+                 new members, then run:\n  {disarm}"
+            ),
+            SourceWrites::ResumeFailed => {
+                format!(
+                    "{text}\nThe source cluster may reject writes until this command succeeds:\n  {disarm}"
+                )
+            }
+        }
+    }
+
+    fn show(&self, what: &str, done: u64, all: u64) {
+        self.progress().show(what, Some(Done { done, all }));
+    }
+
+    fn say(&self, text: &str) {
+        self.progress().pause();
+        say(text);
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        let with_remedy = |remedy: &str| Failure::refused(format!("{error}\n{remedy}"));
+        match error {
+            Error::Request(error) => error.into(),
+            Error::NotRoot(cause) => {
+                let cause = Failure::from(*cause);
+                Failure {
+                    message: format!(
+                        "the migration requires a user with the root role (--user): {}",
+                        cause.message
+                    ),
+                    ..cause
+                }
+            }
+            Error::Storage {
+                data_dir,
+                existing,
+                problem: StorageProblem::NoSpace { free, needed },
+            } => Failure::refused(format!(
+                "cannot create the data directory {}: {} has {} of free space, but at least {} is required",
+                data_dir.display(),
+                existing.display(),
+                size(free),
+                size(needed)
+            )),
+            Error::SourceIsQuorate => with_remedy(
+                "To move it without downtime, add the new members with `quorate member add`\nand remove the old ones.",
+            ),
+            Error::StaleDataDir => with_remedy(
+                "To make a new copy, remove the directory. To use it as it is, run\n`quorate serve`.",
+            ),
+            Error::Compacted | Error::AuthChanged => {
+                with_remedy("Run this command again to make a new copy.")
+            }
+            _ if error.is_unreachable() => Failure::unreachable(error.to_string()),
+            _ => Failure::refused(error.to_string()),
+        }
+    }
+}
+
+fn no_majority(lacking: &NoMajority) -> String {
+    let absent = lacking
+        .absent
+        .iter()
+        .map(|peer| format!("\n  {} at {}", peer.name, peer.urls.join(",")));
+    format!(
+        "New members ready: {} of {}; a switchover requires {}.\nNot ready or unreachable:{}",
+        lacking.members - lacking.absent.len(),
+        lacking.members,
+        lacking.required,
+        absent.collect::<String>()
+    )
+}
+
+fn size(bytes: u64) -> String {
+    output::size(i64::try_from(bytes).unwrap_or(i64::MAX))
+}
+
+/// Prints a line. Nothing depends on whether anybody can read it.
+pub fn say(text: &str) {
+    let text = output::readable_lines(text.as_bytes());
+    let mut out = io::stdout().lock();
+    let _ = writeln!(out, "{text}").and_then(|()| out.flush());
+}
