@@ -4,6 +4,7 @@
 pub mod cluster;
 pub mod completion;
 pub mod connection;
+pub mod help;
 pub mod keys;
 pub mod leases;
 pub mod local;
@@ -29,37 +30,32 @@ pub use suggest::explain_number;
 
 const EXAMPLES: &str = "\
 Examples:
-  quorate demo                            a three-node cluster to play with
-  quorate serve                           a single node on 127.0.0.1:2379
-  quorate put greeting hello              write
-  quorate get --prefix '' -o json         read everything
-  quorate watch --prefix /jobs/           follow changes
-  quorate status --endpoints 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379
-  quorate endpoint health --cluster       does every member serve?
-  quorate member replace n2 --name n4 --peer-urls http://10.0.0.4:2380
-  quorate user add alice                  asks for a password
-  quorate bench put --total 100000        how fast the cluster is
+  quorate demo                         Run a local three-node cluster
+  quorate serve                        Run a single node on 127.0.0.1:2379
+  quorate put greeting hello           Write a key
+  quorate get --prefix '' -o json      Read all keys
+  quorate endpoint health --cluster    Check every member
 
-The commands of etcdctl are here under their names and with their flags. With -w \
-(simple, table, json, fields, protobuf) it prints what etcdctl prints.
+Run 'quorate <COMMAND> --help' for a command's options and examples. Commands that also exist in etcdctl \
+have the same names and flags, and -w selects etcdctl's output formats.
 
 Exit codes:
-  0  done
-  1  refused or failed: the server said no, or could not start or go on
-  2  wrong usage
-  3  no endpoint could be reached, or no answer came in time
-     (a write may have happened)
-  4  get: no such key
-  5  serve: this member must not run again: it was removed from the cluster,
-     or its data is not what the others know of it";
+  0  Success
+  1  The request was rejected, or the command failed
+  2  Invalid usage
+  3  No endpoint was reachable, or the request timed out
+     (a write may have been applied)
+  4  get: the key does not exist
+  5  serve: do not restart this member; it was removed from the cluster,
+     or its data directory does not match what its peers have recorded";
 
-/// A replicated key-value store on Raft that speaks the etcd v3 API.
+/// A Raft-based key-value store that implements the etcd v3 API.
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version, after_help = EXAMPLES, disable_help_subcommand = true)]
 // Of a repeated option the last one counts, as in etcdctl. Options that take several values collect them.
 #[command(args_override_self = true)]
 pub struct Cli {
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub command: Command,
 }
@@ -67,37 +63,43 @@ pub struct Cli {
 /// The sub-commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Start a server; takes etcd's flags (quorate serve --help)
+    /// Run a server
     #[command(disable_help_flag = true)]
     Serve {
-        /// etcd's flags, read by [`crate::flags`].
+        /// Server flags, as for etcd
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         flags: Vec<String>,
     },
-    /// Start a cluster of real server processes on this machine and show what it does
+    /// Run a local cluster and show its status live
     Demo(DemoArgs),
     /// Write a key
-    #[command(after_help = "Examples:\n  quorate put greeting hello\n  quorate put config < config.json")]
+    #[command(after_help = "\
+Examples:
+  quorate put greeting hello
+  quorate put config < config.json")]
     Put(PutArgs),
     /// Read a key or a range of keys
-    #[command(
-        after_help = "Examples:\n  quorate get greeting\n  quorate get --prefix /jobs/ --limit 10\n  quorate get a z --keys-only"
-    )]
+    #[command(after_help = "\
+Examples:
+  quorate get greeting
+  quorate get --prefix /jobs/ --limit 10
+  quorate get a z --keys-only")]
     Get(GetArgs),
     /// Delete a key or a range of keys
     #[command(after_help = "Examples:\n  quorate del greeting\n  quorate del --prefix /jobs/")]
     Del(DelArgs),
-    /// Follow the changes of a key or a range of keys, until Ctrl-C
+    /// Watch a key or a range of keys for changes
     #[command(after_help = "\
 Examples:
   quorate watch greeting
   quorate watch --prefix /jobs/ --rev 1 -o json
   quorate watch --prefix /config/ -- systemctl reload app
 
-A command is run once for each change, one after the other, and finds the change in ETCD_WATCH_REVISION, \
-ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE, in quotes as etcdctl writes them.")]
+The watch runs until it is interrupted. COMMAND runs once per event, sequentially, with \
+ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE set. The last three are \
+quoted, as in etcdctl.")]
     Watch(WatchArgs),
-    /// Do several requests at once, if conditions hold, and others if not; read from standard input
+    /// Run a transaction read from standard input
     #[command(after_help = "\
 Example:
   quorate txn <<'END'
@@ -109,157 +111,168 @@ Example:
   put greeting \"hello there\"
   END
 
-First the conditions, then the requests if all hold, then those if one does not, with an empty line after \
-each part. A condition compares value, version, create, mod (revisions) or lease by =, !=, < or >. The \
-requests are put, get and del, with the flags of these commands.")]
+The input has three sections, each ended by an empty line: the conditions, the requests to run if all \
+conditions are true, and the requests to run otherwise. A condition compares a key's value, version, \
+create (revision), mod (revision) or lease using =, !=, < or >. A request is a put, get or del command \
+with its usual options.")]
     Txn(keys::TxnArgs),
-    /// Forget the history before a revision: reads and watches of it fail from then on
+    /// Discard the history before a revision
     #[command(
         visible_alias = "compact",
-        after_help = "Example:\n  quorate compaction 123456"
+        after_help = "\
+Example:
+  quorate compaction 123456
+
+Reads and watches at earlier revisions fail afterwards."
     )]
     Compaction(keys::CompactionArgs),
-    /// Grant, renew and end leases, with which keys go by themselves
+    /// Manage leases
     Lease {
         /// What to do with leases.
         #[command(subcommand)]
         command: LeaseCommand,
     },
-    /// Hold a lock until Ctrl-C, or while a command runs
+    /// Acquire a distributed lock
     #[command(after_help = "\
 Examples:
-  quorate lock backup                 prints its key when the lock is held
-  quorate lock backup ./backup.sh     the lock is free when the script ends
+  quorate lock backup                 Hold the lock until interrupted
+  quorate lock backup ./backup.sh     Hold the lock while the script runs
 
-The command finds the lock in ETCD_LOCK_KEY and ETCD_LOCK_REV, and its exit code is this one's. If the lock \
-is lost while it runs, it gets SIGTERM.")]
+Without COMMAND, the lock's key is printed once it is acquired. COMMAND runs with ETCD_LOCK_KEY and \
+ETCD_LOCK_REV set, and its exit code is passed on. It receives SIGTERM if the lock is lost.")]
     Lock(leases::LockArgs),
-    /// Take part in an election, and lead until Ctrl-C
+    /// Campaign in a leader election, or observe one
     #[command(after_help = "\
 Examples:
-  quorate elect scheduler n1          prints key and proposal when elected
-  quorate elect scheduler --listen    shows each one who is elected")]
+  quorate elect scheduler n1          Campaign, then lead until interrupted
+  quorate elect scheduler --listen    Print each new leader")]
     Elect(leases::ElectArgs),
-    /// Show each endpoint's member, role, term and indexes, and who is behind
+    /// Show the role, term and lag of each endpoint
+    #[command(after_help = "\
+Example:
+  quorate status --endpoints 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379
+
+To query every member, use 'quorate endpoint status --cluster'.")]
     Status(ClientArgs),
-    /// Show health, status and hash of each endpoint
+    /// Check the health, status or data hash of endpoints
     Endpoint {
         /// What to show.
         #[command(subcommand)]
         command: EndpointCommand,
     },
-    /// Show and change the cluster's members
+    /// List, add, remove and replace members
     Member {
         /// What to do with members.
         #[command(subcommand)]
         command: MemberCommand,
     },
-    /// Let another member lead
+    /// Transfer leadership to another member
     #[command(after_help = "Example:\n  quorate move-leader n2")]
     MoveLeader(MemberArgs),
-    /// Give back the space that deleted and compacted keys took
+    /// Release the disk space of deleted and compacted keys
     #[command(after_help = "\
 Example:
   quorate defrag --cluster
 
-A server of Quorate gives space back by itself. One of etcd does not, and answers nobody meanwhile.")]
+Endpoints are defragmented one at a time. A Quorate server keeps serving, and also releases space \
+automatically. An etcd server blocks requests while it is defragmented.")]
     Defrag(cluster::EndpointArgs),
-    /// Copy keys to another cluster, and every change as it comes, until Ctrl-C
+    /// Continuously replicate keys to another cluster
     #[command(after_help = "\
 Examples:
   quorate make-mirror 10.1.0.1:2379
   quorate make-mirror 10.1.0.1:2379 --prefix /app/ --dest-prefix /copy/app/
 
-What the other cluster has under these names is overwritten, and nothing else there is deleted. Leases are \
-not copied.")]
+Runs until it is interrupted. Destination keys with the same names are overwritten; other keys are left \
+unchanged. Leases are not copied.")]
     MakeMirror(mirror::MirrorArgs),
-    /// Show and end the cluster's alarms
+    /// List and clear alarms
     Alarm {
         /// What to do with alarms.
         #[command(subcommand)]
         command: AlarmCommand,
     },
-    /// Prepare a cluster of etcd for an older version
+    /// Prepare an etcd cluster for a downgrade
     Downgrade {
         /// What to do.
         #[command(subcommand)]
         command: DowngradeCommand,
     },
-    /// Check whether a cluster keeps up with a given load
+    /// Run etcdctl's performance and memory checks
     Check {
         /// What to check.
         #[command(subcommand)]
         command: CheckCommand,
     },
-    /// Show and change who may use the cluster
+    /// Manage users
     User {
         /// What to do with users.
         #[command(subcommand)]
         command: users::UserCommand,
     },
-    /// Show and change what users may do
+    /// Manage roles and their permissions
     Role {
         /// What to do with roles.
         #[command(subcommand)]
         command: users::RoleCommand,
     },
-    /// Switch users and roles on and off
+    /// Enable or disable authentication
     #[command(after_help = users::FIRST_STEPS)]
     Auth {
         /// What to do.
         #[command(subcommand)]
         command: users::AuthCommand,
     },
-    /// Make and renew the certificates of a cluster
+    /// Create and renew TLS certificates
     Cert {
         /// What to do with certificates.
         #[command(subcommand)]
         command: CertCommand,
     },
-    /// Save the state of a cluster, and begin a new cluster with it
+    /// Save, inspect and restore snapshots
     Snapshot {
         /// What to do with snapshots.
         #[command(subcommand)]
         command: crate::snapshot::args::SnapshotCommand,
     },
-    /// Look into the backups of `serve --backup-to`
+    /// Inspect, verify and prune continuous backups
     Backup {
         /// What to do with backups.
         #[command(subcommand)]
         command: crate::backup::BackupCommand,
     },
-    /// Begin a new cluster with the state of any moment in a backup
+    /// Restore a continuous backup to a point in time
     Restore(crate::backup::RestoreArgs),
-    /// Take over the data of etcd
+    /// Import the data directory of a stopped etcd member
     Import(crate::snapshot::args::ImportArgs),
-    /// Move from a cluster of etcd that goes on meanwhile
+    /// Migrate from a running etcd cluster
     Migrate(crate::migrate::args::MigrateArgs),
-    /// Make a new cluster out of one member's data, when a majority is lost for good
+    /// Rebuild a cluster after permanent loss of quorum
     Recover(RecoverArgs),
-    /// Measure how fast a cluster of the etcd v3 API answers
+    /// Benchmark a cluster that serves the etcd v3 API
     #[command(after_help = crate::bench::args::EXAMPLES)]
     Bench {
         /// What to measure.
         #[command(subcommand)]
         command: crate::bench::args::BenchCommand,
     },
-    /// Look into a data directory
+    /// Inspect a data directory
     Debug {
         /// What to look at.
         #[command(subcommand)]
         command: DebugCommand,
     },
-    /// Show the options that go with every command that asks a cluster
+    /// List the global options of the client commands
     Options,
     /// Print the version
     Version,
-    /// Print a completion script for a shell
+    /// Generate a shell completion script
     #[command(
         alias = "completion",
         after_help = "Example:\n  quorate completions bash > /etc/bash_completion.d/quorate"
     )]
     Completions {
-        /// The shell.
+        /// Shell to generate the script for
         shell: clap_complete::Shell,
     },
 }

@@ -20,6 +20,8 @@ mod notify;
 mod output;
 mod program_name;
 mod recover;
+#[cfg(test)]
+mod reference;
 mod scratch;
 mod serve;
 mod settings;
@@ -29,6 +31,7 @@ mod urls;
 
 use std::ffi::OsString;
 use std::future::Future;
+use std::pin::Pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -75,7 +78,7 @@ fn serve_as_etcd() -> Option<Result<Vec<String>, Failure>> {
     let name = std::path::Path::new(&program).file_stem()?;
     let text = |arg: OsString| {
         arg.into_string()
-            .map_err(|arg| Failure::usage(format!("{} is not text", arg.display())))
+            .map_err(|arg| Failure::usage(format!("the argument {} is not valid UTF-8", arg.display())))
     };
     (name == "etcd").then(|| args.map(text).collect())
 }
@@ -85,7 +88,8 @@ fn run_as_etcd(args: Vec<String>) -> Result<(), Failure> {
     match args.first().map(String::as_str) {
         Some("gateway") => gateway::run(&args[1..]),
         Some("grpc-proxy") => Err(Failure::usage(
-            "grpc-proxy is not supported: clients can use the members themselves, or 'etcd gateway'",
+            "grpc-proxy is not supported; connect clients directly to the members, or use 'etcd \
+             gateway'",
         )),
         _ => serve::run(args, Program::Etcd),
     }
@@ -141,7 +145,7 @@ fn run(command: Command) -> Result<(), Failure> {
             command: DebugCommand::Log { dir },
         } => debug_log::run(&dir),
         Command::Options => {
-            output::print(args::ClientArgs::help().as_bytes());
+            output::print(args::help::global_options().as_bytes());
             Ok(())
         }
         Command::Version => {
@@ -160,10 +164,15 @@ fn run(command: Command) -> Result<(), Failure> {
 }
 
 fn block_on(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    block_on_boxed(Box::pin(work))
+}
+
+/// Not generic, so that the scheduler is compiled once and not once for each command.
+fn block_on_boxed(work: Pin<Box<dyn Future<Output = Result<(), Failure>> + '_>>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::refused(format!("cannot start: {error}")))?;
+        .map_err(|error| Failure::refused(format!("cannot start the async runtime: {error}")))?;
     let done = runtime.block_on(work);
     // A thread that hangs on a broken disk must not keep the process from ending.
     runtime.shutdown_timeout(Duration::from_secs(1));

@@ -20,6 +20,7 @@ mod mistakes;
 mod moved;
 mod packaging;
 mod recover;
+mod reference;
 mod runbooks;
 mod setups;
 mod snapshots;

@@ -13,45 +13,49 @@ use super::keys::ConsistencyArgs;
 pub enum MemberCommand {
     /// List the members
     List(MemberListArgs),
-    /// Add a member, and print how to start it
+    /// Add a member and print the settings to start it with
     #[command(after_help = "\
 Examples:
   quorate member add n4 --peer-urls http://10.0.0.4:2380
   quorate member add n4 --peer-urls http://10.0.0.4:2380 --learner
 
-A member that is added without --learner counts as a voter at once, and votes as soon as it has caught up. \
-A learner stays one until 'quorate member promote'.")]
+Without --learner, the member is listed as a voter immediately and starts voting once it has caught up. A \
+learner does not vote until you run 'quorate member promote'.")]
     Add(AddArgs),
-    /// Remove a member for good: it ends by itself, and its id is never used again
-    #[command(after_help = "Example:\n  quorate member remove n2")]
+    /// Remove a member permanently
+    #[command(after_help = "\
+Example:
+  quorate member remove n2
+
+The removed member shuts down, and its ID is never reused.")]
     Remove(MemberArgs),
-    /// Make a learner that has caught up a voter
+    /// Promote a learner that has caught up to a voter
     #[command(after_help = "Example:\n  quorate member promote n4")]
     Promote(MemberArgs),
-    /// Change where the other members reach a member
+    /// Change a member's peer URLs
     #[command(after_help = "Example:\n  quorate member update n2 --peer-urls http://10.0.0.22:2380")]
     Update(UpdateArgs),
-    /// Replace a member by a new one: adds it, waits until it has caught up, promotes it, removes the old one
+    /// Replace a member without downtime
     #[command(after_help = "\
 Examples:
   quorate member replace n2 --name n4 --peer-urls http://10.0.0.4:2380 --dry-run
   quorate member replace n2 --name n4 --peer-urls http://10.0.0.4:2380
 
-Prints how to start the new member and waits for it. The cluster serves all the while and keeps a majority \
-at every step. Ctrl-C stops the command and leaves the cluster as it stands; the same command goes on from \
-there, however often it is run.")]
+Adds the new member as a learner, prints the command to start it, waits until it has caught up, promotes \
+it and removes the old member. The cluster keeps its quorum at every step. It is safe to interrupt the \
+command; run it again to resume.")]
     Replace(ReplaceArgs),
 }
 
 /// `quorate member add`
 #[derive(Debug, Args)]
 pub struct AddArgs {
-    /// The name that it will be started with
+    /// Name of the new member
     pub name: String,
-    /// Where the other members will reach it, with commas between
-    #[arg(long, required = true, value_delimiter = ',')]
+    /// Comma-separated peer URLs of the new member
+    #[arg(long, value_name = "URLS", required = true, value_delimiter = ',')]
     pub peer_urls: Vec<String>,
-    /// Add it as a learner, which does not vote until it is promoted
+    /// Add the member as a non-voting learner
     #[arg(long)]
     pub learner: bool,
     #[command(flatten)]
@@ -61,7 +65,7 @@ pub struct AddArgs {
 /// `quorate member remove` and `promote`
 #[derive(Debug, Args)]
 pub struct MemberArgs {
-    /// The member's name or id
+    /// Member name or hexadecimal ID
     pub member: String,
     #[command(flatten)]
     pub client: ClientArgs,
@@ -70,10 +74,10 @@ pub struct MemberArgs {
 /// `quorate member update`
 #[derive(Debug, Args)]
 pub struct UpdateArgs {
-    /// The member's name or id
+    /// Member name or hexadecimal ID
     pub member: String,
-    /// Where the other members reach it from now on, with commas between
-    #[arg(long, required = true, value_delimiter = ',')]
+    /// Comma-separated new peer URLs
+    #[arg(long, value_name = "URLS", required = true, value_delimiter = ',')]
     pub peer_urls: Vec<String>,
     #[command(flatten)]
     pub client: ClientArgs,
@@ -82,15 +86,15 @@ pub struct UpdateArgs {
 /// `quorate member replace`
 #[derive(Debug, Args)]
 pub struct ReplaceArgs {
-    /// The name or id of the member to be replaced
+    /// Name or hexadecimal ID of the member to replace
     pub old: String,
-    /// The name of the new member
+    /// Name of the new member
     #[arg(long)]
     pub name: String,
-    /// Where the other members will reach the new one, with commas between
-    #[arg(long, required = true, value_delimiter = ',')]
+    /// Comma-separated peer URLs of the new member
+    #[arg(long, value_name = "URLS", required = true, value_delimiter = ',')]
     pub peer_urls: Vec<String>,
-    /// Say what would be done on the cluster as it is, and do nothing
+    /// Show the steps without changing anything
     #[arg(long)]
     pub dry_run: bool,
     #[command(flatten)]
@@ -109,26 +113,31 @@ pub struct MemberListArgs {
 /// `quorate endpoint …`
 #[derive(Debug, Subcommand)]
 pub enum EndpointCommand {
-    /// Show whether each endpoint serves reads that a majority confirms, and has no alarm
+    /// Check the health of each endpoint
     #[command(after_help = "\
 Examples:
   quorate endpoint health --cluster
   quorate endpoint health -o json
 
-Exit code 1 if one is not healthy, 3 if one cannot be reached.")]
+An endpoint is healthy if it serves a linearizable read and reports no alarm. The exit code is 1 if an \
+endpoint is unhealthy, and 3 if one is unreachable.")]
     Health(EndpointArgs),
-    /// Show each endpoint's member, role, term and indexes, and who is behind
+    /// Show the role, term and lag of each endpoint
     #[command(after_help = "Example:\n  quorate endpoint status --cluster -w table")]
     Status(EndpointArgs),
-    /// Show a hash of each endpoint's keys: members with the same data have the same hash
-    #[command(after_help = "Example:\n  quorate endpoint hashkv --cluster")]
+    /// Print a hash of each endpoint's key-value data
+    #[command(after_help = "\
+Example:
+  quorate endpoint hashkv --cluster
+
+Members with identical data have the same hash at the same revision.")]
     Hashkv(HashArgs),
 }
 
 /// `quorate endpoint health` and `status`, and `quorate defrag`
 #[derive(Debug, Args)]
 pub struct EndpointArgs {
-    /// Ask all members that the cluster lists, and not only --endpoints
+    /// Use all members of the cluster instead of only --endpoints
     #[arg(long)]
     pub cluster: bool,
     #[command(flatten)]
@@ -138,7 +147,7 @@ pub struct EndpointArgs {
 /// `quorate endpoint hashkv`
 #[derive(Debug, Args)]
 pub struct HashArgs {
-    /// As of this revision (0: now, which may differ from one endpoint to the next)
+    /// Revision to hash at (0: each endpoint's latest revision)
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     pub rev: i64,
     #[command(flatten)]
@@ -148,33 +157,38 @@ pub struct HashArgs {
 /// `quorate alarm …`
 #[derive(Debug, Subcommand)]
 pub enum AlarmCommand {
-    /// List the alarms: NOSPACE refuses writes, CORRUPT nearly everything
-    List(ClientArgs),
-    /// End all alarms, after their cause is gone
+    /// List active alarms
     #[command(after_help = "\
-Example, after NOSPACE:
+While NOSPACE is active, writes are rejected. While CORRUPT is active, almost all requests are rejected.")]
+    List(ClientArgs),
+    /// Clear all alarms
+    #[command(after_help = "\
+Example:
   quorate del --prefix /old/
-  quorate compaction 123456 --physical    the last revision (quorate get x -o json)
+  quorate compaction 123456 --physical
   quorate defrag --cluster
-  quorate alarm disarm")]
+  quorate alarm disarm
+
+Remove the cause of an alarm before you clear it. The example recovers from NOSPACE. It compacts at the \
+current revision, which 'quorate get x -o json' shows.")]
     Disarm(ClientArgs),
 }
 
 /// `quorate downgrade …`
 #[derive(Debug, Subcommand)]
 pub enum DowngradeCommand {
-    /// Ask whether the cluster can go back to an older version
+    /// Check whether the cluster can be downgraded to a version
     Validate(DowngradeArgs),
-    /// Let members of an older version join
+    /// Allow members that run the older version to join
     Enable(DowngradeArgs),
-    /// End a downgrade that is under way
+    /// Cancel a downgrade in progress
     Cancel(ClientArgs),
 }
 
 /// `quorate downgrade validate` and `enable`
 #[derive(Debug, Args)]
 pub struct DowngradeArgs {
-    /// The older version, such as 3.5
+    /// Target version, such as 3.5
     #[arg(value_name = "VERSION")]
     pub target: String,
     #[command(flatten)]
@@ -184,7 +198,7 @@ pub struct DowngradeArgs {
 /// `quorate check …`
 #[derive(Debug, Subcommand)]
 pub enum CheckCommand {
-    /// Write at a fixed rate for a minute, and say whether the cluster keeps up
+    /// Check that the cluster sustains a fixed write rate
     #[command(after_help = "\
 Examples:
   quorate check perf
@@ -196,10 +210,11 @@ Examples:
   l         8000      500
   xl       15000     1000
 
-PASS means at least 90 % of the rate, no write over 500 ms, a standard deviation of at most 100 ms, and no \
-error. The keys are deleted afterwards. 'quorate bench' measures more.")]
+The check passes with at least 90% of the target rate, no write slower than 500 ms, a latency standard \
+deviation of at most 100 ms, and no errors. The keys are deleted afterwards. For other workloads, use \
+'quorate bench'.")]
     Perf(PerfArgs),
-    /// Write many keys, and say how much memory the server took for them
+    /// Measure how much memory a server needs for a number of keys
     #[command(after_help = "\
 Example:
   quorate check datascale --load s --endpoints 10.0.0.1:2379
@@ -210,28 +225,28 @@ Example:
   l     1000000      500
   xl    3000000     1000
 
-Each key and value is 1 KiB together. Asks the first endpoint, whose /metrics say how large its process is. \
-The keys are deleted afterwards.")]
+Each key-value pair is 1 KiB. Memory use is read from /metrics of the first endpoint. The keys are deleted \
+afterwards.")]
     Datascale(CheckArgs),
 }
 
 /// `quorate check perf`
 #[derive(Debug, Args)]
 pub struct PerfArgs {
-    #[command(flatten)]
-    pub of: CheckArgs,
-    /// How long to write
+    /// Duration of the check
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = super::duration)]
     pub duration: Duration,
+    #[command(flatten)]
+    pub of: CheckArgs,
 }
 
 /// `quorate check perf` and `datascale`
 #[derive(Debug, Args)]
 pub struct CheckArgs {
-    /// How much load
+    /// Workload size
     #[arg(long, value_enum, default_value = "s", ignore_case = true)]
     pub load: Workload,
-    /// What the keys begin with. There must be none [default: /etcdctl-check-perf/ or -datascale/]
+    /// Key prefix, which must be unused [default: /etcdctl-check-perf/ or /etcdctl-check-datascale/]
     #[arg(long)]
     pub prefix: Option<String>,
     /// Compact the history afterwards

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use clap::{Args, Command, ValueEnum};
+use clap::{Args, ValueEnum};
 
 use crate::discovery::Resolver;
 
@@ -37,20 +37,20 @@ pub enum Form {
     Etcdctl(WriteOut),
 }
 
-/// Options of all client commands.
+/// Options of all client commands. Flatten them last: clap applies their heading to all later options.
 #[derive(Clone, Debug, Args)]
-#[command(next_help_heading = "Options for every command that asks a cluster")]
+#[command(next_help_heading = super::help::GLOBAL_OPTIONS)]
 pub struct ClientArgs {
     #[command(flatten)]
     pub servers: ServerArgs,
     #[command(flatten)]
     pub form: FormArgs,
-    /// With -w: keys and values, or ids, in hexadecimal
+    /// With -w, print keys, values and IDs in hexadecimal
     #[arg(long, env = "ETCDCTL_HEX", hide_env_values = true, value_parser = switch)]
     pub hex: bool,
     // Up to an election timeout of 2.5 s, a server says within 10 s what became of a change, even if a leader
     // is elected meanwhile.
-    /// Longest time to wait for an answer [default: 5s, or 10s for what changes something]
+    /// Request timeout [default: 5s for reads, 10s for writes]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     #[arg(env = "ETCDCTL_COMMAND_TIMEOUT", hide_env_values = true)]
     pub command_timeout: Option<Duration>,
@@ -65,30 +65,23 @@ impl ClientArgs {
     pub fn form(&self) -> Form {
         self.form.form()
     }
-
-    /// What `--help` says of them.
-    pub fn help() -> String {
-        let alone = Command::new("options").disable_help_flag(true);
-        let mut alone = ClientArgs::augment_args(alone).help_template("{all-args}");
-        format!("{}\n", alone.render_help())
-    }
 }
 
 /// In which form an answer is printed.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct FormArgs {
-    /// Form of the output
+    /// Output format
     #[arg(
         short,
         long,
         value_enum,
-        value_name = "FORM",
+        value_name = "FORMAT",
         default_value = "table",
         overrides_with = "write_out"
     )]
     pub output: Output,
-    /// What etcdctl prints in this form
-    #[arg(short, long, value_enum, value_name = "FORM", overrides_with = "output")]
+    /// Use one of etcdctl's output formats
+    #[arg(short, long, value_enum, value_name = "FORMAT", overrides_with = "output")]
     pub write_out: Option<WriteOut>,
 }
 
@@ -106,7 +99,7 @@ impl FormArgs {
 /// Where the cluster is.
 #[derive(Clone, Debug, Args)]
 pub struct ServerArgs {
-    /// Servers to use, in this order [env: QUORATE_ENDPOINTS, else ETCDCTL_ENDPOINTS]
+    /// Servers to try, in order [default: 127.0.0.1:2379] [env: QUORATE_ENDPOINTS, ETCDCTL_ENDPOINTS]
     #[arg(
         long,
         value_name = "HOST:PORT,...",
@@ -115,7 +108,7 @@ pub struct ServerArgs {
         hide_env = true
     )]
     pub endpoints: Vec<String>,
-    /// Longest time to wait for a connection
+    /// Connection timeout
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = duration)]
     #[arg(env = "ETCDCTL_DIAL_TIMEOUT", hide_env_values = true)]
     pub dial_timeout: Duration,
@@ -125,18 +118,18 @@ pub struct ServerArgs {
 /// are reached over TLS.
 #[derive(Clone, Debug, Default, Args)]
 pub struct TlsArgs {
-    /// The authorities that sign the servers' certificates [default: the system's]
+    /// CA certificates for verifying servers [default: the system's CAs]
     #[arg(long, value_name = "FILE", env = "ETCDCTL_CACERT", hide_env_values = true, value_parser = file())]
     pub cacert: Option<PathBuf>,
-    /// This client's certificate
+    /// Client certificate
     #[arg(long, value_name = "FILE", env = "ETCDCTL_CERT", hide_env_values = true, value_parser = file())]
     pub cert: Option<PathBuf>,
     // Commands about keys have an argument with the id `key`, so this one needs another.
-    /// The key of --cert
+    /// Private key for --cert
     #[arg(long = "key", id = "tls_key", value_name = "FILE", value_parser = file())]
     #[arg(env = "ETCDCTL_KEY", hide_env_values = true)]
     pub key: Option<PathBuf>,
-    /// Accept any certificate of a server, which may then be anybody's
+    /// Skip verification of server certificates (insecure)
     #[arg(long, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", hide_env_values = true, value_parser = switch)]
     pub insecure_skip_tls_verify: bool,
     /// etcdctl's way to ask for TLS where endpoints have no scheme: `false`.
@@ -151,7 +144,7 @@ pub struct TlsArgs {
 /// The user that a client asks as.
 #[derive(Clone, Debug, Default, Args)]
 pub struct LoginArgs {
-    /// Who asks, where the cluster has users. Prompts for the password if it is given nowhere
+    /// User name for authentication; prompts for the password if none is given
     #[arg(
         long,
         value_name = "NAME[:PASSWORD]",
@@ -159,10 +152,10 @@ pub struct LoginArgs {
         hide_env_values = true
     )]
     pub user: Option<Secret>,
-    /// The password of --user, for all on this machine to see while the command runs: the variable is not
+    /// Password for --user (visible to other local users; prefer the environment variable)
     #[arg(long, env = "ETCDCTL_PASSWORD", hide_env_values = true)]
     pub password: Option<Secret>,
-    /// A signed token that says who asks, in place of --user
+    /// JWT to authenticate with, instead of --user
     #[arg(
         long,
         value_name = "TOKEN",
@@ -175,15 +168,15 @@ pub struct LoginArgs {
 /// Options of etcdctl that are rarely of use.
 #[derive(Clone, Debug, Args)]
 pub struct OtherArgs {
-    /// A server is asked for a sign of life after so much silence, while a command waits (0: never)
+    /// Idle time before a keepalive ping is sent (0: never)
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration_or_zero)]
     #[arg(env = "ETCDCTL_KEEPALIVE_TIME", hide_env_values = true)]
     pub keepalive_time: Duration,
-    /// The connection counts as broken if none comes for so long
+    /// Time to wait for the reply to a keepalive ping
     #[arg(long, value_name = "TIME", default_value = "6s", value_parser = duration)]
     #[arg(env = "ETCDCTL_KEEPALIVE_TIMEOUT", hide_env_values = true)]
     pub keepalive_timeout: Duration,
-    /// Say on standard error which server was asked, and what came of it
+    /// Log each request's endpoint and result to standard error
     #[arg(long, env = "ETCDCTL_DEBUG", hide_env_values = true, value_parser = switch)]
     pub debug: bool,
     /// etcdctl's limits. There is none here.
@@ -192,7 +185,7 @@ pub struct OtherArgs {
     /// The same.
     #[arg(long, hide = true)]
     max_recv_bytes: Option<u64>,
-    /// A domain whose SRV records name the servers, in place of --endpoints
+    /// Discover endpoints from this domain's DNS SRV records
     #[arg(short = 'd', long, value_name = "DOMAIN")]
     #[arg(env = "ETCDCTL_DISCOVERY_SRV", hide_env_values = true)]
     pub discovery_srv: Option<String>,
@@ -222,7 +215,7 @@ impl OtherArgs {
         let mut urls = Resolver::of_system().urls("etcd-client", &self.discovery_srv_name, domain)?;
         urls.retain(|url| self.insecure_discovery || url.starts_with("https"));
         match urls.is_empty() {
-            true => Err(format!("--discovery-srv: no server of {domain} has TLS")),
+            true => Err(format!("--discovery-srv: {domain} lists no TLS endpoint")),
             false => Ok(Some(urls)),
         }
     }
@@ -252,7 +245,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| NO_DURATION.to_owned())
 }
 
-const NO_DURATION: &str = "not a duration such as 300ms or 5s";
+const NO_DURATION: &str = "expected a duration such as 300ms or 5s";
 
 fn duration_or_zero(text: &str) -> Result<Duration, String> {
     crate::flags::value::parse_duration(text).ok_or_else(|| NO_DURATION.to_owned())
@@ -265,5 +258,5 @@ fn file() -> impl TypedValueParser<Value = PathBuf> {
 
 /// What etcdctl takes for true and false.
 pub fn switch(text: &str) -> Result<bool, String> {
-    crate::flags::value::parse_bool(text).ok_or_else(|| "neither true nor false".to_owned())
+    crate::flags::value::parse_bool(text).ok_or_else(|| "expected true or false".to_owned())
 }

@@ -11,15 +11,15 @@ use super::ClientArgs;
 /// A key, or several.
 #[derive(Clone, Debug, Args)]
 pub struct KeyArgs {
-    /// The key, or the first key of a range
+    /// Key, or the first key of a range
     pub key: OsString,
-    /// The end of the range (not in it)
+    /// End of the range (exclusive)
     #[arg(conflicts_with_all = ["prefix", "from_key"])]
     pub range_end: Option<OsString>,
-    /// All keys that begin with KEY ('' for all keys)
+    /// Select all keys with the prefix KEY ('' selects every key)
     #[arg(long, conflicts_with = "from_key")]
     pub prefix: bool,
-    /// All keys from KEY on
+    /// Select all keys greater than or equal to KEY
     #[arg(long)]
     pub from_key: bool,
 }
@@ -27,21 +27,21 @@ pub struct KeyArgs {
 /// What to write.
 #[derive(Debug, Args)]
 pub struct Write {
-    /// The key
+    /// Key to write
     pub key: OsString,
-    /// The value; read from standard input when not given
+    /// Value to write [default: read from standard input]
     #[arg(allow_hyphen_values = true, conflicts_with = "ignore_value")]
     pub value: Option<OsString>,
-    /// Lease to attach, in hexadecimal
+    /// Hexadecimal ID of the lease to attach
     #[arg(long, value_parser = super::leases::lease_id, default_value = "0")]
     pub lease: i64,
-    /// Show the pair that was there before
+    /// Print the previous key-value pair
     #[arg(long)]
     pub prev_kv: bool,
-    /// Keep the value that is there, and write the rest
+    /// Keep the key's current value
     #[arg(long)]
     pub ignore_value: bool,
-    /// Keep the lease that is there
+    /// Keep the key's current lease
     #[arg(long)]
     pub ignore_lease: bool,
 }
@@ -68,39 +68,39 @@ pub fn mistyped_option(write: &Write, words: &[OsString]) -> Option<String> {
 pub struct Read {
     #[command(flatten)]
     pub keys: KeyArgs,
-    /// At most this many keys (0: all)
+    /// Maximum number of keys to return (0: no limit)
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     pub limit: i64,
-    /// As of this revision (0: now)
+    /// Revision to read at (0: latest)
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     pub rev: i64,
-    /// Sort by this
+    /// Field to sort by
     #[arg(long, value_enum, ignore_case = true)]
     pub sort_by: Option<SortBy>,
-    /// Sort upwards or downwards
+    /// Sort order
     #[arg(long, value_enum, ignore_case = true)]
     pub order: Option<Order>,
-    /// Sort downwards
+    /// Sort in descending order
     #[arg(long, conflicts_with = "order")]
     pub descending: bool,
-    /// Keys without values
+    /// Return keys without their values
     #[arg(long)]
     pub keys_only: bool,
-    /// Only the number of keys
+    /// Return only the number of keys
     #[arg(long, conflicts_with = "keys_only")]
     pub count_only: bool,
     #[command(flatten)]
     pub consistency: ConsistencyArgs,
-    /// Only keys that were created at this revision or later
+    /// Return only keys created at or after this revision
     #[arg(long, value_name = "REV", default_value_t = 0, hide_default_value = true)]
     pub min_create_rev: i64,
-    /// Only keys that were created at this revision or earlier
+    /// Return only keys created at or before this revision
     #[arg(long, value_name = "REV", default_value_t = 0, hide_default_value = true)]
     pub max_create_rev: i64,
-    /// Only keys that were last changed at this revision or later
+    /// Return only keys last modified at or after this revision
     #[arg(long, value_name = "REV", default_value_t = 0, hide_default_value = true)]
     pub min_mod_rev: i64,
-    /// Only keys that were last changed at this revision or earlier
+    /// Return only keys last modified at or before this revision
     #[arg(long, value_name = "REV", default_value_t = 0, hide_default_value = true)]
     pub max_mod_rev: i64,
 }
@@ -108,10 +108,10 @@ pub struct Read {
 /// Whether an answer may be stale.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct ConsistencyArgs {
-    /// Ask the endpoint for its own state, which may be behind
+    /// Read the endpoint's local state, which may be stale
     #[arg(long)]
     pub serializable: bool,
-    /// The same in etcdctl's words: l for linearizable, s for serializable
+    /// Read consistency: l for linearizable (default), s for serializable
     #[arg(long, value_enum, value_name = "l|s", default_value = "l")]
     #[arg(hide_default_value = true, hide_possible_values = true)]
     pub consistency: Consistency,
@@ -156,7 +156,7 @@ pub enum Order {
 pub struct Delete {
     #[command(flatten)]
     pub keys: KeyArgs,
-    /// Show the pairs that were deleted
+    /// Print the deleted key-value pairs
     #[arg(long)]
     pub prev_kv: bool,
     /// With it etcdctl does not wait for two seconds before it deletes a range. Nothing waits here.
@@ -178,10 +178,10 @@ pub struct PutArgs {
 pub struct GetArgs {
     #[command(flatten)]
     pub read: Read,
-    /// Print the values alone, byte for byte
+    /// Print only the raw values
     #[arg(long, conflicts_with_all = ["keys_only", "count_only"])]
     pub print_value_only: bool,
-    /// Have the server send the answer in pieces, which costs it less memory
+    /// Stream the response in chunks to reduce server memory use
     #[arg(long)]
     pub stream: bool,
     #[command(flatten)]
@@ -202,16 +202,16 @@ pub struct DelArgs {
 pub struct Watch {
     #[command(flatten)]
     pub keys: KeyArgs,
-    /// Begin with the changes of this revision (0: from now on)
+    /// Revision to start at (0: new changes only)
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     pub rev: i64,
-    /// Show what was there before each change
+    /// Include the previous value in each event
     #[arg(long)]
     pub prev_kv: bool,
-    /// Show now and then how far the server is, while nothing changes
+    /// Print periodic progress notifications while idle
     #[arg(long)]
     pub progress_notify: bool,
-    /// A command to run for each change, with its arguments
+    /// Command to run for each event, with its arguments
     #[arg(last = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
 }
@@ -222,7 +222,7 @@ pub struct Watch {
 pub struct WatchArgs {
     #[command(flatten)]
     pub watch: Watch,
-    /// Read from standard input what to watch, one `watch KEY` with options a line
+    /// Read 'watch KEY [OPTIONS]' lines from standard input
     #[arg(short, long)]
     pub interactive: bool,
     #[command(flatten)]
@@ -257,7 +257,7 @@ pub enum WatchLine {
 /// `quorate txn`
 #[derive(Debug, Args)]
 pub struct TxnArgs {
-    /// Say which part is to be typed next
+    /// Prompt for each section of the transaction
     #[arg(short, long)]
     pub interactive: bool,
     #[command(flatten)]
@@ -290,10 +290,10 @@ pub enum TxnRequestLine {
 /// `quorate compaction`
 #[derive(Debug, Args)]
 pub struct CompactionArgs {
-    /// The oldest revision that is kept
+    /// Oldest revision to keep
     #[arg(allow_negative_numbers = true)]
     pub revision: i64,
-    /// Wait until the space is free
+    /// Wait until the compacted revisions have been removed from storage
     #[arg(long)]
     pub physical: bool,
     #[command(flatten)]

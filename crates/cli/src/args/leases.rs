@@ -9,34 +9,37 @@ use super::ClientArgs;
 /// `quorate lease …`
 #[derive(Debug, Subcommand)]
 pub enum LeaseCommand {
-    /// Grant a lease: keys that are put with it go when it ends
+    /// Create a lease
     #[command(after_help = "\
 Example:
-  quorate lease grant 60                 prints the lease's id
-  quorate put /up/n1 yes --lease 2f1c    /up/n1 goes 60 s after the last renewal")]
+  quorate lease grant 60
+  quorate put /up/n1 yes --lease 2f1c
+
+The first command prints the lease ID, here 2f1c. Keys attached to a lease are deleted when it expires or \
+is revoked.")]
     Grant(GrantArgs),
-    /// End a lease, and delete its keys
+    /// Revoke a lease and delete its keys
     #[command(after_help = "Example:\n  quorate lease revoke 2f1c")]
     Revoke(LeaseArgs),
-    /// Show how long a lease has to live
+    /// Show a lease's remaining time to live
     #[command(after_help = "Example:\n  quorate lease timetolive 2f1c --keys")]
     Timetolive(TimeToLiveArgs),
     /// List the leases
     List(ClientArgs),
-    /// Renew a lease again and again, until Ctrl-C
+    /// Keep renewing a lease until interrupted
     #[command(after_help = "\
 Examples:
   quorate lease keep-alive 2f1c
   quorate lease keep-alive 2f1c --once
 
-Ends with exit code 1 when the lease has ended.")]
+The exit code is 1 if the lease has expired or was revoked.")]
     KeepAlive(KeepAliveArgs),
 }
 
 /// `quorate lease grant`
 #[derive(Debug, Args)]
 pub struct GrantArgs {
-    /// Seconds that it lives without a renewal. The server may give more
+    /// Time to live in seconds; the server may raise it to its minimum
     #[arg(allow_negative_numbers = true)]
     pub ttl: i64,
     #[command(flatten)]
@@ -46,7 +49,7 @@ pub struct GrantArgs {
 /// `quorate lease revoke`
 #[derive(Debug, Args)]
 pub struct LeaseArgs {
-    /// The lease's id, in hexadecimal
+    /// Hexadecimal lease ID
     #[arg(value_name = "ID", value_parser = lease_id)]
     pub lease: i64,
     #[command(flatten)]
@@ -56,32 +59,32 @@ pub struct LeaseArgs {
 /// `quorate lease timetolive`
 #[derive(Debug, Args)]
 pub struct TimeToLiveArgs {
-    #[command(flatten)]
-    pub of: LeaseArgs,
-    /// Show its keys, too
+    /// Also list the attached keys
     #[arg(long)]
     pub keys: bool,
+    #[command(flatten)]
+    pub of: LeaseArgs,
 }
 
 /// `quorate lease keep-alive`
 #[derive(Debug, Args)]
 pub struct KeepAliveArgs {
-    #[command(flatten)]
-    pub of: LeaseArgs,
-    /// Renew it once
+    /// Renew the lease once and exit
     #[arg(long)]
     pub once: bool,
+    #[command(flatten)]
+    pub of: LeaseArgs,
 }
 
 /// `quorate lock`
 #[derive(Debug, Args)]
 pub struct LockArgs {
-    /// The lock's name
+    /// Lock name
     pub name: OsString,
-    /// A command to run while the lock is held, with its arguments
+    /// Command to run while holding the lock, with its arguments
     #[arg(trailing_var_arg = true)]
     pub command: Vec<OsString>,
-    /// Seconds after which the lock is free if this process dies
+    /// Seconds until the lock is released if this process dies
     #[arg(long, default_value_t = 10, allow_negative_numbers = true)]
     pub ttl: i64,
     #[command(flatten)]
@@ -91,12 +94,12 @@ pub struct LockArgs {
 /// `quorate elect`
 #[derive(Debug, Args)]
 pub struct ElectArgs {
-    /// The election's name
+    /// Election name
     pub name: OsString,
-    /// What the others see of this candidate if it is elected
+    /// Value to publish if this candidate is elected
     #[arg(required_unless_present = "listen", conflicts_with = "listen")]
     pub proposal: Option<OsString>,
-    /// Only show who is elected, again and again
+    /// Observe the election instead of campaigning
     #[arg(short, long)]
     pub listen: bool,
     #[command(flatten)]
@@ -105,6 +108,5 @@ pub struct ElectArgs {
 
 /// A lease's id as etcdctl writes it.
 pub fn lease_id(text: &str) -> Result<i64, String> {
-    i64::from_str_radix(text, 16)
-        .map_err(|_| "expected the id of a lease, a hexadecimal number such as 2f1c".to_owned())
+    i64::from_str_radix(text, 16).map_err(|_| "expected a hexadecimal lease ID such as 2f1c".to_owned())
 }

@@ -7,38 +7,38 @@ use clap::{Args, Subcommand};
 /// `quorate cert …`
 #[derive(Debug, Subcommand)]
 pub enum CertCommand {
-    /// Make an authority, and certificates for members and clients
+    /// Create a CA, and certificates for members and clients
     #[command(after_help = "\
 Example:
   quorate cert create certs --member n1=10.0.0.1,n1.example --client backup")]
     Create {
-        /// Where the files go
+        /// Directory to write the certificates and keys to
         dir: PathBuf,
         #[command(flatten)]
         holders: CertHolders,
-        /// Days for which the certificates are valid
+        /// Validity period in days
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
         days: u32,
     },
-    /// Make certificates for further members and clients
+    /// Issue certificates for additional members and clients
     #[command(after_help = "Example:\n  quorate cert add certs --member n4=10.0.0.4")]
     Add {
-        /// The directory of `quorate cert create`
+        /// Directory created by 'quorate cert create'
         dir: PathBuf,
         #[command(flatten)]
         holders: CertHolders,
-        /// Days for which the certificates are valid
+        /// Validity period in days
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
         days: u32,
     },
-    /// Replace certificates and keys by new ones, of everybody or of some
+    /// Reissue certificates with new keys
     #[command(after_help = "Examples:\n  quorate cert renew certs\n  quorate cert renew certs n2")]
     Renew {
-        /// The directory of `quorate cert create`
+        /// Directory created by 'quorate cert create'
         dir: PathBuf,
-        /// Whose certificates to renew
+        /// Members or clients whose certificates to renew [default: all]
         names: Vec<String>,
-        /// Days for which the certificates are valid
+        /// Validity period in days
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
         days: u32,
     },
@@ -47,10 +47,10 @@ Example:
 /// Who gets a certificate.
 #[derive(Debug, Args)]
 pub struct CertHolders {
-    /// A member, with the addresses and host names at which others reach it
+    /// Issue a member certificate for these IP addresses and host names (repeatable)
     #[arg(long, value_name = "NAME=HOST,...")]
     pub member: Vec<String>,
-    /// A client
+    /// Issue a client certificate with this common name (repeatable)
     #[arg(long, value_name = "NAME")]
     pub client: Vec<String>,
 }
@@ -58,10 +58,10 @@ pub struct CertHolders {
 /// `quorate debug …`
 #[derive(Debug, Subcommand)]
 pub enum DebugCommand {
-    /// Print the log in a data directory readably, without starting or changing it
+    /// Print the write-ahead log without modifying it
     #[command(after_help = "Example:\n  quorate debug log quorate.data")]
     Log {
-        /// The data directory of a server.
+        /// Data directory of a server
         dir: PathBuf,
     },
 }
@@ -73,18 +73,20 @@ Examples:
   quorate recover --data-dir n1.data --dry-run
   quorate recover --data-dir n1.data
 
-Shows what the directory holds and what may be lost, and asks for the cluster's id before it does anything. \
-What the lost members had acknowledged after the end of this log is gone for good. The server must not run. \
-Other members cannot come back with their old data: they are added again, empty.")]
+Turns the data directory of a surviving member into a new single-member cluster. Stop the server first. \
+The command shows what the directory contains and asks you to confirm with the cluster ID.
+
+Writes that are missing from this member's log are lost permanently, even if they were acknowledged. The \
+other members must be added again with empty data directories.")]
 pub struct RecoverArgs {
-    /// The data directory of a member that has survived
-    #[arg(long)]
+    /// Data directory of a surviving member
+    #[arg(long, value_name = "DIR")]
     pub data_dir: PathBuf,
-    /// Say what is there and what would be done, and do nothing
+    /// Show what would be done without changing anything
     #[arg(long, conflicts_with = "confirm")]
     pub dry_run: bool,
-    /// Go on without asking: the id of the cluster that the data belongs to, in hexadecimal
-    #[arg(long, value_name = "CLUSTER ID", value_parser = cluster_id)]
+    /// Skip the prompt by giving the current cluster ID, in hexadecimal
+    #[arg(long, value_name = "CLUSTER_ID", value_parser = cluster_id)]
     pub confirm: Option<u64>,
 }
 
@@ -96,23 +98,23 @@ Examples:
   quorate demo --nodes 5 --base-port 12379 --data-dir /tmp/five
   quorate demo --tls --data-dir /tmp/secure
 
-Node k (from 0) serves clients on base port + 100*k and peers on the port after. A node that is killed is \
-started again after a moment. Ctrl-C ends all nodes; their data stays in --data-dir, and the next demo goes on \
-with it.")]
+Each node is a server process. Client ports start at --base-port and are 100 apart; a node's peer port is \
+its client port plus 1. A node that is killed restarts automatically. Ctrl-C stops all nodes, and the next \
+run reuses the data in --data-dir.")]
 pub struct DemoArgs {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
-    /// Where the nodes' data and logs go
-    #[arg(long, default_value = "quorate-demo.data")]
+    /// Directory for the nodes' data and logs
+    #[arg(long, value_name = "DIR", default_value = "quorate-demo.data")]
     pub data_dir: PathBuf,
     /// Client port of the first node
-    #[arg(long, default_value_t = 2379, value_parser = clap::value_parser!(u16).range(1..=64_000))]
+    #[arg(long, value_name = "PORT", default_value_t = 2379, value_parser = clap::value_parser!(u16).range(1..=64_000))]
     pub base_port: u16,
-    /// Seconds after which a node that died is started again
-    #[arg(long, default_value_t = 10)]
+    /// Seconds to wait before restarting a node that has exited
+    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     pub restart_after: u64,
-    /// Use TLS everywhere, with certificates that the demo makes
+    /// Generate certificates and use TLS for all connections
     #[arg(long)]
     pub tls: bool,
 }
@@ -127,5 +129,5 @@ impl DemoArgs {
 /// Parses a cluster's id.
 pub fn cluster_id(text: &str) -> Result<u64, String> {
     u64::from_str_radix(text, 16)
-        .map_err(|_| "expected the id of a cluster, a hexadecimal number such as 19645c079e331021".to_owned())
+        .map_err(|_| "expected a hexadecimal cluster ID such as 19645c079e331021".to_owned())
 }

@@ -11,41 +11,41 @@ use super::{ClientArgs, LoginArgs, Secret, TlsArgs};
 /// `quorate make-mirror`
 #[derive(Debug, Args)]
 pub struct MirrorArgs {
-    /// A server of the other cluster
+    /// Endpoint of the destination cluster
     #[arg(value_name = "HOST:PORT")]
     pub destination: String,
-    /// Copy only keys that begin with this
+    /// Mirror only keys with this prefix
     #[arg(long, default_value = "", hide_default_value = true)]
     pub prefix: OsString,
-    /// What the copies begin with, in place of --prefix
+    /// Replace --prefix with this prefix in the destination
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
     pub dest_prefix: OsString,
-    /// Leave --prefix out of the copies' names
+    /// Strip --prefix from the keys in the destination
     #[arg(long, conflicts_with = "dest_prefix")]
     pub no_dest_prefix: bool,
-    /// Begin with the changes of this revision, and copy no older keys (0: copy all first)
+    /// Mirror only changes from this revision on (0: copy existing keys first)
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     pub rev: i64,
-    /// At most this many changes in one transaction
-    #[arg(long, default_value_t = 128, value_parser = at_least_one)]
+    /// Maximum number of operations per transaction
+    #[arg(long, value_name = "N", default_value_t = 128, value_parser = at_least_one)]
     pub max_txn_ops: usize,
-    /// The authorities that sign the other cluster's certificates
+    /// CA certificates for verifying the destination
     #[arg(long, value_name = "FILE")]
     pub dest_cacert: Option<PathBuf>,
-    /// This client's certificate for the other cluster
+    /// Client certificate for the destination
     #[arg(long, value_name = "FILE", requires = "dest_key")]
     pub dest_cert: Option<PathBuf>,
-    /// The key of --dest-cert
+    /// Private key for --dest-cert
     #[arg(long, value_name = "FILE", requires = "dest_cert")]
     pub dest_key: Option<PathBuf>,
     /// etcdctl's way to ask for TLS where HOST:PORT has no scheme: `false`.
     #[arg(long, hide = true, value_parser = switch)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub dest_insecure_transport: Option<bool>,
-    /// Who asks the other cluster
+    /// User name for authentication at the destination
     #[arg(long, value_name = "NAME[:PASSWORD]")]
     pub dest_user: Option<Secret>,
-    /// The password of --dest-user, for all on this machine to see while the command runs
+    /// Password for --dest-user (visible to other local users)
     #[arg(long, value_name = "PASSWORD")]
     pub dest_password: Option<Secret>,
     #[command(flatten)]
@@ -75,7 +75,7 @@ fn at_least_one(text: &str) -> Result<usize, String> {
         .parse()
         .map_err(|error: std::num::ParseIntError| error.to_string())?;
     if number == 0 {
-        Err("it must be at least 1".to_owned())
+        Err("must be at least 1".to_owned())
     } else {
         Ok(number)
     }

@@ -9,7 +9,7 @@ use clap::{ArgMatches, Args, Command, CommandFactory, Error, FromArgMatches};
 
 use super::rewrite::{Variables, rewrite, switch_value};
 use super::suggest::explain;
-use super::{Cli, ClientArgs, keys};
+use super::{Cli, ClientArgs, help, keys};
 use crate::program_name::is_etcdctl;
 
 /// The command line, or an error that says what is wrong with it.
@@ -25,7 +25,14 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, Error> {
     command.build();
     let words = rewrite(&mut command, args, &Variables::from_env())?;
     let matches = command.clone().try_get_matches_from(&words);
-    let matches = matches.map_err(|error| explain(error, &command, words.get(1..).unwrap_or_default()))?;
+    let matches = matches.map_err(|error| match error.kind() {
+        // Laying out the help of all commands takes time, so it is done only when help is shown.
+        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => help::command()
+            .try_get_matches_from(&words)
+            .err()
+            .unwrap_or(error),
+        _ => explain(error, &command, words.get(1..).unwrap_or_default()),
+    })?;
     refuse_empty(&mut command, &matches)?;
     let cli = Cli::from_arg_matches(&matches)?;
     if let super::Command::Put(put) = &cli.command
@@ -86,7 +93,9 @@ fn refuse_empty(command: &mut Command, matches: &ArgMatches) -> Result<(), Error
         return Ok(());
     };
     let option = option.get_long().unwrap_or_default();
-    let text = format!("--{option} is empty. Is a variable not set? Leave the option out to get its default");
+    let text = format!(
+        "--{option} is empty; check for an unset shell variable, or omit the option to use its default"
+    );
     Err(command.error(ErrorKind::InvalidValue, text))
 }
 
@@ -142,9 +151,9 @@ mod tests {
     #[test]
     fn what_is_no_number_is_told_what_it_should_say() {
         for (line, about) in [
-            ("lease grant 10s", "expected a whole number (Seconds"),
-            ("compaction x", "oldest revision"),
-            ("get k --limit=1k", "At most this many keys"),
+            ("lease grant 10s", "expected a whole number (Time to live"),
+            ("compaction x", "Oldest revision"),
+            ("get k --limit=1k", "Maximum number of keys"),
             ("demo --nodes three", "Number of nodes"),
             ("lease grant 99999999999999999999", "too large"),
             ("lease revoke x", "hexadecimal"),

@@ -104,7 +104,7 @@ pub fn rewrite(
         if positionals == 0 {
             own.splice(0..0, variables.watched.iter().cloned());
         } else if as_etcdctl && !variables.watched.is_empty() {
-            let text = "ETCDCTL_WATCH_KEY says what to watch, and so does the command line";
+            let text = "the key to watch is given both in ETCDCTL_WATCH_KEY and on the command line";
             return Err(cli.error(ErrorKind::ArgumentConflict, text));
         }
     }

@@ -6,10 +6,10 @@ use super::{ClientArgs, Secret};
 
 /// How a cluster gets users.
 pub const FIRST_STEPS: &str = "\
-Examples:
-  quorate user add root                 asks for the password
-  quorate auth enable                   from now on every request needs a user
-  export ETCDCTL_USER=root              so that commands ask as root
+Example:
+  quorate user add root
+  quorate auth enable
+  export ETCDCTL_USER=root
   quorate role add app
   quorate role grant-permission app readwrite /app/ --prefix
   quorate user add alice
@@ -17,12 +17,12 @@ Examples:
 
 const PASSWORDS: &str = "\
 Examples:
-  quorate user add alice                    asks for the password, twice
-  quorate user add alice < password.txt     takes the first line
-  quorate user add backup --no-password     signs in by certificate only
+  quorate user add alice                    Prompt for the password
+  quorate user add alice < password.txt     Read it from the first line
+  quorate user add backup --no-password     Authenticate by certificate only
 
-Every user of this machine can read the command line while the command runs (`ps`). Give passwords at the \
-prompt or through a pipe.";
+A password on the command line is visible to other local users, for example in ps. Prefer the prompt or \
+standard input.";
 
 /// `quorate user …`
 #[derive(Debug, Subcommand)]
@@ -40,13 +40,13 @@ pub enum UserCommand {
     /// Change a user's password
     #[command(after_help = "\
 Examples:
-  quorate user passwd alice                    asks for the password, twice
-  quorate user passwd alice < password.txt     takes the first line")]
+  quorate user passwd alice                    Prompt for the password
+  quorate user passwd alice < password.txt     Read it from the first line")]
     Passwd(PasswdArgs),
-    /// Give a user a role
+    /// Grant a role to a user
     #[command(after_help = "Example:\n  quorate user grant-role alice app")]
     GrantRole(UserRoleArgs),
-    /// Take a role from a user
+    /// Revoke a role from a user
     RevokeRole(UserRoleArgs),
 }
 
@@ -55,51 +55,55 @@ Examples:
 pub enum RoleCommand {
     /// Add a role
     Add(RoleArgs),
-    /// Show what a role permits
+    /// Show a role's permissions
     Get(RoleArgs),
     /// List the roles
     List(ClientArgs),
     /// Delete a role
     Delete(RoleArgs),
-    /// Permit a role to read or write keys
+    /// Grant a role access to a key or a range of keys
     #[command(after_help = "\
 Examples:
   quorate role grant-permission app readwrite /app/ --prefix
   quorate role grant-permission app read /config
-  quorate role grant-permission audit read '' --prefix     all keys")]
+  quorate role grant-permission audit read '' --prefix")]
     GrantPermission(GrantArgs),
-    /// Take a permission from a role
+    /// Revoke a permission from a role
     #[command(after_help = "\
 Example:
   quorate role revoke-permission app /app/ --prefix
 
-The keys are given as they were granted: a part of them cannot be revoked.")]
+Specify the key range exactly as it was granted; part of a range cannot be revoked.")]
     RevokePermission(RevokeArgs),
 }
 
 /// `quorate auth …`
 #[derive(Debug, Subcommand)]
 pub enum AuthCommand {
-    /// Demand a user for every request, and permit what the user's roles permit
+    /// Enable authentication and role-based access control
     #[command(after_help = "\
-There must be a user `root`, who may do everything: quorate user add root")]
+Example:
+  quorate user add root
+  quorate auth enable
+
+The user 'root' must exist. It has full access.")]
     Enable(ClientArgs),
-    /// Let everybody who reaches the cluster do everything. Users and roles are kept
+    /// Disable authentication, keeping users and roles
     Disable(ClientArgs),
-    /// Show whether requests need a user
+    /// Show whether authentication is enabled
     Status(ClientArgs),
 }
 
 /// `quorate user add`
 #[derive(Debug, Args)]
 pub struct UserAddArgs {
-    /// The user's name
+    /// User name, optionally with a password
     #[arg(value_name = "NAME[:PASSWORD]")]
     pub name: Secret,
-    /// The password, for all on this machine to see while the command runs
+    /// Password of the new user (visible to other local users)
     #[arg(long, value_name = "PASSWORD", conflicts_with = "no_password")]
     pub new_user_password: Option<Secret>,
-    /// The user signs in by client certificate only: its common name is the user's name
+    /// Authenticate the user only by a client certificate whose common name is the user name
     #[arg(long)]
     pub no_password: bool,
     #[command(flatten)]
@@ -111,7 +115,7 @@ pub struct UserAddArgs {
 /// Where a new password comes from.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct PasswordSource {
-    /// Prompt for the password, if there is a terminal. With `false` it is read from standard input
+    /// Prompt for the password on a terminal; if false, read it from standard input
     #[arg(
         long,
         value_name = "BOOL",
@@ -128,25 +132,25 @@ pub struct PasswordSource {
 #[derive(Debug, Args)]
 pub struct PasswdArgs {
     #[command(flatten)]
-    pub of: UserArgs,
-    #[command(flatten)]
     pub source: PasswordSource,
+    #[command(flatten)]
+    pub of: UserArgs,
 }
 
 /// `quorate user get`
 #[derive(Debug, Args)]
 pub struct UserGetArgs {
-    #[command(flatten)]
-    pub of: UserArgs,
-    /// Show what each role permits, too
+    /// Also show the permissions of each role
     #[arg(long)]
     pub detail: bool,
+    #[command(flatten)]
+    pub of: UserArgs,
 }
 
 /// `quorate user delete`
 #[derive(Debug, Args)]
 pub struct UserArgs {
-    /// The user's name
+    /// User name
     pub name: String,
     #[command(flatten)]
     pub client: ClientArgs,
@@ -155,9 +159,9 @@ pub struct UserArgs {
 /// `quorate user grant-role` and `revoke-role`
 #[derive(Debug, Args)]
 pub struct UserRoleArgs {
-    /// The user's name
+    /// User name
     pub name: String,
-    /// The role's name
+    /// Role name
     pub role: String,
     #[command(flatten)]
     pub client: ClientArgs,
@@ -166,7 +170,7 @@ pub struct UserRoleArgs {
 /// `quorate role add`, `get` and `delete`
 #[derive(Debug, Args)]
 pub struct RoleArgs {
-    /// The role's name
+    /// Role name
     pub role: String,
     #[command(flatten)]
     pub client: ClientArgs,
@@ -183,9 +187,9 @@ pub enum Access {
 /// `quorate role grant-permission`
 #[derive(Debug, Args)]
 pub struct GrantArgs {
-    /// The role's name
+    /// Role name
     pub role: String,
-    /// What is permitted
+    /// Type of access
     #[arg(value_enum, ignore_case = true)]
     pub access: Access,
     #[command(flatten)]
@@ -197,7 +201,7 @@ pub struct GrantArgs {
 /// `quorate role revoke-permission`
 #[derive(Debug, Args)]
 pub struct RevokeArgs {
-    /// The role's name
+    /// Role name
     pub role: String,
     #[command(flatten)]
     pub keys: super::KeyArgs,

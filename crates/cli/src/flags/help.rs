@@ -1,6 +1,6 @@
 //! The text of `quorate serve --help`: how to start a server, and every flag with what it does.
 
-use super::table::{Flag, Support, TABLE};
+use super::table::{Flag, sections};
 use super::{Program, Values};
 
 /// Nothing is wider: terminals have at least this many columns.
@@ -10,17 +10,21 @@ const EXAMPLES: &str = r"
 Usage: quorate serve [--flag=value | --flag value | -flag value]...
 
 Examples:
-  quorate serve
-      a single node on 127.0.0.1:2379, data in ./quorate.data
-  quorate serve --name n1 --data-dir n1.data \
-      --listen-client-urls http://127.0.0.1:2379 \
-      --listen-peer-urls http://127.0.0.1:2380 \
-      --initial-cluster n1=http://127.0.0.1:2380,\
-n2=http://127.0.0.1:2480,n3=http://127.0.0.1:2580
-  quorate serve --name n4 --data-dir n4.data --initial-cluster-state existing \
-      --initial-cluster n1=http://127.0.0.1:2380,n4=http://127.0.0.1:2680 ...
-      joins a running cluster, after
-      quorate member add n4 --peer-urls http://127.0.0.1:2680
+  Run a single node on 127.0.0.1:2379, with its data in ./quorate.data:
+    quorate serve
+
+  Run one member of a new three-member cluster:
+    quorate serve --name n1 --data-dir n1.data \
+      --listen-client-urls http://10.0.0.1:2379 \
+      --listen-peer-urls http://10.0.0.1:2380 \
+      --initial-cluster \
+        n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
+
+  Join a running cluster:
+    quorate member add n4 --peer-urls http://10.0.0.4:2380
+    quorate serve --name n4 --data-dir n4.data \
+      --initial-cluster-state existing \
+      --initial-cluster n1=http://10.0.0.1:2380,n4=http://10.0.0.4:2380 ...
 
 ";
 
@@ -29,7 +33,8 @@ pub fn help(program: Program) -> String {
     let mut defaults = Values::default();
     defaults.run_as(program);
     let mut out = wrapped(
-        "Start a server. Takes the flags and ETCD_* variables of etcd (a flag wins over its variable).",
+        "Run a server. It accepts etcd's flags and ETCD_* environment variables; a flag overrides its \
+         variable.",
         0,
     );
     out += &match program {
@@ -39,26 +44,18 @@ pub fn help(program: Program) -> String {
             .replace("quorate.data", "default.etcd"),
     };
     out += &wrapped(
-        "SIGTERM or SIGINT: hands leadership over, flushes, exits 0. Exits 5 when this member must not run again: \
-         it was removed from the cluster, or its data is not what the others know of it (the message says what to \
-         do).",
+        "On SIGTERM or SIGINT the server transfers leadership, flushes its store and exits with code 0. Exit \
+         code 5 means that the member must not be restarted: it was removed from the cluster, or its data \
+         directory does not match what its peers have recorded.",
         0,
     );
-    out += "\nFlags:\n";
-    let (working, other): (Vec<&Flag>, Vec<&Flag>) =
-        TABLE.iter().partition(|flag| flag.support == Support::AsEtcd);
-    for flag in working {
-        out += &described(flag, &defaults);
-    }
-    for (title, support) in [
-        ("Accepted, with no effect here", Support::NoEffect),
-        (
-            "Not supported: refused, by name, at any value but the default",
-            Support::DefaultOnly,
-        ),
-    ] {
-        out += &format!("\n{title}:\n");
-        for flag in other.iter().filter(|flag| flag.support == support) {
+    out += "\nEach flag is shown with its default value, if that is a constant.\n";
+    for (section, flags) in sections() {
+        out += &format!("\n{}:\n", section.title());
+        if let Some(note) = section.note() {
+            out += &(wrapped(note, 2) + "\n");
+        }
+        for flag in flags {
             out += &described(flag, &defaults);
         }
     }
@@ -66,8 +63,11 @@ pub fn help(program: Program) -> String {
 }
 
 fn described(flag: &Flag, defaults: &Values) -> String {
-    let name = wrapped(&format!("--{} '{}'", flag.name, defaults.get(flag.name)), 2);
-    name + &wrapped(flag.about, 6)
+    let mut name = format!("--{}", flag.name);
+    if flag.has_fixed_default() {
+        name += &format!(" '{}'", defaults.get(flag.name));
+    }
+    wrapped(&name, 2) + &wrapped(&flag.description(), 6)
 }
 
 /// The text in lines that begin with so many blanks.
@@ -92,13 +92,23 @@ fn wrapped(text: &str, indent: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::flags::table::TABLE;
 
     #[test]
     fn help_names_every_flag_and_fits_a_terminal() {
         for program in [Program::Quorate, Program::Etcd] {
             let help = help(program);
             for flag in TABLE {
-                assert!(help.contains(&format!("--{} ", flag.name)), "--{}", flag.name);
+                assert!(
+                    help.lines()
+                        .any(|line| line.split(' ').nth(2) == Some(&format!("--{}", flag.name))),
+                    "--{}",
+                    flag.name
+                );
+            }
+            for (section, _) in sections() {
+                let heading = format!("\n{}:\n", section.title());
+                assert_eq!(help.matches(&heading).count(), 1, "{heading}");
             }
             let too_wide = help.lines().find(|line| line.chars().count() > WIDTH);
             assert_eq!(too_wide, None);
@@ -112,5 +122,9 @@ mod tests {
         assert!(has(Program::Etcd, "--data-dir 'default.etcd'"));
         assert!(has(Program::Etcd, "--quota-backend-bytes '2147483648'"));
         assert!(!has(Program::Etcd, "quorate serve"));
+        assert!(
+            !has(Program::Quorate, "--cors '*'"),
+            "etcd's default does not apply"
+        );
     }
 }

@@ -78,8 +78,7 @@ impl Values {
         }
         if !self.is_set("data-dir") || self.get("data-dir").is_empty() {
             let dir = format!("{}.etcd", self.get("name"));
-            self.remarks
-                .push(format!("--data-dir is not set: the data is in {dir}"));
+            self.remarks.push(format!("--data-dir is not set; using {dir}"));
             self.set.insert("data-dir", (dir, Origin::Flag));
         }
     }
@@ -135,7 +134,7 @@ impl Values {
 
 /// The variables that are read, and their flags. `ETCD_VERSION` does not ask for the version: container
 /// images set it to say which etcd they hold.
-fn variables() -> BTreeMap<String, &'static Flag> {
+pub fn variables() -> BTreeMap<String, &'static Flag> {
     let settings = TABLE.iter().filter(|flag| flag.name != "version");
     settings.map(|flag| (env_name(flag.name), flag)).collect()
 }

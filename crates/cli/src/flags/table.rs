@@ -20,6 +20,63 @@ pub enum Support {
     DefaultOnly,
 }
 
+/// A group of flags in `serve --help` and in the reference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Section {
+    Member,
+    Network,
+    Cluster,
+    Raft,
+    Limits,
+    Storage,
+    Consistency,
+    Tls,
+    Authentication,
+    Monitoring,
+    Ignored,
+    Unsupported,
+}
+
+impl Section {
+    /// The heading.
+    pub fn title(self) -> &'static str {
+        match self {
+            Section::Member => "Member",
+            Section::Network => "Network",
+            Section::Cluster => "Bootstrap and membership",
+            Section::Raft => "Raft",
+            Section::Limits => "Limits and watches",
+            Section::Storage => "Compaction and backup",
+            Section::Consistency => "Corruption checks",
+            Section::Tls => "TLS",
+            Section::Authentication => "Authentication",
+            Section::Monitoring => "Logging and metrics",
+            Section::Ignored => "Ignored etcd flags",
+            Section::Unsupported => "Unsupported etcd flags",
+        }
+    }
+
+    /// What applies to all flags of the section.
+    pub fn note(self) -> Option<&'static str> {
+        match self {
+            Section::Ignored => Some(
+                "These flags are accepted for compatibility and have no effect. The server logs a warning \
+                 if one is set to a value other than its default.",
+            ),
+            Section::Unsupported => {
+                Some("The server refuses to start if one of these is set to a value other than its default.")
+            }
+            _ => None,
+        }
+    }
+}
+
+/// The sections with their flags, in the order of the table.
+pub fn sections() -> impl Iterator<Item = (Section, &'static [Flag])> {
+    let runs = TABLE.chunk_by(|a, b| a.section == b.section);
+    runs.map(|flags| (flags[0].section, flags))
+}
+
 /// One flag.
 #[derive(Clone, Copy, Debug)]
 pub struct Flag {
@@ -31,16 +88,55 @@ pub struct Flag {
     pub default: &'static str,
     /// How this server supports the flag.
     pub support: Support,
+    /// Where the help and the reference list it.
+    pub section: Section,
     /// For the help text. For a flag without effect or with its default only: why.
     pub about: &'static str,
 }
 
-const fn as_etcd(name: &'static str, kind: Kind, default: &'static str, about: &'static str) -> Flag {
+/// Flags that do not use the table's default, which is etcd's. Their descriptions say what applies instead.
+const OWN_DEFAULTS: [&str; 6] = [
+    "advertise-client-urls",
+    "cors",
+    "host-whitelist",
+    "initial-advertise-peer-urls",
+    "initial-cluster",
+    "log-format",
+];
+
+impl Flag {
+    /// Whether leaving the flag out is the same as setting it to [`default`](Flag::default).
+    pub fn has_fixed_default(&self) -> bool {
+        !OWN_DEFAULTS.contains(&self.name)
+    }
+
+    /// [`about`](Flag::about) as a sentence. The reason for ignoring or rejecting a flag is written as a
+    /// clause, because messages quote it.
+    pub fn description(&self) -> String {
+        if self.support == Support::AsEtcd {
+            return self.about.to_owned();
+        }
+        let mut sentence = format!("{}.", self.about);
+        if !sentence.starts_with("etcd") {
+            sentence[..1].make_ascii_uppercase();
+        }
+        sentence
+    }
+}
+
+const fn as_etcd(
+    section: Section,
+    name: &'static str,
+    kind: Kind,
+    default: &'static str,
+    about: &'static str,
+) -> Flag {
     Flag {
         name,
         kind,
         default,
         support: Support::AsEtcd,
+        section,
         about,
     }
 }
@@ -51,6 +147,7 @@ const fn no_effect(name: &'static str, kind: Kind, default: &'static str, about:
         kind,
         default,
         support: Support::NoEffect,
+        section: Section::Ignored,
         about,
     }
 }
@@ -61,193 +158,186 @@ const fn default_only(name: &'static str, kind: Kind, default: &'static str, abo
         kind,
         default,
         support: Support::DefaultOnly,
+        section: Section::Unsupported,
         about,
     }
 }
 
-/// All flags.
+/// All flags. Those of one section are adjacent.
 #[rustfmt::skip] // One flag per line, as a table.
 pub const TABLE: &[Flag] = &[
-    // Member.
-    as_etcd("name", Text, "default", "This member's name, as in --initial-cluster."),
-    as_etcd("data-dir", Text, "quorate.data", "Data directory (etcd's default is ${name}.etcd)."),
-    as_etcd("listen-peer-urls", List, "http://localhost:2380", "Where to listen for the other members."),
-    as_etcd("listen-client-urls", List, "http://localhost:2379", "Where to listen for clients: gRPC, JSON gateway, health and metrics on one port."),
-    as_etcd("heartbeat-interval", Uint, "100", "Milliseconds between a leader's heartbeats."),
-    as_etcd("election-timeout", Uint, "1000", "Milliseconds without a leader before an election; at least 5 heartbeats, at most 50000."),
-    as_etcd("max-request-bytes", Uint, "1572864", "The largest request that is accepted, in bytes, up to 128 MiB. --election-timeout must be longer than such a request takes between members."),
-    as_etcd("watch-progress-notify-interval", Duration, "0s", "How often a watcher that asked for it hears of the revision while nothing happens; 0 is 10 minutes."),
-    as_etcd("experimental-watch-progress-notify-interval", Duration, "0s", "The older name of --watch-progress-notify-interval."),
-    // Clustering.
-    as_etcd("initial-advertise-peer-urls", List, "http://localhost:2380", "This member's peer URLs as the others reach them. Unset: what --initial-cluster says of --name, else the listening URLs."),
-    as_etcd("initial-cluster", Text, "default=http://localhost:2380", "All members of a new cluster: name=peer-URL, with commas between. Unset: this member alone."),
-    as_etcd("initial-cluster-state", Word(&["new", "existing"]), "new", "'new' founds a cluster; 'existing' joins a running one, as a member that was added before (quorate member add). Of no account once there is a data directory."),
-    as_etcd("initial-cluster-token", Text, "etcd-cluster", "Tells clusters with the same members apart: part of the cluster's and the members' ids."),
-    as_etcd("strict-reconfig-check", Bool, "true", "Refuse membership changes asked of this member that would cost the cluster its quorum."),
-    as_etcd("max-learners", Int, "1", "How many learners may be added that stay learners until promoted on request."),
-    as_etcd("advertise-client-urls", List, "http://localhost:2379", "Client URLs told to clients by the member list. Unset: the listening URLs."),
-    // Logging.
-    as_etcd("log-level", Word(&["debug", "info", "warn", "error", "dpanic", "panic", "fatal"]), "info", "debug, info, warn, error (dpanic, panic and fatal mean error)."),
-    as_etcd("log-format", Word(&["json", "console", "text"]), "json", "json or console ('text' is the same). Unset: console on a terminal, else json."),
-    as_etcd("log-outputs", List, "default", "stderr ('default' and systemd/journal are the same), stdout, or the path of one file."),
-    as_etcd("version", Bool, "false", "Print the version and exit."),
-    // Mostly flags that this server's way of working already satisfies, or that concern parts it does not
-    // have.
-    no_effect("wal-dir", Text, "", "log and store share the data directory"),
-    no_effect("snapshot-count", Uint, "10000", "the log is compacted as soon as the store has made the entries durable, whatever their number"),
-    no_effect("snapshot-catchup-entries", Uint, "5000", "how much log is kept for slow followers is not counted in entries"),
-    no_effect("experimental-snapshot-catchup-entries", Uint, "5000", "how much log is kept for slow followers is not counted in entries"),
+    as_etcd(Section::Member, "name", Text, "default", "Name of this member, as in --initial-cluster."),
+    as_etcd(Section::Member, "data-dir", Text, "quorate.data", "Data directory. If the program is started as etcd, the default is NAME.etcd."),
+    as_etcd(Section::Member, "config-file", Text, "", "YAML configuration file in etcd's format. If set, all other flags and environment variables are ignored."),
+    as_etcd(Section::Member, "exit-with-parent", Bool, "false", "Shut down, as on SIGTERM, when standard input is closed. Intended for programs that start servers."),
+    as_etcd(Section::Member, "version", Bool, "false", "Print the version and exit."),
+    as_etcd(Section::Network, "listen-client-urls", List, "http://localhost:2379", "URLs to listen on for clients. Each serves gRPC, the JSON gateway, health checks and metrics."),
+    as_etcd(Section::Network, "advertise-client-urls", List, "http://localhost:2379", "Client URLs to publish in the member list. If unset, the listen URLs are used."),
+    as_etcd(Section::Network, "listen-peer-urls", List, "http://localhost:2380", "URLs to listen on for other members."),
+    as_etcd(Section::Network, "initial-advertise-peer-urls", List, "http://localhost:2380", "Peer URLs at which other members reach this one. If unset, this member's entry in --initial-cluster is used, or else the listen URLs."),
+    as_etcd(Section::Network, "listen-client-http-urls", List, "", "URLs that serve only HTTP: the JSON gateway, health checks and metrics. If set, --listen-client-urls serves only gRPC."),
+    as_etcd(Section::Network, "enable-grpc-gateway", Bool, "true", "Serve the API as JSON over HTTP under /v3/."),
+    as_etcd(Section::Network, "cors", List, "*", "Origins allowed to make cross-origin HTTP requests; '*' allows all. If unset, cross-origin requests are rejected (etcd allows them)."),
+    as_etcd(Section::Network, "host-whitelist", List, "*", "Additional host names under which same-origin browser requests are accepted. If unset, those in --advertise-client-urls are used."),
+    as_etcd(Section::Network, "grpc-keepalive-interval", Duration, "2h0m0s", "Idle time before the server pings a client."),
+    as_etcd(Section::Network, "grpc-keepalive-timeout", Duration, "20s", "Time to wait for the reply to a ping. If this or the interval is 0, both use their defaults."),
+    as_etcd(Section::Network, "client-threads", Uint, "1", "Number of threads that serve clients. With 1, clients share the thread that runs Raft, which is best on two cores. 0 uses all cores but one."),
+    as_etcd(Section::Cluster, "initial-cluster", Text, "default=http://localhost:2380", "Members of a new cluster, as comma-separated NAME=PEER_URL pairs. If unset, this member forms a single-member cluster."),
+    as_etcd(Section::Cluster, "initial-cluster-state", Word(&["new", "existing"]), "new", "'new' bootstraps a cluster; 'existing' joins a running one after 'quorate member add'. Ignored once the member has data."),
+    as_etcd(Section::Cluster, "initial-cluster-token", Text, "etcd-cluster", "Token that distinguishes clusters with the same members. The cluster ID and member IDs are derived from it."),
+    as_etcd(Section::Cluster, "discovery-srv", Text, "", "Discover the members from this domain's _etcd-server-ssl._tcp and _etcd-server._tcp SRV records instead of --initial-cluster."),
+    as_etcd(Section::Cluster, "discovery-srv-name", Text, "", "Suffix of the SRV service name, for domains with several clusters: _etcd-server-NAME._tcp."),
+    as_etcd(Section::Cluster, "strict-reconfig-check", Bool, "true", "Reject membership changes sent to this member if they would cause a loss of quorum."),
+    as_etcd(Section::Cluster, "max-learners", Int, "1", "Maximum number of learners added with --learner."),
+    as_etcd(Section::Cluster, "force-new-cluster", Bool, "false", "Turn this member into a single-member cluster after permanent loss of quorum. Writes missing from its log are lost. Remove the flag after one start. 'quorate recover' does the same but asks for confirmation."),
+    as_etcd(Section::Raft, "heartbeat-interval", Uint, "100", "Interval between the leader's heartbeats, in milliseconds."),
+    as_etcd(Section::Raft, "election-timeout", Uint, "1000", "Time without a leader before an election starts, in milliseconds. At least 5 heartbeat intervals and at most 50000."),
+    as_etcd(Section::Raft, "election-priority", Word(&["low", "normal", "high"]), "normal", "Election priority: low, normal or high. Leadership moves to an up-to-date member with the highest priority. Priority never affects how members vote."),
+    as_etcd(Section::Raft, "lease-reads", Bool, "false", "Serve linearizable reads from a leader lease, without a quorum round trip. Set it, and the same election timeout, on all members. Safe only if their clock rates differ by less than one eighth; otherwise a deposed leader can serve stale reads."),
+    as_etcd(Section::Limits, "max-request-bytes", Uint, "1572864", "Maximum request size in bytes, up to 128 MiB. --election-timeout must exceed the time needed to send such a request between members."),
+    as_etcd(Section::Limits, "max-txn-ops", Uint, "128", "Maximum number of operations in a transaction."),
+    as_etcd(Section::Limits, "max-concurrent-streams", Uint, "4294967295", "Maximum number of concurrent gRPC streams (calls and watches) per client connection."),
+    as_etcd(Section::Limits, "quota-backend-bytes", Int, "0", "Store size in bytes at which writes are rejected. 0 means no limit, or 2 GiB if the program is started as etcd."),
+    as_etcd(Section::Limits, "watch-progress-notify-interval", Duration, "0s", "Interval between progress notifications to idle watchers that request them. 0 means 10 minutes."),
+    as_etcd(Section::Limits, "experimental-watch-progress-notify-interval", Duration, "0s", "Former name of --watch-progress-notify-interval."),
+    as_etcd(Section::Storage, "auto-compaction-mode", Word(&["periodic", "revision"]), "periodic", "Unit of --auto-compaction-retention: 'periodic' (time) or 'revision'."),
+    as_etcd(Section::Storage, "auto-compaction-retention", Text, "0", "History to keep: hours (8) or a duration (30m) in periodic mode, or a number of revisions in revision mode. 0 disables automatic compaction."),
+    as_etcd(Section::Storage, "backup-to", Text, "", "Location for continuous backups: a directory shared by all members, or s3://BUCKET/PATH (configured with the AWS_* variables). Set the same value on all members; one of them writes the backup, seconds behind the cluster."),
+    as_etcd(Section::Storage, "backup-retention", Duration, "168h", "Length of the point-in-time recovery window of --backup-to."),
+    as_etcd(Section::Consistency, "feature-gates", List, "", "Comma-separated NAME=BOOL pairs. InitialCorruptCheck=true compares this member's data with its peers' at startup. CompactHashCheck=true compares the members' data after each compaction."),
+    as_etcd(Section::Consistency, "corrupt-check-time", Duration, "0s", "Interval at which the leader compares the members' data. Each check reads all keys. 0 disables it."),
+    as_etcd(Section::Consistency, "compact-hash-check-time", Duration, "1m0s", "Interval at which the leader looks for a new compaction to verify, if CompactHashCheck is enabled."),
+    as_etcd(Section::Consistency, "experimental-corrupt-check-time", Duration, "0s", "Former name of --corrupt-check-time."),
+    as_etcd(Section::Consistency, "experimental-compact-hash-check-time", Duration, "1m0s", "Former name of --compact-hash-check-time."),
+    as_etcd(Section::Consistency, "experimental-initial-corrupt-check", Bool, "false", "Former name of --feature-gates=InitialCorruptCheck=true."),
+    as_etcd(Section::Consistency, "experimental-compact-hash-check-enabled", Bool, "false", "Former name of --feature-gates=CompactHashCheck=true."),
+    as_etcd(Section::Tls, "cert-file", Text, "", "Server certificate chain in PEM format, for https:// client URLs."),
+    as_etcd(Section::Tls, "key-file", Text, "", "Private key for --cert-file."),
+    as_etcd(Section::Tls, "trusted-ca-file", Text, "", "CA certificates for verifying client certificates."),
+    as_etcd(Section::Tls, "client-cert-auth", Bool, "false", "Require client certificates, and authenticate users by their common name. --trusted-ca-file alone also requires certificates; without that file, the system's CAs are trusted."),
+    as_etcd(Section::Tls, "client-crl-file", Text, "", "Certificate revocation list for client certificates."),
+    as_etcd(Section::Tls, "client-cert-allowed-hostname", List, "", "Accept only client certificates that are valid for one of these host names."),
+    as_etcd(Section::Tls, "auto-tls", Bool, "false", "Serve clients with a generated self-signed certificate, which clients cannot verify."),
+    as_etcd(Section::Tls, "peer-cert-file", Text, "", "Certificate chain in PEM format, for https:// peer URLs."),
+    as_etcd(Section::Tls, "peer-key-file", Text, "", "Private key for --peer-cert-file."),
+    as_etcd(Section::Tls, "peer-trusted-ca-file", Text, "", "CA certificates for verifying other members. If unset, the system's CAs are trusted."),
+    as_etcd(Section::Tls, "peer-client-cert-auth", Bool, "false", "Require certificates from other members. They are always required with --peer-cert-file."),
+    as_etcd(Section::Tls, "peer-client-cert-file", Text, "", "Certificate for outgoing peer connections, if it differs from --peer-cert-file."),
+    as_etcd(Section::Tls, "peer-client-key-file", Text, "", "Private key for --peer-client-cert-file."),
+    as_etcd(Section::Tls, "peer-crl-file", Text, "", "Certificate revocation list for peer certificates."),
+    as_etcd(Section::Tls, "peer-cert-allowed-cn", List, "", "Accept only peer certificates with one of these common names."),
+    as_etcd(Section::Tls, "peer-cert-allowed-hostname", List, "", "Accept only peer certificates that are valid for one of these host names."),
+    as_etcd(Section::Tls, "peer-auto-tls", Bool, "false", "Encrypt peer connections with generated self-signed certificates. Peers are not authenticated."),
+    as_etcd(Section::Tls, "self-signed-cert-validity", Uint, "1", "Validity period, in years, of the certificates generated by --auto-tls and --peer-auto-tls."),
+    as_etcd(Section::Tls, "tls-min-version", Word(&["", "TLS1.2", "TLS1.3"]), "TLS1.2", "Minimum TLS version: TLS1.2 or TLS1.3."),
+    as_etcd(Section::Tls, "tls-max-version", Word(&["", "TLS1.2", "TLS1.3"]), "", "Maximum TLS version: TLS1.2 or TLS1.3. If unset, the highest supported version is allowed."),
+    as_etcd(Section::Tls, "cipher-suites", List, "", "Comma-separated TLS 1.2 cipher suites. If unset, all supported suites are enabled."),
+    as_etcd(Section::Authentication, "auth-token", Text, "simple", "Token type: 'simple', or 'jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m'."),
+    as_etcd(Section::Authentication, "auth-token-ttl", Uint, "300", "Seconds after which an unused simple token expires."),
+    as_etcd(Section::Authentication, "bcrypt-cost", Uint, "10", "Cost factor for password hashing, from 4 to 31. Each increment doubles the work."),
+    as_etcd(Section::Monitoring, "log-level", Word(&["debug", "info", "warn", "error", "dpanic", "panic", "fatal"]), "info", "Log level: debug, info, warn or error. dpanic, panic and fatal are treated as error."),
+    as_etcd(Section::Monitoring, "log-format", Word(&["json", "console", "text"]), "json", "Log format: json or console (alias: text). If unset, console is used on a terminal and json elsewhere."),
+    as_etcd(Section::Monitoring, "log-outputs", List, "default", "Log destination: stderr (aliases: default, systemd/journal), stdout, or the path of one file."),
+    as_etcd(Section::Monitoring, "warning-unary-request-duration", Duration, "0s", "Log requests that take longer than this, except those that wait for other clients. 0 means 300ms."),
+    as_etcd(Section::Monitoring, "experimental-warning-unary-request-duration", Duration, "0s", "Former name of --warning-unary-request-duration."),
+    as_etcd(Section::Monitoring, "listen-metrics-urls", List, "", "Additional URLs that serve only /metrics and health checks."),
+    as_etcd(Section::Monitoring, "metrics", Word(&["basic", "extensive"]), "basic", "Metrics detail: basic, or extensive to add request latency histograms."),
+    // Ignored: these tune something that works differently here, or that does not exist.
+    no_effect("wal-dir", Text, "", "the write-ahead log is always stored in the data directory"),
+    no_effect("snapshot-count", Uint, "10000", "the log is truncated once the store has persisted its entries, regardless of their number"),
+    no_effect("snapshot-catchup-entries", Uint, "5000", "log retention for slow followers is not measured in entries"),
+    no_effect("experimental-snapshot-catchup-entries", Uint, "5000", "log retention for slow followers is not measured in entries"),
     no_effect("max-snapshots", Uint, "5", "there are no snapshot files to retain"),
-    no_effect("max-wals", Uint, "5", "log files are removed as soon as nothing needs them"),
-    no_effect("initial-election-tick-advance", Bool, "true", "a starting member does not wait in ticks"),
-    no_effect("backend-bbolt-freelist-type", Text, "", "there is no bbolt in here"),
-    no_effect("backend-batch-interval", Duration, "0s", "the store batches by its own measure; the log is what makes writes durable"),
-    no_effect("backend-batch-limit", Int, "0", "the store batches by its own measure; the log is what makes writes durable"),
-    no_effect("compaction-batch-limit", Int, "0", "compaction does not stop the world, so its batches need no tuning"),
-    no_effect("compaction-sleep-interval", Duration, "0s", "compaction does not stop the world, so its batches need no tuning"),
-    no_effect("experimental-compaction-batch-limit", Int, "0", "compaction does not stop the world, so its batches need no tuning"),
-    no_effect("experimental-compaction-sleep-interval", Duration, "0s", "compaction does not stop the world, so its batches need no tuning"),
+    no_effect("max-wals", Uint, "5", "log segments are deleted as soon as they are no longer needed"),
+    no_effect("initial-election-tick-advance", Bool, "true", "election timers are not based on ticks"),
+    no_effect("backend-bbolt-freelist-type", Text, "", "the store does not use bbolt"),
+    no_effect("backend-batch-interval", Duration, "0s", "the store sizes its batches automatically; durability comes from the log"),
+    no_effect("backend-batch-limit", Int, "0", "the store sizes its batches automatically; durability comes from the log"),
+    no_effect("compaction-batch-limit", Int, "0", "compaction does not block requests and needs no tuning"),
+    no_effect("compaction-sleep-interval", Duration, "0s", "compaction does not block requests and needs no tuning"),
+    no_effect("experimental-compaction-batch-limit", Int, "0", "compaction does not block requests and needs no tuning"),
+    no_effect("experimental-compaction-sleep-interval", Duration, "0s", "compaction does not block requests and needs no tuning"),
     no_effect("bootstrap-defrag-threshold-megabytes", Uint, "0", "the store needs no defragmentation"),
     no_effect("experimental-bootstrap-defrag-threshold-megabytes", Uint, "0", "the store needs no defragmentation"),
-    no_effect("experimental-stop-grpc-service-on-defrag", Bool, "false", "a defragmentation does not hold up a member"),
-    no_effect("experimental-txn-mode-write-with-shared-buffer", Bool, "true", "an optimisation of etcd's own backend"),
-    no_effect("raft-read-timeout", Duration, "5s", "a silent peer is noticed by its missing heartbeats"),
-    no_effect("raft-write-timeout", Duration, "5s", "a silent peer is noticed by its missing heartbeats"),
-    no_effect("downgrade-check-time", Duration, "5s", "there is no downgrade to check for"),
-    no_effect("experimental-downgrade-check-time", Duration, "5s", "there is no downgrade to check for"),
+    no_effect("experimental-stop-grpc-service-on-defrag", Bool, "false", "defragmentation does not block requests"),
+    no_effect("experimental-txn-mode-write-with-shared-buffer", Bool, "true", "it tunes etcd's storage backend"),
+    no_effect("raft-read-timeout", Duration, "5s", "unresponsive peers are detected by missed heartbeats"),
+    no_effect("raft-write-timeout", Duration, "5s", "unresponsive peers are detected by missed heartbeats"),
+    no_effect("downgrade-check-time", Duration, "5s", "etcd's downgrade procedure is not implemented"),
+    no_effect("experimental-downgrade-check-time", Duration, "5s", "etcd's downgrade procedure is not implemented"),
     no_effect("v2-deprecation", Text, "write-only", "there is no v2 store (etcd ignores this flag as well)"),
-    default_only("logger", Text, "zap", "zap is the only value that etcd knows"),
-    no_effect("warning-apply-duration", Duration, "100ms", "--warning-unary-request-duration says which requests are logged as slow"),
-    no_effect("experimental-warning-apply-duration", Duration, "0s", "--warning-unary-request-duration says which requests are logged as slow"),
-    as_etcd("warning-unary-request-duration", Duration, "0s", "Calls that take longer are logged, except those that wait for other clients. Unset: 300ms."),
-    as_etcd("experimental-warning-unary-request-duration", Duration, "0s", "The former name of --warning-unary-request-duration."),
-    as_etcd("bcrypt-cost", Uint, "10", "How much work it is to check a password, from 4 to 31. One more doubles it."),
-    as_etcd("auth-token-ttl", Uint, "300", "Seconds after which a user's unused token expires."),
-    as_etcd("self-signed-cert-validity", Uint, "1", "Years for which the certificates of --auto-tls and --peer-auto-tls are valid."),
-    as_etcd("compact-hash-check-time", Duration, "1m0s", "How often the leader looks whether there was a compaction, with CompactHashCheck."),
-    as_etcd("experimental-compact-hash-check-time", Duration, "1m0s", "The former name of --compact-hash-check-time."),
-    no_effect("log-rotation-config-json", Text, "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", "only read together with --enable-log-rotation"),
-    no_effect("distributed-tracing-address", Text, "localhost:4317", "only read together with --enable-distributed-tracing"),
-    no_effect("experimental-distributed-tracing-address", Text, "localhost:4317", "only read together with --enable-distributed-tracing"),
-    no_effect("distributed-tracing-service-name", Text, "etcd", "only read together with --enable-distributed-tracing"),
-    no_effect("experimental-distributed-tracing-service-name", Text, "etcd", "only read together with --enable-distributed-tracing"),
-    no_effect("distributed-tracing-instance-id", Text, "", "only read together with --enable-distributed-tracing"),
-    no_effect("experimental-distributed-tracing-instance-id", Text, "", "only read together with --enable-distributed-tracing"),
-    no_effect("distributed-tracing-sampling-rate", Int, "0", "only read together with --enable-distributed-tracing"),
-    no_effect("experimental-distributed-tracing-sampling-rate", Int, "0", "only read together with --enable-distributed-tracing"),
-    no_effect("discovery-dial-timeout", Duration, "2s", "only read with discovery, which is refused"),
-    no_effect("discovery-request-timeout", Duration, "5s", "only read with discovery, which is refused"),
-    no_effect("discovery-keepalive-time", Duration, "2s", "only read with discovery, which is refused"),
-    no_effect("discovery-keepalive-timeout", Duration, "6s", "only read with discovery, which is refused"),
-    no_effect("discovery-insecure-transport", Bool, "true", "only read with discovery, which is refused"),
-    no_effect("discovery-insecure-skip-tls-verify", Bool, "false", "only read with discovery, which is refused"),
-    no_effect("discovery-fallback", Text, "exit", "only read with discovery, which is refused"),
-    as_etcd("tls-min-version", Word(&["", "TLS1.2", "TLS1.3"]), "TLS1.2", "The lowest TLS version: TLS1.2 or TLS1.3."),
-    as_etcd("tls-max-version", Word(&["", "TLS1.2", "TLS1.3"]), "", "The highest TLS version: TLS1.2 or TLS1.3. Unset: the highest known."),
-    as_etcd("cipher-suites", List, "", "Cipher suites for TLS 1.2. Unset: all that are safe."),
-    // What is always on, and what is for emergencies.
-    no_effect("pre-vote", Bool, "true", "pre-vote is always on"),
-    as_etcd("enable-grpc-gateway", Bool, "true", "Serve the API as JSON over HTTP, below /v3/."),
-    no_effect("unsafe-no-fsync", Bool, "false", "nothing is acknowledged before it is on disk"),
-    as_etcd("force-new-cluster", Bool, "false", "Make this member a cluster of its own: for when a majority is lost for good. What the others had beyond its log is lost. Take the flag away after one start; 'quorate recover' does the same and asks first."),
-    // Security.
-    as_etcd("cert-file", Text, "", "The certificate for clients, with its chain, in PEM. For https:// in --listen-client-urls."),
-    as_etcd("key-file", Text, "", "The key of --cert-file."),
-    as_etcd("client-cert-auth", Bool, "false", "Require client certificates. --trusted-ca-file implies this; without that file, the system's CAs are trusted."),
-    no_effect("client-cert-file", Text, "", "the JSON gateway needs no connection of its own"),
-    no_effect("client-key-file", Text, "", "the JSON gateway needs no connection of its own"),
-    as_etcd("client-crl-file", Text, "", "Revoked certificates of clients."),
-    as_etcd("client-cert-allowed-hostname", List, "", "A client's certificate must be for one of these host names."),
-    as_etcd("trusted-ca-file", Text, "", "The CA certificates that client certificates are verified against."),
-    as_etcd("auto-tls", Bool, "false", "Serve clients with a certificate that this server makes for itself. Nobody can check it."),
-    as_etcd("peer-cert-file", Text, "", "The certificate for the other members, with its chain, in PEM. For https:// in peer URLs."),
-    as_etcd("peer-key-file", Text, "", "The key of --peer-cert-file."),
-    as_etcd("peer-client-cert-auth", Bool, "false", "Require certificates from other members. With --peer-cert-file they are always required."),
-    as_etcd("peer-client-cert-file", Text, "", "The certificate for connections to other members, if it is another one."),
-    as_etcd("peer-client-key-file", Text, "", "The key of --peer-client-cert-file."),
-    as_etcd("peer-trusted-ca-file", Text, "", "The CA certificates that members' certificates are verified against. Without it, the system's CAs are trusted."),
-    as_etcd("peer-cert-allowed-cn", List, "", "A member's certificate must have one of these common names."),
-    as_etcd("peer-cert-allowed-hostname", List, "", "A member's certificate must be for one of these host names."),
-    as_etcd("peer-auto-tls", Bool, "false", "Connect members with certificates that they make for themselves. That keeps nobody out."),
-    as_etcd("peer-crl-file", Text, "", "Revoked certificates of members."),
-    no_effect("peer-skip-client-san-verification", Bool, "false", "the addresses in a member's certificate are not compared with where it connects from"),
-    no_effect("experimental-peer-skip-client-san-verification", Bool, "false", "the addresses in a member's certificate are not compared with where it connects from"),
-    // Not supported: discovery by another cluster.
-    default_only("discovery", Text, "", "members do not find each other through another cluster; name them with --initial-cluster or --discovery-srv"),
-    default_only("discovery-token", Text, "", "members do not find each other through another cluster; name them with --initial-cluster or --discovery-srv"),
-    default_only("discovery-endpoints", List, "", "members do not find each other through another cluster; name them with --initial-cluster or --discovery-srv"),
-    default_only("discovery-cert", Text, "", "members do not find each other through another cluster; name them with --initial-cluster or --discovery-srv"),
-    default_only("discovery-key", Text, "", "members do not find each other through another cluster; name them with --initial-cluster or --discovery-srv"),
-    default_only("discovery-cacert", Text, "", "members do not find each other through another cluster; name them with --initial-cluster or --discovery-srv"),
-    default_only("discovery-user", Text, "", "members do not find each other through another cluster; name them with --initial-cluster or --discovery-srv"),
-    default_only("discovery-password", Text, "", "members do not find each other through another cluster; name them with --initial-cluster or --discovery-srv"),
-    default_only("discovery-proxy", Text, "", "members do not find each other through another cluster; name them with --initial-cluster or --discovery-srv"),
-    as_etcd("discovery-srv", Text, "", "A domain whose SRV records _etcd-server-ssl._tcp and _etcd-server._tcp name the members, in place of --initial-cluster."),
-    as_etcd("discovery-srv-name", Text, "", "Part of the records' names, where a domain has several clusters: _etcd-server-NAME._tcp."),
-    // The rest.
-    as_etcd("config-file", Text, "", "A file with all settings, as etcd.conf.yml. Flags and variables beside it do not count."),
-    as_etcd("quota-backend-bytes", Int, "0", "How many bytes the store may take on the disk before writes are refused; 0: as many as there are, or 2 GiB if started as etcd."),
-    as_etcd("max-txn-ops", Uint, "128", "How many operations a transaction may have."),
-    as_etcd("max-concurrent-streams", Uint, "4294967295", "How many calls and watches a client may have open on one connection."),
-    no_effect("grpc-keepalive-min-time", Duration, "5s", "clients may ping as often as they like"),
-    as_etcd("grpc-keepalive-interval", Duration, "2h0m0s", "After so much silence a client is pinged."),
-    as_etcd("grpc-keepalive-timeout", Duration, "20s", "How long a client may take to answer a ping. If this or the interval is 0, both have their defaults."),
-    as_etcd("listen-client-http-urls", List, "", "URLs that serve only HTTP: the JSON gateway, health and metrics. --listen-client-urls serve only gRPC then."),
-    as_etcd("listen-metrics-urls", List, "", "URLs that serve only /metrics and health checks. --listen-client-urls serve them, too."),
-    as_etcd("metrics", Word(&["basic", "extensive"]), "basic", "Which metrics are exported: basic, or extensive with the time that calls take."),
-    no_effect("socket-reuse-port", Bool, "false", "two processes never share a port here"),
-    no_effect("socket-reuse-address", Bool, "false", "always set, so that a restarted server gets its port back at once"),
-    as_etcd("cors", List, "*", "Origins of web pages that may use the HTTP API; '*' means all. Unset: only pages of this server's own address (in etcd: all)."),
-    as_etcd("host-whitelist", List, "*", "Further host names under which web pages of this server may use the HTTP API. Unset: those of --advertise-client-urls."),
-    as_etcd("auth-token", Text, "simple", "Tokens of users: 'simple', or 'jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m'."),
-    as_etcd("auto-compaction-retention", Text, "0", "How much history is kept: hours (8), a time (30m), or with --auto-compaction-mode=revision a number of revisions. 0: all."),
-    as_etcd("auto-compaction-mode", Word(&["periodic", "revision"]), "periodic", "What --auto-compaction-retention counts: 'periodic' time, or 'revision'."),
-    as_etcd("feature-gates", List, "", "InitialCorruptCheck=true: compare this member's keys with the others' at each start. CompactHashCheck=true: after compactions, too."),
-    as_etcd("corrupt-check-time", Duration, "0s", "How often the leader compares the members' keys; 0: never. Reads all of them each time."),
-    as_etcd("experimental-corrupt-check-time", Duration, "0s", "The former name of --corrupt-check-time."),
-    as_etcd("experimental-initial-corrupt-check", Bool, "false", "The former name of --feature-gates=InitialCorruptCheck=true."),
-    as_etcd("experimental-compact-hash-check-enabled", Bool, "false", "The former name of --feature-gates=CompactHashCheck=true."),
-    no_effect("experimental-enable-lease-checkpoint", Bool, "false", "there are no lease checkpoints: a new leader starts every lease at its full TTL"),
-    no_effect("experimental-enable-lease-checkpoint-persist", Bool, "false", "there are no lease checkpoints: a new leader starts every lease at its full TTL"),
-    no_effect("memory-mlock", Bool, "false", "memory is not locked"),
-    no_effect("experimental-memory-mlock", Bool, "false", "memory is not locked"),
-    no_effect("enable-pprof", Bool, "false", "there is no profiler in the server"),
-    no_effect("enable-log-rotation", Bool, "false", "log files are not rotated; let the service manager do it"),
-    no_effect("enable-distributed-tracing", Bool, "false", "there is no distributed tracing"),
-    no_effect("experimental-enable-distributed-tracing", Bool, "false", "there is no distributed tracing"),
+    no_effect("warning-apply-duration", Duration, "100ms", "use --warning-unary-request-duration to log slow requests"),
+    no_effect("experimental-warning-apply-duration", Duration, "0s", "use --warning-unary-request-duration to log slow requests"),
+    no_effect("log-rotation-config-json", Text, "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", "log rotation is not implemented"),
+    no_effect("distributed-tracing-address", Text, "localhost:4317", "distributed tracing is not implemented"),
+    no_effect("experimental-distributed-tracing-address", Text, "localhost:4317", "distributed tracing is not implemented"),
+    no_effect("distributed-tracing-service-name", Text, "etcd", "distributed tracing is not implemented"),
+    no_effect("experimental-distributed-tracing-service-name", Text, "etcd", "distributed tracing is not implemented"),
+    no_effect("distributed-tracing-instance-id", Text, "", "distributed tracing is not implemented"),
+    no_effect("experimental-distributed-tracing-instance-id", Text, "", "distributed tracing is not implemented"),
+    no_effect("distributed-tracing-sampling-rate", Int, "0", "distributed tracing is not implemented"),
+    no_effect("experimental-distributed-tracing-sampling-rate", Int, "0", "distributed tracing is not implemented"),
+    no_effect("discovery-dial-timeout", Duration, "2s", "the etcd discovery service is not supported"),
+    no_effect("discovery-request-timeout", Duration, "5s", "the etcd discovery service is not supported"),
+    no_effect("discovery-keepalive-time", Duration, "2s", "the etcd discovery service is not supported"),
+    no_effect("discovery-keepalive-timeout", Duration, "6s", "the etcd discovery service is not supported"),
+    no_effect("discovery-insecure-transport", Bool, "true", "the etcd discovery service is not supported"),
+    no_effect("discovery-insecure-skip-tls-verify", Bool, "false", "the etcd discovery service is not supported"),
+    no_effect("discovery-fallback", Text, "exit", "the etcd discovery service is not supported"),
+    no_effect("pre-vote", Bool, "true", "pre-vote is always enabled"),
+    no_effect("unsafe-no-fsync", Bool, "false", "writes are always synced to disk before they are acknowledged"),
+    no_effect("client-cert-file", Text, "", "the JSON gateway runs in-process and needs no client certificate"),
+    no_effect("client-key-file", Text, "", "the JSON gateway runs in-process and needs no client certificate"),
+    no_effect("peer-skip-client-san-verification", Bool, "false", "a peer's source address is never checked against its certificate"),
+    no_effect("experimental-peer-skip-client-san-verification", Bool, "false", "a peer's source address is never checked against its certificate"),
+    no_effect("grpc-keepalive-min-time", Duration, "5s", "client pings are not rate-limited"),
+    no_effect("socket-reuse-port", Bool, "false", "SO_REUSEPORT is never set"),
+    no_effect("socket-reuse-address", Bool, "false", "SO_REUSEADDR is always set"),
+    no_effect("experimental-enable-lease-checkpoint", Bool, "false", "lease checkpoints are not implemented; a new leader resets every lease to its full TTL"),
+    no_effect("experimental-enable-lease-checkpoint-persist", Bool, "false", "lease checkpoints are not implemented; a new leader resets every lease to its full TTL"),
+    no_effect("memory-mlock", Bool, "false", "memory locking is not implemented"),
+    no_effect("experimental-memory-mlock", Bool, "false", "memory locking is not implemented"),
+    no_effect("enable-pprof", Bool, "false", "the server has no built-in profiler"),
+    no_effect("enable-log-rotation", Bool, "false", "log rotation is not implemented; use the service manager's"),
+    no_effect("enable-distributed-tracing", Bool, "false", "distributed tracing is not implemented"),
+    no_effect("experimental-enable-distributed-tracing", Bool, "false", "distributed tracing is not implemented"),
     // Flags that etcd 3.6 itself still takes and ignores.
-    no_effect("cluster-active-size", Ignored, "", "a flag of old etcd versions"),
-    no_effect("cluster-remove-delay", Ignored, "", "a flag of old etcd versions"),
-    no_effect("cluster-sync-interval", Ignored, "", "a flag of old etcd versions"),
-    no_effect("config", Ignored, "", "a flag of old etcd versions"),
-    no_effect("force", Ignored, "", "a flag of old etcd versions"),
-    no_effect("max-result-buffer", Ignored, "", "a flag of old etcd versions"),
-    no_effect("max-retry-attempts", Ignored, "", "a flag of old etcd versions"),
-    no_effect("peer-heartbeat-interval", Ignored, "", "a flag of old etcd versions"),
-    no_effect("peer-election-timeout", Ignored, "", "a flag of old etcd versions"),
-    no_effect("retry-interval", Ignored, "", "a flag of old etcd versions"),
-    no_effect("snapshot", Ignored, "", "a flag of old etcd versions"),
-    no_effect("v", Ignored, "", "a flag of old etcd versions"),
-    no_effect("vv", Ignored, "", "a flag of old etcd versions"),
+    no_effect("cluster-active-size", Ignored, "", "it is obsolete, and etcd also ignores it"),
+    no_effect("cluster-remove-delay", Ignored, "", "it is obsolete, and etcd also ignores it"),
+    no_effect("cluster-sync-interval", Ignored, "", "it is obsolete, and etcd also ignores it"),
+    no_effect("config", Ignored, "", "it is obsolete, and etcd also ignores it"),
+    no_effect("force", Ignored, "", "it is obsolete, and etcd also ignores it"),
+    no_effect("max-result-buffer", Ignored, "", "it is obsolete, and etcd also ignores it"),
+    no_effect("max-retry-attempts", Ignored, "", "it is obsolete, and etcd also ignores it"),
+    no_effect("peer-heartbeat-interval", Ignored, "", "it is obsolete, and etcd also ignores it"),
+    no_effect("peer-election-timeout", Ignored, "", "it is obsolete, and etcd also ignores it"),
+    no_effect("retry-interval", Ignored, "", "it is obsolete, and etcd also ignores it"),
+    no_effect("snapshot", Ignored, "", "it is obsolete, and etcd also ignores it"),
+    no_effect("v", Ignored, "", "it is obsolete, and etcd also ignores it"),
+    no_effect("vv", Ignored, "", "it is obsolete, and etcd also ignores it"),
     // Flags of etcd 3.4 and 3.5 that 3.6 no longer has.
-    no_effect("enable-v2", Bool, "false", "there is no v2 API (nor is there in etcd 3.6)"),
-    no_effect("experimental-enable-v2v3", Text, "", "there is no v2 API (nor is there in etcd 3.6)"),
-    default_only("proxy", Text, "off", "this server is a member, and no proxy; 'etcd gateway' passes clients on to the members"),
-    no_effect("proxy-failure-wait", Uint, "5000", "only read with --proxy, which is refused"),
-    no_effect("proxy-refresh-interval", Uint, "30000", "only read with --proxy, which is refused"),
-    no_effect("proxy-dial-timeout", Uint, "1000", "only read with --proxy, which is refused"),
-    no_effect("proxy-write-timeout", Uint, "5000", "only read with --proxy, which is refused"),
-    no_effect("proxy-read-timeout", Uint, "0", "only read with --proxy, which is refused"),
-    no_effect("debug", Bool, "false", "--log-level=debug does that"),
-    no_effect("log-package-levels", Text, "", "--log-level is for all parts of the server"),
-    no_effect("next-cluster-version-compatible", Bool, "false", "there is no downgrade to prepare for"),
-    // Quorate's own flags.
-    as_etcd("election-priority", Word(&["low", "normal", "high"]), "normal", "low, normal or high: how gladly this member leads. Leadership moves to a member with the highest priority that has caught up; it never decides a vote."),
-    as_etcd("backup-to", Text, "", "Save everything that is committed, seconds later, in a directory that all members share, or in an object store: s3://BUCKET/PATH, with the AWS_* variables. The same on all members; one of them writes."),
-    as_etcd("backup-retention", Duration, "168h", "How far back point-in-time recovery from --backup-to can go."),
-    as_etcd("lease-reads", Bool, "false", "Serve linearizable reads without asking a majority, on the strength of the members' clocks. The same on all members, with the same election timeout. Sound only while the rates of their clocks differ by less than an eighth: a deposed leader with a slower clock may answer stale reads."),
-    as_etcd("client-threads", Uint, "1", "Threads that serve clients. 1: the one that also orders and applies commands, best on two cores. 0: one for each core but one."),
-    as_etcd("exit-with-parent", Bool, "false", "End (as on SIGTERM) when standard input is closed: for programs that start servers."),
+    no_effect("enable-v2", Bool, "false", "the v2 API is not implemented (etcd 3.6 removed it)"),
+    no_effect("experimental-enable-v2v3", Text, "", "the v2 API is not implemented (etcd 3.6 removed it)"),
+    no_effect("proxy-failure-wait", Uint, "5000", "proxy mode is not supported"),
+    no_effect("proxy-refresh-interval", Uint, "30000", "proxy mode is not supported"),
+    no_effect("proxy-dial-timeout", Uint, "1000", "proxy mode is not supported"),
+    no_effect("proxy-write-timeout", Uint, "5000", "proxy mode is not supported"),
+    no_effect("proxy-read-timeout", Uint, "0", "proxy mode is not supported"),
+    no_effect("debug", Bool, "false", "use --log-level=debug"),
+    no_effect("log-package-levels", Text, "", "--log-level applies to the whole server"),
+    no_effect("next-cluster-version-compatible", Bool, "false", "etcd's downgrade procedure is not implemented"),
+    // Rejected at any value but the default.
+    default_only("logger", Text, "zap", "etcd also accepts only 'zap'"),
+    default_only("discovery", Text, "", "the etcd discovery service is not implemented; use --initial-cluster or --discovery-srv"),
+    default_only("discovery-token", Text, "", "the etcd discovery service is not implemented; use --initial-cluster or --discovery-srv"),
+    default_only("discovery-endpoints", List, "", "the etcd discovery service is not implemented; use --initial-cluster or --discovery-srv"),
+    default_only("discovery-cert", Text, "", "the etcd discovery service is not implemented; use --initial-cluster or --discovery-srv"),
+    default_only("discovery-key", Text, "", "the etcd discovery service is not implemented; use --initial-cluster or --discovery-srv"),
+    default_only("discovery-cacert", Text, "", "the etcd discovery service is not implemented; use --initial-cluster or --discovery-srv"),
+    default_only("discovery-user", Text, "", "the etcd discovery service is not implemented; use --initial-cluster or --discovery-srv"),
+    default_only("discovery-password", Text, "", "the etcd discovery service is not implemented; use --initial-cluster or --discovery-srv"),
+    default_only("discovery-proxy", Text, "", "the etcd discovery service is not implemented; use --initial-cluster or --discovery-srv"),
+    default_only("proxy", Text, "off", "proxy mode is not implemented; use 'etcd gateway' to forward client connections"),
 ];
 
 #[cfg(test)]
@@ -305,17 +395,5 @@ mod tests {
             "the list of etcd's flags is whole: {}",
             names.len()
         );
-    }
-
-    #[test]
-    fn the_documentation_names_every_flag_that_differs() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/compatibility.md");
-        let text = std::fs::read_to_string(path).expect("the comparison with etcd");
-        for flag in TABLE.iter().filter(|flag| flag.support != Support::AsEtcd) {
-            // A flag that has left the experiments is named once.
-            let now = flag.name.strip_prefix("experimental-").unwrap_or(flag.name);
-            let named = [flag.name, now].map(|name| text.contains(&format!("`--{name}`")));
-            assert!(named.contains(&true), "--{}", flag.name);
-        }
     }
 }

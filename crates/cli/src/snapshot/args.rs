@@ -11,36 +11,39 @@ use crate::program_name::runs_as_etcd_tool;
 /// `quorate snapshot …`
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
-    /// Save the state of a running member
+    /// Save a snapshot of a running member
     #[command(after_help = "\
 Example:
   quorate snapshot save backup.db
 
-The member serves meanwhile. The file gets its name when it is whole. etcd's tools read it, too.")]
+The member keeps serving requests. The file appears under its final name only when it is complete. etcd's \
+tools can read it.")]
     Save(SaveArgs),
-    /// Check a file and show what is in it
+    /// Verify a snapshot's checksum and print a summary
     #[command(after_help = "Example:\n  quorate snapshot status backup.db -o json")]
     Status(StatusArgs),
-    /// Restore into a directory that is removed again, to see that it works
+    /// Test a snapshot by restoring it to a temporary directory
     #[command(after_help = "Example:\n  quorate snapshot verify backup.db")]
     Verify(VerifyArgs),
-    /// Make the data directory of a new cluster's member
+    /// Create a member's data directory from a snapshot
     #[command(after_help = "\
 Examples:
   quorate snapshot restore backup.db --data-dir quorate.data
   quorate snapshot restore backup.db --name n1 --data-dir n1.data \\
     --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380
 
-Run it for every member, with the same file and the same --initial-cluster. Takes snapshots of etcd 3.4 to 3.7, too. \
-Where clients watch keys or remember revisions, as Kubernetes does, give --bump-revision and --mark-compacted: \
-then they notice that the state is an earlier one.")]
+A restore creates a new cluster. Run it for every member with the same file and the same \
+--initial-cluster. Snapshots from etcd 3.4 to 3.7 are also accepted.
+
+If clients watch keys or cache revisions, as Kubernetes does, use --bump-revision and --mark-compacted so \
+that they detect the rollback.")]
     Restore(RestoreArgs),
 }
 
 /// `quorate snapshot save`
 #[derive(Debug, Args)]
 pub struct SaveArgs {
-    /// Where the snapshot goes
+    /// File to write the snapshot to
     pub file: PathBuf,
     #[command(flatten)]
     #[allow(missing_docs)]
@@ -50,7 +53,7 @@ pub struct SaveArgs {
 /// `quorate snapshot status`
 #[derive(Debug, Args)]
 pub struct StatusArgs {
-    /// The snapshot
+    /// Snapshot file
     pub file: PathBuf,
     #[command(flatten)]
     pub form: FormArgs,
@@ -59,9 +62,9 @@ pub struct StatusArgs {
 /// `quorate snapshot verify`
 #[derive(Debug, Args)]
 pub struct VerifyArgs {
-    /// The snapshot
+    /// Snapshot file
     pub file: PathBuf,
-    /// Take a file without a checksum, or with a wrong one
+    /// Accept a snapshot whose checksum is missing or wrong
     #[arg(long)]
     pub skip_hash_check: bool,
 }
@@ -69,12 +72,12 @@ pub struct VerifyArgs {
 /// `quorate snapshot restore`
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// The snapshot, or the database in a data directory of etcd
+    /// Snapshot file, or the database file of an etcd data directory
     pub file: PathBuf,
     #[command(flatten)]
     #[allow(missing_docs)]
     pub member: FounderArgs,
-    /// Take a file without a checksum, or with a wrong one
+    /// Accept a snapshot whose checksum is missing or wrong
     #[arg(long)]
     pub skip_hash_check: bool,
     #[command(flatten)]
@@ -88,10 +91,10 @@ pub struct RestoreArgs {
 /// How the new cluster shows its clients that the state is an earlier one.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct BumpArgs {
-    /// Raise the latest revision by so much
-    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..1 << 62), requires = "mark_compacted")]
+    /// Add this amount to the restored revision
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..1 << 62), requires = "mark_compacted")]
     pub bump_revision: i64,
-    /// Count all earlier revisions as compacted, so that watchers notice the restore
+    /// Mark all earlier revisions as compacted, so that watchers detect the restore
     #[arg(long, requires = "bump_revision")]
     pub mark_compacted: bool,
 }
@@ -108,20 +111,24 @@ impl From<BumpArgs> for Bump {
 /// A member of a new cluster.
 #[derive(Debug, Args)]
 pub struct FounderArgs {
-    /// The data directory to make [default: NAME.data]
-    #[arg(long)]
+    /// Data directory to create [default: NAME.data]
+    #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// The member's name, as in --initial-cluster
+    /// Member name, as in --initial-cluster
     #[arg(long, default_value = "default")]
     pub name: String,
-    /// All members of the new cluster
-    #[arg(long, default_value = "default=http://localhost:2380")]
+    /// Members of the new cluster, as comma-separated NAME=PEER_URL pairs
+    #[arg(
+        long,
+        value_name = "NAME=URL,...",
+        default_value = "default=http://localhost:2380"
+    )]
     pub initial_cluster: String,
-    /// Tells clusters with the same members apart
-    #[arg(long, default_value = "etcd-cluster")]
+    /// Token that distinguishes clusters with the same members
+    #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     pub initial_cluster_token: String,
-    /// The member's peer URLs [default: those in --initial-cluster]
-    #[arg(long)]
+    /// Peer URLs of this member [default: from --initial-cluster]
+    #[arg(long, value_name = "URLS")]
     pub initial_advertise_peer_urls: Option<String>,
 }
 
@@ -151,18 +158,21 @@ impl FounderArgs {
 #[command(after_help = "\
 Examples:
   quorate import --from-etcd default.etcd --data-dir quorate.data
-  quorate import --from-etcd /var/lib/etcd --name n1 --data-dir /var/lib/quorate \
-    --initial-cluster n1=http://10.0.0.1:2380
-  quorate import --from-etcd copies/n1 --from-etcd copies/n2 --from-etcd copies/n3
+  quorate import --from-etcd /var/lib/etcd --data-dir /var/lib/quorate \\
+    --name n1 --initial-cluster n1=http://10.0.0.1:2380
+  quorate import --from-etcd old/n1 --from-etcd old/n2 --from-etcd old/n3
 
-Takes everything: keys with their revisions, leases, users and roles. etcd must have stopped, and its directory stays \
-as it is. Give the directories of all members: the one with the most recent log is used. With one directory, take that \
-of the member whose RAFT APPLIED INDEX is highest in 'etcdctl endpoint status'. The others join with empty directories.")]
+Imports keys with their revisions, leases, users and roles. Stop etcd first; its directory is not \
+modified.
+
+If you pass the directories of all members, the one with the most recent log is used. If you pass only \
+one, choose the member with the highest RAFT APPLIED INDEX in 'etcdctl endpoint status'. Further members \
+can then join with empty data directories.")]
 pub struct ImportArgs {
-    /// The data directory of a member of etcd 3.4 to 3.7; again for further members
+    /// Data directory of an etcd 3.4 to 3.7 member (repeatable)
     #[arg(long, value_name = "DIR", required = true)]
     pub from_etcd: Vec<PathBuf>,
-    /// Where that member had its log [default: in its data directory]
+    /// WAL directory of that member [default: inside its data directory]
     #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<PathBuf>,
     #[command(flatten)]

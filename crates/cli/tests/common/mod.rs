@@ -5,6 +5,7 @@
 #![allow(dead_code)]
 
 pub mod certs;
+pub mod generated;
 pub mod load;
 pub mod ports;
 pub mod small_disk;

@@ -1,0 +1,180 @@
+//! Generates `docs/reference/commands.md` from the parser and `docs/reference/flags.md` from the table of
+//! flags, and checks that both pages are current.
+
+#[path = "../tests/common/generated.rs"]
+mod generated;
+
+use clap::{Arg, Command, CommandFactory};
+use generated::{check_page, prose, table};
+
+use crate::args::Cli;
+use crate::args::help::{GROUPS, is_global};
+use crate::flags::table::{Flag, Section, sections};
+use crate::flags::variables;
+
+#[test]
+fn the_page_of_commands_is_current() {
+    let mut cli = Cli::command();
+    cli.build();
+    let find = |name: &str| cli.find_subcommand(name).expect("a command");
+    let mut page = "# Commands\n\nThis page lists every command of the `quorate` binary. \
+                    `quorate COMMAND --help` shows the same information.\n\n"
+        .to_owned();
+    let overview = GROUPS.map(|(title, names)| {
+        let link = |name: &&str| format!("[`{name}`](#quorate-{name})");
+        vec![
+            title.to_owned(),
+            names.iter().map(link).collect::<Vec<_>>().join(", "),
+        ]
+    });
+    page += &table(&["Task", "Commands"], overview);
+    page += &notes(&cli);
+    page += "## Global options\n\nCommands that connect to a cluster accept these options, before or after \
+             the command name.\n\n";
+    page += &arguments(find("get").get_arguments().filter(|arg| is_global(arg)));
+    for (title, names) in GROUPS {
+        page += &format!("## {title}\n\n");
+        for name in names {
+            page += &section(find(name), 3);
+        }
+    }
+    check_page("commands.md", &page);
+}
+
+/// The section of a command, with those of its subcommands.
+fn section(command: &Command, level: usize) -> String {
+    let name = command.get_bin_name().expect("a built command");
+    let about = command.get_about().expect("a description").to_string();
+    let mut text = format!("{} {name}\n\n{}.", "#".repeat(level), prose(&about));
+    for alias in command.get_visible_aliases() {
+        text += &format!(" Alias: `{alias}`.");
+    }
+    if command.get_name() == "serve" {
+        return text + " See [Server flags](flags.md).\n\n";
+    }
+    if command.get_arguments().any(is_global) {
+        text += " Accepts the [global options](#global-options).";
+    }
+    let usage = command.clone().render_usage().to_string();
+    text += &format!("\n\n```text\n{usage}\n```\n\n");
+    text += &arguments(command.get_arguments().filter(|arg| !is_global(arg)));
+    text += &notes(command);
+    for child in command.get_subcommands() {
+        text += &section(child, level + 1);
+    }
+    text
+}
+
+/// A table of the visible arguments, or nothing if there are none.
+fn arguments<'a>(all: impl Iterator<Item = &'a Arg>) -> String {
+    let visible = all.filter(|arg| !arg.is_hide_set() && arg.get_id() != "help");
+    let rows: Vec<Vec<String>> = visible.map(argument).collect();
+    if rows.is_empty() {
+        return String::new();
+    }
+    table(&["Argument", "Description"], rows)
+}
+
+fn argument(arg: &Arg) -> Vec<String> {
+    let short = arg
+        .get_short()
+        .map(|short| format!("-{short}, "))
+        .unwrap_or_default();
+    let mut about = prose(&arg.get_help().expect("a description").to_string());
+    let takes_value = arg.get_action().takes_values();
+    let values = arg.get_possible_values();
+    if takes_value && !values.is_empty() && !arg.is_hide_possible_values_set() {
+        let names: Vec<String> = values
+            .iter()
+            .map(|value| format!("`{}`", value.get_name()))
+            .collect();
+        about += &format!(" [values: {}]", names.join(", "));
+    }
+    if takes_value
+        && !arg.is_hide_default_value_set()
+        && let [default] = arg.get_default_values()
+    {
+        about += &format!(" [default: `{}`]", default.display());
+    }
+    if let Some(variable) = arg.get_env().filter(|_| !arg.is_hide_env_set()) {
+        about += &format!(" [env: `{}`]", variable.display());
+    }
+    for alias in arg.get_visible_aliases().unwrap_or_default() {
+        about += &format!(" [alias: `--{alias}`]");
+    }
+    vec![format!("`{short}{arg}`"), about]
+}
+
+/// The examples and notes of a command. Indented lines become code blocks.
+fn notes(command: &Command) -> String {
+    let help = command
+        .get_after_help()
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    let lines: Vec<&str> = help.lines().collect();
+    let is_verbatim = |line: &str| line.is_empty() || line.starts_with("  ");
+    let mut text = String::new();
+    for run in lines.chunk_by(|a, b| is_verbatim(a) && is_verbatim(b)) {
+        if !is_verbatim(run[0]) {
+            text += &format!("{}\n\n", prose(run[0]));
+        } else if run != [""] {
+            let code: Vec<&str> = run.iter().map(|line| line.get(2..).unwrap_or_default()).collect();
+            text += &format!("```text\n{}\n```\n\n", code.join("\n").trim_matches('\n'));
+        }
+    }
+    text
+}
+
+const FLAGS_INTRODUCTION: &str = "\
+# Server flags
+
+`quorate serve` accepts etcd's flags, and a few of its own. `quorate serve --help` shows the same list.
+
+- Write a flag as `--flag=value`, `--flag value` or `-flag value`. A boolean flag takes a value only after `=`.
+- A flag overrides its environment variable. An empty variable counts as unset.
+- With `--config-file`, all other flags and variables are ignored.
+- An unknown flag is an error. An unknown `ETCD_*` variable causes a warning.
+- Durations use Go's syntax, such as `300ms`, `5s` or `1h30m`. Lists are separated by commas.
+
+";
+
+#[test]
+fn the_page_of_flags_is_current() {
+    let variables = variables();
+    let code = |text: &str| {
+        if text.is_empty() {
+            String::new()
+        } else {
+            format!("`{text}`")
+        }
+    };
+    let row = |flag: &Flag| {
+        let variable = variables.iter().find(|(_, of)| of.name == flag.name);
+        vec![
+            format!("`--{}`", flag.name),
+            code(variable.map_or("", |(variable, _)| variable)),
+            if flag.has_fixed_default() {
+                code(flag.default)
+            } else {
+                "see description".to_owned()
+            },
+            prose(&flag.description()),
+        ]
+    };
+    let mut page = FLAGS_INTRODUCTION.to_owned();
+    for (section, flags) in sections() {
+        page += &format!("## {}\n\n", section.title());
+        if let Some(note) = section.note() {
+            page += &format!("{note}\n\n");
+        }
+        let last = match section {
+            Section::Ignored | Section::Unsupported => "Reason",
+            _ => "Description",
+        };
+        page += &table(
+            &["Flag", "Environment variable", "Default", last],
+            flags.iter().map(row),
+        );
+    }
+    check_page("flags.md", &page);
+}
