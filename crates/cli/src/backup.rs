@@ -18,14 +18,14 @@ use crate::{block_on, output};
 /// `quorate backup …`
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Show the timelines, and which times and revisions can be restored
+    /// List the timelines and their restorable times and revisions
     #[command(after_help = "\
 Example:
   quorate backup status --from s3://bucket/quorate
 
-The exit code is 1 if there is no backup, or if it has a gap.")]
+The exit code is 1 if there is no backup, or if it has gaps or damaged objects.")]
     Status(StatusArgs),
-    /// Restore into a temporary directory, and compare with the recorded hashes
+    /// Test a restore in a temporary directory and verify the recorded hashes
     #[command(after_help = "\
 Example:
   quorate backup verify --from /backups --at 2026-12-24T18:00:00Z
@@ -42,13 +42,13 @@ TMPDIR needs free space for about twice the size of the store.")]
 /// `quorate backup prune`
 #[derive(Debug, Args)]
 pub struct PruneArgs {
-    /// Where --backup-to saves: a directory, or s3://BUCKET/PATH
+    /// Backup location, as in 'serve --backup-to': a directory or s3://BUCKET/PATH
     #[arg(long, value_name = "URL")]
     pub from: String,
-    /// The timeline to delete
+    /// Timeline to delete
     #[arg(long, value_name = "ID", value_parser = timeline)]
     pub backup: u64,
-    /// Delete it; without this, the timeline is only shown
+    /// Confirm the deletion; otherwise the timeline is only shown
     #[arg(long)]
     pub yes: bool,
 }
@@ -56,10 +56,10 @@ pub struct PruneArgs {
 /// `quorate backup status`
 #[derive(Debug, Args)]
 pub struct StatusArgs {
-    /// Where --backup-to saves: a directory, or s3://BUCKET/PATH
+    /// Backup location, as in 'serve --backup-to': a directory or s3://BUCKET/PATH
     #[arg(long, value_name = "URL")]
     pub from: String,
-    /// The form of the answer
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     pub output: Output,
 }
@@ -67,13 +67,13 @@ pub struct StatusArgs {
 /// A state in an archive.
 #[derive(Debug, Args)]
 pub struct MomentArgs {
-    /// Where --backup-to saves: a directory, or s3://BUCKET/PATH
+    /// Backup location, as in 'serve --backup-to': a directory or s3://BUCKET/PATH
     #[arg(long, value_name = "URL")]
     pub from: String,
-    /// A revision, or a time such as 2026-12-24T18:00:00Z [default: the last that is saved]
+    /// Recovery target: a revision, or a time such as 2026-12-24T18:00:00Z [default: latest]
     #[arg(long, value_name = "TIME|REVISION", value_parser = moment)]
     pub at: Option<Moment>,
-    /// The timeline [default: the only one that fits --at]
+    /// Timeline to restore from [default: the only one that contains --at]
     #[arg(long, value_name = "ID", value_parser = timeline)]
     pub backup: Option<u64>,
 }
@@ -82,14 +82,19 @@ pub struct MomentArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  quorate restore --from /backups --at 2026-12-24T18:00:00Z --data-dir quorate.data
-  quorate restore --from s3://bucket/quorate --at 120934 --name n1 --data-dir n1.data \\
+  quorate restore --from /backups --at 2026-12-24T18:00:00Z --data-dir n1.data
+  quorate restore --from s3://bucket/quorate --at 120934 \\
+    --name n1 --data-dir n1.data \\
     --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380
 
-Run it for every member, with the same --at and the same --initial-cluster. Where clients watch keys or remember \
-revisions, as Kubernetes does, give --bump-revision and --mark-compacted: then they notice that the state is an earlier \
-one. For object stores the variables of \
-Amazon's tools count: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT, AWS_CA_BUNDLE.")]
+Point-in-time recovery creates a new cluster. Run the command for every member with the same --at and the \
+same --initial-cluster.
+
+If clients watch keys or cache revisions, as Kubernetes does, use --bump-revision and --mark-compacted so \
+that they detect the rollback.
+
+S3 access is configured with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT and \
+AWS_CA_BUNDLE.")]
 pub struct RestoreArgs {
     #[command(flatten)]
     #[allow(missing_docs)]
@@ -106,8 +111,7 @@ pub struct RestoreArgs {
 }
 
 fn timeline(text: &str) -> Result<u64, &'static str> {
-    crate::args::cluster_id(text)
-        .map_err(|_| "expected the id of a timeline, as `quorate backup status` shows it")
+    crate::args::cluster_id(text).map_err(|_| "expected a timeline ID as shown by `quorate backup status`")
 }
 
 fn refused(error: impl std::error::Error) -> Failure {
@@ -119,8 +123,10 @@ fn moment(text: &str) -> Result<Moment, String> {
         return Ok(Moment::Revision(revision));
     }
     let time = chrono::DateTime::parse_from_rfc3339(text);
-    let time = time.map_err(|_| "neither a revision nor a time with a zone, such as 2026-12-24T18:00:00Z")?;
-    let millis = u64::try_from(time.timestamp_millis()).map_err(|_| "it is before 1970")?;
+    let time = time.map_err(
+        |_| "expected a revision, or an RFC 3339 time with a time zone such as 2026-12-24T18:00:00Z",
+    )?;
+    let millis = u64::try_from(time.timestamp_millis()).map_err(|_| "the time is before 1970")?;
     Ok(Moment::Time(millis))
 }
 
@@ -172,7 +178,7 @@ fn describe_proof(proof: &Proof) -> String {
                  recovered or rolled back.\n";
     } else if proof.later_commands > 0 {
         let count = proof.later_commands;
-        text += &format!("Later commands, checked by the hash chain: {count}.\n");
+        text += &format!("Later commands verified by the hash chain: {count}.\n");
     }
     text
 }
@@ -181,7 +187,8 @@ fn describe_proof(proof: &Proof) -> String {
 pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     if args.moment.at.is_none() && config_of(&args.member)?.members.len() > 1 {
         return Err(Failure::usage(
-            "several members need the same state: name it with --at ('quorate backup status' shows the latest revision)",
+            "--at is required for a multi-member cluster, so that all members restore the same state \
+             ('quorate backup status' shows the latest revision)",
         ));
     }
     let scratch = Scratch::in_data_dir(&args.member.data_dir())?;

@@ -7,6 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use chrono::{DateTime, Datelike, Utc};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
@@ -15,7 +16,6 @@ use serde_json::{Value, json};
 
 use crate::args::{CertCommand, CertHolders};
 use crate::client::Failure;
-use crate::logging::civil;
 use crate::output;
 
 /// A day.
@@ -64,7 +64,7 @@ pub fn create_or_renew(dir: &Path, holders: &CertHolders, days: u32) -> io::Resu
 fn create(dir: &Path) -> io::Result<Value> {
     fs::create_dir_all(dir)?;
     if dir.join("ca.key").exists() {
-        let why = "there is an authority already; `quorate cert add` makes further certificates";
+        let why = "a CA already exists here; use `quorate cert add` to issue more certificates";
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
     }
     let seconds = SystemTime::now()
@@ -83,9 +83,7 @@ fn create(dir: &Path) -> io::Result<Value> {
 
 fn read(dir: &Path) -> io::Result<Value> {
     let text = fs::read_to_string(dir.join(RECORD)).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => {
-            io::Error::other("no certificates were made here: begin with `quorate cert create`")
-        }
+        io::ErrorKind::NotFound => io::Error::other("no CA found; create one with `quorate cert create`"),
         _ => error,
     })?;
     Ok(serde_json::from_str(&text)?)
@@ -94,7 +92,7 @@ fn read(dir: &Path) -> io::Result<Value> {
 /// The parameters of the authority's certificate. To sign others later, they are made again from the record.
 fn authority(record: &Value) -> io::Result<CertificateParams> {
     let name = record["authority"].as_str();
-    let name = name.ok_or_else(|| io::Error::other(format!("{RECORD} names no authority")))?;
+    let name = name.ok_or_else(|| io::Error::other(format!("{RECORD} does not name a CA")))?;
     let mut params = CertificateParams::new([]).map_err(io::Error::other)?;
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -106,10 +104,9 @@ fn authority(record: &Value) -> io::Result<CertificateParams> {
 /// Makes a certificate valid from now on for so many days, with a day more at both ends.
 pub fn set_validity(params: &mut CertificateParams, days: u32) {
     let date = |time: SystemTime| {
-        let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-        let (year, month, day) = civil(since.as_secs() / DAY.as_secs());
-        let small = |n: u64| u8::try_from(n).expect("a month or a day");
-        rcgen::date_time_ymd(i32::try_from(year).unwrap_or(i32::MAX), small(month), small(day))
+        let date = DateTime::<Utc>::from(time);
+        let small = |n: u32| u8::try_from(n).expect("a month or a day");
+        rcgen::date_time_ymd(date.year(), small(date.month()), small(date.day()))
     };
     let now = SystemTime::now();
     // The dates have no time of day, and clocks differ.
@@ -130,10 +127,13 @@ fn issue_new(dir: &Path, mut record: Value, holders: &CertHolders, days: u32) ->
     let mut names = Vec::new();
     for (name, hosts) in wanted {
         if !is_name(name) {
-            return Err(io::Error::other(format!("{name:?} is no name for a file")));
+            return Err(io::Error::other(format!(
+                "invalid name {name:?}: use only letters, digits and -_.@, do not start with a dot, and \
+             do not use \"ca\""
+            )));
         }
         if record["holders"].get(name).is_some() {
-            let why = format!("{name} has a certificate; `quorate cert renew` makes another");
+            let why = format!("{name} already has a certificate; use `quorate cert renew` to reissue it");
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
         }
         record["holders"][name] = hosts;
@@ -167,10 +167,10 @@ fn renew(dir: &Path, record: &Value, names: &[String], days: u32) -> io::Result<
     let key = KeyPair::from_pem(&fs::read_to_string(dir.join("ca.key"))?).map_err(io::Error::other)?;
     let issuer = Issuer::new(authority(record)?, key);
     let all = record["holders"].as_object();
-    let all = all.ok_or_else(|| io::Error::other(format!("{RECORD} has no holders")))?;
+    let all = all.ok_or_else(|| io::Error::other(format!("{RECORD} has no list of certificate holders")))?;
     if let Some(unknown) = names.iter().find(|name| !all.contains_key(*name)) {
         return Err(io::Error::other(format!(
-            "nobody called {unknown} has a certificate"
+            "no certificate was issued to {unknown}"
         )));
     }
     let mut issued = Vec::new();
@@ -217,25 +217,26 @@ pub fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
 fn summary(dir: &Path, issued: &[Holder], days: u32) -> String {
     let at = |name: &str| dir.join(name).display().to_string();
     let mut rows = vec![
-        vec![at("ca.crt"), "everybody: it says whom to trust".to_owned()],
+        vec![
+            at("ca.crt"),
+            "all members and clients (the CA certificate)".to_owned(),
+        ],
         vec![
             at("ca.key"),
-            "nobody: whoever has it can make certificates".to_owned(),
+            "issuing certificates only; keep it secret".to_owned(),
         ],
     ];
     for Holder { name, hosts } in issued {
         let whom = match hosts.is_empty() {
-            true => format!("the client {name}"),
-            false => format!("the member {name} at {}", hosts.join(", ")),
+            true => format!("client {name}"),
+            false => format!("member {name} at {}", hosts.join(", ")),
         };
         rows.push(vec![at(&format!("{name}.crt")), whom.clone()]);
-        rows.push(vec![
-            at(&format!("{name}.key")),
-            format!("{whom}, and nobody else"),
-        ]);
+        rows.push(vec![at(&format!("{name}.key")), format!("{whom} (secret)")]);
     }
     let mut text = output::table(&["FILE", "FOR"], &rows, output::styled());
-    text += &format!("\nValid for {days} days. A server takes renewed files without a restart.\n");
+    let days = output::counted(days, "day", "days");
+    text += &format!("\nValid for {days}. Servers reload renewed certificates without a restart.\n");
     let (ca, crt, key) = (
         output::shell_word(&dir.join("ca.crt")),
         |name: &str| output::shell_word(&dir.join(format!("{name}.crt"))),

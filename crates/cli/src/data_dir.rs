@@ -42,51 +42,53 @@ pub enum DataDirError {
     #[error("{} is a symbolic link", .0.display())]
     Link(PathBuf),
     #[error(
-        "the data directory {} holds the data of two members: Quorate's files in the directory itself, and \
-         member/, as from a restore with etcd's tools. To serve member/, move it into an empty data directory. \
-         To serve the other files, move member/ away",
+        "the data directory {} contains the data of two members: Quorate's files at the top level, \
+         and member/ (for example from a restore with etcd's tools). To use member/, move it into an \
+         empty data directory. To use the top-level files, move member/ away",
         dir.display()
     )]
     FlatAndMember { dir: PathBuf },
     #[error(
-        "the data directory holds the data of two members, {} and {}, as when etcd's member/ is copied or \
-         moved onto an existing one: move the unwanted one away, or replace member/ as a whole",
+        "the data directory contains the data of two members, {} and {} (for example because member/ \
+         was copied or moved onto an existing one); move the unwanted one away, or replace member/ \
+         as a whole",
         data.display(),
         other.display()
     )]
     TwoMembers { data: PathBuf, other: PathBuf },
     #[error(
-        "a server was interrupted while it rearranged the data directory {}: start it again to complete that",
+        "a layout change of the data directory {} was interrupted; start the server to complete it",
         .0.display()
     )]
     Interrupted(PathBuf),
     #[error(
-        "the data directory {} was being made by a restore or an import that has not ended: run that again",
+        "the data directory {} contains an incomplete restore or import; run that command again",
         .0.display()
     )]
     Unfinished(PathBuf),
-    #[error("the data directory holds data of etcd that cannot be converted: {0}")]
+    #[error("cannot convert the etcd data in the data directory: {0}")]
     Convert(SnapshotError),
-    #[error("the data directory {} holds data of etcd. {how}", dir.display())]
+    #[error("the data directory {} contains etcd data. {how}", dir.display())]
     Etcd { dir: PathBuf, how: String },
-    #[error("the data directory {} holds data of several members of etcd: name one of {names}", dir.display())]
+    #[error("the data directory {} contains the data of several etcd members; specify one of {names}", dir.display())]
     SeveralEtcds { dir: PathBuf, names: String },
     #[error(
-        "the data directory {} holds a member's data, but its file 'identity' is missing: put that back, or \
-         replace the member (quorate member replace) and start the new one with an empty --data-dir",
+        "the data directory {} contains member data, but its 'identity' file is missing; restore \
+         that file, or replace the member (quorate member replace) and start the new one with an \
+         empty --data-dir",
         .0.display()
     )]
     NoIdentity(PathBuf),
     #[error(
-        "the data directory {} holds files of something else ({names}): a server needs a directory of its \
-         own, for example --data-dir {}",
+        "the data directory {} contains unrelated files ({names}); use a dedicated directory, for \
+         example --data-dir {}",
         dir.display(),
         shell_word(&dir.join("quorate.data").display().to_string())
     )]
     Foreign { dir: PathBuf, names: String },
     #[error(
-        "the data directory {} has no member's data, but {} has: to serve that, use --data-dir {}. To start an \
-         empty member, move it away",
+        "the data directory {} contains no member data, but {} does; to use that data, pass \
+         --data-dir {}. To start an empty member, move it away",
         dir.display(),
         data.display(),
         shell_word(&meant.display().to_string())
@@ -98,9 +100,9 @@ pub enum DataDirError {
     },
     #[error("cannot read the membership to check the new --name: {0}")]
     Membership(RecoverError),
-    #[error("cannot begin a cluster in {}: a member's data is there already", .0.display())]
+    #[error("cannot create a cluster in {}: it already contains member data", .0.display())]
     Occupied(PathBuf),
-    #[error("cannot begin a cluster in {}: it is not empty", .0.display())]
+    #[error("cannot create a cluster in {}: the directory is not empty", .0.display())]
     NotEmpty(PathBuf),
 }
 

@@ -30,7 +30,7 @@ pub fn run(dir: &Path) -> Result<(), Failure> {
         .iter()
         .any(|name| name.starts_with("wal-"))
     {
-        return Err(failed("no log is in this directory".to_owned()));
+        return Err(failed("no write-ahead log found in this directory".to_owned()));
     }
     let mut text = String::new();
     let verdict = inspect(&disk, &mut |found| {
@@ -65,7 +65,8 @@ fn line(found: &Located) -> String {
             length,
             records,
         } => {
-            format!("frame {sequence}: {records} records in {length} bytes")
+            let records = output::counted(records, "record", "records");
+            format!("frame {sequence}: {records} in {length} bytes")
         }
         Item::Base { start, last } => {
             format!("  base      entries after {start} up to {last} are in earlier segments")
@@ -73,7 +74,7 @@ fn line(found: &Located) -> String {
         Item::Record(record) => format!("  {}{}", stored::describe(record), command(record)),
         Item::OfGroup(group) => format!("  record of group {:016x}", group.0),
         Item::Torn => {
-            "TORN: remains of a write that a crash cut short; never acknowledged, cut off at start".to_owned()
+            "TORN: incomplete write from a crash; never acknowledged, truncated at startup".to_owned()
         }
         Item::Unused { length } => format!("unused: {}", output::size(*length as i64)),
         Item::Damage(damage) => format!("DAMAGE: {damage}"),
@@ -106,9 +107,9 @@ fn describe(command: &Command) -> String {
         Command::Put(put) => describe_put(put),
         Command::DeleteRange(delete) => format!("delete {}", range(&delete.key, &delete.range_end)),
         Command::Txn(txn) => format!(
-            "txn with {} compares, {} operations if they hold, {} if not",
-            txn.compare.len(),
-            txn.success.len(),
+            "txn with {}, {} on success, {} on failure",
+            output::counted(txn.compare.len(), "condition", "conditions"),
+            output::counted(txn.success.len(), "operation", "operations"),
             txn.failure.len()
         ),
         Command::Compact { revision, .. } => format!("compact before revision {revision}"),
@@ -141,9 +142,9 @@ fn describe_put(put: &types::PutRequest) -> String {
         format!(" with lease {:x}", put.lease)
     };
     format!(
-        "put {} ({} bytes){lease}",
+        "put {} ({}){lease}",
         output::readable(&put.key),
-        put.value.len()
+        output::counted(put.value.len(), "byte", "bytes")
     )
 }
 
@@ -165,7 +166,7 @@ struct ReadOnlyFile(File);
 fn read_only<T>() -> io::Result<T> {
     Err(io::Error::new(
         io::ErrorKind::PermissionDenied,
-        "the directory is only looked at",
+        "the directory is opened read-only",
     ))
 }
 

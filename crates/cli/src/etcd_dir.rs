@@ -55,8 +55,8 @@ pub fn how_to_take_over(dir: &Path, values: &Values, settings: &Settings) -> Str
     let mut members: Vec<String> = members.collect();
     members.sort();
     let mut text = format!(
-        "To take it over, run this, and start this server with --data-dir {made}\n  quorate import --from-etcd {} --data-dir {made} \
-         --name {} --initial-cluster {}",
+        "To import it, run this command and then start the server with --data-dir {made}\n  \
+         quorate import --from-etcd {} --data-dir {made} --name {} --initial-cluster {}",
         shell_word(&dir.display().to_string()),
         shell_word(&settings.name),
         shell_word(&members.join(",")),
@@ -68,7 +68,9 @@ pub fn how_to_take_over(dir: &Path, values: &Values, settings: &Settings) -> Str
         }
     }
     if settings.members.len() > 1 {
-        text += "\nMake the directory of every member so, from a copy of this same data: that of another member may end elsewhere";
+        text += "\n\
+         Import every member from a copy of this same directory, because the logs of different etcd \
+         members may end at different entries";
     }
     text
 }

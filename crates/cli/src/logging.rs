@@ -9,7 +9,7 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use chrono::{DateTime, Datelike, SecondsFormat, Utc};
+use chrono::{DateTime, SecondsFormat, Utc};
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
@@ -193,16 +193,6 @@ fn line(format: Format, at: Duration, level: Level, caller: &str, fields: Fields
 /// RFC 3339 in UTC with microseconds.
 fn timestamp(since_epoch: Duration) -> String {
     DateTime::<Utc>::from(UNIX_EPOCH + since_epoch).to_rfc3339_opts(SecondsFormat::Micros, true)
-}
-
-/// The year, month and day of a day since 1970-01-01.
-pub fn civil(days_since_epoch: u64) -> (u64, u64, u64) {
-    let date = DateTime::<Utc>::from(UNIX_EPOCH + Duration::from_secs(days_since_epoch * 86_400));
-    (
-        date.year().unsigned_abs().into(),
-        date.month().into(),
-        date.day().into(),
-    )
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ pub async fn when_ready(
         biased;
         () = &mut caught_up => {}
         () = patience => {
-            tell("READY=1\nSTATUS=Waiting for a majority of the members");
+            tell("READY=1\nSTATUS=Waiting for a quorum");
             caught_up.await;
         }
     }
@@ -106,7 +106,7 @@ mod tests {
     #[tokio::test]
     async fn a_member_that_waits_for_the_others_is_ready_before_systemd_would_end_it() {
         assert_eq!(told(false).await, ["READY=1 STATUS=Serving"]);
-        let waiting = "READY=1 STATUS=Waiting for a majority of the members";
+        let waiting = "READY=1 STATUS=Waiting for a quorum";
         assert_eq!(told(true).await, [waiting, "READY=1 STATUS=Serving"]);
         assert!(READY_WITHOUT_MAJORITY < Duration::from_secs(90));
     }

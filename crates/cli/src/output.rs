@@ -185,6 +185,13 @@ fn broken(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
+/// Formats a count with the singular or the plural of its noun: `1 key`, `2 keys`.
+pub fn counted(count: impl std::fmt::Display, singular: &str, plural: &str) -> String {
+    let count = count.to_string();
+    let noun = if count == "1" { singular } else { plural };
+    format!("{count} {noun}")
+}
+
 /// Formats a number of bytes in B, kB, MB and so on.
 pub fn size(bytes: i64) -> String {
     let mut value = bytes.max(0) as f64;

@@ -17,7 +17,7 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
     let (remains, revision) = quorate_server::recover::inspect(dir).map_err(|error| failed(dir, &error))?;
     output::print(shown(dir, &remains, revision).as_bytes());
     if args.dry_run {
-        output::print(b"Nothing has been done.\n");
+        output::print(b"Dry run: nothing was changed.\n");
         return Ok(());
     }
     let confirmed = match args.confirm {
@@ -36,7 +36,7 @@ pub fn force(dir: &Path) -> Result<(), Failure> {
     let (remains, _) = quorate_server::recover::inspect(dir).map_err(refused)?;
     let members = &remains.membership.members;
     if members.len() == 1 && members.contains_key(&remains.id) {
-        tracing::info!("--force-new-cluster changes nothing: this member is the only one");
+        tracing::info!("--force-new-cluster has no effect: this is already the only member");
         return Ok(());
     }
     let others: Vec<String> = members
@@ -47,14 +47,14 @@ pub fn force(dir: &Path) -> Result<(), Failure> {
     tracing::warn!(
         last_entry = %remains.last_log,
         never_known_as_committed = remains.uncommitted(),
-        "--force-new-cluster: this member becomes a cluster of its own. Whatever the others acknowledged after its \
-         last entry is lost. They must never start again with their old data: {}",
+        "--force-new-cluster: creating a single-member cluster. Writes after this member's last log \
+         entry are lost. Never restart the other members with their old data: {}",
         others.join(", ")
     );
     let recovered = quorate_server::recover::recover(dir, remains.cluster).map_err(refused)?;
     tracing::warn!(
         cluster = format!("{:x}", recovered.cluster),
-        "the new cluster is made: take --force-new-cluster away before members are added"
+        "created the new cluster; remove --force-new-cluster before adding members"
     );
     Ok(())
 }
@@ -71,10 +71,13 @@ fn shown(dir: &Path, remains: &Remains, revision: i64) -> String {
         *text = output::readable(text.as_bytes());
     }
     format!(
-        "{} holds the data of\n{remains}\nits store is at revision {revision} as of entry {}\n\n\
-         From this a new cluster can be made, with this member alone and a new cluster id. Do so only if a majority of the members is \
-         lost for good: if they may come back, wait for them. Of several survivors, take the one whose log ends with the highest term \
-         and, of those, the highest entry. No other member may be started from its old data afterwards.\n",
+        "{} contains the data of\n\
+         {remains}\n\
+         its store is at revision {revision} as of entry {}\n\n\
+         Recovery creates a single-member cluster with a new cluster ID from this data.\n\
+         Continue only if a majority of the members is permanently lost. If several\n\
+         members survive, use the one whose last log entry has the highest term and,\n\
+         among those, the highest index. Never restart another member with its old data.\n",
         output::readable(dir.as_os_str().as_encoded_bytes()),
         remains.applied.index,
     )
@@ -84,11 +87,12 @@ fn shown(dir: &Path, remains: &Remains, revision: i64) -> String {
 fn ask(cluster: u64) -> Result<u64, Failure> {
     if !io::stdin().is_terminal() {
         return Err(Failure::usage(format!(
-            "recover: not confirmed, since standard input is no terminal; --confirm {cluster:x} confirms"
+            "recover: cannot ask for confirmation because standard input is not a terminal; pass \
+             --confirm {cluster:x}"
         )));
     }
     let mut out = io::stdout();
-    let prompt = format!("To go on, type the id of the cluster ({cluster:x}): ");
+    let prompt = format!("To continue, type the cluster ID ({cluster:x}): ");
     // If the prompt cannot be written, no id can be typed either.
     let _ = out.write_all(prompt.as_bytes()).and_then(|()| out.flush());
     let mut line = String::new();
@@ -96,18 +100,19 @@ fn ask(cluster: u64) -> Result<u64, Failure> {
     let typed = read.ok().and_then(|_| u64::from_str_radix(line.trim(), 16).ok());
     typed
         .filter(|typed| *typed == cluster)
-        .ok_or_else(|| Failure::refused("recover: not confirmed; nothing has been done"))
+        .ok_or_else(|| Failure::refused("recover: not confirmed; nothing was changed"))
 }
 
 fn done(recovered: &Recovered) -> String {
     let name = output::shell_word(&recovered.before.name);
     format!(
-        "Done: member {:x} is cluster {:x}, which begins with entry {}.\n\n\
-         Next:\n  \
-           1. start it with its old flags: quorate serve --name {name} ...\n  \
-           2. add the others again, each with an empty data directory and one after the other:\n     \
-                quorate member add NAME --peer-urls URL\n     \
-                quorate serve --name NAME --initial-cluster-state existing ...\n",
+        "Done: member {:x} now forms cluster {:x}.\n\
+         Its log starts at entry {}.\n\n\
+         Next steps:\n  \
+         1. Start it with its usual flags: quorate serve --name {name} ...\n  \
+         2. Add the other members one at a time, each with an empty data directory:\n     \
+         quorate member add NAME --peer-urls URL\n     \
+         quorate serve --name NAME --initial-cluster-state existing ...\n",
         recovered.id.0, recovered.cluster, recovered.first,
     )
 }

@@ -130,5 +130,5 @@ fn remove(path: &Path, created: Option<&Path>) {
 }
 
 fn cannot_write(parent: &Path, error: &io::Error) -> Failure {
-    Failure::refused(format!("cannot write in {}: {error}", parent.display()))
+    Failure::refused(format!("cannot write to {}: {error}", parent.display()))
 }

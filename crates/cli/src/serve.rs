@@ -51,7 +51,7 @@ pub fn environment() -> Result<Vec<(String, String)>, Failure> {
         .filter(|(name, _)| name.starts_with("ETCD_"))
         .map(|(name, value)| match value.into_string() {
             Ok(value) => Ok((name, value)),
-            Err(_) => Err(Failure::usage(format!("the value of {name} is not text"))),
+            Err(_) => Err(Failure::usage(format!("the value of {name} is not valid UTF-8"))),
         })
         .collect()
 }
@@ -106,8 +106,8 @@ pub fn start_of(args: Vec<String>) -> Result<Start, Failure> {
     }
     settings.data_dir = node_dir;
     if settings.joins {
-        let text =
-            "a member that joins a cluster gets its data from that: it is started with `quorate serve`";
+        let text = "a member that joins an existing cluster receives its data from that cluster; start it \
+             with `quorate serve`";
         problems.push(Failure::usage(text));
     }
     problems.extend(certificates(&settings).err());
@@ -165,7 +165,7 @@ pub fn run_on(args: Vec<String>, program: Program, listeners: Vec<Arc<TcpListene
     }
     // From here on the log says why the server ended.
     run_logged(&values, listeners)
-        .inspect_err(|failure| tracing::error!(error = failure.message, "cannot go on"))
+        .inspect_err(|failure| tracing::error!(error = failure.message, "fatal error"))
 }
 
 fn settings_of(values: &Values, returns: bool) -> Result<Settings, Failure> {
@@ -372,7 +372,7 @@ async fn serve(config: ServerConfig, exit_with_parent: bool) -> Result<(), Failu
         Fatal::Removed | Fatal::Refused(_) => Failure::must_not_restart(fatal.to_string()),
         _ => Failure::refused(fatal.to_string()),
     })?;
-    tracing::info!("ended in order");
+    tracing::info!("shut down cleanly");
     Ok(())
 }
 
@@ -479,12 +479,12 @@ async fn shutdown_requested(mut signals: Signals, parent: Option<oneshot::Receiv
         }
     };
     tokio::select! {
-        name = signals.next() => tracing::info!(signal = name, "ending"),
-        () = parent_gone => tracing::info!("ending: standard input was closed"),
+        name = signals.next() => tracing::info!(signal = name, "shutting down"),
+        () = parent_gone => tracing::info!("shutting down: standard input was closed"),
     }
     tokio::spawn(async move {
         let name = signals.next().await;
-        tracing::warn!(signal = name, "ending at once");
+        tracing::warn!(signal = name, "exiting immediately");
         std::process::exit(1);
     });
 }

@@ -305,23 +305,22 @@ mod tests {
     fn wrong_settings_are_refused_with_a_reason() {
         assert_eq!(
             refusal(&["--name=n9", "--initial-cluster=n1=http://127.0.0.1:1"]),
-            "--initial-cluster names n1, but not this member, whose --name is \"n9\""
+            "--initial-cluster lists n1, but not this member (--name is \"n9\")"
         );
         assert!(
             refusal(&[
                 "--initial-cluster=default=http://a:1",
                 "--initial-advertise-peer-urls=http://b:1"
             ])
-            .contains("must be the same")
+            .contains("must match")
         );
         assert!(
-            refusal(&["--initial-cluster=a=http://a:1,b=http://a:1"])
-                .contains("stands for a and again for b")
+            refusal(&["--initial-cluster=a=http://a:1,b=http://a:1"]).contains("is listed for both a and b")
         );
         assert!(refusal(&["--initial-cluster=http://a:1"]).contains("name=http://host:port"));
         assert!(
             refusal(&["--listen-client-urls=http://0.0.0.0:2379"])
-                .starts_with("--advertise-client-urls is needed")
+                .starts_with("--advertise-client-urls is required")
         );
         assert!(refusal(&["--listen-client-urls=https://127.0.0.1:2379"]).contains("--cert-file"));
         assert!(refusal(&["--listen-peer-urls=http://example.org:1"]).contains("IP address"));

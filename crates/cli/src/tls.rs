@@ -43,7 +43,7 @@ impl Side {
         let pair = |cert: &str, key: &str| match (file(cert), file(key)) {
             (None, None) => Ok(None),
             (Some(cert), Some(key)) => Ok(Some((cert, key))),
-            _ => Err(format!("--{cert} and --{key} are only of use together")),
+            _ => Err(format!("--{cert} and --{key} must be used together")),
         };
         let (cert, key) = (
             self.flag("cert-file", "peer-cert-file"),
@@ -63,7 +63,7 @@ impl Side {
         }
         if let (Some(urls), None) = (needed_by, &identity) {
             return Err(format!(
-                "--{urls} has https://, which needs --{cert} and --{key} (or --{auto})"
+                "--{urls} has an https:// URL, which requires --{cert} and --{key} (or --{auto})"
             ));
         }
         let auth = self.flag("client-cert-auth", "peer-client-cert-auth");
@@ -77,7 +77,7 @@ impl Side {
         let authorities = file(ca).or(system);
         if values.is_true(auth) && authorities.is_none() {
             return Err(format!(
-                "--{auth} needs --{ca}: the authorities that sign the certificates"
+                "--{auth} requires --{ca}, the CA certificates to verify against"
             ));
         }
         let list = |flag: &str| -> Vec<String> {

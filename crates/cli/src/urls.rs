@@ -23,13 +23,13 @@ pub struct Url {
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum UrlError {
     /// Another scheme, or none.
-    #[error("{0:?}: a URL here begins with http:// or https://")]
+    #[error("{0:?}: the URL must start with http:// or https://")]
     Scheme(String),
     /// Not `host:port`.
-    #[error("{0:?}: a URL here has the form http://host:port")]
+    #[error("{0:?}: expected a URL of the form http://host:port")]
     Form(String),
     /// A host name where an address to listen on is needed.
-    #[error("{0:?}: to listen on, a URL needs an IP address (or localhost), not a host name")]
+    #[error("{0:?}: a listen URL requires an IP address or localhost, not a host name")]
     NoAddress(String),
 }
 

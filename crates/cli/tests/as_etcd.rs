@@ -56,7 +56,7 @@ async fn a_configuration_file_of_etcd_is_taken_as_it_is() {
         server.wait_until_led().await;
         assert!(server.data_dir.join("identity").exists());
         let pprof = "enable-pprof (in the configuration file) has no effect";
-        says(&server.log_text(), &["and not --name", pprof, "proxy in the"]);
+        says(&server.log_text(), &["ignoring --name", pprof, "proxy in the"]);
         server.kill();
     }
 
@@ -155,7 +155,7 @@ async fn a_forced_new_cluster_has_one_member_and_its_data() {
         survivor.kill();
     }
     let log = survivor.log_text();
-    assert_eq!(log.matches("last entry is lost").count(), 1, "{log}");
+    assert_eq!(log.matches("last log entry are lost").count(), 1, "{log}");
 }
 
 #[tokio::test]

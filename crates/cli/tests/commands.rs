@@ -2,7 +2,7 @@
 
 use crate::common;
 
-use common::{ends, quorate, quorate_ok, says, single, words};
+use common::{ends, fresh_dir, quorate, quorate_ok, says, single, words};
 
 #[tokio::test]
 async fn put_get_del_watch_status_and_members() {
@@ -134,7 +134,7 @@ async fn members_are_added_updated_and_removed() {
     let add = ["member", "add", "n3", "--peer-urls"];
     refused(&[&add[..], &[first]].concat(), 1, &["Peer URLs already exists"]);
     refused(&[&add[..], &["ftp://127.0.0.1:3"]].concat(), 2, &["https://"]);
-    refused(&["member", "remove", "n9"], 1, &["no member \"n9\"", "n1"]);
+    refused(&["member", "remove", "n9"], 1, &["member \"n9\" not found", "n1"]);
 
     assert!(
         run(&["member", "update", &id, "--peer-urls", second]).starts_with(&format!("Member {id} updated"))
@@ -159,9 +159,37 @@ async fn members_are_added_updated_and_removed() {
     );
     assert!(again.status.success(), "as in etcd: {said}");
     assert_eq!(added.matches("n1=").count(), 1, "{added}");
-    assert!(said.contains("another member is called n1"), "{said}");
+    assert!(said.contains("another member is already named n1"), "{said}");
     let id = added.split(' ').nth(1).expect("an id");
     run(&["member", "remove", id]);
     refused(&["member", "remove", "n1"], 1, &["not enough started members"]);
     assert!(run(&["status"]).contains("BEHIND"));
+}
+
+#[tokio::test]
+async fn a_count_of_one_has_a_singular_noun() {
+    let server = single("singular", &[]).await;
+    let dir = fresh_dir("singular-files");
+    let [snapshot, certs] = ["snapshot.db", "certs"].map(|name| dir.path().join(name).display().to_string());
+    let url = server.url();
+    let run = |words: &[&str]| quorate_ok(&[words, &["--endpoints", &url]].concat());
+    run(&["put", "a", "1"]);
+    says(&run(&["snapshot", "save", &snapshot]), &["with 1 key ("]);
+    let txn = ["txn", "--command-timeout=100s", "--endpoints", &url];
+    let output = quorate(
+        &txn,
+        Some(b"version(\"a\") = \"1\"\n\nget a --count-only\nput b 2\n\n\n"),
+    );
+    says(&String::from_utf8_lossy(&output.stdout), &["\n1 key\n"]);
+    says(&run(&["snapshot", "save", &snapshot]), &["with 2 keys ("]);
+    says(&run(&["del", "b"]), &["1 key deleted"]);
+    let log = quorate_ok(&["debug", "log", &server.data_dir.display().to_string()]);
+    says(
+        &log,
+        &["put a (1 byte)", "1 condition, 2 operations", " 1 record in"],
+    );
+    says(
+        &quorate_ok(&["cert", "create", &certs, "--days=1"]),
+        &["for 1 day."],
+    );
 }

@@ -200,7 +200,7 @@ fn a_taken_port_and_a_foreign_directory_are_reported() {
     };
     std::fs::create_dir_all(dir.path().join("demo")).expect("a directory");
     std::fs::write(dir.path().join("demo/thesis.txt"), "mine").expect("a file");
-    refuses(&["not a demo's"]);
+    refuses(&["was not created by the demo"]);
     std::fs::write(dir.path().join("demo/demo"), "--nodes 5 --base-port 1\n").expect("a file");
     refuses(&["--nodes 5 --base-port 1"]);
 

@@ -316,7 +316,7 @@ async fn a_command_runs_for_each_change() {
     stdin.write_all(b"progress\n").expect("read");
     assert_eq!(lines(1), ["progress notify: 3"]);
     drop(stdin);
-    assert_eq!(several.end(), Some(1), "standard input has ended");
+    assert_eq!(several.end(), Some(1), "standard input was closed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -362,7 +362,7 @@ async fn endpoints_are_asked_one_by_one_or_all() {
     );
     assert_eq!(
         (ok("alarm list -w simple"), ok("alarm list")),
-        (String::new(), "No alarm\n".to_owned())
+        (String::new(), "No active alarms\n".to_owned())
     );
 
     let leader = cluster.leader().await;
@@ -526,7 +526,7 @@ async fn a_load_is_checked_and_leaves_nothing() {
     one.ok("put /mine/1 x");
     let (code, _, said) = one.run("check perf --prefix /mine/");
     assert_eq!(code, 1);
-    says(&said, &["there are 1 keys below /mine/"]);
+    says(&said, &["quorate del --prefix /mine/"]);
     let data = one.run("check datascale").1;
     assert!(data.starts_with("PASS: Approximate system memory used"), "{data}");
 }

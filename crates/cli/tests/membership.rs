@@ -237,21 +237,25 @@ async fn a_dry_run_says_what_would_be_done_and_does_nothing() {
     ends(&output, 0, &[]);
     let steps = [
         "1. add n4",
-        "2. wait until n4 is started and has caught up",
-        "3. promote n4; then 4 voters, of whom 3 are needed and 4 answer",
+        "2. wait until n4 has started and has caught up",
+        "3. promote n4 (4 voters, quorum 3, 4 reachable)",
         "4. remove n2",
-        "then 3 voters, of whom 2 are needed and 3 answer",
-        "Nothing has been done.",
+        "(3 voters, quorum 2, 3 reachable)",
+        "Dry run: nothing was changed.",
     ];
     says(&String::from_utf8_lossy(&output.stdout), &steps);
-    ends(&dry_run(&cluster, "n9", &new).await, 1, &["no member \"n9\""]);
+    ends(
+        &dry_run(&cluster, "n9", &new).await,
+        1,
+        &["member \"n9\" not found"],
+    );
 
     cluster.servers[1].kill();
     let output = dry_run(&cluster, "n2", &new).await;
     // A dead member can be replaced.
     ends(&output, 0, &[]);
     let text = String::from_utf8_lossy(&output.stdout);
-    says(&text, &["no answer", "of whom 3 are needed and 3 answer"]);
+    says(&text, &["no answer", "quorum 3, 3 reachable"]);
     wait_for_members(&cluster, &[("n1", "voter"), ("n2", "voter"), ("n3", "voter")]).await;
 }
 
@@ -317,7 +321,7 @@ async fn a_new_member_added_as_a_voter_votes_before_the_old_one_is_removed() {
     let mut new = cluster.newcomer("n4");
     add_member("n4", &new.peer_url(), &cluster.endpoints()).await;
     let output = dry_run(&cluster, "n2", &new).await;
-    let first = "1. wait until n4 is started and has caught up and votes";
+    let first = "1. wait until n4 has started and has caught up and can vote";
     says(&String::from_utf8_lossy(&output.stdout), &[first, "2. remove n2"]);
     let command = replace(&cluster, "n2", &new);
     new.start();

@@ -37,7 +37,11 @@ fn an_unset_variable_is_no_other_server() {
         &["status", "--cacert", ""],
         &["bench", "put", "--endpoints", ""],
     ] {
-        ends(&quorate(args, None), 2, &["is empty. Is a variable not set?"]);
+        ends(
+            &quorate(args, None),
+            2,
+            &["is empty; check for an unset shell variable"],
+        );
     }
     ends(
         &quorate(&["get", "k", "--endpoints", " , "], None),
@@ -57,7 +61,7 @@ fn a_wrong_value_is_named() {
         ),
         (
             &["serve", "--heartbeat-interval", "100ms"],
-            "Milliseconds between",
+            "heartbeats, in milliseconds",
         ),
     ] {
         ends(&quorate(args, Some(b"")), 2, &[said]);

@@ -47,8 +47,8 @@ async fn one_survivor_of_three_becomes_a_cluster_that_grows_again() {
     fs::remove_dir_all(&cluster.servers[2].data_dir).expect("lost");
 
     for (args, expected, word) in [
-        (&["--dry-run"][..], 0, "Nothing has been done."),
-        (&[], 2, "not confirmed"),
+        (&["--dry-run"][..], 0, "Dry run: nothing was changed."),
+        (&[], 2, "cannot ask for confirmation"),
         (&["--confirm", "1234"], 1, "not confirmed"),
         (&["--confirm", "yes"], 2, "hexadecimal"),
     ] {
@@ -64,7 +64,7 @@ async fn one_survivor_of_three_becomes_a_cluster_that_grows_again() {
         &old_cluster,
         "n1",
         "n2",
-        "lost permanently",
+        "permanently lost",
         "is committed up to at least",
     ] {
         assert!(said.contains(part), "{part:?} in {said}");

@@ -178,7 +178,7 @@ async fn a_path_that_is_one_level_off_is_refused() {
         server.add_flag(&at(wrong));
         refused_as_etcd(
             &mut server,
-            &["to serve that, use --data-dir", "default.etcd. To start"],
+            &["to use that data, pass --data-dir", "default.etcd. To start"],
         )
         .await;
         assert_eq!(names(wrong), before);
@@ -390,12 +390,12 @@ async fn files_of_launchers_do_no_harm_but_remains_of_a_member_do() {
     let dir = fresh_dir("launchers");
     let mut server = Server::single(dir.path(), &[]);
     for (file, said) in [
-        ("wal-0000000000000001", "'identity' is missing"),
-        ("member/quorate/store", "'identity' is missing"),
+        ("wal-0000000000000001", "'identity' file is missing"),
+        ("member/quorate/store", "'identity' file is missing"),
         ("member/wal/0-0.wal", "(member/wal)"),
         ("member/member/quorate/identity", "(member/member)"),
-        ("default.etcd/member/snap/db", "data of etcd"),
-        (".quorate-restore-1/snapshot.db", "has not ended"),
+        ("default.etcd/member/snap/db", "etcd data"),
+        (".quorate-restore-1/snapshot.db", "incomplete restore"),
     ] {
         let file = server.data_dir.join(file);
         fs::create_dir_all(file.parent().expect("a directory")).expect("directories");

@@ -98,7 +98,7 @@ async fn a_member_that_has_just_started_saves_all_that_was_acknowledged() {
     .await;
     others.iter_mut().for_each(Server::start);
     let said = saving.join().expect("saved");
-    assert!(said.contains("revision 2 with 1 keys"), "{said}");
+    assert!(said.contains("revision 2 with 1 key ("), "{said}");
 }
 
 #[tokio::test]
@@ -117,7 +117,7 @@ async fn a_checksum_is_skipped_when_asked_and_not_in_silence() {
         assert!(output.status.success(), "{said}");
         said
     };
-    assert!(!said().contains("beware"));
+    assert!(!said().contains("warning"));
 
     let mut bytes = fs::read(&file).expect("a snapshot");
     *bytes.last_mut().expect("a checksum") ^= 1;
@@ -128,7 +128,7 @@ async fn a_checksum_is_skipped_when_asked_and_not_in_silence() {
 
     // A database as etcd has it in its data directory.
     fs::write(&file, &bytes[..bytes.len() - 32]).expect("written");
-    assert!(!said().contains("beware"));
+    assert!(!said().contains("warning"));
     quorate_ok(&["snapshot", "status", name]);
     let output = quorate(&verify[..3], None);
     assert_eq!(output.status.code(), Some(1));

@@ -49,11 +49,11 @@ async fn a_server_does_not_start_among_somebody_elses_files() {
     for (files, said) in [
         (
             &["member/snap/db", "member/wal/0-0.wal"][..],
-            &["data of etcd.", "quorate import --from-etcd"][..],
+            &["etcd data.", "quorate import --from-etcd"][..],
         ),
         (
             &["snap/db", "wal/0-0.wal"],
-            &["data of etcd.", "quorate import --from-etcd"],
+            &["etcd data.", "quorate import --from-etcd"],
         ),
         (
             &["PG_VERSION", "base/1/112", "global/1", "pg_wal/1"],
@@ -62,7 +62,7 @@ async fn a_server_does_not_start_among_somebody_elses_files() {
         (&[".bashrc", "snap/firefox"], &["(.bashrc, snap)", "quorate.data"]),
         (
             &["wal-0000000000000001", "boots"],
-            &["'identity' is missing", "member replace"],
+            &["'identity' file is missing", "member replace"],
         ),
     ] {
         let mut server = Server::single(dir.path(), &[]);
@@ -109,7 +109,7 @@ async fn the_command_that_a_server_prints_takes_over_the_data_of_etcd() {
         server.add_flag(&format!("--data-dir={}", named.display()));
         let (code, text) = run_to_end(server.flags()).await;
         assert_eq!(code, 1, "{text}");
-        let next = format!("start this server with --data-dir '{}'", made.display());
+        let next = format!("start the server with --data-dir '{}'", made.display());
         assert!(text.contains(&next), "{text}");
         let printed = text.lines().find(|line| line.starts_with("  quorate import "));
         let printed = printed.unwrap_or_else(|| panic!("a command in {text}"));

@@ -134,7 +134,7 @@ async fn what_cannot_work_is_refused_with_the_file_and_the_remedy() {
     let secure = "--listen-client-urls=https://127.0.0.1:0".to_owned();
     for (flags, said) in [
         (vec![], "--cert-file and --key-file"),
-        (vec![format!("--cert-file={cert}")], "only of use together"),
+        (vec![format!("--cert-file={cert}")], "must be used together"),
         (
             vec![format!("--cert-file={cert}"), format!("--key-file={other_key}")],
             "other.key does not match any certificate",
@@ -151,7 +151,7 @@ async fn what_cannot_work_is_refused_with_the_file_and_the_remedy() {
             ["--auto-tls", "--peer-auto-tls", "--peer-client-cert-auth"]
                 .map(str::to_owned)
                 .to_vec(),
-            "--peer-client-cert-auth needs --peer-trusted-ca-file",
+            "--peer-client-cert-auth requires --peer-trusted-ca-file",
         ),
     ] {
         let flags = [server.flags(), std::slice::from_ref(&secure), &flags].concat();
@@ -209,7 +209,7 @@ async fn members_change_to_tls_one_by_one() {
 async fn one_command_makes_the_certificates_of_a_cluster_and_another_renews_them() {
     let dir = common::fresh_dir("cert");
     let certs = Certs::create(dir.path());
-    says(&certs.said, &["the member n1", "--peer-trusted-ca-file"]);
+    says(&certs.said, &["member n1 at", "--peer-trusted-ca-file"]);
     let (mut server, secure) = certs.server(dir.path());
     server.start_and_serve().await;
     let get = |name: &str| {
@@ -226,21 +226,18 @@ async fn one_command_makes_the_certificates_of_a_cluster_and_another_renews_them
     get("you");
 
     for (args, said) in [
+        (["create", &certs.dir, "--client", "x"], "a CA already exists"),
         (
-            ["create", &certs.dir, "--client", "x"],
-            "there is an authority already",
+            ["add", &certs.dir, "--client", "me"],
+            "me already has a certificate",
         ),
-        (["add", &certs.dir, "--client", "me"], "me has a certificate"),
-        (["add", &certs.dir, "--client", "../x"], "is no name for a file"),
+        (["add", &certs.dir, "--client", "../x"], "invalid name"),
     ] {
         refused(&[&["cert"][..], &args].concat(), said);
     }
     // An authority whose first certificate could not be made is of use all the same.
     let later = dir.path().join("later").display().to_string();
-    refused(
-        &["cert", "create", &later, "--client", "../x"],
-        "is no name for a file",
-    );
+    refused(&["cert", "create", &later, "--client", "../x"], "invalid name");
     quorate_ok(&["cert", "add", &later, "--client", "x"]);
 
     let key = fs::metadata(certs.file("ca.key")).expect("a key");

@@ -304,7 +304,7 @@ async fn users_may_do_what_their_roles_permit() {
     let roles: serde_json::Value = serde_json::from_str(&ok("user get alice -o json", root)).expect("JSON");
     assert_eq!(roles["roles"][0], "app");
 
-    refused("role revoke-permission app /app/", root, "as they were granted");
+    refused("role revoke-permission app /app/", root, "as it was granted");
     ok("role revoke-permission app /app/ --prefix", root);
     refused("put /app/a 2", alice, "permission denied");
     refused("user delete root", root, "quorate auth disable");
@@ -374,9 +374,9 @@ async fn passwords_are_prompted_for_and_not_shown() {
     let add = |name: &str, again: &str| {
         let args = ["user", "add", name, "--user", "root", "--endpoints", &endpoint];
         let (mut terminal, child) = Terminal::run(&args);
-        terminal.answer("Password of root: ", "secret\n");
-        terminal.answer(&format!("New password of {name}: "), "new one\n");
-        terminal.answer("The same again: ", again);
+        terminal.answer("Password for root: ", "secret\n");
+        terminal.answer(&format!("New password for {name}: "), "new one\n");
+        terminal.answer("Confirm password: ", again);
         let output = child.wait_with_output().expect("the command ends");
         assert!(
             !terminal.seen.contains("secret") && !terminal.seen.contains("new"),

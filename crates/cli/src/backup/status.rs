@@ -20,7 +20,7 @@ pub(super) async fn show(args: StatusArgs) -> Result<(), Failure> {
         if args.output == Output::Table {
             output::print(all.iter().map(describe).collect::<String>().as_bytes());
         }
-        return Err(Failure::refused(format!("{}: there is no backup", args.from)));
+        return Err(Failure::refused(format!("{}: no backup found", args.from)));
     };
     let text = match args.output {
         Output::Json => format!("{}\n", Value::from_iter(all.iter().filter_map(as_json))),
@@ -60,16 +60,12 @@ pub(super) async fn prune(args: PruneArgs) -> Result<(), Failure> {
 
 fn describe(timeline: &Timeline) -> String {
     let size = output::size(i64::try_from(timeline.bytes()).unwrap_or(i64::MAX));
-    let snapshots = timeline.snapshots();
+    let snapshots = output::counted(timeline.snapshots(), "snapshot", "snapshots");
     let cluster = timeline
         .cluster()
         .map(|id| format!(" of cluster {id:x}"))
         .unwrap_or_default();
-    let plural = if snapshots == 1 { "" } else { "s" };
-    let mut text = format!(
-        "Timeline {:016x}{cluster}: {snapshots} snapshot{plural}, {size}\n",
-        timeline.id()
-    );
+    let mut text = format!("Timeline {:016x}{cluster}: {snapshots}, {size}\n", timeline.id());
     let row = |span: &Span| {
         let revisions = format!("{} to {}", span.first_revision, span.last_revision);
         vec![
@@ -80,7 +76,7 @@ fn describe(timeline: &Timeline) -> String {
     };
     let rows: Vec<_> = timeline.spans().iter().map(row).collect();
     let table = if rows.is_empty() {
-        "Nothing can be restored: it has no complete snapshot.".to_owned()
+        "Cannot be restored: the timeline has no complete snapshot.".to_owned()
     } else {
         output::table(&["FROM", "LAST CHANGE", "REVISIONS"], &rows, output::styled())
     };

@@ -11,36 +11,37 @@ pub fn with_advice(message: &str) -> String {
 /// The way out of an error, if it is known.
 pub fn advice(message: &str) -> Option<&'static str> {
     Some(match message.strip_prefix("etcdserver: ")? {
-        "user name is empty" => "say who asks with --user NAME, or with the variable ETCDCTL_USER",
-        "root user does not exist" => "begin with `quorate user add root`",
+        "user name is empty" => "specify a user with --user NAME or ETCDCTL_USER",
+        "root user does not exist" => "create it with `quorate user add root`",
         "invalid auth management" => {
-            "user and role `root` stay as long as requests need a user (`quorate auth disable`)"
+            "the user and role `root` cannot be removed while authentication is enabled (see \
+             `quorate auth disable`)"
         }
-        "user name not found" => "`quorate user list` shows all users",
-        "role name not found" => "`quorate role list` shows all roles",
+        "user name not found" => "list users with `quorate user list`",
+        "role name not found" => "list roles with `quorate role list`",
         "permission is not granted to the role" => {
-            "give the keys as they were granted (`quorate role get`), not a part of them"
+            "specify the key range exactly as it was granted (see `quorate role get`)"
         }
-        "permission denied" => "`quorate user get NAME --detail` shows what a user may do",
+        "permission denied" => "check the user's permissions with `quorate user get NAME --detail`",
         "request is too large" => {
-            "a server takes 1.5 MiB at once, key and value together, unless its --max-request-bytes says \
-             otherwise"
+            "the key and value together must fit in the server's --max-request-bytes (default 1.5 \
+             MiB)"
         }
-        "too many operations in txn request" => {
-            "a transaction takes 128 requests, unless the server's --max-txn-ops says otherwise"
-        }
+        "too many operations in txn request" => "the limit is the server's --max-txn-ops (default 128)",
         "mvcc: database space exceeded" => {
-            "delete keys, then `quorate compaction`, `quorate defrag` and `quorate alarm disarm`; the limit is the \
-             server's --quota-backend-bytes"
+            "delete keys, then run `quorate compaction`, `quorate defrag` and `quorate alarm \
+             disarm`; the limit is the server's --quota-backend-bytes"
         }
         "mvcc: required revision has been compacted" => {
-            "that part of the history is forgotten; leave out --rev for now's"
+            "use a later revision, or omit --rev to use the current one"
         }
         "mvcc: required revision is a future revision" => {
-            "the store is not there yet; `-o json` shows its revision"
+            "the store has not reached that revision; `-o json` shows the current one"
         }
-        "requested lease not found" => "it has ended, or never was; `quorate lease list` shows all",
-        "bad leader transferee" => "`quorate member list` shows the voters",
+        "requested lease not found" => {
+            "the lease has expired, was revoked or never existed; list leases with `quorate lease list`"
+        }
+        "bad leader transferee" => "the new leader must be a voter; see `quorate member list`",
         _ => return None,
     })
 }

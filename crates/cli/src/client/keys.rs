@@ -153,7 +153,7 @@ pub fn range_request(read: &Read) -> Result<RangeRequest, Failure> {
         ("mod", read.min_mod_rev, read.max_mod_rev),
     ] {
         if most > 0 && least > most {
-            let text = format!("--min-{name}-rev {least} is above --max-{name}-rev {most}");
+            let text = format!("--min-{name}-rev {least} is greater than --max-{name}-rev {most}");
             return Err(Failure::usage(text).or_in_etcdctl(4));
         }
     }
@@ -243,7 +243,8 @@ pub async fn get(args: GetArgs) -> Result<(), Failure> {
         return Err(Failure::no_such_key());
     }
     if answer.more && form == Form::People {
-        eprintln!("{} of {} keys shown", answer.kvs.len(), answer.count);
+        let keys = output::counted(answer.count, "key", "keys");
+        eprintln!("{} of {keys} shown", answer.kvs.len());
     }
     Ok(())
 }
@@ -285,14 +286,14 @@ pub async fn del(args: DelArgs) -> Result<(), Failure> {
     let cluster = Cluster::new(&args.client)?;
     let answer = delete(&cluster, delete_request(&args.delete)).await?;
     etcdctl::print(&args.client, &answer, || {
-        let keys = if answer.deleted == 1 { "key" } else { "keys" };
+        let keys = output::counted(answer.deleted, "key", "keys");
         let before = answer.prev_kvs.as_slice();
         let before = if before.is_empty() {
             String::new()
         } else {
             table_of(before, false)
         };
-        format!("{} {keys} deleted\n{before}", answer.deleted)
+        format!("{keys} deleted\n{before}")
     });
     Ok(())
 }

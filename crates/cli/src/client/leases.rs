@@ -163,7 +163,7 @@ pub async fn renew(cluster: &Cluster, id: i64) -> Result<LeaseKeepAliveResponse,
             .await?
             .into_inner();
         let answer = answers.message().await?;
-        answer.ok_or_else(|| Status::unavailable("the server ended the stream without an answer"))
+        answer.ok_or_else(|| Status::unavailable("the server closed the stream without a response"))
     };
     cluster.call(Call::Read, call).await
 }

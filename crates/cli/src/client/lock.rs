@@ -104,7 +104,7 @@ async fn run(mut command: Command, session: &Session) -> Result<(), Failure> {
 
 fn ended(status: std::io::Result<ExitStatus>) -> Result<(), Failure> {
     use std::os::unix::process::ExitStatusExt;
-    let status = status.map_err(|error| Failure::refused(format!("the command: {error}")))?;
+    let status = status.map_err(|error| Failure::refused(format!("cannot wait for the command: {error}")))?;
     // A shell reports a signal in this way.
     let code = status
         .code()
@@ -183,7 +183,7 @@ async fn observe(cluster: &Cluster, args: &ElectArgs) -> Result<(), Failure> {
                 };
                 etcdctl::print(&args.client, &answer, || two_lines(&answer.kvs));
             }
-            Err::<(), _>(Status::unavailable("the server ended the stream"))
+            Err::<(), _>(Status::unavailable("the server closed the stream"))
         }
     };
     let cluster = cluster.waiting_for_others(runs_as_etcdctl());
@@ -204,7 +204,9 @@ async fn show(cluster: &Cluster, args: &ClientArgs, key: &[u8], is_lock: bool) -
     };
     let answer = keys::range(cluster, request).await?;
     if answer.kvs.is_empty() {
-        return Err(Failure::refused("it was lost at once: the lease has ended"));
+        return Err(Failure::refused(
+            "the lease expired or was revoked immediately after the acquisition",
+        ));
     }
     etcdctl::print(args, &answer, || match is_lock {
         true => format!("{}\n", output::readable(key)),

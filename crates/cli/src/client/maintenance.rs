@@ -22,7 +22,7 @@ pub async fn alarm(command: AlarmCommand) -> Result<(), Failure> {
     match command {
         AlarmCommand::List(args) => {
             let answer = alarms(&Cluster::new(&args)?).await?;
-            etcdctl::print(&args, &answer, || for_people(&answer, "No alarm"));
+            etcdctl::print(&args, &answer, || for_people(&answer, "No active alarms"));
             Ok(())
         }
         AlarmCommand::Disarm(args) => disarm(args).await,
@@ -44,7 +44,7 @@ async fn disarm(args: ClientArgs) -> Result<(), Failure> {
             .await?;
         ended.alarms.extend(answer.alarms);
     }
-    etcdctl::print(&args, &ended, || for_people(&ended, "There was no alarm"));
+    etcdctl::print(&args, &ended, || for_people(&ended, "No alarms to clear"));
     Ok(())
 }
 
@@ -94,7 +94,7 @@ pub async fn defrag(args: EndpointArgs) -> Result<(), Failure> {
             (Err(fault), _) => {
                 let failure = fault.failure(Call::Write, endpoint);
                 output::report(&format!(
-                    "{name}: not defragmented after {took}: {}",
+                    "{name}: defragmentation failed after {took}: {}",
                     failure.message
                 ));
                 failures.push(failure.code);
@@ -139,7 +139,7 @@ pub async fn move_leader(args: MemberArgs) -> Result<(), Failure> {
     cluster.add_endpoints(listed.iter().flat_map(|member| &member.client_ur_ls));
     let Some((endpoint, leader)) = leader(&cluster).await else {
         return Err(Failure::unreachable(
-            "no endpoint leads at the moment, or the leader does not answer",
+            "the cluster has no leader, or the leader is unreachable",
         ));
     };
     let call = |channel| async move {

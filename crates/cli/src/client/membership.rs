@@ -150,7 +150,7 @@ pub fn pick<'a>(members: &'a [Member], called: &str) -> Result<Option<&'a Member
         return match named.next() {
             None => Ok(Some(member)),
             Some(other) => Err(Failure::refused(format!(
-                "{called:?} is the name of several members ({:x}, {:x}): say the id",
+                "several members are named {called:?} ({:x}, {:x}); specify the member ID instead",
                 member.id, other.id
             ))),
         };
@@ -163,7 +163,7 @@ pub fn pick<'a>(members: &'a [Member], called: &str) -> Result<Option<&'a Member
 pub fn no_such_member(members: &[Member], called: &str) -> Failure {
     let all: Vec<String> = members.iter().map(describe).collect();
     let failure = Failure::refused(format!(
-        "there is no member {called:?}. The members are {}",
+        "member {called:?} not found. The members are {}",
         all.join(", ")
     ));
     // For etcdctl, an argument that is not an id is a mistake of the command line.
@@ -219,8 +219,8 @@ fn remarks(name: &str, id: u64, members: &[Member]) -> Vec<String> {
     // As in etcd, the cluster learns the name only when the member is started.
     if let Some(other) = namesake(name, id, members) {
         remarks.push(format!(
-            "another member is called {name}, too. If the new one replaces it: `quorate member remove {:x}`. \
-             If not, start the new one under another name.",
+            "another member is already named {name}. If the new member replaces it, run `quorate \
+             member remove {:x}`. Otherwise, start the new member with a different name.",
             other.id
         ));
     }
@@ -230,16 +230,17 @@ fn remarks(name: &str, id: u64, members: &[Member]) -> Vec<String> {
         .any(|new| new.peer_ur_ls.iter().any(|url| url.starts_with("https:")))
     {
         remarks.push(
-            "for its https:// peer URL the new member needs --peer-cert-file, --peer-key-file and \
-             --peer-trusted-ca-file, too."
+            "the new member has an https:// peer URL, so it also needs --peer-cert-file, \
+             --peer-key-file and --peer-trusted-ca-file (see `quorate cert add`)."
                 .to_owned(),
         );
     }
     if !new.iter().any(|new| is_local(new)) {
         for other in others.into_iter().filter(|other| is_local(other)) {
             remarks.push(format!(
-                "{} is known only at {}, where other machines do not reach it. Restart it with --listen-peer-urls at an \
-                 address that they reach, and give the new member that address in --initial-cluster.",
+                "{} advertises only {}, which other machines cannot reach. Restart it with a \
+                 reachable address in --listen-peer-urls, and use that address in the new member's \
+                 --initial-cluster.",
                 describe(other),
                 other.peer_ur_ls.join(",")
             ));
@@ -302,7 +303,7 @@ mod tests {
             found("n1")
                 .unwrap_err()
                 .message
-                .contains("several members (a, d)")
+                .contains("several members are named \"n1\" (a, d)")
         );
         let said = no_such_member(&all[1..3], "x").message;
         assert!(
@@ -325,7 +326,7 @@ mod tests {
         ] {
             let said = said(local, "http://10.0.0.4:2380");
             assert!(
-                said.contains(&format!("n1 (1) is known only at {local}")),
+                said.contains(&format!("n1 (1) advertises only {local}")),
                 "{said}"
             );
         }

@@ -169,7 +169,10 @@ impl Mirror {
                 .call(Call::Write, call)
                 .await
                 .map_err(|failure| Failure {
-                    message: format!("the mirror, at revision {revision}: {}", failure.message),
+                    message: format!(
+                        "cannot write revision {revision} to the destination: {}",
+                        failure.message
+                    ),
                     ..failure
                 })?;
             self.copied += written;

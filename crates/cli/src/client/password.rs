@@ -13,7 +13,7 @@ use crate::output;
 use crate::program_name::runs_as_etcdctl;
 
 /// The error for a password without a character.
-pub const EMPTY: &str = "a password must not be empty";
+pub const EMPTY: &str = "the password must not be empty";
 
 /// Asks for the password to log in with.
 pub fn ask(user: &str) -> Result<String, Failure> {
@@ -23,17 +23,17 @@ pub fn ask(user: &str) -> Result<String, Failure> {
         output::print(b"Password: \n");
         return match first_line(&mut unbuffered_stdin()?)?.trim() {
             "" => Err(Failure::usage(format!(
-                "standard input has no password for {user}: pipe it in, or set ETCDCTL_PASSWORD"
+                "no password for {user} on standard input; pipe it in or set ETCDCTL_PASSWORD"
             ))),
             password => Ok(password.to_owned()),
         };
     }
     let mut terminal = Terminal::open().map_err(|_| {
         Failure::usage(format!(
-            "there is no terminal to ask for the password of {user}: put it into the variable ETCDCTL_PASSWORD"
+            "cannot prompt for the password of {user} without a terminal; set ETCDCTL_PASSWORD"
         ))
     })?;
-    terminal.ask(&format!("Password of {user}: "))
+    terminal.ask(&format!("Password for {user}: "))
 }
 
 /// A new password for a user: typed twice on a terminal, or else the first line of standard input. Programs
@@ -42,9 +42,9 @@ pub fn choose(user: &str, interactive: bool) -> Result<String, Failure> {
     let password = if interactive && io::stdin().is_terminal() {
         let mut terminal = Terminal::open().map_err(unreadable)?;
         let user = output::readable(user.as_bytes());
-        let first = terminal.ask(&format!("New password of {user}: "))?;
-        if !first.is_empty() && terminal.ask("The same again: ")? != first {
-            return Err(Failure::usage("the two passwords differ: nothing was changed"));
+        let first = terminal.ask(&format!("New password for {user}: "))?;
+        if !first.is_empty() && terminal.ask("Confirm password: ")? != first {
+            return Err(Failure::usage("the passwords do not match; nothing was changed"));
         }
         first
     } else {
@@ -80,7 +80,7 @@ fn first_line(input: &mut impl Read) -> Result<String, Failure> {
     while input.read(&mut byte).map_err(unreadable)? > 0 && byte != *b"\n" {
         line.push(byte[0]);
     }
-    let line = String::from_utf8(line).map_err(|_| unreadable(io::Error::other("it is not UTF-8")))?;
+    let line = String::from_utf8(line).map_err(|_| unreadable(io::Error::other("invalid UTF-8")))?;
     Ok(line.trim_end_matches('\r').to_owned())
 }
 
@@ -115,7 +115,7 @@ impl Terminal {
         let typed = self.read_hidden(prompt).map_err(unreadable)?;
         // The user's Enter was not shown.
         let _ = self.output.write_all(b"\n");
-        typed.ok_or_else(|| Failure::refused("no password was given: nothing was done"))
+        typed.ok_or_else(|| Failure::refused("password entry was canceled; nothing was changed"))
     }
 
     /// A line that is not shown; `None` if the user gives up.

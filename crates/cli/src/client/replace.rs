@@ -69,7 +69,7 @@ pub async fn replace(args: ReplaceArgs) -> Result<(), Failure> {
         result = job.run() => result,
         _ = tokio::signal::ctrl_c() => {
             job.progress.pause();
-            Err(Failure::refused("stopped; the cluster stays as it is now, and the same command goes on from there"))
+            Err(Failure::refused("interrupted; run the same command again to resume the replacement"))
         }
     }
 }
@@ -94,8 +94,7 @@ impl Job {
                 Ok(observed) => observed,
                 // Waiting does no harm, since a leader may be about to be elected.
                 Err(failure) if failure.is_unreachable() && self.has_answered().await => {
-                    self.progress
-                        .show("no answer from the cluster, asking again", None);
+                    self.progress.show("no response from the cluster, retrying", None);
                     tokio::time::sleep(OBSERVE_EVERY).await;
                     continue;
                 }
@@ -103,7 +102,7 @@ impl Job {
             };
             if let Err(refusal) = observed.check_quorum() {
                 // A member may just be restarting.
-                self.wait_after_refusal(refusal, "waiting for more members to answer")?;
+                self.wait_after_refusal(refusal, "waiting for more members to respond")?;
                 tokio::time::sleep(OBSERVE_EVERY).await;
                 continue;
             }
@@ -122,20 +121,21 @@ impl Job {
                 // The next observation shows whether the step was done.
                 Err(failure) if failure.is_unreachable() => {
                     self.progress
-                        .show(&format!("{}, looking again", failure.message), None);
+                        .show(&format!("{}, retrying", failure.message), None);
                 }
                 Err(failure) if failure.message.contains(UNHEALTHY) => {
                     let why = format!(
-                        "the leader refuses the next step ({}): with it, too few voters would be heard from",
+                        "the leader rejected the next step ({}): too few voters would be reachable \
+                         afterwards",
                         failure.message
                     );
                     self.wait_after_refusal(
                         Failure::refused(why),
-                        "waiting for the leader to hear more members",
+                        "waiting for the leader to reach more members",
                     )?;
                 }
                 Err(failure) if CLUSTER_CHANGED.iter().any(|said| failure.message.contains(said)) => {
-                    self.wait_after_refusal(failure, "the cluster has changed, looking again")?;
+                    self.wait_after_refusal(failure, "the membership has changed, retrying")?;
                 }
                 Err(failure) => return Err(failure),
             }
@@ -199,8 +199,8 @@ impl Job {
             && old.id == new.id
         {
             return Err(Failure::refused(format!(
-                "{} is reached at {} itself: the new member needs peer URLs of its own. To give a member an empty disk at its old \
-                 address, remove it first and then add it again",
+                "{} already uses {}; the new member needs different peer URLs. To reuse the address \
+                 with an empty data directory, remove the member and then add it again",
                 describe(old),
                 self.urls.join(",")
             )));
@@ -220,7 +220,7 @@ impl Job {
             namesake.filter(|other| observed.new.as_ref().is_none_or(|new| new.id != other.id))
         {
             return Err(Failure::refused(format!(
-                "there is a member {} already, reached at {}",
+                "member {} already exists at {}",
                 describe(other),
                 other.peer_ur_ls.join(",")
             )));
@@ -251,23 +251,24 @@ impl Job {
                         "waiting",
                         new.id,
                         &format!(
-                            "Start {name} now, with an empty data directory.\nIt also needs the other members' further flags:\n{how}"
+                            "Start {name} now, with an empty data directory.\n\
+                             Add any other flags that the existing members use:\n\
+                             {how}"
                         ),
                     );
                 }
-                self.progress
-                    .show(&format!("waiting for {name} to be started"), None);
+                self.progress.show(&format!("waiting for {name} to start"), None);
             } else {
                 let at = new.client_ur_ls.join(",");
                 self.progress
-                    .show(&format!("waiting for {name} to answer at {at}"), None);
+                    .show(&format!("waiting for {name} to respond at {at}"), None);
             }
             return false;
         };
         let all = observed.highest_commit();
         let done = status.raft_applied_index;
         self.progress
-            .show(&format!("{name} catches up"), Some(Done { done, all }));
+            .show(&format!("{name} is catching up"), Some(Done { done, all }));
         // A member that was added as a voter is listed as one before it can vote. Without its vote the
         // cluster still needs that of the old member.
         let votes = new.is_learner || !observed.new_cannot_vote_yet();
@@ -279,7 +280,7 @@ impl Job {
         match membership::call_promote(&self.cluster, id).await {
             Ok(_) => {
                 let name = self.new_name();
-                self.say("promoted", id, &format!("Promoted {name} ({id:x}): it votes."));
+                self.say("promoted", id, &format!("Promoted {name} ({id:x}) to voter."));
                 Ok(())
             }
             // The leader is stricter than `CAUGHT_UP`.
@@ -299,7 +300,8 @@ impl Job {
         let Some(new) = &observed.new else { return };
         let (old, new_is) = (output::readable(self.args.old.as_bytes()), describe(new));
         let text = format!(
-            "Done: {new_is} is in the place of {old}, whose process ends by itself and whose data is of no more use."
+            "Done: {new_is} has replaced {old}.\n\
+             The old member shuts down automatically, and its data can be deleted."
         );
         self.say("done", new.id, &text);
     }
@@ -335,19 +337,19 @@ impl Job {
                 output::print_json_line(&plan.to_string());
             }
             _ => {
-                let mut text = format!("Cluster {:x} as it is:\n", observed.cluster);
+                let mut text = format!("Current state of cluster {:x}:\n", observed.cluster);
                 let rows: Vec<Vec<String>> = observed
                     .members
                     .iter()
                     .map(|member| observed.row(member))
                     .collect();
                 text += &output::columns(&["MEMBER", "NAME", "VOTES", "NOW"], &rows);
-                text += "\nWould be done:\n";
+                text += "\nPlanned steps:\n";
                 for (at, step) in steps.iter().enumerate() {
                     text += &format!("  {}. {}\n", at + 1, output::readable(step.as_bytes()));
                 }
                 text += if steps.is_empty() { "  nothing\n" } else { "" };
-                text += "Nothing has been done.\n";
+                text += "Dry run: nothing was changed.\n";
                 output::print(text.as_bytes());
             }
         }
@@ -360,22 +362,19 @@ impl Job {
         let (voters, answering) = (observed.voters().count(), observed.answering());
         let votes = observed.new.as_ref().is_some_and(|new| !new.is_learner);
         if observed.new.is_none() {
-            steps.push(format!(
-                "add {name}, reached at {}, as a learner",
-                self.urls.join(",")
-            ));
+            steps.push(format!("add {name} at {} as a learner", self.urls.join(",")));
         }
         let started = observed.new.as_ref().is_some_and(|new| !new.name.is_empty());
-        let start = if started { "" } else { "is started and " };
+        let start = if started { "" } else { "has started and " };
         if !votes {
             steps.push(format!("wait until {name} {start}has caught up"));
         } else if observed.old.is_some() && (!started || observed.new_cannot_vote_yet()) {
-            steps.push(format!("wait until {name} {start}has caught up and votes"));
+            steps.push(format!("wait until {name} {start}has caught up and can vote"));
         }
         let (mut voters, mut answering) = (voters, answering);
         if !votes {
             (voters, answering) = (voters + 1, answering + 1);
-            steps.push(format!("promote {name}; then {}", majority(voters, answering)));
+            steps.push(format!("promote {name} ({})", majority(voters, answering)));
         }
         if let Some(old) = &observed.old {
             if !old.is_learner {
@@ -383,7 +382,7 @@ impl Job {
                 answering -= usize::from(observed.answers.contains_key(&old.id));
             }
             steps.push(format!(
-                "remove {}; then {}",
+                "remove {} ({})",
                 describe(old),
                 majority(voters, answering)
             ));

@@ -91,7 +91,7 @@ async fn grant(args: GrantArgs) -> Result<(), Failure> {
         range_end: range_end.into(),
     };
     let text = format!(
-        "Role {} may {} {}",
+        "Role {} can now {} {}",
         args.role,
         verb(&permission),
         covered(&permission)
@@ -115,7 +115,11 @@ async fn revoke(args: RevokeArgs) -> Result<(), Failure> {
         range_end: range_end.into(),
         ..Permission::default()
     };
-    let text = format!("Role {} may no longer use {}", args.role, covered(&permission));
+    let text = format!(
+        "Revoked the permission of role {} on {}",
+        args.role,
+        covered(&permission)
+    );
     let etcdctls = revoked(&args.role, args.keys.key.as_bytes(), &permission.range_end);
     let request = AuthRoleRevokePermissionRequest {
         role: args.role,
@@ -143,7 +147,7 @@ fn revoked(role: &str, key: &[u8], range_end: &[u8]) -> String {
 pub fn table(role: &str, permissions: &[Permission]) -> String {
     let role = output::readable(role.as_bytes());
     if permissions.is_empty() {
-        return format!("Role {role} permits nothing\n");
+        return format!("Role {role} has no permissions\n");
     }
     let rows: Vec<Vec<String>> = permissions
         .iter()
@@ -172,7 +176,7 @@ fn covered(permission: &Permission) -> String {
         _ if keys::prefix_end(key) == end => format!("{name}... (all keys with this prefix)"),
         _ => {
             let end = output::readable(end);
-            format!("{name} up to {end}, without {end}")
+            format!("{name} up to {end} (exclusive)")
         }
     }
 }
@@ -194,6 +198,6 @@ mod tests {
         assert_eq!(covered(&[0], &[0]), "all keys");
         assert_eq!(covered(b"k", &[0]), "k and all keys after it");
         assert_eq!(covered(b"/a/", b"/a0"), "/a/... (all keys with this prefix)");
-        assert_eq!(covered(b"a", b"c"), "a up to c, without c");
+        assert_eq!(covered(b"a", b"c"), "a up to c (exclusive)");
     }
 }

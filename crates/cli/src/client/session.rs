@@ -34,7 +34,7 @@ impl Session {
         let granted = tokio::select! {
             granted = leases::call_grant(cluster, ttl) => granted?,
             () = stop.notified() => {
-                return Err(Failure::refused(format!("stopped while waiting: {}", remains(ttl))));
+                return Err(Failure::refused(format!("interrupted while waiting: {}", remains(ttl))));
             }
         };
         ttl_now.store(granted.ttl, Ordering::Relaxed);
@@ -52,7 +52,7 @@ impl Session {
     pub async fn lost(&self) -> Failure {
         let mut renewals = self.renewals.lock().await;
         let ended = (&mut *renewals).await;
-        ended.unwrap_or_else(|error| Failure::refused(format!("the lease is not renewed any more: {error}")))
+        ended.unwrap_or_else(|error| Failure::refused(format!("lease renewal failed: {error}")))
     }
 
     /// Completes when a signal has asked this process to end.
@@ -66,7 +66,7 @@ impl Session {
         tokio::select! {
             done = work => done,
             failure = self.lost() => Err(failure),
-            () = self.stopped() => Err(Failure::refused("stopped while waiting: nothing is held")),
+            () = self.stopped() => Err(Failure::refused("interrupted while waiting; nothing was acquired")),
         }
     }
 
@@ -83,7 +83,7 @@ impl Session {
 
 /// Says that the lease may outlive a process that could not end it.
 fn remains(ttl: i64) -> String {
-    format!("its lease may be left: it ends by itself in {ttl} s at most, and frees what it holds")
+    format!("the lease may still exist; it expires within {ttl} s, which releases any lock or leadership")
 }
 
 /// The first signal asks the process to end. At the second one it ends at once, whatever it waits for.
@@ -94,7 +94,7 @@ fn stop_on_signal(ttl: Arc<AtomicI64>) -> Arc<Notify> {
     signals::on_each(move |_| {
         if asked {
             eprintln!(
-                "quorate: stopped at once: {}",
+                "quorate: exiting immediately: {}",
                 remains(ttl.load(Ordering::Relaxed))
             );
             std::process::exit(1);
@@ -114,13 +114,15 @@ async fn renew(cluster: Cluster, lease: i64, mut ttl: i64, mut renewed: Instant)
         let asked = Instant::now();
         match tokio::time::timeout_at(ends, leases::renew(&cluster, lease)).await {
             Ok(Ok(answer)) if answer.ttl > 0 => (ttl, renewed) = (answer.ttl, asked),
-            Ok(Ok(_)) => return Failure::refused("the lease has ended: what it held is lost"),
+            Ok(Ok(_)) => {
+                return Failure::refused("the lease expired or was revoked; the lock or leadership is lost");
+            }
             // Nobody answered, and there is time to ask again.
             Ok(Err(failure)) if failure.is_unreachable() => {}
             Ok(Err(failure)) => return failure,
             Err(_) => {
                 return Failure::unreachable(
-                    "no server has renewed the lease in time: what it held may be lost",
+                    "the lease could not be renewed in time; the lock or leadership may be lost",
                 );
             }
         }

@@ -52,7 +52,9 @@ fn for_people(answer: &TxnResponse) -> String {
     .to_owned();
     for response in answer.responses.iter().filter_map(|op| op.response.as_ref()) {
         out += &match response {
-            Response::ResponseRange(range) if range.kvs.is_empty() => format!("\n{} keys\n", range.count),
+            Response::ResponseRange(range) if range.kvs.is_empty() => {
+                format!("\n{}\n", crate::output::counted(range.count, "key", "keys"))
+            }
             Response::ResponseRange(range) => format!("\n{}", keys::table_of(&range.kvs, false)),
             Response::ResponsePut(_) => "\nOK\n".to_owned(),
             Response::ResponseDeleteRange(deleted) => format!("\n{} deleted\n", deleted.deleted),
@@ -70,17 +72,17 @@ fn read(input: &mut impl BufRead, may_end: bool, mut begin: impl FnMut(&str)) ->
         number: 0,
         may_end,
     };
-    begin("conditions, such as mod(\"key\") > \"0\"; an empty line ends them");
+    begin("conditions, such as mod(\"key\") > \"0\" (end with an empty line)");
     let compare = lines.part(condition)?.0;
-    begin("requests if all hold (get, put, del)");
+    begin("success requests (get, put, del)");
     let (success, more) = lines.part(request)?;
     if success.is_empty() && !more {
-        let text = "the text ends after the conditions: there is nothing to do";
+        let text = "the input ends after the conditions; the transaction has no requests";
         return Err(Failure::usage(text).or_in_etcdctl(3));
     }
     let failure = match more {
         true => {
-            begin("requests if one does not hold (get, put, del)");
+            begin("failure requests (get, put, del)");
             lines.part(request)?.0
         }
         false => Vec::new(),
@@ -109,7 +111,8 @@ impl<R: BufRead> Numbered<'_, R> {
             self.number += 1;
             match line.trim() {
                 "" if read == 0 && !self.may_end => {
-                    let text = "the text ends before the empty line after this part. Nothing was done";
+                    let text = "unexpected end of input: each section must end with an empty line. The \
+                     transaction was not sent";
                     return Err(Failure::usage(text).or_in_etcdctl(3));
                 }
                 "" => return Ok((found, read > 0)),
@@ -119,12 +122,15 @@ impl<R: BufRead> Numbered<'_, R> {
     }
 
     fn wrong(&self, text: &str, why: &str) -> Failure {
-        let text = format!("line {}, {text}: {why}. Nothing was done", self.number);
+        let text = format!(
+            "line {}, {text}: {why}. The transaction was not sent",
+            self.number
+        );
         Failure::usage(text).or_in_etcdctl(3)
     }
 }
 
-const CONDITION: &str = "not a condition such as value(\"key\") = \"text\" or mod(\"key\") > \"0\"";
+const CONDITION: &str = "expected a condition such as value(\"key\") = \"text\" or mod(\"key\") > \"0\"";
 
 /// `target("key") operator "value"`
 fn condition(line: &str) -> Result<Compare, String> {
@@ -134,19 +140,19 @@ fn condition(line: &str) -> Result<Compare, String> {
     let (operator, rest) = rest.split_at(rest.find(['"', '\'', ' ']).ok_or(CONDITION)?);
     let (value, rest) = quoted(rest.trim_start())?;
     if !rest.trim().is_empty() {
-        return Err(format!("{} is too much", rest.trim()));
+        return Err(format!("unexpected {} after the condition", rest.trim()));
     }
     let result = match operator {
         "=" => CompareResult::Equal,
         "!=" => CompareResult::NotEqual,
         "<" => CompareResult::Less,
         ">" => CompareResult::Greater,
-        _ => return Err(format!("{operator} is none of =, !=, < and >")),
+        _ => return Err(format!("unknown operator {operator}; expected =, !=, < or >")),
     };
     let number = |radix| {
-        let text = std::str::from_utf8(&value).map_err(|_| "the value is no number".to_owned())?;
+        let text = std::str::from_utf8(&value).map_err(|_| "the value is not a number".to_owned())?;
         let kind = if radix == 16 { "hexadecimal" } else { "whole" };
-        i64::from_str_radix(text, radix).map_err(|_| format!("{text:?} is no {kind} number"))
+        i64::from_str_radix(text, radix).map_err(|_| format!("{text:?} is not a {kind} number"))
     };
     let (target, union) = match target.trim() {
         "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number(10)?)),
@@ -156,7 +162,7 @@ fn condition(line: &str) -> Result<Compare, String> {
         "val" | "value" => (CompareTarget::Value, TargetUnion::Value(value.into())),
         other => {
             return Err(format!(
-                "{other} is none of value, version, create, mod and lease"
+                "unknown target {other}; expected value, version, create, mod or lease"
             ));
         }
     };
@@ -178,7 +184,7 @@ fn request(line: &str) -> Result<RequestOp, String> {
     {
         return Err(mistake);
     }
-    let missing = || Err(Failure::usage("put needs a value here"));
+    let missing = || Err(Failure::usage("put requires a value in a transaction"));
     let request = match parsed {
         TxnRequestLine::Put(write) => keys::put_request(write, missing).map(Request::RequestPut),
         TxnRequestLine::Get { read, .. } => keys::range_request(&read).map(Request::RequestRange),
@@ -226,7 +232,7 @@ pub fn words(line: &str) -> Result<Vec<OsString>, String> {
 
 /// The text in quotes that `text` begins with, and the rest. Double quotes know the escapes of Go.
 fn quoted(text: &str) -> Result<(Vec<u8>, &str), String> {
-    const OPEN: &str = "a quotation mark is missing";
+    const OPEN: &str = "missing quotation mark";
     if let Some(raw) = text.strip_prefix('\'') {
         let (inner, rest) = raw.split_once('\'').ok_or(OPEN)?;
         return Ok((inner.into(), rest));
@@ -244,7 +250,7 @@ fn quoted(text: &str) -> Result<(Vec<u8>, &str), String> {
 
 /// What follows a backslash.
 fn escape(chars: &mut std::str::Chars, out: &mut Vec<u8>) -> Result<(), String> {
-    let letter = chars.next().ok_or("a quotation mark is missing")?;
+    let letter = chars.next().ok_or("missing quotation mark")?;
     let digits = match letter {
         'x' => 2,
         'u' => 4,
@@ -266,10 +272,11 @@ fn escape(chars: &mut std::str::Chars, out: &mut Vec<u8>) -> Result<(), String> 
         ('\\' | '"', _) => out.push(letter as u8),
         ('x', Some(byte)) => out.push(byte as u8),
         ('u' | 'U', Some(number)) => {
-            let c = char::from_u32(number).ok_or_else(|| format!("\\{letter}{code} is no character"))?;
+            let c = char::from_u32(number)
+                .ok_or_else(|| format!("\\{letter}{code} is not a valid Unicode character"))?;
             out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
         }
-        _ => return Err(format!("\\{letter}{code} is not known in quotes")),
+        _ => return Err(format!("invalid escape sequence \\{letter}{code}")),
     }
     Ok(())
 }
@@ -331,7 +338,7 @@ put "\xff" 1"#,
         assert!(
             parse("mod(\"a\") > \"0\"\n")
                 .expect_err("cut off")
-                .contains("nothing to do")
+                .contains("has no requests")
         );
     }
 
@@ -340,7 +347,7 @@ put "\xff" 1"#,
         let parse = |text: &str| read(&mut text.as_bytes(), false, |_| ());
         for cut in ["", "\ndel k\nput half 1\n", "\ndel k\n\n", "\ndel k\n\nput k v"] {
             let error = parse(cut).expect_err(cut).message;
-            assert!(error.contains("ends before"), "{cut:?}: {error}");
+            assert!(error.contains("unexpected end of input"), "{cut:?}: {error}");
         }
         assert_eq!(parse("\ndel k\n\n\n").expect("whole").success.len(), 1);
     }
@@ -349,10 +356,10 @@ put "\xff" 1"#,
     fn what_is_wrong_is_named_with_its_line() {
         for (text, part) in [
             ("mod(a) > \"0\"", "line 1"),
-            ("mod(\"a\") >= \"0\"", ">= is none of"),
-            ("mod(\"a\") > \"x\"", "no whole number"),
-            ("size(\"a\") > \"1\"", "size is none of"),
-            ("\nput k", "put needs a value"),
+            ("mod(\"a\") >= \"0\"", "unknown operator >="),
+            ("mod(\"a\") > \"x\"", "not a whole number"),
+            ("size(\"a\") > \"1\"", "unknown target size"),
+            ("\nput k", "put requires a value"),
             ("\nput k \"v", "quotation mark"),
             ("\nput k --leese=12", "'--leese'"),
             ("\nget k\nfrobnicate k", "line 3"),
@@ -360,7 +367,7 @@ put "\xff" 1"#,
         ] {
             let error = parse(text).expect_err(text);
             assert!(
-                error.contains(part) && error.ends_with("Nothing was done"),
+                error.contains(part) && error.ends_with("The transaction was not sent"),
                 "{text:?}: {error}"
             );
         }

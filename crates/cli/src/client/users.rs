@@ -53,7 +53,7 @@ pub async fn auth(command: AuthCommand) -> Result<(), Failure> {
             let cluster = Cluster::new(&args)?;
             let call = async |mut auth: Auth| auth.auth_disable(AuthDisableRequest {}).await;
             let answer = ask(&cluster, Call::Write, call).await?;
-            let text = "Authentication disabled: whoever reaches the cluster may do everything";
+            let text = "Authentication disabled: every client has full access";
             print_as(&args, &answer, text, "Authentication Disabled");
             Ok(())
         }
@@ -118,7 +118,7 @@ async fn add(args: UserAddArgs) -> Result<(), Failure> {
         _ => (args.name.0, given),
     };
     if name.is_empty() {
-        return Err(Failure::usage("a user needs a name"));
+        return Err(Failure::usage("the user name must not be empty"));
     }
     let (cluster, password) = with_new_password(&args.client, || match password {
         _ if args.no_password => Ok(String::new()),
@@ -215,7 +215,7 @@ async fn change_password(args: PasswdArgs) -> Result<(), Failure> {
     };
     let call = async |mut auth: Auth| auth.user_change_password(request.clone()).await;
     let answer = ask(&cluster, Call::Write, call).await?;
-    let text = format!("Password of {name} changed");
+    let text = format!("Password changed for {name}");
     print_as(&args.of.client, &answer, &text, "Password updated");
     Ok(())
 }
@@ -273,7 +273,7 @@ async fn enable(args: ClientArgs) -> Result<(), Failure> {
         }
         answer => answer?,
     };
-    let text = "Authentication enabled: from now on every request needs a user (--user)";
+    let text = "Authentication enabled: requests now require a user (--user)";
     print_as(&args, &answer, text, "Authentication Enabled");
     Ok(())
 }

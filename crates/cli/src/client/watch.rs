@@ -60,7 +60,7 @@ async fn interactive(cluster: Cluster, client: ClientArgs) -> Result<(), Failure
         }
     };
     watches.run_until(read).await;
-    Err(Failure::refused("standard input has ended, and with it the watches").or_in_etcdctl(3))
+    Err(Failure::refused("standard input was closed; all watches are canceled").or_in_etcdctl(3))
 }
 
 /// The lines of standard input that are not blank. A thread of its own reads them.

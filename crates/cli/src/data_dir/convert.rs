@@ -30,7 +30,7 @@ pub fn begin(dir: &Path, values: &Values) -> Result<Layout, DataDirError> {
     };
     tracing::info!(
         members = members.len(),
-        "converting a snapshot that etcd's tools have restored"
+        "converting a snapshot restored by etcd's tools"
     );
     let converting = member.join(CONVERTING);
     if exists(&converting)? {

@@ -13,7 +13,7 @@ use crate::{etcd_dir, scratch};
 /// redirected standard output and standard error) do not count.
 pub fn check_new(layout: Layout, values: &Values, settings: &Settings) -> Result<(), DataDirError> {
     let dir = &settings.data_dir;
-    let unreadable = || DataDirError::io("look into the data directory", dir);
+    let unreadable = || DataDirError::io("read the data directory", dir);
     let etcds = |found: &Path| DataDirError::Etcd {
         dir: dir.clone(),
         how: etcd_dir::how_to_take_over(found, values, settings),
@@ -63,7 +63,7 @@ pub fn check_new(layout: Layout, values: &Values, settings: &Settings) -> Result
         if inside.is_empty() {
             tracing::warn!(
                 files = first_few(dir, &beside),
-                "the data directory has other files but no member's data: starting as a new member"
+                "the data directory contains other files but no member data; starting as a new member"
             );
             return Ok(());
         }
@@ -106,8 +106,7 @@ fn check_path(dir: &Path, entries: &[PathBuf], joins: bool) -> Result<(), DataDi
 /// The entries of `dir` that are neither the system's nor left by a node that never wrote its identity. For
 /// `member`, these are the entries in it.
 pub fn entries(dir: &Path, layout: Layout) -> Result<Vec<PathBuf>, DataDirError> {
-    let list =
-        |dir: &Path| quorate::foreign(dir).map_err(DataDirError::io("look into the data directory", dir));
+    let list = |dir: &Path| quorate::foreign(dir).map_err(DataDirError::io("read the data directory", dir));
     let mut found = list(dir)?;
     let member = dir.join(MEMBER);
     if layout != Layout::Empty {

@@ -21,8 +21,8 @@ pub fn begin(dir: &Path) -> Result<Layout, DataDirError> {
     if let Err(error) = make_room(dir) {
         tracing::warn!(
             %error,
-            "the member's files stay in the data directory itself: moving, copying or deleting member/ has no \
-             effect on them"
+            "keeping the member's files at the top level of the data directory; moving, copying or \
+             deleting member/ does not affect them"
         );
         return Ok(Layout::Flat);
     }

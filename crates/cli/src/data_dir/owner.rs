@@ -32,7 +32,7 @@ pub fn reconcile(
             tracing::warn!(
                 recorded = token,
                 given = settings.token,
-                "--initial-cluster-token is ignored, since this member has data"
+                "--initial-cluster-token is ignored because this member already has data"
             );
         }
         settings.token.clone_from(token);
@@ -57,8 +57,8 @@ pub fn reconcile(
     tracing::warn!(from = owner.name, to = settings.name, "renamed this member");
     if !is_alone && owner.name == UNNAMED {
         tracing::warn!(
-            "the members are those in the data directory, not those in --initial-cluster: a snapshot that was \
-             restored without --name and --initial-cluster is a cluster of one member"
+            "using the membership in the data directory and ignoring --initial-cluster: a snapshot \
+             restored without --name and --initial-cluster forms a single-member cluster"
         );
     }
     Ok(())

@@ -94,10 +94,7 @@ fn plan(args: &DemoArgs) -> Result<Vec<Plan>, Failure> {
     let mut plans = Vec::new();
     for k in 0..args.nodes {
         let name = format!("n{}", k + 1);
-        for (port, whom) in [
-            (client_port(k), "clients"),
-            (client_port(k) + 1, "the other nodes"),
-        ] {
+        for (port, whom) in [(client_port(k), "clients"), (client_port(k) + 1, "peers")] {
             check_port(port, &format!("{name} needs it for {whom}"), args)?;
         }
         plans.push(Plan {
@@ -121,8 +118,8 @@ fn check_port(port: u16, why: &str, args: &DemoArgs) -> Result<(), Failure> {
             let last = 100 * (args.nodes - 1) + 1;
             let other = if args.base_port == 12_379 { 22_379 } else { 12_379 };
             Err(Failure::refused(format!(
-                "demo: port {port} cannot be used ({error}); {why}. Other ports: --base-port (the demo takes base port \
-                 to base port + {last}), for example --base-port {other}"
+                "demo: cannot use port {port} ({error}); {why}. The demo uses ports from --base-port \
+                 to --base-port + {last}; try --base-port {other}"
             )))
         }
     }
@@ -141,14 +138,15 @@ fn prepare_directory(args: &DemoArgs) -> Result<(), Failure> {
             Ok(found) if found == shape => return Ok(()),
             Ok(found) => {
                 return Err(Failure::refused(format!(
-                    "demo: {} holds a demo with {}; use these options, or another --data-dir, or remove it",
+                    "demo: {} contains a demo created with {}; use those options, choose another \
+                     --data-dir, or delete the directory",
                     dir.display(),
                     found.trim()
                 )));
             }
             Err(_) => {
                 return Err(Failure::refused(format!(
-                    "demo: {} is not empty and not a demo's; choose another --data-dir",
+                    "demo: {} is not empty and was not created by the demo; choose another --data-dir",
                     dir.display()
                 )));
             }

@@ -198,7 +198,7 @@ pub async fn stop_all(nodes: &mut [Node]) {
             && tokio::time::timeout_at(deadline, child.wait()).await.is_err()
         {
             eprintln!(
-                "quorate: {} did not end in {} s and is killed",
+                "quorate: {} did not stop within {} s; killing it",
                 node.plan.name,
                 SHUTDOWN_TIMEOUT.as_secs()
             );

@@ -50,23 +50,23 @@ impl View {
 
     /// Says that the nodes are being ended.
     pub fn ending(&mut self) {
-        output::print(b"\nEnding the nodes: each hands over, flushes and exits.\n");
+        output::print(b"\nStopping the nodes.\n");
     }
 
     /// Says that all nodes have ended.
     pub fn ended(&mut self) {
-        output::print(b"All nodes have ended. Their data is kept; the next demo goes on with it.\n");
+        output::print(b"All nodes have stopped. The next run reuses their data.\n");
     }
 
     fn draw(&mut self, nodes: &[Node]) {
         let rows: Vec<Vec<String>> = nodes.iter().map(|node| self.row(node)).collect();
         let remark = match nodes.iter().find(|node| is_leader(node)) {
             Some(leader) => format!(
-                "Try: kill -9 {}   (the leader; back after {} s)",
+                "Try: kill -9 {}   (the leader; restarts after {} s)",
                 leader.pid().unwrap_or_default(),
                 self.restart_after
             ),
-            None => "No leader at the moment.".to_owned(),
+            None => "No leader is elected.".to_owned(),
         };
         let size = rustix::termios::tcgetwinsize(io::stdout());
         let (width, height) = size.map_or((80, 24), |size| {
@@ -89,11 +89,11 @@ impl View {
 
     fn row(&self, node: &Node) -> Vec<String> {
         let (role, numbers) = match (node.down_since(), node.status()) {
-            (Some(_), _) if node.must_not_restart() => ("no member any more".to_owned(), None),
+            (Some(_), _) if node.must_not_restart() => ("no longer a member".to_owned(), None),
             (Some(since), _) => {
                 let left = self.restart_after.saturating_sub(since.elapsed().as_secs());
                 let how = node.how_it_ended();
-                (format!("down, back in {left} s ({how})"), None)
+                (format!("down, restart in {left} s ({how})"), None)
             }
             (None, None) => ("no answer".to_owned(), None),
             (None, Some(status)) => (role(status).to_owned(), Some(status)),
@@ -180,7 +180,7 @@ fn introduction(args: &DemoArgs, plans: &[Plan]) -> String {
     let tls = Certs::of(args).map_or_else(String::new, |certs| options(&certs.of_client()));
     let program = std::env::current_exe().map_or("quorate".to_owned(), |path| output::shell_word(&path));
     format!(
-        "A cluster of {} real server processes. Data and logs: {}\n\
+        "Running a cluster of {}. Data and logs: {}\n\
          Endpoints: {endpoints}\n\n\
          Try in another terminal:\n  \
            {program} put greeting hello --endpoints {endpoints}{tls}\n  \
@@ -188,9 +188,9 @@ fn introduction(args: &DemoArgs, plans: &[Plan]) -> String {
            {program} member replace n1 --name new --peer-urls {}://127.0.0.1:{} --dry-run --endpoints {endpoints}{tls}\n  \
            etcdctl --endpoints {endpoints}{tls} get greeting\n  \
            curl -s{tls} {}/version\n  \
-           kill -9 PID                (of any node: it is started again after {} s)\n\n\
-         Ctrl-C ends it all.\n",
-        args.nodes,
+           kill -9 PID                (any node; it restarts after {} s)\n\n\
+         Press Ctrl-C to stop the cluster.\n",
+        output::counted(args.nodes, "server process", "server processes"),
         output::readable(args.data_dir.as_os_str().as_encoded_bytes()),
         args.scheme(),
         // The peer port that one more node would have.

@@ -25,10 +25,10 @@ pub enum FlagError {
         nearest: Option<&'static str>,
     },
     /// Something that is not a flag at all.
-    #[error("{0:?} is not a flag (a value that starts with a dash needs the form --flag=value)")]
+    #[error("{0:?} is not a flag (write a value that starts with a dash as --flag=value)")]
     NotAFlag(String),
     /// The last argument is a flag that needs a value.
-    #[error("--{0} needs a value")]
+    #[error("--{0} requires a value")]
     NoValue(&'static str),
     /// The value does not parse as the flag's type.
     #[error("{what}: {value:?} is not {expected}")]
@@ -59,7 +59,7 @@ pub enum FlagError {
         what: String,
     },
     /// A setting has different values under its former and its current name.
-    #[error("{old} conflicts with {new}: they are one setting; remove the experimental one")]
+    #[error("{old} conflicts with {new}: both name the same setting; remove the experimental one")]
     Conflict {
         /// The former name and its value.
         old: String,

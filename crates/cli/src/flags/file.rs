@@ -78,7 +78,7 @@ pub fn read(text: &str) -> FileFlags {
         // etcd starts with its defaults too, but the usual cause is a template that produced nothing.
         found
             .remarks
-            .push("the configuration file is empty: all settings have their defaults".to_owned());
+            .push("the configuration file is empty; using the default settings".to_owned());
     }
     for entry in last_of_each(entries, &mut found.remarks) {
         // Go's JSON library does not distinguish capitals either.
@@ -123,7 +123,7 @@ fn last_of_each(entries: Vec<Entry>, remarks: &mut Vec<String>) -> Vec<Entry> {
         {
             let Entry { key, line, .. } = last.remove(at);
             remarks.push(format!(
-                "{key} is in the configuration file twice: line {} counts, and line {line} does not",
+                "duplicate key {key} in the configuration file: line {} overrides line {line}",
                 entry.line
             ));
         }
@@ -156,7 +156,7 @@ fn top_level(key: &str) -> Result<&'static Flag, String> {
     for (place, keys) in places {
         if let Some((below, _)) = keys.iter().find(|(_, flag)| *flag == name) {
             return Err(format!(
-                "{key} has no effect here: it must be below {place}, as {below}"
+                "{key} is not valid at the top level; set it as {below} under {place}"
             ));
         }
     }
@@ -177,7 +177,7 @@ impl FileFlags {
     fn former(&mut self, entry: &Entry) {
         if entry.value != Value::Null {
             self.remarks.push(format!(
-                "{} in the configuration file is a key of older etcd releases and has no effect",
+                "{} in the configuration file is obsolete and has no effect",
                 entry.key
             ));
         }
@@ -189,7 +189,7 @@ impl FileFlags {
             Value::Null => return,
             Value::Keys(entries) => entries,
             _ => {
-                let what = format!("{} needs keys below it", above.key);
+                let what = format!("{} must be a mapping", above.key);
                 return self.errors.push((above.line, what));
             }
         };
@@ -198,14 +198,14 @@ impl FileFlags {
             match rows.iter().find(|row| row.0 == key).map(flag) {
                 Some("") if entry.value == Value::Null || entry.value == Value::List(vec![]) => {}
                 Some("") => {
-                    let what = format!("{key} below {} is not supported", above.key);
+                    let what = format!("{key} is not supported under {}", above.key);
                     self.errors.push((entry.line, what));
                 }
                 Some(name) => self.add(find(name).expect("the rows name flags of the table"), entry),
                 // The sample file of older releases had this key, but etcd never read it. Enforcing it now
                 // would lock out the members of a cluster that has always run without client certificates.
                 None if key == "peer-client-cert-auth" => self.remarks.push(format!(
-                    "{key} below {} has no effect, as in etcd: the key is client-cert-auth",
+                    "{key} under {} has no effect, as in etcd; the correct key is client-cert-auth",
                     above.key
                 )),
                 None if FORMER.contains(&key.as_str()) => self.former(&entry),
@@ -234,18 +234,16 @@ fn flag_value(kind: Kind, value: Value) -> Result<String, String> {
         (Kind::List, Value::List(items)) => {
             let texts = items.into_iter().map(|item| match item {
                 Value::Plain(text) | Value::Quoted(text) => Ok(text),
-                Value::Null => Err("an item of the list is empty"),
-                Value::List(_) | Value::Keys(_) => Err("the items of the list must be texts"),
+                Value::Null => Err("the list has an empty item"),
+                Value::List(_) | Value::Keys(_) => Err("list items must be strings"),
             });
             texts.collect::<Result<Vec<_>, _>>()?.join(",")
         }
-        (_, Value::List(_)) => return Err("a list is not possible here".to_owned()),
-        (_, Value::Keys(_)) => return Err("no keys may be below this one".to_owned()),
+        (_, Value::List(_)) => return Err("expected a single value, found a list".to_owned()),
+        (_, Value::Keys(_)) => return Err("a mapping is not allowed here".to_owned()),
         (Kind::Text | Kind::List, Value::Quoted(text)) => text,
         (Kind::Text | Kind::List, Value::Plain(text)) if is_ambiguous(&text) => {
-            return Err(format!(
-                "is {text} a text or a number? Write it in quotes: \"{text}\""
-            ));
+            return Err(format!("{text} is ambiguous in YAML; quote it: \"{text}\""));
         }
         (Kind::Bool, Value::Plain(text)) => match text.to_ascii_lowercase().as_str() {
             "yes" | "on" | "y" => "true".to_owned(),
@@ -260,7 +258,7 @@ fn flag_value(kind: Kind, value: Value) -> Result<String, String> {
             let digits = text.replace('_', "");
             if is_number(&digits) && digits.len() > 1 && digits.starts_with('0') {
                 return Err(format!(
-                    "{text} begins with a zero, which YAML takes for an octal number"
+                    "{text} has a leading zero, which YAML reads as an octal number"
                 ));
             }
             whole_number(&text).map_or(text, |number| number.to_string())
@@ -384,10 +382,10 @@ mod tests {
         assert_eq!(set(both), expected.map(|(name, value)| (name, value.to_owned())));
         assert_eq!(
             error("peer-auto-tls: true"),
-            "peer-auto-tls has no effect here: it must be below peer-transport-security, as auto-tls"
+            "peer-auto-tls is not valid at the top level; set it as auto-tls under peer-transport-security"
         );
         assert!(error("client-transport-security: {allowed-cn: [a]}").contains("not supported"));
-        assert!(error("client-transport-security: x").contains("needs keys below it"));
+        assert!(error("client-transport-security: x").contains("must be a mapping"));
         assert!(error("peer-transport-security:\n  cert-fil: x").contains("did you mean cert-file?"));
     }
 
@@ -397,9 +395,9 @@ mod tests {
             ("heartbeat-interval: 1.5", "not a whole number"),
             ("heartbeat-interval: 1e30", "not a whole number"),
             ("heartbeat-interval: nan", "not a whole number"),
-            ("log-outputs: [[a]]", "must be texts"),
-            ("log-outputs: [~]", "is empty"),
-            ("socket-options: {reuse-port: {a: b}}", "no keys may be below"),
+            ("log-outputs: [[a]]", "must be strings"),
+            ("log-outputs: [~]", "empty item"),
+            ("socket-options: {reuse-port: {a: b}}", "a mapping is not allowed"),
         ] {
             assert!(error(text).contains(why), "{text}");
         }
@@ -426,7 +424,7 @@ mod tests {
         // This is what etcd does.
         let merged_later = "name: a\n<<: {name: b}";
         assert_eq!(one(merged_later), "b");
-        assert!(read(merged_later).remarks[0].contains("line 2 counts"));
+        assert!(read(merged_later).remarks[0].contains("line 2 overrides"));
         let misspelt = error("client-transport-securty: &a {auto-tls: true}\npeer-transport-security: *a");
         assert!(
             misspelt.contains("did you mean client-transport-security?"),
@@ -438,7 +436,7 @@ mod tests {
     fn the_misnamed_key_of_an_old_sample_is_ignored_with_a_warning() {
         let text = "peer-transport-security:\n  peer-client-cert-auth: true\n";
         assert_eq!(set(text), []);
-        assert!(read(text).remarks[0].ends_with("the key is client-cert-auth"));
+        assert!(read(text).remarks[0].ends_with("the correct key is client-cert-auth"));
     }
 
     #[test]
@@ -454,7 +452,7 @@ mod tests {
         assert_eq!(names.map(|(_, value)| value.as_str()).collect::<Vec<_>>(), ["b"]);
         assert_eq!(
             found.remarks,
-            ["name is in the configuration file twice: line 3 counts, and line 1 does not"]
+            ["duplicate key name in the configuration file: line 3 overrides line 1"]
         );
     }
 
@@ -465,13 +463,13 @@ mod tests {
         let lines: Vec<usize> = found.errors.iter().map(|error| error.0).collect();
         assert_eq!(lines, [1, 2, 3, 4, 5]);
         let says = |at: usize, part: &str| assert!(found.errors[at].1.contains(part), "{:?}", found.errors);
-        says(0, "Write it in quotes: \"007\"");
+        says(0, "quote it: \"007\"");
         says(1, "unknown key election-timout (did you mean election-timeout?)");
         says(2, "\"soon\" is not a whole number");
         says(3, "octal");
         for ambiguous in ["on", "No", "1.0", "1e3", "1_000", "0x10", "-5"] {
             assert!(
-                error(&format!("initial-cluster-token: {ambiguous}")).contains("in quotes"),
+                error(&format!("initial-cluster-token: {ambiguous}")).contains("quote it"),
                 "{ambiguous}"
             );
         }

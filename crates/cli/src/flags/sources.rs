@@ -131,7 +131,7 @@ impl Values {
         if !beside.is_empty() {
             let beside = beside.join(", ");
             self.remarks.push(format!(
-                "only the configuration file {path} counts, and not {beside}"
+                "ignoring {beside} because the configuration file {path} is used"
             ));
         }
         let text = match std::fs::read(path).map(|bytes| yaml::decode(&bytes)) {
@@ -139,7 +139,7 @@ impl Values {
             failed => {
                 let why = match failed {
                     Err(error) => error.to_string(),
-                    Ok(_) => "it is not text in UTF-8 or UTF-16".to_owned(),
+                    Ok(_) => "the file is not valid UTF-8 or UTF-16".to_owned(),
                 };
                 let path = path.to_owned();
                 return errors.push(FlagError::NoFile { path, why });
@@ -163,7 +163,7 @@ impl Values {
                 Origin::Env => env_name(flag.name),
                 Origin::Flag | Origin::File => format!("--{}", flag.name),
             };
-            let expected = format!("{expected}: {}", flag.about.trim_end_matches('.'));
+            let expected = format!("{expected} ({})", flag.about.trim_end_matches('.'));
             return errors.push(FlagError::BadValue {
                 what,
                 value,
@@ -186,9 +186,7 @@ impl Values {
             };
             let what = self.called(name);
             match is_taken {
-                true => self
-                    .remarks
-                    .push(format!("{what} has no effect here: {}", flag.about)),
+                true => self.remarks.push(format!("{what} has no effect: {}", flag.about)),
                 false => errors.push(FlagError::Refused {
                     what,
                     value: value.clone(),
@@ -272,7 +270,7 @@ mod tests {
         let error = parse(&[], &[("ETCD_HEARTBEAT_INTERVAL", "soon")]).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "ETCD_HEARTBEAT_INTERVAL: \"soon\" is not a whole number: Milliseconds between a leader's heartbeats"
+            "ETCD_HEARTBEAT_INTERVAL: \"soon\" is not a whole number (Interval between the leader's heartbeats, in milliseconds)"
         );
         let error = parse(&[], &[("ETCD_DISCOVERY", "x")]).unwrap_err();
         assert!(
@@ -320,7 +318,7 @@ mod tests {
         }
         let values = parse(&["--snapshot-count=5000"], &[]).unwrap();
         assert!(
-            values.remarks[0].starts_with("--snapshot-count has no effect here: "),
+            values.remarks[0].starts_with("--snapshot-count has no effect: "),
             "{:?}",
             values.remarks
         );
@@ -402,7 +400,7 @@ mod tests {
             parse(&[&flag], &[])
                 .expect_err("refused")
                 .to_string()
-                .contains("not text in UTF-8 or UTF-16")
+                .contains("not valid UTF-8 or UTF-16")
         );
         std::fs::remove_file(&path).expect("it goes");
         assert!(

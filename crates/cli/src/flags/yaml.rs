@@ -99,7 +99,7 @@ fn common_mistake(line: &str) -> Option<&'static str> {
     if line.trim().is_empty() || line.starts_with('#') {
         None
     } else if line.starts_with('\t') {
-        Some("the line begins with a tab; YAML wants spaces there")
+        Some("the line is indented with a tab; YAML requires spaces")
     } else if line.starts_with("```") {
         Some("this is a Markdown code fence; remove the line")
     } else if line.starts_with("//") {
@@ -135,9 +135,9 @@ fn read(text: &str) -> Result<Vec<Entry>> {
             Event::StreamStart | Event::DocumentEnd | Event::Nothing => {}
             // Templates often end with `---`, which begins an empty document.
             Event::Scalar(text, ScalarStyle::Plain, ..) if is_null(&text) => {}
-            _ if documents > 1 => return wrong(line, "a second document begins here; there may be one"),
+            _ if documents > 1 => return wrong(line, "only one YAML document is allowed"),
             Event::MappingStart(..) => entries = reader.keys(1)?,
-            _ => return wrong(line, "this is not the form 'key: value'"),
+            _ => return wrong(line, "expected 'key: value'"),
         }
     }
 }
@@ -174,7 +174,7 @@ impl<'a> Reader<'a> {
                     return wrong(line, UNUSUAL_SPACE);
                 }
                 Event::Scalar(key, style, ..) => (key.into_owned(), style),
-                _ => return wrong(line, "a key must be a word"),
+                _ => return wrong(line, "a key must be a string"),
             };
             let anchors_before = self.anchors.len();
             let (event, at) = self.next()?;
@@ -231,7 +231,7 @@ impl<'a> Reader<'a> {
                 self.count_copy(&value, line)?;
                 return Ok(value);
             }
-            _ => return wrong(line, "a value is missing"),
+            _ => return wrong(line, "missing value"),
         };
         if anchor > 0 {
             self.count_copy(&value, line)?;
@@ -258,7 +258,7 @@ fn merged(value: Value, line: usize) -> Result<Vec<Entry>> {
     let mut all: Vec<Entry> = Vec::new();
     for mapping in mappings {
         let Value::Keys(mut entries) = mapping else {
-            return wrong(line, "<< needs a block of keys, or a list of such blocks");
+            return wrong(line, "<< requires a mapping or a list of mappings");
         };
         let earlier: BTreeSet<&str> = all.iter().map(|entry| entry.key.as_str()).collect();
         entries.retain(|entry| !earlier.contains(entry.key.as_str()));

@@ -61,7 +61,7 @@ pub(super) fn advertised(values: &Values, flag: &str, listen: &[Url]) -> Result<
             Ok(listen.iter().map(here).collect())
         }
         Some(url) => wrong(format!(
-            "--{flag} is needed: {url} means all interfaces and is no address to connect to"
+            "--{flag} is required: {url} is a wildcard address and cannot be advertised"
         )),
         None => Ok(listen.to_vec()),
     }
@@ -112,7 +112,7 @@ pub(super) fn ports(values: &Values, clients: &[Url]) -> Result<Vec<Port>> {
             let is_rival = |other: &&Port| other.address == address && other.serves != serves;
             if is_fixed && let Some(other) = ports.iter().find(is_rival) {
                 return wrong(format!(
-                    "{} and {} both name {address}: give each an address of its own",
+                    "{} and {} both use {address}; give each its own address",
                     values.called(flag_of(other)),
                     values.called(flag)
                 ));
@@ -157,7 +157,7 @@ mod tests {
         for kind in ["client", "client-http", "metrics", "peer"] {
             let said = refusal(&[&format!("--listen-{kind}-urls=https://127.0.0.1:1")]);
             assert!(
-                said.contains(&format!("--listen-{kind}-urls has https://")),
+                said.contains(&format!("--listen-{kind}-urls has an https:// URL")),
                 "{said}"
             );
         }
@@ -171,7 +171,7 @@ mod tests {
                 &format!("{flag}=http://127.0.0.1:1"),
             ]);
             assert!(
-                said.contains(&format!("and {flag} both name 127.0.0.1:1")),
+                said.contains(&format!("and {flag} both use 127.0.0.1:1")),
                 "{said}"
             );
             let any = format!("{flag}=http://127.0.0.1:0");

@@ -36,7 +36,7 @@ fn jwt_options(token: &str) -> Result<Option<JwtOptions>> {
         Some("jwt") => {}
         _ => {
             return Err(wrong_token(format!(
-                "{token:?} is neither 'simple' nor 'jwt,...'"
+                "expected 'simple' or 'jwt,...', found {token:?}"
             )));
         }
     }
@@ -50,7 +50,7 @@ fn jwt_options(token: &str) -> Result<Option<JwtOptions>> {
     for part in parts {
         let (name, value) = part
             .split_once('=')
-            .ok_or_else(|| wrong_token(format!("{part:?} is not NAME=VALUE")))?;
+            .ok_or_else(|| wrong_token(format!("expected NAME=VALUE, found {part:?}")))?;
         if !seen.insert(name) {
             return Err(wrong_token(format!("{name} is given twice")));
         }
@@ -60,12 +60,14 @@ fn jwt_options(token: &str) -> Result<Option<JwtOptions>> {
             "priv-key" => options.private_key = Some(value.into()),
             "ttl" => {
                 let ttl = parse_duration(value);
-                options.ttl =
-                    ttl.ok_or_else(|| wrong_token(format!("{value:?} is no duration such as 5m")))?;
+                options.ttl = ttl
+                    .ok_or_else(|| wrong_token(format!("expected a duration such as 5m, found {value:?}")))?;
             }
             _ => {
                 let known = "sign-method, pub-key, priv-key and ttl";
-                return Err(wrong_token(format!("unknown option {name:?}; there are {known}")));
+                return Err(wrong_token(format!(
+                    "unknown option {name:?}; the options are {known}"
+                )));
             }
         }
     }
@@ -90,9 +92,9 @@ mod tests {
         );
         assert!(jwt_options("simple").expect("valid").is_none());
         for (wrong, why) in [
-            ("jwd", "neither 'simple' nor"),
-            ("jwt,ttl", "not NAME=VALUE"),
-            ("jwt,ttl=5", "no duration"),
+            ("jwd", "expected 'simple' or"),
+            ("jwt,ttl", "expected NAME=VALUE"),
+            ("jwt,ttl=5", "expected a duration"),
             ("jwt,ttl=5s,ttl=5s", "given twice"),
             ("jwt,key=x", "unknown option \"key\""),
         ] {

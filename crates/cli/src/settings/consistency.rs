@@ -9,33 +9,30 @@ use crate::flags::Values;
 
 /// etcd's feature gates without which a set-up works as well, and why.
 const WITHOUT_EFFECT: [(&str, &str); 9] = [
-    ("AllBeta", "no beta gate of etcd has an effect here"),
-    ("DistributedTracing", "there is no distributed tracing"),
+    ("AllBeta", "none of etcd's beta gates applies to Quorate"),
+    ("DistributedTracing", "distributed tracing is not implemented"),
     (
         "FastLeaseKeepAlive",
-        "a lease that is known is always renewed without waiting for other requests",
+        "renewals of known leases never wait for other requests",
     ),
     (
         "LeaseCheckpoint",
-        "there are no lease checkpoints: a new leader starts every lease at its full TTL",
+        "lease checkpoints are not implemented; a new leader resets every lease to its full TTL",
     ),
     (
         "LeaseCheckpointPersist",
-        "there are no lease checkpoints: a new leader starts every lease at its full TTL",
+        "lease checkpoints are not implemented; a new leader resets every lease to its full TTL",
     ),
-    ("PriorityRequest", "no request comes before others"),
+    ("PriorityRequest", "requests are not prioritized"),
     (
         "SetMemberLocalAddr",
-        "the system chooses the address from which a member connects",
+        "the operating system chooses the source address of peer connections",
     ),
     (
         "StopGRPCServiceOnDefrag",
-        "a defragmentation does not hold up a member",
+        "defragmentation does not block requests",
     ),
-    (
-        "TxnModeWriteWithSharedBuffer",
-        "an optimisation of etcd's own backend",
-    ),
+    ("TxnModeWriteWithSharedBuffer", "it tunes etcd's storage backend"),
 ];
 
 /// Why a gate has no effect, if it is one of those.
@@ -75,7 +72,7 @@ fn gates(list: &str) -> Result<Vec<&str>> {
             "false" | "f" | "0" => false,
             _ => {
                 return wrong(format!(
-                    "--feature-gates: {gate:?} is not NAME=true or NAME=false"
+                    "--feature-gates: expected NAME=true or NAME=false, found {gate:?}"
                 ));
             }
         };
@@ -84,8 +81,8 @@ fn gates(list: &str) -> Result<Vec<&str>> {
             _ if CHECKS.contains(&name) && value => on.push(name),
             _ if CHECKS.contains(&name) => off.push(name),
             (_, Some(_)) if !value => {}
-            (_, Some(why)) => tracing::warn!("--feature-gates: {name} has no effect here: {why}"),
-            _ => return wrong(format!("--feature-gates: there is no gate {name:?}")),
+            (_, Some(why)) => tracing::warn!("--feature-gates: {name} has no effect: {why}"),
+            _ => return wrong(format!("--feature-gates: unknown feature gate {name:?}")),
         }
     }
     if all {

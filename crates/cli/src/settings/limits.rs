@@ -27,7 +27,8 @@ pub(super) fn auto_compaction(values: &Values) -> Result<Option<Retention>> {
         Some(Retention::Time(Duration::ZERO) | Retention::Revisions(0)) => Ok(None),
         Some(retention) => Ok(Some(retention)),
         None => wrong(format!(
-            "--auto-compaction-retention: {given:?} is neither a number nor a time such as 30m (with 'periodic')"
+            "--auto-compaction-retention: expected a number or, in periodic mode, a duration such as \
+             30m; found {given:?}"
         )),
     }
 }

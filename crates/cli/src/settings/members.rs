@@ -38,9 +38,7 @@ pub(super) fn founders(values: &Values, listen: &[Url]) -> Result<Founders> {
     let (name, token) = (values.get("name"), values.get("initial-cluster-token"));
     if !values.get("discovery-srv").is_empty() {
         if values.is_set("initial-cluster") {
-            return wrong(
-                "--initial-cluster and --discovery-srv both say who the members are: use one of them",
-            );
+            return wrong("--initial-cluster and --discovery-srv cannot be used together");
         }
         return discover(&Resolver::of_system(), values, listen);
     }
@@ -74,7 +72,8 @@ pub(super) fn returning(values: &Values, listen: &[Url]) -> Result<Founders> {
         match parse_cluster(values.get("initial-cluster")) {
             Ok(listed) => cluster = listed,
             Err(error) => tracing::warn!(
-                "{} is of no use, and not needed any more: {error}",
+                "ignoring invalid {}, which is not needed because this member already has data: \
+                 {error}",
                 values.called("initial-cluster")
             ),
         }
@@ -85,7 +84,8 @@ pub(super) fn returning(values: &Values, listen: &[Url]) -> Result<Founders> {
         Some(listed) => {
             if !listed.iter().any(|url| may_lead_to(url, listen)) {
                 tracing::warn!(
-                    "this member listens at {}, and {} says {}: if it has moved, set --{flag}",
+                    "this member listens on {}, but {} lists it at {}; if its address has changed, \
+                     set --{flag}",
                     texts(listen).join(","),
                     values.called("initial-cluster"),
                     texts(&listed).join(",")
@@ -123,7 +123,7 @@ fn own_peer_urls(values: &Values, name: &str, listen: &[Url]) -> Result<(Vec<Url
     let Some(listed) = cluster.get(name) else {
         let names: Vec<&str> = cluster.keys().map(String::as_str).collect();
         return wrong(format!(
-            "--initial-cluster names {}, but not this member, whose --name is {name:?}",
+            "--initial-cluster lists {}, but not this member (--name is {name:?})",
             names.join(", ")
         ));
     };
@@ -134,7 +134,7 @@ fn own_peer_urls(values: &Values, name: &str, listen: &[Url]) -> Result<(Vec<Url
         sorted.sort();
         if given != sorted {
             return wrong(format!(
-                "--initial-cluster has {name}={}, but --{flag} is {}: they must be the same",
+                "--initial-cluster has {name}={}, but --{flag} is {}; they must match",
                 texts(&sorted).join(","),
                 texts(&given).join(",")
             ));
@@ -156,8 +156,8 @@ fn check_listen(values: &Values, name: &str, listen: &[Url], cluster: &ByName) -
     for (other, urls) in cluster {
         if let Some(at) = listen.iter().find(|at| urls.contains(at)) {
             return wrong(format!(
-                "--listen-peer-urls has {at}, which is {other} in --initial-cluster, but this member's \
-                 --name is {name:?}: correct the one that is wrong"
+                "--listen-peer-urls has {at}, which belongs to {other} in --initial-cluster, but \
+                 --name is {name:?}; correct one of these flags"
             ));
         }
     }
@@ -189,7 +189,7 @@ fn discovered(name: &str, own: &[Url], found: &[String]) -> Result<ByName> {
         true => Ok(cluster),
         // This member's records may not be published yet, or its address may not have been resolved.
         false => Err(SettingsError::Discovery(format!(
-            "none of {} is this member, which is at {}",
+            "none of the discovered URLs ({}) matches this member's peer URLs ({})",
             found.join(", "),
             texts(own).join(",")
         ))),
@@ -208,7 +208,7 @@ fn parse_cluster(text: &str) -> std::result::Result<ByName, String> {
             .ok_or_else(|| format!("{part:?} does not have the form name=http://host:port"))?;
         let url = Url::parse_with_sockets(&without_brackets(url)).map_err(|error| error.to_string())?;
         if let Some((other, _)) = cluster.iter().find(|(_, urls)| urls.contains(&url)) {
-            return Err(format!("{url} stands for {other} and again for {name}"));
+            return Err(format!("{url} is listed for both {other} and {name}"));
         }
         cluster.entry(name.to_owned()).or_default().push(url);
     }
@@ -227,7 +227,7 @@ fn distinct(cluster: ByName, token: &str) -> Result<BTreeMap<NodeId, Member>> {
     let count = cluster.len();
     let members = with_ids(cluster, token);
     if members.len() < count {
-        return wrong("--initial-cluster: two members have the same id; change --initial-cluster-token");
+        return wrong("--initial-cluster: two members have the same ID; change --initial-cluster-token");
     }
     Ok(members)
 }
@@ -280,7 +280,7 @@ mod tests {
             ("c4", "http://127.0.0.1:1,http://10.1.0.2:1"),
         ] {
             let why = founds(name, listen).expect_err("c2 is there").to_string();
-            assert!(why.contains("which is c2") && why.contains(name), "{why}");
+            assert!(why.contains("which belongs to c2") && why.contains(name), "{why}");
         }
         for (name, listen) in [
             ("c1", "http://10.0.0.1:1"),
@@ -348,7 +348,7 @@ mod tests {
             "--initial-cluster=n1=http://127.0.0.1:1",
             "--initial-advertise-peer-urls=http://127.0.0.1:9",
         ];
-        assert!(refusal(&moved).contains("must be the same"));
+        assert!(refusal(&moved).contains("must match"));
         assert!(Settings::new(&values(&moved), true).is_ok());
         for senseless in ["what", "n1=http://127.0.0.1:1,n2=http://127.0.0.1:1"] {
             let flags = values(&[&format!("--initial-cluster={senseless}")]);

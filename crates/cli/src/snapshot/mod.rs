@@ -45,9 +45,9 @@ async fn save(args: SaveArgs) -> Result<(), Failure> {
         Form::Etcdctl(_) if version.is_empty() => format!("Snapshot saved at {file}\n"),
         Form::Etcdctl(_) => format!("Snapshot saved at {file}\nServer version {version}\n"),
         Form::People | Form::Json => format!(
-            "Saved revision {} with {} keys ({}) to {file}\n",
+            "Saved revision {} with {} ({}) to {file}\n",
             summary.revision,
-            summary.keys,
+            output::counted(summary.keys, "key", "keys"),
             output::size(i64::try_from(summary.size).unwrap_or(i64::MAX)),
         ),
     };
@@ -94,7 +94,7 @@ async fn receive(
     let mut progress = Progress::new();
     let mut version = String::new();
     let mut done = 0;
-    let ended = |why: String| Failure::refused(format!("the snapshot has ended early: {why}"));
+    let ended = |why: String| Failure::refused(format!("the snapshot transfer ended early: {why}"));
     while let Some(part) = stream
         .message()
         .await
@@ -148,7 +148,7 @@ fn open(file: &Path, skip_checksum: bool) -> Result<Snapshot, SnapshotError> {
     if skip_checksum {
         match Snapshot::open(file, false) {
             Ok(_) | Err(SnapshotError::NoChecksum(_)) => {}
-            Err(error) => eprintln!("quorate: beware: {error}. Going on, as --skip-hash-check says"),
+            Err(error) => eprintln!("quorate: warning: {error}. Continuing because of --skip-hash-check"),
         }
     }
     Ok(snapshot)
@@ -158,7 +158,9 @@ fn status(args: &StatusArgs) -> Result<(), Failure> {
     let found = Snapshot::open(&args.file, false)
         .or_else(|error| match error {
             SnapshotError::NoChecksum(_) => {
-                eprintln!("quorate: it has no checksum, so nothing shows whether it is whole");
+                eprintln!(
+                    "quorate: warning: the snapshot has no checksum, so its integrity cannot be verified"
+                );
                 Snapshot::open(&args.file, true)
             }
             error => Err(error),
@@ -213,7 +215,7 @@ fn etcdctls_status(found: &Summary, form: WriteOut) -> Result<String, Failure> {
             format!("\"Hash\" : {hash}\n\"Revision\" : {revision}\n\"Keys\" : {keys}\n\"Size\" : {size}\n")
         }
         WriteOut::Protobuf => {
-            let text = "-w protobuf: there is no such form of a snapshot's status";
+            let text = "-w protobuf is not supported for snapshot status";
             return Err(Failure::usage(text).or_in_etcdctl(4));
         }
     })
@@ -235,7 +237,7 @@ fn verify(args: &VerifyArgs) -> Result<(), Failure> {
 
 fn restore(args: RestoreArgs) -> Result<(), Failure> {
     if args.wal_dir.is_some() {
-        eprintln!("quorate: --wal-dir has no effect: the log is in the data directory");
+        eprintln!("quorate: --wal-dir has no effect: the write-ahead log is stored in the data directory");
     }
     let made = make(
         open(&args.file, args.skip_hash_check),
@@ -282,7 +284,7 @@ pub fn config_of(args: &FounderArgs) -> Result<ServerConfig, Failure> {
     let data_dir = args.data_dir();
     let data_dir = data_dir
         .to_str()
-        .ok_or_else(|| Failure::usage("--data-dir is not text"))?;
+        .ok_or_else(|| Failure::usage("--data-dir is not valid UTF-8"))?;
     let mut flags = vec![
         format!("--name={}", args.name),
         format!("--data-dir={data_dir}"),
@@ -311,8 +313,9 @@ pub fn print_restored(args: &FounderArgs, made: Restored) -> Result<(), Failure>
     let (id, name, data_dir) = (config_of(args)?.id.0, &args.name, args.data_dir());
     let (shown, data_dir) = (readable(&data_dir), data_dir.display());
     let text = format!(
-        "{shown} has revision {} now: member {id:x} of cluster {:x}\n\n\
-         Next, when every member has its directory: quorate serve --name {} --data-dir {} ...\n",
+        "{shown} now has revision {} (member {id:x} of cluster {:x}).\n\n\
+         When every member's data directory is ready, start this member with:\n  \
+         quorate serve --name {} --data-dir {} ...\n",
         made.revision,
         made.cluster,
         output::shell_word(name),

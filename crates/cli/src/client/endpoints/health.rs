@@ -1,8 +1,9 @@
 //! `quorate endpoint health`: a linearizable read through each endpoint, all at the same time.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use quorate_proto::etcdserverpb::{AlarmType, RangeRequest};
+use quorate_proto::etcdserverpb::{AlarmMember, RangeRequest};
 use tokio::task::JoinSet;
 
 use super::{EndpointAnswer, cluster_to_ask, print};
@@ -38,7 +39,8 @@ pub async fn health(args: EndpointArgs) -> Result<(), Failure> {
         print(&args.client, &answers)?;
     }
     let unhealthy = answers.iter().filter(|health| !health.is_healthy()).count();
-    let text = format!("{unhealthy} of {} endpoints not healthy", answers.len());
+    let endpoints = output::counted(answers.len(), "endpoint", "endpoints");
+    let text = format!("{unhealthy} of {endpoints} unhealthy");
     match answers.iter().any(|health| health.unreachable) {
         _ if unhealthy == 0 => Ok(()),
         true => Err(Failure::unreachable(text)),
@@ -69,10 +71,7 @@ async fn health_at(cluster: &Cluster, endpoint: &str) -> Health {
     };
     let (error, unreachable) = match alarms {
         Ok(alarms) if alarms.is_empty() => (String::new(), false),
-        Ok(alarms) => {
-            let names = alarms.iter().map(|alarm| AlarmType::as_str_name(&alarm.alarm()));
-            (format!("alarm {}", names.collect::<Vec<_>>().join(", ")), false)
-        }
+        Ok(alarms) => (describe_alarms(&alarms), false),
         Err(fault) => (fault.text(), !fault.is_answer()),
     };
     Health {
@@ -81,6 +80,12 @@ async fn health_at(cluster: &Cluster, endpoint: &str) -> Health {
         error,
         unreachable,
     }
+}
+
+/// Names each kind of alarm once, however many members have raised it.
+fn describe_alarms(alarms: &[AlarmMember]) -> String {
+    let kinds: BTreeSet<&str> = alarms.iter().map(|alarm| alarm.alarm().as_str_name()).collect();
+    format!("alarm {}", Vec::from_iter(kinds).join(", "))
 }
 
 /// `-w simple`, which is no table here.
@@ -151,5 +156,21 @@ impl EndpointAnswer for Health {
     /// The API has no such message, so both forms are the same.
     fn json(&self) -> String {
         self.etcdctls_json()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::etcdserverpb::AlarmType::{Corrupt, Nospace};
+
+    use super::*;
+
+    #[test]
+    fn an_alarm_of_several_members_is_named_once() {
+        let alarms = [(1, Nospace), (2, Corrupt), (3, Nospace)].map(|(member_id, kind)| AlarmMember {
+            member_id,
+            alarm: kind.into(),
+        });
+        assert_eq!(describe_alarms(&alarms), "alarm CORRUPT, NOSPACE");
     }
 }

@@ -73,7 +73,7 @@ fn print<A: EndpointAnswer>(args: &ClientArgs, answers: &[A]) -> Result<(), Fail
         Form::Etcdctl(WriteOut::Simple) => rows(&table()),
         Form::Etcdctl(WriteOut::Protobuf) => {
             return Err(Failure::usage(
-                "several endpoints' answers are no protobuf message: use -w json",
+                "-w protobuf is not supported for endpoint commands; use -w json",
             ));
         }
         Form::Etcdctl(WriteOut::Fields) => {

@@ -7,6 +7,7 @@ use quorate_proto::etcdserverpb::{Member, StatusResponse};
 
 use crate::client::membership::describe;
 use crate::client::{Failure, members};
+use crate::output::counted;
 
 /// The cluster at one moment.
 pub struct Observed {
@@ -37,10 +38,9 @@ pub enum Step {
 
 /// Describes how many voters there are, are needed, and answer.
 pub fn majority(voters: usize, answering: usize) -> String {
-    format!(
-        "{voters} voters, of whom {} are needed and {answering} answer",
-        voters / 2 + 1
-    )
+    let quorum = voters / 2 + 1;
+    let voters = counted(voters, "voter", "voters");
+    format!("{voters}, quorum {quorum}, {answering} reachable")
 }
 
 impl Observed {
@@ -109,8 +109,8 @@ impl Observed {
                     .map(|member| format!("{} at {}", describe(member), member.client_ur_ls.join(",")))
                     .collect();
                 Err(Failure::refused(format!(
-                    "not done, since there would be {}. No answer from {}. Bring them back first; if a majority is lost for good, see \
-                     'quorate recover --help'",
+                    "cannot continue without a quorum ({}). No response from {}. Bring these members \
+                     back first; if the quorum is permanently lost, see 'quorate recover --help'",
                     majority(voters, answering),
                     silent.join("; ")
                 )))
@@ -125,7 +125,11 @@ impl Observed {
                 let behind = self.highest_commit().saturating_sub(status.raft_applied_index);
                 match behind {
                     0 => members::role(status).to_owned(),
-                    _ => format!("{}, {behind} entries behind", members::role(status)),
+                    _ => format!(
+                        "{}, {} behind",
+                        members::role(status),
+                        counted(behind, "entry", "entries")
+                    ),
                 }
             }
             None if member.name.is_empty() => "not started".to_owned(),
