@@ -8,6 +8,9 @@ use quorate_marks::reached;
 
 use crate::record::Record;
 
+/// A log cannot end at the largest index, because the index of its next entry would overflow.
+pub(crate) const INDEX_OUT_OF_RANGE: &str = "an index that is out of range";
+
 /// The extent of a log: entries `start + 1` to `last`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Extent {
@@ -19,6 +22,9 @@ impl Extent {
     /// Applies `record`, or says why it does not continue this log.
     pub(crate) fn apply(&mut self, record: &Record) -> Result<(), &'static str> {
         match record {
+            Record::Entry { index, .. } | Record::Mark { index, .. } if index.0 == u64::MAX => {
+                return Err(INDEX_OUT_OF_RANGE);
+            }
             Record::Entry { index, .. } if *index != self.last.next() => {
                 reached!("wal.extent.entry_not_next");
                 return Err("an entry with a non-consecutive index");
@@ -47,7 +53,6 @@ impl Extent {
 /// The position of an entry's record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EntryPlace {
-    /// 0 for an entry in a segment that was removed. Only replay sees such entries.
     pub segment: u64,
     /// Offset of the record's header in the segment.
     pub offset: u32,
@@ -59,28 +64,26 @@ pub(crate) struct EntryPlace {
 #[derive(Debug)]
 pub(crate) struct Entries {
     start: Index,
+    /// The number of entries before `places` that are in removed segments. It is zero after replay. The number
+    /// comes from a file, so nothing is allocated for them.
+    unseen: u64,
     places: VecDeque<EntryPlace>,
 }
 
 impl Entries {
     /// A log of this extent. Replay has not seen its entries yet.
     pub(crate) fn unseen(extent: Extent) -> Entries {
-        let unseen = EntryPlace {
-            segment: 0,
-            offset: 0,
-            length: 0,
-        };
-        let count = extent.last.0.saturating_sub(extent.start.0) as usize;
         Entries {
             start: extent.start,
-            places: std::iter::repeat_n(unseen, count).collect(),
+            unseen: extent.last.0.saturating_sub(extent.start.0),
+            places: VecDeque::new(),
         }
     }
 
     pub(crate) fn extent(&self) -> Extent {
         Extent {
             start: self.start,
-            last: Index(self.start.0 + self.places.len() as u64),
+            last: Index(self.start.0 + self.unseen + self.places.len() as u64),
         }
     }
 
@@ -96,15 +99,19 @@ impl Entries {
             });
             return Ok(());
         }
-        let forgotten = (extent.start.0 - self.start.0).min(self.places.len() as u64) as usize;
-        self.places.drain(..forgotten);
+        let (forgotten, kept) = (extent.start.0 - self.start.0, extent.last.0 - extent.start.0);
+        let forgotten_places = forgotten
+            .saturating_sub(self.unseen)
+            .min(self.places.len() as u64);
+        self.places.drain(..forgotten_places as usize);
         self.start = extent.start;
-        self.places.truncate((extent.last.0 - extent.start.0) as usize);
+        self.unseen = self.unseen.saturating_sub(forgotten).min(kept);
+        self.places.truncate((kept - self.unseen) as usize);
         Ok(())
     }
 
     pub(crate) fn get(&self, index: Index) -> Option<EntryPlace> {
-        let at = index.0.checked_sub(self.start.0 + 1)?;
+        let at = index.0.checked_sub(self.start.0 + self.unseen + 1)?;
         self.places.get(usize::try_from(at).ok()?).copied()
     }
 
@@ -115,6 +122,6 @@ impl Entries {
 
     /// Whether replay has not seen some entry.
     pub(crate) fn has_unseen(&self) -> bool {
-        self.places.iter().any(|place| place.segment == 0)
+        self.unseen > 0
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_base::{Disk, Index};
 use quorate_marks::reached;
 
-use crate::entries::{Entries, Extent};
+use crate::entries::{Entries, Extent, INDEX_OUT_OF_RANGE};
 use crate::error::{Damage, DiskError, OpenError};
 use crate::format::{Position, SECTOR, Shape, ZEROS};
 use crate::record::{Record, Stored};
@@ -203,6 +203,9 @@ impl Replay {
         if extent.last < extent.start {
             reached!("wal.damage.extent_backwards");
             return Err("an extent that ends before it begins");
+        }
+        if extent.last.0 == u64::MAX {
+            return Err(INDEX_OUT_OF_RANGE);
         }
         if very_first {
             self.entries = Entries::unseen(extent);
@@ -475,6 +478,42 @@ mod tests {
             let (file, at, said) = Log::default().segment(1, frames).refused();
             assert_eq!((file, at), (segment::file_name(1), offset), "{said}");
             assert!(said.starts_with(why), "{said}");
+        }
+    }
+
+    #[test]
+    fn the_largest_index_is_rejected() {
+        const MAX: u64 = u64::MAX;
+        let cases: [&[Written]; 3] = [
+            &[Base(MAX, MAX)],
+            &[Base(0, 0), mark(MAX)],
+            &[Base(MAX - 1, MAX - 1), entry(MAX)],
+        ];
+        for records in cases {
+            let (_, _, why) = Log::default().segment(1, &[records]).refused();
+            assert_eq!(why, INDEX_OUT_OF_RANGE);
+        }
+    }
+
+    #[test]
+    fn entries_in_removed_segments_take_no_memory() {
+        const MANY: u64 = 1 << 60;
+        let replay = |last: Written| {
+            let log = Log::default().segment(2, &[&[Base(0, MANY), entry(MANY + 1), entry(MANY + 2), last]]);
+            Replay::of(&log.segments).map(|replay| replay.entries)
+        };
+        for last in [mark(MANY - 1), truncate(1)] {
+            assert!(matches!(replay(last), Err(OpenError::MissingSegment { .. })));
+        }
+        for (last, start, end) in [
+            (mark(MANY), MANY, MANY + 2),
+            (mark(MANY + 1), MANY + 1, MANY + 2),
+            (truncate(0), 0, 0),
+        ] {
+            let entries = replay(last).unwrap();
+            let (start, last) = (Index(start), Index(end));
+            assert_eq!(entries.extent(), Extent { start, last });
+            assert_eq!(entries.get(last).is_some(), last > start);
         }
     }
 
