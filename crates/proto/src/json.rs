@@ -90,8 +90,16 @@ pub fn first_value(text: &[u8]) -> Result<Option<usize>, DecodeError> {
         None => Ok(None),
         Some(Ok(IgnoredAny)) => Ok(Some(values.byte_offset())),
         Some(Err(e)) if e.is_eof() => Ok(None),
+        Some(Err(_)) if ends_in_number(text) => Ok(None),
         Some(Err(e)) => Err(e.into()),
     }
+}
+
+/// Whether `text` is valid so far and ends where a number needs a digit. When `serde_json` skips a value, it
+/// reports that as an invalid number and not as the end of the input.
+fn ends_in_number(text: &[u8]) -> bool {
+    matches!(text.last(), Some(b'-' | b'+' | b'.' | b'e' | b'E'))
+        && first_value(&[text, b"0"].concat()).is_ok()
 }
 
 fn descriptor<M: Name>() -> prost_reflect::MessageDescriptor {

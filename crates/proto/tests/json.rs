@@ -206,3 +206,15 @@ fn request_streams_are_cut_value_by_value() {
     assert_eq!(first_value(b" {\"a\":1}{\"b\""), Ok(Some(8)));
     assert!(first_value(b"}").is_err());
 }
+
+#[test]
+fn a_request_stream_may_be_split_inside_a_number() {
+    let text = br#"{"a":[-1,2.5,1e2,1E+2,1.0e-2]}"#;
+    for end in 0..text.len() {
+        assert_eq!(first_value(&text[..end]), Ok(None), "after {end} bytes");
+    }
+    assert_eq!(first_value(text), Ok(Some(text.len())));
+    for text in ["[1..", "[--", "[1e2e", "[e", "{]-"] {
+        assert!(first_value(text.as_bytes()).is_err(), "{text}");
+    }
+}
