@@ -106,7 +106,8 @@ fn decode(mut body: Bytes) -> Result<Arrived, FrameError> {
             id,
             answer: Some(body),
         })),
-        REFUSED => Ok(Arrived::Request(RequestFrame::Answer { id, answer: None })),
+        REFUSED if body.is_empty() => Ok(Arrived::Request(RequestFrame::Answer { id, answer: None })),
+        REFUSED => Err(FrameError::Content("a refusal has content".into())),
         _ => Err(FrameError::Content(format!("unexpected frame type {kind}"))),
     }
 }

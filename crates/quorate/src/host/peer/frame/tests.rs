@@ -163,6 +163,14 @@ async fn a_length_over_the_limit_is_refused_and_a_flipped_bit_is_noticed() {
     }
 }
 
+/// The check of an incomplete frame rejects it too, so the outcome does not depend on how it arrives.
+#[test]
+fn a_refusal_with_content_is_rejected() {
+    let frame = [&[REFUSED][..], &[0; 8], b"content"].concat();
+    assert!(wire_error(&frame).is_some());
+    assert!(matches!(decode(frame.into()), Err(FrameError::Content(_))));
+}
+
 const PACE: Pace = Pace {
     every: Duration::from_millis(50),
     slowest: 10_000,
