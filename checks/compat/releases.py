@@ -1,0 +1,110 @@
+"""The released versions, and builds of them and of the working tree.
+
+All builds share one target directory and an unoptimized profile, so that they share their dependencies. The results for a release
+are kept, and its source is deleted again.
+"""
+
+import contextlib
+import json
+import os
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+RELEASES = {"0.1.0": "4e30b4e", "0.1.1": "b916fb8"}
+
+ROOT = Path(__file__).resolve().parents[2]
+OUTPUT = ROOT / "target" / "compat"
+BUILD = OUTPUT / "build"
+PROFILE = {"inherits": '"release"', "opt-level": "0", "debug": "false", "debug-assertions": "true"}
+# Without this, stable rustdoc refuses to write JSON. It is set for every build, because build scripts depend on it.
+ENVIRONMENT = {"RUSTC_BOOTSTRAP": "1", "CARGO_TARGET_DIR": str(BUILD)}
+
+
+def output_of(tree: Path, *command: str) -> bytes:
+    return subprocess.run(command, cwd=tree, check=True, stdout=subprocess.PIPE).stdout
+
+
+def cargo(tree: Path, command: str, *arguments: str, **environment: str) -> None:
+    profile = [f"--config=profile.compat.{name}={value}" for name, value in PROFILE.items()]
+    line = ["cargo", command, "--quiet", "--locked", "--profile=compat", *profile, *arguments]
+    subprocess.run(line, cwd=tree, check=True, env=os.environ | ENVIRONMENT | environment)
+
+
+def packages(tree: Path) -> list[dict[str, Any]]:
+    return list(json.loads(output_of(tree, "cargo", "metadata", "--no-deps", "--format-version=1"))["packages"])
+
+
+@contextlib.contextmanager
+def checkout(version: str) -> Iterator[Path]:
+    """The source of a release, for the duration of the block."""
+    tree = OUTPUT / version / "source"
+    shutil.rmtree(tree, ignore_errors=True)
+    tree.mkdir(parents=True)
+    subprocess.run(["tar", "-x"], cwd=tree, check=True, input=output_of(ROOT, "git", "archive", RELEASES[version]))
+    # Cargo identifies a workspace member by name, version and relative path, and would take one tree's build for another's.
+    members = [f"--package={package['name']}" for package in packages(tree)]
+    cargo(tree, "clean", *members)
+    try:
+        yield tree
+    finally:
+        cargo(tree, "clean", *members)
+        shutil.rmtree(tree)
+
+
+def build_binary(tree: Path, destination: Path) -> Path:
+    print(f"building {destination.relative_to(ROOT)}", flush=True)
+    cargo(tree, "build", "--package=quorate-cli", "--bin=quorate")
+    destination.parent.mkdir(parents=True, exist_ok=True)
+    return (BUILD / "compat" / "quorate").replace(destination)
+
+
+def current_binary() -> Path:
+    return build_binary(ROOT, OUTPUT / "current" / "quorate")
+
+
+def released_binary(version: str) -> Path:
+    binary = OUTPUT / version / "quorate"
+    if not binary.exists():
+        with checkout(version) as tree:
+            build_binary(tree, binary)
+    return binary
+
+
+def document(tree: Path, *options: str) -> dict[str, Any]:
+    """rustdoc's JSON for each published library, with the package's Cargo features added under `features`."""
+    # In 0.1.0 every package has `publish = false`, so its test tools are recognized by name.
+    tools = {package["name"] for package in packages(ROOT) if package["publish"] == []}
+    libraries = {
+        target["name"]: package
+        for package in packages(tree)
+        for target in package["targets"]
+        if "lib" in target["kind"] and package["name"] not in tools
+    }
+    shutil.rmtree(BUILD / "doc", ignore_errors=True)
+    # The server turns on the features that add public items: `tls` and `services`.
+    selected = [f"--package={package['name']}" for package in libraries.values()]
+    cargo(tree, "doc", "--no-deps", "--lib", *selected, RUSTDOCFLAGS=" ".join(["-Zunstable-options", "--output-format=json", *options]))
+    return {
+        name: json.loads((BUILD / "doc" / f"{name}.json").read_bytes()) | {"features": list(package["features"])}
+        for name, package in libraries.items()
+    }
+
+
+def current_documentation() -> dict[str, Any]:
+    print("documenting the working tree", flush=True)
+    # An item that was hidden in a release is not promised. One that has been hidden since still works.
+    return document(ROOT, "--document-hidden-items")
+
+
+def released_documentation(version: str) -> dict[str, Any]:
+    # The JSON format depends on the compiler.
+    compiler = output_of(ROOT, "rustc", "--version").decode().split()[1]
+    file = OUTPUT / version / f"rustdoc-{compiler}.json"
+    if not file.exists():
+        print(f"documenting {version}", flush=True)
+        with checkout(version) as tree:
+            file.write_text(json.dumps(document(tree)))
+    return dict(json.loads(file.read_bytes()))

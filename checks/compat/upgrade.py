@@ -1,0 +1,116 @@
+"""Upgrades a three-member cluster from a release to the current binary, one member at a time, while clients write.
+
+Afterwards every member must have every acknowledged write at its revision, and the members' hashes must agree.
+"""
+
+import itertools
+import threading
+import time
+from pathlib import Path
+from typing import Any
+
+from backups import UNAVAILABLE, Client, b64, wait_for
+from targets import PATIENCE, Cluster
+
+MEMBERS = range(3)
+WRITERS_PER_MEMBER = 2
+# Every member must acknowledge this many writes in each state of the cluster.
+WRITES_PER_STEP = 100
+# The store has a separate format for large values.
+VALUE_BYTES = (10, 100, 1000, 100, 10, 100, 10, 6000)
+PREFIX, PREFIX_END = "load/", "load0"
+
+
+class Load:
+    """Clients that write new keys through every member for the duration of the block."""
+
+    def __init__(self, clients: list[Client]) -> None:
+        # For each member, the keys that it acknowledged, with their values and revisions.
+        self.acknowledged: list[dict[str, tuple[str, str]]] = [{} for _ in clients]
+        self.stopped = threading.Event()
+        writers = itertools.product(enumerate(clients), range(WRITERS_PER_MEMBER))
+        self.threads = [threading.Thread(target=self.write, args=(*client, writer)) for client, writer in writers]
+
+    def __enter__(self) -> "Load":
+        for thread in self.threads:
+            thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stopped.set()
+        for thread in self.threads:
+            thread.join()
+
+    def write(self, member: int, client: Client, writer: int) -> None:
+        for serial, size in enumerate(itertools.cycle(VALUE_BYTES)):
+            if self.stopped.is_set():
+                return
+            name = f"{PREFIX}{member}/{writer}/{serial}"
+            key, value = b64(name), b64(name.ljust(size, "."))
+            try:
+                self.acknowledged[member][key] = value, client.post("kv/put", {"key": key, "value": value})["header"]["revision"]
+            except UNAVAILABLE:
+                # The outcome is unknown, so the key is neither checked nor written again.
+                time.sleep(0.05)
+
+    def await_progress(self, state: str) -> None:
+        for member, writes in enumerate(self.acknowledged):
+            goal = len(writes) + WRITES_PER_STEP
+            wait_for(f"writes through n{member + 1} {state}", lambda: len(writes) >= goal)
+
+
+def replace_binary(cluster: Cluster, member: int, binary: Path) -> None:
+    process = cluster.processes[member]
+    process.terminate()
+    if process.wait(PATIENCE) != 0:
+        raise RuntimeError(f"n{member + 1} did not shut down cleanly: {cluster.log_tail(member)}")
+    cluster.processes[member] = cluster.run(f"n{member + 1}", [str(binary), *process.args[1:]])
+    cluster.wait_until_healthy(cluster.endpoints[member])
+
+
+def move_leader(clients: list[Client], member: int) -> None:
+    def has_moved() -> bool:
+        target = clients[member].post("maintenance/status", {})["header"]["member_id"]
+        for client in clients:
+            if client is not clients[member] and client.leads():
+                client.post("maintenance/transfer-leadership", {"targetID": target})
+        return clients[member].leads()
+
+    wait_for(f"n{member + 1} to become the leader", has_moved)
+
+
+def local_keys(client: Client) -> dict[str, tuple[str, str]]:
+    """A member answers even a linearizable read from its own store, once that has caught up."""
+    keys: dict[str, tuple[str, str]] = {}
+    request: dict[str, Any] = {"key": b64(PREFIX), "range_end": b64(PREFIX_END), "limit": 1000}
+    while True:
+        page = client.post("kv/range", request)
+        keys |= {kv["key"]: (kv["value"], kv["mod_revision"]) for kv in page.get("kvs", [])}
+        if not page.get("more"):
+            return keys
+        request["key"] = page["kvs"][-1]["key"]
+
+
+def check(released: Path, current: Path) -> tuple[str, list[str]]:
+    """Returns a summary and the problems. Raises `RuntimeError` if a member fails or the cluster stops taking writes."""
+    with Cluster("quorate", [str(released), "serve"]) as cluster:
+        clients = [Client(cluster, member, user=None) for member in MEMBERS]
+        with Load(clients) as load:
+            load.await_progress("before the upgrade")
+            for member in MEMBERS:
+                replace_binary(cluster, member, current)
+                # Each version replicates to the other. The last member is the leader when it is stopped.
+                for leader in (member, MEMBERS[-1]):
+                    move_leader(clients, leader)
+                    load.await_progress(f"with {member + 1} upgraded and n{leader + 1} as the leader")
+        writes = [write for writes in load.acknowledged for write in writes.items()]
+        problems = []
+        for member, client in enumerate(clients):
+            keys = local_keys(client)
+            if lost := [revision for key, (value, revision) in writes if keys.get(key) != (value, revision)]:
+                problems.append(f"n{member + 1} lacks {len(lost)} acknowledged writes, such as that of revision {lost[0]}")
+        revision = max(int(revision) for _, (_, revision) in writes)
+        hashes = [client.post("maintenance/hashkv", {"revision": revision})["hash"] for client in clients]
+        if len(set(hashes)) > 1:
+            problems.append(f"the members' hashes at revision {revision} differ: {hashes}")
+        return f"{len(writes)} acknowledged writes", problems
