@@ -15,7 +15,8 @@ pub enum Error {
     /// The store refused the request: it is invalid, not permitted, or an alarm is active.
     #[error(transparent)]
     Store(#[from] quorate_kv::Error),
-    /// The request certainly had no effect, so it is safe to retry.
+    /// The request did not change the store, so it is safe to retry. A failed lease renewal may still have
+    /// postponed the lease's expiry.
     #[error("{}", not_executed(*.0))]
     NotExecuted(Reason),
     /// The request may or may not have taken effect.

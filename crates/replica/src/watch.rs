@@ -143,11 +143,13 @@ impl WatchControl {
 
     /// Cancels a watcher.
     pub async fn cancel(&self, watch_id: i64) {
+        self.renew_token().await;
         self.send(HubRequest::Cancel(self.id, watch_id)).await;
     }
 
     /// Asks for a response with the revision that all watchers of the stream have reached.
     pub async fn request_progress(&self) {
+        self.renew_token().await;
         self.send(HubRequest::Progress(self.id)).await;
     }
 
@@ -159,6 +161,12 @@ impl WatchControl {
     /// Completes when the [`WatchStream`] has been dropped.
     pub async fn dropped(&self) {
         let _ = self.dropped.clone().changed().await;
+    }
+
+    /// Every request counts as a use of the caller's token, so that it does not expire while the stream is busy.
+    async fn renew_token(&self) {
+        // Only a new watcher needs a valid one.
+        let _ = self.replica.watch_owner(&self.credentials).await;
     }
 
     async fn end_without_leader(self) {

@@ -47,6 +47,7 @@ impl pb::lease_server::Lease for Api {
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let (requests, caller) = caller::split(request);
+        // The replica checks this too, but only after the response headers have been sent.
         self.replica().check_leader(&caller).await.map_err(status)?;
         Ok(Response::new(self.keep_alive(requests, caller)))
     }

@@ -91,8 +91,9 @@ impl Replica {
     /// Admits a stream of lease renewals. It should end at the next [`interruption`](Replica::interruption).
     ///
     /// # Errors
-    /// If this member is a learner, or does not catch up in time.
+    /// If this member does not serve the request.
     pub async fn lease_renewer(self: &Arc<Self>, caller: Caller) -> Result<LeaseRenewer, Error> {
+        self.check_leader(&caller).await?;
         self.check_learner()?;
         self.ready().await?;
         let replica = self.clone();
