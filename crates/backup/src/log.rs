@@ -165,7 +165,7 @@ pub(super) fn read_after(dir: &Path, applied: End) -> io::Result<Rest> {
         return Err(invalid("committed entries are missing from its log"));
     }
     match log.first {
-        Some(first) if first > applied + 1 => Err(invalid(&format!(
+        Some(first) if first > applied.saturating_add(1) => Err(invalid(&format!(
             "its log starts at entry {first}, but its database ends at entry {applied}"
         ))),
         _ => Ok(Rest {
@@ -294,7 +294,7 @@ impl Log {
 
     fn take_entry(&mut self, entry: Entry, applied: u64) -> io::Result<()> {
         // After a snapshot, the log goes on with the entry that follows the snapshot.
-        if self.first.is_some() && entry.index > self.last.max(applied) + 1 {
+        if self.first.is_some() && entry.index > self.last.max(applied).saturating_add(1) {
             return Err(invalid(&format!("entries before {} are missing", entry.index)));
         }
         // This entry replaces all from its index on, which an earlier leader had sent.
@@ -488,5 +488,11 @@ mod tests {
         log = Writer::default();
         let gap = read(&[&log.entry(7, "g").rotate()], 3);
         assert!(gap.unwrap_err().contains("starts at entry 7"));
+    }
+
+    #[test]
+    fn the_largest_index_does_not_overflow() {
+        let file = Writer::default().entry(1, "a").entry(2, "b").rotate();
+        assert_eq!(read(&[&file], u64::MAX).unwrap(), [""; 0]);
     }
 }
