@@ -110,7 +110,7 @@ impl Replica {
         page.gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", synced + behind);
         page.gauge(
             "etcd_debugging_mvcc_slow_watcher_total",
-            "Watchers that read older events.",
+            "Watchers that are catching up on older events.",
             behind,
         );
     }
@@ -169,7 +169,7 @@ async fn render_store(page: &mut MetricsText, replica: &Replica) {
                 "The revision of users and roles.",
                 auth as i64,
             ),
-            ("quorate_alarms", "Alarms that are on.", alarms.len() as i64),
+            ("quorate_alarms", "Active alarms.", alarms.len() as i64),
         ] {
             page.gauge(name, help, value);
         }

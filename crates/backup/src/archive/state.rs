@@ -112,18 +112,18 @@ impl BackupState {
     /// Adds the backup's series to the metrics.
     pub fn render(&self, page: &mut MetricsText) {
         if let Some(behind) = self.behind() {
-            let about = "How far the backup is behind, on the member that writes it.";
+            let about = "Age of the latest restorable state. Reported only by the member that writes the backup.";
             page.gauge("quorate_backup_seconds_behind", about, behind as f64 / 1000.0);
         }
-        let about = "Attempts to write the backup that failed.";
+        let about = "Failed attempts to write the backup.";
         page.counter(
             "quorate_backup_failures_total",
             about,
             self.failures.load(Relaxed),
         );
-        let about = "Ranges of this cluster's revisions that cannot be restored, on the member that writes.";
+        let about = "Revision ranges that cannot be restored, as seen by the member that writes the backup.";
         page.gauge("quorate_backup_gaps", about, self.gaps.load(Relaxed));
-        let about = "Bytes of the log that this member keeps until they are archived.";
+        let about = "Bytes of log that this member retains until they are archived.";
         page.gauge(
             "quorate_backup_lag_bytes",
             about,

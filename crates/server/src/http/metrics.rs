@@ -18,7 +18,7 @@ pub(super) async fn render(ctx: &Context) -> String {
     let (metrics, status) = (ctx.replica.node().metrics(), ctx.replica.node().status());
     let mut page = MetricsText::default();
     page.etcd_server(metrics, &status);
-    page.family("etcd_server_version", "gauge", "1 under the version of the API.");
+    page.family("etcd_server_version", "gauge", "Always 1; the label is the etcd API version.");
     page.sample(
         "etcd_server_version",
         &format!("server_version=\"{API_VERSION}\""),
@@ -27,13 +27,13 @@ pub(super) async fn render(ctx: &Context) -> String {
     page.family(
         "etcd_cluster_version",
         "gauge",
-        "1 under the version of the cluster.",
+        "Always 1; the label is the cluster version.",
     );
     let (minor, _) = CLUSTER_VERSION.rsplit_once('.').expect("three numbers");
     page.sample("etcd_cluster_version", &format!("cluster_version=\"{minor}\""), 1);
     page.counter(
         "etcd_server_slow_apply_total",
-        "How often requests waited long while others were applied.",
+        "Times requests waited long for earlier entries to be applied.",
         metrics.apply_stalls.get(),
     );
     page.etcd_disk_and_network(metrics, &status);
