@@ -3,21 +3,16 @@
 
 pub mod args;
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use quorate_backup::migrate::{DownloadError, Downloaded, download_snapshot};
 use quorate_server::ServerConfig;
 use quorate_server::backup::{Bump, Restored, Snapshot, SnapshotError, Summary};
-use tonic::Streaming;
 
 use crate::args::{Form, WriteOut};
 use crate::client::etcdctl::text;
 use crate::client::progress::{Done, Progress};
-use crate::client::{Call, Cluster, Failure};
+use crate::client::{Cluster, Failure};
 use crate::data_dir::{self, Layout};
 use crate::flags::{Program, Values};
 use crate::migrate::preflight::open_import;
@@ -40,7 +35,7 @@ pub fn run(command: SnapshotCommand) -> Result<(), Failure> {
 async fn save(args: SaveArgs) -> Result<(), Failure> {
     let file = readable(&args.file);
     let fetched = fetch(&Cluster::new(&args.client)?, &args.file).await;
-    let Fetched { summary, version } = fetched.map_err(|failure| failure.or_in_etcdctl(5))?;
+    let Downloaded { summary, version } = fetched.map_err(|failure| failure.or_in_etcdctl(5))?;
     let text = match args.client.form() {
         Form::Etcdctl(_) if version.is_empty() => format!("Snapshot saved at {file}\n"),
         Form::Etcdctl(_) => format!("Snapshot saved at {file}\nServer version {version}\n"),
@@ -59,86 +54,15 @@ fn readable(path: &Path) -> String {
     output::readable(path.as_os_str().as_encoded_bytes())
 }
 
-/// A snapshot that was saved.
-pub struct Fetched {
-    /// What is in it.
-    pub summary: Summary,
-    /// The server's version. Servers before etcd 3.6 do not report it.
-    version: String,
-}
-
-/// Saves the state of a running member in a file.
-pub async fn fetch(cluster: &Cluster, file: &Path) -> Result<Fetched, Failure> {
-    let cannot = |error: io::Error| Failure::refused(format!("cannot write {}: {error}", file.display()));
-    let call = |channel| async move {
-        let answer = MaintenanceClient::new(channel).snapshot(SnapshotRequest {}).await;
-        answer.map(tonic::Response::into_inner)
-    };
-    let stream = cluster.call(Call::Read, call).await?;
-    let mut part = Part::create(file).map_err(cannot)?;
-    let version = receive(stream, &mut part.file, &cannot).await?;
-    part.file.sync_all().map_err(cannot)?;
-    // What arrived is compared with its checksum before anybody relies on it.
-    let summary = Snapshot::open(&part.path, false).and_then(|mut snapshot| snapshot.summary());
-    let summary = summary.map_err(|error| Failure::refused(error.to_string()))?;
-    part.finish(file).map_err(cannot)?;
-    Ok(Fetched { summary, version })
-}
-
-/// Writes what arrives into the file. Returns the server's version.
-async fn receive(
-    mut stream: Streaming<SnapshotResponse>,
-    file: &mut File,
-    cannot: &impl Fn(io::Error) -> Failure,
-) -> Result<String, Failure> {
+/// Saves the state of a running member in a file, and shows the progress.
+async fn fetch(cluster: &Cluster, file: &Path) -> Result<Downloaded, Failure> {
     let mut progress = Progress::new();
-    let mut version = String::new();
-    let mut done = 0;
-    let ended = |why: String| Failure::refused(format!("the snapshot transfer ended early: {why}"));
-    while let Some(part) = stream
-        .message()
-        .await
-        .map_err(|status| ended(status.message().to_owned()))?
-    {
-        file.write_all(&part.blob).map_err(cannot)?;
-        done += part.blob.len() as u64;
-        let all = done + part.remaining_bytes;
-        progress.show("saving", Some(Done { done, all }));
-        version = part.version;
-    }
-    Ok(version)
-}
-
-/// A file that gets its name when it is whole, and is removed otherwise.
-struct Part {
-    path: PathBuf,
-    file: File,
-}
-
-impl Part {
-    fn create(path: &Path) -> io::Result<Part> {
-        let mut name = path.file_name().ok_or(io::ErrorKind::IsADirectory)?.to_owned();
-        name.push(".part");
-        let path = path.with_file_name(name);
-        // Only the owner may read the state of a cluster.
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        let file = options.open(&path)?;
-        Ok(Part { path, file })
-    }
-
-    fn finish(&self, path: &Path) -> io::Result<()> {
-        fs::rename(&self.path, path)?;
-        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
-    }
-}
-
-impl Drop for Part {
-    fn drop(&mut self) {
-        // After `finish` it is no longer there.
-        let _ = fs::remove_file(&self.path);
-    }
+    let mut show = |done, all| progress.show("saving", Some(Done { done, all }));
+    let saved = download_snapshot(cluster.client(), file, &mut show).await;
+    saved.map_err(|error| match error {
+        DownloadError::Request(error) => error.into(),
+        error => Failure::refused(error.to_string()),
+    })
 }
 
 /// Opens a snapshot for a restore. With `skip_checksum` a wrong checksum is no error, as in etcd, but a
