@@ -12,6 +12,7 @@ use quorate_model::script::{Played, Script, corpus, status, told, walks};
 use quorate_model::search::{End, Limits, Report, Violation, search};
 use quorate_model::state::{Bounds, State};
 use quorate_raft::Membership;
+use quorate_testkit::campaign::{is_full, short_or_full};
 use stateright::Model;
 
 /// Limits for a test run. The command line searches further.
@@ -83,7 +84,8 @@ fn search_from(mut cluster: Cluster, state: &State, bounds: Bounds) -> Report {
 }
 
 /// Searches from each script twice: far within small bounds, and a few steps within large ones. Returns the
-/// number of events by kind, and the number of starts of each model.
+/// number of events by kind, and the number of starts of each model. The short campaign searches a tenth of
+/// the states.
 fn hold_from_each(
     scripts: Vec<Script>,
     levels: [(u8, usize); 2],
@@ -91,6 +93,7 @@ fn hold_from_each(
 ) -> (BTreeMap<&'static str, u64>, BTreeMap<Kind, usize>) {
     let mut seen: BTreeMap<&'static str, u64> = BTreeMap::new();
     let mut kinds: BTreeMap<Kind, usize> = BTreeMap::new();
+    let divisor = short_or_full(10, 1);
     for script in scripts {
         let mut unique = 0;
         for (level, states) in levels {
@@ -100,14 +103,14 @@ fn hold_from_each(
             let mut cluster = played.cluster;
             let bounds = played.kind.bounds_from(level, &cluster, &played.state);
             cluster.start_from(&played.state, bounds);
-            let report = search(cluster, limits(states));
+            let report = search(cluster, limits(states / divisor));
             must_hold(played.kind, &script.name, level, &report);
             unique += report.unique;
             for (what, count) in report.seen {
                 *seen.entry(what).or_default() += count;
             }
         }
-        assert!(unique >= least, "{}: only {unique} states", script.name);
+        assert!(unique >= least / divisor, "{}: only {unique} states", script.name);
         *kinds.entry(script.kind().expect("it was played")).or_default() += 1;
     }
     (seen, kinds)
@@ -132,6 +135,9 @@ fn the_invariants_hold_from_each_handwritten_state() {
         kinds.values().sum::<usize>() >= 30 && kinds.len() == 3,
         "{kinds:?}"
     );
+    if !is_full() {
+        return;
+    }
     let needed = [
         "leads",
         "commits",

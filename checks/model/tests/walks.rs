@@ -4,6 +4,7 @@
 use quorate_model::hunt::{Walks, hunt};
 use quorate_model::script::walks;
 use quorate_model::walk::Goal;
+use quorate_testkit::campaign::short_or_full;
 
 #[test]
 fn every_script_of_a_walk_reaches_its_goal_with_its_last_action() {
@@ -34,12 +35,16 @@ fn every_script_of_a_walk_reaches_its_goal_with_its_last_action() {
 fn walks_find_the_same_situations_from_the_same_seed() {
     let few = Walks {
         seed: 1,
-        count: 60,
+        count: short_or_full(6, 60),
         length: 80,
     };
     let (one, two) = (hunt(few).expect("stories"), hunt(few).expect("stories"));
     assert!(one.broken.is_none(), "{:?}", one.broken);
-    assert!(one.stories.len() >= 20, "only {:?}", one.stories.keys());
+    assert!(
+        one.stories.len() >= short_or_full(5, 20),
+        "only {:?}",
+        one.stories.keys()
+    );
     assert_eq!(one.steps, two.steps);
     for ((name, one), (other, two)) in one.stories.iter().zip(&two.stories) {
         assert_eq!((name, one.text()), (other, two.text()));

@@ -1,13 +1,14 @@
 //! The backup archive under simulation: see `quorate_sim::backups`.
 
 use quorate_sim::backups::{Coverage, run};
+use quorate_testkit::campaign::{is_full, short_or_full};
 
 /// The environment variable with other seeds to run, such as `100..1000`.
 const SEEDS: &str = "QUORATE_SEEDS";
 
 fn seeds() -> std::ops::Range<u64> {
     let Ok(text) = std::env::var(SEEDS) else {
-        return 0..12;
+        return 0..short_or_full(1, 12);
     };
     let (first, end) = text.split_once("..").expect("a range");
     first.parse().expect("a number")..end.parse().expect("a number")
@@ -29,7 +30,7 @@ fn every_offered_revision_restores_the_state_that_its_cluster_had() {
     }
     println!("{total:#?}");
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    if std::env::var_os(SEEDS).is_none() {
+    if is_full() && std::env::var_os(SEEDS).is_none() {
         for what in [
             "burst",
             "outage",

@@ -1,6 +1,6 @@
-//! Two hundred clusters run for a virtual minute, each under its own mixture of faults. The run checks every
-//! invariant after every step, with full scans in between, the clients' history, and the liveness of a part
-//! and of the whole. The test also checks that all faults and rare events came.
+//! Clusters run for a virtual minute, each under its own mixture of faults. The run checks every invariant
+//! after every step, with full scans in between, the clients' history, and the liveness of a part and of the
+//! whole. The full campaign has two hundred clusters, and also checks that all faults and rare events came.
 //!
 //! A seed that found a bug is not kept here. Once the simulator draws anything new, the seed is a different
 //! run. So each bug gets its own test next to the code that had it. For example, seed 3216 resumed a staged
@@ -18,8 +18,7 @@ use quorate_sim::coverage::Kind;
 use quorate_sim::failure::Failure;
 use quorate_sim::fault_matrix::{Matrix, State, impossible};
 use quorate_sim::params::SEC;
-
-const SEEDS: u64 = 200;
+use quorate_testkit::campaign::{is_full, short_or_full};
 
 /// The environment variable with the one seed to run and search for linearizations.
 const SEED: &str = "QUORATE_SEED";
@@ -27,7 +26,7 @@ const SEED: &str = "QUORATE_SEED";
 /// The command that runs a seed again with the search for linearizations. `quorate-sim` does not have that
 /// search.
 fn search_again(seed: u64) -> String {
-    format!("{SEED}={seed} cargo test --release -p quorate-sim --test seeds two_hundred")
+    format!("{SEED}={seed} cargo test --release -p quorate-sim --test seeds clusters_survive")
 }
 
 fn campaign(first: u64, seeds: u64) -> Campaign {
@@ -57,7 +56,7 @@ fn judge(report: &Report) -> Result<usize, String> {
 }
 
 #[test]
-fn two_hundred_clusters_survive_a_minute_of_faults() {
+fn clusters_survive_a_minute_of_faults() {
     let searched = AtomicUsize::new(0);
     let judge = |report: &Report| {
         let operations = judge(report)?;
@@ -67,7 +66,7 @@ fn two_hundred_clusters_survive_a_minute_of_faults() {
     let named = std::env::var(SEED)
         .ok()
         .map(|seed| seed.parse().expect("a number"));
-    let (first, seeds) = named.map_or((0, SEEDS), |seed| (seed, 1));
+    let (first, seeds) = named.map_or((0, short_or_full(8, 200)), |seed| (seed, 1));
     let tally = campaign(first, seeds).run(judge, |_, _, _| {});
     let searched = searched.into_inner();
     let coverage = &tally.coverage;
@@ -85,11 +84,14 @@ fn two_hundred_clusters_survive_a_minute_of_faults() {
     assert!(tally.excused.is_empty(), "{:?}", tally.excused);
     // A seed with many unknown outcomes leaves little to search. All seeds together must leave enough.
     assert!(
-        searched > 500 * SEEDS as usize,
+        searched > 500 * seeds as usize,
         "only {searched} operations were searched for linearizations"
     );
+    if !is_full() {
+        return;
+    }
     let missing = coverage.missing(Kind::ALL);
-    assert!(missing.is_empty(), "never met in {SEEDS} seeds: {missing:?}");
+    assert!(missing.is_empty(), "never met in {seeds} seeds: {missing:?}");
     judge_matrix(&coverage.matrix);
 }
 
@@ -138,10 +140,11 @@ fn judge_matrix(matrix: &Matrix) {
 
 #[test]
 fn a_seed_is_one_run_to_the_last_event() {
+    let seeds = short_or_full(1, 6);
     let twice = Campaign {
         twice: true,
-        ..campaign(1_000, 6)
+        ..campaign(1_000, seeds)
     };
     let tally = twice.run(|_| Ok(()), |_, _, _| {});
-    assert_eq!((tally.passed, &tally.failed), (6, &Default::default()));
+    assert_eq!((tally.passed, &tally.failed), (seeds, &Default::default()));
 }

@@ -4,12 +4,14 @@
 //! | --- | --- |
 //! | random numbers that a seed repeats | [`Random`] |
 //! | a temporary directory | [`TempDir`] |
+//! | the length of a campaign: short by default, full in CI | [`campaign`] |
 //! | a disk whose faults the test chooses | [`disk`] |
 //! | a function that runs before each call to a disk | [`hooked`] |
 //! | the search for a linearization of a history | [`linearizability`] |
 //! | a node's disk and the record of committed entries, for tests of the Raft core | [`raft`], with feature `raft` |
 //! | a simple model of the key-value store | [`store`], with feature `store` |
 
+pub mod campaign;
 mod directory;
 pub mod disk;
 mod hook;

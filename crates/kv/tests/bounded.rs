@@ -11,6 +11,7 @@ use bytes::Bytes;
 use quorate_base::{Disk, Index, LogId, StateMachine};
 use quorate_kv::*;
 use quorate_testkit::Random;
+use quorate_testkit::campaign::stride;
 use quorate_testkit::disk::{Fault, MemDisk};
 
 const SLACK: u64 = 2 << 20;
@@ -203,7 +204,7 @@ fn a_crash_during_a_rewrite_loses_nothing() {
     assert!(kv.size().total < total / 2, "{:?} after {total}", kv.size());
     assert_eq!(kv.hash().unwrap(), hash);
 
-    for op in 0..ops {
+    for op in (0..ops).step_by(stride()) {
         let (disk, mut kv) = due(&oversized);
         disk.fail_at(op, Fault::Crash);
         kv.job(true).unwrap()().unwrap_err();

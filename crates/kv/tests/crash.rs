@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_base::{Index, LogId, StateMachine};
 use quorate_kv::*;
+use quorate_testkit::campaign::stride;
 use quorate_testkit::disk::{Fault, MemDisk};
 
 const SEEDS: u64 = 2;
@@ -136,7 +137,7 @@ fn a_crash_at_any_operation_loses_nothing_durable() {
         "the life is too short to tell: {}",
         whole.calls()
     );
-    for ops in 0..whole.calls() {
+    for ops in (0..whole.calls()).step_by(stride()) {
         let disk = MemDisk::default();
         disk.fail_at(ops, Fault::Crash);
         let mut durable = Index::ZERO;
@@ -155,7 +156,7 @@ fn a_partial_write_loses_nothing_durable() {
     let whole = MemDisk::default();
     live(&whole, &log, &mut Index::ZERO.clone()).unwrap();
     let mut failed = 0;
-    for ops in 0..whole.calls() {
+    for ops in (0..whole.calls()).step_by(stride()) {
         // These cut within the first fields of a header or of a row of checksums, at the end of a sector, and
         // in a later one.
         for bytes in [[1, 11, 510, 700][ops as usize % 4], 150] {
@@ -168,7 +169,7 @@ fn a_partial_write_loses_nothing_durable() {
             check_after(&disk, durable, &log, goal, &format!("{what}, then no power"));
         }
     }
-    assert!(failed > 100, "only {failed} lives met it");
+    assert!(failed > 100 / stride(), "only {failed} lives met it");
 }
 
 /// etcd #17780: if the last revision is a deletion, compaction may leave no row that tells its number. So the
@@ -224,7 +225,7 @@ fn a_crash_in_a_restore_leaves_the_old_state_or_the_new() {
     let before = whole.calls();
     kv.restore(to, &mut stream.as_slice()).unwrap();
     let ops = whole.calls() - before;
-    for op in 0..ops {
+    for op in (0..ops).step_by(stride()) {
         let disk = MemDisk::default();
         let mut kv = life(&disk).unwrap();
         disk.fail_at(op, Fault::Crash);
@@ -253,7 +254,7 @@ fn an_error_at_any_operation_of_a_restore_or_a_job_is_reported() {
     let goal = goal(&log);
     let (to, stream) = stream_of(&log[..10]);
     let mut reported = 0;
-    for op in 0.. {
+    for op in (0..).step_by(stride()) {
         let disk = MemDisk::default();
         let mut kv = open(&disk).unwrap();
         replay(&mut kv, &log[..4]);
@@ -275,7 +276,7 @@ fn an_error_at_any_operation_of_a_restore_or_a_job_is_reported() {
         let what = format!("an error at operation {op}");
         check_after(&disk, Index(4), &log, goal, &what);
     }
-    assert!(reported > 60, "only {reported}");
+    assert!(reported > 60 / stride(), "only {reported}");
 }
 
 #[test]

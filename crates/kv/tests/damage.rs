@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_base::{Disk, LogId, StateMachine};
 use quorate_kv::*;
+use quorate_testkit::campaign::stride;
 use quorate_testkit::disk::MemDisk;
 
 const BLOCK: usize = 4096;
@@ -248,7 +249,8 @@ fn a_flipped_bit_anywhere_is_noticed_or_harmless() {
     let whole = bytes(&disk);
     assert!(!right.judge(&whole, "whole"), "there is no damage yet");
     let (mut noticed, mut blocks) = (0, std::collections::BTreeSet::new());
-    for sector in 0..whole.len() / SECTOR {
+    let is_tried = |sector: &usize| sector.is_multiple_of(stride()) || sector * SECTOR / BLOCK == HEADER;
+    for sector in (0..whole.len() / SECTOR).filter(is_tried) {
         for at in [9, 250] {
             let mut damaged = whole.clone();
             damaged[sector * SECTOR + at] ^= 1 << (sector % 8);
@@ -258,7 +260,7 @@ fn a_flipped_bit_anywhere_is_noticed_or_harmless() {
             }
         }
     }
-    assert!(noticed > 200, "only {noticed}");
+    assert!(noticed > 200 / stride(), "only {noticed}");
     assert!(
         [0, HEADER].iter().all(|block| blocks.contains(block)) && blocks.len() > 20,
         "{blocks:?}"

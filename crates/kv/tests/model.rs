@@ -10,6 +10,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_base::{Index, Job, LogId, StateMachine};
 use quorate_kv::*;
+use quorate_testkit::campaign::short_or_full;
 use quorate_testkit::disk::MemDisk;
 use quorate_testkit::store::Model;
 use support::strategy;
@@ -310,7 +311,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, max_shrink_iters: 2000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: short_or_full(60, 300), max_shrink_iters: 2000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn kv_does_what_the_model_does(steps in proptest::collection::vec(step(), 1..100)) {

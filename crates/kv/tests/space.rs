@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_base::{Disk, Index, StateMachine};
 use quorate_kv::*;
+use quorate_testkit::campaign::stride;
 use quorate_testkit::disk::{Fault, MemDisk};
 
 const VALUE: usize = 3000;
@@ -180,7 +181,7 @@ fn a_crash_at_any_operation_of_a_defragmentation_loses_nothing_durable() {
     live(&mut kv).unwrap();
     let ops = disk.calls() - before;
     assert!(ops > 50, "too short to tell: {ops}");
-    for op in 0..ops {
+    for op in (0..ops).step_by(stride()) {
         let (disk, mut kv) = begin(&whole);
         disk.fail_at(op, Fault::Crash);
         live(&mut kv).unwrap_err();

@@ -19,6 +19,7 @@ use quorate_node::stored::{LogStart, Origin, state_record};
 use quorate_node::{Boot, NodeConfig, Staging, entry};
 use quorate_raft::{HardState, Membership, SnapMeta};
 use quorate_testkit::Random;
+use quorate_testkit::campaign;
 use quorate_testkit::disk::{Fault, MemDisk};
 use quorate_wal::{OpenError, Options, Record, Wal};
 
@@ -370,7 +371,12 @@ type Crashes = [u64; 3];
 /// every `stride`-th crash of the last level is tried.
 fn crash_everywhere(files: &Files, progress: &Progress, depth: usize, stride: u64, crashes: &mut Crashes) {
     let thorough = std::env::var_os(THOROUGH).is_some();
-    for nth in 0.. {
+    let step = if depth == 1 && !thorough {
+        campaign::stride()
+    } else {
+        1
+    };
+    for nth in (0..).step_by(step) {
         let disk = MemDisk::of(files);
         let mut progress = progress.clone();
         disk.fail_at(nth, Fault::Crash);
@@ -418,8 +424,9 @@ fn crashes_at_any_call_and_in_recovery_lose_no_snapshot() {
     });
     let crashes: Crashes = std::array::from_fn(|depth| counts.iter().map(|count| count[depth]).sum());
     println!("crashes, in recovery, and in the recovery from that: {crashes:?}");
+    let least: Crashes = campaign::short_or_full([10, 400, 150], [200, 10_000, 5_000]);
     assert!(
-        crashes[0] > 200 && crashes[1] > 10_000 && crashes[2] > 5_000,
+        crashes.iter().zip(least).all(|(count, least)| *count > least),
         "{crashes:?}"
     );
 }

@@ -9,6 +9,7 @@ use crate::common::explore::{Mood, Seen, disturb, equip, must_recover};
 use crate::common::{Cluster, members, n};
 use quorate_raft::{ChangeEnd, Limits, Membership};
 use quorate_testkit::Random;
+use quorate_testkit::campaign::short_or_full;
 
 /// A cluster of a random shape; small limits, so that flow control takes part.
 fn any_cluster(chance: &mut Random) -> Cluster {
@@ -70,7 +71,7 @@ fn random_lives_keep_every_invariant_and_recover() {
     };
     let seeds = match number("QUORATE_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("QUORATE_SEEDS").unwrap_or(2000),
+        None => 0..number("QUORATE_SEEDS").unwrap_or(short_or_full(400, 2000)),
     };
     let whole = seeds.end - seeds.start > 100;
     let mut seen = Seen::new();

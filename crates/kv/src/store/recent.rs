@@ -516,35 +516,6 @@ mod tests {
             }
         }
 
-        /// Whatever the order of the keys, the parts stay in proportion to the rows that wait.
-        #[test]
-        fn parts_do_not_pile_up(order in 0..3, size in 1u64..60, seed in any::<u64>()) {
-            let (mut recent, mut parts) = (Recent::default(), BTreeMap::new());
-            let mut random = quorate_testkit::Random(seed | 1);
-            let (mut most, mut waiting) = (0, 0);
-            for flush in 0..600 {
-                let key = |n: u64| match order {
-                    0 => flush * size + n,
-                    1 => u64::MAX - flush * size - n,
-                    // Most are greater than all before.
-                    _ if random.below(20) > 0 => flush * size + n,
-                    _ => random.below(flush * size + 1),
-                };
-                let keys: Vec<u64> = (0..size).map(key).collect();
-                let new: Layer<Keys> = keys
-                    .into_iter()
-                    .map(|key| (Bytes::copy_from_slice(&key.to_be_bytes()), Some(row(1))))
-                    .collect();
-                let step = recent.add(&new, 2000, usize::MAX);
-                parts.extend(step.added.iter().map(|(number, part)| (*number, part.len())));
-                parts.retain(|number, _| !step.removed.contains(number));
-                recent = step.after;
-                waiting = waiting.max(recent.0.rows.bytes.len());
-                most = most.max(parts.values().sum::<usize>());
-            }
-            prop_assert!(most <= 6 * waiting + 600, "{most} bytes for {waiting} that wait");
-        }
-
         #[test]
         fn rows_are_found(rows in btree_map(key(), 1i64.., 0..300), sought in vec((key(), key(), 0..3, 0..3), 20)) {
             let new: Layer<Keys> = rows.into_iter().map(|(key, at)| (Bytes::from(key), Some(row(at)))).collect();
@@ -573,6 +544,39 @@ mod tests {
         fn garbage_parts_are_errors_not_panics(parts in vec((vec(any::<u8>(), 8), vec(any::<u8>(), 0..60)), 0..4)) {
             let last = parts.last().map(|(_, part)| part.clone()).unwrap_or_default();
             let _ = Recent::load(&last, parts.into_iter().map(Ok));
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(quorate_testkit::campaign::short_or_full(16, 256)))]
+
+        /// Whatever the order of the keys, the parts stay in proportion to the rows that wait.
+        #[test]
+        fn parts_do_not_pile_up(order in 0..3, size in 1u64..60, seed in any::<u64>()) {
+            let (mut recent, mut parts) = (Recent::default(), BTreeMap::new());
+            let mut random = quorate_testkit::Random(seed | 1);
+            let (mut most, mut waiting) = (0, 0);
+            for flush in 0..600 {
+                let key = |n: u64| match order {
+                    0 => flush * size + n,
+                    1 => u64::MAX - flush * size - n,
+                    // Most are greater than all before.
+                    _ if random.below(20) > 0 => flush * size + n,
+                    _ => random.below(flush * size + 1),
+                };
+                let keys: Vec<u64> = (0..size).map(key).collect();
+                let new: Layer<Keys> = keys
+                    .into_iter()
+                    .map(|key| (Bytes::copy_from_slice(&key.to_be_bytes()), Some(row(1))))
+                    .collect();
+                let step = recent.add(&new, 2000, usize::MAX);
+                parts.extend(step.added.iter().map(|(number, part)| (*number, part.len())));
+                parts.retain(|number, _| !step.removed.contains(number));
+                recent = step.after;
+                waiting = waiting.max(recent.0.rows.bytes.len());
+                most = most.max(parts.values().sum::<usize>());
+            }
+            prop_assert!(most <= 6 * waiting + 600, "{most} bytes for {waiting} that wait");
         }
     }
 }

@@ -10,6 +10,7 @@ use proptest::prelude::*;
 use quorate_base::{LogId, StateMachine};
 use quorate_kv::watch::{Hub, HubOptions, StreamId, WatchRequest, WatchResponse};
 use quorate_kv::*;
+use quorate_testkit::campaign::{is_full, short_or_full};
 use quorate_testkit::disk::MemDisk;
 use quorate_testkit::store::covers;
 
@@ -408,7 +409,7 @@ fn every_watcher_gets_exactly_its_events() {
     use proptest::strategy::ValueTree;
     use proptest::test_runner::{Config, TestRunner};
     let config = Config {
-        cases: 600,
+        cases: short_or_full(150, 600),
         failure_persistence: None,
         max_shrink_iters: 2000,
         ..Config::default()
@@ -421,6 +422,9 @@ fn every_watcher_gets_exactly_its_events() {
         })
         .unwrap();
 
+    if !is_full() {
+        return;
+    }
     // The random steps do reach the interesting cases.
     let mut total = Seen::default();
     let mut runner = TestRunner::deterministic();
