@@ -186,20 +186,29 @@ mod tests {
         local
             .run_until(async {
                 let timer = Timer::new().expect("a timer");
-                let start = Instant::now();
-                let woken = Rc::new(RefCell::new(Vec::new()));
-                let mut sleepers = tokio::task::JoinSet::new();
-                for ms in [30, 10, 20, 0, 10] {
-                    let (timer, woken) = (timer.clone(), woken.clone());
-                    sleepers.spawn_local(async move {
-                        let when = start + Duration::from_millis(ms);
-                        timer.wait_until(when).await;
-                        assert!(Instant::now() >= when);
-                        woken.borrow_mut().push(ms);
-                    });
-                }
-                sleepers.join_all().await;
-                assert_eq!(*woken.borrow(), [0, 10, 10, 20, 30]);
+                // A sleeper that is due when it begins to wait returns at once, so a stall can spoil the order.
+                let mut unit = Duration::from_millis(10);
+                let woken = loop {
+                    let (start, late) = (Instant::now(), Rc::new(Cell::new(false)));
+                    let woken = Rc::new(RefCell::new(Vec::new()));
+                    let mut sleepers = tokio::task::JoinSet::new();
+                    for units in [3, 1, 2, 0, 1] {
+                        let (timer, woken, late) = (timer.clone(), woken.clone(), late.clone());
+                        sleepers.spawn_local(async move {
+                            timer.wait_until(start + unit * units).await;
+                            assert!(start.elapsed() >= unit * units);
+                            woken.borrow_mut().push(units);
+                        });
+                        // This runs right after the sleeper has begun to wait.
+                        sleepers.spawn_local(async move { late.set(start.elapsed() >= unit) });
+                    }
+                    sleepers.join_all().await;
+                    if !late.get() {
+                        break woken.take();
+                    }
+                    unit *= 2;
+                };
+                assert_eq!(woken, [0, 1, 1, 2, 3]);
                 // It also works when nobody has waited for a while.
                 timer.wait_until(Instant::now() + Duration::from_millis(1)).await;
             })

@@ -113,11 +113,11 @@ async fn a_leader_transfers_leadership_before_it_stops() {
     let old = cluster.leader().await;
     cluster.connected().await;
     reach(cluster.handle(old), add(5), 5).await;
-    let metrics = cluster.handle(old).clone();
-    let seen = metrics.metrics().leader_changes.get();
+    let stopped = cluster.handle(old).clone();
+    let term = stopped.status().term;
     cluster.stop(old).await;
-    // This happened while the old leader still ran, not because it was gone.
-    assert!(metrics.metrics().leader_changes.get() > seen);
+    // The successor campaigned while the old leader still ran. The old leader may stop before it learns who won.
+    assert!(stopped.status().term > term);
     let new = cluster.leader().await;
     assert_ne!(new, old);
     reach(cluster.handle(new), add(1), 6).await;
