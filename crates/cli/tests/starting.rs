@@ -132,7 +132,7 @@ async fn the_command_that_a_server_prints_takes_over_the_data_of_etcd() {
     let around = around.to_str().expect("text");
     let refused = quorate(&["import", "--from-etcd", around], None);
     let said = String::from_utf8_lossy(&refused.stderr);
-    let right = format!("name {}", etcds.display());
+    let right = format!("use {}", etcds.display());
     assert!(
         refused.status.code() == Some(2) && said.contains(&right),
         "{said}"

@@ -179,8 +179,8 @@ async fn a_certificate_speaks_only_for_the_member_that_it_names() {
         assert!(why.contains(said) && verdict == Verdict::Retry, "{why}");
     }
     for shown in [
-        r#"The certificate: "backup""#,
-        r#"The certificate: "second" for ["127.0.0.3"]"#,
+        r#"Certificate: "backup""#,
+        r#"Certificate: "second" for ["127.0.0.3"]"#,
     ] {
         // The client has been refused with two greetings, and its address is the same.
         assert_eq!(lines.with(shown).len(), 1, "{shown}");

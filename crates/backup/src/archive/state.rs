@@ -112,7 +112,8 @@ impl BackupState {
     /// Adds the backup's series to the metrics.
     pub fn render(&self, page: &mut MetricsText) {
         if let Some(behind) = self.behind() {
-            let about = "Age of the latest restorable state. Reported only by the member that writes the backup.";
+            let about =
+                "Age of the latest restorable state. Reported only by the member that writes the backup.";
             page.gauge("quorate_backup_seconds_behind", about, behind as f64 / 1000.0);
         }
         let about = "Failed attempts to write the backup.";

@@ -18,7 +18,11 @@ pub(super) async fn render(ctx: &Context) -> String {
     let (metrics, status) = (ctx.replica.node().metrics(), ctx.replica.node().status());
     let mut page = MetricsText::default();
     page.etcd_server(metrics, &status);
-    page.family("etcd_server_version", "gauge", "Always 1; the label is the etcd API version.");
+    page.family(
+        "etcd_server_version",
+        "gauge",
+        "Always 1; the label is the etcd API version.",
+    );
     page.sample(
         "etcd_server_version",
         &format!("server_version=\"{API_VERSION}\""),
