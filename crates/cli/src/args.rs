@@ -152,7 +152,10 @@ Examples:
 Example:
   quorate status --endpoints 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379
 
-To query every member, use 'quorate endpoint status --cluster'.")]
+VERSION is the version of the etcd API, and BEHIND the number of committed
+entries that the member has not applied ('-' if none). The exit code is 0 if
+every endpoint responds, even without a leader; 'quorate endpoint health' fails
+in that case. To query every member, use 'quorate endpoint status --cluster'.")]
     Status(ClientArgs),
     /// Check the health, status or data hash of endpoints
     Endpoint {

@@ -23,7 +23,7 @@ pub enum BackupCommand {
 Example:
   quorate backup status --from s3://bucket/quorate
 
-The exit code is 1 if there is no backup, or if it has gaps or damaged objects.")]
+The exit code is 1 if there is no backup, or if it has gaps or corrupt objects.")]
     Status(StatusArgs),
     /// Test a restore in a temporary directory and verify the recorded hashes
     #[command(after_help = "\
@@ -70,7 +70,8 @@ pub struct MomentArgs {
     /// Backup location, as in 'serve --backup-to': a directory or s3://BUCKET/PATH
     #[arg(long, value_name = "URL")]
     pub from: String,
-    /// Recovery target: a revision, or a time such as 2026-12-24T18:00:00Z [default: latest]
+    /// Recovery target: a revision, or a time such as 2026-12-24T18:00:00Z. Required to restore a
+    /// cluster of several members [default: latest]
     #[arg(long, value_name = "TIME|REVISION", value_parser = moment)]
     pub at: Option<Moment>,
     /// Timeline to restore from [default: the only one that contains --at]

@@ -100,7 +100,7 @@ pub enum DataDirError {
     },
     #[error("cannot read the membership to check the new --name: {0}")]
     Membership(RecoverError),
-    #[error("cannot create a cluster in {}: it already contains member data", .0.display())]
+    #[error("cannot create a cluster in {}: it already contains member data; move it aside or choose another --data-dir", .0.display())]
     Occupied(PathBuf),
     #[error("cannot create a cluster in {}: the directory is not empty", .0.display())]
     NotEmpty(PathBuf),

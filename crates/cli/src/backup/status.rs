@@ -37,7 +37,7 @@ pub(super) async fn show(args: StatusArgs) -> Result<(), Failure> {
         ));
     }
     if all.iter().any(|timeline| !timeline.damaged().is_empty()) {
-        return Err(Failure::refused("the backup has damaged objects"));
+        return Err(Failure::refused("the backup has corrupt objects"));
     }
     Ok(())
 }

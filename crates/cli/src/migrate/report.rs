@@ -8,6 +8,7 @@ use quorate_backup::migrate::{
 };
 
 use crate::client::Failure;
+use crate::client::advice::with_advice;
 use crate::client::progress::{Done, Progress};
 use crate::{notify, output};
 
@@ -46,7 +47,9 @@ impl Printer {
             Event::Replicating { copied, latest, .. } => {
                 return self.show("revisions copied", copied, latest);
             }
-            Event::MemberUnusable(error) => format!("Warning: a source member is unavailable: {error}"),
+            Event::MemberUnusable(error) => {
+                format!("Warning: a source member is unavailable: {}", advised(error))
+            }
             Event::Learner(endpoint) => {
                 format!("Warning: {endpoint} is a learner and rejects most requests.\nRemove it from --from.")
             }
@@ -58,8 +61,10 @@ impl Printer {
             Event::FoundPaused(writes) => {
                 self.with_writes("An earlier switchover paused the source cluster.", writes)
             }
-            Event::Retrying(error) => format!("Retrying: {error}"),
-            Event::WatchRejected { endpoint, reason } => format!("Retrying: {endpoint}: {reason}"),
+            Event::Retrying(error) => format!("Retrying: {}", advised(error)),
+            Event::WatchRejected { endpoint, reason } => {
+                format!("Retrying: {endpoint}: {}", advised(reason))
+            }
             Event::Ready => {
                 "Ready: the copy matches the source cluster and keeps replicating its changes.".to_owned()
             }
@@ -94,9 +99,10 @@ impl Printer {
             Ok(false) => format!("Cannot verify revision {revision}: the source cluster has changed since."),
             Err(error) if error.is_unreachable() => format!("Cannot verify revision {revision}: {error}"),
             Err(error) => format!(
-                "Warning: {error}\n\
+                "Warning: {}\n\
                  To roll back and lose all writes since the switchover, permanently stop all\n\
                  new members, then run:\n  {}",
+                advised(&error),
                 self.disarm
             ),
         });
@@ -155,6 +161,11 @@ impl Printer {
     fn progress(&self) -> MutexGuard<'_, Progress> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// An error that is only reported, with the advice that a fatal one would get.
+fn advised(error: &dyn std::fmt::Display) -> String {
+    with_advice(&error.to_string())
 }
 
 impl From<Error> for Failure {

@@ -84,8 +84,8 @@ pub(super) fn returning(values: &Values, listen: &[Url]) -> Result<Founders> {
         Some(listed) => {
             if !listed.iter().any(|url| may_lead_to(url, listen)) {
                 tracing::warn!(
-                    "this member listens on {}, but {} lists it at {}; if its address has changed, \
-                     set --{flag}",
+                    "this member listens on {}, but {} lists it at {}; check that the schemes match, or \
+                     set --{flag} if its address has changed",
                     texts(listen).join(","),
                     values.called("initial-cluster"),
                     texts(&listed).join(",")

@@ -56,7 +56,7 @@ impl Founders {
             .await
             .is_err()
         {
-            tracing::info!("not all initial members are reachable: bootstrapping with a majority");
+            tracing::info!("not all initial members are reachable: the cluster starts once a majority is");
         }
     }
 }

@@ -109,8 +109,8 @@ impl Observed {
                     .map(|member| format!("{} at {}", describe(member), member.client_ur_ls.join(",")))
                     .collect();
                 Err(Failure::refused(format!(
-                    "cannot continue without a quorum ({}). No response from {}. Bring these members \
-                     back first; if the quorum is permanently lost, see 'quorate recover --help'",
+                    "cannot continue: the replacement would have no quorum ({}). No response from {}. Bring \
+                     these members back first; if the quorum is permanently lost, see 'quorate recover --help'",
                     majority(voters, answering),
                     silent.join("; ")
                 )))
