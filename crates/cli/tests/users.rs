@@ -485,12 +485,12 @@ async fn values_are_escaped_on_a_terminal_and_exact_in_a_pipe() {
 }
 
 /// Failed logins are throttled by this address, so without it one client could delay the logins of all.
-#[test]
-fn a_port_for_http_only_knows_the_clients_address() {
+#[tokio::test]
+async fn a_port_for_http_only_knows_the_clients_address() {
     let (dir, port) = (common::fresh_dir("http-address"), common::free_port());
     let flag = format!("--listen-client-http-urls=http://127.0.0.1:{port}");
     let mut server = common::Server::single(dir.path(), &[&flag]);
-    server.start();
+    server.start_and_serve().await;
     // This returns when the server is ready for changes to roles.
     quorate_ok(&["role", "add", "first", "--endpoints", &server.url()]);
     let mut stream = std::net::TcpStream::connect(("127.0.0.1", port)).expect("a connection");
@@ -501,7 +501,7 @@ fn a_port_for_http_only_knows_the_clients_address() {
     stream.read_to_string(&mut response).expect("a response");
     says(&response, &["200 OK"]);
     server.terminate();
-    server.ended();
+    server.wait_for_end().await;
     let log = server.log_text();
     let line = log.lines().find(|line| line.contains("second"));
     says(line.expect("the change is logged"), &["127.0.0.1"]);
