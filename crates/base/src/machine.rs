@@ -42,6 +42,13 @@ pub trait StateMachine: Send + 'static {
     /// [`applied`](StateMachine::applied).
     fn apply(&mut self, at: LogId, command: &Bytes) -> Self::Output;
 
+    /// Applies a command whose output nobody on this node waits for: another node proposed it, or the log is
+    /// being replayed. The state must change exactly as with [`apply`](StateMachine::apply). Override this if
+    /// an output is expensive to build.
+    fn apply_without_output(&mut self, at: LogId, command: &Bytes) {
+        self.apply(at, command);
+    }
+
     /// Takes note of an entry without a command (no-op, configuration). Only the applied index changes.
     fn skip(&mut self, at: LogId);
 

@@ -161,11 +161,13 @@ impl<S: StateMachine> MachineHost<S> {
             self.applied = entry.at.index;
             match entry.command {
                 Some(command) => {
-                    let output = explain_panic(
-                        || machine.apply(entry.at, &command),
+                    explain_panic(
+                        || match entry.token {
+                            Some(token) => answers.push((token, machine.apply(entry.at, &command))),
+                            None => machine.apply_without_output(entry.at, &command),
+                        },
                         |panic| format!("applying entry {}: {panic}", entry.at.index),
                     );
-                    answers.extend(entry.token.map(|token| (token, output)));
                 }
                 None => {
                     entry.level.into_iter().for_each(|level| machine.level(level));
