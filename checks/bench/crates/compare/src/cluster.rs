@@ -7,7 +7,6 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use rustix::process::Signal;
@@ -21,13 +20,10 @@ use crate::process::{self, Memory, Spent, Usage};
 const FIRST_PORT: u16 = 12_000;
 const LAST_PORT: u16 = 31_000;
 
-/// How long a server may take to end in order.
-const GRACE: Duration = Duration::from_secs(20);
-
 /// What is measured.
 #[derive(Clone, Debug)]
 pub struct System {
-    /// `quorate`, `etcd-3.5`, `etcd-3.6` or `floor`.
+    /// `quorate`, `quorate-2` for a second binary, `etcd-3.7` or `floor`.
     pub name: String,
     /// What it says of its version.
     pub version: String,
@@ -37,6 +33,17 @@ pub struct System {
     pub kind: Kind,
     /// With them, clients and members speak TLS.
     pub certificates: Option<Certificates>,
+}
+
+impl System {
+    /// Whether this is a Quorate binary whose `serve` has the flag.
+    pub fn has_flag(&self, flag: &str) -> Result<bool> {
+        if self.kind != Kind::Quorate {
+            return Ok(false);
+        }
+        let help = Command::new(&self.binary).args(["serve", "--help"]).output()?;
+        Ok(String::from_utf8_lossy(&help.stdout).contains(flag))
+    }
 }
 
 /// How a system is started.
@@ -200,6 +207,17 @@ impl Cluster {
             .sum())
     }
 
+    /// The members' process IDs.
+    pub fn pids(&mut self) -> Result<Vec<u32>> {
+        self.check()?;
+        (0..self.nodes.len()).map(|k| Ok(self.process(k)?.id())).collect()
+    }
+
+    /// Each member's highest resident memory since its start, in bytes.
+    pub fn peak_memory(&mut self) -> Result<Vec<u64>> {
+        self.pids()?.into_iter().map(process::peak_memory).collect()
+    }
+
     /// One member's memory.
     pub fn memory(&mut self, k: usize) -> Result<Memory> {
         Memory::of(self.process(k)?.id())
@@ -238,21 +256,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Ends all members in order.
+    /// Kills the members and removes their data. Fails if one of them had already exited.
     pub fn stop(mut self) -> Result<()> {
-        for node in &mut self.nodes {
-            if let Some(process) = &mut node.process {
-                process.signal(Signal::TERM)?;
-            }
-        }
-        let until = Instant::now() + GRACE;
-        for node in &mut self.nodes {
-            if let Some(process) = &mut node.process {
-                // Who does not end by itself is killed when dropped; what is measured is over.
-                process.wait(until.saturating_duration_since(Instant::now()))?;
-            }
-        }
-        Ok(())
+        self.check()
     }
 
     fn process(&mut self, k: usize) -> Result<&mut Process> {

@@ -1,6 +1,7 @@
 //! Gaps in service: how long no write succeeds, anywhere, after the leader is killed and after it is asked to
 //! end, while clients of all members go on asking; and how long a new cluster takes to its first write. With
-//! the systems' own defaults.
+//! the systems' own defaults. Requests that are in flight when the leader ends may fail; they are counted in
+//! the sample and, unlike in all other measurements, do not fail the run.
 
 use std::time::{Duration, Instant};
 
@@ -20,11 +21,11 @@ use crate::rounds::NODES;
 const RATE: u64 = 500;
 const CLIENTS: u64 = 3000;
 const CONNECTIONS: u64 = 12;
-const SECONDS: f64 = 7.0;
+const SECONDS: f64 = 4.0;
 /// What a client waits for an answer that may never come: as etcd's own command line does.
 const TIMEOUT: u64 = 5;
-const BEFORE: Duration = Duration::from_millis(2500);
-const AFTER: Duration = Duration::from_millis(3500);
+const BEFORE: Duration = Duration::from_millis(1000);
+const AFTER: Duration = Duration::from_millis(2500);
 
 /// What happens to the leader.
 const ENDS: [(&str, Signal); 2] = [("failover-kill", Signal::KILL), ("failover-term", Signal::TERM)];

@@ -25,7 +25,7 @@ pub struct Plan {
 }
 
 /// How often each key is put.
-const PUTS_PER_KEY: u64 = 5;
+pub const PUTS_PER_KEY: u64 = 5;
 
 /// Measures all systems.
 pub fn run(bench: &mut Bench, plan: Plan) -> Result<()> {
@@ -74,7 +74,7 @@ fn fill(bench: &Bench, cluster: &mut Cluster, plan: Plan) -> Result<Sample> {
         .run(&load, &cluster.load_urls(0), &bench.dir)?
         .without_failures()?;
     let during = cluster.spent(&before)?;
-    let Spent { cpu_us, .. } = scenario::settled(cluster, &before, during, idle)?;
+    let Spent { cpu_us, .. } = scenario::settled(cluster, &before, during, idle, true)?;
     let leader = bench.probe.leader(cluster)?;
     let memory = cluster.memory(leader)?;
     let on_disk = cluster.bytes_on_disk()? as f64;

@@ -20,9 +20,6 @@ pub enum Bound {
     AtMost(f64),
 }
 
-/// Whom the figures over TLS are held against.
-const OVER_TLS: &str = "etcd-3.6";
-
 /// A line of the table.
 #[derive(Clone, Debug)]
 pub struct Goal {
@@ -126,10 +123,7 @@ pub fn all() -> Vec<Goal> {
             RatioAtLeast(3.0),
         )
     };
-    let over_tls = |what, scenario| Goal {
-        peer: Some(OVER_TLS),
-        ..cpu(what, scenario, 0.45, 0.45)
-    };
+    let over_tls = |what, scenario| cpu(what, scenario, 0.45, 0.45);
     let of_size = |what, bytes| Goal {
         at: Some(bytes),
         ..cpu(what, "by-value-size", 0.35, 0.25)
@@ -224,18 +218,51 @@ pub fn all() -> Vec<Goal> {
             RatioAtMost(1.0),
             AtMost(10.0),
         ),
-        over_tls("server CPU per put over TLS, against etcd 3.6", "tls-put-100"),
+        over_tls("server CPU per put over TLS", "tls-put-100"),
+        over_tls("server CPU per linearizable read over TLS", "tls-range-100"),
         over_tls(
-            "server CPU per linearizable read over TLS, against etcd 3.6",
-            "tls-range-100",
-        ),
-        over_tls(
-            "server CPU per serializable read over TLS, against etcd 3.6",
+            "server CPU per serializable read over TLS",
             "tls-serializable-100",
         ),
         core("core: proposals in batches of 1, against raft-rs", "core-1"),
         core("core: proposals in batches of 64, against raft-rs", "core-64"),
         core("core: proposals in batches of 1024, against raft-rs", "core-1024"),
+        cpu("server CPU at 200 puts/s", "rates-put-200", 0.40, 0.25),
+        cpu("server CPU at 1,000 puts/s", "rates-put-1000", 0.45, 0.25),
+        cpu(
+            "server CPU at 2,000 linearizable reads/s",
+            "rates-get-2000",
+            0.35,
+            0.20,
+        ),
+        cpu(
+            "server CPU, saturated puts at the leader",
+            "rates-put-max",
+            0.36,
+            0.20,
+        ),
+        cpu(
+            "server CPU, saturated reads at the leader",
+            "rates-get-max",
+            0.43,
+            0.20,
+        ),
+        less(
+            "server CPU, Kubernetes workload",
+            "kubernetes",
+            "server_cores",
+            Cores,
+            0.50,
+            0.30,
+        ),
+        Goal {
+            at: Some(10_000_000.0),
+            ..cpu("server CPU per put at 10 million keys", "growth", 0.40, 0.25)
+        },
+        Goal {
+            at: Some(1_000_000.0),
+            ..cpu("server CPU to count 1 million keys", "count", 2.0, 1.0)
+        },
         goal(
             "CPU per put at 10 million keys against 100,000",
             "grown",

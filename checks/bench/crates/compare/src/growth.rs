@@ -1,62 +1,66 @@
-//! What a put costs with many keys, against 100,000. One cluster of each system grows from one to the other.
+//! What a put and a count cost with many keys, against 100,000. One cluster of each system grows from one to
+//! the other.
 
-use std::ops::Range;
 use std::time::Instant;
 
-use anyhow::{Context, Result};
-use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
-use tokio::task::JoinSet;
-use tonic::transport::Endpoint;
+use anyhow::{Result, ensure};
+use etcd_client::{Client, GetOptions};
 
 use crate::cluster::{Cluster, System};
+use crate::dataset::Dataset;
+use crate::goals::spread;
 use crate::load::{Amount, Load, Operation};
 use crate::options::Bench;
-use crate::probe::Ask;
-use crate::results::Sample;
+use crate::probe::{self, Ask};
+use crate::results::{QUORATE, Results, Sample};
 use crate::rounds::NODES;
-use crate::sweep;
+use crate::table::Table;
+use crate::{report, sweep};
 
 /// Keys against which more of them are compared.
 const SMALL: u64 = 100_000;
-/// Enough puts to include what is put off and done in bulk.
-const PUTS: u64 = 200_000;
-/// Bytes of a value, as in the load.
-const VALUE: usize = 256;
-/// Keys that a transaction writes. One by one, it would take etcd a quarter of an hour to write 10 million.
-const TOGETHER: u64 = 100;
-const WRITERS: u64 = 40;
 /// Both systems refuse writes over 2 GiB by default.
 const QUOTA: &str = "--quota-backend-bytes=34359738368";
+const MEMORY_LIMIT: &str = "--memory-limit";
+/// The largest range that is counted, and how often it is counted.
+const MAX_COUNTED: u64 = 1_000_000;
+const COUNTS: u32 = 5;
 
-/// Measures all systems over 100,000 keys, and over `keys` of them.
-pub fn run(bench: &mut Bench, keys: u64) -> Result<()> {
+/// Measures all systems over 100,000 keys, and over `keys` of them, with `puts` puts each.
+pub fn run(bench: &mut Bench, keys: u64, puts: u64) -> Result<()> {
     for system in bench.systems.clone() {
-        let outcome = one(bench, &system, keys);
+        let outcome = one(bench, &system, keys, puts);
         bench.note(&format!("{}, growth", system.name), outcome);
         bench.save()?;
     }
     Ok(())
 }
 
-fn one(bench: &mut Bench, system: &System, keys: u64) -> Result<()> {
+fn one(bench: &mut Bench, system: &System, keys: u64, puts: u64) -> Result<()> {
     let begun = Instant::now();
-    let mut cluster = Cluster::start_with(system, NODES, &bench.dir, &[QUOTA])?;
+    let mut flags = vec![QUOTA];
+    if system.has_flag(MEMORY_LIMIT)? {
+        flags.extend([MEMORY_LIMIT, "1GiB"]);
+    }
+    eprintln!("{} {}", system.name, flags.join(" "));
+    let mut cluster = Cluster::start_with(system, NODES, &bench.dir, &flags)?;
     bench.probe.first_answer(&cluster.endpoints(), Ask::Put, begun)?;
     let (mut there, mut cpu) = (0, Vec::new());
     for wanted in [SMALL, keys] {
         eprintln!("growth to {wanted} keys: {}", system.name);
-        write(&cluster.endpoints(), there..wanted)?;
+        let filling = Instant::now();
+        Dataset::DEFAULT.write(&cluster.endpoints(), there..wanted)?;
+        eprintln!("  written in {:.0} s", filling.elapsed().as_secs_f64());
         there = wanted;
         let load = Load {
             key_space: wanted,
-            ..Load::new(Operation::Put, Amount::Total(PUTS))
+            ..Load::new(Operation::Put, Amount::Total(puts))
         };
         let sample = sweep::sample(bench, &mut cluster, "growth", wanted as f64, &load)?;
         let memory = cluster.memory(0)?.anonymous;
         cpu.extend(sample.figures.get("server_cpu_us").copied());
         bench.add(sample.with("anonymous_bytes", memory));
+        count(bench, &mut cluster, wanted.min(MAX_COUNTED))?;
         bench.save()?;
     }
     if let [small, large] = cpu[..] {
@@ -65,45 +69,78 @@ fn one(bench: &mut Bench, system: &System, keys: u64) -> Result<()> {
     cluster.stop()
 }
 
-/// Writes the keys with these numbers, with some clients on each member.
-fn write(endpoints: &[String], keys: Range<u64>) -> Result<()> {
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let runtime = runtime.enable_all().build().context("a runtime")?;
-    runtime.block_on(async {
-        let mut writers = JoinSet::new();
-        for (writer, endpoint) in (0..WRITERS).zip(endpoints.iter().cycle()) {
-            let channel = Endpoint::from_shared(endpoint.clone())?.connect().await?;
-            let mut client = KvClient::new(channel);
-            let end = keys.end;
-            let firsts = keys.start + writer * TOGETHER..end;
-            writers.spawn(async move {
-                // The writers take turns.
-                for first in firsts.step_by((WRITERS * TOGETHER) as usize) {
-                    let keys = first..end.min(first + TOGETHER);
-                    let txn = TxnRequest {
-                        success: keys.map(put).collect(),
-                        ..TxnRequest::default()
-                    };
-                    client.txn(txn).await?;
-                }
-                anyhow::Ok(())
-            });
-        }
-        while let Some(written) = writers.join_next().await {
-            written??;
-        }
-        Ok(())
-    })
+/// Counts the first `keys` keys at the leader, with one sample per request.
+fn count(bench: &mut Bench, cluster: &mut Cluster, keys: u64) -> Result<()> {
+    let leader = cluster.endpoints().swap_remove(bench.probe.leader(cluster)?);
+    let runtime = probe::runtime()?;
+    let mut client = runtime.block_on(Client::connect([leader], None))?;
+    let options = GetOptions::new()
+        .with_range(Dataset::DEFAULT.key(keys))
+        .with_count_only();
+    for round in 1..=COUNTS {
+        let (before, begun) = (cluster.usage()?, Instant::now());
+        let response = runtime.block_on(client.get(Dataset::DEFAULT.key(0), Some(options.clone())))?;
+        let ms = begun.elapsed().as_secs_f64() * 1000.0;
+        let counted = response.count();
+        ensure!(
+            u64::try_from(counted) == Ok(keys),
+            "counted {counted} of {keys} keys"
+        );
+        let mut sample = Sample::new(&cluster.system().name, "count", round)
+            .with("ms", ms)
+            .with("server_cpu_us", cluster.spent(&before)?.cpu_us);
+        sample.x = Some(keys as f64);
+        bench.add(sample);
+    }
+    Ok(())
 }
 
-/// Writes a key of the load.
-fn put(number: u64) -> RequestOp {
-    let put = PutRequest {
-        key: format!("{number:08}").into(),
-        value: vec![b'v'; VALUE].into(),
-        ..PutRequest::default()
-    };
-    RequestOp {
-        request: Some(Request::RequestPut(put)),
+/// The cost of a put, with one row per number of keys and system.
+pub fn table(results: &Results, peer: &str) -> Table {
+    let mut table = Table::new(&[
+        "keys",
+        "system",
+        "server CPU µs/put",
+        "CPU ratio",
+        "op/s",
+        "p50 ms",
+        "p99 ms",
+        "anonymous memory per member, MiB",
+    ]);
+    for (keys, _) in results.line(QUORATE, "growth", "server_cpu_us") {
+        let at = results.at(keys);
+        for system in results.system_names() {
+            if at.spread(system, "growth", "server_cpu_us").is_none() {
+                continue;
+            }
+            let cell = |figure| at.cell(system, "growth", figure, 1.0);
+            let ratio = at.ratio(system, peer, "growth", "server_cpu_us");
+            table.row(vec![
+                keys.to_string(),
+                system.to_owned(),
+                cell("server_cpu_us"),
+                spread(ratio.filter(|_| system != peer)),
+                cell("throughput"),
+                cell("p50_ms"),
+                cell("p99_ms"),
+                at.cell(system, "growth", "anonymous_bytes", f64::from(1 << 20)),
+            ]);
+        }
     }
+    table
+}
+
+/// The cost of a count, with one row per number of keys counted.
+pub fn count_table(results: &Results, peer: &str) -> Table {
+    let mut table = Table::new(&["keys counted", "latency, ms", "server CPU, µs", "CPU ratio"]);
+    for (keys, _) in results.line(QUORATE, "count", "ms") {
+        let at = results.at(keys);
+        table.row(vec![
+            keys.to_string(),
+            report::pair(&at, peer, "count", "ms"),
+            report::pair(&at, peer, "count", "server_cpu_us"),
+            spread(at.ratio(QUORATE, peer, "count", "server_cpu_us")),
+        ]);
+    }
+    table
 }

@@ -6,6 +6,7 @@ use std::time::Instant;
 use anyhow::{Result, bail};
 
 use crate::cluster::{Cluster, System};
+use crate::goals::spread;
 use crate::load::Report;
 use crate::options::Bench;
 use crate::probe::Ask;
@@ -15,12 +16,12 @@ use crate::table::{Table, number};
 
 const SCENARIO: &str = "kubernetes";
 
-/// Measures all systems with each of these numbers of nodes.
-pub fn run(bench: &mut Bench, counts: &[u64], pods_per_node: u64) -> Result<()> {
+/// Measures all systems with each of these numbers of nodes, for `seconds` after a warm-up.
+pub fn run(bench: &mut Bench, counts: &[u64], pods_per_node: u64, seconds: u32) -> Result<()> {
     for &nodes in counts {
         for system in bench.systems.clone() {
             eprintln!("{nodes} nodes: {}", system.name);
-            let outcome = one(bench, &system, nodes, pods_per_node);
+            let outcome = one(bench, &system, nodes, pods_per_node, seconds);
             bench.note(
                 &format!("{}, kubernetes with {nodes} nodes", system.name),
                 outcome,
@@ -31,7 +32,7 @@ pub fn run(bench: &mut Bench, counts: &[u64], pods_per_node: u64) -> Result<()> 
     Ok(())
 }
 
-fn one(bench: &mut Bench, system: &System, nodes: u64, pods_per_node: u64) -> Result<()> {
+fn one(bench: &mut Bench, system: &System, nodes: u64, pods_per_node: u64, seconds: u32) -> Result<()> {
     let begun = Instant::now();
     let more: &[&str] = &["--quota-backend-bytes=8589934592"];
     let mut cluster = Cluster::start_with(system, NODES, &bench.dir, more)?;
@@ -50,9 +51,9 @@ fn one(bench: &mut Bench, system: &System, nodes: u64, pods_per_node: u64) -> Re
         }
         Report::parse(&String::from_utf8_lossy(&output.stdout))?.without_failures()
     };
-    load(&["--duration", "10s"])?;
+    load(&["--duration", &format!("{}s", seconds.div_ceil(6))])?;
     let before = cluster.usage()?;
-    let report = load(&["--filled", "--duration", "60s"])?;
+    let report = load(&["--filled", "--duration", &format!("{seconds}s")])?;
     let spent = cluster.spent(&before)?;
     let mut sample = Sample::new(&system.name, SCENARIO, 1)
         .with("throughput", report.throughput)
@@ -70,8 +71,16 @@ fn one(bench: &mut Bench, system: &System, nodes: u64, pods_per_node: u64) -> Re
 }
 
 /// A row for each number of nodes and system.
-pub fn table(results: &Results) -> Table {
-    let mut table = Table::new(&["nodes", "system", "op/s", "p50 ms", "p99 ms", "server CPU, cores"]);
+pub fn table(results: &Results, peer: &str) -> Table {
+    let mut table = Table::new(&[
+        "nodes",
+        "system",
+        "op/s",
+        "p50 ms",
+        "p99 ms",
+        "server CPU, cores",
+        "CPU ratio",
+    ]);
     let systems = results.systems.keys();
     let mut rows: Vec<(u64, &String)> = systems
         .flat_map(|system| {
@@ -86,6 +95,9 @@ pub fn table(results: &Results) -> Table {
             let found = line.iter().find(|(at, _)| *at as u64 == nodes);
             found.map_or("-".to_owned(), |(_, value)| number(*value))
         };
+        let ratio = results
+            .at(nodes as f64)
+            .ratio(system, peer, SCENARIO, "server_cores");
         table.row(vec![
             nodes.to_string(),
             system.clone(),
@@ -93,6 +105,7 @@ pub fn table(results: &Results) -> Table {
             figure("p50_ms"),
             figure("p99_ms"),
             figure("server_cores"),
+            spread(ratio.filter(|_| system != peer)),
         ]);
     }
     table

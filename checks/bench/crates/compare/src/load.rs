@@ -87,12 +87,12 @@ impl Load {
         }
     }
 
-    /// 500 small puts a second for 20 seconds. They show what clients notice of whatever happens meanwhile.
-    pub fn steady_puts() -> Load {
+    /// 500 small puts a second. They show what clients notice of whatever happens meanwhile.
+    pub fn steady_puts(seconds: f64) -> Load {
         Load {
             key_space: 1000,
             rate: Some(500),
-            ..Load::new(Operation::Put, Amount::Seconds(20.0))
+            ..Load::new(Operation::Put, Amount::Seconds(seconds))
         }
     }
 

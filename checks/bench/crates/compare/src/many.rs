@@ -3,10 +3,10 @@
 
 use std::ops::Range;
 use std::sync::mpsc;
-use std::thread::sleep;
+use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
@@ -20,10 +20,10 @@ use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::cluster::{Cluster, System};
+use crate::cluster::{Cluster, Kind, System};
 use crate::load::{Amount, Load, Operation, Running};
 use crate::options::Bench;
-use crate::probe::Ask;
+use crate::probe::{Ask, runtime};
 use crate::results::{Results, Sample};
 use crate::rounds::NODES;
 use crate::table::{Table, number};
@@ -33,9 +33,9 @@ const AT_ONCE: usize = 200;
 /// Streams of watches. Each has as many watchers as the others.
 const STREAMS: usize = 100;
 /// Leases are granted so that all end after this time.
-const LEASES_LIVE: Duration = Duration::from_secs(60);
+const LEASES_LIVE: Duration = Duration::from_secs(35);
 /// The measured puts begin this long before that.
-const BEFORE_THE_END: Duration = Duration::from_secs(5);
+const BEFORE_THE_END: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(300);
 
 /// Who is there besides those that put.
@@ -64,8 +64,15 @@ const CROWDS: [(Crowd, &str, &str, usize); 4] = [
     ),
 ];
 
-/// Measures all systems with each crowd in turn, or with those that are named.
-pub fn run(bench: &mut Bench, only: &[String]) -> Result<()> {
+/// Measures all systems with each crowd in turn, or with those that are named. Each latency is measured for
+/// `seconds`.
+pub fn run(bench: &mut Bench, only: &[String], seconds: f64) -> Result<()> {
+    if let Some(unknown) = only
+        .iter()
+        .find(|name| !CROWDS.iter().any(|crowd| crowd.1 == *name))
+    {
+        bail!("there is no background load {unknown}");
+    }
     let limit = getrlimit(Resource::Nofile);
     setrlimit(
         Resource::Nofile,
@@ -79,8 +86,12 @@ pub fn run(bench: &mut Bench, only: &[String]) -> Result<()> {
             continue;
         }
         for system in bench.systems.clone() {
+            // The leases live too briefly for etcd to grant all of them before the measurement.
+            if matches!(crowd, Crowd::Leases) && system.kind == Kind::Etcd {
+                continue;
+            }
             eprintln!("{count} {title}: {}", system.name);
-            let outcome = one(bench, &system, crowd, count);
+            let outcome = one(bench, &system, crowd, count, seconds);
             if let Some(figures) = bench.note(&format!("{}, {name}", system.name), outcome) {
                 let mut sample = Sample::new(&system.name, name, 1);
                 for (figure, value) in figures {
@@ -97,13 +108,13 @@ pub fn run(bench: &mut Bench, only: &[String]) -> Result<()> {
 
 type Figures = Vec<(&'static str, f64)>;
 
-fn one(bench: &mut Bench, system: &System, crowd: Crowd, count: usize) -> Result<Figures> {
+fn one(bench: &mut Bench, system: &System, crowd: Crowd, count: usize, seconds: f64) -> Result<Figures> {
     let begun = Instant::now();
     let mut cluster = Cluster::start(system, NODES, &bench.dir)?;
     bench.probe.first_answer(&cluster.endpoints(), Ask::Put, begun)?;
-    let mut figures = vec![("quiet_p99_ms", start_puts(bench, &cluster)?.p99()?)];
+    let mut figures = vec![("quiet_p99_ms", start_puts(bench, &cluster, seconds)?.p99()?)];
     if let Crowd::Returning = crowd {
-        let mut puts = start_puts(bench, &cluster)?;
+        let mut puts = start_puts(bench, &cluster, seconds)?;
         while !puts.0.has_ended()? {
             let load = Load {
                 clients: count as u64,
@@ -128,12 +139,14 @@ fn one(bench: &mut Bench, system: &System, crowd: Crowd, count: usize) -> Result
         }
         sleep(wait);
     }
-    figures.push(("p99_ms", start_puts(bench, &cluster)?.p99()?));
+    figures.push(("p99_ms", start_puts(bench, &cluster, seconds)?.p99()?));
     if let Crowd::Leases = crowd {
-        let all_ended = held.leases_end()?.saturating_duration_since(begun + LEASES_LIVE);
-        figures.push(("all_ended_s", all_ended.as_secs_f64()));
+        ensure!(
+            held.leases_left()? < count,
+            "no lease expired during the measurement"
+        );
     }
-    drop(held);
+    held.finish()?;
     cluster.stop()?;
     Ok(figures)
 }
@@ -148,8 +161,8 @@ fn memory(cluster: &mut Cluster) -> Result<f64> {
 /// Small puts at a steady rate, to keys that nobody watches.
 struct Puts(Running);
 
-fn start_puts(bench: &Bench, cluster: &Cluster) -> Result<Puts> {
-    let load = Load::steady_puts();
+fn start_puts(bench: &Bench, cluster: &Cluster, seconds: f64) -> Result<Puts> {
+    let load = Load::steady_puts(seconds);
     let running = bench.generator.start(&load, &cluster.load_urls(0), &bench.dir)?;
     Ok(Puts(running))
 }
@@ -163,7 +176,8 @@ impl Puts {
 /// A crowd on a thread of its own. It goes when this is dropped.
 struct Held {
     endpoints: Vec<String>,
-    _stop: oneshot::Sender<()>,
+    stop: oneshot::Sender<()>,
+    thread: JoinHandle<Result<()>>,
 }
 
 impl Held {
@@ -172,7 +186,7 @@ impl Held {
         let (stop, stopped) = oneshot::channel::<()>();
         let (ready, is_ready) = mpsc::channel();
         let to = endpoints.clone();
-        std::thread::spawn(move || {
+        let thread = std::thread::spawn(move || {
             let runtime = runtime()?;
             runtime.block_on(async {
                 // What it gives keeps the crowd alive.
@@ -188,7 +202,10 @@ impl Held {
                 };
                 ready.send(told)?;
                 let _ = stopped.await;
-                drop(all);
+                if let Some(ended) = all.and_then(|mut all| all.try_join_next()) {
+                    ended??;
+                    bail!("a stream of the crowd ended early");
+                }
                 anyhow::Ok(())
             })
         });
@@ -197,36 +214,32 @@ impl Held {
             .context("the crowd is not complete")??;
         Ok(Held {
             endpoints,
-            _stop: stop,
+            stop,
+            thread,
         })
     }
 
-    /// When no lease is left.
-    fn leases_end(&self) -> Result<Instant> {
-        let begun = Instant::now();
+    /// The number of leases that have not expired.
+    fn leases_left(&self) -> Result<usize> {
         runtime()?.block_on(async {
             let mut client =
                 LeaseClient::new(channel(&self.endpoints[0]).await?).max_decoding_message_size(usize::MAX);
-            while begun.elapsed() < PATIENCE {
-                if client
-                    .lease_leases(LeaseLeasesRequest {})
-                    .await?
-                    .into_inner()
-                    .leases
-                    .is_empty()
-                {
-                    return Ok(Instant::now());
-                }
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-            bail!("some leases are still there after {PATIENCE:?}")
+            Ok(client
+                .lease_leases(LeaseLeasesRequest {})
+                .await?
+                .into_inner()
+                .leases
+                .len())
         })
     }
-}
 
-fn runtime() -> Result<tokio::runtime::Runtime> {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_all().build().context("a runtime")
+    /// Ends the crowd. Fails if one of its requests or streams has failed.
+    fn finish(self) -> Result<()> {
+        drop(self.stop);
+        self.thread
+            .join()
+            .map_err(|_| anyhow!("the crowd's thread panicked"))?
+    }
 }
 
 async fn channel(endpoint: &str) -> Result<Channel> {

@@ -40,9 +40,7 @@ fn cpu(results: &Results, peer: &str) -> Option<Plot> {
     let systems = [QUORATE, peer, FLOOR];
     let rows: Vec<(String, Vec<Option<f64>>)> = scenario::all(1.0)
         .iter()
-        .filter(|scenario| {
-            scenario.floor && scenario.loads[0].value_size < 1024 && !scenario.name.ends_with("-1")
-        })
+        .filter(|scenario| scenario.is_plotted())
         .map(|scenario| {
             let median = |system: &&str| Some(results.spread(system, scenario.name, "server_cpu_us")?.median);
             (scenario.title.to_owned(), systems.iter().map(median).collect())

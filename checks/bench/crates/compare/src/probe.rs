@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
 use bytes::Bytes;
+use hyper::Method;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest};
@@ -13,7 +14,8 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Kind};
+use crate::http;
 
 /// A new request is sent so often, whatever became of those before it, so that none waits for a server's own
 /// pauses between tries.
@@ -43,11 +45,7 @@ pub struct Probe {
 impl Probe {
     /// A new one.
     pub fn new() -> Result<Probe> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .context("a runtime")?;
-        Ok(Probe { runtime })
+        Ok(Probe { runtime: runtime()? })
     }
 
     /// Asks these endpoints over and over until one answers, and says how long after `since` that was.
@@ -62,6 +60,42 @@ impl Probe {
                 Ok(Some(answered)) => Ok(answered?.saturating_duration_since(since)),
                 _ => bail!("no answer from {} within {PATIENCE:?}", endpoints.join(", ")),
             }
+        })
+    }
+
+    /// The highest Raft term of any member.
+    pub fn term(&self, cluster: &Cluster) -> Result<u64> {
+        self.runtime.block_on(async {
+            let mut term = 0;
+            for endpoint in cluster.endpoints() {
+                let mut client = MaintenanceClient::new(channel(&endpoint)?);
+                let status = timeout(PATIENCE, client.status(StatusRequest {})).await??;
+                term = term.max(status.into_inner().raft_term);
+            }
+            Ok(term)
+        })
+    }
+
+    /// The number of log syncs of all members so far, from their metrics.
+    pub fn log_syncs(&self, cluster: &Cluster) -> Result<f64> {
+        let name = match cluster.system().kind {
+            Kind::Quorate => "quorate_log_writes_total",
+            Kind::Etcd => "etcd_disk_wal_fsync_duration_seconds_count",
+            Kind::Floor => bail!("the floor has no log"),
+        };
+        self.runtime.block_on(async {
+            let mut sum = 0.0;
+            for endpoint in cluster.endpoints() {
+                let request = http::request(&endpoint, Method::GET, "/metrics", Bytes::new());
+                let text = http::text(timeout(PATIENCE, request).await??).await?;
+                let value = text
+                    .lines()
+                    .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+                sum += value
+                    .with_context(|| format!("no metric {name}"))?
+                    .parse::<f64>()?;
+            }
+            Ok(sum)
         })
     }
 
@@ -85,6 +119,12 @@ impl Probe {
             std::thread::sleep(EVERY);
         }
     }
+}
+
+/// A runtime on the calling thread.
+pub fn runtime() -> Result<Runtime> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_all().build().context("a runtime")
 }
 
 /// Connected with the first request, and again with every request that finds it broken.

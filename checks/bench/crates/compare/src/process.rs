@@ -8,12 +8,11 @@ use std::io;
 use std::ops::Sub;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
-
-/// How far the two clocks of a process may lie apart before the coarser one is believed: it counts in ticks
-/// of 10 ms, and rounds user and system time apart.
-const TICKS_APART_NS: u64 = 30_000_000;
+use nix::time::clock_getcpuclockid;
+use nix::unistd::Pid;
 
 /// What a process has used since its start.
 #[derive(Clone, Debug, Default)]
@@ -22,10 +21,10 @@ pub struct Usage {
     threads: BTreeMap<u32, u64>,
     /// The threads' names.
     names: BTreeMap<u32, String>,
-    /// CPU in nanoseconds of all threads, those that ended too: in ticks.
-    ticks_ns: u64,
-    /// Times that threads went to sleep by themselves: each is a wake-up somewhere.
-    sleeps: u64,
+    /// The process's CPU clock, which includes threads that have exited.
+    cpu: Duration,
+    /// Voluntary context switches of each live thread: each is a wake-up somewhere.
+    sleeps: BTreeMap<u32, u64>,
     /// Calls of `read` and `write` and their like.
     calls: u64,
 }
@@ -73,7 +72,7 @@ impl Usage {
             let Some(thread) = path.file_name().and_then(|name| name.to_str()?.parse().ok()) else {
                 continue;
             };
-            // A thread may end between the listing and the reading; the ticks have its share.
+            // A thread may end between the listing and the reading; the CPU clock has its share.
             let (Ok(schedstat), Ok(status)) = (
                 fs::read_to_string(path.join("schedstat")),
                 fs::read_to_string(path.join("status")),
@@ -85,10 +84,12 @@ impl Usage {
             usage
                 .names
                 .insert(thread, name.unwrap_or_default().trim().to_owned());
-            usage.sleeps += field(&status, "voluntary_ctxt_switches:")?;
+            usage
+                .sleeps
+                .insert(thread, field(&status, "voluntary_ctxt_switches:")?);
         }
-        let stat = read(format!("/proc/{id}/stat"))?;
-        usage.ticks_ns = ticks(&stat)? * (1_000_000_000 / rustix::param::clock_ticks_per_second());
+        let clock = clock_getcpuclockid(Pid::from_raw(i32::try_from(id)?))?;
+        usage.cpu = clock.now()?.into();
         let io = read(format!("/proc/{id}/io"))?;
         usage.calls = field(&io, "syscr:")? + field(&io, "syscw:")?;
         Ok(usage)
@@ -113,18 +114,15 @@ impl Usage {
 
     /// What was used since `before`.
     pub fn since(&self, before: &Usage) -> Spent {
-        let threads: u64 = self.by_thread(before).map(|(_, ns)| ns).sum();
-        let ticks = self.ticks_ns.saturating_sub(before.ticks_ns);
-        // Threads that ended meanwhile took their exact figure with them.
-        let ns = if ticks > threads + TICKS_APART_NS {
-            ticks
-        } else {
-            threads
-        };
+        let slept = |thread| before.sleeps.get(thread).copied().unwrap_or(0);
         let spent = |now: u64, then: u64| now.saturating_sub(then) as f64;
         Spent {
-            cpu_us: ns as f64 / 1000.0,
-            sleeps: spent(self.sleeps, before.sleeps),
+            cpu_us: self.cpu.saturating_sub(before.cpu).as_secs_f64() * 1e6,
+            sleeps: self
+                .sleeps
+                .iter()
+                .map(|(thread, now)| spent(*now, slept(thread)))
+                .sum(),
             calls: spent(self.calls, before.calls),
         }
     }
@@ -157,6 +155,11 @@ impl Memory {
             file: resident - anonymous,
         })
     }
+}
+
+/// The highest resident memory of a process since its start, in bytes.
+pub fn peak_memory(id: u32) -> Result<u64> {
+    Ok(field(&read(format!("/proc/{id}/status"))?, "VmHWM:")? * 1024)
 }
 
 /// Bytes of the blocks that all files under `dir` take: what is missing on the disk, whatever the lengths of
@@ -214,24 +217,9 @@ fn field(text: &str, name: &str) -> Result<u64> {
     first_number(line.ok_or_else(|| anyhow!("no field {name}"))?).with_context(|| name.to_owned())
 }
 
-/// utime + stime of `/proc/PID/stat`. The program's name stands in parentheses and may hold anything,
-/// parentheses too.
-fn ticks(stat: &str) -> Result<u64> {
-    let (_, rest) = stat.rsplit_once(')').context("stat has no name")?;
-    let number = |k: usize| first_number(rest.split_whitespace().nth(k).unwrap_or_default());
-    Ok(number(11)? + number(12)?)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn ticks_are_found_behind_any_name() {
-        let stat = "42 (a) b (c)) S 1 42 42 0 -1 4194560 1 0 0 0 123 45 0 0 20 0 1 0 100 0 0";
-        assert_eq!(ticks(stat).expect("well formed"), 168);
-        assert!(ticks("42 no name").is_err());
-    }
 
     #[test]
     fn memory_is_split() {
@@ -251,19 +239,20 @@ mod tests {
         device_written(&std::env::temp_dir()).expect("a number or none");
     }
 
-    fn usage(threads: &[(u32, u64)], ticks_ns: u64) -> Usage {
+    fn usage(threads: &[(u32, u64)], cpu_ns: u64) -> Usage {
         Usage {
             threads: threads.iter().copied().collect(),
-            ticks_ns,
+            cpu: Duration::from_nanos(cpu_ns),
             ..Usage::default()
         }
     }
 
     #[test]
-    fn threads_count_from_their_own_start() {
-        let before = usage(&[(1, 5_000), (2, 7_000)], 0);
-        let after = usage(&[(1, 6_000), (2, 7_000), (3, 2_000)], 10_000_000);
-        assert_eq!(after.since(&before).cpu_us, 3.0);
+    fn an_exited_thread_does_not_hide_the_wake_ups_of_others() {
+        let (mut before, mut after) = (Usage::default(), Usage::default());
+        before.sleeps = [(1, 10), (2, 500)].into();
+        after.sleeps = [(1, 15), (3, 2)].into();
+        assert_eq!(after.since(&before).sleeps, 7.0);
     }
 
     #[test]
@@ -278,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn ticks_count_where_threads_ended() {
+    fn cpu_time_includes_exited_threads() {
         let before = usage(&[(1, 5_000), (2, 7_000)], 0);
         let after = usage(&[(1, 6_000)], 100_000_000);
         assert_eq!(after.since(&before).cpu_us, 100_000.0);

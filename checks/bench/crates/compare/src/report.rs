@@ -1,130 +1,154 @@
-//! What is made of the results: tables, and the generated parts of docs/performance.md. Everything between a
-//! pair of markers there is written here; the text around the markers is left unchanged.
+//! What is made of the results: tables, and the generated parts of docs/performance.md and README.md.
+//! Everything between a pair of markers there is written here; the text around the markers is left unchanged.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 
+use crate::filled::PUTS_PER_KEY;
 use crate::goals::{self, spread};
-use crate::peers;
 use crate::plots::{self, Plot};
 use crate::results::{FLOOR, QUORATE, RAFT_RS, Results, TLS};
 use crate::table::{Table, number};
-use crate::{kubernetes, many, scenario, threads};
+use crate::{growth, headlines, kubernetes, lists, many, peers, rates, scenario, space, suite, threads};
 
 /// `checks/bench/compare report`
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// Results to take in, the later ones over the earlier [default: docs/performance/results.json and all of
-    /// checks/bench/target/results]
-    #[arg(value_name = "FILE")]
+    /// Result files, of which later ones override earlier ones, or a directory with all parts of `all`
+    /// [default: checks/bench/target/results/all]
+    #[arg(value_name = "PATH")]
     pub results: Vec<PathBuf>,
-    /// The system to compare Quorate with
-    #[arg(long, default_value = "etcd-3.6")]
-    pub peer: String,
-    /// Where `performance.md` is and the directory `performance` beside it [default: docs]
+    /// The checkout whose README.md and docs are updated [default: this one]
     #[arg(long, value_name = "DIR")]
-    pub docs: Option<PathBuf>,
+    pub repository: Option<PathBuf>,
     /// Only print, write nothing
     #[arg(long)]
     pub print: bool,
 }
 
-/// Takes all results together; prints the tables; writes plots, the results and the generated parts of the
-/// document.
+/// Prints the tables, and replaces the recorded results, the plots and the generated parts of the document.
 pub fn run(options: &Options) -> Result<()> {
-    let docs = options
-        .docs
-        .clone()
-        .unwrap_or_else(|| peers::repository().join("docs"));
-    let kept = docs.join("performance/results.json");
-    let kept_tls = docs.join("performance/tls.json");
-    // Those over TLS may come from another machine.
-    let (mut results, mut over_tls) = (Results::default(), Results::default());
-    for path in files(options, &[&kept, &kept_tls])? {
-        let read = Results::read(&path)?;
-        match read.is_over_tls() {
-            true => over_tls.take_in(read),
-            false => results.take_in(read),
-        }
-    }
-    if results.samples.is_empty() {
-        bail!("there are no results yet: run checks/bench/compare and checks/bench/failover first");
-    }
-    println!("{}", goals::table(&results.with(&over_tls), &options.peer).text());
+    let results = read(&files(options)?)?;
+    let peer = only_peer(&results)?;
+    println!("{}", goals::table(&results, peer).text());
     println!("{}", costs(&results, "").text());
-    println!("{}", costs(&over_tls, TLS).text());
+    println!("{}", costs(&results, TLS).text());
     println!("{}", gaps(&results).text());
     if options.print {
         return Ok(());
     }
-    let plots = plots::all(&results, &options.peer);
-    results.write(&kept)?;
-    if !over_tls.samples.is_empty() {
-        over_tls.write(&kept_tls)?;
-    }
-    for plot in &plots {
-        let path = docs.join("performance").join(plot.file);
-        fs::write(&path, &plot.svg).with_context(|| path.display().to_string())?;
-    }
-    let path = docs.join("performance.md");
-    let mut text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-    for (name, part) in parts(&results, &over_tls, &options.peer, &plots) {
-        text = replaced(&text, name, &part).with_context(|| path.display().to_string())?;
-    }
-    fs::write(&path, text).with_context(|| path.display().to_string())?;
-    eprintln!(
-        "written: {} and {} plots beside {}",
-        path.display(),
-        plots.len(),
-        kept.display()
-    );
+    let root = options.repository.clone().unwrap_or_else(peers::repository);
+    write(&results, peer, &root)?;
+    eprintln!("updated README.md and docs/performance.md in {}", root.display());
     Ok(())
 }
 
-fn files(options: &Options, kept: &[&Path]) -> Result<Vec<PathBuf>> {
-    if !options.results.is_empty() {
-        return Ok(options.results.clone());
+fn files(options: &Options) -> Result<Vec<PathBuf>> {
+    match &options.results[..] {
+        [] => suite::files(&suite::default_dir(false)),
+        [dir] if dir.is_dir() => suite::files(dir),
+        files => Ok(files.to_vec()),
     }
-    let mut all = Vec::new();
-    let dir = peers::repository().join("checks/bench/target/results");
-    if dir.exists() {
-        for entry in fs::read_dir(&dir)? {
-            let path = entry?.path();
-            if path.extension().is_some_and(|extension| extension == "json") {
-                all.push(path);
-            }
+}
+
+/// Merges result files. Refuses those with failures, and those from different versions of a system.
+fn read(files: &[PathBuf]) -> Result<Results> {
+    let mut results = Results::default();
+    for path in files {
+        let (part, path) = (Results::read(path)?, path.display());
+        ensure!(
+            part.failures.is_empty(),
+            "{path} has failures; fix their cause and repeat the run:\n  {}",
+            part.failures.join("\n  ")
+        );
+        for (system, version) in &part.systems {
+            let earlier = results.systems.get(system).unwrap_or(version);
+            ensure!(
+                earlier == version,
+                "{path} is from {version}, other results are from {earlier}"
+            );
+        }
+        results.take_in(part);
+    }
+    Ok(results)
+}
+
+fn only_peer(results: &Results) -> Result<&str> {
+    match results.peers()[..] {
+        [peer] => Ok(peer),
+        ref peers => bail!("the results must be from one etcd release, not {peers:?}"),
+    }
+}
+
+fn write(results: &Results, peer: &str, root: &Path) -> Result<()> {
+    let (page, dir) = (root.join("docs/performance.md"), root.join("docs/performance"));
+    let plots = plots::all(results, peer);
+    let mut text = fs::read_to_string(&page).with_context(|| page.display().to_string())?;
+    for (name, part) in parts(results, peer, &plots) {
+        text = replaced(&text, name, &part).with_context(|| page.display().to_string())?;
+    }
+    let readme = updated_readme(results, peer, root).context("README.md")?;
+    fs::write(root.join("README.md"), readme).context("README.md")?;
+    results.write(&dir.join("results.json"))?;
+    for entry in fs::read_dir(&dir)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == "svg") {
+            fs::remove_file(&path).with_context(|| path.display().to_string())?;
         }
     }
-    all.sort();
-    let kept = kept.iter().filter(|path| path.exists());
-    Ok(kept.map(|path| path.to_path_buf()).chain(all).collect())
+    for plot in &plots {
+        let path = dir.join(plot.file);
+        fs::write(&path, &plot.svg).with_context(|| path.display().to_string())?;
+    }
+    fs::write(&page, text).with_context(|| page.display().to_string())
+}
+
+fn updated_readme(results: &Results, peer: &str, root: &Path) -> Result<String> {
+    let text = fs::read_to_string(root.join("README.md"))?;
+    replaced(&text, "headlines", &headlines::table(results, peer).markdown())
 }
 
 /// The generated parts and their names.
-fn parts(results: &Results, over_tls: &Results, peer: &str, plots: &[Plot]) -> Vec<(&'static str, String)> {
+fn parts(results: &Results, peer: &str, plots: &[Plot]) -> Vec<(&'static str, String)> {
     let plots: String = plots
         .iter()
         .map(|plot| format!("![{}](performance/{})\n\n", plot.caption, plot.file))
         .collect();
-    vec![
+    let tables = [
+        ("rates", rates::table(results, peer)),
+        ("workloads", workloads(results, peer, "")),
+        ("tls", workloads(results, peer, TLS)),
+        ("value-size", value_size(results, peer)),
+        ("filled", filled(results)),
+        ("lists", lists::table(results)),
+        ("gaps", gaps(results)),
+        ("growth", growth::table(results, peer)),
+        ("count", growth::count_table(results, peer)),
+        ("kubernetes", kubernetes::table(results, peer)),
+        ("many", many::table(results)),
+        ("space", space::table(results)),
+        ("threads", threads::table(results)),
+        ("core", core(results)),
+    ];
+    let mut parts = vec![
         ("machine", measured(results)),
-        ("workloads", workloads(results, peer, "").markdown()),
-        ("tls", tls(over_tls, peer)),
-        ("value-size", value_size(results, peer).markdown()),
-        ("filled", filled(results).markdown()),
-        ("gaps", gaps(results).markdown()),
-        ("growth", growth(results).markdown()),
-        ("kubernetes", kubernetes::table(results).markdown()),
-        ("many", many::table(results).markdown()),
-        ("threads", threads::table(results).markdown()),
-        ("core", core(results).markdown()),
-        ("failures", failures(&[results, over_tls])),
         ("plots", plots.trim_end().to_owned() + "\n"),
-    ]
+    ];
+    parts.extend(tables.map(|(name, table)| {
+        if table.is_empty() {
+            (
+                name,
+                "The recorded results do not include this measurement.\n".to_owned(),
+            )
+        } else {
+            (name, table.markdown())
+        }
+    }));
+    parts
 }
 
 /// When and on which machine the results were measured.
@@ -143,30 +167,8 @@ fn measured(results: &Results) -> String {
     )
 }
 
-/// The runs that produced no figures because requests failed.
-fn failures(all: &[&Results]) -> String {
-    let list: String = all
-        .iter()
-        .flat_map(|results| &results.failures)
-        .map(|failure| format!("- `{failure}`\n"))
-        .collect();
-    if list.is_empty() {
-        "None.\n".to_owned()
-    } else {
-        list
-    }
-}
-
-/// The workloads over TLS, with the machine that they ran on.
-fn tls(results: &Results, peer: &str) -> String {
-    if results.samples.is_empty() {
-        return "There are no current measurements with TLS.\n".to_owned();
-    }
-    measured(results) + "\n" + &workloads(results, peer, TLS).markdown()
-}
-
 /// The medians of one figure as `Quorate / peer`.
-fn pair(results: &Results, peer: &str, scenario: &str, figure: &str) -> String {
+pub fn pair(results: &Results, peer: &str, scenario: &str, figure: &str) -> String {
     let medians = [QUORATE, peer].map(|system| results.spread(system, scenario, figure));
     if medians.iter().all(Option::is_none) {
         return "-".to_owned();
@@ -266,15 +268,6 @@ fn replaced(text: &str, name: &str, part: &str) -> Result<String> {
     Ok(format!("{before}{begin}\n{part}\n{end}{after}"))
 }
 
-/// Our system, the peers, the floor: those that the results know.
-fn systems(results: &Results) -> Vec<&str> {
-    let mut all = vec![QUORATE];
-    all.extend(results.peers());
-    all.push(FLOOR);
-    all.retain(|system| results.systems.contains_key(*system));
-    all
-}
-
 /// All scenarios with all systems' figures: medians, without ratios. `prefix` is [`TLS`] for those over TLS.
 pub fn costs(results: &Results, prefix: &str) -> Table {
     const FIGURES: [(&str, &str); 8] = [
@@ -292,7 +285,7 @@ pub fn costs(results: &Results, prefix: &str) -> Table {
     let mut table = Table::new(&header);
     for scenario in scenario::all(1.0) {
         let name = format!("{prefix}{}", scenario.name);
-        for system in systems(results) {
+        for system in results.system_names() {
             if results.spread(system, &name, "server_cpu_us").is_none() {
                 continue;
             }
@@ -307,13 +300,20 @@ pub fn costs(results: &Results, prefix: &str) -> Table {
     table
 }
 
-/// After 500,000 puts.
+/// Memory, disk space and restart times of a filled cluster.
 pub fn filled(results: &Results) -> Table {
-    let mut systems = systems(results);
+    let mut systems = results.system_names();
     systems.retain(|system| results.spread(system, "filled", "server_cpu_us").is_some());
-    let mut header = vec!["after 500,000 puts to 100,000 keys"];
+    let puts = results
+        .spread(QUORATE, "filled", "operations")
+        .map_or(0.0, |puts| puts.median);
+    let title = format!("after {puts} puts to {} keys", puts as u64 / PUTS_PER_KEY);
+    let mut header = vec![title.as_str()];
     header.extend(&systems);
     let mut table = Table::new(&header);
+    if systems.is_empty() {
+        return table;
+    }
     let mib = 1024.0 * 1024.0;
     for (title, scenario, figure, unit) in [
         ("server CPU per put, µs", "filled", "server_cpu_us", 1.0),
@@ -368,7 +368,7 @@ pub fn gaps(results: &Results) -> Table {
         ("SIGTERM of the leader", "failover-term", "longest_gap_ms"),
         ("cluster start to first write", "failover-kill", "start_ms"),
     ] {
-        for system in systems(results) {
+        for system in results.system_names() {
             let Some(found) = results.spread(system, scenario, figure) else {
                 continue;
             };
@@ -378,39 +378,6 @@ pub fn gaps(results: &Results) -> Table {
                 number(found.median),
                 number(found.max),
                 found.count.to_string(),
-            ]);
-        }
-    }
-    table
-}
-
-/// CPU per put by the number of keys that are there.
-fn growth(results: &Results) -> Table {
-    let mut table = Table::new(&[
-        "keys",
-        "system",
-        "server CPU µs/put",
-        "op/s",
-        "p99 ms",
-        "relative CPU",
-        "anonymous memory per member, MiB",
-    ]);
-    for system in systems(results) {
-        let line = |figure| results.line(system, "growth", figure);
-        let cpu = line("server_cpu_us");
-        for (k, &(keys, us)) in cpu.iter().enumerate() {
-            let at = |figure, unit| {
-                let point = line(figure).get(k).copied();
-                point.map_or("-".to_owned(), |(_, value)| number(value / unit))
-            };
-            table.row(vec![
-                format!("{keys}"),
-                system.to_owned(),
-                number(us),
-                at("throughput", 1.0),
-                at("p99_ms", 1.0),
-                number(us / cpu[0].1),
-                at("anonymous_bytes", (1 << 20) as f64),
             ]);
         }
     }
@@ -436,15 +403,15 @@ mod tests {
     fn the_document_matches_the_recorded_results() {
         let docs = peers::repository().join("docs");
         let results = Results::read(&docs.join("performance/results.json")).expect("recorded results");
-        let tls_path = docs.join("performance/tls.json");
-        let over_tls = if tls_path.exists() {
-            Results::read(&tls_path).expect("recorded TLS results")
-        } else {
-            Results::default()
-        };
         let text = fs::read_to_string(docs.join("performance.md")).expect("docs/performance.md");
-        let plots = plots::all(&results, "etcd-3.6");
-        for (name, part) in parts(&results, &over_tls, "etcd-3.6", &plots) {
+        let peer = only_peer(&results).expect("one peer");
+        let root = peers::repository();
+        assert_eq!(
+            updated_readme(&results, peer, &root).expect("its markers"),
+            fs::read_to_string(root.join("README.md")).expect("README.md")
+        );
+        let plots = plots::all(&results, peer);
+        for (name, part) in parts(&results, peer, &plots) {
             let updated = replaced(&text, name, &part).expect("its markers");
             assert!(
                 updated == text,
@@ -453,20 +420,68 @@ mod tests {
         }
     }
 
-    #[test]
-    fn tls_results_are_shown_once_they_exist() {
+    fn temporary_dir(name: &str) -> PathBuf {
+        let dir = std::env::temp_dir().join(format!("quorate-report-{name}-{}", std::process::id()));
+        fs::create_dir_all(dir.join("docs/performance")).expect("created");
+        dir
+    }
+
+    fn tls_results() -> Results {
         let mut results = Results::default();
-        assert!(tls(&results, "etcd-3.6").contains("no current measurements"));
-        for (system, cpu) in [(QUORATE, 50.0), ("etcd-3.6", 200.0)] {
+        for (system, cpu) in [(QUORATE, 50.0), ("etcd-9.9", 200.0)] {
+            results.systems.insert(system.to_owned(), format!("{system} 1"));
             results
                 .samples
                 .push(Sample::new(system, "tls-put-100", 1).with("server_cpu_us", cpu));
         }
-        let text = tls(&results, "etcd-3.6");
+        results
+    }
+
+    #[test]
+    fn results_with_failures_or_of_other_versions_are_refused() {
+        let dir = temporary_dir("refused");
+        let files = ["first.json", "second.json"].map(|name| dir.join(name));
+        tls_results().write(&files[1]).expect("written");
+        let merged = |first: &Results| {
+            first.write(&files[0]).expect("written");
+            read(&files)
+        };
+        assert!(merged(&tls_results()).is_ok());
+        let mut failed = tls_results();
+        failed
+            .failures
+            .push("quorate, tls-put-100: 1 of 9 operations failed".to_owned());
+        assert!(merged(&failed).is_err());
+        let mut older = tls_results();
+        older.systems.insert(QUORATE.to_owned(), "quorate 0".to_owned());
+        assert!(merged(&older).is_err());
+        fs::remove_dir_all(dir).expect("removed");
+    }
+
+    #[test]
+    fn a_report_leaves_nothing_of_the_previous_results() {
+        let (root, dir) = (peers::repository(), temporary_dir("replaced"));
+        for file in [
+            "README.md",
+            "docs/performance.md",
+            "docs/performance/results.json",
+            "docs/performance/cpu.svg",
+        ] {
+            fs::copy(root.join(file), dir.join(file)).expect("copied");
+        }
+        write(&tls_results(), "etcd-9.9", &dir).expect("written");
+        let text = fs::read_to_string(dir.join("docs/performance.md")).expect("the page");
         assert!(
             text.contains("| put, 100 clients | 50.0 / 200 | 0.25 | - |"),
             "{text}"
         );
+        assert!(!text.contains("| etcd-3."), "{text}");
+        assert!(!dir.join("docs/performance/cpu.svg").exists());
+        assert_eq!(
+            Results::read(&dir.join("docs/performance/results.json")).expect("read"),
+            tls_results()
+        );
+        fs::remove_dir_all(dir).expect("removed");
     }
 
     #[test]

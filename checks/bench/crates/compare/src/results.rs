@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use crate::machine::Machine;
 use crate::stats::Spread;
+use crate::table::number;
 
 /// The name under which Quorate's samples stand.
 pub const QUORATE: &str = "quorate";
@@ -27,7 +28,7 @@ pub const RAFT_RS: &str = "raft-rs";
 /// What was measured at once.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Sample {
-    /// `quorate`, `etcd-3.5`, `etcd-3.6`, `floor`.
+    /// The system's name, such as `quorate`, `etcd-3.7` or `floor`.
     pub system: String,
     /// The scenario's name.
     pub scenario: String,
@@ -93,7 +94,7 @@ impl Results {
 
     /// From the figures of `checks/bench/core`, which says medians. Those of whole nodes have no counterpart
     /// and are no results here.
-    fn of_core(value: &Value) -> Result<Results> {
+    pub fn of_core(value: &Value) -> Result<Results> {
         let mut results = Results {
             commands: vec!["checks/bench/core".to_owned()],
             ..Results::default()
@@ -160,11 +161,6 @@ impl Results {
             let again = |new: &Sample| new.system == sample.system && new.scenario == sample.scenario;
             !other.samples.iter().any(again)
         });
-        // What failed once and was measured since is no longer missing.
-        self.failures.retain(|failure| {
-            let again = |new: &Sample| failure.starts_with(&format!("{}, {}", new.system, new.scenario));
-            !other.samples.iter().any(again) && !other.failures.contains(failure)
-        });
         self.failures.extend(other.failures);
         self.samples.extend(other.samples);
         self.systems.extend(other.systems);
@@ -174,18 +170,6 @@ impl Results {
             }
         }
         self.taken = std::mem::take(&mut self.taken).max(other.taken);
-    }
-
-    /// Whether all of it was measured over TLS.
-    pub fn is_over_tls(&self) -> bool {
-        !self.samples.is_empty() && self.samples.iter().all(|sample| sample.scenario.starts_with(TLS))
-    }
-
-    /// The samples of both.
-    pub fn with(&self, other: &Results) -> Results {
-        let mut all = self.clone();
-        all.samples.extend(other.samples.iter().cloned());
-        all
     }
 
     /// Only the samples at one point of the sweeps.
@@ -229,10 +213,23 @@ impl Results {
             .collect()
     }
 
-    /// The systems other than Quorate and the floor, by name.
+    /// The etcd releases, by name.
     pub fn peers(&self) -> Vec<&str> {
         let names = self.systems.keys().map(String::as_str);
-        names.filter(|name| *name != QUORATE && *name != FLOOR).collect()
+        names.filter(|name| name.starts_with("etcd-")).collect()
+    }
+
+    /// The names of all systems: Quorate's binaries, the peers, the floor.
+    pub fn system_names(&self) -> Vec<&str> {
+        let mut names: Vec<&str> = self.systems.keys().map(String::as_str).collect();
+        names.sort_by_key(|name| !name.starts_with(QUORATE));
+        names
+    }
+
+    /// The median of a figure in multiples of `unit`, as a table cell.
+    pub fn cell(&self, system: &str, scenario: &str, figure: &str, unit: f64) -> String {
+        let found = self.spread(system, scenario, figure);
+        found.map_or("-".to_owned(), |spread| number(spread.median / unit))
     }
 
     fn of<'a>(&'a self, system: &'a str, scenario: &'a str) -> impl Iterator<Item = &'a Sample> {
@@ -301,12 +298,6 @@ mod tests {
         let mut newer = results();
         newer.samples = vec![Sample::new(QUORATE, "put-100", 1).with("cpu", 7.0)];
         newer.commands = vec!["checks/bench/compare".to_owned()];
-        all.failures = [
-            "quorate, put-100, round 2: no answer",
-            "etcd-3.5, filled: no answer",
-        ]
-        .map(str::to_owned)
-        .into();
         all.take_in(newer);
         assert_eq!(
             all.spread(QUORATE, "put-100", "cpu").expect("the new one").median,
@@ -319,7 +310,6 @@ mod tests {
             2
         );
         assert_eq!(all.commands, ["checks/bench/compare"]);
-        assert_eq!(all.failures, ["etcd-3.5, filled: no answer"]);
     }
 
     #[test]

@@ -41,11 +41,9 @@ fn one(bench: &mut Bench, system: &System, round: u32, scenarios: &[Scenario]) -
     if !is_floor {
         let start = Sample::new(&system.name, "start", round).with("ms", start.as_secs_f64() * 1000.0);
         bench.add(start);
-        scenario::preload(bench, &cluster)?;
+        scenario::preload(&cluster)?;
     }
-    // What a start puts off ends first.
-    std::thread::sleep(std::time::Duration::from_secs(3));
-    let idle = scenario::idle(&mut cluster)?;
+    let idle = scenario::idle_after_load(&mut cluster)?;
     let sample = Sample::new(&system.name, "idle", round).with("cores", idle);
     bench.add(sample);
     for scenario in scenarios.iter().filter(|scenario| scenario.floor || !is_floor) {

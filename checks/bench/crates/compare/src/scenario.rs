@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Result, bail};
 
 use crate::cluster::{Cluster, Kind};
+use crate::dataset::Dataset;
 use crate::load::{Amount, Load, Operation, Report};
 use crate::options::Bench;
 use crate::process::{Spent, Usage};
@@ -19,6 +20,11 @@ const LOOK: Duration = Duration::from_millis(250);
 const QUIET: f64 = 0.03;
 /// Looks at most.
 const LOOKS: usize = 32;
+/// Idle CPU time is measured over this interval.
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+/// Members that use more than this are still working.
+const MAX_IDLE_CORES: f64 = 0.1;
+const MAX_IDLE_INTERVALS: usize = 240;
 
 /// A scenario: its name, and loads that run at the same time.
 #[derive(Clone, Debug)]
@@ -31,6 +37,13 @@ pub struct Scenario {
     pub loads: Vec<Load>,
     /// Whether something without consensus can do it, too.
     pub floor: bool,
+}
+
+impl Scenario {
+    /// Whether the plot of CPU time at saturation shows it.
+    pub fn is_plotted(&self) -> bool {
+        self.floor && self.loads[0].value_size < 1024 && self.loads[0].clients > 1
+    }
 }
 
 fn scenario(name: &'static str, title: &'static str, loads: Vec<Load>) -> Scenario {
@@ -149,24 +162,29 @@ pub fn all(share: f64) -> Vec<Scenario> {
     ]
 }
 
-/// Writes the keys that reads look for, and warms the servers up with it.
-pub fn preload(bench: &Bench, cluster: &Cluster) -> Result<()> {
-    let load = Load {
-        clients: 500,
-        key_space: PRELOADED,
-        sequential: true,
-        ..Load::new(Operation::Put, Amount::Total(PRELOADED))
-    };
-    let report = bench.generator.run(&load, &cluster.load_urls(0), &bench.dir)?;
-    report.without_failures().context("preloading")?;
-    Ok(())
+/// Writes the keys that reads look for.
+pub fn preload(cluster: &Cluster) -> Result<()> {
+    Dataset::DEFAULT.write(&cluster.endpoints(), 0..PRELOADED)
+}
+
+/// Waits until the work that a load has deferred is done, and returns what the servers use then, in cores.
+pub fn idle_after_load(cluster: &mut Cluster) -> Result<f64> {
+    let mut previous = idle(cluster)?;
+    for _ in 0..MAX_IDLE_INTERVALS {
+        let cores = idle(cluster)?;
+        if cores.max(previous) < MAX_IDLE_CORES {
+            return Ok(cores.min(previous));
+        }
+        previous = cores;
+    }
+    bail!("the idle members still use {previous:.2} cores")
 }
 
 /// What the servers use when nobody asks them anything, in cores.
 pub fn idle(cluster: &mut Cluster) -> Result<f64> {
     let before = cluster.usage()?;
     let begun = std::time::Instant::now();
-    std::thread::sleep(Duration::from_secs(1));
+    std::thread::sleep(IDLE_INTERVAL);
     Ok(cluster.spent(&before)?.cpu_us / begun.elapsed().as_secs_f64() / 1e6)
 }
 
@@ -186,7 +204,14 @@ pub fn measure(
     let (before, written_before) = (cluster.usage()?, cluster.device_written()?);
     let reports = run(bench, &endpoints, scenario, round)?;
     let during = cluster.spent(&before)?;
-    let after = settled(cluster, &before, during, idle)?;
+    let is_write = |load: &Load| matches!(load.operation, Operation::Put | Operation::Txn | Operation::Watch);
+    let after = settled(
+        cluster,
+        &before,
+        during,
+        idle,
+        scenario.loads.iter().any(is_write),
+    )?;
     let operations: f64 = reports
         .iter()
         .map(|report| report.events.unwrap_or(report.total))
@@ -255,8 +280,14 @@ fn run(bench: &Bench, endpoints: &[String], scenario: &Scenario, round: u32) -> 
 }
 
 /// Waits until the servers are quiet and says what they used meanwhile beyond what idling costs: flushing,
-/// compacting, collecting garbage.
-pub fn settled(cluster: &mut Cluster, before: &[Usage], during: Spent, idle: f64) -> Result<Spent> {
+/// compacting, collecting garbage. Reads start no timers, so after them the first quiet interval ends the wait.
+pub fn settled(
+    cluster: &mut Cluster,
+    before: &[Usage],
+    during: Spent,
+    idle: f64,
+    wrote: bool,
+) -> Result<Spent> {
     let begun = std::time::Instant::now();
     let (mut last, mut quiet) = (during, 0);
     for _ in 0..LOOKS {
@@ -265,7 +296,7 @@ pub fn settled(cluster: &mut Cluster, before: &[Usage], during: Spent, idle: f64
         let cores = (now.cpu_us - last.cpu_us) / LOOK.as_secs_f64() / 1e6;
         quiet = if cores < idle + QUIET { quiet + 1 } else { 0 };
         last = now;
-        if quiet == 3 {
+        if quiet == if wrote { 3 } else { 1 } {
             break;
         }
     }

@@ -11,8 +11,9 @@ use crate::cluster::Cluster;
 use crate::load::{Amount, Load, Operation, Report};
 use crate::options::Bench;
 use crate::probe::Ask;
-use crate::results::Sample;
+use crate::results::{QUORATE, Results, Sample};
 use crate::rounds::NODES;
+use crate::table::Table;
 
 /// Bytes of a value that fills the cluster.
 const VALUE: u64 = 64 << 10;
@@ -20,11 +21,19 @@ const VALUE: u64 = 64 << 10;
 const DELETED_AT_ONCE: u64 = 1000;
 /// A file has shrunk when it has at most this many times the bytes of its content.
 const SHRUNK: f64 = 1.3;
+/// The p99 is taken over windows of this length.
+const WINDOW_SECONDS: f64 = 4.0;
 /// The file of a member must have shrunk after so long.
 const PATIENCE: Duration = Duration::from_secs(900);
 
 /// Fills the first system with so many bytes, and deletes most of them.
 pub fn run(bench: &mut Bench, bytes: u64) -> Result<()> {
+    let outcome = measure(bench, bytes);
+    bench.note("quorate, space", outcome);
+    bench.save()
+}
+
+fn measure(bench: &mut Bench, bytes: u64) -> Result<()> {
     let system = bench.systems[0].clone();
     let begun = Instant::now();
     let quota = format!("--quota-backend-bytes={}", 2 * bytes);
@@ -68,10 +77,32 @@ pub fn run(bench: &mut Bench, bytes: u64) -> Result<()> {
         }
     }
     let worst = during.iter().copied().fold(0.0, f64::max);
-    println!("p99 of puts: {quiet:.2} ms in the full cluster, at most {worst:.2} ms while space came back");
     bench.add(sample.with("quiet_p99_ms", quiet).with("p99_ms", worst));
-    bench.save()?;
     cluster.stop()
+}
+
+/// The result as one row.
+pub fn table(results: &Results) -> Table {
+    let mut table = Table::new(&[
+        "data, GiB",
+        "put p99 before, ms",
+        "highest put p99 during the rewrite, ms",
+        "time until all files have shrunk, s",
+    ]);
+    if results.spread(QUORATE, "space", "bytes").is_some() {
+        let figures = [
+            ("bytes", 1 << 30),
+            ("quiet_p99_ms", 1),
+            ("p99_ms", 1),
+            ("seconds", 1),
+        ];
+        table.row(
+            figures
+                .map(|(figure, unit)| results.cell(QUORATE, "space", figure, unit.into()))
+                .into(),
+        );
+    }
+    table
 }
 
 fn fill(bench: &Bench, cluster: &Cluster, keys: u64) -> Result<()> {
@@ -89,7 +120,7 @@ fn fill(bench: &Bench, cluster: &Cluster, keys: u64) -> Result<()> {
 
 /// Small puts at a steady rate, to keys that nothing deletes.
 fn puts(bench: &Bench, cluster: &Cluster) -> Result<Report> {
-    let load = Load::steady_puts();
+    let load = Load::steady_puts(WINDOW_SECONDS);
     // Their names are longer than those of the large values, so that no large one is replaced.
     let running =
         bench

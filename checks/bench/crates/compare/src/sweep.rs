@@ -44,6 +44,22 @@ pub fn run(bench: &mut Bench, only: &[String]) -> Result<()> {
         bail!("there is no sweep {unknown}");
     }
     points.retain(|point| only.is_empty() || only.iter().any(|name| name == point.scenario));
+    measure_points(bench, points)
+}
+
+/// The sweep over value sizes, with `share` of its puts.
+pub fn value_sizes(bench: &mut Bench, share: f64) -> Result<()> {
+    let mut points = points();
+    points.retain(|point| point.scenario == "by-value-size");
+    for point in &mut points {
+        if let Amount::Total(total) = &mut point.load.amount {
+            *total = (*total as f64 * share).ceil() as u64;
+        }
+    }
+    measure_points(bench, points)
+}
+
+fn measure_points(bench: &mut Bench, points: Vec<Point>) -> Result<()> {
     for point in points {
         for system in bench.systems.clone() {
             eprintln!("{} at {}: {}", point.scenario, point.x, system.name);
@@ -124,7 +140,7 @@ pub fn sample(
     x: f64,
     load: &Load,
 ) -> Result<Sample> {
-    let idle = scenario::idle(cluster)?;
+    let idle = scenario::idle_after_load(cluster)?;
     let scenario = Scenario {
         name,
         title: name,

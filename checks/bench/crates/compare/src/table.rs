@@ -26,6 +26,11 @@ impl Table {
         self.rows.push(cells);
     }
 
+    /// Whether it has no rows.
+    pub fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
     /// In columns, for a terminal.
     pub fn text(&self) -> String {
         let all = || std::iter::once(&self.header).chain(&self.rows);

@@ -28,12 +28,13 @@ const LOADS: [(&str, &str, Operation, u64); 3] = [
     ),
 ];
 
-/// Measures the first system with each of these numbers of threads for clients, in turn.
-pub fn run(bench: &mut Bench, rounds: u32, client_threads: &[u32]) -> Result<()> {
+/// Measures the first system with each of these numbers of threads for clients, in turn, with `share` of
+/// the operations.
+pub fn run(bench: &mut Bench, rounds: u32, client_threads: &[u32], share: f64) -> Result<()> {
     for round in 1..=rounds {
         for &count in client_threads {
             eprintln!("round {round} of {rounds}: {count} threads for clients");
-            let outcome = one(bench, round, count);
+            let outcome = one(bench, round, count, share);
             bench.note(&format!("{count} threads in round {round}"), outcome);
             bench.save()?;
         }
@@ -41,19 +42,20 @@ pub fn run(bench: &mut Bench, rounds: u32, client_threads: &[u32]) -> Result<()>
     Ok(())
 }
 
-fn one(bench: &mut Bench, round: u32, client_threads: u32) -> Result<()> {
+fn one(bench: &mut Bench, round: u32, client_threads: u32, share: f64) -> Result<()> {
     let system = bench.systems[0].clone();
     let begun = Instant::now();
     let flag = format!("--client-threads={client_threads}");
     let mut cluster = Cluster::start_with(&system, NODES, &bench.dir, &[&flag])?;
     bench.probe.first_answer(&cluster.endpoints(), Ask::Put, begun)?;
-    scenario::preload(bench, &cluster)?;
+    scenario::preload(&cluster)?;
+    scenario::idle_after_load(&mut cluster)?;
     for (name, title, operation, total) in LOADS {
         let leader = bench.probe.leader(&mut cluster)?;
         let load = Load {
             key_space: PRELOADED,
             seed: u64::from(round),
-            ..Load::new(operation, Amount::Total(total))
+            ..Load::new(operation, Amount::Total((total as f64 * share) as u64))
         };
         let before = cluster.usage()?;
         let asked = &cluster.load_urls(leader)[..1];

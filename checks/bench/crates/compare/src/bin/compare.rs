@@ -4,8 +4,8 @@ use anyhow::{Result, bail};
 use clap::{Args, Parser, Subcommand};
 use quorate_bench_compare::options::Common;
 use quorate_bench_compare::{
-    children, filled, goals, growth, kubernetes, many, report, results, rounds, scenario, space, sweep,
-    threads,
+    children, filled, goals, growth, kubernetes, lists, many, rates, report, results, rounds, scenario,
+    space, suite, sweep, threads,
 };
 
 /// Measures Quorate and a real etcd side by side: three nodes each, with their defaults, on the same disk,
@@ -14,17 +14,20 @@ use quorate_bench_compare::{
 #[command(
     name = "checks/bench/compare",
     args_conflicts_with_subcommands = true,
-    after_help = "Examples:\n  checks/bench/compare                         five rounds against etcd 3.6, and restarts after 500,000 puts\n  \
+    after_help = "Examples:\n  checks/bench/compare                         five rounds against etcd 3.7, and restarts after 500,000 puts\n  \
                   checks/bench/compare --quick                 one short round, to see where one stands\n  \
-                  checks/bench/compare --etcd 3.5,3.6          against both\n  \
+                  checks/bench/compare --etcd 3.6,3.7          against both\n  \
                   checks/bench/compare --tls                   over TLS\n  \
+                  checks/bench/compare all                     everything that docs/performance.md shows\n  \
+                  checks/bench/compare rates                   everyday request rates from an ordinary client\n  \
+                  checks/bench/compare lists                   30 lists of 1 GB under a memory limit of 512 MiB\n  \
                   checks/bench/compare sweep                   how cost grows with values, clients, nodes and keys (long)\n  \
                   checks/bench/compare growth                  CPU per put at 10 million keys against 100,000 (long)\n  \
                   checks/bench/compare space                   latency of puts while a cluster gives space back (long)\n  \
                   checks/bench/compare kubernetes              the load of a Kubernetes cluster\n  \
                   checks/bench/compare many                    latency and memory with many watchers, leases, connections\n  \
                   checks/bench/compare threads                 time of the leader's busiest threads per operation\n  \
-                  checks/bench/compare report                  tables and plots of docs/performance.md from all results"
+                  checks/bench/compare report                  tables and plots of docs/performance.md from the results of all"
 )]
 struct Cli {
     #[command(subcommand)]
@@ -35,6 +38,12 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Every measurement that docs/performance.md shows, in about half an hour
+    All(With<suite::Options>),
+    /// CPU, latency, wake-ups and log syncs at everyday request rates
+    Rates(With<rates::Plan>),
+    /// Concurrent lists of a store that is larger than the memory limit
+    Lists(With<lists::Plan>),
     /// How cost grows with value size, clients, nodes and keys
     Sweep(Sweep),
     /// CPU per put at many keys against 100,000
@@ -47,8 +56,17 @@ enum Command {
     Many(Many),
     /// Time that an operation takes on the leader's busiest threads: what bounds a member with many cores
     Threads(Threads),
-    /// Tables and plots of docs/performance.md, from everything in checks/bench/target/results
+    /// Tables and plots of docs/performance.md, from the results of `all`
     Report(report::Options),
+}
+
+/// The common options and those of one measurement.
+#[derive(Debug, Args)]
+struct With<T: Args> {
+    #[command(flatten)]
+    common: Common,
+    #[command(flatten)]
+    plan: T,
 }
 
 #[derive(Debug, Args)]
@@ -92,6 +110,9 @@ struct Growth {
     /// Keys at the end
     #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(100_001..))]
     keys: u64,
+    /// Puts at each size
+    #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(1..))]
+    puts: u64,
 }
 
 #[derive(Debug, Args)]
@@ -110,6 +131,9 @@ struct Many {
     /// Only these, with commas between: many-watchers, many-leases, many-connections, many-returning
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     only: Vec<String>,
+    /// Duration of each latency measurement
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(3..))]
+    seconds: u32,
 }
 
 #[derive(Debug, Args)]
@@ -122,6 +146,9 @@ struct Kubernetes {
     /// Pods that each node has from the start
     #[arg(long, default_value_t = 30)]
     pods_per_node: u64,
+    /// Duration of the measurement
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
+    seconds: u32,
 }
 
 #[derive(Debug, Args)]
@@ -141,6 +168,20 @@ fn main() -> Result<()> {
     children::end_on_signals()?;
     match cli.command {
         None => run(&cli.run),
+        Some(Command::All(options)) => suite::run(&options.common, &options.plan),
+        Some(Command::Rates(options)) => {
+            let mut bench = options.common.bench("rates")?;
+            rates::run(&mut bench, &options.plan)?;
+            println!("{}", rates::table(&bench.results, bench.peer()).text());
+            bench.finish()
+        }
+        Some(Command::Lists(mut options)) => {
+            options.common.etcd.clear();
+            let mut bench = options.common.bench("lists")?;
+            lists::run(&mut bench, &options.plan)?;
+            println!("{}", lists::table(&bench.results).text());
+            bench.finish()
+        }
         Some(Command::Sweep(options)) => {
             let mut bench = options.common.bench("sweep")?;
             sweep::run(&mut bench, &options.only)?;
@@ -148,7 +189,9 @@ fn main() -> Result<()> {
         }
         Some(Command::Growth(growth)) => {
             let mut bench = growth.common.bench("growth")?;
-            growth::run(&mut bench, growth.keys)?;
+            growth::run(&mut bench, growth.keys, growth.puts)?;
+            println!("{}", growth::table(&bench.results, bench.peer()).text());
+            println!("{}", growth::count_table(&bench.results, bench.peer()).text());
             bench.finish()
         }
         Some(Command::Space(mut options)) => {
@@ -156,17 +199,18 @@ fn main() -> Result<()> {
             options.common.etcd.clear();
             let mut bench = options.common.bench("space")?;
             space::run(&mut bench, options.size << 30)?;
+            println!("{}", space::table(&bench.results).text());
             bench.finish()
         }
         Some(Command::Kubernetes(options)) => {
             let mut bench = options.common.bench("kubernetes")?;
-            kubernetes::run(&mut bench, &options.nodes, options.pods_per_node)?;
-            println!("{}", kubernetes::table(&bench.results).text());
+            kubernetes::run(&mut bench, &options.nodes, options.pods_per_node, options.seconds)?;
+            println!("{}", kubernetes::table(&bench.results, bench.peer()).text());
             bench.finish()
         }
         Some(Command::Many(options)) => {
             let mut bench = options.common.bench("many")?;
-            many::run(&mut bench, &options.only)?;
+            many::run(&mut bench, &options.only, options.seconds.into())?;
             println!("{}", many::table(&bench.results).text());
             bench.finish()
         }
@@ -174,7 +218,7 @@ fn main() -> Result<()> {
             // The bound is our own, so no peer is fetched.
             options.common.etcd.clear();
             let mut bench = options.common.bench("threads")?;
-            threads::run(&mut bench, options.rounds, &options.client_threads)?;
+            threads::run(&mut bench, options.rounds, &options.client_threads, 1.0)?;
             println!("{}", threads::table(&bench.results).text());
             bench.finish()
         }
@@ -201,15 +245,6 @@ fn run(run: &Run) -> Result<()> {
         restarts: if run.quick { 1 } else { 3 },
     };
     let mut bench = run.common.bench("compare")?;
-    eprintln!("{}", bench.results.machine.line());
-    for system in &bench.systems {
-        eprintln!(
-            "{}: {} ({})",
-            system.name,
-            system.binary.display(),
-            system.version
-        );
-    }
     if run.tls {
         bench.use_tls()?;
     }

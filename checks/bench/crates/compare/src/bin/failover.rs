@@ -22,7 +22,6 @@ fn main() -> Result<()> {
     let cli = Cli::parse();
     children::end_on_signals()?;
     let mut bench = cli.common.bench("failover")?;
-    eprintln!("{}", bench.results.machine.line());
     failover::run(&mut bench, cli.trials)?;
     println!("{}", report::gaps(&bench.results).text());
     bench.finish()

@@ -49,7 +49,6 @@ fn main() -> Result<()> {
         ..cli.run.common
     };
     let mut bench = common.bench("floor")?;
-    eprintln!("{}", bench.results.machine.line());
     let floor = bench.floor()?;
     // The others stay out of it: checks/bench/compare measures all of them.
     bench.systems.clear();
