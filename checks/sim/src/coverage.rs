@@ -91,6 +91,8 @@ kinds! {
         SlowDisk,
         /// A disk was stalled: its operations did not return.
         StallDisk,
+        /// A state machine took long for one command or read.
+        StallMachine,
         /// A node was paused.
         Pause,
         /// The leader was paused and cut off at once.

@@ -42,6 +42,8 @@ impl World {
         host.trap = None;
         host.paused_until = host.paused_until.min(now);
         host.clock.go_on(now);
+        self.free_machine(id);
+        let host = self.host(id);
         // An operation on a stalled disk ends only when somebody kills the process. So the process restarts.
         let stalled = std::mem::take(&mut host.stalled_until) > now;
         if host.process.is_some() && (stalled || restart) {

@@ -104,6 +104,8 @@ pub enum DiskWork {
 pub enum MachineWork {
     /// Apply or restore.
     Op(MachineOp),
+    /// The opening of an outgoing snapshot.
+    Open(StreamId),
     /// A read that failed or may be served.
     Read(Token, Result<(), Refusal>),
 }
@@ -145,6 +147,8 @@ pub struct Process {
     pub machine_queue: VecDeque<MachineWork>,
     /// The state machine will serve its queue.
     pub machine_due: bool,
+    /// The state machine does no work before this time.
+    pub machine_stalled_until: Nanos,
     /// The flusher's work.
     pub job: Option<Job>,
     /// It has known a leader, perhaps itself, since it started.
@@ -263,9 +267,10 @@ impl Host {
             return Err(StartFailure::Refused(violation.to_string()));
         }
         let config = self.node_config(params, nonce);
-        let (node, first) = boot
+        let (mut node, first) = boot
             .finish(config, founding, kv.applied(), kv.durable())
             .map_err(|error| StartFailure::Refused(error.to_string()))?;
+        node.set_conflict_key(quorate_kv::Command::conflict_key);
         identity.start = (node.raft().term(), node.raft().last().index);
         let contacts = node.raft().config().members();
         let reported_durable = kv.durable().0;
@@ -289,6 +294,7 @@ impl Host {
             overtaken: None,
             machine_queue: first.into_iter().map(MachineWork::Op).collect(),
             machine_due: false,
+            machine_stalled_until: 0,
             job: None,
             has_been_led: false,
             installing: false,

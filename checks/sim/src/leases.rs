@@ -51,12 +51,17 @@ enum Read {
     /// The node takes the leases over.
     TakeOver(Claim),
     /// The read shows whether an unknown lease was granted.
-    Look(Origin, Look),
+    Look(Origin, i64, Look),
     /// The read confirms leadership after a renewal.
     Confirm(Origin, Renewal),
 }
 
 impl LeaseDriver {
+    /// Whether this read is a step of a renewal.
+    pub(crate) fn is_for_renewal(&self, token: Token) -> bool {
+        matches!(self.reads.get(&token), Some(Read::Look(..) | Read::Confirm(..)))
+    }
+
     fn token(&mut self) -> Token {
         self.last_token += 1;
         FIRST_TOKEN + self.last_token
@@ -108,7 +113,7 @@ impl World {
         if let Some(claim) = claim.filter(|_| !asked) {
             let token = lease_driver.token();
             lease_driver.reads.insert(token, Read::TakeOver(claim));
-            events.push(read(token, true, local));
+            events.push(read(token, local));
         }
         let reported = lease_driver.lease_leader.expired(local, 500);
         for (expired, command) in reported {
@@ -208,13 +213,13 @@ impl World {
         let local = self.hosts[&id].local(self.now);
         let lease_leader = &mut self.process(id).expect("it is running").lease_driver.lease_leader;
         let next = lease_leader.renew(lease, local);
-        self.go_on(id, origin, next)
+        self.go_on(id, origin, lease, next)
     }
 
     /// Starts the read that the lease leader needs before it can answer a renewal. A node that is not the
     /// lease leader refuses the renewal.
-    fn go_on(&mut self, id: NodeId, origin: Origin, next: Option<Next>) -> Result<(), Failure> {
-        let (purpose, forward) = match next {
+    fn go_on(&mut self, id: NodeId, origin: Origin, lease: i64, next: Option<Next>) -> Result<(), Failure> {
+        let purpose = match next {
             None => {
                 self.tell_renewed(id, origin, Outcome::NotDone);
                 return Ok(());
@@ -223,14 +228,16 @@ impl World {
                 self.confirmed(id, origin, renewal);
                 return Ok(());
             }
-            Some(Next::Look(look)) => (Read::Look(origin, look), true),
-            Some(Next::Confirm(renewal)) => (Read::Confirm(origin, renewal), false),
+            Some(Next::Look(look)) => Read::Look(origin, lease, look),
+            Some(Next::Confirm(renewal)) => Read::Confirm(origin, renewal),
         };
-        let local = self.hosts[&id].local(self.now);
         let lease_driver = &mut self.process(id).expect("it is running").lease_driver;
         let token = lease_driver.token();
         lease_driver.reads.insert(token, purpose);
-        self.step_node(id, read(token, forward, local))
+        let keys = vec![lease.cast_unsigned()];
+        self.step_node_by(id, |node, local| {
+            node.confirm(local, token, keys, local + PATIENCE)
+        })
     }
 
     /// The node believes that it has led since the renewal. The lease leader decides what it may answer.
@@ -280,16 +287,16 @@ impl World {
             }
             // The next turn tries again.
             (Read::TakeOver(_), Err(_)) => {}
-            (Read::Look(origin, look), Ok(())) => {
+            (Read::Look(origin, lease, look), Ok(())) => {
                 let next = process
                     .lease_driver
                     .lease_leader
                     .looked(look, local)
                     .map(Next::Confirm);
-                self.go_on(id, origin, next)?;
+                self.go_on(id, origin, lease, next)?;
             }
             (Read::Confirm(origin, renewal), Ok(())) => self.confirmed(id, origin, renewal),
-            (Read::Look(origin, _) | Read::Confirm(origin, _), Err(_)) => {
+            (Read::Look(origin, ..) | Read::Confirm(origin, _), Err(_)) => {
                 self.tell_renewed(id, origin, Outcome::NotDone);
             }
         }
@@ -345,10 +352,10 @@ impl World {
     }
 }
 
-fn read(token: Token, forward: bool, local: u64) -> Event {
+fn read(token: Token, local: u64) -> Event {
     Event::Read {
         token,
-        forward,
+        forward: true,
         deadline: local + PATIENCE,
     }
 }

@@ -113,6 +113,7 @@ impl World {
         let victim = |leads: bool| leader.filter(|_| leads).unwrap_or(any);
         match *fault {
             Fault::StallDisk { leader, lasts } => self.stall_disk(victim(leader), lasts),
+            Fault::StallMachine { leader, lasts } => self.stall_machine(victim(leader), lasts),
             Fault::PowerLoss { leader, down } => {
                 self.struck(Kind::PowerLoss, &[victim(leader)]);
                 self.end(victim(leader), true, down);

@@ -124,6 +124,13 @@ pub enum Fault {
         /// How long.
         lasts: Nanos,
     },
+    /// One state machine does no work, as during a long command. The rest of its node continues.
+    StallMachine {
+        /// Whether it strikes the leader.
+        leader: bool,
+        /// How long.
+        lasts: Nanos,
+    },
     /// Pause one node.
     Pause(Nanos),
     /// One node's clock leaps ahead.
@@ -220,6 +227,7 @@ impl Fault {
             Fault::AllDown(_) => Kind::AllDown,
             Fault::SlowDisk { .. } => Kind::SlowDisk,
             Fault::StallDisk { .. } => Kind::StallDisk,
+            Fault::StallMachine { .. } => Kind::StallMachine,
             Fault::Pause(_) => Kind::Pause,
             Fault::ClockLeap(_) => Kind::ClockLeap,
             Fault::Suspend(_) => Kind::Suspend,
@@ -346,6 +354,10 @@ pub(crate) fn draw_fault(rng: &mut Rng, kind: Kind, setting: &Setting) -> Option
         Kind::PowerLoss => Fault::PowerLoss { leader, down },
         Kind::Kill => Fault::Kill { leader, down },
         Kind::AllDown => Fault::AllDown(down),
+        Kind::StallMachine => Fault::StallMachine {
+            leader,
+            lasts: lasts * rng.pick(&[1, 4, 16]),
+        },
         Kind::Pause => Fault::Pause(lasts),
         // Leases need clocks with about the same rate.
         Kind::ClockLeap if !setting.leases => Fault::ClockLeap(rng.log_within(1..20_000) * MS),

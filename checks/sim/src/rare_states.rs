@@ -117,7 +117,7 @@ fn weight_of(kind: Kind, state: State, impostors: bool) -> u64 {
         Kind::ShortWrite | Kind::ReadError => 5,
         // Directory syncs are rare, and most states end before the next one.
         Kind::DirSyncError => 12,
-        Kind::SyncError | Kind::WriteError | Kind::SlowDisk | Kind::StallDisk => 4,
+        Kind::SyncError | Kind::WriteError | Kind::SlowDisk | Kind::StallDisk | Kind::StallMachine => 4,
         Kind::CutFollower | Kind::OneLink | Kind::Hub | Kind::Flap | Kind::OtherCluster => 3,
         Kind::Chain | Kind::Kill if state == State::Truncating => 4,
         Kind::IsolateLeader | Kind::FalseHint | Kind::Drop | Kind::Delay | Kind::Duplicate => 1,

@@ -285,6 +285,11 @@ impl Scenario {
         self.world.free_disk(id);
     }
 
+    /// This node's state machine does no work for a while, as during a long command.
+    pub fn stall_machine(&mut self, id: NodeId, lasts: Nanos) {
+        self.world.stall_machine(id, lasts);
+    }
+
     /// Cuts a node's power for a while.
     pub fn crash(&mut self, id: NodeId, down: Nanos) {
         self.world.end(id, true, down);
@@ -329,6 +334,17 @@ impl Scenario {
         let call = self.world.calls.len();
         let grant = Command::grant(lease, ttl);
         self.world.ask(0, id, Action::Write(grant));
+        call
+    }
+
+    /// Asks `id` to revoke a lease. Returns the number of the call.
+    pub fn revoke(&mut self, id: NodeId, lease: i64) -> usize {
+        let call = self.world.calls.len();
+        let revoke = Command::LeaseRevoke {
+            id: lease,
+            expiry: None,
+        };
+        self.world.ask(0, id, Action::Write(revoke));
         call
     }
 

@@ -17,6 +17,7 @@ use crate::leases;
 use crate::params::{MS, US};
 use crate::picture::Topic;
 use crate::sessions::{Logged, take_in};
+use crate::trace::Nanos;
 use crate::turn::is_disk_error;
 use crate::world::{Happening, World};
 
@@ -40,9 +41,34 @@ impl World {
         self.after(delay, Happening::MachineTurn { id, run });
     }
 
-    /// The state machine does all queued work.
-    pub(crate) fn machine_turn(&mut self, id: NodeId) -> Result<(), Failure> {
+    /// The state machine does no work for a while. The node is stepped as usual.
+    pub(crate) fn stall_machine(&mut self, id: NodeId, lasts: Nanos) {
+        self.struck(Kind::StallMachine, &[id]);
+        let (run, until) = (self.hosts[&id].run, self.now + lasts);
         if let Some(process) = self.process(id) {
+            process.machine_stalled_until = process.machine_stalled_until.max(until);
+            self.at(until, Happening::MachineTurn { id, run });
+        }
+    }
+
+    /// Ends the stall of a state machine.
+    pub(crate) fn free_machine(&mut self, id: NodeId) {
+        let (run, now) = (self.hosts[&id].run, self.now);
+        if let Some(process) = self.process(id)
+            && mem::take(&mut process.machine_stalled_until) > now
+        {
+            self.after(0, Happening::MachineTurn { id, run });
+        }
+    }
+
+    /// The state machine does the queued work. Like a slice of the real driver, a turn may end in the middle
+    /// of a batch.
+    pub(crate) fn machine_turn(&mut self, id: NodeId) -> Result<(), Failure> {
+        let now = self.now;
+        if let Some(process) = self.process(id) {
+            if process.machine_stalled_until > now {
+                return Ok(());
+            }
             process.machine_due = false;
         }
         while let Some(work) = self
@@ -50,7 +76,20 @@ impl World {
             .and_then(|process| process.machine_queue.pop_front())
         {
             match work {
+                MachineWork::Op(MachineOp::Apply(mut entries))
+                    if entries.len() > 1 && self.rng.below(4) == 0 =>
+                {
+                    let rest = entries.split_off(self.rng.within(1..entries.len() as u64) as usize);
+                    let process = self.process(id).expect("its machine is at work");
+                    process
+                        .machine_queue
+                        .push_front(MachineWork::Op(MachineOp::Apply(rest)));
+                    self.apply(id, entries)?;
+                    self.machine_start(id);
+                    break;
+                }
                 MachineWork::Op(MachineOp::Apply(entries)) => self.apply(id, entries)?,
+                MachineWork::Open(stream) => self.snapshot_op(id, SnapshotOp::Open { stream })?,
                 MachineWork::Op(MachineOp::Level(level)) => {
                     let founder = self.hosts[&id].founder;
                     let process = self.process(id).expect("its machine is at work");

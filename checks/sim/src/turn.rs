@@ -6,10 +6,10 @@ use std::collections::VecDeque;
 use std::mem;
 
 use quorate_base::NodeId;
-use quorate_node::PeerMessage;
-use quorate_node::event::{Effects, Event, LogOp, StageOp};
+use quorate_node::event::{Effects, Event, LogOp, SnapshotOp, StageOp};
 use quorate_node::message::SnapshotOutcome;
 use quorate_node::stored::{LogStart, Origin};
+use quorate_node::{Node, PeerMessage};
 use quorate_raft::invariants;
 use quorate_wal::{Record, Space};
 
@@ -35,8 +35,6 @@ impl World {
 
     /// Gives the node one event, and checks the core's invariants for that step.
     pub(crate) fn step_node(&mut self, id: NodeId, event: Event) -> Result<(), Failure> {
-        let host = &self.hosts[&id];
-        let (local, run) = (host.local(self.now), host.run);
         let Some(process) = self.process(id) else {
             return Ok(());
         };
@@ -48,8 +46,20 @@ impl World {
         if let Event::LogRead { id, .. } = &event {
             process.cold_reads.remove(id);
         }
+        self.step_node_by(id, |node, local| node.step(local, event))
+    }
+
+    /// The same for any call that steps the node. `step` gets the time on the node's clock.
+    pub(crate) fn step_node_by(
+        &mut self,
+        id: NodeId,
+        step: impl FnOnce(&mut Node, u64),
+    ) -> Result<(), Failure> {
+        let host = &self.hosts[&id];
+        let (local, run) = (host.local(self.now), host.run);
+        let process = self.process(id).expect("it is running");
         let before = process.node.raft().clone();
-        catch(|| process.node.step(local, event)).map_err(|why| Failure::Crash(format!("n{id}: {why}")))?;
+        catch(|| step(&mut process.node, local)).map_err(|why| Failure::Crash(format!("n{id}: {why}")))?;
         let after = process.node.raft();
         catch(|| {
             invariants::check(after);
@@ -155,6 +165,10 @@ impl World {
         process
             .machine_queue
             .extend(machine.into_iter().map(MachineWork::Op));
+        // Renewals of leases do not wait for the state machine.
+        let (renewals, reads): (Vec<_>, Vec<_>) = reads
+            .into_iter()
+            .partition(|(token, _)| process.lease_driver.is_for_renewal(*token));
         process.machine_queue.extend(
             reads
                 .into_iter()
@@ -176,7 +190,17 @@ impl World {
             self.reconfigured(id, token, end)?;
         }
         for op in snapshots {
-            self.snapshot_op(id, op)?;
+            match (op, self.process(id)) {
+                (SnapshotOp::Open { stream }, Some(process)) => {
+                    process.machine_queue.push_back(MachineWork::Open(stream))
+                }
+                (op, _) => self.snapshot_op(id, op)?,
+            }
+        }
+        for (token, result) in renewals {
+            if self.process(id).is_some() {
+                self.lease_read(id, token, result)?;
+            }
         }
         if removed {
             return self.leave(id);

@@ -34,6 +34,9 @@ impl LogRetention {
 ///
 /// After a restart the machine gets every committed entry after [`durable`](StateMachine::durable) again. So
 /// it may keep recent state in memory: the replicated log is its write-ahead log.
+///
+/// The methods are called one at a time, but not always on the same thread. They may block: elections,
+/// heartbeats and replication do not wait for them.
 pub trait StateMachine: Send + 'static {
     /// The answer to one command.
     type Output: Send + 'static;
@@ -47,6 +50,18 @@ pub trait StateMachine: Send + 'static {
     /// an output is expensive to build.
     fn apply_without_output(&mut self, at: LogId, command: &Bytes) {
         self.apply(at, command);
+    }
+
+    /// Marks the commands that some requests depend on, such as those that grant or revoke one lease. A
+    /// confirmation of leadership for some keys waits only for the commands that have one of them, and so is
+    /// not delayed by unrelated slow commands. The leader calls this for every command, on the thread that
+    /// runs Raft, so it must be quick.
+    fn conflict_key(command: &Bytes) -> Option<u64>
+    where
+        Self: Sized,
+    {
+        let _ = command;
+        None
     }
 
     /// Takes note of an entry without a command (no-op, configuration). Only the applied index changes.
@@ -109,8 +124,8 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Entries that the log should keep for a reader, such as a backup. The driver asks before the first
-    /// compaction and then in every turn, so this must be quick. A full disk and a snapshot from the leader
-    /// override the retention.
+    /// compaction, then after every batch and about once a second, so this must be quick. A full disk and a
+    /// snapshot from the leader override the retention.
     fn log_retention(&self) -> Option<LogRetention> {
         None
     }

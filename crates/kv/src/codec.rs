@@ -83,7 +83,26 @@ impl Command {
         Ok(Command::decode_with_requester(bytes)?.1)
     }
 
-    /// The same, and the user who sent the command.
+    /// The [conflict key](quorate_base::StateMachine::conflict_key) of an encoded command: the ID of the lease
+    /// that it grants or revokes. Other commands are not decoded.
+    pub fn conflict_key(bytes: &Bytes) -> Option<u64> {
+        let mut tag = *bytes.get(1)?;
+        if tag == REQUESTER {
+            let mut input = Reader(bytes.slice(2..));
+            input.bytes("user").ok()?;
+            input.varint("auth revision").ok()?;
+            tag = input.byte("tag").ok()?;
+        }
+        if ![GRANT, NAMED_GRANT, REVOKE, NAMED_EXPIRY].contains(&tag) {
+            return None;
+        }
+        match decode(bytes).ok()?.1 {
+            Command::LeaseGrant { id, .. } | Command::LeaseRevoke { id, .. } => Some(id.cast_unsigned()),
+            _ => None,
+        }
+    }
+
+    /// Like [`decode`](Command::decode), with the user who sent the command.
     pub(crate) fn decode_with_requester(bytes: &Bytes) -> Result<(Option<Requester>, Command), Error> {
         decode(bytes).map_err(|e| Error::Malformed(e.to_string()))
     }

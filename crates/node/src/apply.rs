@@ -61,6 +61,11 @@ impl Applier {
         self.restoring.is_some()
     }
 
+    /// Whether the state machine has entries that it has not reported as applied.
+    pub(crate) fn is_applying(&self) -> bool {
+        !self.outstanding.is_empty()
+    }
+
     /// Entries up to `last` may be applied.
     pub(crate) fn allow(&mut self, prev: Index, last: Index) {
         assert_eq!(

@@ -13,6 +13,7 @@
 //! | proposals, reads and membership changes up to their answers | `proposals`, `reads`, `changes` |
 //! | forwarded requests that arrive twice | `seen` |
 //! | reads by lease | `lease` |
+//! | confirmations that wait for few entries; a state machine that is stuck | `conflicts`; `stalled_machine` |
 //! | what a configuration says about a member besides its id | [`about`] |
 //! | snapshots, sent and received | `snapshot` |
 //! | log writes and compaction; a disk that does not answer; a full disk | `writes`, `retention`; `hanging`, `full_disk` |
@@ -27,6 +28,7 @@ mod boot;
 mod changes;
 mod codec;
 mod config;
+mod conflicts;
 pub mod entry;
 pub mod event;
 mod failure;
@@ -45,6 +47,7 @@ mod retention;
 mod seen;
 pub mod session;
 mod snapshot;
+mod stalled_machine;
 mod status;
 pub mod stored;
 mod tail;
@@ -57,6 +60,7 @@ pub use boot::{Boot, BootError, Survey, begun};
 pub use changes::MEMBERSHIP_LEVEL;
 pub use codec::DecodeError;
 pub use config::NodeConfig;
+pub use conflicts::ConflictKey;
 pub use event::{
     ChangeError, ChangeRefusal, Effects, Event, Failure, LogOp, MachineOp, Reason, SnapshotOp, StageOp,
     ToApply,

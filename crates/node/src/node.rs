@@ -12,8 +12,9 @@ use quorate_wal::Record;
 use crate::apply::Applier;
 use crate::changes::Changes;
 use crate::config::NodeConfig;
+use crate::conflicts::{ConflictKey, Conflicts};
 use crate::entry;
-use crate::event::{Effects, Event, Failure, Nanos, Reason, StageOp};
+use crate::event::{Effects, Event, Failure, Nanos, Reason, StageOp, Token};
 use crate::fill::Appends;
 use crate::full_disk::FullDisk;
 use crate::hanging::{Hanging, held_by_others};
@@ -24,6 +25,7 @@ use crate::proposals::Proposals;
 use crate::reads::Reads;
 use crate::retention;
 use crate::snapshot::{incoming, outgoing};
+use crate::stalled_machine::StalledMachine;
 use crate::status::Status;
 use crate::tail::Tail;
 use crate::timers::Timers;
@@ -45,10 +47,12 @@ pub struct Node {
     writes: Writes,
     hanging: Hanging,
     full_disk: FullDisk,
+    stalled_machine: StalledMachine,
     appends: Appends,
     applier: Applier,
     proposals: Proposals,
     reads: Reads,
+    conflicts: Conflicts,
     lease: Lease,
     changes: Changes,
     incoming: incoming::Incoming,
@@ -86,10 +90,12 @@ impl Node {
             writes: Writes::new(raft.log(), start.first_mark),
             hanging: Hanging::new(config.election),
             full_disk: FullDisk::new(config.election),
+            stalled_machine: StalledMachine::new(config.election),
             appends: Appends::new(config.frame_bytes),
             applier,
             proposals: Proposals::new(&config),
             reads: Reads::default(),
+            conflicts: Conflicts::default(),
             lease: Lease::new(&config),
             changes: Changes::new(&config),
             incoming: incoming::Incoming::new(start.restore.is_some()),
@@ -220,6 +226,27 @@ impl Node {
         self.step_inputs();
     }
 
+    /// Sets the function that finds the conflict keys of commands, for [`confirm`](Node::confirm). Call this
+    /// before the first step.
+    pub fn set_conflict_key(&mut self, key_of: ConflictKey) {
+        self.conflicts.classify_with(key_of);
+    }
+
+    /// Like an [`Event::Read`] that is not forwarded, except that the answer waits only until the commands with
+    /// one of these conflict keys, and those of earlier terms, are applied.
+    pub fn confirm(&mut self, now: Nanos, token: Token, keys: Vec<u64>, deadline: Nanos) {
+        self.reads.restrict_next(keys);
+        let forward = false;
+        self.step(
+            now,
+            Event::Read {
+                token,
+                forward,
+                deadline,
+            },
+        );
+    }
+
     /// Returns everything to do since the last call. There is nothing before the first step.
     pub fn take_effects(&mut self) -> Effects {
         if !self.started {
@@ -316,6 +343,7 @@ impl Node {
         }
         self.applier
             .pump(self.raft.log(), &self.tail, &mut self.proposals, &mut self.out);
+        self.stalled_machine.update(self.now, self.applier.is_applying());
     }
 
     fn take_core_effects(&mut self, effects: &mut raft::Effects) {
@@ -351,6 +379,10 @@ impl Node {
             self.applier.allow(range.prev.index, range.last.index);
         }
         for (id, result) in effects.reads.drain(..) {
+            let result = match self.reads.keys(id) {
+                Some(keys) => result.map(|index| self.conflicts.needed(keys, index)),
+                None => result,
+            };
             self.reads
                 .answered(id, result, self.applier.applied(), &mut self.out);
         }
@@ -363,6 +395,7 @@ impl Node {
     fn take_placed(&mut self, placed: Placed) {
         let (at, body) = match placed {
             Placed::Noop { at } => {
+                self.conflicts.begin_term(at.index);
                 let held = self.raft.log().contains(at);
                 (at, held.then(|| entry::encode_noop(at)))
             }
@@ -372,6 +405,7 @@ impl Node {
                 (at, held.then(|| entry::Entry { at, content }.encode()))
             }
             Placed::Proposal { token, at } => {
+                self.conflicts.appended(at.index, self.proposals.command(token));
                 (at, self.proposals.placed(&self.raft, token, at, &mut self.out))
             }
         };
@@ -385,6 +419,7 @@ impl Node {
             Outgoing::Message { to, message } => {
                 let mut message = message;
                 self.full_disk.set_priority(&mut message);
+                self.stalled_machine.set_priority(self.now, &mut message);
                 self.out.send(to, PeerMessage::Raft(message));
             }
             Outgoing::Append {
@@ -431,6 +466,12 @@ impl Node {
     fn on_peer(&mut self, from: NodeId, message: PeerMessage) {
         match message {
             PeerMessage::Raft(message) => {
+                if self
+                    .stalled_machine
+                    .yields_to(self.now, &self.raft, from, &message)
+                {
+                    self.out.inputs.push(Input::Transfer(Some(from)));
+                }
                 // The entries would have no bodies. No correct peer sends that.
                 reached!(
                     "node.message.append_without_bodies",
@@ -627,6 +668,8 @@ impl Node {
 
     fn on_applied(&mut self, index: Index) {
         self.applier.on_applied(index);
+        self.stalled_machine.progressed();
+        self.conflicts.applied(index);
         self.raft.step(Input::Applied(index));
         self.reads.applied(self.applier.applied(), &mut self.out);
     }

@@ -287,6 +287,12 @@ impl Proposals {
         });
     }
 
+    /// The command of a proposal that the core has.
+    pub(crate) fn command(&self, token: u64) -> &Bytes {
+        let (Requester::Own { command, .. } | Requester::Peer { command, .. }) = &self.in_core[&token];
+        command
+    }
+
     /// The core appended a proposal at `at`. Returns the entry's body if the log still has it. If not, the
     /// entry was overwritten before it was sent or written.
     pub(crate) fn placed(&mut self, raft: &Raft, token: u64, at: LogId, out: &mut Outbox) -> Option<Bytes> {

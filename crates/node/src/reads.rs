@@ -21,6 +21,8 @@ pub(crate) struct Reads {
     waiting: BTreeSet<(Index, u64)>,
     /// Reads that wait for a leader.
     held: BTreeSet<u64>,
+    /// The conflict keys of the reads that depend only on some commands.
+    keys: BTreeMap<u64, Vec<u64>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -64,6 +66,16 @@ impl Reads {
                 forward,
             }),
         }
+    }
+
+    /// The next read depends only on the commands with these conflict keys.
+    pub(crate) fn restrict_next(&mut self, keys: Vec<u64>) {
+        self.keys.insert(self.last + 1, keys);
+    }
+
+    /// The conflict keys of a read, if it is restricted.
+    pub(crate) fn keys(&self, id: u64) -> Option<&[u64]> {
+        self.keys.get(&id).map(Vec::as_slice)
     }
 
     /// The core answers a read. It may have passed its deadline meanwhile.
@@ -139,6 +151,7 @@ impl Reads {
         let pending = self.live.remove(&id).expect("a read is answered once");
         self.due.remove(&(pending.deadline, id));
         self.held.remove(&id);
+        self.keys.remove(&id);
         if let Some(index) = pending.index {
             self.waiting.remove(&(index, id));
         }

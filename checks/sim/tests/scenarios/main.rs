@@ -9,3 +9,4 @@ mod membership;
 mod partial_connectivity;
 mod staged_snapshots;
 mod stalled_disks;
+mod stalled_machines;

@@ -146,8 +146,9 @@ impl LeaderLeases {
     }
 
     /// The answer to a renewal: the seconds that are left, or that there is no such lease. Call this when a
-    /// round that began after the renewal has shown that this member leads in `term`, and everything
-    /// committed before the round is applied. The client counts from the answer, so it gets what is left and
+    /// round that began after the renewal has shown that this member leads in `term`, and the grants and
+    /// revocations of this lease that were committed before the round are applied (see
+    /// [`Command::conflict_key`]). The client counts from the answer, so it gets what is left and
     /// not the TTL. The lease may have been revoked or granted again since the renewal. The client may know
     /// that, so the answer is about the lease as it is now.
     ///
