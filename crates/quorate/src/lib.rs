@@ -58,10 +58,10 @@
 //! | metrics | [`Handle::metrics`], [`Handle::prometheus`] |
 //! | why a node has ended | [`Running`], [`Fatal`] |
 //!
-//! The *driver* of a node is a task on the caller's tokio runtime, which may be a current-thread one. It
-//! orders inputs, steps the node and applies commands. Each node also has two threads: the *disk thread*
-//! writes the log, with one sync for all waiting writes, and the *flusher* runs the state machine's jobs.
-//! With TLS, a third thread does the handshakes of accepted connections.
+//! The *driver* of a node orders its inputs and steps it. It runs on an [`Executor`], whose threads also apply
+//! commands, so neither a slow state machine nor a busy runtime of the application delays Raft. The *disk
+//! thread* writes the log, with one sync for all waiting writes, and the *flusher* runs the state machine's
+//! jobs. With TLS, a further thread does the handshakes of accepted connections.
 
 mod builder;
 mod checkpoint;
@@ -97,6 +97,7 @@ pub use group::session::{
 };
 pub use group::status::{PeerStatus, Role, Space, Status};
 pub use host::disk::DirDisk;
+pub use host::executor::Executor;
 pub use host::peer::requests::PeerRequest;
 // For the server's own threads.
 #[doc(hidden)]

@@ -15,22 +15,23 @@ use quorate_node::Node;
 use quorate_node::event::MachineOp;
 use quorate_node::handshake::Gathering;
 use quorate_wal::OpenError;
-use tokio::runtime::Handle as Runtime;
+use tokio::runtime::{Handle as Runtime, RuntimeFlavor};
 use tokio::sync::{oneshot, watch};
-use tokio::task::JoinError;
+use tokio::task::{JoinError, JoinSet};
 
 use crate::config::Config;
 use crate::data_dir::identity::Identity;
 use crate::data_dir::lock::DirLock;
 use crate::data_dir::refused;
 use crate::error::{Fatal, StartError};
-use crate::group::driver::{Driver, Parts};
+use crate::group::driver::{DirectoryGuard, Driver, Machine, Parts};
 use crate::group::handle::{Handle, Shared};
 use crate::group::inbox::{Done, Inbox};
 use crate::group::membership::Membership;
 use crate::group::status::Status;
 use crate::host::disk::DirDisk;
 use crate::host::disk_thread::DiskThread;
+use crate::host::executor::{Executor, Spawner};
 use crate::host::flusher::Flusher;
 use crate::host::peer::requests::PeerRequests;
 use crate::host::peer::{KnownPeersFile, Links, Network, Runtimes, Setup, dead_after, max_request};
@@ -67,7 +68,8 @@ impl Future for Running {
     }
 }
 
-/// Starts a node on the current tokio runtime, which needs its I/O and time drivers. `open` opens the state
+/// Starts a node from the current tokio runtime, which needs its I/O and time drivers. The node runs on an
+/// [`Executor`], and ends if the current runtime does. `open` opens the state
 /// machine on the node's disk. The node itself uses the file names `wal-…`, `identity`, `boots`, `peers`,
 /// `whereabouts`, `refused`, `LOCK`, `incoming-snapshot` and `quorate-unfinished` there, some of them also
 /// with `.new` at the end.
@@ -122,9 +124,21 @@ async fn start_over<S: StateMachine>(
         None => open_directory(&config.data_dir)?,
     };
     let listens = !(config.listen_peers.is_empty() && resources.listeners.is_empty());
+    let (own_executor, executor) = match Spawner::current() {
+        Some(shared) => (None, shared),
+        None => {
+            let executor = Executor::start().map_err(StartError::io("start the threads that run Raft"))?;
+            let spawner = executor.spawner();
+            (Some(executor), spawner)
+        }
+    };
+    executor.limit_delay(config.heartbeat / 4);
     let transport = match &config.transport {
         Some(transport) => transport.clone(),
-        None => connections(bind(&config, resources.listeners)?, dead_after(&config))?,
+        None => {
+            let _entered = executor.runtime().enter();
+            connections(bind(&config, resources.listeners)?, dead_after(&config))?
+        }
     };
     let mut config = config;
     let opened = open_state(&mut config, &disk, listens, open)?;
@@ -140,16 +154,26 @@ async fn start_over<S: StateMachine>(
         threads,
         known_peers,
         founders,
-    } = assemble(config, opened, disk, &lock, transport, shared.clone(), links)?;
-    let driver = tokio::spawn(async move {
+    } = assemble(
+        config,
+        opened,
+        (disk, &lock),
+        transport,
+        (shared.clone(), links),
+        &executor,
+    )?;
+    // Dropping the set ends the driver, so the node ends with the current runtime.
+    let mut task = JoinSet::new();
+    let run = async move {
         founders.gather(gathering).await;
         driver.run(first).await
-    });
+    };
+    task.spawn_on(run, executor.runtime());
     let (sender, ended) = oneshot::channel();
     let ending = Ending(shared.clone());
     tokio::spawn(async move {
         // This logs the result at once, since the rest may take long.
-        let mut result = driver_result(driver.await);
+        let mut result = driver_result(task.join_next().await.expect("the driver was spawned"));
         let released = async {
             // The driver's end has closed the threads' queues. The threads finish their work and release the
             // directory.
@@ -159,7 +183,9 @@ async fn start_over<S: StateMachine>(
             known_peers.close().await;
         };
         if tokio::time::timeout(shutdown_timeout, released).await.is_err() {
-            tracing::error!("the disk is stalled: the data directory stays locked until this process exits");
+            tracing::error!(
+                "the disk or the state machine is stalled: the data directory stays locked until this process exits"
+            );
             result = result.and(Err(Fatal::DiskHangs));
         } else if let Err(Fatal::Refused(why)) = &result
             // The node ends either way. Without the record it may start again, and is refused again. Only
@@ -168,12 +194,18 @@ async fn start_over<S: StateMachine>(
         {
             tracing::error!(%error, "cannot record that this data directory was rejected");
         }
+        drop(own_executor);
         drop(refusal_disk);
         drop(lock);
         drop(ending);
         let _ = sender.send(result);
     });
-    Ok((Handle::new(shared), Running { ended }))
+    let (handle, runtime) = (Handle::new(shared), Runtime::current());
+    let handle = match runtime.runtime_flavor() {
+        RuntimeFlavor::CurrentThread => handle.for_thread(&runtime),
+        _ => handle,
+    };
+    Ok((handle, Running { ended }))
 }
 
 /// The member to which a data directory belongs.
@@ -250,7 +282,7 @@ struct Assembled<S: StateMachine> {
     /// The state machine's first operations.
     first: Vec<MachineOp>,
     /// Each resolves when its thread has released everything.
-    threads: [oneshot::Receiver<()>; 2],
+    threads: [oneshot::Receiver<()>; 3],
     /// The caller closes it at the end.
     known_peers: Arc<KnownPeersFile>,
     /// The caller waits for them before it runs the driver.
@@ -261,12 +293,13 @@ struct Assembled<S: StateMachine> {
 fn assemble<S: StateMachine>(
     config: Config,
     opened: Opened<S>,
-    disk: Arc<dyn Disk>,
-    lock: &Option<Arc<DirLock>>,
+    (disk, lock): (Arc<dyn Disk>, &Option<Arc<DirLock>>),
     transport: Arc<dyn Transport>,
-    shared: Arc<Shared<S>>,
-    links: Links,
+    (shared, links): (Arc<Shared<S>>, Links),
+    executor: &Spawner,
 ) -> Result<Assembled<S>, StartError> {
+    let runtime = Runtime::current();
+    let _entered = executor.runtime().enter();
     let reports: Reports = {
         let shared = shared.clone();
         Arc::new(move |report| shared.inbox.done(Done::Report(report)))
@@ -302,6 +335,7 @@ fn assemble<S: StateMachine>(
         lock.clone(),
         shared.metrics.clone(),
         reports,
+        executor.clone(),
     )
     .map_err(spawned("disk"))?;
     let flushed = shared.clone();
@@ -317,11 +351,17 @@ fn assemble<S: StateMachine>(
         known_addresses,
         ..
     } = opened;
+    let (guard, machine_gone) = DirectoryGuard::new(lock.clone());
     let parts = Parts {
         config,
         node,
-        machine,
-        flusher,
+        machine: Machine {
+            machine,
+            flusher,
+            executor: executor.clone(),
+            runtime,
+            guard,
+        },
         log,
         links,
         known_addresses,
@@ -333,7 +373,7 @@ fn assemble<S: StateMachine>(
     Ok(Assembled {
         driver: Driver::new(parts),
         first,
-        threads: [log_gone, flusher_gone],
+        threads: [log_gone, flusher_gone, machine_gone],
         known_peers,
         founders,
     })

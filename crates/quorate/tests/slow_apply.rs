@@ -117,13 +117,140 @@ async fn a_leader_that_applies_slowly_keeps_leading() {
 }
 
 #[tokio::test]
-async fn heartbeats_that_a_slow_machine_delays_are_counted() {
+async fn one_command_that_takes_ten_election_timeouts_causes_no_election() {
+    const ELECTION: Duration = Duration::from_secs(2);
+    let cluster = Cluster::start_adjusted(3, |config| {
+        config.election = ELECTION;
+        config.timeout = PATIENCE;
+    })
+    .await;
+    let leader = cluster.leader().await;
+    cluster.connected().await;
+    let handle = cluster.handle(leader);
+    let term = handle.status().term;
+    assert_eq!(within(handle.propose(add_slowly(1, 10 * ELECTION))).await, Ok(1));
+    assert_eq!(within(handle.propose(add(1))).await, Ok(2));
+    for id in 1..=3 {
+        let now = cluster.handle(id).status();
+        assert_eq!((now.leader, now.term), (Some(NodeId(leader)), term));
+    }
+    assert!(handle.metrics().apply_stalls.get() > 0);
+    cluster.stop_all().await;
+}
+
+/// Blocks a member's state machine until the returned sender is dropped.
+async fn block(handle: &Handle<Sum>) -> std::sync::mpsc::Sender<()> {
+    let (release, released) = std::sync::mpsc::channel();
+    let (begin, begun) = tokio::sync::oneshot::channel();
+    let handle = handle.clone();
+    let stuck = move |_: &Sum| {
+        begin.send(()).unwrap();
+        let _ = released.recv();
+    };
+    tokio::spawn(async move { handle.local(stuck).await });
+    within(begun).await.unwrap();
+    release
+}
+
+#[tokio::test]
+async fn a_leader_replicates_and_confirms_its_leadership_while_its_machine_is_blocked() {
     let cluster = Cluster::start_patient().await;
-    let leader = cluster.handle(cluster.leader().await);
-    let before = leader.metrics().late_heartbeats.get();
-    within(leader.local(|_| std::thread::sleep(SLOW * 10)))
-        .await
-        .unwrap();
-    until(|| leader.metrics().late_heartbeats.get() > before).await;
+    let id = cluster.leader().await;
+    let (leader, follower) = (cluster.handle(id), cluster.handle(id % 3 + 1));
+    assert_eq!(within(leader.propose(add(1))).await, Ok(1));
+    let blocked = block(leader).await;
+    assert_eq!(within(follower.propose(add(1))).await, Ok(2));
+    assert_eq!(within(follower.read(|machine| machine.sum)).await, Ok(2));
+    let confirmed = within(leader.confirm_leadership_for(vec![7])).await;
+    assert_eq!(confirmed, Ok(leader.status().term));
+    assert!(leader.status().applied < leader.status().commit);
+    drop(blocked);
+    assert_eq!(within(leader.read(|machine| machine.sum)).await, Ok(2));
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_leader_whose_machine_is_stuck_fails_requests_and_gives_up_leadership() {
+    let cluster = Cluster::start_adjusted(3, |config| config.timeout = Duration::from_secs(5)).await;
+    let id = cluster.leader().await;
+    let (stuck, other) = (cluster.handle(id), cluster.handle(id % 3 + 1));
+    let blocked = block(stuck).await;
+    while within(other.propose(add(1))).await.is_err() {}
+    assert_eq!(within(stuck.local(|_| ())).await, Err(ReadError(Reason::Timeout)));
+    status_when(stuck, |now| now.leader.is_some_and(|leader| leader != now.id)).await;
+    drop(blocked);
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_stuck_machine_delays_the_shutdown_only_for_a_while_and_keeps_the_directory_locked() {
+    let dir = TempDir::new();
+    let config = Config {
+        timeout: Duration::from_millis(500),
+        ..alone(dir.path())
+    };
+    let (handle, running) = start(config.clone(), Sum::open).await.unwrap();
+    let blocked = block(&handle).await;
+    within(handle.shutdown()).await;
+    assert!(matches!(within(running).await, Err(Fatal::DiskHangs)));
+    assert!(
+        start(config.clone(), Sum::open).await.is_err(),
+        "the machine is still open"
+    );
+    drop(blocked);
+    let again = within(async {
+        loop {
+            match start(alone(dir.path()), Sum::open).await {
+                Ok(again) => return again,
+                Err(_) => breathe().await,
+            }
+        }
+    });
+    stop(again.await).await;
+}
+
+#[tokio::test]
+async fn a_node_serves_its_peers_while_the_runtime_that_started_it_is_blocked() {
+    let cluster = Cluster::start_patient().await;
+    let id = cluster.leader().await;
+    cluster.connected().await;
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let (begin, begun) = tokio::sync::oneshot::channel();
+    cluster.members[&id].runtime.spawn(async move {
+        begin.send(()).unwrap();
+        let _ = released.recv();
+    });
+    within(begun).await.unwrap();
+    assert_eq!(within(cluster.handle(id % 3 + 1).propose(add(1))).await, Ok(1));
+    drop(release);
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn heartbeats_that_a_task_on_the_executor_delays_are_counted() {
+    let executor = Executor::start().unwrap();
+    let mut cluster = Cluster::prepare(2);
+    cluster.adjust = |config| config.priority = Priority::Low;
+    cluster.start_member(2).await;
+    let config = Config {
+        priority: Priority::High,
+        ..config(1, &cluster.addresses, cluster.dirs[&1].path())
+    };
+    let resources = Resources {
+        listeners: vec![cluster.take_listener(1)],
+        ..Resources::default()
+    };
+    let started = executor.runtime().spawn(start_with(config, resources, Sum::open));
+    let (handle, running) = within(started).await.unwrap().unwrap();
+    within(async {
+        while handle.metrics().late_heartbeats.get() == 0 {
+            status_when(&handle, Status::is_leader).await;
+            let blocking = executor.runtime().spawn(async { std::thread::sleep(SLOW * 10) });
+            blocking.await.unwrap();
+            breathe().await;
+        }
+    })
+    .await;
+    stop((handle, running)).await;
     cluster.stop_all().await;
 }

@@ -10,6 +10,10 @@ use tokio::sync::oneshot;
 
 use crate::server::GRACE;
 
+/// With this many threads for clients, the peer connections get a thread too. It relieves the node's thread
+/// at saturation, but costs two wake-ups per message at lower rates.
+const PEER_THREAD_FROM: usize = 4;
+
 /// Runtimes with a thread each, until this is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Runtimes {
@@ -20,8 +24,8 @@ pub(crate) struct Runtimes {
 type Running = (Runtime, oneshot::Sender<()>);
 
 impl Runtimes {
-    /// Starts `count` threads for clients, and one for the other members. If `count` is 1, it starts none:
-    /// the node's own thread then serves all connections.
+    /// Starts `count` threads for clients, and perhaps one for the other members. If `count` is 1, it starts
+    /// none: the node's own thread then serves all connections.
     pub fn start(count: usize) -> io::Result<Runtimes> {
         if count <= 1 {
             return Ok(Runtimes::default());
@@ -30,7 +34,9 @@ impl Runtimes {
             for_clients: (0..count)
                 .map(|_| start("quorate-clients"))
                 .collect::<io::Result<_>>()?,
-            for_peers: Some(start("quorate-peers")?),
+            for_peers: (count >= PEER_THREAD_FROM)
+                .then(|| start("quorate-peers"))
+                .transpose()?,
         })
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
-use quorate::{Fatal, Handle, StartError};
+use quorate::{Executor, Fatal, Handle, StartError};
 use quorate_backup::NodeConfigSource;
 use quorate_backup::archive::Backup;
 use quorate_etcd::Frontend;
@@ -70,6 +70,8 @@ pub struct Server {
     connections: mpsc::Receiver<()>,
     /// For the connections of clients and members.
     _runtimes: Runtimes,
+    /// Runs the node and the server's tasks. Last, because dropping it ends them.
+    executor: Option<Executor>,
 }
 
 /// Starts a server and serves until `shutdown` completes or the node cannot go on. After `shutdown`,
@@ -85,7 +87,8 @@ pub async fn serve(config: ServerConfig, shutdown: impl Future<Output = ()>) -> 
     }
 }
 
-/// Starts a server on the current tokio runtime. It answers from the moment this returns; requests
+/// Starts a server on threads of its own, which end when it is dropped. It answers from the moment this
+/// returns; requests
 /// for data wait until this member has caught up with what it had shown before.
 ///
 /// # Errors
@@ -98,7 +101,21 @@ pub async fn start(config: ServerConfig) -> Result<Server, ServeError> {
 /// this crate's optimization level, instead of in every program that starts one.
 #[inline(never)]
 fn start_boxed(config: ServerConfig) -> BoxFuture<'static, Result<Server, ServeError>> {
-    Box::pin(assemble(config))
+    Box::pin(on_executor(assemble(config)))
+}
+
+/// Starts the server on the executor of its node. Clients that are served there wake no other thread.
+async fn on_executor(
+    start: impl Future<Output = Result<Server, ServeError>> + Send + 'static,
+) -> Result<Server, ServeError> {
+    let executor = Executor::start().map_err(|source| StartError::Io {
+        what: "start the threads that run Raft".into(),
+        source,
+    })?;
+    let started = executor.runtime().spawn(start).await;
+    let mut server = started.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
+    server.executor = Some(executor);
+    Ok(server)
 }
 
 async fn assemble(config: ServerConfig) -> Result<Server, ServeError> {
@@ -170,6 +187,7 @@ async fn assemble(config: ServerConfig) -> Result<Server, ServeError> {
         tasks,
         connections,
         _runtimes: runtimes,
+        executor: None,
     })
 }
 

@@ -155,7 +155,7 @@ impl<S: StateMachine> Handle<S> {
     }
 
     /// A linearizable read (thesis §6.4): `read` runs on a state that includes every command that any node
-    /// has answered before this call. It runs on the driver's task, so it must be short.
+    /// has answered before this call. It may block, but commands and other reads wait for it.
     ///
     /// # Errors
     /// If there is no leader, no answer in time, too many requests wait, or the node stops.
@@ -343,8 +343,22 @@ impl<S: StateMachine> Handle<S> {
     /// # Errors
     /// If this node does not lead, or does not get a majority's answers in time.
     pub async fn confirm_leadership(&self) -> Result<Term, ReadError> {
+        self.confirm(None).await
+    }
+
+    /// Like [`confirm_leadership`](Handle::confirm_leadership), which also waits until all committed commands
+    /// are applied. This waits only for those that have one of these
+    /// [conflict keys](StateMachine::conflict_key), and for those of earlier terms.
+    ///
+    /// # Errors
+    /// As [`confirm_leadership`](Handle::confirm_leadership).
+    pub async fn confirm_leadership_for(&self, keys: Vec<u64>) -> Result<Term, ReadError> {
+        self.confirm(Some(keys)).await
+    }
+
+    async fn confirm(&self, keys: Option<Vec<u64>>) -> Result<Term, ReadError> {
         let (reply, answer) = oneshot::channel();
-        self.shared.inbox.request(Request::Confirm(reply));
+        self.shared.inbox.request(Request::Confirm(keys, reply));
         answer.await.unwrap_or(Err(ReadError(Reason::Stopped)))
     }
 

@@ -12,6 +12,7 @@ use quorate_raft::Change;
 use tokio::sync::{Notify, oneshot};
 
 use crate::error::{ChangeError, ChangeRefusal, ProposeError, ReadError, Reason};
+use crate::group::driver::Slice;
 use crate::group::mailbox::Reply;
 use crate::group::membership::Membership;
 use crate::host::flusher::Flushed;
@@ -39,7 +40,8 @@ pub(crate) enum Request<S: StateMachine> {
     Read(ReadFn<S>),
     /// A read of this node's present state, without asking others.
     Local(ReadFn<S>),
-    Confirm(oneshot::Sender<Result<Term, ReadError>>),
+    /// A confirmation of leadership. With conflict keys, it waits only for the commands that have them.
+    Confirm(Option<Vec<u64>>, oneshot::Sender<Result<Term, ReadError>>),
     Reconfigure {
         changes: Vec<Change>,
         force: bool,
@@ -55,7 +57,7 @@ impl<S: StateMachine> Request<S> {
     /// node must still stop when asked.
     fn is_bounded(&self) -> bool {
         match self {
-            Request::Propose { .. } | Request::Read(_) | Request::Local(_) | Request::Confirm(_) => true,
+            Request::Propose { .. } | Request::Read(_) | Request::Local(_) | Request::Confirm(..) => true,
             Request::Reconfigure { .. }
             | Request::Transfer(_)
             | Request::AvoidLeading(_)
@@ -75,7 +77,7 @@ impl<S: StateMachine> Request<S> {
         match self {
             Request::Propose { reply, .. } => reply.send_now(Err(ProposeError::NotDone(why))),
             Request::Read(read) | Request::Local(read) => read(Err(ReadError(why))),
-            Request::Confirm(reply) => {
+            Request::Confirm(_, reply) => {
                 let _ = reply.send(Err(ReadError(why)));
             }
             Request::Reconfigure { reply, .. } => {
@@ -87,9 +89,11 @@ impl<S: StateMachine> Request<S> {
 }
 
 /// Work that another thread or task has completed.
-pub(crate) enum Done<S> {
+pub(crate) enum Done<S: StateMachine> {
     /// By the disk thread or a connection.
     Report(Report),
+    /// By the executor: the state machine returns from a slice.
+    Slice(Box<Slice<S>>),
     /// By the flusher.
     Flushed(Flushed<S>),
     /// A snapshot reader returns with its next chunk.

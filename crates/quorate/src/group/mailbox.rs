@@ -12,7 +12,7 @@ use crate::group::handle::Shared;
 use crate::group::inbox::Request;
 
 /// The result of a proposal.
-type Outcome<S> = Result<<S as StateMachine>::Output, ProposeError>;
+pub(crate) type Outcome<S> = Result<<S as StateMachine>::Output, ProposeError>;
 
 /// A caller of [`Mailbox::catch_up`].
 type Reader = oneshot::Sender<Result<(), ReadError>>;

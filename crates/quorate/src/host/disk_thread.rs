@@ -1,9 +1,13 @@
 //! The disk thread owns the log and the staging file. It takes everything queued, writes all batches with one
 //! sync, and wakes the driver once. When idle it maintains the log. After a failed write it never touches the
 //! log again.
+//!
+//! On a fast disk, waking this thread and then the driver costs more than a small write. So while the thread is
+//! idle and syncs are quick, the executor does such writes inline.
 
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Weak};
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -17,8 +21,9 @@ use crate::data_dir::lock::DirLock;
 use crate::error::Fatal;
 use crate::group::log_reader::LogReadError;
 use crate::group::status::Space;
+use crate::host::executor::{Placement, Spawner};
 use crate::host::staging::Staging;
-use crate::host::work::{Report, Reports, Work, WorkQueue, panic_text};
+use crate::host::work::{Loan, Report, Reports, Work, WorkQueue, panic_text};
 use crate::metrics::Metrics;
 
 /// The first and the longest pause before a full disk is tried again. Each attempt may write a whole segment,
@@ -29,6 +34,13 @@ const LAST_RETRY: Duration = Duration::from_secs(4);
 const LAST_RESERVE: u64 = 8 << 20;
 /// With less than this reserved, the thread makes the next segment without waiting until it is idle.
 const LOW_RESERVE: u64 = 12 << 20;
+/// A write is quick if it takes less than this with its sync. Reads wait that long for an inline write.
+const QUICK_WRITE: Duration = Duration::from_millis(1);
+/// After a slow write, this many must be quick before the next one is done inline.
+const PROBATION: u32 = 8;
+/// The most records and bytes of an inline write. Larger batches show a load under which the runtime has other
+/// work to do meanwhile.
+const MAX_INLINE: (usize, usize) = (4, 32 << 10);
 
 /// An operation for the disk thread.
 pub(crate) enum DiskOp {
@@ -37,6 +49,8 @@ pub(crate) enum DiskOp {
     /// Whether the log must leave the free space to the state machine.
     LeaveRoom(bool),
     Fetch(Fetch),
+    /// Only wakes the thread, since an inline write has left it something to maintain.
+    Wake,
 }
 
 /// A read of applied entries for a [`LogReader`](crate::LogReader).
@@ -76,6 +90,67 @@ impl LogSource {
 /// The driver's end of the queue. After it is dropped, the thread finishes what is queued and ends.
 pub(crate) struct DiskThread {
     queue: Arc<WorkQueue<DiskOp>>,
+    log: Arc<SharedLog>,
+    executor: Spawner,
+}
+
+/// The log, for the disk thread and for inline writes.
+struct SharedLog {
+    /// `None` after a failure, and when the thread has ended.
+    worker: Mutex<Option<Worker>>,
+    /// How many quick writes are still needed before one is done inline.
+    probation: Arc<AtomicU32>,
+    reports: Reports,
+}
+
+impl SharedLog {
+    fn lock(&self) -> MutexGuard<'_, Option<Worker>> {
+        // Panics are caught inside the lock.
+        self.worker.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Calls `work`, unless the log has failed. A failure is reported and closes the log.
+    fn with<T>(&self, work: impl FnOnce(&mut Worker) -> Result<T, Fatal>) -> Option<T> {
+        let mut guard = self.lock();
+        let worker = guard.as_mut()?;
+        let fatal = match std::panic::catch_unwind(AssertUnwindSafe(|| work(worker))) {
+            Ok(Ok(result)) => return Some(result),
+            Ok(Err(fatal)) => fatal,
+            Err(panic) => Fatal::Panic(panic_text(&*panic)),
+        };
+        *guard = None;
+        (self.reports)(Report::Failed(fatal));
+        None
+    }
+
+    /// The body of the disk thread.
+    fn run(&self, queue: &WorkQueue<DiskOp>) -> Option<()> {
+        let mut maintenance_delay = self.with(|worker| Ok(worker.maintenance_delay()))?;
+        loop {
+            let ops = match queue.wait(maintenance_delay) {
+                Work::Items(ops) => ops,
+                Work::Idle => Vec::new(),
+                Work::Closed => return Some(()),
+            };
+            maintenance_delay = self.with(|worker| worker.turn(ops))?;
+        }
+    }
+
+    /// Does the queued work in place of the thread, and returns the events to report.
+    fn run_inline(&self, loan: &Loan<DiskOp>, queue: &WorkQueue<DiskOp>) -> Vec<Event> {
+        let written = self.with(|worker| {
+            let (events, fetches) = worker.carry_out(loan.take())?;
+            let wake = worker.wal.needs_maintenance() || worker.space() != worker.space;
+            queue.put(
+                fetches
+                    .into_iter()
+                    .map(DiskOp::Fetch)
+                    .chain(wake.then_some(DiskOp::Wake)),
+            );
+            Ok(events)
+        });
+        written.unwrap_or_default()
+    }
 }
 
 impl DiskThread {
@@ -86,31 +161,55 @@ impl DiskThread {
         lock: Option<Arc<DirLock>>,
         metrics: Arc<Metrics>,
         reports: Reports,
+        executor: Spawner,
     ) -> std::io::Result<(DiskThread, oneshot::Receiver<()>)> {
         let queue = Arc::new(WorkQueue::new());
         let (ended, gone) = oneshot::channel::<()>();
+        let probation = Arc::new(AtomicU32::new(PROBATION));
         let worker = Worker {
-            queue: queue.clone(),
             wal,
             staging: Staging::new(disk),
             metrics,
             space: Space::Ok,
             retry: FIRST_RETRY,
+            maintained: Instant::now(),
+            probation: probation.clone(),
             reports: reports.clone(),
         };
+        let log = Arc::new(SharedLog {
+            worker: Mutex::new(Some(worker)),
+            probation,
+            reports,
+        });
+        let (own_log, own_queue) = (log.clone(), queue.clone());
         thread::Builder::new()
             .name("quorate-disk".into())
             .spawn(move || {
-                let ran = std::panic::catch_unwind(AssertUnwindSafe(|| worker.run()));
-                match ran {
-                    Ok(Ok(())) => {}
-                    Ok(Err(fatal)) => reports(Report::Failed(fatal)),
-                    Err(panic) => reports(Report::Failed(Fatal::Panic(panic_text(&*panic)))),
-                }
+                own_log.run(&own_queue);
+                drop(own_log.lock().take());
                 drop(lock);
                 drop(ended);
             })?;
-        Ok((DiskThread { queue }, gone))
+        Ok((DiskThread { queue, log, executor }, gone))
+    }
+
+    /// Queues the node's operations on the log. Small writes may be done inline.
+    pub(crate) fn write(&self, ops: Vec<LogOp>) {
+        let is_quick = self.log.probation.load(Relaxed) == 0 && is_small(&ops);
+        let ops = ops.into_iter().map(DiskOp::Log);
+        if !is_quick {
+            return self.queue.put(ops);
+        }
+        let Some(loan) = self.queue.put_or_lend(ops) else {
+            return;
+        };
+        let (log, queue, reports) = (self.log.clone(), self.queue.clone(), self.log.reports.clone());
+        let work = move || (log.run_inline(&loan, &queue), loan);
+        // The loan ends after the report, so that the thread cannot report a later write first.
+        self.executor
+            .run(Placement::Inline, work, move |(events, _loan)| {
+                reports(Report::Events(events));
+            });
     }
 
     pub(crate) fn source(&self) -> LogSource {
@@ -129,45 +228,52 @@ impl Drop for DiskThread {
     }
 }
 
+/// Whether these operations are one write that may be done inline.
+fn is_small(ops: &[LogOp]) -> bool {
+    let [LogOp::Write { records, .. }] = ops else {
+        return false;
+    };
+    let bytes = records.iter().map(|record| match record {
+        Record::Entry { body, .. } => body.len(),
+        _ => 0,
+    });
+    records.len() <= MAX_INLINE.0 && bytes.sum::<usize>() <= MAX_INLINE.1
+}
+
 struct Worker {
-    queue: Arc<WorkQueue<DiskOp>>,
     wal: Wal,
     staging: Staging,
     metrics: Arc<Metrics>,
     space: Space,
     /// The pause before the next attempt on a full disk.
     retry: Duration,
+    /// When the log was last maintained.
+    maintained: Instant,
+    probation: Arc<AtomicU32>,
     reports: Reports,
 }
 
 impl Worker {
-    fn run(mut self) -> Result<(), Fatal> {
-        let mut maintenance_delay = self.maintenance_delay();
-        let mut maintained = Instant::now();
-        loop {
-            let idle = match self.queue.wait(maintenance_delay) {
-                Work::Items(ops) => {
-                    self.carry_out(ops)?;
-                    false
-                }
-                Work::Idle => true,
-                Work::Closed => return Ok(()),
-            };
-            if idle || self.maintenance_is_due(maintained) {
-                self.maintain()?;
-                // Under load one step a round would come too late: without a spare segment a full disk ends
-                // the process.
-                while self.wal.reserved() < LAST_RESERVE
-                    && self.wal.needs_maintenance()
-                    && !self.wal.is_stuck()
-                {
-                    self.maintain()?;
-                }
-                maintained = Instant::now();
-            }
-            self.notice_space();
-            maintenance_delay = self.maintenance_delay();
+    /// Carries out `ops`, or maintains the log if there are none. Returns how long to wait for more.
+    fn turn(&mut self, ops: Vec<DiskOp>) -> Result<Option<Duration>, Fatal> {
+        let idle = ops.is_empty();
+        let (events, fetches) = self.carry_out(ops)?;
+        if !events.is_empty() {
+            (self.reports)(Report::Events(events));
         }
+        // These come after the report, so that they do not delay this batch's acknowledgements.
+        fetches.into_iter().try_for_each(|fetch| self.fetch(fetch))?;
+        if idle || self.maintenance_is_due(self.maintained) {
+            self.maintain()?;
+            // Under load one step a round would come too late: without a spare segment a full disk ends the
+            // process.
+            while self.wal.reserved() < LAST_RESERVE && self.wal.needs_maintenance() && !self.wal.is_stuck() {
+                self.maintain()?;
+            }
+            self.maintained = Instant::now();
+        }
+        self.notice_space();
+        Ok(self.maintenance_delay())
     }
 
     /// Whether the log needs maintenance although there is work, since its reserved space runs out. On a full
@@ -188,7 +294,8 @@ impl Worker {
         }
     }
 
-    fn carry_out(&mut self, ops: Vec<DiskOp>) -> Result<(), Fatal> {
+    /// Returns the events to report, and the fetches, which are left to the caller.
+    fn carry_out(&mut self, ops: Vec<DiskOp>) -> Result<(Vec<Event>, Vec<Fetch>), Fatal> {
         let mut events = Vec::new();
         let mut batches: Vec<Vec<Record>> = Vec::new();
         let mut last = None;
@@ -212,6 +319,7 @@ impl Worker {
                     reads.push((id, first, last, max_bytes));
                 }
                 DiskOp::Fetch(fetch) => fetches.push(fetch),
+                DiskOp::Wake => {}
                 DiskOp::LeaveRoom(leave) => {
                     let left = self.wal.leave_room(leave);
                     left.map_err(|error| Fatal::Log(error.to_string()))?;
@@ -233,11 +341,7 @@ impl Worker {
             };
             events.push(Event::LogRead { id, bodies });
         }
-        if !events.is_empty() {
-            (self.reports)(Report::Events(events));
-        }
-        // These come after the report, so that they do not delay this batch's acknowledgements.
-        fetches.into_iter().try_for_each(|fetch| self.fetch(fetch))
+        Ok((events, fetches))
     }
 
     fn fetch(&self, fetch: Fetch) -> Result<(), Fatal> {
@@ -262,7 +366,14 @@ impl Worker {
         self.wal
             .append(batches)
             .map_err(|error| Fatal::Log(error.to_string()))?;
-        self.metrics.fsync_duration.observe(began.elapsed());
+        let took = began.elapsed();
+        let probation = if took < QUICK_WRITE {
+            self.probation.load(Relaxed).saturating_sub(1)
+        } else {
+            PROBATION
+        };
+        self.probation.store(probation, Relaxed);
+        self.metrics.fsync_duration.observe(took);
         self.metrics.log_writes.add(1);
         self.metrics.log_batches.add(batches.len() as u64);
         batches.clear();
@@ -280,12 +391,16 @@ impl Worker {
         Ok(())
     }
 
-    fn notice_space(&mut self) {
-        let space = match self.wal.space() {
+    fn space(&self) -> Space {
+        match self.wal.space() {
             quorate_wal::Space::Ok => Space::Ok,
             quorate_wal::Space::Low if self.wal.reserved() < LAST_RESERVE => Space::Out,
             quorate_wal::Space::Low => Space::Low,
-        };
+        }
+    }
+
+    fn notice_space(&mut self) {
+        let space = self.space();
         if space != self.space {
             self.space = space;
             (self.reports)(Report::Space(space));

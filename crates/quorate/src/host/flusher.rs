@@ -96,13 +96,19 @@ fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &dyn Disk) -> Flushed<S> {
         }
         FlushOp::Restore { mut machine, at } => {
             match staging::restore(disk, |staged| machine.restore(at, staged)) {
-                Ok(()) => Flushed::Restored { machine, at },
+                Ok(()) => restored(machine, at),
                 Err(error) => Flushed::Failed(Fatal::Machine(format!(
                     "restoring a snapshot up to {at}: {error}"
                 ))),
             }
         }
     }
+}
+
+fn restored<S: StateMachine>(mut machine: Box<S>, at: LogId) -> Flushed<S> {
+    // Other threads may read what the machine publishes, and no batch need follow soon.
+    machine.batch_applied();
+    Flushed::Restored { machine, at }
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //!
 //! | what | where |
 //! | --- | --- |
+//! | the threads that run Raft and apply commands | [`executor`] |
 //! | the thread of the log, the thread of the store | [`disk_thread`], [`flusher`]; [`work`] queues for them |
 //! | the disk that they write to | [`disk`], [`staging`] of an incoming snapshot |
 //! | connections to the other members | [`peer`], over a [`transport`]; TLS is in `tls` |
@@ -12,6 +13,7 @@
 
 pub(crate) mod disk;
 pub(crate) mod disk_thread;
+pub(crate) mod executor;
 pub(crate) mod flusher;
 pub(crate) mod peer;
 pub(crate) mod pending_connections;

@@ -27,6 +27,32 @@ struct State<T> {
     items: Vec<T>,
     closed: bool,
     asleep: bool,
+    /// Another thread does the work in place of the queue's own, which keeps sleeping.
+    lent: bool,
+}
+
+impl<T> State<T> {
+    fn has_work(&self) -> bool {
+        !self.lent && (self.closed || !self.items.is_empty())
+    }
+}
+
+/// The exclusive right to take items in place of the queue's thread. When it is dropped, the thread gets the
+/// rest, so items are always carried out in order.
+pub(crate) struct Loan<T>(Arc<WorkQueue<T>>);
+
+impl<T> Loan<T> {
+    pub(crate) fn take(&self) -> Vec<T> {
+        std::mem::take(&mut self.0.lock().items)
+    }
+}
+
+impl<T> Drop for Loan<T> {
+    fn drop(&mut self) {
+        let mut state = self.0.lock();
+        state.lent = false;
+        self.0.wake(state);
+    }
 }
 
 /// See the module. One thread takes items, and any thread may queue them.
@@ -51,6 +77,7 @@ impl<T> WorkQueue<T> {
             items: Vec::new(),
             closed: false,
             asleep: false,
+            lent: false,
         };
         WorkQueue {
             state: Mutex::new(state),
@@ -67,11 +94,27 @@ impl<T> WorkQueue<T> {
     pub(crate) fn put(&self, items: impl IntoIterator<Item = T>) {
         let mut state = self.lock();
         state.items.extend(items);
-        if state.asleep && !state.items.is_empty() {
+        self.wake(state);
+    }
+
+    /// Wakes the thread if it sleeps and has something to do.
+    fn wake(&self, mut state: MutexGuard<'_, State<T>>) {
+        if state.asleep && state.has_work() {
             state.asleep = false;
             drop(state);
             self.changed.notify_one();
         }
+    }
+
+    /// Queues `items`. If the thread has finished all earlier ones, it is not woken, and the caller gets a
+    /// loan to do the work itself.
+    pub(crate) fn put_or_lend(self: &Arc<Self>, items: impl IntoIterator<Item = T>) -> Option<Loan<T>> {
+        let mut state = self.lock();
+        let is_idle = state.asleep && !state.lent && state.items.is_empty();
+        state.lent |= is_idle;
+        state.items.extend(items);
+        self.wake(state);
+        is_idle.then(|| Loan(self.clone()))
     }
 
     /// Closes the queue. The thread still takes the queued items.
@@ -83,9 +126,9 @@ impl<T> WorkQueue<T> {
     /// Takes everything. If the queue is empty, waits for at most `timeout`, or without a limit.
     pub(crate) fn wait(&self, timeout: Option<Duration>) -> Work<T> {
         let mut state = self.lock();
-        if state.items.is_empty() && !state.closed && timeout != Some(Duration::ZERO) {
+        if !state.has_work() && timeout != Some(Duration::ZERO) {
             state.asleep = true;
-            let idle = |state: &mut State<T>| state.items.is_empty() && !state.closed;
+            let idle = |state: &mut State<T>| !state.has_work();
             state = match timeout {
                 None => self
                     .changed
@@ -98,7 +141,9 @@ impl<T> WorkQueue<T> {
             };
             state.asleep = false;
         }
-        if !state.items.is_empty() {
+        if state.lent {
+            Work::Idle
+        } else if !state.items.is_empty() {
             Work::Items(std::mem::take(&mut state.items))
         } else if state.closed {
             Work::Closed
@@ -124,6 +169,30 @@ pub(crate) fn panic_text(payload: &(dyn std::any::Any + Send)) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_thread_takes_nothing_during_a_loan_and_the_rest_after_it() {
+        let queue = Arc::new(WorkQueue::new());
+        assert!(queue.put_or_lend([1]).is_none(), "the thread may be working");
+        let (sender, taken) = std::sync::mpsc::channel();
+        let own = queue.clone();
+        std::thread::spawn(move || {
+            while let Work::Items(items) = own.wait(None) {
+                sender.send(items).unwrap();
+            }
+        });
+        assert_eq!(taken.recv().unwrap(), [1]);
+        while !queue.lock().asleep {
+            std::thread::yield_now();
+        }
+        let loan = queue.put_or_lend([2]).expect("the thread is idle");
+        assert_eq!(loan.take(), [2]);
+        assert!(queue.put_or_lend([3]).is_none(), "there is one loan at a time");
+        queue.put([4]);
+        queue.close();
+        drop(loan);
+        assert_eq!(taken.iter().collect::<Vec<_>>(), [[3, 4]]);
+    }
 
     #[test]
     fn everything_queued_is_taken_at_once_even_after_closing() {

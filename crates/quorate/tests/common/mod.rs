@@ -353,6 +353,11 @@ impl Cluster {
         cluster
     }
 
+    /// The bound listener of a member that the test starts itself.
+    pub fn take_listener(&mut self, id: u64) -> TcpListener {
+        self.listeners.remove(&id).unwrap()
+    }
+
     pub fn address(&self, id: u64) -> SocketAddr {
         self.bound[&id]
     }

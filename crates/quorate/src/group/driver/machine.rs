@@ -1,438 +1,357 @@
-//! Runs the state machine. Entries are applied on the driver's task. The flusher runs the machine's jobs, and
-//! has the whole machine while it restores a snapshot. Operations wait in order while the machine is with the
-//! flusher, or has used up its share of the turn.
+//! Schedules the work of the state machine. The machine is in one of three places: here and idle, in a
+//! [slice](super::slice) on the executor, or with the flusher, which restores a snapshot. Operations and reads
+//! wait in order while it is away, and the driver never waits for it.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::panic::AssertUnwindSafe;
+use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use quorate_base::{Index, SnapshotReader, StateMachine};
-use quorate_node::event::{Event, MachineOp, Nanos, SnapshotOp, StreamId, ToApply};
+use quorate_base::{Index, LogId, LogRetention, StateMachine};
+use quorate_node::event::{Event, MachineOp, Nanos, SnapshotOp, StreamId};
+use tokio::sync::oneshot;
 
+use super::nanos;
+use super::outgoing::OutgoingSnapshots;
 use super::pace::{Lag, Pace};
+use super::read_queue::ReadQueue;
 use super::replies::Replies;
-use super::waiting::{MAX_READS, Queue, Waiting};
-use crate::error::{Fatal, ReadError, Reason};
+use super::slice::{Context, MachineState, Slice};
+use crate::config::Config;
+use crate::data_dir::lock::DirLock;
+use crate::error::{Fatal, Reason};
 use crate::group::handle::Shared;
 use crate::group::inbox::{Done, ReadFn};
 use crate::group::status::Space;
+use crate::host::executor::{Placement, Spawner};
 use crate::host::flusher::{FlushOp, Flusher};
-use crate::host::work::{Report, explain_panic, panic_text};
+use crate::host::work::{Report, panic_text};
 
-/// An outgoing snapshot. It has no reader while another thread reads a chunk.
-struct OpenSnapshot {
-    reader: Option<Box<dyn SnapshotReader>>,
-    asked: VecDeque<usize>,
+/// A slice applies entries for this fraction of a heartbeat interval, and runs reads for as long.
+const SLICES_PER_HEARTBEAT: u32 = 10;
+/// After a slice that took longer, the next one runs in parallel with the runtime. A wake-up then costs
+/// little in comparison.
+const MAX_INLINE: Duration = Duration::from_millis(2);
+/// A machine without a job after its last slice may have one later. It is asked this often.
+const JOB_POLL: Nanos = 1_000_000_000;
+/// While entries wait for the machine's job, it is asked this often whether it can take some of them.
+const BACKLOG_POLL: Nanos = 2_000_000;
+
+/// A state machine, and the threads that work on it.
+pub(crate) struct Machine<S> {
+    pub machine: S,
+    pub flusher: Flusher<S>,
+    pub executor: Spawner,
+    /// The runtime that started the node.
+    pub runtime: tokio::runtime::Handle,
+    pub guard: DirectoryGuard,
+}
+
+/// Keeps the data directory locked while a slice, which may outlive the driver, has the machine.
+pub(crate) struct DirectoryGuard {
+    _lock: Option<Arc<DirLock>>,
+    _released: oneshot::Sender<()>,
+}
+
+impl DirectoryGuard {
+    /// The receiver resolves when the guard has been dropped.
+    pub(crate) fn new(lock: Option<Arc<DirLock>>) -> (DirectoryGuard, oneshot::Receiver<()>) {
+        let (_released, gone) = oneshot::channel();
+        (
+            DirectoryGuard {
+                _lock: lock,
+                _released,
+            },
+            gone,
+        )
+    }
+}
+
+enum Place<S: StateMachine> {
+    Here(Box<Slice<S>>),
+    /// In a slice, which has entries to apply or not.
+    Working {
+        applies: bool,
+    },
+    Restoring,
 }
 
 /// See the module.
 pub(crate) struct MachineHost<S: StateMachine> {
-    /// `None` while it is being restored.
-    machine: Option<Box<S>>,
-    /// The rest of a batch of entries that took longer than the machine's share of a turn. It comes before
-    /// everything in `waiting`.
-    applying: VecDeque<ToApply>,
-    waiting: Queue<S>,
-    /// Reads for which earlier turns had no time, and until when each may wait.
-    reads: VecDeque<(ReadFn<S>, Nanos)>,
+    place: Place<S>,
+    state: MachineState,
+    /// The operations and snapshots that the next slice gets.
+    ops: VecDeque<MachineOp>,
+    opens: Vec<StreamId>,
+    context: Arc<Context<S>>,
+    placement: Placement,
+    /// When the next slice is due, even if it has nothing to apply or read.
+    poll_at: Nanos,
     pace: Pace,
-    flusher: Flusher<S>,
     job_runs: bool,
     /// The node stops: every job makes everything durable.
-    urgent: bool,
-    /// The log lacks disk space: until it has some again, every job makes everything durable, too.
+    stopping: bool,
+    /// While the node stops: the machine was asked for a job and had none.
+    out_of_jobs: bool,
     log_space: Space,
-    /// The last durable index that was reported to the node.
-    durable: Index,
-    applied: Index,
-    snapshots: BTreeMap<StreamId, OpenSnapshot>,
+    pub(crate) snapshots: OutgoingSnapshots<S>,
+    flusher: Flusher<S>,
+    executor: Spawner,
     shared: Arc<Shared<S>>,
+    /// Last, so that the machine is dropped first.
+    guard: Arc<DirectoryGuard>,
 }
 
 impl<S: StateMachine> MachineHost<S> {
-    pub(crate) fn new(machine: S, flusher: Flusher<S>, shared: Arc<Shared<S>>, pace: Pace) -> MachineHost<S> {
+    pub(crate) fn new(parts: Machine<S>, config: &Config, shared: Arc<Shared<S>>) -> MachineHost<S> {
+        let applied = parts.machine.applied().index;
+        shared.log.applied.store(applied.0, Ordering::Release);
+        let slice = Slice::new(Box::new(parts.machine), applied);
         MachineHost {
-            durable: machine.durable(),
-            applied: machine.applied().index,
-            machine: Some(Box::new(machine)),
-            applying: VecDeque::new(),
-            waiting: Queue::new(),
-            reads: VecDeque::new(),
-            pace,
-            flusher,
+            state: slice.output.state,
+            place: Place::Here(Box::new(slice)),
+            ops: VecDeque::new(),
+            opens: Vec::new(),
+            context: Arc::new(Context {
+                reads: ReadQueue::new(),
+                log: shared.log.clone(),
+                length: config.heartbeat / SLICES_PER_HEARTBEAT,
+                runtime: parts.runtime,
+            }),
+            placement: Placement::Inline,
+            poll_at: JOB_POLL,
+            pace: Pace::new(nanos(config.election / 2)),
             job_runs: false,
-            urgent: false,
+            stopping: false,
+            out_of_jobs: false,
             log_space: Space::Ok,
-            snapshots: BTreeMap::new(),
+            snapshots: OutgoingSnapshots::new(shared.clone()),
+            flusher: parts.flusher,
+            executor: parts.executor,
             shared,
+            guard: Arc::new(parts.guard),
         }
-    }
-
-    /// The machine, unless it is being restored.
-    pub(crate) fn get(&self) -> Option<&S> {
-        self.machine.as_deref()
     }
 
     /// The last index applied.
     pub(crate) fn applied(&self) -> Index {
-        self.applied
+        self.state.applied
     }
 
     /// The last index that would survive a crash.
     pub(crate) fn durable(&self) -> Index {
-        self.durable
+        self.state.durable
     }
 
-    /// Carries out one operation. Its results for the node go to `events`.
-    pub(crate) fn carry_out(&mut self, op: MachineOp, replies: &mut Replies<S>, events: &mut Vec<Event>) {
-        if !self.must_wait() {
-            return self.begin(op, replies, events);
-        }
-        if let MachineOp::Apply(entries) = &op {
-            replies.delayed(entries);
-        }
-        self.waiting.push(Waiting::Op(op));
-    }
-
-    fn begin(&mut self, op: MachineOp, replies: &mut Replies<S>, events: &mut Vec<Event>) {
-        match op {
-            MachineOp::Apply(entries) => {
-                self.applying = entries.into();
-                self.apply(replies, events);
-                replies.delayed(&self.applying);
-            }
-            MachineOp::Level(level) => self.machine.as_mut().expect("asked before").level(level),
-            MachineOp::Restore(meta) => {
-                let machine = self.machine.take().expect("asked before");
-                for (read, until) in self.reads.drain(..) {
-                    self.waiting.push(Waiting::Read(read, until));
-                }
-                tracing::info!(upto = %meta.last, "restoring a snapshot");
-                self.flusher.put(FlushOp::Restore {
-                    machine,
-                    at: meta.last,
-                });
-            }
-        }
-    }
-
-    /// Whether an operation has to wait, for others before it or for the machine.
-    fn must_wait(&self) -> bool {
-        !self.applying.is_empty()
-            || !self.waiting.is_empty()
-            || self.pace.entries.is_over()
-            || !self.can_apply()
-    }
-
-    /// Whether the machine is here and does not hold too much in memory.
-    fn can_apply(&self) -> bool {
-        let backlog = |machine: &S| self.job_runs && machine.backlog();
-        self.machine.as_deref().is_some_and(|machine| !backlog(machine))
-    }
-
-    /// Whether entries wait for the job that writes the machine's memory to disk.
-    pub(crate) fn waits_for_job(&self) -> bool {
-        self.machine.is_some() && !self.can_apply() && !(self.applying.is_empty() && self.waiting.is_empty())
-    }
-
-    /// Whether the next turn has entries or reads to continue with at once.
-    pub(crate) fn has_work(&self) -> bool {
-        self.has_entries() || (self.machine.is_some() && !self.reads.is_empty())
-    }
-
-    fn has_entries(&self) -> bool {
-        self.can_apply() && !(self.applying.is_empty() && self.waiting.is_empty())
-    }
-
-    /// Applies the entries of the current batch, as long as this turn allows.
-    fn apply(&mut self, replies: &mut Replies<S>, events: &mut Vec<Event>) {
-        let machine = self.machine.as_mut().expect("only called while it is here");
-        let mut answers = Vec::new();
-        let mut applied = 0;
-        self.pace.begin_entries(Instant::now());
-        while let Some(entry) = self.applying.pop_front() {
-            assert_eq!(
-                entry.at.index,
-                self.applied.next(),
-                "entries are applied in order, each once"
-            );
-            self.applied = entry.at.index;
-            match entry.command {
-                Some(command) => {
-                    explain_panic(
-                        || match entry.token {
-                            Some(token) => answers.push((token, machine.apply(entry.at, &command))),
-                            None => machine.apply_without_output(entry.at, &command),
-                        },
-                        |panic| format!("applying entry {}: {panic}", entry.at.index),
-                    );
-                }
-                None => {
-                    entry.level.into_iter().for_each(|level| machine.level(level));
-                    machine.skip(entry.at);
-                }
-            }
-            applied += 1;
-            self.pace.applied(Instant::now());
-            if self.pace.entries.is_over() {
-                break;
-            }
-        }
-        // This comes before the answers: a caller with an answer may rely on what the machine has published.
-        self.shared.log.applied.store(self.applied.0, Ordering::Release);
-        machine.batch_applied();
-        for (token, output) in answers {
-            replies.applied(token, output);
-        }
-        self.shared.metrics.applied.add(applied);
-        events.push(Event::Applied(self.applied));
-        self.schedule_job(events);
-    }
-
-    /// Reports to the node what became durable, and gives the next job to the flusher.
-    pub(crate) fn schedule_job(&mut self, events: &mut Vec<Event>) {
-        let Some(machine) = &mut self.machine else { return };
-        let durable = machine.durable();
-        if durable > self.durable {
-            self.durable = durable;
-            events.push(Event::MachineDurable(durable));
-        }
-        let many = self.applied.0.saturating_sub(durable.0) > machine.hurry_after();
-        let urgent = self.urgent || self.log_space != Space::Ok || many;
-        machine.log_is_out_of_room(self.log_space == Space::Out);
-        if !self.job_runs
-            && let Some(job) = machine.job(urgent)
-        {
-            self.job_runs = true;
-            self.flusher.put(FlushOp::Job(job));
-        }
-    }
-
-    /// The flusher has finished a job. Continues with what waited for it.
-    pub(crate) fn job_done(&mut self, replies: &mut Replies<S>, events: &mut Vec<Event>) {
-        self.job_runs = false;
-        self.schedule_job(events);
-        self.resume(replies, events);
-    }
-
-    /// The flusher has restored the machine. Continues with what waited for it.
-    pub(crate) fn restored(
-        &mut self,
-        mut machine: Box<S>,
-        replies: &mut Replies<S>,
-        events: &mut Vec<Event>,
-    ) {
-        // Other threads may read what the machine publishes, and no batch need follow soon.
-        machine.batch_applied();
-        let at = machine.applied();
-        tracing::info!(upto = %at, "restored the snapshot");
-        self.applied = at.index;
-        self.shared.log.applied.store(at.index.0, Ordering::Release);
-        self.machine = Some(machine);
-        events.push(Event::Restored(at));
-        self.schedule_job(events);
-        self.resume(replies, events);
-    }
-
-    /// Begins a turn, which gives the machine a new share.
-    pub(crate) fn begin_turn(&mut self) {
-        self.pace.begin_turn();
-    }
-
-    /// Carries out the waiting operations, as far as this turn allows. After a restore among them the rest
-    /// keeps waiting.
-    pub(crate) fn resume(&mut self, replies: &mut Replies<S>, events: &mut Vec<Event>) {
-        if !self.applying.is_empty() && self.can_apply() && !self.pace.entries.is_over() {
-            self.apply(replies, events);
-        }
-        if self.machine.is_none() || self.waiting.is_empty() {
-            return;
-        }
-        for waiting in self.waiting.take() {
-            match waiting {
-                Waiting::Op(op) if self.must_wait() => self.waiting.push(Waiting::Op(op)),
-                Waiting::Op(op) => self.begin(op, replies, events),
-                Waiting::Read(read, until) => self.read(read, until),
-                Waiting::Open(stream) => self.open_snapshot(stream, events),
-            }
-        }
-    }
-
-    /// The expected time to apply this many entries. Zero unless applying is known to be slow.
-    pub(crate) fn delay(&self, entries: u64) -> Duration {
-        self.pace.delay(Instant::now(), entries)
-    }
-
-    /// Ends a turn. Returns how slow applying is, once for each run of entries that has delayed others for
-    /// too long.
-    pub(crate) fn end_turn(&mut self) -> Option<Lag> {
-        let behind = self.has_entries();
-        self.pace.end_turn(Instant::now(), behind)
-    }
-
-    /// Runs a read. It waits if this turn has no time left, or while the machine is being restored. If it
-    /// still waits at `until`, it fails.
-    pub(crate) fn read(&mut self, read: ReadFn<S>, until: Nanos) {
-        if self.machine.is_none() {
-            self.waiting.push(Waiting::Read(read, until));
-        } else if self.reads.len() >= MAX_READS {
-            read(Err(ReadError(Reason::Busy)));
-        } else if self.pace.reads.is_over() || !self.reads.is_empty() {
-            self.reads.push_back((read, until));
-        } else {
-            self.run_read(read);
-        }
-    }
-
-    fn run_read(&mut self, read: ReadFn<S>) {
-        let machine = self.machine.as_ref().expect("only called while it is here");
-        self.pace.begin_reads(Instant::now());
-        read(Ok(machine));
-        self.pace.read_done(Instant::now());
-    }
-
-    /// Runs the reads for which earlier turns had no time.
-    pub(crate) fn resume_reads(&mut self, now: Nanos) {
-        while self.machine.is_some()
-            && !self.pace.reads.is_over()
-            && let Some((read, until)) = self.reads.pop_front()
-        {
-            match now < until {
-                true => self.run_read(read),
-                false => read(Err(ReadError(Reason::Timeout))),
-            }
-        }
-    }
-
-    /// Whether the flusher is restoring the machine.
-    pub(crate) fn is_restoring(&self) -> bool {
-        self.machine.is_none()
-    }
-
-    /// When to [`expire`](MachineHost::expire).
-    pub(crate) fn next_deadline(&self) -> Option<Nanos> {
-        self.waiting.next_deadline()
-    }
-
-    /// Refuses the reads whose deadline has passed.
-    pub(crate) fn expire(&mut self, now: Nanos) {
-        self.waiting.expire(now);
-    }
-
-    /// The node stops. From now on every job makes everything durable.
-    pub(crate) fn make_urgent(&mut self, events: &mut Vec<Event>) {
-        self.urgent = true;
-        self.schedule_job(events);
-    }
-
-    /// Sets how much disk space the log has. If it is low, the machine makes everything durable, so that the
-    /// log can drop its entries.
-    pub(crate) fn set_log_space(&mut self, space: Space, events: &mut Vec<Event>) {
-        self.log_space = space;
-        self.schedule_job(events);
+    /// The entries that the log must keep for the machine's readers.
+    pub(crate) fn retention(&self) -> Option<LogRetention> {
+        self.state.retention
     }
 
     /// Whether a job of the machine waits for disk space.
     pub(crate) fn waits_for_room(&self) -> bool {
-        self.machine
-            .as_ref()
-            .is_some_and(|machine| machine.waits_for_room())
+        self.state.waits_for_room
+    }
+
+    /// Whether the flusher is restoring the machine.
+    pub(crate) fn is_restoring(&self) -> bool {
+        matches!(self.place, Place::Restoring)
+    }
+
+    /// Whether entries are being applied on the runtime's thread, which normally takes microseconds.
+    pub(crate) fn applies_inline(&self) -> bool {
+        matches!(self.place, Place::Working { applies: true }) && self.placement == Placement::Inline
     }
 
     /// Whether everything up to `upto` is flushed, or the machine has no job that would flush it.
     pub(crate) fn is_flushed(&self, upto: Index) -> bool {
-        self.machine.is_some() && (self.durable >= upto || !self.job_runs)
+        matches!(self.place, Place::Here(_)) && (self.state.durable >= upto || self.out_of_jobs)
+    }
+
+    /// Whether a command behind `ahead` entries would probably not be applied within `timeout`.
+    pub(crate) fn is_overloaded(&self, now: Nanos, ahead: u64, timeout: Nanos) -> bool {
+        nanos(self.pace.delay(ahead)) > timeout / 2 || self.pace.stalled_for(now) > timeout
+    }
+
+    /// Queues an operation of the node.
+    pub(crate) fn carry_out(&mut self, op: MachineOp, replies: &mut Replies<S>) {
+        if let MachineOp::Apply(entries) = &op {
+            replies.delayed(entries);
+        }
+        self.ops.push_back(op);
+    }
+
+    /// Queues reads. Those that still wait at `until` fail.
+    pub(crate) fn read(&mut self, reads: Vec<ReadFn<S>>, until: Nanos) {
+        self.context.reads.push(reads, until);
     }
 
     /// Carries out an operation on an outgoing snapshot.
     pub(crate) fn snapshot(&mut self, op: SnapshotOp, events: &mut Vec<Event>) {
         match op {
-            SnapshotOp::Open { stream } if self.machine.is_none() => {
-                self.waiting.push(Waiting::Open(stream));
-            }
-            SnapshotOp::Open { stream } => self.open_snapshot(stream, events),
-            SnapshotOp::Read { stream, max } => match self.snapshots.get_mut(&stream) {
-                Some(snapshot) => {
-                    snapshot.asked.push_back(max);
-                    self.read_snapshot(stream);
+            SnapshotOp::Open { stream } => self.opens.push(stream),
+            SnapshotOp::Read { stream, max } => self.snapshots.read(stream, max, events),
+            SnapshotOp::Close { stream } => self.snapshots.close(stream),
+        }
+    }
+
+    /// The node stops. From now on every job makes everything durable.
+    pub(crate) fn make_urgent(&mut self) {
+        (self.stopping, self.poll_at) = (true, 0);
+    }
+
+    /// Sets how much disk space the log has. If it is low, the machine makes everything durable, so that the
+    /// log can drop its entries.
+    pub(crate) fn set_log_space(&mut self, space: Space) {
+        (self.log_space, self.poll_at) = (space, 0);
+    }
+
+    /// The flusher has finished a job.
+    pub(crate) fn job_done(&mut self) {
+        (self.job_runs, self.poll_at) = (false, 0);
+    }
+
+    /// Hands the machine to the flusher if its next operation is a restore.
+    pub(crate) fn begin_restore(&mut self) {
+        let Place::Here(slice) = &mut self.place else {
+            return;
+        };
+        slice.input.ops.append(&mut self.ops);
+        let Some(MachineOp::Restore(meta)) =
+            slice.input.ops.front().filter(|_| slice.input.entries.is_empty())
+        else {
+            return;
+        };
+        let at = meta.last;
+        tracing::info!(upto = %at, "restoring a snapshot");
+        self.ops.extend(slice.input.ops.drain(..).skip(1));
+        if let Place::Here(slice) = std::mem::replace(&mut self.place, Place::Restoring) {
+            let machine = slice.machine;
+            self.state.waits_for_room = false;
+            self.flusher.put(FlushOp::Restore { machine, at });
+        }
+    }
+
+    /// The flusher has restored the machine.
+    pub(crate) fn restored(&mut self, machine: Box<S>, at: LogId, events: &mut Vec<Event>) {
+        tracing::info!(upto = %at, "restored the snapshot");
+        self.shared.log.applied.store(at.index.0, Ordering::Release);
+        let slice = Slice::new(machine, at.index);
+        (self.state, self.poll_at) = (slice.output.state, 0);
+        self.place = Place::Here(Box::new(slice));
+        events.push(Event::Restored(at));
+    }
+
+    /// Begins a slice if the machine is here and has something to do.
+    pub(crate) fn begin_slice(&mut self, now: Nanos) {
+        let Place::Here(slice) = &mut self.place else {
+            return;
+        };
+        slice.input.ops.append(&mut self.ops);
+        let applies = slice.input.has_ops();
+        if applies {
+            let delay = if self.state.backlog { BACKLOG_POLL } else { 0 };
+            self.poll_at = self.poll_at.min(now + delay);
+        }
+        if now < self.poll_at && self.opens.is_empty() && self.context.reads.is_empty() {
+            return;
+        }
+        let Place::Here(mut slice) = std::mem::replace(&mut self.place, Place::Working { applies }) else {
+            unreachable!("the machine is here");
+        };
+        slice.input.opens.append(&mut self.opens);
+        slice.input.job_runs = self.job_runs;
+        slice.input.stopping = self.stopping;
+        slice.input.log_space = self.log_space;
+        self.poll_at = now + JOB_POLL;
+        let (context, shared, guard) = (self.context.clone(), self.shared.clone(), self.guard.clone());
+        // The fields of a tuple are dropped in order, also if the work never runs.
+        let held = (slice, guard);
+        let work = move || {
+            let (mut slice, guard) = { held };
+            let ran = catch_unwind(AssertUnwindSafe(|| slice.run(&context)));
+            let done = match ran {
+                Ok(()) => Done::Slice(slice),
+                Err(panic) => {
+                    drop(slice);
+                    Done::Report(Report::Failed(Fatal::Panic(panic_text(&*panic))))
                 }
-                None => events.push(Event::SnapshotChunk { stream, chunk: None }),
-            },
-            SnapshotOp::Close { stream } => drop(self.snapshots.remove(&stream)),
-        }
-    }
-
-    fn open_snapshot(&mut self, stream: StreamId, events: &mut Vec<Event>) {
-        let Some(machine) = &self.machine else {
-            self.waiting.push(Waiting::Open(stream));
-            return;
+            };
+            (done, guard)
         };
-        let at = match machine.snapshot() {
-            Ok(reader) => {
-                self.snapshots.insert(
-                    stream,
-                    OpenSnapshot {
-                        reader: Some(reader),
-                        asked: VecDeque::new(),
-                    },
-                );
-                Some(machine.applied())
-            }
-            Err(error) => {
-                tracing::error!(%error, "cannot take a snapshot of the state machine");
-                None
-            }
-        };
-        events.push(Event::SnapshotOpened { stream, at });
-    }
-
-    /// Reads the next requested chunk on a blocking thread, if the reader is here.
-    fn read_snapshot(&mut self, stream: StreamId) {
-        let Some(snapshot) = self.snapshots.get_mut(&stream) else {
-            return;
-        };
-        if snapshot.reader.is_none() || snapshot.asked.is_empty() {
-            return;
-        }
-        let (Some(mut reader), Some(max)) = (snapshot.reader.take(), snapshot.asked.pop_front()) else {
-            return;
-        };
-        let shared = self.shared.clone();
-        tokio::task::spawn_blocking(move || {
-            let read = std::panic::catch_unwind(AssertUnwindSafe(|| reader.read_chunk(max)));
-            shared.inbox.done(match read {
-                Ok(chunk) => Done::Chunk {
-                    stream,
-                    reader,
-                    chunk,
-                },
-                Err(panic) => Done::Report(Report::Failed(Fatal::Panic(panic_text(&*panic)))),
-            });
+        self.executor.run(self.placement, work, move |(done, _guard)| {
+            shared.inbox.done(done)
         });
     }
 
-    /// A blocking thread has read a chunk.
-    pub(crate) fn chunk_read(
+    /// A slice has ended. Its results for the node go to `events`.
+    pub(crate) fn slice_done(
         &mut self,
-        stream: StreamId,
-        reader: Box<dyn SnapshotReader>,
-        chunk: std::io::Result<bytes::Bytes>,
+        now: Nanos,
+        mut slice: Box<Slice<S>>,
+        replies: &mut Replies<S>,
         events: &mut Vec<Event>,
     ) {
-        // The snapshot was closed meanwhile, and nobody needs the chunk.
-        let Some(snapshot) = self.snapshots.get_mut(&stream) else {
-            return;
-        };
-        snapshot.reader = Some(reader);
-        if let Err(error) = &chunk {
-            tracing::error!(%error, "cannot read a snapshot of the state machine");
+        let output = &mut slice.output;
+        let before = std::mem::replace(&mut self.state, output.state);
+        for (token, answer) in output.answers.drain(..) {
+            replies.applied(token, answer);
         }
-        events.push(Event::SnapshotChunk {
-            stream,
-            chunk: chunk.ok(),
-        });
-        self.read_snapshot(stream);
+        for (stream, opened) in output.opened.drain(..) {
+            events.push(self.snapshots.opened(stream, opened));
+        }
+        if self.state.applied > before.applied {
+            self.shared.metrics.applied.add(output.applied.0);
+            events.push(Event::Applied(self.state.applied));
+        }
+        if self.state.durable > before.durable {
+            events.push(Event::MachineDurable(self.state.durable));
+        }
+        self.out_of_jobs = slice.input.stopping && !slice.input.job_runs && output.job.is_none();
+        if let Some(job) = output.job.take() {
+            self.job_runs = true;
+            self.flusher.put(FlushOp::Job(job));
+        }
+        self.pace.applied(now, output.applied);
+        self.placement = if output.took > MAX_INLINE {
+            Placement::Parallel
+        } else {
+            Placement::Inline
+        };
+        self.place = Place::Here(slice);
+    }
+
+    /// Ends a turn. Returns how slow applying is, once for each run of entries that has delayed others for
+    /// too long.
+    pub(crate) fn end_turn(&mut self, now: Nanos) -> Option<Lag> {
+        let behind = match self.place {
+            Place::Working { applies } => applies || !self.ops.is_empty(),
+            Place::Here(_) | Place::Restoring => false,
+        };
+        self.pace.end_turn(now, behind)
+    }
+
+    /// When the driver must take its next turn.
+    pub(crate) fn next_deadline(&self) -> Option<Nanos> {
+        let poll = matches!(self.place, Place::Here(_)).then_some(self.poll_at);
+        let deadlines = [
+            poll,
+            self.context.reads.next_deadline(),
+            self.pace.next_deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Refuses the reads whose deadline has passed.
+    pub(crate) fn expire(&mut self, now: Nanos) {
+        self.context.reads.expire(now, Reason::Timeout);
+    }
+}
+
+impl<S: StateMachine> Drop for MachineHost<S> {
+    /// A slice that is stuck keeps the queue alive, so its reads must be answered here.
+    fn drop(&mut self) {
+        self.context.reads.expire(Nanos::MAX, Reason::Stopped);
     }
 }

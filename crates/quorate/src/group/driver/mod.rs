@@ -3,18 +3,20 @@
 //!
 //! A turn takes all inputs: first the peers' frames, then the threads' completions, then requests. It steps
 //! the node through them and carries out the effects: messages go to the peers' queues, writes to the disk
-//! thread, commands to the state machine, answers to the callers. So one write and one sync serve all inputs
-//! of a turn, and messages leave while the disk works. The state machine has a share of each turn. What takes
-//! longer continues in the next turn, after the messages that arrived meanwhile.
+//! thread, answers to the callers. So one write and one sync serve all inputs of a turn, and messages leave
+//! while the disk works. Commands and reads go to the state machine, which works on them between turns or on
+//! another thread. A turn never waits for it.
 
 mod machine;
 mod members;
+mod outgoing;
 mod pace;
+mod read_queue;
 mod replies;
 mod requests;
+mod slice;
 mod status;
 mod stop;
-mod waiting;
 mod watchdog;
 
 use std::collections::BTreeMap;
@@ -31,16 +33,18 @@ use tokio::sync::mpsc;
 use crate::config::Config;
 use crate::error::{Fatal, ReadError, Reason};
 use crate::group::handle::Shared;
-use crate::group::inbox::{Batch, Done, ReadFn};
+use crate::group::inbox::{Batch, Done};
 use crate::group::membership::Membership;
 use crate::host::disk_thread::{DiskOp, DiskThread};
-use crate::host::flusher::{Flushed, Flusher};
+use crate::host::flusher::Flushed;
 use crate::host::peer::{Inbound, Links, Network, is_commit};
 use crate::host::work::Report;
 use machine::MachineHost;
+pub(crate) use machine::{DirectoryGuard, Machine};
 use members::Members;
-use pace::{Lag, Pace};
+use pace::Lag;
 use replies::{Readers, Replies};
+pub(crate) use slice::Slice;
 use status::LocalState;
 use stop::Stop;
 use watchdog::Watchdog;
@@ -52,22 +56,14 @@ const MAX_ROUNDS: usize = 64;
 /// when the second number of polls in a row find nothing.
 const DRAIN_POLLS: (usize, usize) = (64, 3);
 
-/// One turn may apply entries for this fraction of a heartbeat interval, and run reads for as long.
-const MACHINE_SHARE: u32 = 10;
-
-/// A state machine without a job after its last batch may have one later. The driver asks this often.
+/// How often the leader records what its followers have.
 const MAINTENANCE_INTERVAL: Nanos = 1_000_000_000;
-
-/// While entries wait for the state machine's job, the driver asks this often whether the machine can take
-/// some of them.
-const BACKLOG_POLL: Nanos = 2_000_000;
 
 /// The parts of a driver.
 pub(crate) struct Parts<S: StateMachine> {
     pub config: Config,
     pub node: Node,
-    pub machine: S,
-    pub flusher: Flusher<S>,
+    pub machine: Machine<S>,
     pub log: DiskThread,
     pub links: Links,
     /// The members' addresses from other sources than the log.
@@ -101,12 +97,13 @@ pub(crate) struct Driver<S: StateMachine> {
     watchdog: Watchdog,
     /// The log leaves the free disk space to the state machine.
     log_leaves_room: bool,
-    /// When to ask the state machine for a job again.
     next_maintenance: Nanos,
     /// The last turn left effects for the next one.
     again: bool,
     /// The last turn told a peer the commit index.
     told_commit: bool,
+    /// That message waits for the next turn.
+    commit_deferred: bool,
     _closing: Closing<S>,
 }
 
@@ -127,9 +124,8 @@ impl<S: StateMachine> Driver<S> {
     pub(crate) fn new(parts: Parts<S>) -> Driver<S> {
         let Parts {
             config,
-            node,
+            mut node,
             machine,
-            flusher,
             log,
             links,
             known_addresses,
@@ -139,14 +135,10 @@ impl<S: StateMachine> Driver<S> {
             began,
         } = parts;
         shared.log.source.get_or_init(|| log.source());
-        shared
-            .log
-            .applied
-            .store(machine.applied().index.0, Ordering::Release);
+        node.set_conflict_key(S::conflict_key);
         let members = Members::new(known_addresses, config.members.clone(), node.raft().config());
-        let pace = Pace::new(config.heartbeat / MACHINE_SHARE, config.election / 2);
         Driver {
-            machine: MachineHost::new(machine, flusher, shared.clone(), pace),
+            machine: MachineHost::new(machine, &config, shared.clone()),
             replies: Replies::new(shared.metrics.clone()),
             local: LocalState::new(&config),
             members,
@@ -168,6 +160,7 @@ impl<S: StateMachine> Driver<S> {
             next_maintenance: MAINTENANCE_INTERVAL,
             again: false,
             told_commit: false,
+            commit_deferred: false,
         }
     }
 
@@ -181,15 +174,12 @@ impl<S: StateMachine> Driver<S> {
 
     /// After a clean shutdown, returns the log. Everything else is closed by then.
     async fn run_turns(mut self, first: Vec<MachineOp>) -> Result<DiskThread, Fatal> {
-        self.update_retention();
-        let mut events = Vec::new();
+        self.node.set_log_retention(self.machine.retention());
         for op in first {
-            self.machine.carry_out(op, &mut self.replies, &mut events);
+            self.machine.carry_out(op, &mut self.replies);
         }
-        let now = self.now();
         // The first event starts the node's clock.
-        self.node.step(now, Event::Wake);
-        self.step_all(now, events);
+        self.node.step(self.now(), Event::Wake);
         loop {
             self.turn()?;
             if self.has_left(self.now()) {
@@ -209,13 +199,15 @@ impl<S: StateMachine> Driver<S> {
 
     /// Waits until there is something to do.
     async fn wait(&mut self) {
-        if std::mem::take(&mut self.told_commit) {
+        // The answers to this member's clients need one more turn if their commands are about to be applied.
+        self.commit_deferred = self.told_commit && !self.commit_deferred && self.machine.applies_inline();
+        if !self.commit_deferred && std::mem::take(&mut self.told_commit) {
             // The answers to this member's clients go first. Clients of the followers wait for the commit
             // index, so it follows at once.
             tokio::task::yield_now().await;
             self.links.send_commits();
         }
-        if std::mem::take(&mut self.again) || self.machine.has_work() {
+        if std::mem::take(&mut self.again) {
             tokio::task::yield_now().await;
             let late = |deadline| self.now() > deadline + self.heartbeat;
             if self.node.next_deadline().is_some_and(late) {
@@ -230,7 +222,6 @@ impl<S: StateMachine> Driver<S> {
             self.members.removal_deadline,
             self.machine.next_deadline(),
             self.replies.next_deadline(),
-            self.machine.waits_for_job().then(|| self.now() + BACKLOG_POLL),
         ];
         let deadline = deadlines
             .into_iter()
@@ -272,7 +263,6 @@ impl<S: StateMachine> Driver<S> {
     }
 
     fn turn(&mut self) -> Result<(), Fatal> {
-        self.machine.begin_turn();
         while let Ok(inbound) = self.frames.try_recv() {
             self.take_frames(inbound);
         }
@@ -292,35 +282,29 @@ impl<S: StateMachine> Driver<S> {
         self.watch_disk(now);
         self.describe_members(now);
         self.maintain(now);
-        self.update_retention();
-        self.carry_out_all(now)?;
-        self.resume_machine(now);
         self.machine.expire(now);
         self.replies.expire(now);
-        self.run_reads(now.saturating_add(self.timeout), local);
-        self.continue_stopping(now);
+        self.machine.read(local, now.saturating_add(self.timeout));
         self.carry_out_all(now)?;
+        self.continue_stopping(now);
+        self.machine.begin_restore();
         self.leave_room();
         self.publish_retention();
         self.update_links();
-        self.watch_applying();
         self.log_notes();
         self.publish_status();
+        self.replies.send();
+        if self.stop != Stop::Done {
+            self.machine.begin_slice(now);
+        }
+        self.watch_applying(now);
         self.shared.wake_callers();
         Ok(())
     }
 
-    /// Continues what earlier turns have left for the state machine.
-    fn resume_machine(&mut self, now: Nanos) {
-        let mut events = Vec::new();
-        self.machine.resume_reads(now);
-        self.machine.resume(&mut self.replies, &mut events);
-        self.step_all(now, events);
-    }
-
     /// Logs and counts that requests wait for the state machine.
-    fn watch_applying(&mut self) {
-        if let Some(Lag { lasts, applied }) = self.machine.end_turn() {
+    fn watch_applying(&mut self, now: Nanos) {
+        if let Some(Lag { lasts, applied }) = self.machine.end_turn(now) {
             self.shared.metrics.apply_stalls.add(1);
             let waiting = self.unapplied();
             tracing::warn!(
@@ -362,12 +346,18 @@ impl<S: StateMachine> Driver<S> {
             Done::Report(Report::Space(space)) => {
                 self.local.set_space(space);
                 events.push(Event::Space(space));
-                self.machine.set_log_space(space, &mut events);
+                self.machine.set_log_space(space);
+            }
+            Done::Slice(slice) => {
+                self.machine
+                    .slice_done(now, slice, &mut self.replies, &mut events);
+                // This comes before the events, which may let the node compact its log.
+                self.node.set_log_retention(self.machine.retention());
             }
             Done::Flushed(Flushed::Job { result, took }) => {
                 self.shared.metrics.flush_duration.observe(took);
                 result?;
-                self.machine.job_done(&mut self.replies, &mut events);
+                self.machine.job_done();
             }
             Done::Flushed(Flushed::Restored { machine, at }) => {
                 let applied = machine.applied();
@@ -376,25 +366,21 @@ impl<S: StateMachine> Driver<S> {
                         "restored a snapshot at {at}, but reports {applied} as applied"
                     )));
                 }
-                self.machine.restored(machine, &mut self.replies, &mut events);
+                self.machine.restored(machine, at, &mut events);
+                self.node.set_log_retention(self.machine.retention());
             }
             Done::Chunk {
                 stream,
                 reader,
                 chunk,
             } => {
-                self.machine.chunk_read(stream, reader, chunk, &mut events);
+                self.machine
+                    .snapshots
+                    .chunk_read(stream, reader, chunk, &mut events);
             }
         }
         self.step_all(now, events);
         Ok(())
-    }
-
-    /// While the machine is being restored, its last retention stays in force.
-    fn update_retention(&mut self) {
-        if let Some(machine) = self.machine.get() {
-            self.node.set_log_retention(machine.log_retention());
-        }
     }
 
     fn publish_retention(&self) {
@@ -422,9 +408,6 @@ impl<S: StateMachine> Driver<S> {
         if now >= self.next_maintenance {
             self.next_maintenance = now + MAINTENANCE_INTERVAL;
             self.note_peers();
-            let mut events = Vec::new();
-            self.machine.schedule_job(&mut events);
-            self.step_all(now, events);
         }
     }
 
@@ -471,13 +454,15 @@ impl<S: StateMachine> Driver<S> {
                 events.push(Event::Dropped { to, message });
             }
         }
-        if !log.is_empty() || !stage.is_empty() {
-            self.watchdog.submitted(now, &log);
+        self.watchdog.submitted(now, &log);
+        if !stage.is_empty() {
             let log = log.into_iter().map(DiskOp::Log);
             self.log.put(log.chain(stage.into_iter().map(DiskOp::Stage)));
+        } else if !log.is_empty() {
+            self.log.write(log);
         }
         for op in machine {
-            self.machine.carry_out(op, &mut self.replies, &mut events);
+            self.machine.carry_out(op, &mut self.replies);
         }
         for op in snapshots {
             self.machine.snapshot(op, &mut events);
@@ -504,22 +489,15 @@ impl<S: StateMachine> Driver<S> {
         Ok(())
     }
 
-    /// Runs these reads. Those that still wait at `until` fail.
-    fn run_reads(&mut self, until: Nanos, reads: Vec<ReadFn<S>>) {
-        reads.into_iter().for_each(|read| self.machine.read(read, until));
-    }
-
     fn answer_readers(&mut self, token: u64, result: Result<(), quorate_node::event::Failure>) {
         use quorate_node::event::Failure::{NotDone, Unknown};
         let readers = self.replies.take_readers(token);
         match (result, readers) {
             (Err(NotDone(why) | Unknown(why)), readers) => readers.fail(ReadError(why)),
-            (Ok(()), Readers::Reads(reads, until)) => self.run_reads(until, reads),
+            (Ok(()), Readers::Reads(reads, until)) => self.machine.read(reads, until),
             (Ok(()), Readers::Confirmations(replies)) => {
                 let answer = self.leading_term().ok_or(ReadError(Reason::LeaderChanged));
-                for reply in replies {
-                    let _ = reply.send(answer);
-                }
+                self.replies.confirm(replies, answer);
             }
         }
     }

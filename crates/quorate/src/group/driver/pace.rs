@@ -1,52 +1,28 @@
-//! Limits the state machine's share of a turn. While the machine works, this node neither receives nor sends
-//! messages, and the others would replace a leader that is silent for too long. So a turn applies entries for
-//! a limited time, runs reads for as long, and leaves the rest to the next turn. This module also measures
-//! how slow commands are, for the log, for the metrics and to refuse proposals that would time out.
+//! Measures how slow the state machine is, for the log and the metrics, and to refuse proposals that would
+//! time out.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use quorate_node::event::Nanos;
 
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Pace {
-    /// One turn applies entries for this long, and runs reads for as long.
-    length: Duration,
     /// Applying that delays others for this long is reported.
-    report_after: Duration,
-    pub(crate) entries: Share,
-    pub(crate) reads: Share,
-    /// The current run of entries, if any.
+    report_after: Nanos,
     run: Option<Run>,
 }
 
-/// A part of a turn.
-#[derive(Debug, Default)]
-pub(crate) struct Share {
-    /// When it ends. Set at its first use in a turn.
-    until: Option<Instant>,
-    over: bool,
-}
-
-impl Share {
-    fn begin(&mut self, now: Instant, length: Duration) {
-        self.until.get_or_insert(now + length);
-    }
-
-    fn used(&mut self, now: Instant) {
-        self.over = self.until.is_some_and(|until| now >= until);
-    }
-
-    /// Whether it is used up, so that the rest has to wait for the next turn.
-    pub(crate) fn is_over(&self) -> bool {
-        self.over
-    }
-}
-
-/// Entries applied without a pause, in one turn or several.
-#[derive(Clone, Copy, Debug)]
+/// Entries applied without a pause, in one slice or several.
+#[derive(Clone, Copy, Debug, Default)]
 struct Run {
-    since: Instant,
-    applied: u64,
-    /// Its length has been reported.
+    since: Nanos,
+    /// When the last entries were applied.
+    progressed: Nanos,
+    /// The number of entries and the time that they took.
+    applied: (u64, Duration),
+    /// The same for the slowest slice. One long command says nothing about the next ones.
+    slowest: (u64, Duration),
     reported: bool,
 }
 
@@ -60,70 +36,60 @@ pub(crate) struct Lag {
 }
 
 impl Pace {
-    pub(crate) fn new(length: Duration, report_after: Duration) -> Pace {
+    pub(crate) fn new(report_after: Nanos) -> Pace {
         Pace {
-            length,
             report_after,
-            entries: Share::default(),
-            reads: Share::default(),
             run: None,
         }
     }
 
-    pub(crate) fn begin_turn(&mut self) {
-        (self.entries, self.reads) = (Share::default(), Share::default());
+    /// Notes the number of entries that a slice has applied, and how long they took.
+    pub(crate) fn applied(&mut self, now: Nanos, slice: (u64, Duration)) {
+        if let Some(run) = self.run.as_mut().filter(|_| slice.0 > 0) {
+            run.progressed = now;
+            run.applied = (run.applied.0 + slice.0, run.applied.1 + slice.1);
+            if slice.1 > run.slowest.1 {
+                run.slowest = slice;
+            }
+        }
     }
 
-    /// Call this before entries are applied.
-    pub(crate) fn begin_entries(&mut self, now: Instant) {
-        self.entries.begin(now, self.length);
-        self.run.get_or_insert(Run {
+    /// Ends a turn. `behind` says whether entries wait for the machine or are being applied. Returns the lag
+    /// once for each run that takes too long.
+    pub(crate) fn end_turn(&mut self, now: Nanos, behind: bool) -> Option<Lag> {
+        let mut run = self.run.unwrap_or(Run {
             since: now,
-            applied: 0,
-            reported: false,
+            progressed: now,
+            ..Run::default()
         });
+        let lasts = now.saturating_sub(run.since);
+        let is_new = lasts >= self.report_after && !run.reported;
+        run.reported |= is_new;
+        self.run = behind.then_some(run);
+        is_new.then(|| Lag {
+            lasts: Duration::from_nanos(lasts),
+            applied: run.applied.0,
+        })
     }
 
-    /// Call this after each entry.
-    pub(crate) fn applied(&mut self, now: Instant) {
-        if let Some(run) = &mut self.run {
-            run.applied += 1;
-        }
-        self.entries.used(now);
+    /// When [`end_turn`](Pace::end_turn) would report the current run.
+    pub(crate) fn next_deadline(&self) -> Option<Nanos> {
+        let run = self.run.filter(|run| !run.reported)?;
+        Some(run.since.saturating_add(self.report_after))
     }
 
-    /// Call this before a read runs.
-    pub(crate) fn begin_reads(&mut self, now: Instant) {
-        self.reads.begin(now, self.length);
-    }
-
-    /// Call this after a read.
-    pub(crate) fn read_done(&mut self, now: Instant) {
-        self.reads.used(now);
-    }
-
-    /// Ends a turn. `behind` says whether entries are left for the next one. Returns the lag once for each
-    /// run that takes too long.
-    pub(crate) fn end_turn(&mut self, now: Instant, behind: bool) -> Option<Lag> {
-        let run = self.run.as_mut()?;
-        let lasts = now - run.since;
-        let news = lasts >= self.report_after && !run.reported;
-        run.reported |= news;
-        let lag = Lag {
-            lasts,
-            applied: run.applied,
-        };
-        if !behind {
-            self.run = None;
-        }
-        news.then_some(lag)
+    /// How long the machine has not completed an entry although some are waiting.
+    pub(crate) fn stalled_for(&self, now: Nanos) -> Nanos {
+        self.run.map_or(0, |run| now.saturating_sub(run.progressed))
     }
 
     /// The expected time to apply this many entries. Zero unless the current run is known to delay others.
-    pub(crate) fn delay(&self, now: Instant, entries: u64) -> Duration {
-        let slow = self.run.filter(|run| run.reported && run.applied > 0);
+    pub(crate) fn delay(&self, entries: u64) -> Duration {
+        let slow = self
+            .run
+            .filter(|run| run.reported && run.applied.0 > run.slowest.0);
         slow.map_or(Duration::ZERO, |run| {
-            let each = (now - run.since).as_secs_f64() / run.applied as f64;
+            let each = (run.applied.1 - run.slowest.1).as_secs_f64() / (run.applied.0 - run.slowest.0) as f64;
             Duration::try_from_secs_f64(each * entries as f64).unwrap_or(Duration::MAX)
         })
     }
@@ -133,57 +99,49 @@ impl Pace {
 mod tests {
     use super::*;
 
-    const MS: Duration = Duration::from_millis(1);
+    const MS: Nanos = 1_000_000;
 
-    #[test]
-    fn a_turn_applies_until_its_share_is_used_up() {
-        let mut pace = Pace::new(10 * MS, 500 * MS);
-        let start = Instant::now();
-        pace.begin_turn();
-        pace.begin_entries(start);
-        pace.applied(start + 9 * MS);
-        assert!(!pace.entries.is_over());
-        pace.begin_entries(start + 9 * MS);
-        pace.applied(start + 10 * MS);
-        assert!(pace.entries.is_over(), "a second batch gets no share of its own");
-        assert!(!pace.reads.is_over(), "but reads do");
-        pace.begin_reads(start + 10 * MS);
-        pace.read_done(start + 19 * MS);
-        assert!(!pace.reads.is_over());
-        pace.read_done(start + 20 * MS);
-        assert!(pace.reads.is_over());
-        pace.begin_turn();
-        assert!(!pace.entries.is_over() && !pace.reads.is_over());
-        pace.begin_entries(start + 50 * MS);
-        pace.applied(start + 59 * MS);
-        assert!(!pace.entries.is_over());
+    fn millis(count: u64) -> Duration {
+        Duration::from_millis(count)
     }
 
     #[test]
     fn a_long_run_is_reported_once_and_predicts_how_long_more_will_take() {
-        let mut pace = Pace::new(10 * MS, 500 * MS);
-        let start = Instant::now();
-        let mut turn = |at: u32, behind| {
-            pace.begin_turn();
-            pace.begin_entries(start + at * MS);
-            pace.applied(start + (at + 10) * MS);
-            let lag = pace.end_turn(start + (at + 10) * MS, behind);
-            (lag, pace.delay(start + (at + 10) * MS, 100))
+        let mut pace = Pace::new(500 * MS);
+        assert_eq!(pace.end_turn(0, true), None);
+        let mut turn = |at: Nanos, behind| {
+            pace.applied(at * MS, (1, millis(250)));
+            (pace.end_turn(at * MS, behind), pace.delay(100))
         };
-        assert_eq!(turn(0, true), (None, Duration::ZERO));
-        assert_eq!(turn(480, true), (None, Duration::ZERO), "not long enough");
-        let lag = Lag {
-            lasts: 600 * MS,
-            applied: 3,
-        };
-        assert_eq!(turn(590, true), (Some(lag), 20_000 * MS), "200 ms each");
-        assert_eq!(turn(790, true), (None, 20_000 * MS), "that is known");
-        assert_eq!(turn(990, false), (None, Duration::ZERO), "nobody waits any more");
-        assert_eq!(turn(1_490, true), (None, Duration::ZERO), "another run");
-        let lag = Lag {
-            lasts: 510 * MS,
-            applied: 2,
-        };
-        assert_eq!(turn(1_990, false).0, Some(lag), "reported although it is over");
+        assert_eq!(turn(250, true), (None, Duration::ZERO), "not long enough");
+        let (lasts, applied) = (millis(500), 2);
+        assert_eq!(turn(500, true), (Some(Lag { lasts, applied }), millis(25_000)));
+        assert_eq!(turn(750, true), (None, millis(25_000)), "that is known");
+        assert_eq!(
+            turn(1_000, false),
+            (None, Duration::ZERO),
+            "nobody waits any more"
+        );
+        assert_eq!(turn(1_500, true), (None, Duration::ZERO), "another run");
+        let (lasts, applied) = (millis(510), 1);
+        assert_eq!(
+            turn(2_010, false).0,
+            Some(Lag { lasts, applied }),
+            "although it is over"
+        );
+    }
+
+    #[test]
+    fn one_long_command_is_reported_while_it_runs_and_predicts_nothing() {
+        let mut pace = Pace::new(500 * MS);
+        assert_eq!(pace.end_turn(100 * MS, true), None);
+        assert_eq!(pace.next_deadline(), Some(600 * MS));
+        assert!(pace.end_turn(600 * MS, true).is_some());
+        assert_eq!((pace.next_deadline(), pace.delay(100)), (None, Duration::ZERO));
+        assert_eq!(pace.stalled_for(9_000 * MS), 8_900 * MS);
+        pace.applied(9_000 * MS, (1, millis(8_900)));
+        pace.applied(9_001 * MS, (1_000, millis(1)));
+        assert!(pace.delay(1_000) < millis(2));
+        assert_eq!(pace.stalled_for(9_001 * MS), 0);
     }
 }

@@ -1,4 +1,5 @@
-//! The callers that wait for an answer. The node knows their requests only by token.
+//! The callers that wait for an answer. The node knows their requests only by token. Answers are sent at the
+//! end of a turn, after the status: a caller on another thread must not find a status older than its answer.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use tokio::sync::oneshot;
 
 use crate::error::{ChangeError, ProposeError, ReadError, Reason};
 use crate::group::inbox::{ChangeReply, ReadFn};
-use crate::group::mailbox::Reply;
+use crate::group::mailbox::{Outcome, Reply};
 use crate::group::membership::Membership;
 use crate::metrics::Metrics;
 
@@ -20,8 +21,11 @@ pub(crate) enum Readers<S> {
     /// Linearizable reads, and until when they may wait.
     Reads(Vec<ReadFn<S>>, Nanos),
     /// Callers that ask whether this node leads.
-    Confirmations(Vec<oneshot::Sender<Result<Term, ReadError>>>),
+    Confirmations(Vec<Confirmation>),
 }
+
+/// A caller that asks whether this node leads.
+type Confirmation = oneshot::Sender<Result<Term, ReadError>>;
 
 impl<S> Readers<S> {
     /// Answers all of them with the error.
@@ -56,6 +60,10 @@ pub(crate) struct Replies<S: StateMachine> {
     expired: usize,
     reads: BTreeMap<Token, Readers<S>>,
     changes: BTreeMap<Token, ChangeReply>,
+    /// The answers of this turn.
+    outcomes: Vec<(Reply<S>, Outcome<S>)>,
+    confirmed: Vec<(Confirmation, Result<Term, ReadError>)>,
+    changed: Vec<(ChangeReply, Result<Membership, ChangeError>)>,
     metrics: Arc<Metrics>,
 }
 
@@ -68,6 +76,9 @@ impl<S: StateMachine> Replies<S> {
             expired: 0,
             reads: BTreeMap::new(),
             changes: BTreeMap::new(),
+            outcomes: Vec::new(),
+            confirmed: Vec::new(),
+            changed: Vec::new(),
             metrics,
         }
     }
@@ -140,7 +151,26 @@ impl<S: StateMachine> Replies<S> {
             .changes
             .remove(&token)
             .expect("a membership change is answered once");
-        let _ = reply.send(end);
+        self.changed.push((reply, end));
+    }
+
+    /// Answers callers that asked whether this node leads.
+    pub(crate) fn confirm(&mut self, callers: Vec<Confirmation>, answer: Result<Term, ReadError>) {
+        self.confirmed
+            .extend(callers.into_iter().map(|caller| (caller, answer)));
+    }
+
+    /// Sends the answers of this turn. Their callers may be gone, which is no error.
+    pub(crate) fn send(&mut self) {
+        for (reply, outcome) in self.outcomes.drain(..) {
+            reply.send(outcome);
+        }
+        for (reply, answer) in self.confirmed.drain(..) {
+            let _ = reply.send(answer);
+        }
+        for (reply, end) in self.changed.drain(..) {
+            let _ = reply.send(end);
+        }
     }
 
     /// Answers a proposal that was applied here.
@@ -148,7 +178,7 @@ impl<S: StateMachine> Replies<S> {
         let proposal = self.end(token);
         let Some(reply) = proposal.reply else { return };
         self.metrics.commit_latency.observe(proposal.arrived.elapsed());
-        reply.send(Ok(output));
+        self.outcomes.push((reply, Ok(output)));
     }
 
     /// Answers a proposal that failed.
@@ -156,10 +186,11 @@ impl<S: StateMachine> Replies<S> {
         let Some(reply) = self.end(token).reply else {
             return;
         };
-        reply.send(Err(match failure {
+        let error = match failure {
             Failure::NotDone(why) => ProposeError::NotDone(why),
             Failure::Unknown(why) => ProposeError::Unknown(why),
-        }));
+        };
+        self.outcomes.push((reply, Err(error)));
     }
 
     fn end(&mut self, token: Token) -> Proposal<S> {
@@ -177,5 +208,12 @@ impl<S: StateMachine> Replies<S> {
     /// The number of proposals that wait for their answer.
     pub(crate) fn waiting(&self) -> usize {
         self.proposals.len() - self.expired
+    }
+}
+
+impl<S: StateMachine> Drop for Replies<S> {
+    /// A fatal error ends the driver in the middle of a turn.
+    fn drop(&mut self) {
+        self.send();
     }
 }

@@ -41,7 +41,11 @@ impl<S: StateMachine> Driver<S> {
                 }
                 Request::Read(read) => reads.push(read),
                 Request::Local(read) => local.push(read),
-                Request::Confirm(reply) => confirmations.push(reply),
+                Request::Confirm(None, reply) => confirmations.push(reply),
+                Request::Confirm(Some(keys), reply) => {
+                    let token = self.replies.add_read(Readers::Confirmations(vec![reply]));
+                    self.node.confirm(now, token, keys, deadline);
+                }
                 Request::Reconfigure {
                     changes,
                     force,
@@ -88,7 +92,9 @@ impl<S: StateMachine> Driver<S> {
         }
         // The command would be applied after its caller gave up, and would delay the later ones.
         let ahead = ahead.max(self.replies.waiting() as u64);
-        (nanos(self.machine.delay(ahead)) > self.timeout / 2).then_some(Reason::Busy)
+        self.machine
+            .is_overloaded(now, ahead, self.timeout)
+            .then_some(Reason::Busy)
     }
 
     fn reconfigure(&mut self, now: Nanos, changes: Vec<Change>, force: bool, reply: ChangeReply) {

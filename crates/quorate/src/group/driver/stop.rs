@@ -54,9 +54,7 @@ impl<S: StateMachine> Driver<S> {
                     upto: self.machine.applied(),
                     until: now.saturating_add(self.flush_timeout),
                 };
-                let mut events = Vec::new();
-                self.machine.make_urgent(&mut events);
-                self.step_all(now, events);
+                self.machine.make_urgent();
             }
         }
         if let Stop::Flush { upto, until } = self.stop {

@@ -1,0 +1,226 @@
+//! A *slice* is one period of work on the state machine: the waiting reads, then committed entries, then a
+//! request for the next job. It runs outside the runtime, so the driver continues however long it takes. No
+//! other code of the driver calls the machine, except to hand it to the flusher for a restore.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use quorate_base::{Index, Job, LogId, LogRetention, SnapshotReader, StateMachine};
+use quorate_node::event::{MachineOp, StreamId, ToApply, Token};
+
+use super::read_queue::ReadQueue;
+use crate::group::log_reader::LogAccess;
+use crate::group::status::Space;
+use crate::host::work::explain_panic;
+
+/// The state machine with the input and the output of a slice. It is reused, so that its lists keep their
+/// memory.
+pub(crate) struct Slice<S: StateMachine> {
+    pub machine: Box<S>,
+    pub input: Input,
+    pub output: Output<S>,
+}
+
+/// What the driver asks of a slice.
+#[derive(Default)]
+pub(crate) struct Input {
+    /// The rest of a batch that an earlier slice began. It comes before `ops`.
+    pub entries: VecDeque<ToApply>,
+    /// A slice stops at a restore and leaves it here.
+    pub ops: VecDeque<MachineOp>,
+    /// The snapshots to open.
+    pub opens: Vec<StreamId>,
+    pub job_runs: bool,
+    /// The node stops, so the next job must make everything durable.
+    pub stopping: bool,
+    pub log_space: Space,
+}
+
+/// The results of a slice.
+pub(crate) struct Output<S: StateMachine> {
+    pub answers: Vec<(Token, S::Output)>,
+    pub opened: Vec<(StreamId, io::Result<OpenedSnapshot>)>,
+    pub job: Option<Job>,
+    /// The number of entries applied, and how long that took.
+    pub applied: (u64, Duration),
+    /// How long the whole slice took.
+    pub took: Duration,
+    pub state: MachineState,
+}
+
+/// A view of the state after this entry.
+pub(crate) type OpenedSnapshot = (LogId, Box<dyn SnapshotReader>);
+
+/// What the driver knows about the machine, as of the end of the last slice.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MachineState {
+    pub applied: Index,
+    pub durable: Index,
+    pub retention: Option<LogRetention>,
+    pub waits_for_room: bool,
+    /// The machine takes no entries until its job has made progress.
+    pub backlog: bool,
+}
+
+/// What a slice shares with the driver.
+pub(crate) struct Context<S> {
+    pub reads: ReadQueue<S>,
+    pub log: Arc<LogAccess>,
+    /// A slice begins no further read after this time, and no further entry after as long again. So each kind
+    /// of work gets its turn, and the first answers do not wait for a long queue.
+    pub length: Duration,
+    /// The runtime that started the node, for a machine that spawns tasks.
+    pub runtime: tokio::runtime::Handle,
+}
+
+impl MachineState {
+    fn of<S: StateMachine>(machine: &S, applied: Index, job_runs: bool) -> MachineState {
+        MachineState {
+            applied,
+            durable: machine.durable(),
+            retention: machine.log_retention(),
+            waits_for_room: machine.waits_for_room(),
+            backlog: job_runs && machine.backlog(),
+        }
+    }
+}
+
+impl Input {
+    /// Whether entries or other operations are left.
+    pub(crate) fn has_ops(&self) -> bool {
+        !(self.entries.is_empty() && self.ops.is_empty())
+    }
+}
+
+impl<S: StateMachine> Slice<S> {
+    pub(crate) fn new(machine: Box<S>, applied: Index) -> Slice<S> {
+        Slice {
+            input: Input::default(),
+            output: Output {
+                answers: Vec::new(),
+                opened: Vec::new(),
+                job: None,
+                applied: (0, Duration::ZERO),
+                took: Duration::ZERO,
+                state: MachineState::of(&*machine, applied, false),
+            },
+            machine,
+        }
+    }
+
+    /// Runs the slice. It blocks for as long as the machine does.
+    pub(crate) fn run(&mut self, context: &Context<S>) {
+        let _runtime = context.runtime.enter();
+        let began = Instant::now();
+        self.take_levels();
+        // Reads come first, so that they see no entry that the node's status does not show yet.
+        while let Some(read) = context.reads.pop() {
+            read(Ok(&self.machine));
+            if began.elapsed() >= context.length {
+                break;
+            }
+        }
+        for stream in self.input.opens.drain(..) {
+            let opened = self
+                .machine
+                .snapshot()
+                .map(|reader| (self.machine.applied(), reader));
+            self.output.opened.push((stream, opened));
+        }
+        self.apply(context);
+        self.ask_for_job();
+        let job_runs = self.input.job_runs || self.output.job.is_some();
+        self.output.state = MachineState::of(&*self.machine, self.output.state.applied, job_runs);
+        self.output.took = began.elapsed();
+    }
+
+    fn take_levels(&mut self) {
+        while self.input.entries.is_empty()
+            && let Some(MachineOp::Level(level)) = self.input.ops.front()
+        {
+            self.machine.level(*level);
+            self.input.ops.pop_front();
+        }
+    }
+
+    /// The next entry, unless a restore comes first or the machine holds too much in memory.
+    fn next_entry(&mut self, is_first: bool) -> Option<ToApply> {
+        let has_backlog = |slice: &Self| slice.input.job_runs && slice.machine.backlog();
+        if is_first && has_backlog(self) {
+            return None;
+        }
+        while self.input.entries.is_empty() {
+            self.take_levels();
+            if !matches!(self.input.ops.front(), Some(MachineOp::Apply(_))) || has_backlog(self) {
+                return None;
+            }
+            if let Some(MachineOp::Apply(entries)) = self.input.ops.pop_front() {
+                self.input.entries = entries.into();
+            }
+        }
+        self.input.entries.pop_front()
+    }
+
+    fn apply(&mut self, context: &Context<S>) {
+        self.output.applied = (0, Duration::ZERO);
+        if !self.input.has_ops() {
+            return;
+        }
+        let began = Instant::now();
+        let mut count = 0;
+        while let Some(entry) = self.next_entry(count == 0) {
+            self.apply_entry(entry);
+            count += 1;
+            if began.elapsed() >= context.length {
+                break;
+            }
+        }
+        if count > 0 {
+            let applied = self.output.state.applied;
+            context.log.applied.store(applied.0, Ordering::Release);
+            self.machine.batch_applied();
+            self.output.applied = (count, began.elapsed());
+        }
+    }
+
+    fn apply_entry(&mut self, entry: ToApply) {
+        let (machine, output) = (&mut self.machine, &mut self.output);
+        assert_eq!(
+            entry.at.index,
+            output.state.applied.next(),
+            "entries are applied in order, each once"
+        );
+        output.state.applied = entry.at.index;
+        let Some(command) = entry.command else {
+            entry.level.into_iter().for_each(|level| machine.level(level));
+            return machine.skip(entry.at);
+        };
+        explain_panic(
+            || match entry.token {
+                Some(token) => output.answers.push((token, machine.apply(entry.at, &command))),
+                None => machine.apply_without_output(entry.at, &command),
+            },
+            |panic| format!("applying entry {}: {panic}", entry.at.index),
+        );
+    }
+
+    fn ask_for_job(&mut self) {
+        let unflushed = self
+            .output
+            .state
+            .applied
+            .0
+            .saturating_sub(self.machine.durable().0);
+        let Input {
+            stopping, log_space, ..
+        } = self.input;
+        let urgent = stopping || log_space != Space::Ok || unflushed > self.machine.hurry_after();
+        self.machine.log_is_out_of_room(log_space == Space::Out);
+        if !self.input.job_runs {
+            self.output.job = self.machine.job(urgent);
+        }
+    }
+}
