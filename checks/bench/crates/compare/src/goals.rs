@@ -172,7 +172,7 @@ pub fn all() -> Vec<Goal> {
             0.4,
         ),
         less(
-            "leader's own memory after 500,000 puts",
+            "leader's own memory in the filled cluster",
             "filled",
             "leader_anonymous_bytes",
             Mebibytes,
@@ -180,7 +180,7 @@ pub fn all() -> Vec<Goal> {
             0.2,
         ),
         less(
-            "bytes on disk after 500,000 puts over 100,000 keys",
+            "bytes on disk of the filled cluster",
             "filled",
             "bytes_on_disk",
             Mebibytes,

@@ -48,9 +48,13 @@ fn one(bench: &mut Bench, system: &System, keys: u64, puts: u64) -> Result<()> {
     let (mut there, mut cpu) = (0, Vec::new());
     for wanted in [SMALL, keys] {
         eprintln!("growth to {wanted} keys: {}", system.name);
-        let filling = Instant::now();
+        let (before, filling) = (cluster.usage()?, Instant::now());
         Dataset::DEFAULT.write(&cluster.endpoints(), there..wanted)?;
-        eprintln!("  written in {:.0} s", filling.elapsed().as_secs_f64());
+        eprintln!(
+            "  written in {:.0} s with {:.1} s of server CPU",
+            filling.elapsed().as_secs_f64(),
+            cluster.spent(&before)?.cpu_us / 1e6
+        );
         there = wanted;
         let load = Load {
             key_space: wanted,

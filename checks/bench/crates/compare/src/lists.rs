@@ -112,9 +112,9 @@ fn measure(bench: &mut Bench, plan: &Plan) -> Result<()> {
     };
     let mut cluster = Cluster::start_with(&bench.systems[0], NODES, &bench.dir, flags)?;
     let endpoints = cluster.endpoints();
-    let started = bench.probe.first_answer(&endpoints, Ask::Put, Instant::now());
-    cluster.check()?;
-    started?;
+    // This notices at once if a member has rejected its flags.
+    bench.probe.leader(&mut cluster)?;
+    bench.probe.first_answer(&endpoints, Ask::Put, Instant::now())?;
     let dataset = Dataset {
         prefix: PREFIX,
         value_size: usize::try_from(plan.value_size)?,

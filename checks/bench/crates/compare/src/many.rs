@@ -33,7 +33,7 @@ const AT_ONCE: usize = 200;
 /// Streams of watches. Each has as many watchers as the others.
 const STREAMS: usize = 100;
 /// Leases are granted so that all end after this time.
-const LEASES_LIVE: Duration = Duration::from_secs(35);
+const LEASES_LIVE: Duration = Duration::from_secs(60);
 /// The measured puts begin this long before that.
 const BEFORE_THE_END: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(300);

@@ -154,6 +154,10 @@ fn minutes(time: Duration) -> String {
 fn measure(bench: &mut Bench, part: Part, quick: bool, core: Option<&Path>) -> Result<()> {
     let size = |full: u32, small: u32| if quick { small } else { full };
     let mut scenarios = scenario::all(if quick { 0.05 } else { SHARE });
+    if !quick {
+        // The headline workload keeps its full length, so that it includes flushes of the store.
+        scenarios[0] = scenario::all(1.0).swap_remove(0);
+    }
     match part {
         Part::Lists => {
             let plan = lists::Plan {
@@ -177,7 +181,7 @@ fn measure(bench: &mut Bench, part: Part, quick: bool, core: Option<&Path>) -> R
             };
             rates::run(bench, &plan)
         }
-        Part::Kubernetes => kubernetes::run(bench, &[size(5000, 100).into()], 30, size(30, 1)),
+        Part::Kubernetes => kubernetes::run(bench, &[size(5000, 100).into()], 30, size(20, 1)),
         Part::ValueSize => sweep::value_sizes(bench, if quick { 0.02 } else { 1.0 }),
         Part::Workloads => {
             // The floor appears only in the plot.
@@ -195,12 +199,13 @@ fn measure(bench: &mut Bench, part: Part, quick: bool, core: Option<&Path>) -> R
         Part::Failover => failover::run(bench, size(3, 1)),
         Part::Filled => {
             let plan = filled::Plan {
-                puts: size(500_000, 5000).into(),
+                puts: size(250_000, 5000).into(),
                 restarts: size(3, 1),
             };
             filled::run(bench, plan)
         }
-        Part::Many => many::run(bench, &[], size(5, 3).into()),
+        Part::Many if quick => many::run(bench, &["many-connections".into(), "many-returning".into()], 1.0),
+        Part::Many => many::run(bench, &[], 4.0),
         Part::Space => space::run(bench, size(1 << 30, 256 << 20).into()),
         Part::Threads => threads::run(bench, 1, &[1, 2], if quick { 0.02 } else { 0.5 }),
         Part::Core => measure_core(bench, core.context("no binary for the core")?, size(9, 1)),

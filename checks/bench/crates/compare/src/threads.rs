@@ -50,6 +50,9 @@ fn one(bench: &mut Bench, round: u32, client_threads: u32, share: f64) -> Result
     bench.probe.first_answer(&cluster.endpoints(), Ask::Put, begun)?;
     scenario::preload(&cluster)?;
     scenario::idle_after_load(&mut cluster)?;
+    // The kernel names the main thread after the first 15 bytes of the binary's file name.
+    let file_name = system.binary.file_name().unwrap_or_default().to_string_lossy();
+    let main_thread: String = file_name.chars().take(15).collect();
     for (name, title, operation, total) in LOADS {
         let leader = bench.probe.leader(&mut cluster)?;
         let load = Load {
@@ -68,6 +71,7 @@ fn one(bench: &mut Bench, round: u32, client_threads: u32, share: f64) -> Result
         let mut sample = Sample::new(&system.name, name, round).with("cpu", spent.cpu_us / report.total);
         sample.x = Some(client_threads.into());
         for (thread, us) in now[leader].busiest(&before[leader]) {
+            let thread = if thread == main_thread { QUORATE } else { &thread };
             sample = sample.with(&format!("thread {thread}"), us / report.total);
         }
         let figures = sample.figures.iter().filter(|(_, us)| **us >= 0.05);
