@@ -10,5 +10,6 @@ mod formats;
 mod model;
 mod rules;
 mod space;
+mod streamed;
 mod support;
 mod watch;

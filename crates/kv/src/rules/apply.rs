@@ -13,6 +13,8 @@ use crate::ranges::RangeSet;
 use crate::ranges::interval;
 use crate::rules::check::MAX_TTL;
 use crate::rules::kv::Kv;
+use crate::rules::list::List;
+use crate::rules::output::Output;
 use crate::rules::range::{Reader, event, key_bounds};
 use crate::rules::txn::{Plan, PlannedOp};
 use crate::store::chain::Place;
@@ -22,6 +24,9 @@ use crate::types::{
     Alarm, AlarmAction, AlarmKind, DeleteRangeRequest, DeleteRangeResponse, KeyValue, PutRequest,
     PutResponse, RangeRequest, RangeResponse, ResponseOp, TxnRequest, TxnResponse,
 };
+
+/// A range is deleted this many keys at a time, so that its keys are not all listed in memory first.
+const DELETE_BATCH: usize = 1024;
 
 /// Checks a transaction without looking at the state.
 pub(crate) type CheckTxn = fn(&TxnRequest) -> Result<(), Error>;
@@ -36,15 +41,16 @@ impl Kv {
         command: &Command,
         held: usize,
         check: CheckTxn,
+        output: &mut Output,
     ) -> Result<Applied, Error> {
         self.check_alarms(command)?;
         self.check_command(who, command)?;
         let response = match command {
-            Command::Put(put) => Response::Put(self.apply_put(put, held)?),
-            Command::DeleteRange(delete) => Response::DeleteRange(self.apply_delete(delete)?),
+            Command::Put(put) => Response::Put(self.apply_put(put, held, output)?),
+            Command::DeleteRange(delete) => Response::DeleteRange(self.apply_delete(delete, output)?),
             Command::Txn(txn) => {
                 check(txn)?;
-                Response::Txn(self.apply_txn(txn, held)?)
+                Response::Txn(self.apply_txn(txn, held, output)?)
             }
             Command::Compact { revision, physical } => {
                 self.apply_compact(*revision, *physical)?;
@@ -90,31 +96,45 @@ impl Kv {
         Ok(())
     }
 
-    fn apply_put(&mut self, put: &PutRequest, held: usize) -> Result<PutResponse, Error> {
+    fn apply_put(
+        &mut self,
+        put: &PutRequest,
+        held: usize,
+        output: &mut Output,
+    ) -> Result<PutResponse, Error> {
         put.check()?;
         // Outside a transaction etcd checks the lease first, so its error wins.
         self.reader().check_lease(put)?;
         self.reader().check_put(put)?;
         let mut writes = Writes::begin(self, held);
-        let response = writes.put(put);
+        let response = writes.put(put, output);
         writes.end();
         Ok(response)
     }
 
-    fn apply_delete(&mut self, delete: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
+    fn apply_delete(
+        &mut self,
+        delete: &DeleteRangeRequest,
+        output: &mut Output,
+    ) -> Result<DeleteRangeResponse, Error> {
         delete.check()?;
         let mut writes = Writes::begin(self, 0);
-        let response = writes.delete_range(delete);
+        let response = writes.delete_range(delete, output);
         writes.end();
         Ok(response)
     }
 
-    fn apply_txn(&mut self, txn: &TxnRequest, held: usize) -> Result<TxnResponse, Error> {
+    fn apply_txn(
+        &mut self,
+        txn: &TxnRequest,
+        held: usize,
+        output: &mut Output,
+    ) -> Result<TxnResponse, Error> {
         let reader = self.reader();
         let plan = reader.plan(txn)?;
         reader.check_plan(&plan, &mut RangeSet::default())?;
         let mut writes = Writes::begin(self, held);
-        let response = writes.run(&plan)?;
+        let response = writes.run(&plan, output);
         writes.end();
         Ok(response)
     }
@@ -235,36 +255,43 @@ impl<'a> Writes<'a> {
         }
     }
 
-    fn run(&mut self, plan: &Plan<'_>) -> Result<TxnResponse, Error> {
+    fn run(&mut self, plan: &Plan<'_>, output: &mut Output) -> TxnResponse {
         let mut responses = Vec::with_capacity(plan.ops.len());
         for op in &plan.ops {
             responses.push(match op {
-                PlannedOp::Range(range) => ResponseOp::Range(self.range_in_txn(range)?),
-                PlannedOp::Put(put) => ResponseOp::Put(self.put(put)),
-                PlannedOp::DeleteRange(delete) => ResponseOp::DeleteRange(self.delete_range(delete)),
-                PlannedOp::Txn(plan) => ResponseOp::Txn(Box::new(self.run(plan)?)),
+                PlannedOp::Range(range) => ResponseOp::Range(self.range_in_txn(range, output)),
+                PlannedOp::Put(put) => ResponseOp::Put(self.put(put, output)),
+                PlannedOp::DeleteRange(delete) => ResponseOp::DeleteRange(self.delete_range(delete, output)),
+                PlannedOp::Txn(plan) => ResponseOp::Txn(Box::new(self.run(plan, output))),
             });
         }
-        Ok(TxnResponse {
+        TxnResponse {
             revision: self.revision(),
             succeeded: plan.succeeded,
             responses,
-        })
-    }
-
-    /// The plan is checked, so only the disk can fail here. The error must not become the answer, since other
-    /// members may be able to read their disks.
-    fn range_in_txn(&self, range: &RangeRequest) -> Result<RangeResponse, Error> {
-        match self.reader().range(range) {
-            Err(Error::Storage(e)) => {
-                panic!("cannot apply entries because the store cannot be read: {e}")
-            }
-            answer => answer,
         }
     }
 
+    fn range_in_txn(&self, range: &RangeRequest, output: &mut Output) -> RangeResponse {
+        let reader = self.reader();
+        // A deferred read must not see the later writes of this transaction.
+        let bound = match self.sub.checked_sub(1) {
+            Some(last) if range.revision <= 0 => (self.main, last),
+            _ => reader.bound(range),
+        };
+        let found = output.read(
+            |work| reader.range(range, None, work),
+            || List::range(range, bound, None),
+        );
+        output.next_operation();
+        found.unwrap_or_else(|| RangeResponse {
+            revision: reader.latest,
+            ..RangeResponse::default()
+        })
+    }
+
     /// Puts a key. The request was checked against the state.
-    fn put(&mut self, put: &PutRequest) -> PutResponse {
+    fn put(&mut self, put: &PutRequest, output: &mut Output) -> PutResponse {
         let (key, value) = self.key_and_value(put);
         let latest = self.latest(&key);
         let existing = latest.as_ref().filter(|latest| !latest.is_tombstone());
@@ -274,11 +301,19 @@ impl<'a> Writes<'a> {
             "what is kept was checked to be there"
         );
         // Reading the previous version is most of the cost of a put, so it happens only on request.
-        let before = existing
-            .filter(|_| put.ignore_value || put.prev_kv)
-            .map(|latest| fatal(self.reader().version(latest.at)));
-        let value = match &before {
-            Some(before) if put.ignore_value => before.value.clone(),
+        let prev_kv = existing.filter(|_| put.prev_kv).and_then(|latest| {
+            output.read(
+                |work| {
+                    let before = self.reader().version(latest.at)?;
+                    work.read(before.value.len())?;
+                    Ok(before.with_key(put.key.clone()))
+                },
+                || List::replaced(self.main, self.sub..self.sub + 1),
+            )
+        });
+        output.next_operation();
+        let value = match existing {
+            Some(latest) if put.ignore_value => fatal(self.reader().version(latest.at)).value,
             _ => value,
         };
         let lease_before = existing.map_or(0, |latest| latest.lease);
@@ -292,10 +327,9 @@ impl<'a> Writes<'a> {
         };
         self.attach(&key, lease_before, lease);
         self.record(key, Some(version), latest);
-        let prev_kv = before.filter(|_| put.prev_kv);
         PutResponse {
             revision: self.revision(),
-            prev_kv: prev_kv.map(|before| before.with_key(put.key.clone())),
+            prev_kv,
         }
     }
 
@@ -318,20 +352,31 @@ impl<'a> Writes<'a> {
         fatal(self.kv.store.layers().get::<Keys>(key))
     }
 
-    fn delete_range(&mut self, delete: &DeleteRangeRequest) -> DeleteRangeResponse {
-        let mut response = DeleteRangeResponse::default();
-        for key in self.keys(&delete.key, &delete.range_end) {
-            let before = self.delete(key.clone());
-            response.deleted += 1;
-            if delete.prev_kv {
-                let before = fatal(self.reader().version(before));
-                response.prev_kvs.push(before.with_key(key));
-            }
+    fn delete_range(&mut self, delete: &DeleteRangeRequest, output: &mut Output) -> DeleteRangeResponse {
+        let first = self.sub;
+        let mut from = Some(delete.key.clone());
+        while let Some(key) = from {
+            let mut keys = self.keys(&key, &delete.range_end);
+            from = if keys.len() > DELETE_BATCH {
+                keys.pop()
+            } else {
+                None
+            };
+            keys.into_iter().for_each(|key| self.delete(key));
         }
-        response.revision = self.revision();
-        response
+        let mut prev_kvs = Vec::new();
+        if delete.prev_kv && first < self.sub {
+            prev_kvs = output.keys(self.reader(), || List::replaced(self.main, first..self.sub));
+        }
+        output.next_operation();
+        DeleteRangeResponse {
+            revision: self.revision(),
+            deleted: i64::from(self.sub - first),
+            prev_kvs,
+        }
     }
 
+    /// The first existing keys of a range: one more than [`DELETE_BATCH`] at most.
     fn keys(&self, key: &Bytes, range_end: &Bytes) -> Vec<Bytes> {
         let layers = self.kv.store.layers();
         if interval::is_empty(key, range_end) {
@@ -347,19 +392,18 @@ impl<'a> Writes<'a> {
             let exists = !fatal(row.value()).is_tombstone();
             exists.then_some(row.key)
         })
+        .take(DELETE_BATCH + 1)
         .collect()
     }
 
-    /// Deletes an existing key. Returns the place of its last put.
-    fn delete(&mut self, key: Bytes) -> Place {
+    /// Deletes an existing key.
+    fn delete(&mut self, key: Bytes) {
         let latest = self.latest(&key).filter(|latest| !latest.is_tombstone());
         let latest = latest.expect("only keys that were just found are deleted");
-        let before = latest.at;
         // The key in memory shares a buffer with the value put with it. The copy lets that buffer go.
         let key = Bytes::copy_from_slice(&key);
         self.attach(&key, latest.lease, 0);
         self.record(key, None, Some(latest));
-        before
     }
 
     /// Moves a key from one lease to another. 0 means no lease.

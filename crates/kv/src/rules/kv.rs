@@ -13,22 +13,25 @@ use crate::options::Options;
 use crate::ranges::interval;
 use crate::rules::apply::CheckTxn;
 use crate::rules::hash::{self, HashKv};
+use crate::rules::list::{QUICK_ROWS, Work};
+use crate::rules::output::Output;
 use crate::rules::paging::Paging;
-use crate::rules::range::{Reader, event, key_bounds};
+use crate::rules::range::{Reader, if_quick, key_bounds, unlimited};
 use crate::rules::read_view::ReadView;
+use crate::rules::streamed::StreamedResponse;
 use crate::store::Store;
 use crate::store::layout::{BLOCK, HEAD};
 use crate::store::meta::Meta;
 use crate::store::rewrite::Defragmentation;
-use crate::store::row::{Changes, LeaseRow, Leases};
+use crate::store::row::{LeaseRow, Leases};
 use crate::store::snapshot;
 use crate::store::table::Table;
 use crate::store::view::{Layers, ReadError};
 use crate::types::{Alarm, Event, Lease, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
-use crate::watch::{EventBatch, History, Wanted, event_bytes};
+use crate::watch::{EventBatch, History, HistoryWanted, Wanted, event_bytes};
 
-/// A read on the thread that applies may visit this many rows. That takes about a millisecond.
-pub(crate) const QUICK_ROWS: usize = 1_000;
+/// The number of operations is an option of the member that has proposed the transaction.
+const CHECK_TXN: CheckTxn = |txn| txn.check_with(usize::MAX);
 
 /// Bytes on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,15 +118,14 @@ impl Kv {
     /// Reads a range, after checking the request.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         request.check()?;
-        let answer = self.paging.range(self.reader(), request, usize::MAX)?;
-        Ok(answer.expect("without a budget nothing is cut short"))
+        unlimited(self.paging.range(self.reader(), request, Work::UNLIMITED))
     }
 
-    /// Reads a range if that is quick, after checking the request. `None` if the read must visit many keys.
-    /// Such a read belongs on another thread, over a [`read_view`](Kv::read_view).
+    /// Reads a range if that is quick, after checking the request. `None` if the read must visit many keys
+    /// or load large values. Such a read belongs on another thread, over a [`read_view`](Kv::read_view).
     pub fn quick_range(&self, request: &RangeRequest) -> Result<Option<RangeResponse>, Error> {
         request.check()?;
-        self.paging.range(self.reader(), request, QUICK_ROWS)
+        if_quick(self.paging.range(self.reader(), request, Work::QUICK))
     }
 
     /// Evaluates a read-only transaction, after checking the request.
@@ -131,7 +133,18 @@ impl Kv {
     /// # Panics
     /// If it is not read-only.
     pub fn txn_read(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        self.reader().txn_read(request)
+        unlimited(self.reader().txn_read(request, Work::UNLIMITED))
+    }
+
+    /// Like [`txn_read`](Kv::txn_read), but `None` if that may take long.
+    ///
+    /// # Panics
+    /// If the transaction is not read-only.
+    pub fn quick_txn_read(&self, request: &TxnRequest) -> Result<Option<TxnResponse>, Error> {
+        if request.reads_ranges() {
+            return Ok(None);
+        }
+        if_quick(self.reader().txn_read(request, Work::QUICK))
     }
 
     /// The whole state as it is now. Another thread can read it while this state machine goes on.
@@ -259,7 +272,7 @@ impl Kv {
 
     /// Whether events carry the previous versions. All events of a batch agree on that.
     pub(crate) fn wants_prev_kv(&self) -> bool {
-        self.pending.prev_kv
+        self.pending.prev_kv && !self.pending.gap
     }
 
     /// Keeps an event for [`take_events`](Kv::take_events). If nobody takes them, they are dropped to bound
@@ -272,7 +285,7 @@ impl Kv {
         pending.bytes += event_bytes(&event);
         pending.events.push(event);
         if pending.bytes > self.store.options().event_bytes {
-            pending.events.clear();
+            pending.events = Vec::new();
             pending.gap = true;
         }
     }
@@ -285,53 +298,66 @@ impl Kv {
 
     /// Reads the events of whole revisions from `from` on, until they have about `max_bytes`.
     pub fn history(&self, from: i64, max_bytes: usize, prev_kv: bool) -> Result<History, Error> {
-        let reader = self.reader();
-        let mut history = History {
-            from: from.max(self.meta.compacted),
-            through: self.meta.revision,
-            revision: self.meta.revision,
-            compacted: self.meta.compacted,
-            prev_kv,
-            events: Vec::new(),
-        };
-        let mut bytes = 0;
-        let bounds = (Bound::Included((history.from, 0)), Bound::Unbounded);
-        for row in self.store.layers().range::<Changes>(&bounds)? {
-            let row = row?;
-            let (main, sub) = row.key;
-            let last = history.events.last().map(|event| event.kv.mod_revision);
-            if bytes >= max_bytes && last.is_some_and(|last| last < main) {
-                history.through = main - 1;
-                break;
-            }
-            let change = row.value()?;
-            // As in etcd, a put that creates a key has no previous version, even if the same transaction
-            // deleted the key first.
-            let creates = change.put.as_ref().is_some_and(|version| version.create == main);
-            let before = match prev_kv && main > history.compacted && !creates {
-                true => reader.before(&change, main)?,
-                false => None,
-            };
-            let event = event(main, sub, change.key, change.put, before);
-            bytes += event_bytes(&event);
-            history.events.push(Arc::new(event));
-        }
-        Ok(history)
+        let history = self.history_within(
+            HistoryWanted {
+                from,
+                max_bytes,
+                prev_kv,
+            },
+            usize::MAX,
+        )?;
+        Ok(history.expect("no revision is too large"))
+    }
+
+    /// Like [`history`](Kv::history), but stops before a revision whose events have more than `revision_bytes`.
+    /// `None` if that is the first one; [`ReadView::portion`] reads it.
+    pub fn history_within(
+        &self,
+        wanted: HistoryWanted,
+        revision_bytes: usize,
+    ) -> Result<Option<History>, Error> {
+        self.reader().history(wanted, revision_bytes, &|_, _| true)
     }
 
     /// Like [`apply`](StateMachine::apply), for a command that an etcd server has accepted. It does not check
     /// transactions. The copy of a live cluster makes one transaction of each revision, and etcd has
     /// revisions that both put and delete a key, which the check refuses.
     pub fn apply_accepted(&mut self, at: LogId, command: &Bytes) -> Result<Applied, Error> {
-        self.apply_checked(at, command, |_| Ok(()))
+        self.apply_checked(at, command, |_| Ok(()), &mut Output::new(Some(Work::UNLIMITED)))
     }
 
-    fn apply_checked(&mut self, at: LogId, command: &Bytes, check: CheckTxn) -> Result<Applied, Error> {
+    /// Like [`apply`](StateMachine::apply), but the response lacks all keys and the counts of ranges.
+    pub fn apply_without_keys(&mut self, at: LogId, command: &Bytes) -> Result<Applied, Error> {
+        self.apply_checked(at, command, CHECK_TXN, &mut Output::new(None))
+    }
+
+    /// Like [`apply`](StateMachine::apply), but reads only as many keys as a [quick read](Kv::quick_range). If the
+    /// response has more, it is incomplete, and the second result is the complete one.
+    pub fn apply_bounded(
+        &mut self,
+        at: LogId,
+        command: &Bytes,
+    ) -> (Result<Applied, Error>, Option<StreamedResponse>) {
+        let mut output = Output::new(Some(Work::QUICK));
+        let result = self.apply_checked(at, command, CHECK_TXN, &mut output);
+        let incomplete = result.as_ref().ok().filter(|_| !output.deferred.is_empty());
+        let streamed = incomplete
+            .map(|applied| StreamedResponse::of_write(self.read_view(), &applied.response, output.deferred));
+        (result, streamed)
+    }
+
+    fn apply_checked(
+        &mut self,
+        at: LogId,
+        command: &Bytes,
+        check: CheckTxn,
+        output: &mut Output,
+    ) -> Result<Applied, Error> {
         self.skip(at);
         let held = command.len();
         self.store.log_bytes += held;
         let (who, command) = Command::decode_with_requester(command)?;
-        match self.apply_command(at, who.as_ref(), &command, held, check) {
+        match self.apply_command(at, who.as_ref(), &command, held, check, output) {
             // Other members may have applied what this disk cannot read. Going on would let the members
             // diverge.
             Err(Error::Storage(why)) => {
@@ -347,6 +373,7 @@ impl Kv {
             latest: self.meta.revision,
             compacted: self.meta.compacted,
             workers: None,
+            cancelled: None,
         }
     }
 }
@@ -369,8 +396,12 @@ impl StateMachine for Kv {
     type Output = Result<Applied, Error>;
 
     fn apply(&mut self, at: LogId, command: &Bytes) -> Self::Output {
-        // The number of operations is an option of the member that has proposed this.
-        self.apply_checked(at, command, |txn| txn.check_with(usize::MAX))
+        self.apply_checked(at, command, CHECK_TXN, &mut Output::new(Some(Work::UNLIMITED)))
+    }
+
+    fn apply_without_output(&mut self, at: LogId, command: &Bytes) {
+        // An error is an output too.
+        let _ = self.apply_without_keys(at, command);
     }
 
     fn skip(&mut self, at: LogId) {

@@ -5,9 +5,10 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::error::Error;
+use crate::rules::list::{ListError, Work};
 use crate::rules::range::{Reader, has_filter};
-use crate::types::{RangeRequest, RangeResponse, SortOrder, SortTarget};
+use crate::rules::select::is_in_key_order;
+use crate::types::{RangeRequest, RangeResponse};
 
 /// The counts of this many lists are kept. A further list replaces the one read least recently, and the next
 /// page of that one is counted.
@@ -29,47 +30,43 @@ struct Rest {
 }
 
 impl Paging {
-    /// Answers a checked request, or returns `None` if that visits more than `budget` rows.
+    /// Answers a checked request as far as `work` allows.
     pub(crate) fn range(
         &self,
         reader: Reader<'_>,
         request: &RangeRequest,
-        budget: usize,
-    ) -> Result<Option<RangeResponse>, Error> {
-        let in_key_order = request.sort_target == SortTarget::Key && request.sort_order != SortOrder::Descend;
-        if request.limit <= 0 || !in_key_order || has_filter(request) {
-            return reader.range_within(request, None, budget);
-        }
-        let revision = match request.revision {
-            ..=0 => reader.latest,
-            revision => revision,
-        };
-        let known = self.count(revision, request);
-        let answer = reader.range_within(request, known, budget)?;
-        if let Some(answer) = &answer {
-            self.keep_rest(revision, request, answer);
+        mut work: Work,
+    ) -> Result<RangeResponse, ListError> {
+        let answer = reader.range(request, self.count(reader, request), &mut work)?;
+        if let Some(last) = answer.kvs.last().filter(|_| answer.more) {
+            self.keep_rest(reader, request, &last.key, answer.count - answer.kvs.len() as i64);
         }
         Ok(answer)
     }
 
-    fn count(&self, revision: i64, request: &RangeRequest) -> Option<i64> {
+    /// The number of keys in the range, if the request continues a list.
+    pub(crate) fn count(&self, reader: Reader<'_>, request: &RangeRequest) -> Option<i64> {
+        if !is_page(request) {
+            return None;
+        }
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let rest = all.iter().find(|rest| rest.is_of(revision, request));
+        let rest = all
+            .iter()
+            .find(|rest| rest.is_of(reader.bound(request).0, request));
         rest.map(|rest| rest.count)
     }
 
-    fn keep_rest(&self, revision: i64, request: &RangeRequest, answer: &RangeResponse) {
-        let Some(last) = answer.kvs.last().filter(|_| answer.more) else {
-            return;
-        };
-        if last.key.len().max(request.range_end.len()) > MAX_KEY {
+    /// Notes that the range has `count` keys after `last`, with which the response to `request` ended.
+    pub(crate) fn keep_rest(&self, reader: Reader<'_>, request: &RangeRequest, last: &[u8], count: i64) {
+        if !is_page(request) || last.len().max(request.range_end.len()) > MAX_KEY {
             return;
         }
+        let revision = reader.bound(request).0;
         let rest = Rest {
             revision,
-            key: [&last.key[..], &[0]].concat(),
+            key: [last, &[0]].concat(),
             range_end: request.range_end.to_vec(),
-            count: answer.count - answer.kvs.len() as i64,
+            count,
         };
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         // Each list has one entry. The new one replaces that of the page before, or of this page if it was
@@ -78,6 +75,10 @@ impl Paging {
         all.truncate(MOST - 1);
         all.push_front(rest);
     }
+}
+
+fn is_page(request: &RangeRequest) -> bool {
+    request.limit > 0 && !request.count_only && is_in_key_order(request) && !has_filter(request)
 }
 
 impl Rest {

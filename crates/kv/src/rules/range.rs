@@ -2,15 +2,17 @@
 
 use std::ops::Bound;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 
 use crate::error::Error;
 use crate::ranges::interval;
+use crate::rules::list::{List, ListError, Work};
 use crate::store::chain::Place;
 use crate::store::row::{Attached, Change, Changes, Keys, Latest, Version};
 use crate::store::view::{Bounds, Layers, ReadError};
-use crate::types::{Event, EventKind, KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget};
+use crate::types::{Event, EventKind, KeyValue, RangeRequest, RangeResponse};
 
 /// Runs the parts of a long read. This crate starts no threads, so the caller brings them.
 pub trait Workers: Sync {
@@ -28,10 +30,12 @@ pub(crate) struct Reader<'a> {
     pub(crate) compacted: i64,
     /// `None`: the caller's thread reads everything.
     pub(crate) workers: Option<&'a dyn Workers>,
+    /// Once this is set, scans end early and their results are discarded.
+    pub(crate) cancelled: Option<&'a AtomicBool>,
 }
 
 /// Looking up a value counts as visiting this many rows.
-const VALUE_ROWS: usize = 3;
+pub(crate) const VALUE_ROWS: usize = 3;
 
 /// This many values are read in one scan if they lie close to each other.
 const READ_TOGETHER: usize = 64;
@@ -42,24 +46,6 @@ const MAX_PASSED: i64 = 8;
 
 /// A worker reads this many values at a time.
 const SHARE: usize = 64 * READ_TOGETHER;
-
-/// After this many values, those that were read are put into the response.
-const READ_AHEAD: usize = 16 * SHARE;
-
-/// The keys found so far, and how many the range has.
-#[derive(Default)]
-struct Found {
-    kvs: Vec<KeyValue>,
-    count: i64,
-}
-
-/// The version of a key that a read is to find.
-enum State {
-    /// The latest one, which was put at this place.
-    Latest(Place),
-    /// One before the latest.
-    Earlier(Box<Version>),
-}
 
 /// Bounds of the table `keys`.
 pub(crate) fn key_bounds(key: &Bytes, range_end: &Bytes) -> Bounds<Bytes> {
@@ -100,10 +86,17 @@ impl Reader<'_> {
         first.map(|row| Ok(row?.key.1)).transpose()
     }
 
-    /// Answers a checked range request.
-    pub(crate) fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        let answer = self.range_within(request, None, usize::MAX)?;
-        Ok(answer.expect("without a budget nothing is cut short"))
+    #[inline]
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.cancelled.is_some_and(|cancelled| cancelled.load(Relaxed))
+    }
+
+    /// The last change that a request sees.
+    pub(crate) fn bound(&self, request: &RangeRequest) -> Place {
+        match request.revision {
+            ..=0 => (self.latest, u32::MAX),
+            revision => (revision, u32::MAX),
+        }
     }
 
     /// The first keys of a range in order, within the limit and until they have `max_bytes`, and whether
@@ -146,180 +139,86 @@ impl Reader<'_> {
             if request.keys_only {
                 put.value = Bytes::new();
             }
-            bytes += row.key.len() + put.value.len();
-            page.kvs.push(put.with_key(row.key));
+            let kv = put.with_key(row.key);
+            bytes += kv.memory();
+            page.kvs.push(kv);
         }
         Ok(page)
     }
 
-    /// Answers a checked range request, or `None` if it must visit more than `budget` rows. `count` is the
-    /// number of keys in the range, if that is known.
-    pub(crate) fn range_within(
+    /// Answers a checked range request as far as `work` allows. `known_count` is the number of keys in the range, if
+    /// that is known.
+    pub(crate) fn range(
         &self,
         request: &RangeRequest,
-        count: Option<i64>,
-        budget: usize,
-    ) -> Result<Option<RangeResponse>, Error> {
+        known_count: Option<i64>,
+        work: &mut Work,
+    ) -> Result<RangeResponse, ListError> {
         self.check_revision(request.revision)?;
-        // Sorting and filtering need all keys of the range. Without them, one key beyond the limit shows
-        // whether there are more. With a target but no order, etcd sorts only the keys up to that one. Paging
-        // clients see that, so this does the same.
-        let in_key_order = request.sort_target == SortTarget::Key && request.sort_order != SortOrder::Descend;
-        let limit_first = (in_key_order || request.sort_order == SortOrder::None) && !has_filter(request);
-        let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
-        let fetch = match limit {
-            Some(limit) if limit_first => limit.saturating_add(1),
-            _ => usize::MAX,
-        };
-        let fetch = if request.count_only { 0 } else { fetch };
-        let Some(found) = self.find(request, fetch, count, budget)? else {
-            return Ok(None);
-        };
-
-        let mut kvs = found.kvs;
-        if has_filter(request) {
-            kvs.retain(|kv| passes(request, kv));
+        let (revision, bound) = (self.latest, self.bound(request));
+        let (kvs, more, count);
+        if request.range_end.is_empty() && !request.count_only && !request.keys_only && !has_filter(request) {
+            // Most reads are of this kind, and a look-up is cheaper than a scan.
+            kvs = Vec::from_iter(self.get(&request.key, bound)?);
+            work.visit(1)?;
+            work.read(kvs.first().map_or(0, |kv| kv.value.len()))?;
+            (more, count) = (false, kvs.len() as i64);
+        } else {
+            let mut list = List::range(request, bound, known_count);
+            kvs = list.collect(*self, work)?;
+            (more, count) = list.totals();
         }
-        if !in_key_order {
-            sort(&mut kvs, request.sort_order, request.sort_target);
-        }
-        let mut more = false;
-        if let Some(limit) = limit
-            && kvs.len() > limit
-        {
-            kvs.truncate(limit);
-            more = true;
-        }
-        if request.keys_only {
-            for kv in &mut kvs {
-                kv.value = Bytes::new();
-            }
-        }
-        Ok(Some(RangeResponse {
-            revision: self.latest,
+        Ok(RangeResponse {
+            revision,
             kvs,
             more,
-            count: found.count,
-        }))
+            count,
+        })
     }
 
-    /// Reads up to `fetch` keys of the range and counts all, unless `count` is known.
-    fn find(
+    fn get(&self, key: &Bytes, bound: Place) -> Result<Option<KeyValue>, ReadError> {
+        match self.layers.get::<Keys>(key)? {
+            Some(latest) if latest.at > bound => self.put_at(Some(latest.at), key, bound.0),
+            Some(latest) if !latest.is_tombstone() => {
+                Ok(Some(self.version(latest.at)?.with_key(key.clone())))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Reads the versions at these places, which are in order. `None` as soon as their values exceed `max_bytes`.
+    /// Workers share the work, if there are any.
+    pub(crate) fn read_within(
         &self,
-        request: &RangeRequest,
-        fetch: usize,
-        count: Option<i64>,
-        budget: usize,
-    ) -> Result<Option<Found>, ReadError> {
-        let (key, range_end) = (&request.key, &request.range_end);
-        let revision = match request.revision {
-            ..=0 => self.latest,
-            revision => revision,
+        wanted: &[(Place, usize)],
+        max_bytes: usize,
+    ) -> Result<Option<Vec<Vec<Version>>>, ReadError> {
+        let bytes = AtomicUsize::new(0);
+        let fits = |version: &Version| {
+            let length = version.value.len();
+            bytes.fetch_add(length, Relaxed) + length <= max_bytes
         };
-        let (mut found, mut visited) = (Found::default(), 0);
-        if interval::is_empty(key, range_end) {
-            return Ok(Some(found));
-        }
-        if range_end.is_empty() {
-            if let Some(latest) = self.layers.get::<Keys>(key)?
-                && let Some(state) = self.state(&latest, revision, &mut visited)?
-            {
-                found.count = 1;
-                if fetch > 0 {
-                    found.kvs.push(self.read(state)?.with_key(key.clone()));
-                }
-            }
-            return Ok(Some(found));
-        }
-        // Each value may be on another page, since values are in the order of their revisions. So the latest
-        // values are read only after the scan has stayed within the budget.
-        let mut states = Vec::new();
-        for row in self.layers.range::<Keys>(&key_bounds(key, range_end))? {
-            if count.is_some() && states.len() == fetch {
-                break;
-            }
-            let row = row?;
-            visited += 1;
-            if let Some(state) = self.state(&row.value()?, revision, &mut visited)? {
-                found.count += 1;
-                if states.len() < fetch {
-                    states.push((row.key, state));
-                    visited += VALUE_ROWS;
-                }
-            }
-            if visited > budget {
-                return Ok(None);
-            }
-        }
-        found.count = count.unwrap_or(found.count);
-        found.kvs = self.read_all(states)?;
-        Ok(Some(found))
-    }
-
-    /// A key as it was at `revision`, if it existed. This reads no value of a key that has not changed since.
-    /// `visited` counts the changes read.
-    fn state(&self, latest: &Latest, revision: i64, visited: &mut usize) -> Result<Option<State>, ReadError> {
-        if latest.at.0 <= revision {
-            return Ok((!latest.is_tombstone()).then_some(State::Latest(latest.at)));
-        }
-        let change = self.last_change(Some(latest.at), (revision, u32::MAX), visited)?;
-        Ok(change
-            .and_then(|(_, change)| change.put)
-            .map(|version| State::Earlier(Box::new(version))))
-    }
-
-    fn read(&self, state: State) -> Result<Version, ReadError> {
-        match state {
-            State::Latest(at) => self.version(at),
-            State::Earlier(version) => Ok(*version),
-        }
-    }
-
-    /// Reads the values of many keys. On disk they are in the order of their revisions, so this reads them in
-    /// that order. Where they lie close together, it passes over those in between.
-    fn read_all(&self, states: Vec<(Bytes, State)>) -> Result<Vec<KeyValue>, ReadError> {
-        let (mut kvs, mut wanted) = (Vec::with_capacity(states.len()), Vec::new());
-        for (key, state) in states {
-            kvs.push(match state {
-                State::Earlier(version) => version.with_key(key),
-                State::Latest(at) => {
-                    wanted.push((at, kvs.len()));
-                    KeyValue {
-                        key,
-                        ..KeyValue::default()
-                    }
-                }
-            });
-        }
-        wanted.sort_unstable();
-        for wanted in wanted.chunks(READ_AHEAD) {
-            let versions = self.share(wanted)?.into_iter().flatten();
-            for ((_, at), version) in wanted.iter().zip(versions) {
-                let key = std::mem::take(&mut kvs[*at].key);
-                kvs[*at] = version.with_key(key);
-            }
-        }
-        Ok(kvs)
-    }
-
-    /// Reads the versions at these places, which are in order. Workers share the work, if there are any.
-    fn share(&self, wanted: &[(Place, usize)]) -> Result<Vec<Vec<Version>>, ReadError> {
         let Some(workers) = self.workers.filter(|_| wanted.len() > SHARE) else {
-            return Ok(vec![self.versions(wanted)?]);
+            return Ok(self.versions(wanted, &fits)?.map(|versions| vec![versions]));
         };
         // Old values lie further apart than new ones and take longer. So there are more parts than workers.
         let parts: Vec<_> = wanted.chunks(SHARE).collect();
         let read: Vec<_> = parts.iter().map(|_| OnceLock::new()).collect();
         workers.run(parts.len(), &|part| {
-            let first = read[part].set(self.versions(parts[part]));
+            let first = read[part].set(self.versions(parts[part], &fits));
             assert!(first.is_ok(), "each part is read once");
         });
         let read = read.into_iter().map(OnceLock::into_inner);
         read.map(|part| part.expect("all parts are read")).collect()
     }
 
-    /// Reads the versions at these places, which are in order.
-    fn versions(&self, wanted: &[(Place, usize)]) -> Result<Vec<Version>, ReadError> {
+    /// Reads the versions at these places, which are in order, while they fit. Where they lie close together, it
+    /// passes over those in between.
+    fn versions(
+        &self,
+        wanted: &[(Place, usize)],
+        fits: &impl Fn(&Version) -> bool,
+    ) -> Result<Option<Vec<Version>>, ReadError> {
         let mut versions = Vec::with_capacity(wanted.len());
         for near in wanted.chunks(READ_TOGETHER) {
             let (first, last) = (near[0].0, near[near.len() - 1].0);
@@ -328,22 +227,30 @@ impl Reader<'_> {
                 let rows = self
                     .layers
                     .range::<Changes>(&(Bound::Included(first), Bound::Included(last)))?;
-                for row in rows {
+                // A revision may have many changes.
+                for row in rows.take(2 * MAX_PASSED as usize * READ_TOGETHER) {
                     let row = row?;
                     if let Some(((place, _), after)) = rest.split_first()
                         && *place == row.key
                         && let Some(version) = row.put()?
                     {
+                        if !fits(&version) {
+                            return Ok(None);
+                        }
                         versions.push(version);
                         rest = after;
                     }
                 }
             }
             for (place, _) in rest {
-                versions.push(self.version(*place)?);
+                let version = self.version(*place)?;
+                if !fits(&version) {
+                    return Ok(None);
+                }
+                versions.push(version);
             }
         }
-        Ok(versions)
+        Ok(Some(versions))
     }
 
     /// A key as it was at `revision`, which is not compacted.
@@ -417,34 +324,18 @@ pub(crate) fn has_filter(request: &RangeRequest) -> bool {
         || request.max_create_revision != 0
 }
 
-fn passes(request: &RangeRequest, kv: &KeyValue) -> bool {
-    let within = |n: i64, min: i64, max: i64| (min == 0 || n >= min) && (max == 0 || n <= max);
-    within(
-        kv.mod_revision,
-        request.min_mod_revision,
-        request.max_mod_revision,
-    ) && within(
-        kv.create_revision,
-        request.min_create_revision,
-        request.max_create_revision,
-    )
+/// The result of a read with [`Work::QUICK`]: `None` if it would take longer.
+pub(crate) fn if_quick<T>(result: Result<T, ListError>) -> Result<Option<T>, Error> {
+    match result {
+        Ok(found) => Ok(Some(found)),
+        Err(ListError::Store(error)) => Err(error),
+        Err(ListError::Interrupted | ListError::TooLarge) => Ok(None),
+    }
 }
 
-/// Sorts keys that are in key order. Equal ones stay in that order, in both directions.
-fn sort(kvs: &mut [KeyValue], order: SortOrder, target: SortTarget) {
-    kvs.sort_by(|a, b| {
-        let ascending = match target {
-            SortTarget::Key => a.key.cmp(&b.key),
-            SortTarget::Version => a.version.cmp(&b.version),
-            SortTarget::Create => a.create_revision.cmp(&b.create_revision),
-            SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
-            SortTarget::Value => a.value.cmp(&b.value),
-        };
-        match order {
-            SortOrder::Descend => ascending.reverse(),
-            SortOrder::None | SortOrder::Ascend => ascending,
-        }
-    });
+/// The result of a read with [`Work::UNLIMITED`].
+pub(crate) fn unlimited<T>(result: Result<T, ListError>) -> Result<T, Error> {
+    Ok(if_quick(result)?.expect("without a limit nothing is cut short"))
 }
 
 /// A change as watchers see it.

@@ -9,15 +9,16 @@ use bytes::Bytes;
 
 use crate::error::Error;
 use crate::rules::hash::{self, HashKv};
-use crate::rules::kv::QUICK_ROWS;
+use crate::rules::list::Work;
 use crate::rules::paging::Paging;
-use crate::rules::range::{Reader, Workers};
+use crate::rules::range::{Reader, Workers, if_quick, unlimited};
 use crate::store::flush::Frozen;
 use crate::store::meta::Meta;
 use crate::store::row::Leases;
 use crate::store::table::Table;
 use crate::store::view::{Layers, View};
 use crate::types::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+use crate::watch::{HistoryWanted, Laggards, Portion};
 
 /// The state at one moment, made by [`Kv::read_view`](crate::Kv::read_view).
 #[derive(Debug)]
@@ -40,7 +41,17 @@ impl ReadView {
             latest: self.meta.revision,
             compacted: self.meta.compacted,
             workers: None,
+            cancelled: None,
         }
+    }
+
+    /// The tables in memory that this view keeps alive: the address of each, by which views that share it can be
+    /// recognized, and its approximate size.
+    pub fn pinned_memory(&self) -> impl Iterator<Item = (usize, usize)> {
+        let frozen = self.frozen.as_ref().map(|frozen| &frozen.table);
+        let tables = [&self.active].into_iter().chain(frozen);
+        let tables = tables.map(|table| (Arc::as_ptr(table).addr(), table.bytes()));
+        tables.chain([self.view.recent_memory()])
     }
 
     /// Reads a range, after checking the request.
@@ -59,14 +70,13 @@ impl ReadView {
 
     fn range_from(&self, reader: Reader<'_>, request: &RangeRequest) -> Result<RangeResponse, Error> {
         request.check()?;
-        let answer = self.paging.range(reader, request, usize::MAX)?;
-        Ok(answer.expect("without a budget nothing is cut short"))
+        unlimited(self.paging.range(reader, request, Work::UNLIMITED))
     }
 
     /// Like [`Kv::quick_range`](crate::Kv::quick_range): `None` if that would take long.
     pub fn quick_range(&self, request: &RangeRequest) -> Result<Option<RangeResponse>, Error> {
         request.check()?;
-        self.paging.range(self.reader(), request, QUICK_ROWS)
+        if_quick(self.paging.range(self.reader(), request, Work::QUICK))
     }
 
     /// The first keys of a range in order, within the request's limit and until they have `max_bytes`, and
@@ -80,7 +90,19 @@ impl ReadView {
     /// # Panics
     /// If it is not read-only.
     pub fn txn_read(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        self.reader().txn_read(request)
+        unlimited(self.reader().txn_read(request, Work::UNLIMITED))
+    }
+
+    /// Reads an oversized revision for as many of its watchers as `max_bytes` allow.
+    pub fn portion(&self, laggards: Laggards, max_bytes: usize) -> Result<Portion, Error> {
+        laggards.portion(|from, prev_kv, filter| {
+            let one_revision = HistoryWanted {
+                from,
+                max_bytes: 0,
+                prev_kv,
+            };
+            self.reader().history(one_revision, max_bytes, filter)
+        })
     }
 
     /// The keys attached to a lease, in order; `None` if there is no such lease.

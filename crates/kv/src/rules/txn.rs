@@ -7,6 +7,7 @@ use bytes::Bytes;
 use crate::error::Error;
 use crate::ranges::RangeSet;
 use crate::ranges::interval;
+use crate::rules::list::{ListError, Work};
 use crate::rules::range::{Reader, key_bounds};
 use crate::store::row::{Keys, Latest, Leases};
 use crate::types::{
@@ -30,7 +31,12 @@ pub(crate) enum PlannedOp<'t> {
 
 impl Reader<'_> {
     /// Evaluates a read-only transaction, after checking it.
-    pub(crate) fn txn_read(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
+    pub(crate) fn txn_read(&self, request: &TxnRequest, mut work: Work) -> Result<TxnResponse, ListError> {
+        self.answer(&self.plan_reads(request)?, &mut work)
+    }
+
+    /// Checks a read-only transaction and evaluates its compares.
+    pub(crate) fn plan_reads<'t>(&self, request: &'t TxnRequest) -> Result<Plan<'t>, Error> {
         assert!(
             request.is_read_only(),
             "a transaction that writes goes through the log"
@@ -38,7 +44,7 @@ impl Reader<'_> {
         request.check_with(usize::MAX)?;
         let plan = self.plan(request)?;
         self.check_reads(&plan)?;
-        self.answer(&plan)
+        Ok(plan)
     }
 
     /// Checks the revisions that a read-only plan reads. Here etcd compares negative revisions with the
@@ -122,11 +128,11 @@ impl Reader<'_> {
     }
 
     /// Answers a plan without writes.
-    pub(crate) fn answer(&self, plan: &Plan<'_>) -> Result<TxnResponse, Error> {
+    fn answer(&self, plan: &Plan<'_>, work: &mut Work) -> Result<TxnResponse, ListError> {
         let responses = plan.ops.iter().map(|op| {
             Ok(match op {
-                PlannedOp::Range(range) => ResponseOp::Range(self.range(range)?),
-                PlannedOp::Txn(plan) => ResponseOp::Txn(Box::new(self.answer(plan)?)),
+                PlannedOp::Range(range) => ResponseOp::Range(self.range(range, None, work)?),
+                PlannedOp::Txn(plan) => ResponseOp::Txn(Box::new(self.answer(plan, work)?)),
                 PlannedOp::Put(_) | PlannedOp::DeleteRange(_) => {
                     unreachable!("a transaction that writes goes through the log")
                 }
@@ -135,7 +141,7 @@ impl Reader<'_> {
         Ok(TxnResponse {
             revision: self.latest,
             succeeded: plan.succeeded,
-            responses: responses.collect::<Result<_, Error>>()?,
+            responses: responses.collect::<Result<_, ListError>>()?,
         })
     }
 
@@ -153,6 +159,9 @@ impl Reader<'_> {
             .layers
             .range::<Keys>(&key_bounds(&compare.key, &compare.range_end))?
         {
+            if self.is_cancelled() {
+                return Ok(false);
+            }
             let latest = row?.value()?;
             if latest.is_tombstone() {
                 continue;

@@ -26,6 +26,9 @@ pub(crate) const FILE: &str = "store";
 /// it.
 pub(crate) const NEW_FILE: &str = "store.new";
 
+/// The maximum cache of an unfinished store. The current store keeps its own cache meanwhile.
+const BUILD_CACHE_BYTES: usize = 24 << 20;
+
 /// An open database file.
 #[derive(Clone)]
 pub(crate) struct File {
@@ -48,13 +51,13 @@ impl File {
                 format!("{FILE} is empty although it was completely written: the disk has lost its contents");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
-        File::new(ChecksummedFile::open(FILE, file)?, options)
+        File::new(ChecksummedFile::open(FILE, file)?, options.cache_bytes)
     }
 
-    fn new(file: ChecksummedFile, options: &Options) -> io::Result<File> {
+    fn new(file: ChecksummedFile, cache_bytes: usize) -> io::Result<File> {
         let backend = Backend::new(file);
         let db = Builder::new()
-            .set_cache_size(options.cache_bytes)
+            .set_cache_size(cache_bytes)
             .create_with_backend(backend.clone())
             .map_err(engine)?;
         let db = Arc::new(db);
@@ -86,7 +89,7 @@ impl File {
             }
             done => done,
         }?;
-        let file = File::new(file, options)?;
+        let file = File::new(file, options.cache_bytes.min(BUILD_CACHE_BYTES))?;
         let txn = begin(&file.db)?;
         for table in TABLES {
             txn.open_table(table).map_err(engine)?;

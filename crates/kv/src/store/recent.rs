@@ -170,6 +170,11 @@ impl Recent {
         })))
     }
 
+    /// An address that identifies the rows, and their size in memory.
+    pub(crate) fn memory(&self) -> (usize, usize) {
+        (Arc::as_ptr(&self.0).addr(), self.0.rows.bytes.capacity())
+    }
+
     /// Whether there are no rows.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.rows.bytes.is_empty()

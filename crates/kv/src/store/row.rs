@@ -172,6 +172,50 @@ impl Latest {
     }
 }
 
+/// A row of the table `keys` without its chain.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Summary {
+    pub at: Place,
+    pub create: i64,
+    /// 0 if the key is deleted.
+    pub version: i64,
+    pub lease: i64,
+}
+
+impl Summary {
+    #[inline]
+    pub(crate) fn decode(row: &[u8]) -> Result<Summary, DecodeError> {
+        Summary::get(&mut Reader(row))
+    }
+
+    #[inline]
+    fn get(input: &mut Reader<&[u8]>) -> Result<Summary, DecodeError> {
+        let at = get_place(input)?.ok_or(DecodeError::Short("latest change"))?;
+        let version = input.int("version")?;
+        let (create, lease) = match version {
+            0 => (0, 0),
+            _ => (input.int("create revision")?, input.int("lease")?),
+        };
+        Ok(Summary {
+            at,
+            create,
+            version,
+            lease,
+        })
+    }
+}
+
+impl From<&Latest> for Summary {
+    fn from(latest: &Latest) -> Summary {
+        Summary {
+            at: latest.at,
+            create: latest.create,
+            version: latest.version,
+            lease: latest.lease,
+        }
+    }
+}
+
 /// Table `keys`.
 pub(crate) enum Keys {}
 
@@ -204,12 +248,12 @@ impl Row for Keys {
 
     fn get_value(bytes: &[u8]) -> Result<Latest, DecodeError> {
         let mut input = Reader(bytes);
-        let at = get_place(&mut input)?.ok_or(DecodeError::Short("latest change"))?;
-        let version = input.int("version")?;
-        let (create, lease) = match version {
-            0 => (0, 0),
-            _ => (input.int("create revision")?, input.int("lease")?),
-        };
+        let Summary {
+            at,
+            create,
+            version,
+            lease,
+        } = Summary::get(&mut input)?;
         let chain = Chain::get(&mut input)?;
         input.end()?;
         Ok(Latest {

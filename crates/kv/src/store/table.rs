@@ -46,11 +46,11 @@ impl Table {
             .range::<Bytes, _>((bounds.0.as_ref(), bounds.1.as_ref()))
         {
             let mut next = latest.as_ref().map(|latest| latest.at);
-            part.keys.insert(key.clone(), latest.clone());
+            part.set::<Keys>(key.clone(), latest.clone());
             while let Some(place) = next
                 && let Some(change) = self.changes.get(&place)
             {
-                part.changes.insert(place, change.clone());
+                part.set::<Changes>(place, change.clone());
                 let links = change
                     .as_ref()
                     .filter(|_| place.0 > revision)

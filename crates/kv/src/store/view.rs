@@ -2,6 +2,8 @@
 //! `keys` override those in that table. [`Layers`] shows the two memory tables and a view as one: the active
 //! table overrides the frozen one, which overrides the view.
 
+mod keys;
+
 use std::cmp::Ordering;
 use std::collections::btree_map;
 use std::fmt;
@@ -106,6 +108,11 @@ impl View {
             recent,
             damage,
         })
+    }
+
+    /// See [`Recent::memory`].
+    pub(crate) fn recent_memory(&self) -> (usize, usize) {
+        self.recent.memory()
     }
 
     fn table<R: Row>(&self) -> &RawTable {

@@ -23,6 +23,23 @@ pub struct EventBatch {
     pub(crate) wanted: Wanted,
 }
 
+impl EventBatch {
+    /// The approximate memory that its events take.
+    pub fn bytes(&self) -> usize {
+        self.events.iter().map(|event| event_bytes(event)).sum()
+    }
+
+    /// The same batch without its events, which watchers must then read from history.
+    pub fn as_gap(&self) -> EventBatch {
+        EventBatch {
+            gap: true,
+            events: Vec::new(),
+            wanted: self.wanted.clone(),
+            ..*self
+        }
+    }
+}
+
 /// Whether any watcher wants previous versions. Finding them costs every put a read of the store. The hub
 /// sets this, and the store reads it when a new batch begins. Without a hub, events carry previous versions.
 #[derive(Clone, Debug)]

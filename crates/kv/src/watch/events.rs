@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use super::batch::event_bytes;
+use super::meter::{Charge, Meter};
 use crate::types::Event;
 
 /// The maximum number of revisions in a response, as in etcd.
@@ -28,6 +29,7 @@ pub struct Events {
 struct Part {
     list: Vec<Arc<Event>>,
     encoded: OnceLock<Bytes>,
+    charge: OnceLock<Charge>,
 }
 
 impl Events {
@@ -39,6 +41,7 @@ impl Events {
             first: Some(Arc::new(Part {
                 list,
                 encoded: OnceLock::new(),
+                charge: OnceLock::new(),
             })),
             joined: Vec::new(),
         }
@@ -64,8 +67,15 @@ impl Events {
     }
 
     /// The approximate memory that they take if nobody shares them.
-    pub(super) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Charges new events and their encoded form to a meter, once for all who share them.
+    pub(super) fn charge(&self, meter: &Meter) {
+        if let Some(part) = &self.first {
+            part.charge.get_or_init(|| meter.charge(2 * self.bytes));
+        }
     }
 
     /// Whether both share the same events in memory, which is more than being equal.

@@ -14,8 +14,8 @@ use crate::types::{Event, EventKind};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Filter {
     scope: Scope,
-    no_put: bool,
-    no_delete: bool,
+    pub(super) no_put: bool,
+    pub(super) no_delete: bool,
     pub(super) prev_kv: bool,
     pub(super) fragment: bool,
 }

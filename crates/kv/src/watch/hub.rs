@@ -8,6 +8,8 @@ use bytes::Bytes;
 use super::batch::{EventBatch, History};
 use super::events::Piece;
 use super::groups::{Filter, Groups};
+use super::meter::Meter;
+use super::oversized::{Laggards, Portion};
 use super::stream::{Kind, Stream};
 use super::{HistoryWanted, HubOptions, StreamId, WatchRequest, WatchResponse};
 use crate::types::Event;
@@ -42,6 +44,7 @@ pub struct Hub {
     /// Streams with too many unsent answers since the last [`take_overrun`](Hub::take_overrun).
     overrun: BTreeSet<StreamId>,
     sweep: Sweep,
+    meter: Meter,
 }
 
 /// The progress of a sweep through history. Watchers that miss events between `at` and `end` are served next.
@@ -111,7 +114,13 @@ impl Hub {
             waiting: BTreeSet::new(),
             overrun: BTreeSet::new(),
             sweep: Sweep::default(),
+            meter: Meter::default(),
         }
+    }
+
+    /// Charges the events of all responses to `meter`, until the last response that has them is dropped.
+    pub fn with_meter(self, meter: Meter) -> Hub {
+        Hub { meter, ..self }
     }
 
     /// The last revision that was published to the hub.
@@ -357,7 +366,9 @@ impl Hub {
 
     /// Splits events into responses. Few small events need only one.
     fn pieces(&self, events: Vec<Arc<Event>>, fragments: bool) -> Vec<Piece> {
-        Piece::cut(events, fragments, self.options.fragment_bytes)
+        let pieces = Piece::cut(events, fragments, self.options.fragment_bytes);
+        pieces.iter().for_each(|piece| piece.events.charge(&self.meter));
+        pieces
     }
 
     /// The part of history to read next, for unsynced watchers that have room. The caller reads one part at a
@@ -412,14 +423,50 @@ impl Hub {
         self.readers.remove(&(next, key));
     }
 
+    /// The watchers that need `revision` next, if that is too large to read for all at once.
+    pub fn laggards(&self, revision: i64) -> Laggards {
+        let readers = self.readers.range((revision, 0)..=(revision, u64::MAX));
+        let groups: BTreeSet<u64> = readers.map(|(_, key)| self.watchers[key].group).collect();
+        let with_filter = |group| (group, self.groups[group].filter.clone());
+        let groups = groups.into_iter().map(with_filter).collect();
+        Laggards { revision, groups }
+    }
+
+    /// Delivers a portion of an oversized revision. If it is too large, its watchers are canceled for `reason` as
+    /// if the revision were compacted, so that their clients read the current state. Returns how many are.
+    pub fn portion(&mut self, portion: &Portion, reason: &'static str) -> usize {
+        if let Some(history) = &portion.history {
+            self.history_for(history, |group| portion.groups.contains(&group));
+            return 0;
+        }
+        let readers = self
+            .readers
+            .range((portion.revision, 0)..=(portion.revision, u64::MAX));
+        let is_affected = |key: &u64| portion.groups.contains(&self.watchers[key].group);
+        let canceled: Vec<u64> = readers.map(|(_, key)| *key).filter(is_affected).collect();
+        for key in &canceled {
+            self.end(*key, |response| {
+                (response.compact_revision, response.cancel_reason) = (portion.revision + 1, reason);
+            });
+        }
+        self.answer_waiting();
+        canceled.len()
+    }
+
     /// Delivers a part of history.
     pub fn history(&mut self, history: &History) {
+        self.history_for(history, |_| true);
+    }
+
+    /// Delivers a part of history to the groups for which it has all events.
+    fn history_for(&mut self, history: &History, is_complete_for: impl Fn(u64) -> bool) {
         self.compacted = self.compacted.max(history.compacted);
         self.cancel_compacted();
         let served: Vec<u64> = self
             .readers
             .range((history.from, 0)..=(history.through, u64::MAX))
             .map(|(_, key)| *key)
+            .filter(|key| is_complete_for(self.watchers[key].group))
             .filter(|key| history.prev_kv || !self.filter_of(key).prev_kv)
             .collect();
         self.sweep.pass(history);

@@ -13,12 +13,17 @@ mod events;
 mod groups;
 mod hub;
 mod matcher;
+mod meter;
+mod oversized;
 mod stream;
 
 pub use batch::{EventBatch, History};
 pub(crate) use batch::{Wanted, event_bytes};
 pub use events::Events;
 pub use hub::Hub;
+pub use meter::{Charge, Meter};
+pub(crate) use oversized::EventFilter;
+pub use oversized::{Laggards, Portion};
 
 /// One client's watch stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

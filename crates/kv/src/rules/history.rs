@@ -1,0 +1,71 @@
+//! Reads past events for watchers that lag.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use crate::error::Error;
+use crate::rules::range::{Reader, event};
+use crate::store::row::Changes;
+use crate::types::EventKind;
+use crate::watch::{EventFilter, History, HistoryWanted, event_bytes};
+
+impl Reader<'_> {
+    /// Reads the events of whole revisions that pass `filter`, until they have about `wanted.max_bytes`. It stops
+    /// before a revision with more than `revision_bytes`, and returns `None` if that is the first one.
+    pub(crate) fn history(
+        &self,
+        wanted: HistoryWanted,
+        revision_bytes: usize,
+        filter: EventFilter<'_>,
+    ) -> Result<Option<History>, Error> {
+        let mut history = History {
+            from: wanted.from.max(self.compacted),
+            through: self.latest,
+            revision: self.latest,
+            compacted: self.compacted,
+            prev_kv: wanted.prev_kv,
+            events: Vec::new(),
+        };
+        // The current revision, and the numbers of events and of bytes before it.
+        let (mut current, mut events_before, mut bytes_before) = (None, 0, 0);
+        let mut bytes = 0;
+        let bounds = (Bound::Included((history.from, 0)), Bound::Unbounded);
+        for row in self.layers.range::<Changes>(&bounds)? {
+            let row = row?;
+            let (main, sub) = row.key;
+            if current != Some(main) {
+                if current.is_some() && bytes >= wanted.max_bytes {
+                    history.through = main - 1;
+                    break;
+                }
+                (current, events_before, bytes_before) = (Some(main), history.events.len(), bytes);
+            }
+            let change = row.value()?;
+            let kind = if change.put.is_some() {
+                EventKind::Put
+            } else {
+                EventKind::Delete
+            };
+            if !filter(kind, &change.key) {
+                continue;
+            }
+            // As in etcd, a put that creates a key has no previous version, even if the same transaction
+            // deleted the key first.
+            let creates = change.put.as_ref().is_some_and(|version| version.create == main);
+            let before = if wanted.prev_kv && main > history.compacted && !creates {
+                self.before(&change, main)?
+            } else {
+                None
+            };
+            let event = event(main, sub, change.key, change.put, before);
+            bytes += event_bytes(&event);
+            history.events.push(Arc::new(event));
+            if bytes - bytes_before > revision_bytes {
+                history.events.truncate(events_before);
+                history.through = main - 1;
+                return Ok((main > history.from).then_some(history));
+            }
+        }
+        Ok(Some(history))
+    }
+}
