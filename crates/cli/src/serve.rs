@@ -11,7 +11,8 @@ use std::time::Duration;
 use quorate::tls::{Tls, TlsOptions, TlsTransport};
 use quorate::{Fatal, Handle, JoinError, Joined, Owner, StartError, TcpTransport, Transport, UnixSocket};
 use quorate_server::{
-    API_VERSION, Address, KvMachine, Member, Port, ServeError, ServerConfig, Serves, peer_address, peer_url,
+    API_VERSION, Address, KvMachine, Member, Port, ServeError, ServerConfig, ServerOptions, Serves,
+    peer_address, peer_url,
 };
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
@@ -216,6 +217,8 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
             None if settings.joins => Some(join(&settings, transport.clone()).await?),
             _ => None,
         };
+        let mut options = ServerOptions::default();
+        options.memory_limit = settings.memory_limit;
         let mut config = server_config(settings, joined);
         config.listeners = listeners;
         (config.client_tls, config.peer_tls) = (client_tls, peer_tls);
@@ -224,7 +227,7 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
             config.listen_peers.clear();
             config.transport = transport;
         }
-        serve(config, values.is_true("exit-with-parent")).await
+        serve(config, options, values.is_true("exit-with-parent")).await
     })
 }
 
@@ -341,7 +344,7 @@ fn announce(settings: &Settings) {
     );
 }
 
-async fn serve(config: ServerConfig, exit_with_parent: bool) -> Result<(), Failure> {
+async fn serve(config: ServerConfig, options: ServerOptions, exit_with_parent: bool) -> Result<(), Failure> {
     let failed = |error: std::io::Error| Failure::refused(format!("cannot handle signals: {error}"));
     let signals = Signals::new().map_err(failed)?;
     let parent = if exit_with_parent {
@@ -349,7 +352,7 @@ async fn serve(config: ServerConfig, exit_with_parent: bool) -> Result<(), Failu
     } else {
         None
     };
-    let mut server = match quorate_server::start(config).await {
+    let mut server = match quorate_server::start_with(config, options).await {
         Ok(server) => server,
         Err(ServeError::Node(error @ StartError::Refused { .. })) => {
             return Err(Failure::must_not_restart(error.to_string()));

@@ -18,13 +18,13 @@ use quorate::Priority;
 use quorate::tls::TlsOptions;
 use quorate_base::NodeId;
 use quorate_server::backup::archive::BackupOptions;
-use quorate_server::{AuthOptions, ConsistencyChecks, Port, Retention, ids};
+use quorate_server::{AuthOptions, ConsistencyChecks, MemoryLimit, Port, Retention, ids};
 
 pub use addresses::Listen;
 use addresses::{advertised, flag_of, peer_addresses, ports, urls};
 use limits::{
     auto_compaction, backup, client_threads, keep_alive, max_concurrent_streams, max_learners,
-    max_request_bytes, progress_interval, slow_request, timing,
+    max_request_bytes, memory_limit, progress_interval, slow_request, timing,
 };
 pub use members::Member;
 use members::{Founders, founders, returning};
@@ -103,6 +103,8 @@ pub struct Settings {
     pub extensive_metrics: bool,
     /// How many threads serve clients.
     pub client_threads: usize,
+    /// `None`: the server derives it.
+    pub memory_limit: Option<MemoryLimit>,
 }
 
 /// Why the flags are not accepted.
@@ -180,6 +182,7 @@ impl Settings {
         let max_request_bytes = errors.or_nothing(max_request_bytes(values));
         let max_concurrent_streams = errors.or_nothing(max_concurrent_streams(values));
         let client_threads = errors.or_nothing(client_threads(values));
+        let memory_limit = errors.or_nothing(memory_limit(values));
         let auto_compaction = errors.or_nothing(auto_compaction(values));
         let backup = errors.or_nothing(backup(values));
         let auth = errors.or_nothing(auth::options(values));
@@ -239,6 +242,7 @@ impl Settings {
             progress_interval: progress_interval(values),
             extensive_metrics: values.get("metrics") == "extensive",
             client_threads,
+            memory_limit,
         })
     }
 }

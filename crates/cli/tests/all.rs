@@ -15,6 +15,7 @@ mod full_disk;
 mod identity;
 mod leadership;
 mod membership;
+mod memory;
 mod migrate;
 mod mistakes;
 mod moved;

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quorate_replica::Caller;
+use quorate_replica::budget::Link;
 use tonic::Request;
 use tonic::codegen::http::HeaderMap;
 
@@ -14,6 +15,8 @@ pub struct Peer {
     pub address: Option<SocketAddr>,
     /// The common name of its verified certificate.
     pub certificate_name: Option<Arc<str>>,
+    /// The transfers on its connection.
+    pub link: Arc<Link>,
 }
 
 /// The caller that gRPC metadata describes. The first value of each name counts.

@@ -18,7 +18,7 @@ use tonic::codegen::http::{HeaderMap, Response};
 use tonic::{Code, Status};
 
 use crate::grpc::unary;
-use messages::Messages;
+pub(crate) use messages::Messages;
 
 /// The default bounds of Prometheus' client libraries, in seconds.
 const LATENCY_BOUNDS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];

@@ -2,7 +2,7 @@
 //! gRPC connection.
 
 mod body;
-mod time_limit;
+mod encoder;
 mod websocket;
 
 use std::sync::Arc;
@@ -12,6 +12,8 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::routing::any;
 use bytes::Bytes;
+use http_body::Body as _;
+use http_body_util::BodyExt;
 use prost::{Message, Name};
 use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::etcdserverpb::auth_server::Auth;
@@ -24,21 +26,33 @@ use quorate_proto::v3electionpb::LeaderRequest;
 use quorate_proto::v3electionpb::election_server::Election;
 use quorate_proto::v3lockpb::lock_server::Lock;
 use quorate_replica::Caller;
+use quorate_replica::budget::Reservation;
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::{Stream, StreamExt};
-use tonic::codegen::http::header::{AUTHORIZATION, CONTENT_TYPE};
+use tonic::codegen::http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};
 use tonic::codegen::http::request::Parts;
 use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use tonic::{Code, Status};
 
 use crate::caller::{self, Peer, request_from};
+use crate::errors;
 use crate::grpc::unary::nested_too_deep;
-use crate::grpc::{Api, FramedResponse, Shared, slow};
-use body::Lines;
-use time_limit::UntilDeadline;
+use crate::grpc::{Api, FramedResponse, Reply, Shared, slow};
+use crate::time_limit::{self, UntilDeadline};
+use crate::transfer::{self, Admitted, Outgoing, SharedUpload};
+use body::{Lines, MAX_INLINE};
+use encoder::JsonEncoder;
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
+
+/// The memory of a decoded JSON object, and of any other element of an object or a list.
+const OBJECT_BYTES: usize = 1024;
+const ELEMENT_BYTES: usize = 64;
+
+/// Marks a response whose frames are the pieces of one JSON value, and not a line each.
+#[derive(Clone, Copy)]
+struct Fragmented;
 
 /// The routes for everything below `/v3/` and `/v3beta/`. Unknown calls get a JSON error.
 pub(crate) fn routes(shared: Arc<Shared>) -> Router {
@@ -48,8 +62,10 @@ pub(crate) fn routes(shared: Arc<Shared>) -> Router {
 }
 
 async fn route(State(shared): State<Arc<Shared>>, request: Request<Body>) -> Response<Body> {
-    let remote = request.extensions().get::<Peer>().and_then(|peer| peer.address);
-    let api = Api::new(shared, remote);
+    let api = match request.extensions().get::<Peer>() {
+        Some(peer) => Api::new(shared, peer),
+        None => Api::new(shared, &Peer::default()),
+    };
     // The part after the version.
     let call = request
         .uri()
@@ -61,7 +77,8 @@ async fn route(State(shared): State<Arc<Shared>>, request: Request<Body>) -> Res
     if websocket::is_asked_for(request.headers()) {
         websocket::serve(api, call, request)
     } else {
-        serve(api, &call, request).await
+        let response = serve(api.clone(), &call, request).await;
+        response.map(|body| Body::new(Outgoing::new(body, &api)))
     }
 }
 
@@ -119,14 +136,15 @@ async fn serve(api: Api, call: &str, request: Request<Body>) -> Response<Body> {
 }
 
 macro_rules! calls {
-    ($($($path:literal)|+ => $method:ident,)*) => {
+    (keys: $($key_path:literal => $start:ident,)* others: $($($path:literal)|+ => $method:ident,)*) => {
         fn is_known(call: &str) -> bool {
-            matches!(call, "watch" | "lease/keepalive" | "maintenance/snapshot" | "election/observe" $($(| $path)+)*)
+            matches!(call, "watch" | "lease/keepalive" | "maintenance/snapshot" | "election/observe" $(| $key_path)* $($(| $path)+)*)
         }
 
-        async fn unary(api: &Api, call: &str, caller: Caller, body: &[u8]) -> Result<Vec<u8>, Status> {
+        async fn unary(api: &Api, call: &str, caller: Caller, body: Bytes, deadline: Option<Instant>) -> Result<Response<Body>, Status> {
             match call {
-                $($($path)|+ => api.$method(request_from(&caller, read(body)?)).await.map(|r| json::encode(r.get_ref())),)*
+                $($key_path => reply(api, api.$start(request_from(&caller, read(body).await?)).await?, deadline).await,)*
+                $($($path)|+ => whole(api.$method(request_from(&caller, read(body).await?)).await?.into_inner()).await,)*
                 _ => Err(Status::not_found("Not Found")),
             }
         }
@@ -134,10 +152,12 @@ macro_rules! calls {
 }
 
 calls! {
-    "kv/range" => range,
+    keys:
+    "kv/range" => start_range,
+    "kv/deleterange" => start_delete_range,
+    "kv/txn" => start_txn,
+    others:
     "kv/put" => put,
-    "kv/deleterange" => delete_range,
-    "kv/txn" => txn,
     "kv/compaction" => compact,
     "lease/grant" => lease_grant,
     "lease/revoke" | "kv/lease/revoke" => lease_revoke,
@@ -192,8 +212,8 @@ fn identify(parts: &Parts) -> Caller {
         }
     }
     let peer = parts.extensions.get::<Peer>().map(|peer| Peer {
-        address: peer.address,
         certificate_name: None,
+        ..peer.clone()
     });
     caller::from_metadata(&metadata, peer)
 }
@@ -206,9 +226,23 @@ async fn dispatch(
     limit: usize,
     deadline: Option<Instant>,
 ) -> Response<Body> {
+    let upload = SharedUpload::new(&api);
+    let length = body
+        .size_hint()
+        .exact()
+        .and_then(|length| usize::try_from(length).ok());
+    let body = body.map_err(|error| Status::cancelled(format!("cannot read the request: {error}")));
+    let body = Body::new(Admitted::new(
+        body,
+        upload.clone(),
+        length.unwrap_or(limit).min(limit),
+    ));
     match call {
         "watch" => match api
-            .open_watch(body::messages(body, limit), caller::without_leader_check(&caller))
+            .open_watch(
+                messages(body, limit, upload),
+                caller::without_leader_check(&caller),
+            )
             .await
         {
             Ok(responses) => {
@@ -218,23 +252,24 @@ async fn dispatch(
             Err(status) => stream_failed(&status),
         },
         "lease/keepalive" => {
-            match body::first(
-                api.keep_alive(body::messages(body, limit), caller::without_leader_check(&caller)),
-            )
+            match body::first(api.keep_alive(
+                messages(body, limit, upload),
+                caller::without_leader_check(&caller),
+            ))
             .await
             {
                 Ok(responses) => streamed(responses, deadline),
                 Err(status) => stream_failed(&status),
             }
         }
-        "maintenance/snapshot" => match collected::<SnapshotRequest>(body, limit).await {
+        "maintenance/snapshot" => match collected::<SnapshotRequest>(&api, body, upload).await {
             Ok(_) => match api.send_snapshot(&caller).await {
                 Ok(responses) => streamed(responses, deadline),
                 Err(status) => stream_failed(&status),
             },
             Err(status) => stream_failed(&status),
         },
-        "election/observe" => match collected::<LeaderRequest>(body, limit).await {
+        "election/observe" => match collected::<LeaderRequest>(&api, body, upload).await {
             Ok(request) => match body::first(api.observe_leader(request.name, caller)).await {
                 Ok(responses) => streamed(responses, deadline),
                 Err(status) => stream_failed(&status),
@@ -242,32 +277,111 @@ async fn dispatch(
             Err(status) => stream_failed(&status),
         },
         _ => {
-            let result = match body::collect(body, limit).await {
-                Ok(body) => {
+            let result = match receive(&api, body, upload).await {
+                Ok((body, _memory)) => {
                     let begun = std::time::Instant::now();
-                    let result = unary(&api, call, caller, &body).await;
+                    let result = unary(&api, call, caller, body, deadline).await;
                     slow::check(&api, begun, &format!("/v3/{call}"), result.as_ref().err());
                     result
                 }
                 Err(status) => Err(status),
             };
             match result {
-                Ok(json) => with_grpc_header(text(StatusCode::OK, JSON, json)),
+                Ok(response) => with_grpc_header(response),
                 Err(status) => failed(&status),
             }
         }
     }
 }
 
-async fn collected<M: Message + Name + Default>(body: Body, limit: usize) -> Result<M, Status> {
-    body::collect(body, limit).await.and_then(|body| read(&body))
+/// The text of a single request, and the memory to decode it.
+async fn receive(
+    api: &Api,
+    body: Body,
+    upload: SharedUpload,
+) -> Result<(Bytes, Option<Reservation>), Status> {
+    let text = body::collect(body, limit(&api.shared)).await;
+    let mut memory = upload.lock().finish();
+    let text = text?;
+    if memory.is_some() {
+        let count = |wanted: u8| text.iter().filter(|byte| **byte == wanted).count();
+        let decoded = OBJECT_BYTES * count(b'{') + ELEMENT_BYTES * count(b',');
+        transfer::reserve_decoded(api, &mut memory, text.len(), decoded).await?;
+    }
+    Ok((text, memory))
 }
 
-fn read<M: Message + Name + Default>(body: &[u8]) -> Result<M, Status> {
-    json::decode(body).map_err(|error| {
+/// The requests of a stream. The memory for each is released when it is decoded.
+fn messages<M>(
+    body: Body,
+    limit: usize,
+    upload: SharedUpload,
+) -> impl Stream<Item = Result<M, Status>> + Unpin
+where
+    M: Message + Name + Default + 'static,
+{
+    body::messages(body, limit).map(move |message| {
+        upload.lock().finish();
+        message
+    })
+}
+
+async fn collected<M: Message + Name + Default + 'static>(
+    api: &Api,
+    body: Body,
+    upload: SharedUpload,
+) -> Result<M, Status> {
+    let (text, _memory) = receive(api, body, upload).await?;
+    read(text).await
+}
+
+async fn read<M: Message + Name + Default + 'static>(body: Bytes) -> Result<M, Status> {
+    let decoded = if body.len() > MAX_INLINE {
+        transfer::off_thread(move || json::decode(&body)).await?
+    } else {
+        json::decode(&body)
+    };
+    decoded.map_err(|error| {
         let text = error.to_string();
         nested_too_deep(&text).unwrap_or_else(|| Status::invalid_argument(text))
     })
+}
+
+/// The response with a message that is in memory.
+async fn whole<M: Message + Name + 'static>(message: M) -> Result<Response<Body>, Status> {
+    let encoded = if message.encoded_len() > MAX_INLINE {
+        transfer::off_thread(move || json::encode(&message)).await?
+    } else {
+        json::encode(&message)
+    };
+    Ok(text(StatusCode::OK, JSON, encoded))
+}
+
+/// The response to a request for keys. An error after its first bytes aborts it, so that it is not taken for complete.
+async fn reply<M: Message + Name + 'static>(
+    api: &Api,
+    reply: Reply<M>,
+    deadline: Option<Instant>,
+) -> Result<Response<Body>, Status> {
+    let download = match reply {
+        Reply::Message(message) => {
+            // The message may wait for a thread, and is then in memory beside its JSON.
+            let length = Some(message.encoded_len()).filter(|length| *length > MAX_INLINE);
+            let _memory = length.map(|length| api.budget().charge_response(3 * length));
+            return whole(message).await;
+        }
+        Reply::Large(download) => download,
+    };
+    let chunks = download.encode(JsonEncoder::new(api.partial_header())).await;
+    let chunks = chunks.map_err(errors::status)?;
+    let mut response = text(StatusCode::OK, JSON, "");
+    if let Some(length) = chunks.length() {
+        response.headers_mut().insert(CONTENT_LENGTH, length.into());
+    }
+    let chunks = chunks.map(|chunk| chunk.map_err(errors::status));
+    *response.body_mut() = Body::from_stream(UntilDeadline::new(chunks, deadline));
+    response.extensions_mut().insert(Fragmented);
+    Ok(response)
 }
 
 /// A line for each response, up to the deadline.

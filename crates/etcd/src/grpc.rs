@@ -5,18 +5,18 @@ mod auth;
 mod cluster;
 mod concurrency;
 mod downgrade;
+mod encoder;
 mod health;
 mod kv;
 mod lease;
 mod maintenance;
-mod pieces;
 pub(crate) mod slow;
 mod snapshot;
 pub(crate) mod unary;
 mod watch;
 
 use std::net::SocketAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -26,6 +26,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::health::health_server::HealthServer;
 use quorate_proto::v3electionpb::election_server::ElectionServer;
 use quorate_proto::v3lockpb::lock_server::LockServer;
+use quorate_replica::budget::{Budget, Link};
 use quorate_replica::{Caller, Replica};
 use tokio_stream::Stream;
 use tonic::Status;
@@ -39,6 +40,10 @@ use tonic_reflection::server::Builder as Reflection;
 use crate::caller::{self, Peer};
 use crate::calls::Calls;
 use crate::errors::status;
+use crate::time_limit::{self, Timers};
+use crate::transfer::{Admitted, Outgoing};
+pub(crate) use encoder::header_of;
+pub(crate) use kv::Reply;
 use watch::FrameCache;
 pub(crate) use watch::FramedResponse;
 
@@ -57,6 +62,7 @@ pub(crate) struct Shared {
     pub calls: Arc<Calls>,
     /// Only the task that delivers watch events takes this lock.
     pub frames: Arc<Mutex<FrameCache>>,
+    pub timers: Arc<Timers>,
     pub slow_request: Duration,
 }
 
@@ -73,11 +79,25 @@ pub(crate) struct Api {
     pub shared: Arc<Shared>,
     /// The client's address, for the log.
     pub remote: Option<SocketAddr>,
+    pub link: Arc<Link>,
 }
 
 impl Api {
-    pub fn new(shared: Arc<Shared>, remote: Option<SocketAddr>) -> Api {
-        Api { shared, remote }
+    pub fn new(shared: Arc<Shared>, peer: &Peer) -> Api {
+        Api {
+            shared,
+            remote: peer.address,
+            link: peer.link.clone(),
+        }
+    }
+
+    pub fn budget(&self) -> &Budget {
+        self.shared.replica.budget()
+    }
+
+    /// The header for an encoder, which adds the revision.
+    pub fn partial_header(&self) -> pb::ResponseHeader {
+        header_at(self.replica(), 0)
     }
 
     fn replica(&self) -> &Arc<Replica> {
@@ -155,11 +175,27 @@ pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request
     let uri = request.uri().clone();
     let calls = api.shared.calls.clone();
     let call = calls.begin(uri.path(), request.headers());
-    let request = request.map(|body| calls.request(&call, Body::new(body)));
+    let deadline = match time_limit::grpc_deadline(request.headers()) {
+        Ok(deadline) => deadline,
+        Err(status) => {
+            call.end(status.code());
+            return Box::pin(std::future::ready(Ok(status.into_http())));
+        }
+    };
+    let request = request.map(|body| Body::new(Admitted::grpc(calls.request(&call, Body::new(body)), &api)));
     let answer = routes.clone().call(request);
     let begun = Instant::now();
     Box::pin(async move {
-        let response = name_unknown(answer.await.map(with_etcd_status)?, uri.path());
+        let answer = pin!(async { answer.await.map_err(|never| match never {}) });
+        let answer = api.shared.timers.until(deadline, answer).await;
+        let response = name_unknown(
+            answer.map_or_else(Status::into_http, with_etcd_status),
+            uri.path(),
+        );
+        // Watchers share their events, which the hub accounts for.
+        let is_charged = uri.path() != watch::WATCH;
+        let response =
+            response.map(|body| Body::new(Outgoing::new(body, &api).charged(is_charged).until(deadline)));
         let error = Status::from_header_map(response.headers());
         slow::check(&api, begun, uri.path(), error.as_ref());
         Ok(calls.response(call, response).map(AxumBody::new))

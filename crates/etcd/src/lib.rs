@@ -6,6 +6,7 @@
 //! | `grpc` | The services, and the fast path for the four common unary calls |
 //! | `gateway` | JSON over HTTP and WebSocket, through the same services |
 //! | `caller`, `errors` | Credentials from headers; errors as gRPC statuses |
+//! | `transfer`, `time_limit` | The memory budget and the deadline of a call |
 //! | `calls` | The `grpc_server_*` metrics |
 //!
 //! Responses follow etcd 3.6 in status codes, texts and JSON. `docs/reference/compatibility.md` lists the
@@ -16,6 +17,8 @@ mod calls;
 mod errors;
 mod gateway;
 mod grpc;
+mod time_limit;
+mod transfer;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,6 +65,7 @@ impl Frontend {
             replica,
             calls: Arc::new(Calls::new(options.extensive_metrics)),
             frames: Arc::default(),
+            timers: Arc::default(),
             slow_request: options.slow_request,
         })
     }
@@ -71,19 +75,20 @@ impl Frontend {
     pub fn for_thread(&self, replica: Arc<Replica>) -> Frontend {
         Frontend::of(Shared {
             replica,
+            timers: Arc::default(),
             ..Shared::clone(&self.shared)
         })
     }
 
     fn of(shared: Shared) -> Frontend {
         let shared = Arc::new(shared);
-        let routes = Api::new(shared.clone(), None).routes();
+        let routes = Api::new(shared.clone(), &Peer::default()).routes();
         Frontend { shared, routes }
     }
 
     /// Serves a request for which [`is_grpc`] holds.
     pub fn serve_grpc(&self, peer: &Peer, request: Request<Incoming>) -> GrpcResponse {
-        let api = Api::new(self.shared.clone(), peer.address);
+        let api = Api::new(self.shared.clone(), peer);
         grpc::serve(api, &self.routes, peer, request)
     }
 

@@ -6,6 +6,7 @@
 use quorate::{ProposeError, ReadError, Reason, TransferError};
 use quorate_kv::{AuthError, NoRoom};
 
+use crate::budget::MemoryError;
 use crate::{LoginError, MembershipError, UnpageableRange};
 
 /// Why a request failed.
@@ -46,6 +47,9 @@ pub enum Error {
     /// The client sends requests on a watch stream without reading the responses.
     #[error("etcdserver: too many unread answers on the watch stream")]
     WatchOverrun,
+    /// The memory limit does not allow the request or its response.
+    #[error(transparent)]
+    Memory(#[from] MemoryError),
     /// The disk has no space for a defragmented copy of the store.
     #[error(transparent)]
     Defragment(NoRoom),
@@ -139,7 +143,9 @@ impl Error {
         match self {
             Error::Store(error) => Code::of_store(error.code()),
             Error::NotExecuted(Reason::TooLarge) => Code::InvalidArgument,
-            Error::NotExecuted(Reason::NoSpace) | Error::WatchOverrun => Code::ResourceExhausted,
+            Error::NotExecuted(Reason::NoSpace) | Error::WatchOverrun | Error::Memory(_) => {
+                Code::ResourceExhausted
+            }
             // etcd assigns no code to these.
             Error::NotExecuted(Reason::Busy) | Error::Defragment(_) => Code::Unknown,
             Error::NotExecuted(_)

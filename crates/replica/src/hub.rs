@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::{Handle, ReadError};
-use quorate_kv::watch::{Hub, StreamId, WatchRequest, WatchResponse};
+use quorate::Handle;
+use quorate_kv::watch::{Charge, Hub, Portion, StreamId, WatchRequest, WatchResponse};
 use quorate_kv::{Access, Auth, AuthError, EventBatch, History, Requester};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -23,7 +23,9 @@ pub(crate) mod queue;
 
 use crate::Error;
 use crate::auth::WatchOwner;
+use crate::budget::Budget;
 use crate::machine::KvMachine;
+use crate::replica::blocking_read;
 
 use progress::ProgressTimers;
 
@@ -35,6 +37,12 @@ const MAX_BATCHES: usize = 128;
 
 /// The pause before history that could not be read is read again.
 const RETRY: Duration = Duration::from_secs(1);
+
+/// The pause between two checks whether there is memory for history again.
+const MEMORY_POLL: Duration = Duration::from_millis(20);
+
+/// A batch of events that counts against the budget until the hub has seen it.
+pub(crate) type ChargedBatch = (Arc<EventBatch>, Charge);
 
 /// The hub's end of a stream: a [`WatchSink`](crate::WatchSink) and its queue, whatever the sink produces.
 pub(crate) trait Outlet: Send {
@@ -97,19 +105,30 @@ struct OpenStream {
     out: Box<dyn Outlet>,
 }
 
-type HistoryRead =
-    Pin<Box<dyn Future<Output = Result<Result<History, quorate_kv::Error>, ReadError>> + Send>>;
+/// Why a watcher is canceled that wants more of one revision than fits in memory.
+const TOO_LARGE: &str = "etcdserver: the events of one revision need more memory than --memory-limit allows";
+
+/// The result of a read for watchers that lag.
+enum Read {
+    History(History),
+    /// This revision is too large to read for all watchers at once.
+    Oversized(i64),
+    Portion(Portion),
+}
+
+type HistoryRead = Pin<Box<dyn Future<Output = Result<Read, Error>> + Send>>;
 
 /// The task's state.
 pub(crate) struct HubTask {
     hub: Hub,
+    budget: Arc<Budget>,
     streams: BTreeMap<StreamId, OpenStream>,
     history_read: Option<HistoryRead>,
     handle: Handle<KvMachine>,
     progress: ProgressTimers,
     requests: mpsc::Receiver<HubRequest>,
     signals: mpsc::UnboundedReceiver<Signal>,
-    events: mpsc::UnboundedReceiver<Arc<EventBatch>>,
+    events: mpsc::UnboundedReceiver<ChargedBatch>,
     stream_count: Arc<AtomicUsize>,
     watchers: Arc<[AtomicUsize; 2]>,
     /// Users and roles, published before the events that follow their change.
@@ -120,9 +139,10 @@ pub(crate) struct HubTask {
 /// opened at the hub's revisions.
 pub(crate) fn connect(
     hub: Hub,
+    budget: Arc<Budget>,
     handle: Handle<KvMachine>,
     progress: Duration,
-    events: mpsc::UnboundedReceiver<Arc<EventBatch>>,
+    events: mpsc::UnboundedReceiver<ChargedBatch>,
     auth: watch::Receiver<Arc<Auth>>,
 ) -> (HubClient, HubTask) {
     let (requests, requests_in) = mpsc::channel(REQUEST_QUEUE);
@@ -130,6 +150,7 @@ pub(crate) fn connect(
     let (stream_count, watchers) = (Arc::new(AtomicUsize::new(0)), Arc::default());
     let task = HubTask {
         hub,
+        budget,
         streams: BTreeMap::new(),
         history_read: None,
         handle,
@@ -209,9 +230,11 @@ impl HubTask {
         }
     }
 
-    fn publish(&mut self, batches: impl IntoIterator<Item = Arc<EventBatch>>) {
+    fn publish(&mut self, batches: impl IntoIterator<Item = ChargedBatch>) {
         self.check_owners();
-        batches.into_iter().for_each(|batch| self.hub.publish(&batch));
+        batches
+            .into_iter()
+            .for_each(|(batch, _charge)| self.hub.publish(&batch));
     }
 
     fn on_request(&mut self, request: HubRequest) {
@@ -320,44 +343,57 @@ impl HubTask {
 
     fn read_history_after(&mut self, pause: Duration) {
         self.history_read = self.hub.wants_history().map(|wanted| {
-            let handle = self.handle.clone();
+            let (handle, budget) = (self.handle.clone(), self.budget.clone());
             let history_read: HistoryRead = Box::pin(async move {
                 if !pause.is_zero() {
                     tokio::time::sleep(pause).await;
                 }
-                handle
-                    .local(move |machine| {
-                        machine
-                            .kv()
-                            .history(wanted.from, wanted.max_bytes, wanted.prev_kv)
-                    })
-                    .await
+                while budget.events_are_full() {
+                    tokio::time::sleep(MEMORY_POLL).await;
+                }
+                // A larger revision is read on another thread, so that it does not delay commands.
+                let revision_bytes = budget.event_capacity.min(4 * wanted.max_bytes);
+                let read = handle.local(move |machine| {
+                    let kv = machine.kv();
+                    let oversized = Read::Oversized(wanted.from.max(kv.compacted_revision()));
+                    Ok(kv
+                        .history_within(wanted, revision_bytes)?
+                        .map_or(oversized, Read::History))
+                });
+                read.await?
             });
             history_read
         });
     }
 
-    fn on_history(&mut self, read: Result<Result<History, quorate_kv::Error>, ReadError>) {
+    fn read_portion(&self, revision: i64) -> HistoryRead {
+        let (handle, laggards) = (self.handle.clone(), self.hub.laggards(revision));
+        let max_bytes = self.budget.event_capacity;
+        Box::pin(async move {
+            let view = handle.local(|machine| machine.kv().read_view()).await?;
+            blocking_read(move || view.portion(laggards, max_bytes).map(Read::Portion)).await
+        })
+    }
+
+    fn on_history(&mut self, read: Result<Read, Error>) {
+        self.history_read = None;
+        self.check_owners();
         match read {
-            Ok(Ok(history)) => {
-                self.history_read = None;
-                self.check_owners();
-                self.hub.history(&history);
-            }
-            Ok(Err(error)) => {
+            Ok(Read::History(history)) => self.hub.history(&history),
+            Ok(Read::Oversized(revision)) => self.history_read = Some(self.read_portion(revision)),
+            Ok(Read::Portion(portion)) => self.budget.count_refusals(self.hub.portion(&portion, TOO_LARGE)),
+            // The node is busy, restores a snapshot or stops.
+            Err(Error::NotExecuted(_)) => self.read_history_after(RETRY),
+            Err(error) => {
                 tracing::error!(%error, "cannot read history for watchers: retrying");
                 self.read_history_after(RETRY);
             }
-            // The node is busy, restores a snapshot or stops.
-            Err(_) => self.read_history_after(RETRY),
         }
     }
 }
 
 /// The result of the running read. Never completes if none is running.
-async fn finished(
-    history_read: &mut Option<HistoryRead>,
-) -> Result<Result<History, quorate_kv::Error>, ReadError> {
+async fn finished(history_read: &mut Option<HistoryRead>) -> Result<Read, Error> {
     match history_read {
         Some(history_read) => history_read.await,
         None => std::future::pending().await,

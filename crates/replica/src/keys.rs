@@ -1,52 +1,84 @@
 //! Requests for keys: put, range, delete, transactions and compaction. Each is admitted and validated here,
 //! then goes through the log or reads the store. The store's rules are in `quorate-kv`.
 
+mod deferred;
+mod download;
 mod pages;
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_kv::{
-    Access, Command, DeleteRangeRequest, DeleteRangeResponse, Kv, PutRequest, PutResponse, RangeRequest,
-    RangeResponse, ReadView, Response, TxnRequest, TxnResponse,
+    Access, Command, DeleteRangeRequest, DeleteRangeResponse, KeyValue, Kv, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, ReadView, Response, ResponseOp, TxnRequest, TxnResponse,
 };
 
 use crate::auth::USERS_LEVEL;
-use crate::list_threads::ListThreads;
-use crate::replica::{Rows, blocking_read};
+use crate::budget::{Budget, Lane, MemoryError, Reservation, UNACCOUNTED_BYTES};
+use crate::replica::Rows;
 use crate::{Caller, Error, Replica};
 
+pub(crate) use deferred::{Deferred, Written};
+use download::Source;
+pub use download::{Chunks, Download, Encoder};
 pub use pages::{Page, UnpageableRange};
 
-/// The result of a quick read.
-enum Looked<Found, Wanted> {
-    Found(Found),
-    /// The read may take longer, so it goes on over a view, without holding up the node.
-    GoesOn(ReadView, Wanted),
+/// The response to a request for keys.
+pub enum Answer<T> {
+    /// It is small enough to encode on an async thread. Keep the reservation until then.
+    Ready(T, Option<Reservation>),
+    /// It may be of any size.
+    Large(Box<Download>),
 }
 
-/// The result of [`Replica::start_range`].
-pub enum RangeRead {
-    /// The range was small enough to read at once.
-    Done(RangeResponse),
-    /// The range needs a scan.
-    Scan(Box<Scan>),
-}
-
-/// An authorized read of a large range from a consistent view of the store.
-pub struct Scan {
-    view: ReadView,
-    range: RangeRequest,
-    threads: ListThreads,
-}
-
-impl Scan {
-    /// Reads the range and releases the view. This blocks, so it must not run on an async thread.
-    ///
-    /// # Errors
-    /// If the revision is compacted or in the future, or the store cannot be read.
-    pub fn run(self) -> Result<RangeResponse, quorate_kv::Error> {
-        self.view.range_with(&self.threads, &self.range)
+impl<T> Answer<T> {
+    /// The whole response in memory.
+    async fn collect(self, of_kind: fn(ResponseOp) -> Option<T>) -> Result<T, Error> {
+        match self {
+            Answer::Ready(response, _) => Ok(response),
+            Answer::Large(download) => {
+                of_kind(download.collect().await?).ok_or_else(Error::mismatched_response)
+            }
+        }
     }
+}
+
+/// The result of a quick read.
+enum Looked<Found, Request> {
+    Found(Found, Option<Reservation>),
+    /// The quick read is left to the client's thread.
+    View(ReadView, Request),
+    /// The read takes longer, or there is no memory for its result now.
+    TooLarge(Request),
+}
+
+impl<Found, Request> Looked<Found, Request> {
+    fn new(budget: &Budget, found: Option<Found>, memory: fn(&Found) -> usize, request: Request) -> Self {
+        let Some(found) = found else {
+            return Looked::TooLarge(request);
+        };
+        let bytes = memory(&found);
+        if bytes <= UNACCOUNTED_BYTES {
+            return Looked::Found(found, None);
+        }
+        match budget.responses.try_reserve(Lane::Small, bytes) {
+            Some(reservation) => Looked::Found(found, Some(reservation)),
+            None => Looked::TooLarge(request),
+        }
+    }
+}
+
+fn range_memory(range: &RangeResponse) -> usize {
+    range.kvs.iter().map(KeyValue::memory).sum()
+}
+
+fn read_txn_memory(txn: &TxnResponse) -> usize {
+    let of_op = |op: &ResponseOp| match op {
+        ResponseOp::Range(range) => range_memory(range),
+        ResponseOp::Txn(txn) => read_txn_memory(txn),
+        ResponseOp::Put(_) | ResponseOp::DeleteRange(_) => 0,
+    };
+    txn.responses.iter().map(of_op).sum()
 }
 
 impl Replica {
@@ -58,13 +90,13 @@ impl Replica {
         self.admit(caller).await?;
         put.check()?;
         self.check_space(caller).await?;
-        match self.propose(&Command::Put(put), caller).await?.response {
-            Response::Put(response) => Ok(response),
+        match self.write(&Command::Put(put), caller).await? {
+            Answer::Ready(Response::Put(response), _) => Ok(response),
             _ => Err(Error::mismatched_response()),
         }
     }
 
-    /// Deletes a range of keys.
+    /// Deletes a range of keys, and returns the whole response in memory.
     ///
     /// # Errors
     /// As for [`put`](Replica::put).
@@ -73,19 +105,35 @@ impl Replica {
         caller: &Caller,
         delete: DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse, Error> {
+        let of_kind = |response| match response {
+            ResponseOp::DeleteRange(response) => Some(response),
+            _ => None,
+        };
+        self.start_delete_range(caller, delete)
+            .await?
+            .collect(of_kind)
+            .await
+    }
+
+    /// Like [`delete_range`](Replica::delete_range), but leaves a large response to be streamed.
+    ///
+    /// # Errors
+    /// As for [`put`](Replica::put).
+    pub async fn start_delete_range(
+        &self,
+        caller: &Caller,
+        delete: DeleteRangeRequest,
+    ) -> Result<Answer<DeleteRangeResponse>, Error> {
         self.admit(caller).await?;
         delete.check()?;
-        match self
-            .propose(&Command::DeleteRange(delete), caller)
-            .await?
-            .response
-        {
-            Response::DeleteRange(response) => Ok(response),
-            _ => Err(Error::mismatched_response()),
+        match self.write(&Command::DeleteRange(delete), caller).await? {
+            Answer::Ready(Response::DeleteRange(response), memory) => Ok(Answer::Ready(response, memory)),
+            Answer::Ready(..) => Err(Error::mismatched_response()),
+            Answer::Large(download) => Ok(Answer::Large(download)),
         }
     }
 
-    /// Reads a range of keys. The read is linearizable unless `serializable` allows a stale result.
+    /// Reads a range of keys into memory. The read is linearizable unless `serializable` allows a stale result.
     ///
     /// # Errors
     /// See [`Error`].
@@ -95,14 +143,17 @@ impl Replica {
         range: RangeRequest,
         serializable: bool,
     ) -> Result<RangeResponse, Error> {
-        match self.start_range(caller, range, serializable).await? {
-            RangeRead::Done(found) => Ok(found),
-            RangeRead::Scan(scan) => blocking_read(move || scan.run()).await,
-        }
+        let of_kind = |response| match response {
+            ResponseOp::Range(response) => Some(response),
+            _ => None,
+        };
+        self.start_range(caller, range, serializable)
+            .await?
+            .collect(of_kind)
+            .await
     }
 
-    /// Like [`range`](Replica::range), but leaves a long scan to the front end, which can then encode the
-    /// result on the thread that reads it.
+    /// Like [`range`](Replica::range), but leaves a large response to be streamed.
     ///
     /// # Errors
     /// See [`Error`].
@@ -111,70 +162,115 @@ impl Replica {
         caller: &Caller,
         range: RangeRequest,
         serializable: bool,
-    ) -> Result<RangeRead, Error> {
+    ) -> Result<Answer<RangeResponse>, Error> {
         self.store_status.operations.ranges.fetch_add(1, Relaxed);
         self.admit_read(caller, serializable).await?;
         range.check()?;
-        let off_thread = self.off_thread;
+        // The node's thread must not wait until a client's thread has read from the disk.
+        let on_node = (!self.off_thread).then(|| self.budget.clone());
         let quick = self.read_for(caller, serializable, Rows::InMemory, move |kv, who| {
             kv.auth()
                 .check_keys(who, Access::Read, &range.key, &range.range_end)?;
-            // The node's thread must not wait until a client's thread has read from the disk.
-            if off_thread {
-                let view = kv.read_view_for(&range).unwrap_or_else(|| kv.read_view());
-                return Ok(Looked::GoesOn(view, range));
-            }
-            Ok(match kv.quick_range(&range)? {
-                Some(found) => Looked::Found(found),
-                None => Looked::GoesOn(kv.read_view(), range),
+            Ok(match on_node {
+                Some(budget) => Looked::new(&budget, kv.quick_range(&range)?, range_memory, range),
+                None => Looked::View(kv.read_view_for(&range).unwrap_or_else(|| kv.read_view()), range),
             })
         });
-        let (view, range) = match quick.await? {
-            Looked::Found(found) => return Ok(RangeRead::Done(found)),
-            Looked::GoesOn(view, range) => (view, range),
-        };
-        // The quick read was not tried above.
-        if off_thread && let Some(found) = view.quick_range(&range)? {
-            return Ok(RangeRead::Done(found));
+        let mut looked = quick.await?;
+        if let Looked::View(view, range) = looked {
+            looked = Looked::new(&self.budget, view.quick_range(&range)?, range_memory, range);
         }
-        let threads = self.list_threads.clone();
-        Ok(RangeRead::Scan(Box::new(Scan { view, range, threads })))
+        Ok(match looked {
+            Looked::Found(found, memory) => Answer::Ready(found, memory),
+            Looked::View(_, range) | Looked::TooLarge(range) => {
+                Answer::Large(Download::new(self, Source::Range(caller.clone(), range)))
+            }
+        })
     }
 
-    /// Runs a transaction. If it only reads, `serializable` allows a stale result.
+    /// Runs a transaction, and returns the whole response in memory. If it only reads, `serializable` allows a stale
+    /// result.
     ///
     /// # Errors
     /// As for [`put`](Replica::put).
     pub async fn txn(
         &self,
         caller: &Caller,
-        mut txn: TxnRequest,
+        txn: TxnRequest,
         serializable: bool,
     ) -> Result<TxnResponse, Error> {
+        let of_kind = |response| match response {
+            ResponseOp::Txn(response) => Some(*response),
+            _ => None,
+        };
+        self.start_txn(caller, txn, serializable)
+            .await?
+            .collect(of_kind)
+            .await
+    }
+
+    /// Like [`txn`](Replica::txn), but leaves a large response to be streamed.
+    ///
+    /// # Errors
+    /// As for [`put`](Replica::put).
+    pub async fn start_txn(
+        &self,
+        caller: &Caller,
+        mut txn: TxnRequest,
+        serializable: bool,
+    ) -> Result<Answer<TxnResponse>, Error> {
         self.admit(caller).await?;
         txn.check_with(self.max_txn_ops())?;
         if txn.is_read_only() {
             // There is nothing to replicate.
+            let budget = self.budget.clone();
             let quick = self.read_for(caller, serializable, Rows::OnDisk, move |kv, who| {
                 kv.check_txn(who, &txn)?;
-                Ok(if txn.reads_ranges() {
-                    Looked::GoesOn(kv.read_view(), txn)
-                } else {
-                    Looked::Found(kv.txn_read(&txn)?)
-                })
+                Ok(Looked::new(
+                    &budget,
+                    kv.quick_txn_read(&txn)?,
+                    read_txn_memory,
+                    txn,
+                ))
             });
-            return match quick.await? {
-                Looked::Found(response) => Ok(response),
-                Looked::GoesOn(view, txn) => blocking_read(move || view.txn_read(&txn)).await,
-            };
+            return Ok(match quick.await? {
+                Looked::Found(response, memory) => Answer::Ready(response, memory),
+                Looked::View(_, txn) | Looked::TooLarge(txn) => {
+                    Answer::Large(Download::new(self, Source::Txn(caller.clone(), Arc::new(txn))))
+                }
+            });
         }
         if txn.has_put() {
             self.check_space(caller).await?;
         }
         settle_negative_revisions(self, &mut txn).await?;
-        match self.propose(&Command::Txn(txn), caller).await?.response {
-            Response::Txn(response) => Ok(response),
-            _ => Err(Error::mismatched_response()),
+        match self.write(&Command::Txn(txn), caller).await? {
+            Answer::Ready(Response::Txn(response), memory) => Ok(Answer::Ready(response, memory)),
+            Answer::Ready(..) => Err(Error::mismatched_response()),
+            Answer::Large(download) => Ok(Answer::Large(download)),
+        }
+    }
+
+    /// Replicates a command whose response may contain keys.
+    async fn write(&self, command: &Command, caller: &Caller) -> Result<Answer<Response>, Error> {
+        let max_keys = command.max_response_keys();
+        if max_keys > 0 && self.budget.responses.is_full() {
+            // A small response is built when the command is applied, where nothing can wait. So this waits before.
+            Box::pin(self.unless_stopping(self.budget.responses.reserve(Lane::Small, 0))).await?;
+        }
+        if max_keys <= 1 {
+            return Ok(Answer::Ready(self.propose(command, caller).await?.response, None));
+        }
+        let command = command.encode_from(self.requester(caller).await?.as_ref());
+        let (handle, registration) = (self.handle.clone(), self.deferred.register(command.clone()));
+        let proposal = Box::pin(async move {
+            let applied = handle.propose(command).await??;
+            Ok::<_, Error>((registration.take(&applied), applied))
+        });
+        match deferred::uncancellable(proposal).await? {
+            (None, applied) => Ok(Answer::Ready(applied.response, None)),
+            (Some(Some(written)), _) => Ok(Answer::Large(Download::new(self, Source::Written(written)))),
+            (Some(None), _) => Err(self.budget.refuse(MemoryError::Applied).into()),
         }
     }
 

@@ -27,6 +27,7 @@
 //! | `caller`, `admission`, `error` | Who sends a request, whether this member serves it, and why not |
 //! | `keys`, `watch`, `leases`, `auth`, `changes`, `maintenance` | The requests |
 //! | [`machine`], `shared_kv`, `list_threads` | The store as the Raft state machine, and reads on other threads |
+//! | [`budget`] | The memory limit and its pools |
 //! | `hub` | Watch fan-out |
 //! | `ready`, `space`, `auto_compaction`, `consistency`, `members`, [`supervise`] | Background tasks |
 //! | `peer_requests` | Requests between members |
@@ -39,6 +40,7 @@ mod admission;
 mod archiver;
 mod auth;
 mod auto_compaction;
+pub mod budget;
 mod caller;
 mod changes;
 mod consistency;
@@ -68,11 +70,12 @@ pub use archiver::Archiver;
 pub use auth::jwt::{Jwt, JwtError, JwtOptions};
 pub use auth::{AuthOptions, AuthStatus, LoginError, stored_hash};
 pub use auto_compaction::Retention;
+pub use budget::MemoryLimit;
 pub use caller::{Caller, Credentials};
 pub use changes::MembershipError;
 pub use consistency::ConsistencyChecks;
 pub use error::{Code, Error};
-pub use keys::{Page, RangeRead, Scan, UnpageableRange};
+pub use keys::{Answer, Chunks, Download, Encoder, Page, UnpageableRange};
 pub use leases::{LeaseRenewer, Remaining, Renewed};
 pub use machine::KvMachine;
 pub use maintenance::{MemberStatus, SnapshotView};

@@ -6,25 +6,41 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread;
 
 use quorate_kv::Workers;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// A list gets at most this many helpers.
 const MOST: usize = 3;
 
 /// The helpers that are free. All lists share them, and so do clones of this.
 #[derive(Clone, Debug)]
-pub(crate) struct ListThreads(Arc<Semaphore>);
+pub(crate) struct ListThreads {
+    helpers: Arc<Semaphore>,
+    /// Limits how many lists are read at a time, so that they do not crowd out the other threads.
+    turns: Arc<Semaphore>,
+}
 
 impl ListThreads {
     pub fn new() -> ListThreads {
         let cores = thread::available_parallelism().map_or(1, usize::from);
-        ListThreads(Arc::new(Semaphore::new(cores - 1)))
+        ListThreads {
+            helpers: Arc::new(Semaphore::new(cores - 1)),
+            turns: Arc::new(Semaphore::new(cores + 1)),
+        }
+    }
+
+    /// Waits for a turn to work on a list, first come, first served.
+    pub async fn turn(&self) -> OwnedSemaphorePermit {
+        self.turns
+            .clone()
+            .acquire_owned()
+            .await
+            .expect("it is never closed")
     }
 }
 
 impl Workers for ListThreads {
     fn run(&self, parts: usize, part: &(dyn Fn(usize) + Sync)) {
-        let free = || self.0.try_acquire().ok();
+        let free = || self.helpers.try_acquire().ok();
         let helpers: Vec<_> = std::iter::from_fn(free).take(MOST.min(parts - 1)).collect();
         let next = AtomicUsize::new(0);
         let work = || {
@@ -54,16 +70,19 @@ mod tests {
     #[test]
     fn each_part_runs_once_and_helpers_are_free_again() {
         for free in [0, 1, 5] {
-            let threads = ListThreads(Arc::new(Semaphore::new(free)));
+            let threads = ListThreads {
+                helpers: Arc::new(Semaphore::new(free)),
+                ..ListThreads::new()
+            };
             let seen = Mutex::new(Vec::new());
             threads.run(50, &|part| {
-                assert_eq!(threads.0.available_permits(), free.saturating_sub(MOST));
+                assert_eq!(threads.helpers.available_permits(), free.saturating_sub(MOST));
                 seen.lock().expect("no panic").push(part);
             });
             let mut seen = seen.into_inner().expect("no panic");
             seen.sort_unstable();
             assert!(seen.into_iter().eq(0..50));
-            assert_eq!(threads.0.available_permits(), free);
+            assert_eq!(threads.helpers.available_permits(), free);
         }
     }
 }

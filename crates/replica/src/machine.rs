@@ -10,11 +10,14 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_base::{Disk, Index, Job, LogId, LogRetention, SnapshotReader, StateMachine};
-use quorate_kv::{AlarmKind, Applied, Command, Error, EventBatch, Kv, Options, Response};
+use quorate_kv::{AlarmKind, Applied, Command, Error, Kv, Options, Response};
 use tokio::sync::{Notify, mpsc};
 
 use crate::archiver::Archiver;
 use crate::auth::Authentication;
+use crate::budget::Budget;
+use crate::hub::ChargedBatch;
+use crate::keys::{Deferred, Written};
 use crate::leases::Leases;
 use crate::metrics::Operations;
 use crate::shared_kv::SharedKv;
@@ -61,10 +64,11 @@ pub(crate) struct Observers {
     pub store_status: Arc<StoreStatus>,
     pub leases: Arc<Leases>,
     pub auth: Arc<Authentication>,
-    /// Every batch of events, for the watch hub. The channel has no bound, because applying must not wait for
-    /// watchers. The hub's task does nothing slow, and takes many batches at once, so the channel stays
-    /// short.
-    pub events: mpsc::UnboundedSender<Arc<EventBatch>>,
+    pub budget: Arc<Budget>,
+    pub deferred: Arc<Deferred>,
+    /// Every batch of events, for the watch hub. Applying must not wait for watchers, so the channel has no bound.
+    /// Instead, a batch that exceeds the budget loses its events, and watchers read them from history.
+    pub events: mpsc::UnboundedSender<ChargedBatch>,
     /// Present if the server keeps an archive.
     pub backup: Option<Arc<dyn Archiver>>,
 }
@@ -100,6 +104,29 @@ impl KvMachine {
         self.kv.clone()
     }
 
+    /// Applies a command with `apply`, and tells the observers.
+    fn apply_with(
+        &self,
+        command: &Bytes,
+        apply: impl FnOnce(&mut Kv) -> Result<Applied, Error>,
+    ) -> Result<Applied, Error> {
+        let mut kv = self.kv.write();
+        let started = Instant::now();
+        let output = apply(&mut kv);
+        let timings = &self.observers.store_status.operations.timings;
+        timings.applied(command, &output, started);
+        self.note_for_backup(&kv);
+        if let Ok(applied) = &output {
+            self.observers.store_status.operations.applied(applied);
+            self.observers.leases.applied(&kv, command, applied);
+            if let Response::Auth { index } = applied.response {
+                let command = Command::decode(command).expect("it was just applied");
+                self.observers.auth.applied(kv.auth(), &command, index.0);
+            }
+        }
+        output
+    }
+
     fn note_for_backup(&self, kv: &Kv) {
         if let Some(backup) = &self.observers.backup {
             backup.applied(kv.applied().index, kv.revision());
@@ -133,21 +160,30 @@ impl StateMachine for KvMachine {
     type Output = Result<Applied, Error>;
 
     fn apply(&mut self, at: LogId, command: &Bytes) -> Self::Output {
-        let mut kv = self.kv.write();
-        let started = Instant::now();
-        let output = kv.apply(at, command);
-        let timings = &self.observers.store_status.operations.timings;
-        timings.applied(command, &output, started);
-        self.note_for_backup(&kv);
-        if let Ok(applied) = &output {
-            self.observers.store_status.operations.applied(applied);
-            self.observers.leases.applied(&kv, command, applied);
-            if let Response::Auth { index } = applied.response {
-                let command = Command::decode(command).expect("it was just applied");
-                self.observers.auth.applied(kv.auth(), &command, index.0);
-            }
+        if !self.observers.deferred.is_registered(command) {
+            return self.apply_with(command, |kv| kv.apply(at, command));
         }
-        output
+        self.apply_with(command, |kv| {
+            let (output, complete) = kv.apply_bounded(at, command);
+            if let (Ok(applied), Some(response)) = (&output, complete) {
+                let budget = &self.observers.budget;
+                let written = (!budget.views.is_full()).then(|| Written {
+                    _pins: budget.pin(response.view()),
+                    response,
+                });
+                self.observers.deferred.put(command, applied.clone(), written);
+            }
+            output
+        })
+    }
+
+    fn apply_without_output(&mut self, at: LogId, command: &Bytes) {
+        // An error is an output too.
+        let _ = self.apply_with(command, |kv| kv.apply_without_keys(at, command));
+    }
+
+    fn conflict_key(command: &Bytes) -> Option<u64> {
+        Command::conflict_key(command)
     }
 
     fn skip(&mut self, at: LogId) {
@@ -164,8 +200,15 @@ impl StateMachine for KvMachine {
             kv.take_events()
         };
         if let Some(batch) = events {
+            let budget = &self.observers.budget;
+            let batch = if budget.events_are_full() {
+                Arc::new(batch.as_gap())
+            } else {
+                batch
+            };
+            let charge = budget.events.charge(batch.bytes());
             // Fails only while the server stops.
-            let _ = self.observers.events.send(batch);
+            let _ = self.observers.events.send((batch, charge));
         }
         self.kv.publish();
     }
@@ -259,6 +302,8 @@ mod tests {
         let (events, _hub) = mpsc::unbounded_channel();
         let disk = Arc::new(DirDisk::open(&dir).expect("a directory"));
         let observers = Observers {
+            budget: Arc::new(Budget::new(crate::MemoryLimit::MIN, std::time::Duration::MAX)),
+            deferred: Arc::default(),
             store_status,
             leases: leases.clone(),
             auth,

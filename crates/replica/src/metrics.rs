@@ -101,6 +101,7 @@ impl Replica {
     /// Adds the series of the store and its watchers. Those of the node come from [`node`](Replica::node).
     pub async fn render_metrics(&self, page: &mut MetricsText) {
         render_store(page, self).await;
+        self.budget.render(page);
         page.gauge(
             "etcd_debugging_mvcc_watch_stream_total",
             "Open watch streams.",

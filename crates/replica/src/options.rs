@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_base::NodeId;
 use tokio::runtime::Handle as Runtime;
 
-use crate::{Archiver, AuthOptions, ConsistencyChecks, Retention};
+use crate::{Archiver, AuthOptions, ConsistencyChecks, MemoryLimit, Retention};
 
 /// How to run a [`Replica`](crate::Replica). Start from the default, which follows etcd, and set fields.
 #[derive(Clone, Debug)]
@@ -35,6 +35,10 @@ pub struct Options {
     pub archiver: Option<Arc<dyn Archiver>>,
     /// The runtime that delivers watch events. `None`: the current one.
     pub watch_runtime: Option<Runtime>,
+    /// How much memory the member may use. `None`: derived from the control group's limit or the machine.
+    pub memory_limit: Option<MemoryLimit>,
+    /// How long a client may take for one piece of a request or response before its connection is closed.
+    pub stall_timeout: Duration,
 }
 
 impl Default for Options {
@@ -51,6 +55,8 @@ impl Default for Options {
             progress_interval: Duration::from_secs(600),
             archiver: None,
             watch_runtime: None,
+            memory_limit: None,
+            stall_timeout: Duration::from_secs(30),
         }
     }
 }

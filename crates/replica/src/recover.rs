@@ -4,6 +4,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate::recover::{RecoverError, Recovered, Remains};
 use quorate_base::Disk;
@@ -11,6 +12,7 @@ use quorate_kv::Options;
 use tokio::sync::mpsc;
 
 use crate::auth::{AuthOptions, Authentication};
+use crate::budget::{Budget, MemoryLimit};
 use crate::machine::{KvMachine, Observers};
 
 /// What the directory holds, and the revision of the store on the disk. The log may hold entries after that
@@ -40,6 +42,9 @@ pub fn recover(dir: &Path, cluster: u64) -> Result<Recovered, RecoverError> {
 fn open(disk: Arc<dyn Disk>) -> io::Result<KvMachine> {
     let (events, _) = mpsc::unbounded_channel();
     let observers = Observers {
+        // No client is served.
+        budget: Arc::new(Budget::new(MemoryLimit::MIN, Duration::MAX)),
+        deferred: Arc::default(),
         store_status: Arc::default(),
         leases: Arc::default(),
         auth: Arc::new(Authentication::new(&AuthOptions::default())),

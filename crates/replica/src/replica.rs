@@ -15,7 +15,9 @@ use tokio::runtime::Handle as Runtime;
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use crate::auth::Authentication;
+use crate::budget::Budget;
 use crate::hub::HubClient;
+use crate::keys::Deferred;
 use crate::leases::Leases;
 use crate::list_threads::ListThreads;
 use crate::machine::{KvMachine, StoreStatus};
@@ -52,6 +54,8 @@ pub struct Replica {
     /// Limits how many clients get snapshots at a time, since each takes a thread.
     pub(crate) snapshots: Arc<Semaphore>,
     pub(crate) list_threads: ListThreads,
+    pub(crate) budget: Arc<Budget>,
+    pub(crate) deferred: Arc<Deferred>,
 }
 
 impl fmt::Debug for Replica {
@@ -113,6 +117,11 @@ impl Replica {
     /// The size of the largest request, in bytes.
     pub fn max_request_bytes(&self) -> usize {
         self.config.max_request_bytes
+    }
+
+    /// The memory budget, from which front ends reserve for requests and responses.
+    pub fn budget(&self) -> &Budget {
+        &self.budget
     }
 
     /// The store's revision on this member.

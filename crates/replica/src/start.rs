@@ -10,6 +10,8 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::auth::Authentication;
+use crate::budget::{Budget, MemoryLimit};
+use crate::keys::Deferred;
 use crate::leases::Leases;
 use crate::list_threads::ListThreads;
 use crate::machine::{KvMachine, Observers, StoreStatus};
@@ -45,7 +47,15 @@ impl Replica {
         let (store_status, leases) = (Arc::new(StoreStatus::default()), Arc::new(Leases::default()));
         let auth = Arc::new(Authentication::new(&options.auth));
         let (events, events_out) = mpsc::unbounded_channel();
+        let (limit, source) = options
+            .memory_limit
+            .map_or_else(MemoryLimit::detect, |limit| (limit, "configured"));
+        tracing::info!(%limit, source, "memory limit");
+        let budget = Arc::new(Budget::new(limit, options.stall_timeout));
+        let deferred = Arc::new(Deferred::default());
         let observers = Observers {
+            budget: budget.clone(),
+            deferred: deferred.clone(),
             store_status: store_status.clone(),
             leases: leases.clone(),
             auth: auth.clone(),
@@ -53,7 +63,7 @@ impl Replica {
             backup: options.archiver.clone(),
         };
         let (mut config, name) = (NodeConfig::of(&node), node.name.clone());
-        let store_options = quorate_kv::Options::of_member(node.id.0);
+        let store_options = budget.store_options(quorate_kv::Options::of_member(node.id.0));
         let mut at_open = None;
         let (handle, node) = quorate::start(node, |disk| {
             let machine = KvMachine::open(disk, store_options, observers)?;
@@ -72,7 +82,8 @@ impl Replica {
             ..HubOptions::default()
         };
         let (hub, hub_task) = hub::connect(
-            Hub::new(hub_options, revision, compacted),
+            Hub::new(budget.hub_options(hub_options), revision, compacted).with_meter(budget.events.clone()),
+            budget.clone(),
             handle.clone(),
             options.progress_interval,
             events_out,
@@ -101,6 +112,8 @@ impl Replica {
             fail,
             snapshots: Arc::new(Semaphore::new(SNAPSHOTS)),
             list_threads: ListThreads::new(),
+            budget,
+            deferred,
         });
         let mut tasks = JoinSet::new();
         tasks.spawn(peer_requests::serve(replica.clone(), handle.peer_requests()));

@@ -3,6 +3,7 @@
 //! them.
 
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
@@ -17,6 +18,9 @@ use crate::{Caller, Credentials, Error, Replica};
 
 /// Responses that wait in one stream's queue.
 const STREAM_QUEUE: usize = 16;
+
+/// The queue takes no more responses once their events have this many bytes.
+const STREAM_QUEUE_BYTES: usize = 512 << 10;
 
 /// Turns the events of one stream into the messages of a protocol.
 ///
@@ -72,7 +76,9 @@ impl Replica {
         self.ready().await?;
         let (out, responses) = queue(STREAM_QUEUE);
         let ending = Ending::default();
+        let queued_bytes = Arc::new(AtomicUsize::new(0));
         let out = Box::new(SinkOutlet {
+            queued_bytes: queued_bytes.clone(),
             sink,
             out,
             ending: ending.clone(),
@@ -94,6 +100,7 @@ impl Replica {
         let stream = WatchStream {
             id,
             responses,
+            queued_bytes,
             ending,
             has_ended: false,
             signals: self.hub.signals.clone(),
@@ -105,13 +112,23 @@ impl Replica {
 
 struct SinkOutlet<S: WatchSink> {
     sink: S,
-    out: queue::Sender<S::Message>,
+    /// Each message with the size of its events.
+    out: queue::Sender<(S::Message, usize)>,
+    queued_bytes: Arc<AtomicUsize>,
     ending: Ending,
 }
 
 impl<S: WatchSink> Outlet for SinkOutlet<S> {
     fn fill(&mut self, next: &mut dyn FnMut() -> Option<WatchResponse>) -> bool {
-        self.out.fill(|| Some(self.sink.message(next()?)))
+        self.out.fill(|| {
+            if self.queued_bytes.load(SeqCst) >= STREAM_QUEUE_BYTES {
+                return None;
+            }
+            let response = next()?;
+            let bytes = response.events.bytes();
+            self.queued_bytes.fetch_add(bytes, SeqCst);
+            Some((self.sink.message(response), bytes))
+        })
     }
 
     fn cancel_reason(&self, error: AuthError) -> &'static str {
@@ -186,7 +203,8 @@ impl WatchControl {
 #[derive(Debug)]
 pub struct WatchStream<M> {
     id: StreamId,
-    responses: queue::Receiver<M>,
+    responses: queue::Receiver<(M, usize)>,
+    queued_bytes: Arc<AtomicUsize>,
     ending: Ending,
     has_ended: bool,
     signals: mpsc::UnboundedSender<Signal>,
@@ -198,7 +216,7 @@ impl<M> Stream for WatchStream<M> {
     type Item = Result<M, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Some(response) = ready!(self.responses.poll_take(cx)) else {
+        let Some((response, bytes)) = ready!(self.responses.poll_take(cx)) else {
             if std::mem::replace(&mut self.has_ended, true) {
                 return Poll::Ready(None);
             }
@@ -206,7 +224,8 @@ impl<M> Stream for WatchStream<M> {
             let error = self.ending.get().cloned().unwrap_or(Some(Error::Stopped));
             return Poll::Ready(error.map(Err));
         };
-        if self.responses.hub_waits() {
+        let before = self.queued_bytes.fetch_sub(bytes, SeqCst);
+        if self.responses.hub_waits() || (before - bytes..before).contains(&(STREAM_QUEUE_BYTES - 1)) {
             let _ = self.signals.send(Signal::Room(self.id));
         }
         Poll::Ready(Some(Ok(response)))

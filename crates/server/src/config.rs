@@ -156,6 +156,27 @@ pub struct ServerConfig {
     pub extensive_metrics: bool,
 }
 
+/// Settings beyond those of [`ServerConfig`], for [`start_with`](crate::start_with). Start from the default and set
+/// fields.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ServerOptions {
+    /// How much memory the server may use. `None`: derived from the control group's limit or the machine.
+    pub memory_limit: Option<quorate_replica::MemoryLimit>,
+    /// How long a client may take for one piece of a request or response before its connection is closed.
+    pub stall_timeout: Duration,
+}
+
+impl Default for ServerOptions {
+    fn default() -> ServerOptions {
+        let replica = quorate_replica::Options::default();
+        ServerOptions {
+            memory_limit: replica.memory_limit,
+            stall_timeout: replica.stall_timeout,
+        }
+    }
+}
+
 impl ServerConfig {
     /// A server with etcd's defaults: heartbeat 100 ms, election 1 s, requests up to 1.5 MiB, progress every
     /// 10 minutes.

@@ -20,11 +20,13 @@ mod sockets;
 mod tls;
 
 pub use config::{
-    API_VERSION, Address, CLUSTER_VERSION, Member, Port, ServerConfig, Serves, peer_address, peer_url,
+    API_VERSION, Address, CLUSTER_VERSION, Member, Port, ServerConfig, ServerOptions, Serves, peer_address,
+    peer_url,
 };
 pub use open_files::raise_descriptor_limit;
 pub use quorate_backup as backup;
 pub use quorate_replica::{
-    AuthOptions, ConsistencyChecks, Jwt, JwtError, JwtOptions, KvMachine, Retention, ids, machine, recover,
+    AuthOptions, ConsistencyChecks, Jwt, JwtError, JwtOptions, KvMachine, MemoryLimit, Retention, ids,
+    machine, recover,
 };
-pub use server::{EndError, ServeError, Server, serve, start};
+pub use server::{EndError, ServeError, Server, serve, start, start_with};

@@ -19,7 +19,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::client_threads::Runtimes;
-use crate::config::{Address, Port, ServerConfig, Serves};
+use crate::config::{Address, Port, ServerConfig, ServerOptions, Serves};
 use crate::http::metrics::round_trips;
 use crate::http::{Context, HttpHandler};
 use crate::listener::{self, Connections, Listener, Worker};
@@ -94,14 +94,25 @@ pub async fn serve(config: ServerConfig, shutdown: impl Future<Output = ()>) -> 
 /// # Errors
 /// If a client address is taken or the node does not start; nothing is left running then.
 pub async fn start(config: ServerConfig) -> Result<Server, ServeError> {
-    start_boxed(config).await
+    start_with(config, ServerOptions::default()).await
+}
+
+/// Like [`start`], with further settings.
+///
+/// # Errors
+/// As for [`start`].
+pub async fn start_with(config: ServerConfig, options: ServerOptions) -> Result<Server, ServeError> {
+    start_boxed(config, options).await
 }
 
 /// The body of an `async fn` is compiled in the crate that awaits it. Boxing it here compiles the server once, at
 /// this crate's optimization level, instead of in every program that starts one.
 #[inline(never)]
-fn start_boxed(config: ServerConfig) -> BoxFuture<'static, Result<Server, ServeError>> {
-    Box::pin(on_executor(assemble(config)))
+fn start_boxed(
+    config: ServerConfig,
+    options: ServerOptions,
+) -> BoxFuture<'static, Result<Server, ServeError>> {
+    Box::pin(on_executor(assemble(config, options)))
 }
 
 /// Starts the server on the executor of its node. Clients that are served there wake no other thread.
@@ -118,7 +129,7 @@ async fn on_executor(
     Ok(server)
 }
 
-async fn assemble(config: ServerConfig) -> Result<Server, ServeError> {
+async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, ServeError> {
     let ports = config.ports();
     let tls = config.client_tls.clone().map(ClientTls::new);
     let runtimes = Runtimes::start(config.client_threads).map_err(|source| StartError::Io {
@@ -139,6 +150,7 @@ async fn assemble(config: ServerConfig) -> Result<Server, ServeError> {
     if options.client_urls.is_empty() {
         options.client_urls = client_urls(&ports, &sockets);
     }
+    (options.memory_limit, options.stall_timeout) = (extra.memory_limit, extra.stall_timeout);
     options.archiver = backup.as_ref().map(Backup::archiver);
     options.watch_runtime = Some(clients_on.clone());
     let (replica, mut running) = Replica::start(node, options).await?;

@@ -197,6 +197,7 @@ pub const TABLE: &[Flag] = &[
     as_etcd(Section::Limits, "max-request-bytes", Uint, "1572864", "Maximum request size in bytes, up to 128 MiB. --election-timeout must exceed the time needed to send such a request between members."),
     as_etcd(Section::Limits, "max-txn-ops", Uint, "128", "Maximum number of operations in a transaction."),
     as_etcd(Section::Limits, "max-concurrent-streams", Uint, "4294967295", "Maximum number of concurrent gRPC streams (calls and watches) per client connection."),
+    as_etcd(Section::Limits, "memory-limit", Text, "", "Memory budget for caches, requests, responses and watch queues, in bytes or with a unit (512MiB, 2GB); at least 192MiB. By default, three quarters of the cgroup limit, or else a quarter of the machine's memory."),
     as_etcd(Section::Limits, "quota-backend-bytes", Int, "0", "Store size in bytes at which writes are rejected. 0 means no limit, or 2 GiB if the program is started as etcd."),
     as_etcd(Section::Limits, "watch-progress-notify-interval", Duration, "0s", "Interval between progress notifications to idle watchers that request them. 0 means 10 minutes."),
     as_etcd(Section::Limits, "experimental-watch-progress-notify-interval", Duration, "0s", "Former name of --watch-progress-notify-interval."),
@@ -371,6 +372,7 @@ mod tests {
         for flag in TABLE {
             let ours = [
                 "client-threads",
+                "memory-limit",
                 "exit-with-parent",
                 "election-priority",
                 "lease-reads",

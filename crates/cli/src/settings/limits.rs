@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_server::Retention;
 use quorate_server::backup::archive::{BackupOptions, Place};
+use quorate_server::{MemoryLimit, Retention};
 
 use super::{Result, wrong};
 use crate::flags::Values;
@@ -69,6 +69,36 @@ pub(super) fn client_threads(values: &Values) -> Result<usize> {
         }
         Ok(count) if count <= MAX_CLIENT_THREADS => Ok(count),
         _ => wrong(format!("--client-threads must be at most {MAX_CLIENT_THREADS}")),
+    }
+}
+
+/// A whole number with an optional unit. Kubernetes' units, such as `Mi` and `G`, are accepted too.
+pub(super) fn memory_limit(values: &Values) -> Result<Option<MemoryLimit>> {
+    let given = values.get("memory-limit");
+    if given.is_empty() {
+        return Ok(None);
+    }
+    let (number, unit) = given.split_at(given.find(|c: char| !c.is_ascii_digit()).unwrap_or(given.len()));
+    let unit = unit.trim_start().to_ascii_lowercase();
+    let unit = unit.strip_suffix('b').unwrap_or(&unit);
+    let (prefix, base) = unit
+        .strip_suffix('i')
+        .filter(|prefix| !prefix.is_empty())
+        .map_or((unit, 1000), |prefix| (prefix, 1024));
+    let factor = ["", "k", "m", "g", "t"]
+        .into_iter()
+        .zip(0..)
+        .find(|(known, _)| *known == prefix);
+    let bytes = factor.and_then(|(_, power)| number.parse::<u64>().ok()?.checked_mul(u64::pow(base, power)));
+    match bytes.map(MemoryLimit::new) {
+        Some(Ok(limit)) => Ok(Some(limit)),
+        Some(Err(_)) => wrong(format!(
+            "--memory-limit={given} must be at least {}",
+            MemoryLimit::MIN
+        )),
+        None => wrong(format!(
+            "--memory-limit: expected a size such as 512MiB or 2GB; found {given:?}"
+        )),
     }
 }
 
@@ -151,6 +181,25 @@ pub(super) fn max_request_bytes(values: &Values) -> Result<usize> {
 mod tests {
     use super::super::tests::*;
     use super::*;
+
+    #[test]
+    fn the_memory_limit_is_a_size() {
+        let limit = |given: &str| {
+            let settings = settings(&[&format!("--memory-limit={given}")]).map_err(|error| error.to_string());
+            settings.map(|settings| settings.memory_limit.map(MemoryLimit::bytes))
+        };
+        assert_eq!(limit(""), Ok(None));
+        for given in ["512MiB", "512Mi", "512 mib", "536870912", "524288KiB"] {
+            assert_eq!(limit(given), Ok(Some(512 << 20)), "{given}");
+        }
+        assert_eq!(limit("2GB"), Ok(Some(2_000_000_000)));
+        for given in ["512", "0", "191MiB"] {
+            assert!(limit(given).unwrap_err().contains("at least 192MiB"), "{given}");
+        }
+        for given in ["1.5GiB", "-1", "GiB", "5i", "1PiB", "99999999999TiB"] {
+            assert!(limit(given).unwrap_err().contains("expected a size"), "{given}");
+        }
+    }
 
     #[test]
     fn history_is_kept_for_hours_or_for_revisions() {

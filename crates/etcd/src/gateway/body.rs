@@ -12,6 +12,7 @@ use http_body_util::BodyExt;
 use prost::{Message, Name};
 use quorate_proto::json;
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
@@ -25,12 +26,18 @@ const DISCARD_FACTOR: usize = 16;
 /// How long a response may wait for a body that nobody needs.
 const DISCARD_TIME: Duration = Duration::from_secs(5);
 
+/// A longer message is not converted from or to JSON on an async thread.
+pub(super) const MAX_INLINE: usize = 128 << 10;
+
 /// Returns the whole body if it is no longer than `limit`.
 pub(super) async fn collect(mut body: Body, limit: usize) -> Result<Bytes, Status> {
     let mut text = BytesMut::new();
     let mut length = 0;
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| Status::cancelled(format!("cannot read the request: {error}")))?;
+        let frame = frame.map_err(|error| match error.into_inner().downcast::<Status>() {
+            Ok(status) => *status,
+            Err(error) => Status::cancelled(format!("cannot read the request: {error}")),
+        })?;
         let Ok(data) = frame.into_data() else { continue };
         length += data.len();
         if length > limit * DISCARD_FACTOR {
@@ -86,7 +93,15 @@ where
                 }
                 match body.frame().await {
                     Some(Ok(frame)) => text.extend_from_slice(frame.data_ref().map_or(&[], |data| data)),
-                    Some(Err(_)) | None => return,
+                    Some(Err(error)) => {
+                        if let Ok(status) = error.into_inner().downcast::<Status>()
+                            && status.code() == tonic::Code::ResourceExhausted
+                        {
+                            let _ = out.send(Err(*status)).await;
+                        }
+                        return;
+                    }
+                    None => return,
                 }
             }
         };
@@ -171,6 +186,8 @@ impl Scan {
 /// Responses as lines of JSON. Each is `{"result":…}`, and an error at the end is `{"error":…}`.
 pub(super) struct Lines<S> {
     responses: S,
+    /// A large response that is being encoded on a blocking thread.
+    encoding: Option<JoinHandle<Bytes>>,
     ended: bool,
 }
 
@@ -178,6 +195,7 @@ impl<S> Lines<S> {
     pub fn new(responses: S) -> Lines<S> {
         Lines {
             responses,
+            encoding: None,
             ended: false,
         }
     }
@@ -186,7 +204,7 @@ impl<S> Lines<S> {
 impl<S, M> http_body::Body for Lines<S>
 where
     S: Stream<Item = Result<M, Status>> + Unpin,
-    M: Message + Name,
+    M: Message + Name + 'static,
 {
     type Data = Bytes;
     type Error = std::convert::Infallible;
@@ -198,14 +216,23 @@ where
         if self.ended {
             return Poll::Ready(None);
         }
-        let line = match std::task::ready!(Pin::new(&mut self.responses).poll_next(cx)) {
-            None => return Poll::Ready(None),
-            Some(Ok(message)) => wrapped(r#"{"result":"#, &json::encode(&message)),
-            Some(Err(status)) => {
-                self.ended = true;
-                wrapped(r#"{"error":"#, &error(&status))
+        let result = |message: M| wrapped(r#"{"result":"#, &json::encode(&message));
+        let line = loop {
+            if let Some(encoding) = &mut self.encoding {
+                let line = std::task::ready!(Pin::new(encoding).poll(cx));
+                self.encoding = None;
+                break line.map_err(|error| Status::internal(error.to_string()));
+            }
+            match std::task::ready!(Pin::new(&mut self.responses).poll_next(cx)) {
+                None => return Poll::Ready(None),
+                Some(Ok(message)) if message.encoded_len() > MAX_INLINE => {
+                    self.encoding = Some(tokio::task::spawn_blocking(move || result(message)));
+                }
+                Some(response) => break response.map(result),
             }
         };
+        self.ended = line.is_err();
+        let line = line.unwrap_or_else(|status| only_error(&status));
         Poll::Ready(Some(Ok(Frame::data(line))))
     }
 }

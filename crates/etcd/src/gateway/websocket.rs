@@ -2,6 +2,9 @@
 //! message of the client is a request, and each response is a message: what would be a line over HTTP. The
 //! path, and so the call, is that of the gateway.
 
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -14,19 +17,22 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use sha1::{Digest, Sha1};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame as WebSocketFrame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message, Utf8Bytes};
 use tonic::codegen::http::{
     HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header,
 };
 
-use super::{TEXT, text};
+use super::{Fragmented, TEXT, text};
 use crate::gateway;
 use crate::grpc::Api;
+use crate::transfer::SharedUpload;
 
 /// What the server adds to the client's key (RFC 6455, §4.2.2).
 const GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
@@ -36,6 +42,41 @@ const CLOSING: Duration = Duration::from_secs(5);
 
 /// The memory that an idle connection takes for reading.
 const READ_BUFFER: usize = 4 << 10;
+
+/// A longer message is sent in several frames.
+const MAX_FRAME: usize = 256 << 10;
+
+/// A connection from which a long message is read only when there is memory for it.
+struct Socket {
+    io: TokioIo<Upgraded>,
+    upload: SharedUpload,
+    limit: usize,
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        let (mut upload, before) = (this.upload.lock(), into.filled().len());
+        ready!(upload.poll_admit(cx, this.limit)).map_err(io::Error::other)?;
+        ready!(Pin::new(&mut this.io).poll_read(cx, into))?;
+        upload.add(into.filled().len() - before);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, from: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write(cx, from)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}
 
 /// Whether the client wants to go on with WebSocket.
 pub(super) fn is_asked_for(headers: &HeaderMap) -> bool {
@@ -70,7 +111,13 @@ pub(super) fn serve(api: Api, call: String, mut request: Request<Body>) -> Respo
         request.headers_mut().insert(header::AUTHORIZATION, token);
     }
     let upgrade = hyper::upgrade::on(&mut request);
-    tokio::spawn(run(api, call, request, upgrade));
+    tokio::spawn(async move {
+        // The server no longer watches a connection that has been upgraded.
+        tokio::select! {
+            () = run(api.clone(), call, request, upgrade) => {}
+            () = api.budget().stalled(&api.link) => {}
+        }
+    });
 
     let mut response = text(StatusCode::SWITCHING_PROTOCOLS, TEXT, "");
     let headers = response.headers_mut();
@@ -128,7 +175,13 @@ async fn run(api: Api, call: String, request: Request<Body>, upgrade: OnUpgrade)
         .read_buffer_size(READ_BUFFER)
         .max_message_size(Some(gateway::limit(&api.shared)))
         .max_frame_size(Some(gateway::limit(&api.shared)));
-    let socket = WebSocketStream::from_raw_socket(TokioIo::new(socket), Role::Server, Some(config)).await;
+    let upload = SharedUpload::new(&api);
+    let socket = Socket {
+        io: TokioIo::new(socket),
+        upload: upload.clone(),
+        limit: gateway::limit(&api.shared),
+    };
+    let socket = WebSocketStream::from_raw_socket(socket, Role::Server, Some(config)).await;
     let (mut responses, mut requests) = socket.split();
 
     let (body_in, body) = mpsc::channel::<Bytes>(1);
@@ -137,20 +190,42 @@ async fn run(api: Api, call: String, request: Request<Body>, upgrade: OnUpgrade)
     *request.method_mut() = Method::POST;
     let takes_many = gateway::takes_many(&call);
     let respond = async {
-        let mut body = gateway::serve(api, &call, request).await.into_body();
-        while let Some(Ok(frame)) = body.frame().await {
-            let line = frame.into_data().unwrap_or_default();
-            let line = Utf8Bytes::try_from(line.slice(..line.trim_ascii_end().len()));
-            let line = line.expect("the gateway writes JSON");
-            if !line.is_empty() && responses.send(Message::Text(line)).await.is_err() {
-                return;
+        let response = gateway::serve(api.clone(), &call, request).await;
+        let is_fragmented = response.extensions().get::<Fragmented>().is_some();
+        let (mut body, mut kind) = (response.into_body(), Data::Text);
+        while let Some(frame) = body.frame().await {
+            let Ok(frame) = frame else {
+                return CloseCode::Error;
+            };
+            let mut text = frame.into_data().unwrap_or_default();
+            if !is_fragmented {
+                text.truncate(text.trim_ascii_end().len());
+            }
+            let _memory = api.budget().charge_response(text.len());
+            while !text.is_empty() {
+                let piece = text.split_to(text.len().min(MAX_FRAME));
+                let is_last = !is_fragmented && text.is_empty();
+                let frame = WebSocketFrame::message(piece, OpCode::Data(kind), is_last);
+                kind = if is_last { Data::Text } else { Data::Continue };
+                let _transfer = api.link.begin();
+                if responses.send(Message::Frame(frame)).await.is_err() {
+                    return CloseCode::Normal;
+                }
             }
         }
+        if kind == Data::Continue {
+            let last = WebSocketFrame::message(Bytes::new(), OpCode::Data(kind), true);
+            let _transfer = api.link.begin();
+            // This fails only if the client is gone.
+            let _ = responses.send(Message::Frame(last)).await;
+        }
+        CloseCode::Normal
     };
     let end = tokio::select! {
-        () = respond => CloseCode::Normal,
-        end = receive(&mut requests, body_in, takes_many) => end,
+        end = respond => end,
+        end = receive(&mut requests, &upload, body_in, takes_many) => end,
     };
+    let _transfer = api.link.begin();
     let frame = CloseFrame {
         code: end,
         reason: Utf8Bytes::default(),
@@ -165,12 +240,15 @@ async fn run(api: Api, call: String, request: Request<Body>, upgrade: OnUpgrade)
 
 /// Passes the client's messages on until the connection ends, and returns why it does.
 async fn receive(
-    messages: &mut futures_util::stream::SplitStream<WebSocketStream<TokioIo<Upgraded>>>,
+    messages: &mut futures_util::stream::SplitStream<WebSocketStream<Socket>>,
+    upload: &SharedUpload,
     body: mpsc::Sender<Bytes>,
     takes_many: bool,
 ) -> CloseCode {
     let mut body = Some(body);
     while let Some(message) = messages.next().await {
+        // The call reserves for the message again, so this must not be held meanwhile.
+        upload.lock().finish();
         let text = match message {
             Ok(message @ (Message::Text(_) | Message::Binary(_))) => message.into_data(),
             Ok(_) => continue,

@@ -2,16 +2,30 @@
 
 use quorate_kv::{RangeRequest, convert};
 use quorate_proto::etcdserverpb as pb;
-use quorate_replica::{Caller, Page, RangeRead};
-use tokio::sync::oneshot;
+use quorate_replica::{Answer, Caller, Download, Page};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::unary::{self, Framed};
-use super::{Api, ResponseStream, pieces};
+use super::{Api, ResponseStream};
 use crate::caller;
 use crate::errors::status;
+
+/// The response to a request for keys, as a message or yet to be read.
+pub(crate) enum Reply<M> {
+    Message(M),
+    Large(Box<Download>),
+}
+
+impl<M> Reply<M> {
+    /// The caller encodes the message before it yields, and the encoded bytes are accounted in turn.
+    fn new<T>(answer: Answer<T>, convert: impl FnOnce(T) -> M) -> Reply<M> {
+        match answer {
+            Answer::Ready(response, _) => Reply::Message(convert(response)),
+            Answer::Large(download) => Reply::Large(download),
+        }
+    }
+}
 
 impl Api {
     /// Converts a range request. As in etcd, an admission error takes precedence over an invalid sort option.
@@ -37,26 +51,60 @@ impl Api {
         convert::range_response(self.header_at(found.revision), found)
     }
 
-    /// A range as a framed message. One that takes long is encoded on the thread that reads it, so that the
-    /// node's thread does not wait, and most memory is freed where it was taken.
-    pub(super) async fn framed_range(&self, request: Request<pb::RangeRequest>) -> Result<Framed, Status> {
+    pub(crate) async fn start_range(
+        &self,
+        request: Request<pb::RangeRequest>,
+    ) -> Result<Reply<pb::RangeResponse>, Status> {
         let (request, caller) = caller::split(request);
         let serializable = request.serializable;
         let range = self.convert_range(&caller, request, serializable).await?;
-        let read = self.replica().start_range(&caller, range, serializable).await;
-        let scan = match read.map_err(status)? {
-            RangeRead::Done(found) => return unary::framed(&self.range_response(found)).map(Framed::Whole),
-            RangeRead::Scan(scan) => scan,
-        };
-        let (framed, answer) = oneshot::channel();
-        let api = self.clone();
-        tokio::task::spawn_blocking(move || match scan.run() {
-            Ok(found) => pieces::send(api.range_response(found), framed),
-            // Nobody waits for the answer if the client is gone.
-            Err(error) => drop(framed.send(Err(status(error)))),
-        });
-        let broken = |_| Err(Status::internal("etcdserver: the read failed"));
-        answer.await.unwrap_or_else(broken)
+        let answer = self.replica().start_range(&caller, range, serializable).await;
+        Ok(Reply::new(answer.map_err(status)?, |found| {
+            self.range_response(found)
+        }))
+    }
+
+    pub(super) async fn start_put(
+        &self,
+        request: Request<pb::PutRequest>,
+    ) -> Result<Reply<pb::PutResponse>, Status> {
+        let (request, caller) = caller::split(request);
+        let done = self
+            .replica()
+            .put(&caller, convert::put(request))
+            .await
+            .map_err(status)?;
+        Ok(Reply::Message(convert::put_response(
+            self.header_at(done.revision),
+            done,
+        )))
+    }
+
+    pub(crate) async fn start_delete_range(
+        &self,
+        request: Request<pb::DeleteRangeRequest>,
+    ) -> Result<Reply<pb::DeleteRangeResponse>, Status> {
+        let (request, caller) = caller::split(request);
+        let answer = self
+            .replica()
+            .start_delete_range(&caller, convert::delete_range(request));
+        Ok(Reply::new(answer.await.map_err(status)?, |done| {
+            convert::delete_range_response(self.header_at(done.revision), done)
+        }))
+    }
+
+    pub(crate) async fn start_txn(
+        &self,
+        request: Request<pb::TxnRequest>,
+    ) -> Result<Reply<pb::TxnResponse>, Status> {
+        let (request, caller) = caller::split(request);
+        let serializable = convert::is_serializable(&request);
+        let answer = self
+            .replica()
+            .start_txn(&caller, convert::txn(request), serializable);
+        Ok(Reply::new(answer.await.map_err(status)?, |done| {
+            convert::txn_response(self.header_at(done.revision), done)
+        }))
     }
 }
 

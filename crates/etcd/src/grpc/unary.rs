@@ -4,6 +4,7 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::io::Read;
 use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
@@ -13,19 +14,28 @@ use axum::body::Body;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http_body::Frame;
 use prost::Message;
-use quorate_proto::etcdserverpb::kv_server::Kv;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use quorate_replica::Chunks;
+use quorate_replica::budget::UNACCOUNTED_BYTES;
+use tokio_stream::Stream;
 use tonic::Status;
 use tonic::codegen::StdError;
 use tonic::codegen::http::{HeaderMap, HeaderValue, Method, Request, Response, header};
 use tonic::metadata::MetadataMap;
 
-use super::pieces::Pieces;
-use super::{Api, slow};
-use crate::errors;
+use super::encoder::GrpcEncoder;
+use super::{Api, Reply, slow};
+use crate::transfer::{self, Outgoing, Upload};
+use crate::{errors, time_limit};
 
 /// The bytes before a message: a flag that says whether it is compressed, and its length.
-const PREFIX: usize = 5;
+pub(super) const PREFIX: usize = 5;
 const SERVICE: &str = "/etcdserverpb.KV/";
+
+/// The memory of a decoded compare or operation of a transaction, in both of its forms.
+const OPERATION_BYTES: usize = 512;
+/// A transaction whose decoded form is larger is not decoded on an async thread.
+const MAX_INLINE_DECODED: usize = 2 << 20;
 
 /// The paths of the calls, in the order of [`Call`].
 pub(crate) const CALLS: [&str; 4] = [
@@ -44,7 +54,7 @@ pub(crate) enum Call {
 }
 
 impl Call {
-    /// The request's call. `None` if it is not one of these or is compressed.
+    /// The request's call. `None` if it is not one of these, or if its compression is unknown.
     pub fn of<B>(request: &Request<B>) -> Option<Call> {
         let call = match request.uri().path().strip_prefix(SERVICE)? {
             "Range" => Call::Range,
@@ -53,26 +63,11 @@ impl Call {
             "Txn" => Call::Txn,
             _ => return None,
         };
-        let plain = match request.headers().get("grpc-encoding") {
+        let is_known = match request.headers().get("grpc-encoding") {
             None => true,
-            Some(encoding) => encoding == "identity",
+            Some(encoding) => encoding == "identity" || encoding == "gzip",
         };
-        (request.method() == Method::POST && plain).then_some(call)
-    }
-}
-
-/// A message with its prefix.
-pub(super) enum Framed {
-    Whole(Bytes),
-    Pieces(Pieces),
-}
-
-impl Framed {
-    fn len(&self) -> usize {
-        match self {
-            Framed::Whole(message) => message.len(),
-            Framed::Pieces(pieces) => pieces.left,
-        }
+        (request.method() == Method::POST && is_known).then_some(call)
     }
 }
 
@@ -83,58 +78,176 @@ where
     B::Error: Into<StdError>,
 {
     let counted = api.shared.calls.begin_unary(call, request.headers());
-    let response = match call {
-        Call::Range => unary(request, &api, slow::range, |request| api.framed_range(request)).await,
-        Call::Put => unary(request, &api, slow::put, |request| answer(api.put(request))).await,
-        Call::DeleteRange => {
-            unary(request, &api, slow::delete, |request| {
-                answer(api.delete_range(request))
-            })
-            .await
+    let deadline = time_limit::grpc_deadline(request.headers());
+    let served = pin!(async {
+        match call {
+            Call::Range => {
+                unary(call, request, &api, slow::range, |request| {
+                    api.start_range(request)
+                })
+                .await
+            }
+            Call::Put => unary(call, request, &api, slow::put, |request| api.start_put(request)).await,
+            Call::DeleteRange => {
+                unary(call, request, &api, slow::delete, |request| {
+                    api.start_delete_range(request)
+                })
+                .await
+            }
+            Call::Txn => unary(call, request, &api, slow::txn, |request| api.start_txn(request)).await,
         }
-        Call::Txn => unary(request, &api, slow::txn, |request| answer(api.txn(request))).await,
+    });
+    let response = match deadline {
+        Ok(deadline) => {
+            let response = api.shared.timers.until(deadline, served).await;
+            response.map(|body| into_response(body, &api, deadline))
+        }
+        Err(status) => Err(status),
     };
     counted.end(response.as_ref().map_or_else(Status::code, |_| tonic::Code::Ok));
-    response.map_or_else(Status::into_http, into_response)
+    response.unwrap_or_else(Status::into_http)
 }
 
-/// The response of a call as a framed message.
-async fn answer<A: Message>(
-    call: impl Future<Output = Result<tonic::Response<A>, Status>>,
-) -> Result<Framed, Status> {
-    framed(call.await?.get_ref()).map(Framed::Whole)
-}
-
-/// Carries out one call. Returns the response with its prefix.
-async fn unary<B, Q, F>(
+/// Carries out one call.
+async fn unary<B, Q, A, F>(
+    kind: Call,
     request: Request<B>,
     api: &Api,
     describe: impl FnOnce(Q) -> String,
     call: impl FnOnce(tonic::Request<Q>) -> F,
-) -> Result<Framed, Status>
+) -> Result<ResponseBody, Status>
 where
     B: http_body::Body<Data = Bytes>,
     B::Error: Into<StdError>,
-    Q: Message + Default,
-    F: Future<Output = Result<Framed, Status>>,
+    Q: Message + Default + 'static,
+    A: Message,
+    F: Future<Output = Result<Reply<A>, Status>>,
 {
     let (head, body) = request.into_parts();
-    let received = receive(body, api.shared.message_limit()).await?;
+    let (limit, mut upload) = (api.shared.message_limit(), Upload::new(api));
+    let mut received = receive(body, limit, Some(&mut upload)).await?;
     let calls = &api.shared.calls;
-    calls.received_bytes.fetch_add(received.len() as u64, Relaxed);
+    calls
+        .received_bytes
+        .fetch_add((received.len() - PREFIX) as u64, Relaxed);
+    if received[0] != 0 {
+        received = Box::pin(decompress(&head.headers, &received[PREFIX..], limit, &mut upload)).await?;
+    } else {
+        received.advance(PREFIX);
+    }
+    upload.admit(received.len()).await?;
+    let mut memory = upload.finish();
     let begun = Instant::now();
-    let message = Q::decode(received.clone()).map_err(|error| undecodable(&error.to_string()))?;
+    let mut decoded_bytes = 0;
+    if kind == Call::Txn && memory.is_some() {
+        decoded_bytes = OPERATION_BYTES * count_operations(&received, 0);
+        Box::pin(transfer::reserve_decoded(
+            api,
+            &mut memory,
+            received.len(),
+            decoded_bytes,
+        ))
+        .await?;
+    }
+    let bytes = received.clone();
+    let message = if decoded_bytes > MAX_INLINE_DECODED {
+        transfer::off_thread(|| Q::decode(bytes)).await?
+    } else {
+        Q::decode(bytes)
+    };
+    let message = message.map_err(|error| undecodable(&error.to_string()))?;
     let metadata = MetadataMap::from_headers(head.headers);
-    let response = call(tonic::Request::from_parts(metadata, head.extensions, message)).await;
+    let response = match call(tonic::Request::from_parts(metadata, head.extensions, message)).await {
+        Ok(Reply::Message(message)) => framed(&message).map(|bytes| (bytes.len(), Step::Message(bytes))),
+        Ok(Reply::Large(download)) => {
+            let chunks = Box::pin(download.encode(GrpcEncoder::new(api.partial_header()))).await;
+            chunks.map_err(errors::status).and_then(|chunks| {
+                let length = chunks.length().expect("the encoder measures");
+                prefix(length - PREFIX).map(|_| (length, Step::Chunks(chunks)))
+            })
+        }
+        Err(status) => Err(status),
+    };
     let took = begun.elapsed();
     if took >= api.shared.slow_request {
-        let what = Q::decode(received).map_or_else(|_| String::new(), describe);
-        let answer_bytes = response.as_ref().ok().map(Framed::len);
+        let described = (decoded_bytes <= MAX_INLINE_DECODED).then(|| Q::decode(received).ok());
+        let what = described
+            .flatten()
+            .map_or_else(|| CALLS[kind as usize].to_owned(), describe);
+        let answer_bytes = response.as_ref().ok().map(|(length, _)| *length);
         slow::log(api, took, &what, response.as_ref().err(), answer_bytes);
     }
-    let response = response?;
-    calls.sent_bytes.fetch_add(response.len() as u64, Relaxed);
-    Ok(response)
+    let (length, step) = response?;
+    calls.sent_bytes.fetch_add(length as u64, Relaxed);
+    Ok(ResponseBody(step))
+}
+
+/// The content of a compressed message.
+async fn decompress(
+    headers: &HeaderMap,
+    message: &[u8],
+    limit: usize,
+    upload: &mut Upload,
+) -> Result<Bytes, Status> {
+    if headers
+        .get("grpc-encoding")
+        .is_none_or(|encoding| encoding != "gzip")
+    {
+        return Err(Status::internal(
+            "received a compressed message without a grpc-encoding header",
+        ));
+    }
+    let (mut decoder, mut content) = (flate2::read::GzDecoder::new(message), Vec::new());
+    let mut read_up_to = |content: &mut Vec<u8>, length: usize| {
+        let mut rest = (&mut decoder).take((length + 1 - content.len()) as u64);
+        let failed = |error| {
+            Status::internal(format!(
+                "grpc: failed to decompress the received message: {error}"
+            ))
+        };
+        rest.read_to_end(content).map_err(failed)
+    };
+    if read_up_to(&mut content, UNACCOUNTED_BYTES)? > UNACCOUNTED_BYTES {
+        // The length is unknown, so this reserves for the longest.
+        upload.finish();
+        upload.add(message.len().max(content.len()));
+        upload.admit(limit).await?;
+        read_up_to(&mut content, limit)?;
+    }
+    if content.len() > limit {
+        return Err(errors::message_too_long(limit));
+    }
+    Ok(content.into())
+}
+
+/// Counts the compares and operations of an encoded transaction, up to its first error. An operation of two bytes
+/// takes a hundred times as much when it is decoded.
+fn count_operations(txn: &[u8], depth: usize) -> usize {
+    /// The field of a `RequestOp` with a nested transaction.
+    const NESTED: u32 = 4;
+    /// `prost` decodes no deeper.
+    const MAX_DEPTH: usize = 50;
+    let nested = |(number, op)| {
+        let txns = submessages(op).filter(|(field, _)| number > 1 && *field == NESTED && depth < MAX_DEPTH);
+        txns.map(|(_, txn)| count_operations(txn, depth + 1))
+            .sum::<usize>()
+    };
+    submessages(txn).map(|field| 1 + nested(field)).sum()
+}
+
+/// The length-delimited fields of a message with their numbers, up to its first error.
+fn submessages(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
+    std::iter::from_fn(move || {
+        while !message.is_empty() {
+            let (number, kind) = decode_key(&mut message).ok()?;
+            if kind == WireType::LengthDelimited {
+                let length = usize::try_from(decode_varint(&mut message).ok()?).ok()?;
+                return Some((number, message.split_off(..length)?));
+            }
+            skip_field(kind, number, &mut message, DecodeContext::default()).ok()?;
+        }
+        None
+    })
 }
 
 /// Why a message was not decoded, after the words of etcd's gRPC library.
@@ -150,9 +263,9 @@ pub(crate) fn nested_too_deep(error: &str) -> Option<Status> {
     is_too_deep.then(|| errors::status(quorate_kv::Error::TooManyOps))
 }
 
-/// The bytes of a request's only message. They are not copied if they came in one piece, as they nearly
+/// A request's only message with its prefix. The bytes are not copied if they came in one piece, as they nearly
 /// always do.
-async fn receive<B>(body: B, limit: usize) -> Result<Bytes, Status>
+async fn receive<B>(body: B, limit: usize, mut upload: Option<&mut Upload>) -> Result<Bytes, Status>
 where
     B: http_body::Body<Data = Bytes>,
     B::Error: Into<StdError>,
@@ -164,6 +277,7 @@ where
         let frame =
             frame.map_err(|error| Status::cancelled(format!("cannot read the request: {}", error.into())))?;
         let Ok(data) = frame.into_data() else { continue };
+        let arrived = data.len();
         if first.is_empty() && all.is_empty() {
             first = data;
         } else {
@@ -179,16 +293,22 @@ where
             }
             all.extend_from_slice(&data);
         }
-        check_message(if all.is_empty() { &first } else { &all }, limit)?;
+        let so_far: &[u8] = if all.is_empty() { &first } else { &all };
+        check_message(so_far, limit)?;
+        if let Some(upload) = &mut upload
+            && so_far.len() >= PREFIX
+        {
+            upload.add(arrived);
+            upload.admit(message_length(so_far)).await?;
+        }
         if body.is_end_stream() {
             break;
         }
     }
-    let mut message = if all.is_empty() { first } else { all.freeze() };
+    let message = if all.is_empty() { first } else { all.freeze() };
     if message.len() < PREFIX || message.len() - PREFIX < message_length(&message) {
         return Err(Status::internal("the request ended in the middle of a message"));
     }
-    message.advance(PREFIX);
     Ok(message)
 }
 
@@ -202,11 +322,6 @@ fn message_length(framed: &[u8]) -> usize {
 fn check_message(framed: &[u8], limit: usize) -> Result<(), Status> {
     if framed.len() < PREFIX {
         return Ok(());
-    }
-    if framed[0] != 0 {
-        return Err(Status::internal(
-            "received a compressed message without a grpc-encoding header",
-        ));
     }
     let length = message_length(framed);
     if length > limit {
@@ -239,11 +354,12 @@ pub(super) fn framed(message: &impl Message) -> Result<Bytes, Status> {
     Ok(bytes.freeze())
 }
 
-fn into_response(message: Framed) -> Response<Body> {
-    let mut response = Response::new(Body::new(ResponseBody(match message {
-        Framed::Whole(message) => Step::Message(message),
-        Framed::Pieces(pieces) => Step::Pieces(pieces),
-    })));
+fn into_response(body: ResponseBody, api: &Api, deadline: Option<tokio::time::Instant>) -> Response<Body> {
+    let mut response = Response::new(match &body.0 {
+        Step::Message(message) if message.len() <= UNACCOUNTED_BYTES => Body::new(body),
+        Step::Message(_) => Body::new(Outgoing::new(body, api)),
+        _ => Body::new(Outgoing::new(body, api).until(deadline)),
+    });
     let grpc = HeaderValue::from_static("application/grpc");
     response.headers_mut().insert(header::CONTENT_TYPE, grpc);
     response
@@ -254,7 +370,7 @@ struct ResponseBody(Step);
 
 enum Step {
     Message(Bytes),
-    Pieces(Pieces),
+    Chunks(Chunks),
     Trailers,
     Done,
 }
@@ -267,15 +383,12 @@ impl http_body::Body for ResponseBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        if let Step::Pieces(pieces) = &mut self.0 {
-            match ready!(pieces.poll_next(context)) {
+        if let Step::Chunks(chunks) = &mut self.0 {
+            match ready!(Pin::new(chunks).poll_next(context)) {
                 Some(Ok(piece)) => return Poll::Ready(Some(Ok(Frame::data(piece)))),
-                Some(Err(status)) => {
+                Some(Err(error)) => {
                     self.0 = Step::Done;
-                    let mut trailers = HeaderMap::new();
-                    // Its text is plain, so that it fits into a header.
-                    let _ = status.add_header(&mut trailers);
-                    return Poll::Ready(Some(Ok(Frame::trailers(trailers))));
+                    return Poll::Ready(Some(Ok(transfer::trailers(&errors::status(error)))));
                 }
                 None => self.0 = Step::Trailers,
             }
@@ -290,7 +403,7 @@ impl http_body::Body for ResponseBody {
                 trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
                 Some(Ok(Frame::trailers(trailers)))
             }
-            Step::Pieces(_) | Step::Done => None,
+            Step::Chunks(_) | Step::Done => None,
         })
     }
 
@@ -323,8 +436,9 @@ mod tests {
 
     async fn received(pieces: &[&[u8]], limit: usize) -> Result<Bytes, (Code, String)> {
         let pieces = pieces.iter().map(|piece| Bytes::copy_from_slice(piece)).collect();
-        receive(Pieces(pieces), limit)
+        receive(Pieces(pieces), limit, None)
             .await
+            .map(|framed| framed.slice(PREFIX..))
             .map_err(|status| (status.code(), status.message().to_owned()))
     }
 

@@ -12,6 +12,7 @@ use quorate_kv::convert;
 use quorate_proto::etcdserverpb as pb;
 use quorate_replica::{Caller, WatchControl, WatchStream};
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 use tokio_stream::{Stream, StreamExt};
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
@@ -30,7 +31,7 @@ use framing::FrameSink;
 pub(crate) use framing::{FrameCache, FramedResponse};
 
 /// The service's only call.
-const WATCH: &str = "/etcdserverpb.Watch/Watch";
+pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// The Watch service as gRPC.
 #[derive(Clone)]
@@ -120,6 +121,7 @@ impl Api {
         Ok(Responses {
             stream,
             request_error,
+            encoding: None,
         })
     }
 }
@@ -150,13 +152,24 @@ pub(crate) struct Responses {
     stream: WatchStream<FramedResponse>,
     /// Why [`forward`] closed the stream.
     request_error: oneshot::Receiver<Status>,
+    /// The next response, if it is large.
+    encoding: Option<JoinHandle<FramedResponse>>,
 }
 
 impl Stream for Responses {
     type Item = Result<FramedResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<Option<Self::Item>> {
+        if let Some(encoding) = &mut self.encoding {
+            let encoded = ready!(Pin::new(encoding).poll(cx));
+            self.encoding = None;
+            return Poll::Ready(Some(encoded.map_err(|error| Status::internal(error.to_string()))));
+        }
         Poll::Ready(match ready!(Pin::new(&mut self.stream).poll_next(cx)) {
+            Some(Ok(response)) if response.is_large() => {
+                self.encoding = Some(tokio::task::spawn_blocking(|| response.encoded()));
+                return self.poll_next(cx);
+            }
             Some(response) => Some(response.map_err(status)),
             None => self.request_error.try_recv().ok().map(Err),
         })

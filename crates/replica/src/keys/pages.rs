@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quorate_kv::{Access, Kv, RangeRequest, RangeResponse, SortOrder, SortTarget};
 use tokio::sync::mpsc;
 
+use crate::budget::Lane;
 use crate::replica::{Rows, blocking_read};
 use crate::{Caller, Error, Replica};
 
@@ -43,6 +44,8 @@ impl Replica {
         self.admit(caller).await?;
         range.check()?;
         check_pageable(&range)?;
+        let memory = self.budget.responses.reserve(Lane::Large, self.stream_bytes());
+        let memory = self.unless_stopping(memory).await?;
         let opened = self.read_for(caller, serializable, Rows::InMemory, move |kv, who| {
             kv.auth()
                 .check_keys(who, Access::Read, &range.key, &range.range_end)?;
@@ -60,6 +63,8 @@ impl Replica {
                 // This fails only if the receiver is gone.
                 let _ = out.send(Err(error)).await;
             }
+            // The last page is accounted until the receiver has taken it.
+            drop((out.reserve().await, memory));
         });
         Ok(pages)
     }
@@ -100,6 +105,7 @@ async fn stream_range(
     let mut sent = 0;
     while !range.count_only {
         range.limit = limit - sent;
+        drop(out.reserve().await.map_err(|_| Error::Stopped)?);
         let view = replica.read_unchecked(true, Kv::read_view).await?;
         let mut page;
         (page, range) = blocking_read(move || Ok((view.page(&range, piece)?, range))).await?;

@@ -15,6 +15,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use quorate_etcd::{GrpcResponse, Peer, is_grpc};
+use quorate_replica::budget::Link;
 use tokio::sync::watch;
 
 use super::authority::AnyAuthority;
@@ -32,6 +33,7 @@ const MAX_HEADERS: u32 = 16 << 20;
 /// each lease renewal in a frame of its own, 15 bytes long. With this window, `h2` allows as many of these as
 /// fit into the window of one stream, 1 MiB. Then the client waits.
 const CONNECTION_WINDOW: u32 = 40 << 20;
+const _: () = assert!(CONNECTION_WINDOW as usize > Link::MAX_QUEUED_BYTES);
 
 /// The handler for a port that speaks HTTP.
 pub(crate) struct HttpHandler {
@@ -54,10 +56,24 @@ impl ConnectionHandler for HttpHandler {
             peer: Peer {
                 address: connection.address,
                 certificate_name: connection.certificate_name,
+                link: Arc::default(),
             },
             slot: connection.slot,
         };
-        Box::pin(serve_connection(connection.stream, service, connection.stop))
+        let (replica, peer) = (service.handler.ctx.replica.clone(), service.peer.clone());
+        let served: BoxFuture<'static, ()> =
+            Box::pin(serve_connection(connection.stream, service, connection.stop));
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = served => {}
+                // The HTTP layer holds the stalled bytes, and releases them only with the connection.
+                () = replica.budget().stalled(&peer.link) => {
+                    let remote = peer.address.map(|address| address.to_string());
+                    tracing::warn!(remote, "closing a client connection that does not read its response or finish its request");
+                }
+            }
+        })
     }
 }
 
@@ -95,6 +111,8 @@ async fn serve_connection(
     mut stop: watch::Receiver<bool>,
 ) {
     let config = &service.handler.ctx.config;
+    // A request that waits for memory is not read, so the window bounds what the connection holds of it.
+    let stream_window = service.handler.ctx.replica.budget().receive_window() as u32;
     let mut server = auto::Builder::new(TokioExecutor::new());
     // A client may be silent between two requests for as long as it likes.
     server.http1().timer(TokioTimer::new()).header_read_timeout(None);
@@ -107,6 +125,7 @@ async fn serve_connection(
         // A client has one stream for each call in flight.
         .max_concurrent_streams(config.max_concurrent_streams)
         .max_header_list_size(MAX_HEADERS)
+        .initial_stream_window_size(stream_window)
         .initial_connection_window_size(CONNECTION_WINDOW)
         // Clients cancel calls and watches in bursts.
         .max_pending_accept_reset_streams(4096);

@@ -10,6 +10,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Streaming};
 
 use crate::cluster::Three;
+use crate::memory;
 use crate::support::{
     Cluster, Kv, Lease, Maintenance, One, Watch, at_revision, get, get_op, in_time, next, ok, post, put,
     put_op, refused, serializable, transaction, with_lease,
@@ -521,4 +522,25 @@ async fn members_compact_by_themselves_while_users_need_permission() {
         }
     };
     in_time(compacted).await;
+}
+
+#[tokio::test]
+async fn a_streamed_list_needs_permission_for_its_range() {
+    let one = memory::start(memory::NEVER).await;
+    memory::fill(&one, 15, 200_000).await;
+    set_up(&one.channel).await;
+    let ann = token(&one.channel, "ann").await;
+    assert_eq!(ok(one.kv().range(with(&ann, memory::all()))).await.kvs.len(), 15);
+    let wider = pb::RangeRequest {
+        range_end: "c".into(),
+        ..memory::all()
+    };
+    assert_eq!(
+        refused(one.kv().range(with(&ann, wider)).await).0,
+        Code::PermissionDenied
+    );
+    assert_eq!(
+        refused(one.kv().range(memory::all()).await).0,
+        Code::InvalidArgument
+    );
 }

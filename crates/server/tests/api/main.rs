@@ -14,6 +14,7 @@ mod lease;
 mod limits;
 mod live;
 mod membership;
+mod memory;
 mod metrics;
 mod ports;
 mod quota;

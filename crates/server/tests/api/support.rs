@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate_base::NodeId;
 use quorate_proto::etcdserverpb as pb;
-use quorate_server::{Member, Server, ServerConfig};
+use quorate_server::{Member, Server, ServerConfig, ServerOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::transport::Channel;
@@ -53,11 +53,17 @@ impl One {
 
     /// Starts a cluster of one, on a configuration changed by `adjust`, and waits until it leads.
     pub async fn start_with(adjust: impl FnOnce(&mut ServerConfig)) -> One {
+        One::start_with_options(ServerOptions::default(), adjust).await
+    }
+
+    pub async fn start_with_options(options: ServerOptions, adjust: impl FnOnce(&mut ServerConfig)) -> One {
         let scratch = Scratch::new();
         let mut config = configure(NodeId(7), 77, members(&[(7, 0)]), scratch.0.join("data"));
         config.listen_clients = vec![([127, 0, 0, 1], 0).into()];
         adjust(&mut config);
-        let server = quorate_server::start(config).await.expect("the server starts");
+        let server = quorate_server::start_with(config, options)
+            .await
+            .expect("the server starts");
         wait_for_leader(&server).await;
         let address = server.addresses()[0];
         One {

@@ -10,6 +10,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
+use crate::memory;
 use crate::support::{One, post};
 
 const CREATE: &str = r#"{"create_request":{"key":"YQ=="}}"#;
@@ -120,4 +121,17 @@ async fn what_is_no_websocket_is_refused() {
         head.starts_with("http/1.1 403 "),
         "a page of another origin: {head}"
     );
+}
+
+#[tokio::test]
+async fn a_streamed_list_is_one_message() {
+    let one = memory::start(memory::NEVER).await;
+    memory::fill(&one, 15, 200_000).await;
+    let all = r#"{"key":"YQ==","range_end":"Yg=="}"#;
+    let mut socket = open(one.address, "/v3/kv/range").await;
+    socket
+        .send(Message::text(format!("{all:>10000}")))
+        .await
+        .expect("sent");
+    assert!(next(&mut socket).await == Message::text(post(one.address, "/v3/kv/range", all).await.1));
 }

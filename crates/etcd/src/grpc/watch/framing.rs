@@ -23,6 +23,9 @@ const EVENTS: u32 = 11;
 /// own.
 const COPY_BELOW: usize = 8 << 10;
 
+/// More bytes of events are encoded on a blocking thread.
+const MAX_INLINE_EVENTS: usize = 2 << 20;
+
 /// How many frames are kept for the next streams. In one turn of the hub a stream gets about one response for
 /// each batch applied since its last turn. All streams get much the same responses.
 const CACHED_FRAMES: usize = 8;
@@ -49,7 +52,7 @@ impl FrameCache {
             return;
         }
         let length = || framed.events().map(|part| part.len()).sum::<usize>();
-        if framed.response.events.is_empty() || length() >= COPY_BELOW {
+        if framed.response.events.is_empty() || framed.is_large() || length() >= COPY_BELOW {
             return;
         }
         let mut made = Output::default();
@@ -107,6 +110,17 @@ impl FramedResponse {
             && own.watch_id == response.watch_id
             && own.fragment == response.fragment
             && self.header == other.header
+    }
+
+    /// Whether encoding the events takes too long for an async thread.
+    pub fn is_large(&self) -> bool {
+        self.response.events.bytes() > MAX_INLINE_EVENTS
+    }
+
+    /// Encodes the events now, so that writing the frame only shares them.
+    pub fn encoded(self) -> FramedResponse {
+        self.events().for_each(drop);
+        self
     }
 
     /// The shared frame, if there is one.

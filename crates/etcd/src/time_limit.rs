@@ -1,7 +1,8 @@
-//! The time limit of a JSON request: the header `Grpc-Timeout`, as in etcd.
+//! The time limit of a call: the header `grpc-timeout`, for gRPC and for JSON, as in etcd.
 
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::pin::{Pin, pin};
+use std::sync::{Mutex, PoisonError};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
@@ -9,8 +10,66 @@ use tokio_stream::Stream;
 use tonic::Status;
 use tonic::codegen::http::HeaderMap;
 
-/// When the request must be answered, if it has a time limit. Zero is none.
-pub(super) fn deadline(headers: &HeaderMap) -> Result<Option<Instant>, Status> {
+/// When a gRPC call must end, if it has a time limit.
+pub(crate) fn grpc_deadline(headers: &HeaderMap) -> Result<Option<Instant>, Status> {
+    let Some(limit) = headers.get("grpc-timeout") else {
+        return Ok(None);
+    };
+    // The protocol allows eight digits.
+    let text = limit.to_str().ok().filter(|text| text.len() <= 9);
+    match text.and_then(duration) {
+        Some(Duration::ZERO) => Err(exceeded()),
+        Some(limit) => Ok(Instant::now().checked_add(limit)),
+        None => Err(Status::internal(format!("malformed grpc-timeout: {limit:?}"))),
+    }
+}
+
+/// The deadlines of the calls on one thread.
+///
+/// Tokio wakes its driver with a system call for a timer that is earlier than all others, and on a quiet thread that
+/// is every call's. So the deadline of one call stays registered after that call has ended. The deadlines of the
+/// following calls are later, and cost only an entry in the timer wheel.
+#[derive(Debug, Default)]
+pub(crate) struct Timers(Mutex<Option<Pin<Box<Sleep>>>>);
+
+impl Timers {
+    /// Awaits a call up to its deadline. A call that completes at once sets no timer.
+    pub async fn until<T>(
+        &self,
+        deadline: Option<Instant>,
+        mut call: Pin<&mut impl Future<Output = Result<T, Status>>>,
+    ) -> Result<T, Status> {
+        let Some(deadline) = deadline else {
+            return call.await;
+        };
+        let (mut timer, mut is_armed) = (pin!(sleep_until(deadline)), false);
+        std::future::poll_fn(|cx| {
+            if let Poll::Ready(result) = call.as_mut().poll(cx) {
+                return Poll::Ready(result);
+            }
+            if !std::mem::replace(&mut is_armed, true) {
+                self.keep_earliest(deadline);
+            }
+            timer.as_mut().poll(cx).map(|()| Err(exceeded()))
+        })
+        .await
+    }
+
+    fn keep_earliest(&self, deadline: Instant) {
+        let mut earliest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_later = |timer: &Sleep| timer.deadline() > deadline;
+        if earliest
+            .as_deref()
+            .is_none_or(|timer| timer.is_elapsed() || is_later(timer))
+        {
+            let timer = earliest.insert(Box::pin(sleep_until(deadline)));
+            let _ = timer.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        }
+    }
+}
+
+/// When a JSON request must be answered, if it has a time limit. Zero is none.
+pub(crate) fn deadline(headers: &HeaderMap) -> Result<Option<Instant>, Status> {
     let Some(limit) = headers.get("grpc-timeout") else {
         return Ok(None);
     };
@@ -39,19 +98,19 @@ fn duration(text: &str) -> Option<Duration> {
 }
 
 /// The error of a request that took too long.
-pub(super) fn exceeded() -> Status {
+pub(crate) fn exceeded() -> Status {
     Status::deadline_exceeded("context deadline exceeded")
 }
 
 /// Responses up to a deadline, and then the error.
-pub(super) struct UntilDeadline<S> {
+pub(crate) struct UntilDeadline<S> {
     responses: S,
     deadline: Option<Pin<Box<Sleep>>>,
     has_ended: bool,
 }
 
 impl<S> UntilDeadline<S> {
-    pub(super) fn new(responses: S, deadline: Option<Instant>) -> UntilDeadline<S> {
+    pub(crate) fn new(responses: S, deadline: Option<Instant>) -> UntilDeadline<S> {
         UntilDeadline {
             responses,
             deadline: deadline.map(|at| Box::pin(sleep_until(at))),

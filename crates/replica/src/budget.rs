@@ -1,0 +1,260 @@
+//! The memory budget of a member. One limit is divided into a baseline, the store's cache, and pools from which
+//! memory is reserved on behalf of clients.
+//!
+//! A request may wait for a pool only while it holds nothing of that pool or of a later one, in the order
+//! requests, views, responses. So waiting cannot deadlock. Whatever is held while a client is awaited is covered
+//! by a [`Transfer`], so that the client cannot hold it indefinitely.
+
+mod limit;
+mod link;
+mod pool;
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use quorate::MetricsText;
+use quorate_kv::ReadView;
+use quorate_kv::watch::{HubOptions, Meter};
+
+pub use limit::{LimitTooSmall, MemoryLimit};
+pub use link::{Link, Transfer};
+pub use pool::Reservation;
+pub(crate) use pool::{Lane, Pool};
+
+const MIB: usize = 1 << 20;
+
+/// Requests and responses up to this size are not accounted: they take about as much as their stream itself.
+pub const UNACCOUNTED_BYTES: usize = 4 << 10;
+
+/// Requests that need at most this much memory pass the queue of larger ones.
+const SMALL_REQUEST: usize = 256 << 10;
+
+/// Why the memory limit does not allow a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum MemoryError {
+    /// The request can never be decoded. It was not executed.
+    #[error("etcdserver: the request needs more memory than --memory-limit={0} allows")]
+    Request(MemoryLimit),
+    /// Too many requests already wait for memory. This one was not executed.
+    #[error("etcdserver: too many requests are waiting for memory under --memory-limit={0}")]
+    Overloaded(MemoryLimit),
+    /// The response can never be built.
+    #[error("etcdserver: the response needs more memory than --memory-limit={0} allows; request fewer keys")]
+    Response(MemoryLimit),
+    /// The write took effect, but its response cannot be built.
+    #[error(
+        "etcdserver: the write was applied, but its response needs more memory than --memory-limit={0} allows"
+    )]
+    Applied(MemoryLimit),
+}
+
+/// The pools of one member.
+#[derive(Debug)]
+pub struct Budget {
+    limit: MemoryLimit,
+    cache_bytes: usize,
+    stall_timeout: Duration,
+    /// What has been received of requests that wait for `requests`.
+    queued: Arc<Pool>,
+    /// Requests that are being received, decoded or replicated.
+    requests: Arc<Pool>,
+    /// The store's in-memory tables that views keep alive.
+    pub(crate) views: Arc<Pool>,
+    /// The reservations in `views`, by the address of their table.
+    pinned: Mutex<HashMap<usize, Weak<Reservation>>>,
+    /// Responses that are being read, encoded or sent.
+    pub(crate) responses: Arc<Pool>,
+    /// Events on their way to watchers. Nothing waits for these: watchers fall back to history instead.
+    pub(crate) events: Meter,
+    pub(crate) event_capacity: usize,
+    refusals: AtomicU64,
+    stalls: AtomicU64,
+}
+
+impl Budget {
+    pub(crate) fn new(limit: MemoryLimit, stall_timeout: Duration) -> Budget {
+        // The process, the log's cache, Raft's queues, the store's in-memory tables and the allocator's slack.
+        let eighth = limit.bytes() / 8;
+        let baseline = 80 * MIB + eighth + eighth.min(48 * MIB);
+        let percent = |share: usize| (limit.bytes() - baseline) / 100 * share;
+        Budget {
+            limit,
+            // The shares leave 5% over: the allocator keeps cache pages that one thread read and another evicted.
+            cache_bytes: percent(40),
+            stall_timeout,
+            queued: Pool::new(percent(6)),
+            requests: Pool::new(percent(14)),
+            views: Pool::new(percent(7)),
+            pinned: Mutex::default(),
+            responses: Pool::new(percent(20)),
+            events: Meter::default(),
+            event_capacity: percent(8),
+            refusals: AtomicU64::new(0),
+            stalls: AtomicU64::new(0),
+        }
+    }
+
+    /// The limit.
+    pub fn limit(&self) -> MemoryLimit {
+        self.limit
+    }
+
+    /// Fits the store's cache and tables to the limit.
+    pub(crate) fn store_options(&self, options: quorate_kv::Options) -> quorate_kv::Options {
+        let backlog_bytes = options.backlog_bytes.min(self.limit.bytes() / 16);
+        quorate_kv::Options {
+            cache_bytes: self.cache_bytes,
+            flush_bytes: options.flush_bytes.min(backlog_bytes / 2),
+            backlog_bytes,
+            recent_bytes: options.recent_bytes.min(self.limit.bytes() / 32),
+            event_bytes: options.event_bytes.min(self.event_capacity / 2),
+            ..options
+        }
+    }
+
+    /// Fits the queues of watchers to the limit.
+    pub(crate) fn hub_options(&self, options: HubOptions) -> HubOptions {
+        HubOptions {
+            queue_bytes: options.queue_bytes.min(self.event_capacity / 16),
+            stream_bytes: options.stream_bytes.min(self.event_capacity / 4),
+            history_bytes: options.history_bytes.min(self.event_capacity / 16),
+            ..options
+        }
+    }
+
+    pub(crate) fn events_are_full(&self) -> bool {
+        self.events.bytes() >= self.event_capacity
+    }
+
+    /// How many bytes of a request the transport should accept before the request is admitted.
+    pub fn receive_window(&self) -> usize {
+        (self.queued.capacity() / 128).clamp(64 << 10, MIB)
+    }
+
+    /// Reserves `bytes` for a request. While it waits for them, the transport holds `buffered` bytes of it.
+    ///
+    /// # Errors
+    /// If the request can never fit, or too many are waiting.
+    pub async fn admit(
+        &self,
+        link: &Link,
+        buffered: usize,
+        bytes: usize,
+    ) -> Result<Reservation, MemoryError> {
+        let lane = if bytes <= SMALL_REQUEST {
+            Lane::Small
+        } else {
+            Lane::Large
+        };
+        if let Some(reservation) = self.requests.try_reserve(lane, bytes) {
+            return Ok(reservation);
+        }
+        if bytes > self.max_request() {
+            return Err(self.refuse(MemoryError::Request));
+        }
+        let queued = self
+            .queued
+            .try_reserve(Lane::Small, buffered)
+            .zip(link.queue(buffered));
+        let _queued = queued.ok_or_else(|| self.refuse(MemoryError::Overloaded))?;
+        Ok(self.requests.reserve(lane, bytes).await)
+    }
+
+    /// The most memory that one request can get.
+    pub fn max_request(&self) -> usize {
+        self.requests.max(Lane::Large)
+    }
+
+    /// Accounts for bytes of a response that exist already.
+    pub fn charge_response(&self, bytes: usize) -> Reservation {
+        self.responses.charge(bytes)
+    }
+
+    /// Accounts for the tables that a view keeps alive. Views that share a table share its reservation.
+    pub(crate) fn pin(&self, view: &ReadView) -> Vec<Arc<Reservation>> {
+        let mut pinned = self.pinned.lock().unwrap_or_else(PoisonError::into_inner);
+        pinned.retain(|_, reservation| reservation.strong_count() > 0);
+        let pin = |(address, bytes)| {
+            let shared = pinned.get(&address).and_then(Weak::upgrade);
+            let reservation = shared.unwrap_or_else(|| Arc::new(self.views.charge(bytes)));
+            pinned.insert(address, Arc::downgrade(&reservation));
+            reservation
+        };
+        view.pinned_memory().map(pin).collect()
+    }
+
+    /// Counts a refusal and returns its error.
+    pub(crate) fn refuse(&self, error: fn(MemoryLimit) -> MemoryError) -> MemoryError {
+        self.count_refusals(1);
+        error(self.limit)
+    }
+
+    pub(crate) fn count_refusals(&self, count: usize) {
+        self.refusals.fetch_add(count as u64, Relaxed);
+    }
+
+    fn is_contended(&self) -> bool {
+        let pools = [&self.requests, &self.views, &self.responses];
+        pools.iter().any(|pool| pool.waiting() > 0) || self.events_are_full()
+    }
+
+    /// Completes when a transfer on `link` has stalled. The caller must then close the connection.
+    pub async fn stalled(&self, link: &Link) {
+        link.stalled(self.stall_timeout, || self.is_contended()).await;
+        self.stalls.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn render(&self, page: &mut MetricsText) {
+        page.gauge(
+            "quorate_memory_limit_bytes",
+            "The memory limit.",
+            self.limit.bytes(),
+        );
+        page.gauge(
+            "quorate_memory_cache_capacity_bytes",
+            "The maximum size of the store's cache.",
+            self.cache_bytes,
+        );
+        let of = |name, pool: &Pool| (name, [pool.capacity(), pool.used(), pool.waiting()]);
+        let pools = [
+            of("queued", &self.queued),
+            of("requests", &self.requests),
+            of("views", &self.views),
+            of("responses", &self.responses),
+            ("events", [self.event_capacity, self.events.bytes(), 0]),
+        ];
+        let families = [
+            (
+                "quorate_memory_pool_capacity_bytes",
+                "The size of each memory pool.",
+            ),
+            (
+                "quorate_memory_pool_used_bytes",
+                "Bytes reserved from each memory pool.",
+            ),
+            (
+                "quorate_memory_pool_waiting",
+                "Requests that wait for each memory pool.",
+            ),
+        ];
+        for (at, (name, help)) in families.into_iter().enumerate() {
+            page.family(name, "gauge", help);
+            for (pool, values) in pools {
+                page.sample(name, &format!("pool=\"{pool}\""), values[at]);
+            }
+        }
+        page.counter(
+            "quorate_memory_refusals_total",
+            "Requests refused and watchers cancelled because of the memory limit.",
+            self.refusals.load(Relaxed),
+        );
+        page.counter(
+            "quorate_stalled_connections_total",
+            "Client connections closed because a request or response made no progress.",
+            self.stalls.load(Relaxed),
+        );
+    }
+}

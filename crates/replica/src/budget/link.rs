@@ -1,0 +1,90 @@
+//! [`Link`]: detects a client connection that holds memory without making progress.
+//!
+//! A front end begins a [`Transfer`] for each bounded piece that it sends or expects. Transfers are counted in two
+//! alternating generations, so that beginning one reads no clock and sets no timer. A connection has stalled if
+//! the older generation does not finish in time. An idle connection has no timer.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+/// The state of one client connection.
+#[derive(Debug, Default)]
+pub struct Link {
+    generation: AtomicUsize,
+    /// Unfinished transfers of the even and the odd generation.
+    open: [AtomicUsize; 2],
+    /// Whether [`Link::stalled`] waits for `begun`.
+    is_idle: AtomicBool,
+    begun: Notify,
+    queued_bytes: AtomicUsize,
+}
+
+/// A piece on its way to or from a client. It is finished when this is dropped.
+#[derive(Debug)]
+pub struct Transfer {
+    link: Arc<Link>,
+    slot: usize,
+}
+
+/// Unread bytes of a request that waits for memory.
+pub(super) struct Queued<'a>(&'a Link, usize);
+
+impl Link {
+    /// The most unread bytes of waiting requests on one connection. A receive window that all its requests share
+    /// must be larger. Otherwise those that wait could keep the admitted ones from arriving.
+    pub const MAX_QUEUED_BYTES: usize = 32 << 20;
+
+    /// Begins a transfer.
+    pub fn begin(self: &Arc<Self>) -> Transfer {
+        let slot = self.generation.load(SeqCst) % 2;
+        self.open[slot].fetch_add(1, SeqCst);
+        if self.is_idle.load(SeqCst) && self.is_idle.swap(false, SeqCst) {
+            self.begun.notify_one();
+        }
+        let link = self.clone();
+        Transfer { link, slot }
+    }
+
+    pub(super) fn queue(&self, bytes: usize) -> Option<Queued<'_>> {
+        let before = self.queued_bytes.fetch_add(bytes, SeqCst);
+        Some(Queued(self, bytes)).filter(|_| before + bytes <= Link::MAX_QUEUED_BYTES)
+    }
+
+    /// Completes when a transfer has taken at least `timeout`, or a third of it while `is_contended`. No transfer
+    /// goes unnoticed for more than twice as long.
+    pub(super) async fn stalled(&self, timeout: Duration, is_contended: impl Fn() -> bool) {
+        const CHECKS: u32 = 3;
+        loop {
+            self.is_idle.store(true, SeqCst);
+            if self.open.iter().all(|open| open.load(SeqCst) == 0) {
+                self.begun.notified().await;
+            }
+            self.is_idle.store(false, SeqCst);
+            let older = &self.open[self.generation.fetch_add(1, SeqCst) % 2];
+            for check in 1..=CHECKS {
+                tokio::time::sleep(timeout / CHECKS).await;
+                if older.load(SeqCst) == 0 {
+                    break;
+                }
+                if check == CHECKS || is_contended() {
+                    return;
+                }
+            }
+        }
+    }
+}
+
+impl Drop for Transfer {
+    fn drop(&mut self) {
+        self.link.open[self.slot].fetch_sub(1, SeqCst);
+    }
+}
+
+impl Drop for Queued<'_> {
+    fn drop(&mut self) {
+        self.0.queued_bytes.fetch_sub(self.1, SeqCst);
+    }
+}
