@@ -4,7 +4,7 @@
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -30,6 +30,8 @@ pub(crate) struct Upload {
     api: Api,
     received: usize,
     admitting: Option<BoxFuture<'static, Result<Reservation, MemoryError>>>,
+    /// The task that waits for `admitting`. Another task may finish the upload meanwhile.
+    waiting: Option<Waker>,
     reservation: Option<Reservation>,
     /// The piece that is expected, and the value of `received` with which it ends.
     transfer: Option<(Transfer, usize)>,
@@ -41,6 +43,7 @@ impl Upload {
             api: api.clone(),
             received: 0,
             admitting: None,
+            waiting: None,
             reservation: None,
             transfer: None,
         }
@@ -56,13 +59,14 @@ impl Upload {
         if self.received <= UNACCOUNTED_BYTES {
             return Poll::Ready(Ok(()));
         }
-        // A message of unknown length gets as much as one request can, and is refused only when it outgrows that.
+        // A message of unknown length is refused only when it outgrows what one request can get.
         let max = self.api.budget().max_request();
         let mut bytes = COPIES * length;
         if COPIES * self.received > max {
             self.reservation = None;
         } else if length >= self.api.shared.message_limit() {
-            bytes = bytes.min(max);
+            // The maximum itself would be granted only while no other request is under way.
+            bytes = bytes.min(max / 3 * 2);
         }
         if self.reservation.is_none() {
             let admitting = self.admitting.get_or_insert_with(|| {
@@ -72,8 +76,11 @@ impl Upload {
                     api.budget().admit(&api.link, buffered, bytes).await
                 })
             });
-            let admitted = ready!(admitting.as_mut().poll(cx));
-            self.admitting = None;
+            let Poll::Ready(admitted) = admitting.as_mut().poll(cx) else {
+                self.waiting = Some(cx.waker().clone());
+                return Poll::Pending;
+            };
+            (self.admitting, self.waiting) = (None, None);
             self.reservation = Some(admitted.map_err(status)?);
         }
         if self
@@ -94,6 +101,9 @@ impl Upload {
     /// The request has arrived. Returns its memory.
     pub fn finish(&mut self) -> Option<Reservation> {
         (self.received, self.admitting, self.transfer) = (0, None, None);
+        if let Some(task) = self.waiting.take() {
+            task.wake();
+        }
         self.reservation.take()
     }
 }

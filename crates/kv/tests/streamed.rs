@@ -209,3 +209,19 @@ fn a_few_large_values_are_no_quick_read() {
         .is_some()
     );
 }
+
+#[test]
+fn a_write_with_a_small_response_keeps_no_view() {
+    let mut kv = uneven();
+    let keys = RequestOp::Range(RangeRequest {
+        keys_only: true,
+        ..all_keys()
+    });
+    let txn = TxnRequest {
+        success: vec![RequestOp::Put(put("a", "1")), keys],
+        ..TxnRequest::default()
+    };
+    let at = LogId::new(1, kv.applied().index.next().get());
+    let (output, deferred) = kv.apply_bounded(at, &Command::Txn(txn).encode());
+    assert!(output.is_ok() && deferred.is_none());
+}

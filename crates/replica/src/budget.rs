@@ -82,8 +82,9 @@ impl Budget {
         let percent = |share: usize| (limit.bytes() - baseline) / 100 * share;
         Budget {
             limit,
-            // The shares leave 5% over: the allocator keeps cache pages that one thread read and another evicted.
-            cache_bytes: percent(40),
+            // The shares leave a reserve of at least half the cache's size. The allocator keeps pages that one
+            // thread has read and another has evicted.
+            cache_bytes: percent(30).saturating_sub(32 * MIB).max(16 * MIB),
             stall_timeout,
             queued: Pool::new(percent(6)),
             requests: Pool::new(percent(14)),
@@ -118,9 +119,9 @@ impl Budget {
     /// Fits the queues of watchers to the limit.
     pub(crate) fn hub_options(&self, options: HubOptions) -> HubOptions {
         HubOptions {
-            queue_bytes: options.queue_bytes.min(self.event_capacity / 16),
-            stream_bytes: options.stream_bytes.min(self.event_capacity / 4),
-            history_bytes: options.history_bytes.min(self.event_capacity / 16),
+            queue_bytes: options.queue_bytes.min(self.event_capacity / 64),
+            stream_bytes: options.stream_bytes.min(self.event_capacity / 16),
+            history_bytes: options.history_bytes.min(self.event_capacity / 64),
             ..options
         }
     }

@@ -61,9 +61,10 @@ impl<Found, Request> Looked<Found, Request> {
         if bytes <= UNACCOUNTED_BYTES {
             return Looked::Found(found, None);
         }
-        match budget.responses.try_reserve(Lane::Small, bytes) {
-            Some(reservation) => Looked::Found(found, Some(reservation)),
-            None => Looked::TooLarge(request),
+        if budget.responses.admits_quick(bytes) {
+            Looked::Found(found, Some(budget.responses.charge(bytes)))
+        } else {
+            Looked::TooLarge(request)
         }
     }
 }
@@ -254,7 +255,7 @@ impl Replica {
     /// Replicates a command whose response may contain keys.
     async fn write(&self, command: &Command, caller: &Caller) -> Result<Answer<Response>, Error> {
         let max_keys = command.max_response_keys();
-        if max_keys > 0 && self.budget.responses.is_full() {
+        if max_keys > 0 && !self.budget.responses.admits_quick(0) {
             // A small response is built when the command is applied, where nothing can wait. So this waits before.
             Box::pin(self.unless_stopping(self.budget.responses.reserve(Lane::Small, 0))).await?;
         }

@@ -167,7 +167,9 @@ impl StateMachine for KvMachine {
             let (output, complete) = kv.apply_bounded(at, command);
             if let (Ok(applied), Some(response)) = (&output, complete) {
                 let budget = &self.observers.budget;
-                let written = (!budget.views.is_full()).then(|| Written {
+                // Reads alone may fill the pool. They can wait and this cannot, so it may draw on the reserve.
+                let has_room = budget.views.used() < 2 * budget.views.capacity();
+                let written = has_room.then(|| Written {
                     _pins: budget.pin(response.view()),
                     response,
                 });

@@ -331,14 +331,14 @@ impl Kv {
         self.apply_checked(at, command, CHECK_TXN, &mut Output::new(None))
     }
 
-    /// Like [`apply`](StateMachine::apply), but reads only as many keys as a [quick read](Kv::quick_range). If the
+    /// Like [`apply`](StateMachine::apply), but reads at most 2 MiB of keys and values. If the
     /// response has more, it is incomplete, and the second result is the complete one.
     pub fn apply_bounded(
         &mut self,
         at: LogId,
         command: &Bytes,
     ) -> (Result<Applied, Error>, Option<StreamedResponse>) {
-        let mut output = Output::new(Some(Work::QUICK));
+        let mut output = Output::new(Some(Work::WRITE));
         let result = self.apply_checked(at, command, CHECK_TXN, &mut output);
         let incomplete = result.as_ref().ok().filter(|_| !output.deferred.is_empty());
         let streamed = incomplete

@@ -62,6 +62,12 @@ impl Work {
         sort_bytes: usize::MAX,
     };
 
+    /// For the response to a write. Deferring it keeps a view alive, so only its memory is limited.
+    pub(crate) const WRITE: Work = Work {
+        bytes: QUICK_BYTES,
+        ..Work::sorting(QUICK_BYTES / 4)
+    };
+
     /// Limits only the size of a sorted response.
     pub(crate) const fn sorting(sort_bytes: usize) -> Work {
         Work {
@@ -241,6 +247,7 @@ impl List {
         if self.selected.is_empty() {
             self.selected = self.select(reader, work, max_bytes / 3)?.into();
             self.selected_bytes = self.selected.iter().map(Entry::bytes).sum();
+            work.read(self.selected_bytes)?;
             room = room.saturating_sub(self.selected_bytes);
         }
         let wanted = self.mean_bytes.map_or(FIRST_BATCH, |mean| room / 4 * 3 / mean);

@@ -2,7 +2,7 @@
 //!
 //! A front end begins a [`Transfer`] for each bounded piece that it sends or expects. Transfers are counted in two
 //! alternating generations, so that beginning one reads no clock and sets no timer. A connection has stalled if
-//! the older generation does not finish in time. An idle connection has no timer.
+//! the older generation makes no progress. An idle connection has no timer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
@@ -53,8 +53,8 @@ impl Link {
         Some(Queued(self, bytes)).filter(|_| before + bytes <= Link::MAX_QUEUED_BYTES)
     }
 
-    /// Completes when a transfer has taken at least `timeout`, or a third of it while `is_contended`. No transfer
-    /// goes unnoticed for more than twice as long.
+    /// Completes when no transfer of the older generation has finished for `timeout`, or for a third of it while
+    /// `is_contended`.
     pub(super) async fn stalled(&self, timeout: Duration, is_contended: impl Fn() -> bool) {
         const CHECKS: u32 = 3;
         loop {
@@ -64,12 +64,16 @@ impl Link {
             }
             self.is_idle.store(false, SeqCst);
             let older = &self.open[self.generation.fetch_add(1, SeqCst) % 2];
-            for check in 1..=CHECKS {
+            let (mut left, mut idle_checks) = (older.load(SeqCst), 0);
+            loop {
                 tokio::time::sleep(timeout / CHECKS).await;
-                if older.load(SeqCst) == 0 {
+                let before = std::mem::replace(&mut left, older.load(SeqCst));
+                if left == 0 {
                     break;
                 }
-                if check == CHECKS || is_contended() {
+                // Many streams may share a slow connection, which then finishes their transfers one by one.
+                idle_checks = if left < before { 0 } else { idle_checks + 1 };
+                if idle_checks == CHECKS || idle_checks > 0 && is_contended() {
                     return;
                 }
             }

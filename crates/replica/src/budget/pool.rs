@@ -67,6 +67,12 @@ impl Pool {
         self.used() >= self.capacity
     }
 
+    /// Whether a quick request may be [charged](Pool::charge) without queueing. It may overdraw the pool by an
+    /// eighth, which no queued request can take from it.
+    pub fn admits_quick(&self, bytes: usize) -> bool {
+        self.used() + bytes <= self.capacity + self.capacity / 8
+    }
+
     pub fn waiting(&self) -> usize {
         self.queues.iter().map(|queue| queue.length.load(SeqCst)).sum()
     }

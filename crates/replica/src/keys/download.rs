@@ -261,7 +261,8 @@ impl Replica {
     /// encoded.
     pub(super) fn stream_bytes(&self) -> usize {
         let bytes = MIN_BATCH + ENCODED + 2 * self.config.max_request_bytes;
-        bytes.min(self.budget.responses.max(Lane::Large))
+        // The lane's maximum would be granted only while no small response is under way.
+        bytes.min(self.budget.responses.capacity() / 2)
     }
 
     pub(super) async fn unless_stopping<T>(&self, wait: impl Future<Output = T>) -> Result<T, Error> {
