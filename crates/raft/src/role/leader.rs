@@ -104,7 +104,17 @@ impl Leader {
     }
 
     /// A read of a client of this node, or a follower's batch of reads.
-    pub fn on_read(&mut self, core: &Core, reader: Reader) {
+    ///
+    /// A follower's request shows that the follower was in this term after its reads began, and this node still
+    /// is. If the two are a quorum, no later leader can have committed anything before those reads began. That
+    /// is all that a round would show.
+    pub fn on_read(&mut self, core: &mut Core, reader: Reader) {
+        if let (Reader::Peer(from, id), Some(index)) = (reader, core.own_term_commit())
+            && quorum::has_quorum(core.log.config(), |voter| voter == core.id || voter == from)
+        {
+            reached!("raft.read.confirmed_by_request");
+            return core.send_now(from, Body::ReadIndexResponse { id, index });
+        }
         self.reads.push(reader, core.own_term_commit(), self.round);
     }
 

@@ -76,9 +76,7 @@ fn a_read_context_is_used_again_after_a_restart() {
     c.read(n(2), 1);
     c.settle(n(2));
     c.deliver_first(|_| true);
-    // Its round is confirmed by n3, and the answer stays on the way.
-    c.deliver_first(|parcel| parcel.to == n(3));
-    c.deliver_first(|parcel| parcel.from == n(3));
+    // The answer stays on the way.
     let late = c.take_first(|parcel| matches!(parcel.body(), Some(Body::ReadIndexResponse { .. })));
     c.restart(n(2));
     c.settle(n(2));

@@ -449,16 +449,18 @@ fn a_read_that_arrived_twice_can_be_answered_once() {
             body: Body::ReadIndex { id },
         },
     };
+    // Before an entry of the term is committed, the reads wait for their index, and then for a round.
     let twice = |node: &mut Node, id| {
         node.raft.step(ask(id));
         node.raft.step(ask(id));
-        node.raft.forget_repetitions();
         node.drain();
     };
     twice(&mut node, 1);
+    node.raft.forget_repetitions();
+    twice(&mut node, 2);
     let upto = node.raft.last().index;
     node.hear(N2, 2, Body::Appended { upto });
-    twice(&mut node, 2);
+    node.raft.forget_repetitions();
     node.take_sent();
     for round in 1..=2 {
         let (verified, matched, priority) = (upto, upto, Priority::Normal);
