@@ -48,6 +48,7 @@ mod error;
 mod hub;
 pub mod ids;
 mod keys;
+mod lag;
 mod leases;
 mod list_threads;
 pub mod machine;

@@ -3,6 +3,7 @@
 //! knows the encoding. The first byte is the kind of request, so later versions can add more.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -14,6 +15,7 @@ use tokio::sync::mpsc;
 
 use crate::consistency;
 use crate::error::{Code, Error};
+use crate::lag;
 use crate::leases::{self, Refusal, Remaining};
 use crate::members;
 use crate::replica::Replica;
@@ -33,6 +35,8 @@ pub(crate) enum Request {
     Attributes(pb::Member),
     /// How far the backup is. Earlier releases do not know this request and refuse it.
     BackupPosition,
+    /// Whether the leader may batch entries for the sender. Earlier releases refuse this request.
+    AllowLag(bool),
 }
 
 const RENEW: u8 = 1;
@@ -41,6 +45,7 @@ const ATTRIBUTES: u8 = 3;
 const RENEW_ALL: u8 = 4;
 const HASH: u8 = 5;
 const BACKUP_POSITION: u8 = 6;
+const ALLOW_LAG: u8 = 7;
 
 const OK: u8 = 0;
 const FAILED: u8 = 1;
@@ -56,6 +61,7 @@ impl Request {
             Request::Hash { revision } => tagged(HASH, &pb::HashKvRequest { revision: *revision }),
             Request::Attributes(member) => tagged(ATTRIBUTES, member),
             Request::BackupPosition => Bytes::from_static(&[BACKUP_POSITION]),
+            Request::AllowLag(allow) => Bytes::from(vec![ALLOW_LAG, u8::from(*allow)]),
             Request::RenewAll { ids } => tagged_numbers(RENEW_ALL, ids.iter().copied()),
         }
     }
@@ -79,6 +85,7 @@ impl Request {
                 .ok()
                 .map(Request::Attributes),
             BACKUP_POSITION => Some(Request::BackupPosition),
+            ALLOW_LAG => bytes.first().map(|allow| Request::AllowLag(*allow != 0)),
             RENEW_ALL => decode_numbers(&bytes).map(|ids| Request::RenewAll { ids }),
             _ => None,
         }
@@ -294,6 +301,11 @@ pub(crate) async fn serve(replica: Arc<Replica>, mut requests: mpsc::Receiver<Pe
                     let position = archiver.map(|archiver| archiver.encoded_position());
                     encode_response(Ok(position.unwrap_or_default()))
                 }
+                Request::AllowLag(allow) => {
+                    let lasts = if allow { lag::PERMISSION } else { Duration::ZERO };
+                    replica.handle.allow_lag(received.from, lasts);
+                    encode_response(Ok(Bytes::new()))
+                }
                 Request::Hash { revision } => encode_response(
                     consistency::hash(&replica, revision)
                         .await
@@ -322,6 +334,8 @@ mod tests {
             },
             Request::TimeToLive { id: 7 },
             Request::Hash { revision: 9 },
+            Request::AllowLag(true),
+            Request::AllowLag(false),
             Request::Attributes(pb::Member {
                 id: 3,
                 name: "n".into(),

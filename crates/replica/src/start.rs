@@ -126,6 +126,7 @@ impl Replica {
             members::exchange_attributes,
         ));
         tasks.spawn(optional(&replica, "member publication", members::publish));
+        tasks.spawn(optional(&replica, "replication batching", crate::lag::run));
         tasks.spawn(optional(&replica, "auto compaction", auto_compaction::run));
         tasks.spawn(optional(&replica, "consistency checks", consistency::run));
         tasks.spawn_on(hub_task.run(), &watch_runtime);

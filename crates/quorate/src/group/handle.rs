@@ -302,6 +302,14 @@ impl<S: StateMachine> Handle<S> {
         self.shared.inbox.request(Request::AvoidLeading(avoid));
     }
 
+    /// For the time `lasts`, lets this node as the leader send entries and commit indexes to `follower` in
+    /// batches, up to 20 ms late. That saves CPU time and syncs on both. Nothing is held back that a majority
+    /// needs, or that a proposal or a linearizable read on the follower waits for. So call this for a follower
+    /// that does not notify anyone of changes. A later call replaces an earlier one.
+    pub fn allow_lag(&self, follower: NodeId, lasts: Duration) {
+        self.shared.inbox.request(Request::AllowLag(follower, lasts));
+    }
+
     /// Transfers leadership to `to`, or to the voter that is best prepared (thesis §3.10). Returns when this
     /// node follows another leader.
     ///

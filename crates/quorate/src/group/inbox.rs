@@ -3,7 +3,7 @@
 //! need back-pressure.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_base::{NodeId, SnapshotReader, StateMachine, Term};
@@ -49,6 +49,7 @@ pub(crate) enum Request<S: StateMachine> {
     },
     Transfer(Option<NodeId>),
     AvoidLeading(bool),
+    AllowLag(NodeId, Duration),
     Shutdown,
 }
 
@@ -61,6 +62,7 @@ impl<S: StateMachine> Request<S> {
             Request::Reconfigure { .. }
             | Request::Transfer(_)
             | Request::AvoidLeading(_)
+            | Request::AllowLag(..)
             | Request::Shutdown => false,
         }
     }
@@ -83,7 +85,7 @@ impl<S: StateMachine> Request<S> {
             Request::Reconfigure { reply, .. } => {
                 let _ = reply.send(Err(ChangeError::NotDone(ChangeRefusal::Request(why))));
             }
-            Request::Transfer(_) | Request::AvoidLeading(_) | Request::Shutdown => {}
+            Request::Transfer(_) | Request::AvoidLeading(_) | Request::AllowLag(..) | Request::Shutdown => {}
         }
     }
 }

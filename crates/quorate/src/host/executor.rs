@@ -7,7 +7,7 @@
 //! becomes the poller. Work that is expected to be slow goes to a spare thread in the first place.
 //!
 //! So the runtime is never unattended for longer than one interval, whatever the work does.
-//! Decision 21 has the measurements.
+//! Decision 21 has the alternatives.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

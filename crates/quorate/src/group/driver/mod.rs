@@ -7,6 +7,7 @@
 //! while the disk works. Commands and reads go to the state machine, which works on them between turns or on
 //! another thread. A turn never waits for it.
 
+mod batching;
 mod machine;
 mod members;
 mod outgoing;
@@ -25,8 +26,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quorate_base::{NodeId, StateMachine};
-use quorate_node::Node;
 use quorate_node::event::{Effects, Event, MachineOp, Nanos};
+use quorate_node::{Node, PeerMessage};
 use quorate_raft::RoleKind;
 use tokio::sync::mpsc;
 
@@ -39,6 +40,7 @@ use crate::host::disk_thread::{DiskOp, DiskThread};
 use crate::host::flusher::Flushed;
 use crate::host::peer::{Inbound, Links, Network, is_commit};
 use crate::host::work::Report;
+use batching::{Batching, Leading};
 use machine::MachineHost;
 pub(crate) use machine::{DirectoryGuard, Machine};
 use members::Members;
@@ -82,6 +84,7 @@ pub(crate) struct Driver<S: StateMachine> {
     replies: Replies<S>,
     log: DiskThread,
     links: Links,
+    batching: Batching,
     frames: mpsc::Receiver<Inbound>,
     /// Dropping it ends all connections.
     network: Network,
@@ -140,6 +143,7 @@ impl<S: StateMachine> Driver<S> {
         Driver {
             machine: MachineHost::new(machine, &config, shared.clone()),
             replies: Replies::new(shared.metrics.clone()),
+            batching: Batching::new(nanos(config.heartbeat)),
             local: LocalState::new(&config),
             members,
             _closing: Closing(shared.clone()),
@@ -222,6 +226,7 @@ impl<S: StateMachine> Driver<S> {
             self.members.removal_deadline,
             self.machine.next_deadline(),
             self.replies.next_deadline(),
+            self.batching.next_deadline(),
         ];
         let deadline = deadlines
             .into_iter()
@@ -286,6 +291,7 @@ impl<S: StateMachine> Driver<S> {
         self.replies.expire(now);
         self.machine.read(local, now.saturating_add(self.timeout));
         self.carry_out_all(now)?;
+        self.send_held(now);
         self.continue_stopping(now);
         self.machine.begin_restore();
         self.leave_room();
@@ -324,6 +330,7 @@ impl<S: StateMachine> Driver<S> {
         let now = self.now();
         let Inbound { from, messages } = inbound;
         for message in messages {
+            self.batching.received(from, &message);
             self.node.step(now, Event::Peer { from, message });
         }
     }
@@ -447,13 +454,7 @@ impl<S: StateMachine> Driver<S> {
             self.members.replace(&config);
             self.update_links();
         }
-        for (to, message) in send {
-            self.told_commit |= is_commit(&message);
-            if let Err(message) = self.links.send(to, message) {
-                self.shared.metrics.peer(to).dropped.add(1);
-                events.push(Event::Dropped { to, message });
-            }
-        }
+        self.send(now, send, &mut events);
         self.watchdog.submitted(now, &log);
         if !stage.is_empty() {
             let log = log.into_iter().map(DiskOp::Log);
@@ -487,6 +488,35 @@ impl<S: StateMachine> Driver<S> {
         }
         self.step_all(now, events);
         Ok(())
+    }
+
+    /// Sends these messages, or holds them back for a while. Those that find no room go to `events`.
+    fn send(&mut self, now: Nanos, mut messages: Vec<(NodeId, PeerMessage)>, events: &mut Vec<Event>) {
+        let raft = self.node.raft();
+        let is_steady = raft.config_is_settled() && !raft.is_handing_over() && !self.local.stopping;
+        let leading = (raft.role() == RoleKind::Leader && is_steady).then(|| Leading {
+            id: raft.id(),
+            config: raft.config(),
+            commit: raft.commit(),
+        });
+        self.batching.filter(now, leading, &mut messages);
+        for (to, message) in messages {
+            self.told_commit |= is_commit(&message);
+            if let Err(message) = self.links.send(to, message) {
+                self.shared.metrics.peer(to).dropped.add(1);
+                events.push(Event::Dropped { to, message });
+            }
+        }
+    }
+
+    /// Sends the held messages that are due.
+    fn send_held(&mut self, now: Nanos) {
+        if self.batching.next_deadline().is_some() {
+            let mut dropped = Vec::new();
+            self.send(now, Vec::new(), &mut dropped);
+            self.again |= !dropped.is_empty();
+            self.step_all(now, dropped);
+        }
     }
 
     fn answer_readers(&mut self, token: u64, result: Result<(), quorate_node::event::Failure>) {

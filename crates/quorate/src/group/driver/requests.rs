@@ -53,6 +53,10 @@ impl<S: StateMachine> Driver<S> {
                 } => self.reconfigure(now, changes, force, reply),
                 Request::Transfer(to) => self.node.step(now, Event::Transfer(to)),
                 Request::AvoidLeading(avoid) => self.node.step(now, Event::AvoidLeading(avoid)),
+                Request::AllowLag(peer, lasts) => {
+                    self.batching
+                        .allow_lag(now, peer, now.saturating_add(nanos(lasts)))
+                }
                 Request::Shutdown => self.begin_stopping(now),
             }
         }
