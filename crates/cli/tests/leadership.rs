@@ -2,6 +2,9 @@
 
 use crate::common;
 
+use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, lease_client::LeaseClient};
+use rustix::process::{Pid, Signal, kill_process};
+
 use common::{Cluster, quorate, quorate_until_ok, wait_for};
 
 #[tokio::test]
@@ -49,4 +52,40 @@ async fn lease_reads_are_on_everywhere_or_nowhere() {
     let unserved = quorate(&["get", "a", "--endpoints", &cluster.servers[2].url()], None);
     assert_ne!(unserved.status.code(), Some(0), "it takes no part");
     quorate_until_ok(&["put", "a", "after", "--endpoints", &url]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewal_that_was_forwarded_to_a_hung_leader_goes_to_its_successor() {
+    let cluster = Cluster::start("hung-leader", 3, &[]).await;
+    let mut outcomes = Vec::new();
+    // On a busy machine, an election may take longer than a request is allowed to.
+    for _ in 0..5 {
+        let leader = cluster.leader().await;
+        let follower = &cluster.servers[(leader + 1) % 3];
+        let mut client =
+            LeaseClient::new(wait_for("a connection", async || follower.try_channel().await).await);
+        let grant = LeaseGrantRequest { ttl: 600, id: 0 };
+        let id = wait_for("a lease", async || client.lease_grant(grant).await.ok())
+            .await
+            .into_inner()
+            .id;
+        let pid = Pid::from_raw(cluster.servers[leader].pid() as i32).expect("a process id");
+        kill_process(pid, Signal::STOP).expect("SIGSTOP");
+        let renewal = tokio_stream::iter([LeaseKeepAliveRequest { id }]);
+        let renewed = async {
+            client
+                .lease_keep_alive(renewal)
+                .await?
+                .into_inner()
+                .message()
+                .await
+        }
+        .await;
+        kill_process(pid, Signal::CONT).expect("SIGCONT");
+        if matches!(&renewed, Ok(Some(renewed)) if renewed.ttl > 0) {
+            return;
+        }
+        outcomes.push(renewed);
+    }
+    panic!("no renewal succeeded: {outcomes:?}");
 }

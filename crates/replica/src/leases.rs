@@ -336,7 +336,11 @@ where
         let result = match leader {
             None => Err(Refusal::NotLeader),
             Some(leader) if leader == replica.config.id => local().await,
-            Some(leader) => remote(leader).await,
+            // A leader that hangs does not respond, and a lease may expire before the request times out.
+            Some(leader) => tokio::select! {
+                result = remote(leader) => result,
+                () = replica.replaced(leader) => continue,
+            },
         };
         match result {
             Ok(response) => return Ok(response),
@@ -358,21 +362,38 @@ where
     }
 }
 
-/// The leader's part of renewals. One round confirms them all. [`LeaderLeases`] decides on each step.
+impl Replica {
+    /// Completes when another member is known to lead.
+    async fn replaced(&self, leader: NodeId) {
+        let is_replaced = |now: &quorate::Status| now.leader.is_some_and(|now| now != leader);
+        let has_ended = self.status.clone().wait_for(is_replaced).await.is_err();
+        if has_ended {
+            // The request fails by itself.
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+/// The leader's part of renewals. One round confirms them all. [`LeaderLeases`] decides on each step. No step
+/// waits for commands other than the grants and revocations of these leases.
 pub(crate) async fn renew_as_leader(replica: &Replica, ids: &[i64]) -> Result<Vec<Option<i64>>, Refusal> {
     serving_term(replica).await?;
     let steps = replica
         .leases
         .map_each(ids, |leader, id, now| leader.renew(*id, now))?;
+    let confirm = || {
+        let keys = ids.iter().map(|id| id.cast_unsigned());
+        replica.handle.confirm_leadership_for(keys.collect())
+    };
     if steps.iter().any(|next| matches!(next, Next::Look(_))) {
-        // After this read, every grant that was committed before it is applied here.
-        replica.handle.read(|_| ()).await.map_err(read_refusal)?;
+        // After this, every grant of these leases that was committed before is applied here.
+        confirm().await.map_err(read_refusal)?;
     }
     let renewals = replica.leases.map_each(&steps, |leader, next, now| match next {
         Next::Confirm(renewal) => Some(*renewal),
         Next::Look(look) => leader.looked(*look, now),
     })?;
-    let term = replica.handle.confirm_leadership().await.map_err(read_refusal)?;
+    let term = confirm().await.map_err(read_refusal)?;
     let renewed = replica.leases.map_each(&renewals, |leader, renewal, now| {
         leader.confirmed(*renewal, term, now)
     })?;

@@ -1,7 +1,8 @@
 //! Clients' requests about leases. Grants and revocations go through the log; the leader handles renewals and
 //! remaining times.
 
-use std::sync::Arc;
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -97,7 +98,11 @@ impl Replica {
         self.check_learner()?;
         self.ready().await?;
         let replica = self.clone();
-        Ok(LeaseRenewer { replica, caller })
+        Ok(LeaseRenewer {
+            replica,
+            caller,
+            permitted: Mutex::default(),
+        })
     }
 }
 
@@ -106,7 +111,19 @@ impl Replica {
 pub struct LeaseRenewer {
     replica: Arc<Replica>,
     caller: Caller,
+    permitted: Mutex<Permitted>,
 }
+
+/// The leases that a caller was permitted to renew at their last check, and the revision of the users and roles
+/// at that time.
+#[derive(Debug, Default)]
+struct Permitted {
+    auth_revision: u64,
+    leases: HashSet<i64>,
+}
+
+/// A stream remembers the permission for about this many leases.
+const MAX_PERMITTED: usize = 1 << 14;
 
 /// The result of [`LeaseRenewer::renew`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -132,10 +149,48 @@ impl LeaseRenewer {
         })
     }
 
+    /// The first lease that the caller may not renew. The check reads the keys of the leases, and so has to wait
+    /// while a command is applied. If that takes long, an earlier permission stays in force.
     async fn first_refused(&self, ids: &[i64]) -> Result<Option<(usize, quorate_kv::Error)>, Error> {
         if !self.replica.auth.is_enabled() {
             return Ok(None);
         }
+        let (who, auth) = (
+            self.replica.requester(&self.caller).await?,
+            self.replica.auth.state(),
+        );
+        let all = Bytes::from_static(&[0]);
+        if auth.check_keys(who.as_ref(), Access::Write, &all, &all).is_ok() {
+            return Ok(None);
+        }
+        let were_permitted = {
+            let permitted = self.permitted(auth.revision());
+            ids.iter().all(|id| permitted.leases.contains(id))
+        };
+        let refused = tokio::select! {
+            biased;
+            refused = self.check_keys(ids) => refused?,
+            () = tokio::time::sleep(self.replica.config.heartbeat), if were_permitted => return Ok(None),
+        };
+        let mut permitted = self.permitted(auth.revision());
+        if refused.is_some() || permitted.leases.len() > MAX_PERMITTED {
+            permitted.leases.clear();
+        }
+        if refused.is_none() {
+            permitted.leases.extend(ids);
+        }
+        Ok(refused)
+    }
+
+    fn permitted(&self, auth_revision: u64) -> MutexGuard<'_, Permitted> {
+        let mut permitted = self.permitted.lock().unwrap_or_else(PoisonError::into_inner);
+        if std::mem::replace(&mut permitted.auth_revision, auth_revision) != auth_revision {
+            permitted.leases.clear();
+        }
+        permitted
+    }
+
+    async fn check_keys(&self, ids: &[i64]) -> Result<Option<(usize, quorate_kv::Error)>, Error> {
         let ids = ids.to_vec();
         let check = self
             .replica

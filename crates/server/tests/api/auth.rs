@@ -18,7 +18,7 @@ use crate::support::{
 
 type Auth = pb::auth_client::AuthClient<Channel>;
 
-async fn start() -> One {
+pub async fn start() -> One {
     let one = One::start_with(|config| config.auth.bcrypt_cost = 4).await;
     set_up(&one.channel).await;
     one
@@ -74,12 +74,12 @@ async fn log_in(channel: &Channel, name: &str, password: &str) -> Result<String,
     Ok(response.into_inner().token)
 }
 
-async fn token(channel: &Channel, name: &str) -> String {
+pub async fn token(channel: &Channel, name: &str) -> String {
     let token = log_in(channel, name, &format!("{name}'s password")).await;
     token.expect("a token")
 }
 
-fn with<T>(token: &str, message: T) -> Request<T> {
+pub fn with<T>(token: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     let token = token.parse().expect("a header");
     request.metadata_mut().insert("token", token);

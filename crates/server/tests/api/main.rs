@@ -21,6 +21,7 @@ mod quota;
 mod reflection;
 mod replaced;
 mod snapshots;
+mod stalled;
 mod support;
 mod threads;
 mod timelines;

@@ -1,0 +1,104 @@
+//! A member whose state machine is busy with one long operation.
+
+use std::sync::mpsc;
+
+use quorate_proto::etcdserverpb as pb;
+use quorate_server::{KvMachine, Server};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::Code;
+
+use crate::auth::{self, token, with};
+use crate::support::{One, http, in_time, next, ok, put, refused, with_lease};
+
+/// Blocks the state machine until the returned sender is dropped.
+async fn block(server: &Server) -> mpsc::Sender<()> {
+    let (release, released) = mpsc::channel();
+    let (begin, begun) = tokio::sync::oneshot::channel();
+    let node = server.node().clone();
+    let stuck = move |_: &KvMachine| {
+        begin.send(()).expect("the test waits");
+        let _ = released.recv();
+    };
+    tokio::spawn(async move { node.local(stuck).await });
+    in_time(begun).await.expect("the read runs");
+    release
+}
+
+/// Waits until an entry is committed that the blocked machine cannot apply.
+async fn until_behind(server: &Server) {
+    in_time(async {
+        while server.node().status().commit <= server.node().status().applied {
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn leases_are_renewed_while_commands_wait() {
+    let one = auth::start().await;
+    let (root, ann) = (
+        token(&one.channel, "root").await,
+        token(&one.channel, "ann").await,
+    );
+    let id = 7;
+    ok(one
+        .lease()
+        .lease_grant(with(&ann, pb::LeaseGrantRequest { ttl: 600, id })))
+    .await;
+    ok(one.kv().put(with(&ann, with_lease(id, put("a", "lock"))))).await;
+    let mut streams = Vec::new();
+    for user in [&root, &ann] {
+        let (renew, requests) = tokio::sync::mpsc::unbounded_channel();
+        renew.send(pb::LeaseKeepAliveRequest { id }).expect("open");
+        let requests = with(user, UnboundedReceiverStream::new(requests));
+        let mut responses = ok(one.lease().lease_keep_alive(requests)).await;
+        assert!(next(&mut responses).await.ttl > 0);
+        streams.push((renew, responses));
+    }
+
+    let blocked = block(&one.server).await;
+    let (mut kv, secret) = (one.kv(), with(&root, with_lease(id, put("secret", ""))));
+    tokio::spawn(async move { kv.put(secret).await });
+    until_behind(&one.server).await;
+    for (renew, responses) in &mut streams {
+        renew.send(pb::LeaseKeepAliveRequest { id }).expect("open");
+        assert!(next(responses).await.ttl > 0);
+    }
+
+    drop(blocked);
+    in_time(one.server.node().read(|_| ())).await.expect("a read");
+    // The earlier permission counts only while the check is slow, which it may be on a busy machine.
+    let (renew, responses) = &mut streams[1];
+    let refusal = in_time(async {
+        loop {
+            renew.send(pb::LeaseKeepAliveRequest { id }).expect("open");
+            if let Err(refusal) = responses.message().await {
+                return refusal;
+            }
+        }
+    });
+    assert_eq!(refusal.await.code(), Code::PermissionDenied);
+}
+
+#[tokio::test]
+async fn a_renewal_does_not_pass_the_revocation_of_its_lease_and_the_health_check_fails() {
+    let one = One::start().await;
+    let id = 7;
+    ok(one.lease().lease_grant(pb::LeaseGrantRequest { ttl: 600, id })).await;
+    let renew = async || {
+        let renewal = tokio_stream::iter([pb::LeaseKeepAliveRequest { id }]);
+        ok(one.lease().lease_keep_alive(renewal)).await.message().await
+    };
+    assert!(matches!(renew().await, Ok(Some(renewed)) if renewed.ttl > 0));
+
+    let blocked = block(&one.server).await;
+    let mut lease = one.lease();
+    tokio::spawn(async move { lease.lease_revoke(pb::LeaseRevokeRequest { id }).await });
+    until_behind(&one.server).await;
+    let (renewed, (status, _)) = tokio::join!(renew(), http(one.address, "GET", "/health", ""));
+    assert_eq!((refused(renewed).0, status), (Code::Unavailable, 503));
+
+    drop(blocked);
+    assert!(matches!(renew().await, Ok(Some(renewed)) if renewed.ttl == 0));
+}
