@@ -1,6 +1,8 @@
 //! The step function: events in, effects out. It connects the parts of a node, each of which has its own
 //! file.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use quorate_base::{Index, LogId, LogRetention, NodeId, Term};
 use quorate_marks::reached;
@@ -60,6 +62,8 @@ pub struct Node {
     /// The state machine keeps everything up to here in a crash.
     machine_durable: Index,
     retention: Option<LogRetention>,
+    /// The peers whose links have gone down and not come up again.
+    disconnected: BTreeSet<NodeId>,
     out: Outbox,
     /// Empty between calls. It is kept so that its lists keep their memory.
     core_effects: raft::Effects,
@@ -102,6 +106,7 @@ impl Node {
             outgoing: outgoing::Outgoing::new(&config),
             machine_durable: start.durable,
             retention: None,
+            disconnected: BTreeSet::new(),
             raft,
             config,
             out,
@@ -128,11 +133,13 @@ impl Node {
                 }
             }
             Event::LinkUp(peer) => {
+                self.disconnected.remove(&peer);
                 self.full_disk.link_up(peer);
                 self.outgoing.link_up(self.now, peer, &mut self.out);
                 self.raft.step(Input::Reachable(peer));
             }
             Event::LinkDown(peer) => {
+                self.disconnected.insert(peer);
                 self.full_disk.link_down(peer);
                 self.on_link_down(peer);
             }
@@ -693,13 +700,16 @@ impl Node {
 
     /// The match index of the slowest follower. The log keeps the entries after it, since a snapshot would
     /// take longer, and a follower that installs one cannot tell its clients what became of their commands.
-    /// Followers that do not replicate now, or are more than `lag_bytes` behind, do not count.
+    /// Followers that are unreachable, or more than `lag_bytes` behind, do not count. One that is probed does:
+    /// when its entries must be read from the log, heartbeats overtake them and make them look lost.
     fn slow_follower(&self, covered: Index) -> Option<Index> {
         let log = self.raft.log();
-        let peers = self.raft.peers().map(|(_, peer)| peer);
-        peers
-            .filter(|peer| peer.pace == "replicate" && peer.matched >= log.base().last.index)
-            .map(|peer| peer.matched.min(covered))
+        let is_reachable = |id| self.raft.hears_from(id) && !self.disconnected.contains(&id);
+        self.raft
+            .peers()
+            .filter(|(id, peer)| peer.pace == "replicate" || (peer.pace == "probe" && is_reachable(*id)))
+            .filter(|(_, peer)| peer.matched >= log.base().last.index)
+            .map(|(_, peer)| peer.matched.min(covered))
             .filter(|matched| log.bytes_between(*matched, covered) <= self.config.lag_bytes)
             .min()
     }

@@ -113,11 +113,31 @@ fn the_log_keeps_what_a_slow_follower_still_needs() {
     }
 }
 
+/// With large values, a follower that is only a few entries behind is served from the disk.
+#[test]
+fn the_log_keeps_what_a_follower_needs_while_its_entries_are_read() {
+    let (mut cluster, slow, leader) = behind(|config| {
+        small_cache(config);
+        (config.keep_entries, config.keep_bytes) = (0, 0);
+    });
+    cluster.host(leader).reads_stalled = true;
+    cluster.heal();
+    cluster.pass(300_000_000);
+    let token = cluster.propose(slow, "forwarded");
+    cluster.settle();
+    cluster.flush(leader);
+    cluster.settle();
+    cluster.unstall(leader);
+    cluster.converge();
+    assert_eq!(cluster.host(slow).restores, 0);
+    assert!(matches!(cluster.outcome(token), Outcome::Applied(_)));
+}
+
 #[test]
 fn an_entry_compacted_during_its_read_is_replaced_by_a_snapshot() {
     let (mut cluster, slow, leader) = behind(|config| {
         small_cache(config);
-        (config.keep_entries, config.keep_bytes) = (0, 0);
+        (config.keep_entries, config.keep_bytes, config.lag_bytes) = (0, 0, 0);
     });
     cluster.host(leader).reads_stalled = true;
     cluster.heal();

@@ -113,6 +113,11 @@ impl Raft {
         matches!(&self.role, Role::Leader(leader) if leader.is_handing_over())
     }
 
+    /// Whether this node leads and has heard from `peer` during the current or the previous quorum check.
+    pub fn hears_from(&self, peer: NodeId) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.peers.get(&peer).is_some_and(|peer| peer.is_alive()))
+    }
+
     /// The last entry.
     pub fn last(&self) -> LogId {
         self.core.log.last()
