@@ -9,8 +9,12 @@
 //! | --- | --- | --- |
 //! | held, or waiting for earlier ones to be committed | too many wait, disk full, deadline | – |
 //! | in the core | overwritten before it was sent or written | deadline |
-//! | forwarded | refused by the leader as too large, or because it is busy | another term, link down, deadline |
-//! | appended at (term, index) | another term is committed at that index | deadline, covered by a snapshot |
+//! | forwarded | refused by the leader as too large, or because it is busy | link down, deadline, perhaps covered by a snapshot |
+//! | appended at (term, index) | another term is committed at that index, and it was not forwarded | deadline, covered by a snapshot |
+//!
+//! A leader appends a forwarded command only in the term that the follower named. Once an entry of a later term
+//! is committed, no further entry of that term can be. So a forwarded command that has not been committed by
+//! then never will be, and goes to the new leader.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -56,6 +60,8 @@ pub(crate) struct Proposals {
     seen: Seen,
     /// The term and leader when the held proposals were last tried.
     tried_in: (Term, Option<NodeId>),
+    /// The term of the last entry that went to the state machine.
+    committed_term: Term,
     /// When the held proposals are tried again with the same leader.
     retry_at: Option<Nanos>,
 }
@@ -65,8 +71,10 @@ struct Pending {
     token: Token,
     deadline: Nanos,
     state: State,
-    /// The forwarded command, for another try if the leader refuses it.
+    /// The forwarded command, for another try if it turns out to have had no effect.
     command: Option<Bytes>,
+    /// A snapshot has been installed since it was forwarded, and may include it.
+    maybe_in_snapshot: bool,
 }
 
 /// How far a proposal of this node is.
@@ -122,6 +130,7 @@ impl Proposals {
             last_token: 0,
             seen: Seen::default(),
             tried_in: (Term::ZERO, None),
+            committed_term: Term::ZERO,
             retry_at: None,
         }
     }
@@ -146,6 +155,7 @@ impl Proposals {
                 deadline,
                 state: State::Held,
                 command: None,
+                maybe_in_snapshot: false,
             },
         );
         self.due.insert((deadline, seq));
@@ -162,6 +172,7 @@ impl Proposals {
             Some(to) => {
                 let (term, request) = (raft.term(), self.request_id(seq));
                 self.pending(seq).command = Some(command.clone());
+                self.pending(seq).maybe_in_snapshot = false;
                 out.send(
                     to,
                     PeerMessage::Forward {
@@ -415,7 +426,6 @@ impl Proposals {
         if at.index > handed {
             let pending = self.pending(seq);
             pending.state = State::At(at);
-            pending.command = None;
             self.places.insert((at.index, seq));
             return;
         }
@@ -471,12 +481,45 @@ impl Proposals {
 
     /// Holds a proposal that is certainly in no log. It gets a new number and is tried again later.
     fn hold_again(&mut self, now: Nanos, seq: u64, command: Bytes, out: &mut Outbox) {
+        self.retry_later(now);
+        self.renumber(seq, command, out);
+    }
+
+    fn renumber(&mut self, seq: u64, command: Bytes, out: &mut Outbox) {
         let pending = self.forget(seq);
         self.last += 1;
         self.due.insert((pending.deadline, self.last));
         self.live.insert(self.last, pending);
-        self.retry_later(now);
         self.hold(self.last, command, out);
+    }
+
+    /// The first entry of `term` goes to the state machine. Settles the proposals of earlier terms, which can
+    /// no longer be committed.
+    fn begin_committed_term(&mut self, term: Term, out: &mut Outbox) {
+        self.committed_term = term;
+        let is_stale = |pending: &Pending| match pending.state {
+            State::Forwarded { term: of, .. } | State::At(LogId { term: of, .. }) => of < term,
+            State::Held | State::InCore | State::Crowded => false,
+        };
+        let stale = self.live.iter().filter(|(_, pending)| is_stale(pending));
+        for seq in stale.map(|(seq, _)| *seq).collect::<Vec<_>>() {
+            let pending = self.pending(seq);
+            match (pending.maybe_in_snapshot, pending.command.take()) {
+                (true, _) => {
+                    reached!("node.forwarded.unknown_by_snapshot");
+                    self.fail(seq, Failure::Unknown(Reason::LeaderChanged), out);
+                }
+                (false, Some(command)) => {
+                    reached!("node.forwarded.sent_to_successor");
+                    self.retry_at = Some(0);
+                    self.renumber(seq, command, out);
+                }
+                (false, None) => {
+                    reached!("node.committed.term_is_over");
+                    self.fail(seq, Failure::NotDone(Reason::LeaderChanged), out);
+                }
+            }
+        }
     }
 
     /// The entry `at` goes to the state machine. Returns who waits for its output. Proposals that had this
@@ -490,6 +533,9 @@ impl Proposals {
         let waiting = request
             .and_then(|request| self.own(request))
             .map(|seq| self.forget(seq).token);
+        if at.term > self.committed_term {
+            self.begin_committed_term(at.term, out);
+        }
         while let Some((index, seq)) = self.places.first().copied().filter(|first| first.0 <= at.index) {
             let State::At(place) = self.pending(seq).state else {
                 panic!("a proposal listed at {index} is placed there")
@@ -515,6 +561,9 @@ impl Proposals {
 
     /// A snapshot up to `last` replaced the log. The outcome of the proposals that it covers is unknown.
     pub(crate) fn installed(&mut self, last: LogId, out: &mut Outbox) {
+        for pending in self.live.values_mut() {
+            pending.maybe_in_snapshot |= matches!(pending.state, State::Forwarded { .. });
+        }
         while let Some((_, seq)) = self.places.first().copied().filter(|first| first.0 <= last.index) {
             reached!("node.installed.over_proposal");
             self.fail(seq, Failure::Unknown(Reason::LeaderChanged), out);
@@ -522,8 +571,7 @@ impl Proposals {
     }
 
     /// Called after the core's effects were taken. Proposals that wait for earlier ones to be committed are
-    /// tried. With a new term, forwarded proposals of earlier terms fail. With a new leader, held ones are
-    /// tried again.
+    /// tried. With a new leader, held ones are tried again.
     pub(crate) fn update(&mut self, raft: &Raft, out: &mut Outbox) {
         if !self.crowded.is_empty() {
             self.try_crowded(raft, out);
@@ -531,10 +579,6 @@ impl Proposals {
         let now = (raft.term(), raft.leader());
         if self.tried_in == now && (self.held.is_empty() || self.retry_at.is_some()) {
             return;
-        }
-        if self.tried_in.0 != now.0 {
-            let stale = |state| matches!(state, State::Forwarded { term, .. } if term != now.0);
-            self.fail_where(stale, Failure::Unknown(Reason::LeaderChanged), out);
         }
         self.tried_in = now;
         self.try_held(raft, out);
@@ -553,26 +597,12 @@ impl Proposals {
 
     /// The link to `peer` broke. What was forwarded there may or may not have arrived.
     pub(crate) fn link_down(&mut self, peer: NodeId, out: &mut Outbox) {
-        let lost = |state| matches!(state, State::Forwarded { to, .. } if to == peer);
-        self.fail_where(lost, Failure::Unknown(Reason::LinkDown), out);
-    }
-
-    fn fail_where(&mut self, ends: impl Fn(State) -> bool, failure: Failure, out: &mut Outbox) {
-        let ended: Vec<u64> = self
-            .live
-            .iter()
-            .filter(|(_, pending)| ends(pending.state))
-            .map(|(seq, _)| *seq)
-            .collect();
-        reached!(
-            "node.forwarded.unknown_by_new_term",
-            !ended.is_empty() && failure == Failure::Unknown(Reason::LeaderChanged)
-        );
-        reached!(
-            "node.forwarded.unknown_by_broken_link",
-            !ended.is_empty() && failure == Failure::Unknown(Reason::LinkDown)
-        );
-        ended.into_iter().for_each(|seq| self.fail(seq, failure, out));
+        let is_lost = |pending: &Pending| matches!(pending.state, State::Forwarded { to, .. } if to == peer);
+        let lost = self.live.iter().filter(|(_, pending)| is_lost(pending));
+        for seq in lost.map(|(seq, _)| *seq).collect::<Vec<_>>() {
+            reached!("node.forwarded.unknown_by_broken_link");
+            self.fail(seq, Failure::Unknown(Reason::LinkDown), out);
+        }
     }
 
     /// Fails proposals past their deadline, and tries held ones again when it is time.

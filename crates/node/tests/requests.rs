@@ -4,7 +4,7 @@
 use crate::common;
 
 use bytes::Bytes;
-use common::{Cluster, Outcome, REQUEST_TIMEOUT, peer};
+use common::{Cluster, Outcome, REQUEST_TIMEOUT, peer, three};
 use quorate_base::NodeId;
 use quorate_node::{Event, Failure, PeerMessage, Reason};
 use quorate_raft::{Body, Priority, RoleKind};
@@ -180,20 +180,57 @@ fn a_proposal_overwritten_by_another_leader_fails_as_not_done() {
 }
 
 #[test]
-fn a_forwarded_proposal_is_unknown_when_the_link_breaks_or_the_term_ends() {
-    for why in [Reason::LinkDown, Reason::LeaderChanged] {
-        let mut cluster = Cluster::new(3, |_| {});
-        let leader = cluster.elect();
-        let follower = cluster.follower();
-        cluster.filter = Box::new(|_, _, message| !matches!(message, PeerMessage::Forward { .. }));
-        let token = cluster.propose(follower, "into the void");
+fn a_forwarded_proposal_is_unknown_when_the_link_breaks() {
+    let (mut cluster, leader, follower) = three();
+    cluster.filter = Box::new(|_, _, message| !matches!(message, PeerMessage::Forward { .. }));
+    let token = cluster.propose(follower, "into the void");
+    cluster.settle();
+    cluster.crash(leader);
+    assert_eq!(cluster.outcome(token), unknown(Reason::LinkDown));
+}
+
+#[test]
+fn a_proposal_that_was_forwarded_to_a_deposed_leader_is_executed_once() {
+    let all_lost: fn(&PeerMessage) -> bool = |message| matches!(message, PeerMessage::Forward { .. });
+    let entry_lost: fn(&PeerMessage) -> bool = |message| matches!(message, PeerMessage::Append { .. });
+    let answers_lost: fn(&PeerMessage) -> bool =
+        |message| matches!(message, PeerMessage::Accept { .. } | PeerMessage::Raft(_));
+    for is_lost in [all_lost, entry_lost, answers_lost] {
+        let (mut cluster, leader, follower) = three();
+        cluster.filter = Box::new(move |_, _, message| !is_lost(message));
+        let tokens = ["one", "two", "three"].map(|command| cluster.propose(follower, command));
         cluster.settle();
-        match why {
-            Reason::LinkDown => cluster.crash(leader),
-            _ => cluster.isolate(leader),
+        cluster.isolate(leader);
+        cluster.filter = Box::new(|_, _, _| true);
+        for token in tokens {
+            assert!(matches!(cluster.outcome(token), Outcome::Applied(_)));
         }
-        assert_eq!(cluster.outcome(token), unknown(why));
+        cluster.heal();
+        cluster.converge();
+        assert_eq!(cluster.host(leader).machine.commands, ["one", "two", "three"]);
     }
+}
+
+#[test]
+fn a_forwarded_proposal_that_a_snapshot_may_include_is_not_sent_again() {
+    let mut cluster = Cluster::new(3, |config| {
+        (config.keep_entries, config.keep_bytes, config.lag_bytes) = (0, 0, 0);
+    });
+    let leader = cluster.elect();
+    let follower = cluster.follower();
+    cluster.filter = Box::new(move |_, to, message| {
+        to.0 != follower || !matches!(message, PeerMessage::Accept { .. } | PeerMessage::Append { .. })
+    });
+    let token = cluster.propose(follower, "once");
+    cluster.settle();
+    cluster.flush(leader);
+    cluster.settle();
+    cluster.filter = Box::new(|_, _, _| true);
+    cluster.converge();
+    assert_eq!(cluster.host(follower).restores, 1);
+    cluster.isolate(leader);
+    assert_eq!(cluster.outcome(token), unknown(Reason::LeaderChanged));
+    assert_eq!(cluster.host(follower).machine.commands, ["once"]);
 }
 
 #[test]
