@@ -273,7 +273,9 @@ impl Node {
     pub fn next_deadline(&self) -> Option<Nanos> {
         let deadlines = [
             self.timers.next(),
-            self.proposals.next_deadline(),
+            self.proposals
+                .next_deadline()
+                .map(|deadline| deadline.max(self.now)),
             self.reads.next_deadline(),
             self.changes.next_deadline(),
             self.hanging.due(&self.writes, &self.raft),
@@ -350,7 +352,10 @@ impl Node {
         }
         self.applier
             .pump(self.raft.log(), &self.tail, &mut self.proposals, &mut self.out);
-        self.stalled_machine.update(self.now, self.applier.is_applying());
+        self.stalled_machine.update(
+            self.now,
+            self.applier.is_applying() || self.applier.is_restoring(),
+        );
     }
 
     fn take_core_effects(&mut self, effects: &mut raft::Effects) {
@@ -683,6 +688,7 @@ impl Node {
 
     fn on_restored(&mut self, at: LogId) {
         self.applier.restored(at);
+        self.stalled_machine.progressed();
         self.machine_durable = self.machine_durable.max(at.index);
         self.incoming.restored();
         self.raft.step(Input::Applied(at.index));

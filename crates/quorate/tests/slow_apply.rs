@@ -186,18 +186,31 @@ async fn a_leader_whose_machine_is_stuck_fails_requests_and_gives_up_leadership(
 async fn a_stuck_machine_delays_the_shutdown_only_for_a_while_and_keeps_the_directory_locked() {
     let dir = TempDir::new();
     let config = Config {
-        timeout: Duration::from_millis(500),
+        timeout: Duration::from_secs(2),
         ..alone(dir.path())
     };
     let (handle, running) = start(config.clone(), Sum::open).await.unwrap();
-    let blocked = block(&handle).await;
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let (begin, begun) = tokio::sync::oneshot::channel();
+    let reader = handle.clone();
+    let stuck = move |_: &Sum| {
+        begin.send(()).unwrap();
+        let _ = released.recv();
+    };
+    let read = tokio::spawn(async move { reader.local(stuck).await });
+    within(begun).await.unwrap();
     within(handle.shutdown()).await;
     assert!(matches!(within(running).await, Err(Fatal::DiskHangs)));
     assert!(
         start(config.clone(), Sum::open).await.is_err(),
         "the machine is still open"
     );
-    drop(blocked);
+    drop(release);
+    assert_eq!(
+        within(read).await.unwrap(),
+        Ok(()),
+        "its caller is still answered"
+    );
     let again = within(async {
         loop {
             match start(alone(dir.path()), Sum::open).await {

@@ -2,6 +2,7 @@
 //! that reach another member are sent to the leader. The rules of what a leader may do about leases are in
 //! `quorate-kv`, and the simulator tests them, too.
 
+mod permitted;
 mod requests;
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -48,6 +49,7 @@ pub(crate) struct Leases {
     /// The term in which this member serves leases. Requests wait for it.
     term: watch::Sender<Option<Term>>,
     epoch: Instant,
+    permitted: permitted::Permitted,
 }
 
 /// A lease's remaining and granted seconds, and its keys if they were asked for.
@@ -67,6 +69,7 @@ impl Default for Leases {
             leader: Mutex::default(),
             term: watch::Sender::new(None),
             epoch: Instant::now(),
+            permitted: permitted::Permitted::default(),
         }
     }
 }

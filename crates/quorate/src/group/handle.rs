@@ -47,7 +47,7 @@ impl<S: StateMachine> Shared<S> {
     /// The driver has ended. All waiting callers get an error.
     pub(crate) fn close(&self) {
         self.inbox.close();
-        self.wake_callers();
+        self.mailboxes().iter().for_each(|mailbox| mailbox.close());
         self.requests.close();
         self.log.stopped.send_replace(true);
         self.status.send_modify(|status| {

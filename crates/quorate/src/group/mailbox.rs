@@ -85,7 +85,7 @@ struct State<S: StateMachine> {
     is_new: bool,
     /// Callers for whom no read index has been requested yet.
     readers: Vec<Reader>,
-    /// The task that passes answers on has ended.
+    /// The driver or the task that passes answers on has ended.
     closed: bool,
 }
 
@@ -133,6 +133,12 @@ impl<S: StateMachine> Mailbox<S> {
         if std::mem::take(&mut self.lock().is_new) {
             self.ready.notify_one();
         }
+    }
+
+    /// The driver has ended and takes no more turns. A read that is still running answers its caller directly.
+    pub(crate) fn close(&self) {
+        self.lock().closed = true;
+        self.ready.notify_one();
     }
 
     /// Completes when the state includes every command that was answered before this call.

@@ -19,6 +19,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::{Notify, futures::Notified};
 
 /// The longest interval between two checks of the standby thread.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_millis(25);
@@ -46,7 +47,8 @@ thread_local! {
 ///
 /// A node normally creates its own. A node that is started from a task on [`runtime`](Executor::runtime) uses
 /// that executor instead, and answers the application's tasks there without waking another thread. In return,
-/// those tasks must never block or compute for long, because heartbeats wait for them.
+/// those tasks must never block or compute for long, because heartbeats wait for them. Starting a node
+/// blocks while it reads its log and opens its state machine, and so delays the nodes that already run here.
 ///
 /// Dropping the executor drops its tasks, which ends its nodes without a clean shutdown.
 #[derive(Debug)]
@@ -81,6 +83,7 @@ struct Shared {
     duty_queued: Condvar,
     standby_needed: Condvar,
     runtime_dropped: Condvar,
+    taken_over: Notify,
 }
 
 struct State {
@@ -136,6 +139,7 @@ impl Executor {
             duty_queued: Condvar::new(),
             standby_needed: Condvar::new(),
             runtime_dropped: Condvar::new(),
+            taken_over: Notify::new(),
         });
         if let Err(error) = shared.spawn_thread() {
             if let Some(Duty::Poll(runtime)) = shared.lock().duties.pop_front() {
@@ -190,6 +194,11 @@ impl Spawner {
 
     pub(crate) fn runtime(&self) -> &Handle {
         &self.0.handle
+    }
+
+    /// Completes when the standby thread next takes over.
+    pub(crate) fn taken_over(&self) -> Notified<'_> {
+        self.0.taken_over.notified()
     }
 
     /// From now on, blocking work delays the runtime by about `limit` at most.
@@ -339,6 +348,7 @@ impl Shared {
                     // The former poller takes this duty when its work is done.
                     state.duties.extend(lacks_standby.then_some(Duty::StandBy));
                     drop(state);
+                    self.taken_over.notify_waiters();
                     return self.poll(runtime);
                 }
                 Some(parked_for) => Some(GRACE - parked_for),

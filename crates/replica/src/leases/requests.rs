@@ -1,8 +1,7 @@
 //! Clients' requests about leases. Grants and revocations go through the log; the leader handles renewals and
 //! remaining times.
 
-use std::collections::HashSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -98,11 +97,7 @@ impl Replica {
         self.check_learner()?;
         self.ready().await?;
         let replica = self.clone();
-        Ok(LeaseRenewer {
-            replica,
-            caller,
-            permitted: Mutex::default(),
-        })
+        Ok(LeaseRenewer { replica, caller })
     }
 }
 
@@ -111,19 +106,7 @@ impl Replica {
 pub struct LeaseRenewer {
     replica: Arc<Replica>,
     caller: Caller,
-    permitted: Mutex<Permitted>,
 }
-
-/// The leases that a caller was permitted to renew at their last check, and the revision of the users and roles
-/// at that time.
-#[derive(Debug, Default)]
-struct Permitted {
-    auth_revision: u64,
-    leases: HashSet<i64>,
-}
-
-/// A stream remembers the permission for about this many leases.
-const MAX_PERMITTED: usize = 1 << 14;
 
 /// The result of [`LeaseRenewer::renew`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -163,31 +146,23 @@ impl LeaseRenewer {
         if auth.check_keys(who.as_ref(), Access::Write, &all, &all).is_ok() {
             return Ok(None);
         }
-        let were_permitted = {
-            let permitted = self.permitted(auth.revision());
-            ids.iter().all(|id| permitted.leases.contains(id))
+        let Some(who) = who else {
+            return self.check_keys(ids).await;
         };
-        let refused = tokio::select! {
+        let permitted = &self.replica.leases.permitted;
+        let were_permitted = permitted.includes(auth.revision(), &who.user, ids);
+        let checked = tokio::select! {
             biased;
-            refused = self.check_keys(ids) => refused?,
+            checked = self.check_keys(ids) => checked,
             () = tokio::time::sleep(self.replica.config.heartbeat), if were_permitted => return Ok(None),
         };
-        let mut permitted = self.permitted(auth.revision());
-        if refused.is_some() || permitted.leases.len() > MAX_PERMITTED {
-            permitted.leases.clear();
+        match &checked {
+            Ok(None) => permitted.add(auth.revision(), &who.user, ids),
+            Ok(Some((at, _))) => permitted.remove(&who.user, &ids[*at..]),
+            Err(Error::NotExecuted(quorate::Reason::Busy)) if were_permitted => return Ok(None),
+            Err(_) => {}
         }
-        if refused.is_none() {
-            permitted.leases.extend(ids);
-        }
-        Ok(refused)
-    }
-
-    fn permitted(&self, auth_revision: u64) -> MutexGuard<'_, Permitted> {
-        let mut permitted = self.permitted.lock().unwrap_or_else(PoisonError::into_inner);
-        if std::mem::replace(&mut permitted.auth_revision, auth_revision) != auth_revision {
-            permitted.leases.clear();
-        }
-        permitted
+        checked
     }
 
     async fn check_keys(&self, ids: &[i64]) -> Result<Option<(usize, quorate_kv::Error)>, Error> {

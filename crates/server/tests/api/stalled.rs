@@ -24,11 +24,18 @@ async fn block(server: &Server) -> mpsc::Sender<()> {
     release
 }
 
-/// Waits until an entry is committed that the blocked machine cannot apply.
+/// Waits until a proposal is committed that the blocked machine cannot apply.
 async fn until_behind(server: &Server) {
+    let node = server.node();
+    let pause = || tokio::time::sleep(std::time::Duration::from_millis(5));
     in_time(async {
-        while server.node().status().commit <= server.node().status().applied {
-            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        while node.metrics().proposals_pending.get() == 0 {
+            pause().await;
+        }
+        // The status includes the proposal's entry after this.
+        node.confirm_leadership_for(Vec::new()).await.expect("it leads");
+        while node.status().commit < node.status().last_log.index {
+            pause().await;
         }
     })
     .await;

@@ -164,6 +164,11 @@ impl<S: StateMachine> MachineHost<S> {
         matches!(self.place, Place::Working { applies: true }) && self.placement == Placement::Inline
     }
 
+    /// Completes when inline work has taken so long that another thread drives the runtime.
+    pub(crate) fn taken_over(&self) -> impl Future<Output = ()> + use<'_, S> {
+        self.executor.taken_over()
+    }
+
     /// Whether everything up to `upto` is flushed, or the machine has no job that would flush it.
     pub(crate) fn is_flushed(&self, upto: Index) -> bool {
         matches!(self.place, Place::Here(_)) && (self.state.durable >= upto || self.out_of_jobs)
@@ -264,7 +269,10 @@ impl<S: StateMachine> MachineHost<S> {
         slice.input.job_runs = self.job_runs;
         slice.input.stopping = self.stopping;
         slice.input.log_space = self.log_space;
-        self.poll_at = now + JOB_POLL;
+        slice.input.wants_job = now >= self.poll_at;
+        if slice.input.wants_job {
+            self.poll_at = now + JOB_POLL;
+        }
         let (context, shared, guard) = (self.context.clone(), self.shared.clone(), self.guard.clone());
         // The fields of a tuple are dropped in order, also if the work never runs.
         let held = (slice, guard);
@@ -308,7 +316,9 @@ impl<S: StateMachine> MachineHost<S> {
         if self.state.durable > before.durable {
             events.push(Event::MachineDurable(self.state.durable));
         }
-        self.out_of_jobs = slice.input.stopping && !slice.input.job_runs && output.job.is_none();
+        if slice.input.wants_job {
+            self.out_of_jobs = slice.input.stopping && !slice.input.job_runs && output.job.is_none();
+        }
         if let Some(job) = output.job.take() {
             self.job_runs = true;
             self.flusher.put(FlushOp::Job(job));

@@ -237,6 +237,8 @@ impl<S: StateMachine> Driver<S> {
             biased;
             inbound = self.frames.recv() => inbound,
             () = self.shared.inbox.ready() => None,
+            // The held commit index and the answers of finished reads must not wait for a long command.
+            () = self.machine.taken_over(), if self.machine.applies_inline() => None,
             () = tokio::time::sleep_until(until.into()) => None,
         };
         let now = self.now();

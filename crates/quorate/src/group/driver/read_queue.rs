@@ -20,6 +20,8 @@ struct State<S> {
     reads: VecDeque<(ReadFn<S>, Nanos)>,
     /// No read has an earlier deadline.
     deadline: Option<Nanos>,
+    /// Whether too many reads were left at the start of this turn.
+    is_full: bool,
 }
 
 impl<S> ReadQueue<S> {
@@ -27,6 +29,7 @@ impl<S> ReadQueue<S> {
         ReadQueue(Mutex::new(State {
             reads: VecDeque::new(),
             deadline: None,
+            is_full: false,
         }))
     }
 
@@ -45,7 +48,7 @@ impl<S> ReadQueue<S> {
             return;
         }
         let mut state = self.lock();
-        if state.reads.len() >= MAX_READS {
+        if state.is_full {
             drop(state);
             return reads
                 .into_iter()
@@ -70,14 +73,16 @@ impl<S> ReadQueue<S> {
         self.lock().deadline
     }
 
-    /// Fails the reads whose deadline has passed.
+    /// Begins a turn. Fails the reads whose deadline has passed.
     pub(crate) fn expire(&self, now: Nanos, why: Reason) {
         let mut state = self.lock();
+        state.is_full = state.reads.len() >= MAX_READS;
         if state.deadline.is_none_or(|first| now < first) {
             return;
         }
         let expired: VecDeque<_>;
         (expired, state.reads) = state.reads.drain(..).partition(|(_, until)| now >= *until);
+        state.is_full = state.reads.len() >= MAX_READS;
         state.deadline = state.reads.iter().map(|(_, until)| *until).min();
         drop(state);
         expired
@@ -118,9 +123,10 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_refuses_reads() {
+    fn a_burst_is_taken_but_a_backlog_refuses_reads() {
         let queue = ReadQueue::new();
-        let answers: Vec<_> = (0..MAX_READS).map(|_| ask(&queue, 10)).collect();
+        let answers: Vec<_> = (0..2 * MAX_READS).map(|_| ask(&queue, 10)).collect();
+        queue.expire(0, Reason::Timeout);
         assert_eq!(ask(&queue, 10).try_recv(), Ok(Err(ReadError(Reason::Busy))));
         assert!(answers.iter().all(|answer| answer.try_recv().is_err()));
         queue.expire(10, Reason::Timeout);

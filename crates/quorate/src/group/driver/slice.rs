@@ -33,6 +33,8 @@ pub(crate) struct Input {
     pub ops: VecDeque<MachineOp>,
     /// The snapshots to open.
     pub opens: Vec<StreamId>,
+    /// Whether to ask for a job. A machine may count on a pause between two requests, so reads alone cause none.
+    pub wants_job: bool,
     pub job_runs: bool,
     /// The node stops, so the next job must make everything durable.
     pub stopping: bool,
@@ -131,7 +133,9 @@ impl<S: StateMachine> Slice<S> {
             self.output.opened.push((stream, opened));
         }
         self.apply(context);
-        self.ask_for_job();
+        if self.input.wants_job {
+            self.ask_for_job();
+        }
         let job_runs = self.input.job_runs || self.output.job.is_some();
         self.output.state = MachineState::of(&*self.machine, self.output.state.applied, job_runs);
         self.output.took = began.elapsed();
@@ -171,7 +175,14 @@ impl<S: StateMachine> Slice<S> {
         }
         let began = Instant::now();
         let mut count = 0;
+        let mut follows_key = false;
         while let Some(entry) = self.next_entry(count == 0) {
+            // A confirmation may wait for an entry with a conflict key, but not for a long command after it.
+            let has_key = entry.command.as_ref().and_then(S::conflict_key).is_some();
+            if std::mem::replace(&mut follows_key, has_key) && !has_key {
+                self.input.entries.push_front(entry);
+                break;
+            }
             self.apply_entry(entry);
             count += 1;
             if began.elapsed() >= context.length {

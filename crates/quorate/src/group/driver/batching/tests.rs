@@ -99,7 +99,7 @@ fn entries_go_to_a_majority_at_once_and_to_the_others_in_a_batch() {
     for index in [1, 2] {
         assert_eq!(leader.broadcast(index, append(index)), [2, 3]);
         leader.commit = index;
-        assert_eq!(leader.send(index, Vec::new()), []);
+        assert!(leader.send(index, Vec::new()).is_empty());
     }
     assert_eq!(leader.deadline(), Some(20));
     assert_eq!(leader.send(20, Vec::new()), [4, 4, 5, 5]);
@@ -180,7 +180,7 @@ fn only_the_latest_of_several_rounds_is_sent_late() {
     for round in 1..10 {
         assert_eq!(leader.broadcast(round, heartbeat(0, round)), [2]);
         leader.answer(2, round);
-        assert_eq!(leader.send(round, Vec::new()), []);
+        assert!(leader.send(round, Vec::new()).is_empty());
     }
     assert_eq!(leader.send(20, Vec::new()), [3]);
 }
