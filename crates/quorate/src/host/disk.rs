@@ -16,6 +16,9 @@ use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, openat, renameat, statat,
 const STAT_BLOCK: u64 = 512;
 /// The most buffers in one vectored write (Linux' `IOV_MAX`).
 const MAX_PARTS: usize = 1024;
+/// Zeros preallocate space for small writes, and are written in parts of this size. Linux may cache a write in
+/// one folio of its size, and then visits all blocks of that folio for every later write and sync within it.
+const ZEROS_AT_ONCE: usize = 32 << 10;
 
 /// The space of a deleted file is freed in pieces of this size, with this pause after each: some 200 MB a
 /// second.
@@ -196,7 +199,11 @@ impl DiskFile for OpenFile {
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.write_all_at(data, offset)
+        if data.len() <= ZEROS_AT_ONCE || data.iter().any(|byte| *byte != 0) {
+            return self.0.write_all_at(data, offset);
+        }
+        let mut parts = (offset..).step_by(ZEROS_AT_ONCE).zip(data.chunks(ZEROS_AT_ONCE));
+        parts.try_for_each(|(at, part)| self.0.write_all_at(part, at))
     }
 
     fn write_vectored_at(&self, offset: u64, parts: &[IoSlice<'_>]) -> io::Result<()> {
