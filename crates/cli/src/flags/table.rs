@@ -181,7 +181,7 @@ pub const TABLE: &[Flag] = &[
     as_etcd(Section::Network, "host-whitelist", List, "*", "Additional host names under which same-origin browser requests are accepted. If unset, those in --advertise-client-urls are used."),
     as_etcd(Section::Network, "grpc-keepalive-interval", Duration, "2h0m0s", "Idle time before the server pings a client."),
     as_etcd(Section::Network, "grpc-keepalive-timeout", Duration, "20s", "Time to wait for the reply to a ping. If this or the interval is 0, both use their defaults."),
-    as_etcd(Section::Network, "client-threads", Uint, "1", "Number of threads that serve clients. With 1, clients share the thread that runs Raft, which is best on two cores. 0 uses all cores but one."),
+    as_etcd(Section::Network, "client-threads", Uint, "0", "Number of threads that serve clients. With 1, clients share the thread that runs Raft. 0 chooses 1 with fewer than four cores, and otherwise half of the cores, up to 16. CPU quotas are respected."),
     as_etcd(Section::Cluster, "initial-cluster", Text, "default=http://localhost:2380", "Members of a new cluster, as comma-separated NAME=PEER_URL pairs. If unset, this member forms a single-member cluster."),
     as_etcd(Section::Cluster, "initial-cluster-state", Word(&["new", "existing"]), "new", "'new' bootstraps a cluster; 'existing' joins a running one after 'quorate member add'. Ignored once the member has data."),
     as_etcd(Section::Cluster, "initial-cluster-token", Text, "etcd-cluster", "Token that distinguishes clusters with the same members. The cluster ID and member IDs are derived from it."),

@@ -59,13 +59,18 @@ pub(super) fn max_concurrent_streams(values: &Values) -> Result<u32> {
     }
 }
 
-/// 0 leaves one core to the node and its connections. On two cores that means a thread that does everything,
-/// which wakes nobody.
+/// A request that crosses threads costs two wake-ups, which pays only with cores to spare for Raft, the log and
+/// the store.
+fn automatic_client_threads(cores: usize) -> usize {
+    if cores < 4 { 1 } else { (cores / 2).min(16) }
+}
+
 pub(super) fn client_threads(values: &Values) -> Result<usize> {
     match usize::try_from(values.number("client-threads")) {
         Ok(0) => {
+            // This respects CPU affinity and cgroup quotas.
             let cores = std::thread::available_parallelism().map_or(1, usize::from);
-            Ok((cores - 1).clamp(1, MAX_CLIENT_THREADS))
+            Ok(automatic_client_threads(cores))
         }
         Ok(count) if count <= MAX_CLIENT_THREADS => Ok(count),
         _ => wrong(format!("--client-threads must be at most {MAX_CLIENT_THREADS}")),
@@ -244,5 +249,13 @@ mod tests {
         assert_eq!(seconds(&["--grpc-keepalive-interval=10ms", timeout]), (1, 3));
         assert!(refusal(&["--max-concurrent-streams=0"]).contains("at least 1"));
         assert!(refusal(&["--max-concurrent-streams=4294967296"]).contains("at most"));
+    }
+
+    #[test]
+    fn client_threads_are_used_from_four_cores() {
+        assert_eq!(
+            [1, 3, 4, 9, 32, 128].map(automatic_client_threads),
+            [1, 1, 2, 4, 16, 16]
+        );
     }
 }
