@@ -116,10 +116,15 @@ fn the_log_keeps_what_a_slow_follower_still_needs() {
 /// With large values, a follower that is only a few entries behind is served from the disk.
 #[test]
 fn the_log_keeps_what_a_follower_needs_while_its_entries_are_read() {
-    let (mut cluster, slow, leader) = behind(|config| {
+    let mut cluster = Cluster::new(3, |config| {
         small_cache(config);
         (config.keep_entries, config.keep_bytes) = (0, 0);
     });
+    let leader = cluster.elect();
+    cluster.converge();
+    let slow = cluster.follower();
+    cluster.isolate(slow);
+    (0..50).for_each(|i| cluster.write(leader, format!("command {i:040}")));
     cluster.host(leader).reads_stalled = true;
     cluster.heal();
     cluster.pass(300_000_000);
