@@ -23,7 +23,7 @@ use crate::time_limit;
 const PIECE: usize = 128 << 10;
 
 /// A request is in memory up to this many times: as received, as a command and as a log entry.
-const COPIES: usize = 3;
+pub(crate) const COPIES: usize = 3;
 
 /// The memory for the request that a client is sending.
 pub(crate) struct Upload {

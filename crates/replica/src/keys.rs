@@ -270,7 +270,7 @@ impl Replica {
         });
         match deferred::uncancellable(proposal).await? {
             (None, applied) => Ok(Answer::Ready(applied.response, None)),
-            (Some(Some(written)), _) => Ok(Answer::Large(Download::new(self, Source::Written(written)))),
+            (Some(written @ Some(_)), _) => Ok(Answer::Large(Download::new(self, Source::Written(written)))),
             (Some(None), _) => Err(self.budget.refuse(MemoryError::Applied).into()),
         }
     }

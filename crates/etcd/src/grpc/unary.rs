@@ -137,6 +137,10 @@ where
     }
     upload.admit(received.len()).await?;
     let mut memory = upload.finish();
+    if let Some(memory) = &mut memory {
+        // A compressed message has reserved for the longest.
+        memory.shrink_to(transfer::COPIES * received.len());
+    }
     let begun = Instant::now();
     let mut decoded_bytes = 0;
     if kind == Call::Txn && memory.is_some() {
@@ -469,7 +473,6 @@ mod tests {
         assert_eq!(code(&[b"\0\0\0"]).await, Code::Internal, "half a prefix");
         assert_eq!(code(&[b"\0\0\0\0\x04abc"]).await, Code::Internal, "too short");
         assert_eq!(code(&[b"\0\0\0\0\x04abcde"]).await, Code::Internal, "too long");
-        assert_eq!(code(&[b"\x01\0\0\0\x04abcd"]).await, Code::Internal, "compressed");
         assert_eq!(
             code(&[b"\0\0\0\0\x05a"]).await,
             Code::ResourceExhausted,
@@ -478,13 +481,15 @@ mod tests {
     }
 
     #[test]
-    fn only_plain_calls_of_the_kv_service_are_served_here() {
+    fn only_the_common_calls_of_the_kv_service_are_served_here() {
         let request = |path: &str| Request::post(format!("http://a{path}"));
         let call = |request: Request<()>| Call::of(&request);
         let range = || request("/etcdserverpb.KV/Range");
         assert_eq!(call(range().body(()).expect("a request")), Some(Call::Range));
         let zipped = range().header("grpc-encoding", "gzip");
-        assert_eq!(call(zipped.body(()).expect("a request")), None);
+        assert_eq!(call(zipped.body(()).expect("a request")), Some(Call::Range));
+        let unknown = range().header("grpc-encoding", "zstd");
+        assert_eq!(call(unknown.body(()).expect("a request")), None);
         let plain = range().header("grpc-encoding", "identity");
         assert_eq!(call(plain.body(()).expect("a request")), Some(Call::Range));
         assert_eq!(call(range().method("GET").body(()).expect("a request")), None);

@@ -29,7 +29,33 @@ pub struct Events {
 struct Part {
     list: Vec<Arc<Event>>,
     encoded: OnceLock<Bytes>,
-    charge: OnceLock<Charge>,
+    charge: OnceLock<Arc<Charge>>,
+}
+
+/// Encoded events of at least this size keep their charge while a transport holds them.
+const CHARGED_FROM: usize = 1 << 10;
+
+/// Encoded events, and the charge for them.
+struct Charged(
+    Bytes,
+    #[expect(dead_code, reason = "held until the bytes are dropped")] Arc<Charge>,
+);
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Part {
+    fn with_charge(&self, encoded: Bytes) -> Bytes {
+        match self.charge.get() {
+            Some(charge) if encoded.len() >= CHARGED_FROM => {
+                Bytes::from_owner(Charged(encoded, charge.clone()))
+            }
+            _ => encoded,
+        }
+    }
 }
 
 impl Events {
@@ -74,7 +100,7 @@ impl Events {
     /// Charges new events and their encoded form to a meter, once for all who share them.
     pub(super) fn charge(&self, meter: &Meter) {
         if let Some(part) = &self.first {
-            part.charge.get_or_init(|| meter.charge(2 * self.bytes));
+            part.charge.get_or_init(|| Arc::new(meter.charge(2 * self.bytes)));
         }
     }
 
@@ -103,8 +129,11 @@ impl Events {
     /// The encoded events, part by part. Each part is encoded once, for all who share it. These must agree on
     /// whether they want `prev_kv`.
     pub fn encoded(&self, encode: impl Fn(&[Arc<Event>]) -> Bytes) -> impl Iterator<Item = Bytes> {
-        self.parts()
-            .map(move |part| part.encoded.get_or_init(|| encode(&part.list)).clone())
+        self.parts().map(move |part| {
+            part.encoded
+                .get_or_init(|| part.with_charge(encode(&part.list)))
+                .clone()
+        })
     }
 }
 
@@ -200,3 +229,25 @@ impl PartialEq for Events {
 }
 
 impl Eq for Events {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn encoded_events_stay_charged_until_their_bytes_are_dropped() {
+        let event = Event {
+            kind: crate::EventKind::Put,
+            sub: 0,
+            kv: crate::KeyValue::default(),
+            prev_kv: None,
+        };
+        let (meter, events) = (Meter::default(), Events::new(vec![Arc::new(event)]));
+        events.charge(&meter);
+        let encoded: Vec<_> = events.encoded(|_| vec![0; CHARGED_FROM].into()).collect();
+        drop(events);
+        assert!(meter.bytes() > 0);
+        drop(encoded);
+        assert_eq!(meter.bytes(), 0);
+    }
+}

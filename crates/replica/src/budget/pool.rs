@@ -151,6 +151,11 @@ impl Reservation {
         }
     }
 
+    /// Returns what exceeds `bytes`.
+    pub fn shrink_to(&mut self, bytes: usize) {
+        self.resize(bytes.min(self.bytes));
+    }
+
     /// Grows in the large lane, if that needs no waiting.
     pub(crate) fn try_grow(&mut self, bytes: usize) -> bool {
         let Some(mut more) = self.pool.try_reserve(Lane::Large, bytes) else {

@@ -12,6 +12,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::Stream;
@@ -37,8 +38,10 @@ const ENCODED: usize = (QUEUED_CHUNKS + 2) * CHUNK;
 const MIN_BATCH: usize = 1 << 20;
 /// Larger batches are read with fewer page accesses, so a download uses up to this much idle memory for one.
 const MAX_BATCH: usize = 64 << 20;
-/// A step gives its thread to other downloads after this many bytes.
+/// A step gives its thread to other downloads after this many bytes, or after this time: a sorted or filtered range
+/// may scan for long and return little.
 const STEP_BYTES: usize = 8 << 20;
+const STEP_TIME: Duration = Duration::from_millis(20);
 
 /// Encodes the [`Part`]s of a response in a protocol.
 pub trait Encoder: Send + 'static {
@@ -65,7 +68,20 @@ pub(super) enum Source {
     /// The member has caught up as far as the read requires, so any later state will do.
     Range(Caller, RangeRequest),
     Txn(Caller, Arc<TxnRequest>),
-    Written(Written),
+    /// `None` only while it is dropped.
+    Written(Option<Written>),
+}
+
+impl Drop for Source {
+    /// A write's view may be the last owner of a large table, which takes too long to free on an async thread.
+    fn drop(&mut self) {
+        if let Source::Written(written) = self
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let written = written.take();
+            runtime.spawn_blocking(move || drop(written));
+        }
+    }
 }
 
 /// A response that has yet to be read.
@@ -209,7 +225,7 @@ impl Download {
                 Box::new(move |cancelled| StreamedResponse::txn(view, &txn, cancelled))
             }
             Source::Written(written) => {
-                let response = written.response.clone();
+                let response = written.as_ref().expect("it is in use").response.clone();
                 Box::new(|_| Ok(response))
             }
         };
@@ -335,7 +351,9 @@ struct Reading {
 impl Reading {
     fn open(&mut self) -> Result<(), ListError> {
         if let Some(open) = self.open.take() {
-            self.response = Some(open(&self.cancelled)?);
+            let response = open(&self.cancelled)?;
+            self.pins = self.budget.pin(response.view());
+            (self.response, self.view_room) = (Some(response), None);
         }
         Ok(())
     }
@@ -384,9 +402,9 @@ impl Reading {
 
     /// Buffers parts for one step. Returns whether another step would buffer more.
     fn fill(&mut self) -> Result<bool, ListError> {
-        let mut bytes = 0;
+        let (mut bytes, began) = (0, Instant::now());
         while self.response.is_some() {
-            if bytes >= STEP_BYTES {
+            if bytes >= STEP_BYTES || began.elapsed() >= STEP_TIME {
                 return Ok(true);
             }
             let room = self.room();
@@ -413,13 +431,6 @@ impl Reading {
         }
         self.base += more;
         true
-    }
-
-    fn pin(&mut self) {
-        if let Some(response) = &self.response {
-            self.pins = self.budget.pin(response.view());
-        }
-        self.view_room = None;
     }
 
     fn collect(&mut self) -> Result<ResponseOp, ListError> {
@@ -535,7 +546,6 @@ impl<E: Encoder> Job<E> {
             let pinned = tables.map(|(_, bytes)| bytes).sum();
             return Ok(Some(Progress::MustQueue { pinned }));
         }
-        reading.pin();
         self.phase = Phase::Send;
         if E::MEASURES {
             reading.parts.iter().for_each(|part| self.encoder.measure(part));
@@ -550,9 +560,9 @@ impl<E: Encoder> Job<E> {
 
     /// Returns whether all parts are measured.
     fn measure(&mut self) -> Result<bool, ListError> {
-        let (reading, mut bytes) = (&mut self.reading, 0);
+        let (reading, mut bytes, began) = (&mut self.reading, 0, Instant::now());
         while let Phase::Measure(ahead) = &mut self.phase {
-            if bytes >= STEP_BYTES {
+            if bytes >= STEP_BYTES || began.elapsed() >= STEP_TIME {
                 return Ok(false);
             }
             // The buffered parts may fill the batch's share of the reservation. The share for encoding is unused yet.
