@@ -410,6 +410,10 @@ async fn a_list_ends_with_its_client_and_does_not_delay_shutdown() {
 
 /// Sends a call over a bare HTTP/2 connection, since `tonic`'s client enforces `grpc-timeout` itself.
 async fn status_with_timeout(one: &One, path: &str, timeout: &str, message: &impl Message) -> Code {
+    raw_status(one, path, timeout, framed(message)).await
+}
+
+async fn raw_status(one: &One, path: &str, timeout: &str, framed: bytes::Bytes) -> Code {
     let socket = tokio::net::TcpStream::connect(one.address).await.unwrap();
     let (executor, socket) = (
         hyper_util::rt::TokioExecutor::new(),
@@ -423,7 +427,7 @@ async fn status_with_timeout(one: &One, path: &str, timeout: &str, message: &imp
         http::Request::post(format!("http://{}{path}", one.address)).header("grpc-timeout", timeout);
     let request = request
         .header("content-type", "application/grpc")
-        .body(Full::new(framed(message)));
+        .body(Full::new(framed));
     let (head, body) = in_time(client.send_request(request.unwrap()))
         .await
         .unwrap()
@@ -433,6 +437,17 @@ async fn status_with_timeout(one: &One, path: &str, timeout: &str, message: &imp
     }
     let body = in_time(body.collect()).await.unwrap();
     Status::from_header_map(body.trailers().unwrap()).unwrap().code()
+}
+
+#[tokio::test]
+async fn a_compressed_message_needs_a_grpc_encoding() {
+    let one = start(NEVER).await;
+    let mut message = framed(&all()).to_vec();
+    message[0] = 1;
+    assert_eq!(
+        raw_status(&one, RANGE, "100S", message.into()).await,
+        Code::Internal
+    );
 }
 
 #[tokio::test]
