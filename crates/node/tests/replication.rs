@@ -118,7 +118,7 @@ fn the_log_keeps_what_a_slow_follower_still_needs() {
 fn the_log_keeps_what_a_follower_needs_while_its_entries_are_read() {
     let mut cluster = Cluster::new(3, |config| {
         small_cache(config);
-        (config.keep_entries, config.keep_bytes) = (0, 0);
+        (config.keep_entries, config.keep_bytes, config.lag_bytes) = (0, 0, 1 << 20);
     });
     let leader = cluster.elect();
     cluster.converge();
