@@ -167,7 +167,7 @@ fn measure(bench: &mut Bench, part: Part, quick: bool, core: Option<&Path>) -> R
                 memory_limit: 512 << 20,
                 no_limit_flag: false,
                 json: false,
-                timeout: 300,
+                timeout: 900,
             };
             lists::run(bench, &plan)
         }
