@@ -254,6 +254,7 @@ impl Replica {
 
     /// Replicates a command whose response may contain keys.
     async fn write(&self, command: &Command, caller: &Caller) -> Result<Answer<Response>, Error> {
+        self.flow_control.admit().await;
         let max_keys = command.max_response_keys();
         if max_keys > 0 && !self.budget.responses.admits_quick(0) {
             // A small response is built when the command is applied, where nothing can wait. So this waits before.

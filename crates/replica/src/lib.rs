@@ -30,7 +30,7 @@
 //! | [`budget`] | The memory limit and its pools |
 //! | `hub` | Watch fan-out |
 //! | `ready`, `space`, `auto_compaction`, `consistency`, `members`, [`supervise`] | Background tasks |
-//! | `peer_requests` | Requests between members |
+//! | `peer_requests`, `flow_control`, `lag` | Requests between members, and the pace of replication |
 //! | `archiver`, `metrics` | What backups and monitoring observe |
 //! | [`ids`], `urls`, [`recover`] | Member identities, and recovery from a lost quorum |
 //!
@@ -45,6 +45,7 @@ mod caller;
 mod changes;
 mod consistency;
 mod error;
+mod flow_control;
 mod hub;
 pub mod ids;
 mod keys;

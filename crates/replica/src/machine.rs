@@ -31,6 +31,8 @@ pub(crate) struct StoreStatus {
     no_space_alarm: AtomicBool,
     /// Whether the keys of some member are known to be damaged.
     corrupt_alarm: AtomicBool,
+    /// Whether entries have waited for a flush since flow control last asked.
+    backlog: AtomicBool,
     /// Counts for the metrics.
     pub operations: Operations,
     /// Notified when background work of the store has ended.
@@ -46,6 +48,11 @@ impl StoreStatus {
     /// Whether the store found the disk of this member full.
     pub fn disk_full(&self) -> bool {
         self.disk_full.load(Relaxed)
+    }
+
+    /// Whether entries have waited for a flush since the last call.
+    pub fn take_backlog(&self) -> bool {
+        self.backlog.swap(false, Relaxed)
     }
 
     /// Whether puts are refused for the NOSPACE alarm of any member.
@@ -242,7 +249,11 @@ impl StateMachine for KvMachine {
     }
 
     fn backlog(&self) -> bool {
-        self.kv.read().backlog()
+        let backlog = self.kv.read().backlog();
+        if backlog {
+            self.observers.store_status.backlog.store(true, Relaxed);
+        }
+        backlog
     }
 
     fn log_retention(&self) -> Option<LogRetention> {

@@ -37,6 +37,8 @@ pub(crate) enum Request {
     BackupPosition,
     /// Whether the leader may batch entries for the sender. Earlier releases refuse this request.
     AllowLag(bool),
+    /// The sender's store is this far behind the log. Earlier releases refuse this request.
+    Behind(Duration),
 }
 
 const RENEW: u8 = 1;
@@ -46,6 +48,7 @@ const RENEW_ALL: u8 = 4;
 const HASH: u8 = 5;
 const BACKUP_POSITION: u8 = 6;
 const ALLOW_LAG: u8 = 7;
+const BEHIND: u8 = 8;
 
 const OK: u8 = 0;
 const FAILED: u8 = 1;
@@ -62,6 +65,7 @@ impl Request {
             Request::Attributes(member) => tagged(ATTRIBUTES, member),
             Request::BackupPosition => Bytes::from_static(&[BACKUP_POSITION]),
             Request::AllowLag(allow) => Bytes::from(vec![ALLOW_LAG, u8::from(*allow)]),
+            Request::Behind(lag) => tagged_numbers(BEHIND, [lag.as_millis() as i64].into_iter()),
             Request::RenewAll { ids } => tagged_numbers(RENEW_ALL, ids.iter().copied()),
         }
     }
@@ -86,6 +90,10 @@ impl Request {
                 .map(Request::Attributes),
             BACKUP_POSITION => Some(Request::BackupPosition),
             ALLOW_LAG => bytes.first().map(|allow| Request::AllowLag(*allow != 0)),
+            BEHIND => {
+                let millis = u64::try_from(*decode_numbers(&bytes)?.first()?).ok()?;
+                Some(Request::Behind(Duration::from_millis(millis)))
+            }
             RENEW_ALL => decode_numbers(&bytes).map(|ids| Request::RenewAll { ids }),
             _ => None,
         }
@@ -306,6 +314,10 @@ pub(crate) async fn serve(replica: Arc<Replica>, mut requests: mpsc::Receiver<Pe
                     replica.handle.allow_lag(received.from, lasts);
                     encode_response(Ok(Bytes::new()))
                 }
+                Request::Behind(lag) => {
+                    replica.flow_control.reported(lag);
+                    encode_response(Ok(Bytes::new()))
+                }
                 Request::Hash { revision } => encode_response(
                     consistency::hash(&replica, revision)
                         .await
@@ -336,6 +348,7 @@ mod tests {
             Request::Hash { revision: 9 },
             Request::AllowLag(true),
             Request::AllowLag(false),
+            Request::Behind(Duration::from_millis(1_500)),
             Request::Attributes(pb::Member {
                 id: 3,
                 name: "n".into(),
@@ -344,7 +357,7 @@ mod tests {
         ] {
             assert_eq!(Request::decode(request.encode()), Some(request));
         }
-        for garbage in [&b""[..], b"\x09", b"\x01\xff", b"\x04\x01"] {
+        for garbage in [&b""[..], b"\xf0", b"\x08", b"\x01\xff", b"\x04\x01"] {
             assert_eq!(Request::decode(Bytes::from_static(garbage)), None);
         }
     }

@@ -16,6 +16,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 
 use crate::auth::Authentication;
 use crate::budget::Budget;
+use crate::flow_control::FlowControl;
 use crate::hub::HubClient;
 use crate::keys::Deferred;
 use crate::leases::Leases;
@@ -56,6 +57,7 @@ pub struct Replica {
     pub(crate) list_threads: ListThreads,
     pub(crate) budget: Arc<Budget>,
     pub(crate) deferred: Arc<Deferred>,
+    pub(crate) flow_control: Arc<FlowControl>,
 }
 
 impl fmt::Debug for Replica {

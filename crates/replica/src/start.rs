@@ -11,6 +11,7 @@ use tokio::task::JoinSet;
 
 use crate::auth::Authentication;
 use crate::budget::{Budget, MemoryLimit};
+use crate::flow_control::{self, FlowControl};
 use crate::keys::Deferred;
 use crate::leases::Leases;
 use crate::list_threads::ListThreads;
@@ -98,6 +99,7 @@ impl Replica {
                 &name,
                 options.client_urls.clone(),
             )),
+            flow_control: Arc::new(FlowControl::new(config.timeout)),
             config: Arc::new(config),
             options: Arc::new(options),
             status: handle.subscribe(),
@@ -127,6 +129,7 @@ impl Replica {
         ));
         tasks.spawn(optional(&replica, "member publication", members::publish));
         tasks.spawn(optional(&replica, "replication batching", crate::lag::run));
+        tasks.spawn(optional(&replica, "flow control", flow_control::run));
         tasks.spawn(optional(&replica, "auto compaction", auto_compaction::run));
         tasks.spawn(optional(&replica, "consistency checks", consistency::run));
         tasks.spawn_on(hub_task.run(), &watch_runtime);
