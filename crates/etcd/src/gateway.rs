@@ -141,10 +141,10 @@ macro_rules! calls {
             matches!(call, "watch" | "lease/keepalive" | "maintenance/snapshot" | "election/observe" $(| $key_path)* $($(| $path)+)*)
         }
 
-        async fn unary(api: &Api, call: &str, caller: Caller, body: Bytes, deadline: Option<Instant>) -> Result<Response<Body>, Status> {
+        async fn unary(api: &Api, call: &str, caller: &Caller, body: Bytes, deadline: Option<Instant>) -> Result<Response<Body>, Status> {
             match call {
-                $($key_path => reply(api, api.$start(request_from(&caller, read(body).await?)).await?, deadline).await,)*
-                $($($path)|+ => whole(api.$method(request_from(&caller, read(body).await?)).await?.into_inner()).await,)*
+                $($key_path => reply(api, api.$start(caller, read(body).await?).await?, deadline).await,)*
+                $($($path)|+ => whole(api.$method(request_from(caller, read(body).await?)).await?.into_inner()).await,)*
                 _ => Err(Status::not_found("Not Found")),
             }
         }
@@ -280,8 +280,14 @@ async fn dispatch(
             let result = match receive(&api, body, upload).await {
                 Ok((body, _memory)) => {
                     let begun = std::time::Instant::now();
-                    let result = unary(&api, call, caller, body, deadline).await;
-                    slow::check(&api, begun, &format!("/v3/{call}"), result.as_ref().err());
+                    let result = unary(&api, call, &caller, body, deadline).await;
+                    slow::check(
+                        &api,
+                        &caller,
+                        begun,
+                        &format!("/v3/{call}"),
+                        result.as_ref().err(),
+                    );
                     result
                 }
                 Err(status) => Err(status),

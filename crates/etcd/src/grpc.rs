@@ -165,7 +165,8 @@ pub fn is_grpc<B>(request: &Request<B>) -> bool {
 /// Serves a gRPC call: the common ones on the fast path, the others through `routes`.
 pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request<Incoming>) -> GrpcResponse {
     let call = unary::Call::of(&request);
-    // The common calls need only the name in the client's certificate, and most clients have none.
+    // The common calls have the address from `api`. They need only the name in the client's certificate, and most
+    // clients have none.
     if call.is_none() || peer.certificate_name.is_some() {
         request.extensions_mut().insert(peer.clone());
     }
@@ -173,6 +174,7 @@ pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request
         return Box::pin(async move { Ok(unary::serve(call, api, request).await) });
     }
     let uri = request.uri().clone();
+    let caller = caller::from_metadata(request.headers(), Some(peer.clone()));
     let calls = api.shared.calls.clone();
     let call = calls.begin(uri.path(), request.headers());
     let deadline = match time_limit::grpc_deadline(request.headers()) {
@@ -197,7 +199,7 @@ pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request
         let response =
             response.map(|body| Body::new(Outgoing::new(body, &api).charged(is_charged).until(deadline)));
         let error = Status::from_header_map(response.headers());
-        slow::check(&api, begun, uri.path(), error.as_ref());
+        slow::check(&api, &caller, begun, uri.path(), error.as_ref());
         Ok(calls.response(call, response).map(AxumBody::new))
     })
 }

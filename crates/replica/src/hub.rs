@@ -6,6 +6,7 @@
 //! the client has taken one. A watcher whose queue in the hub is full reads history instead.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -20,6 +21,7 @@ use tokio::time::Instant;
 
 mod progress;
 pub(crate) mod queue;
+mod survey;
 
 use crate::Error;
 use crate::auth::WatchOwner;
@@ -28,6 +30,7 @@ use crate::machine::KvMachine;
 use crate::replica::blocking_read;
 
 use progress::ProgressTimers;
+use survey::{Survey, Surveyed};
 
 /// Clients' requests that wait for the hub.
 const REQUEST_QUEUE: usize = 1024;
@@ -52,6 +55,12 @@ pub(crate) trait Outlet: Send {
 
     fn cancel_reason(&self, error: AuthError) -> &'static str;
 
+    /// The revision of a watcher's first event in the queue.
+    fn unread_from(&self, watch_id: i64) -> Option<i64>;
+
+    /// The size of all events in the queue.
+    fn unread_bytes(&self) -> usize;
+
     /// Ends the stream after the queued responses, with an error if there is one.
     fn end(self: Box<Self>, error: Option<Error>);
 }
@@ -60,12 +69,14 @@ pub(crate) trait Outlet: Send {
 pub(crate) enum HubRequest {
     Open {
         out: Box<dyn Outlet>,
+        address: Option<IpAddr>,
         reply: oneshot::Sender<StreamId>,
     },
     Create(StreamId, WatchRequest, WatchOwner),
     Cancel(StreamId, i64),
     Progress(StreamId),
     End(StreamId, Option<Error>),
+    Survey(Box<Survey>, oneshot::Sender<Surveyed>),
 }
 
 /// Sent by a [`WatchStream`](crate::WatchStream). At most one of each kind is under way for a stream, so the channel needs no
@@ -102,6 +113,7 @@ impl HubClient {
 struct OpenStream {
     /// The user for whom the last watcher was created.
     owner: Option<String>,
+    address: Option<IpAddr>,
     out: Box<dyn Outlet>,
 }
 
@@ -239,9 +251,10 @@ impl HubTask {
 
     fn on_request(&mut self, request: HubRequest) {
         match request {
-            HubRequest::Open { out, reply } => {
+            HubRequest::Open { out, address, reply } => {
                 let id = self.hub.open();
-                self.streams.insert(id, OpenStream { owner: None, out });
+                let owner = None;
+                self.streams.insert(id, OpenStream { owner, address, out });
                 self.progress.schedule(id, Instant::now());
                 self.stream_count.store(self.streams.len(), Relaxed);
                 if reply.send(id).is_err() {
@@ -258,6 +271,8 @@ impl HubTask {
                 self.hub.request_progress(stream)
             }
             HubRequest::End(stream, error) => self.end(stream, error),
+            // The caller may have given up.
+            HubRequest::Survey(survey, reply) => drop(reply.send(self.survey(survey))),
             // The stream has been closed in the meantime.
             HubRequest::Create(..) | HubRequest::Cancel(..) | HubRequest::Progress(..) => {}
         }

@@ -13,6 +13,7 @@ use quorate_kv::{
     RangeRequest, RangeResponse, ReadView, Response, ResponseOp, TxnRequest, TxnResponse,
 };
 
+use crate::activity::{Kind, Served};
 use crate::auth::USERS_LEVEL;
 use crate::budget::{Budget, Lane, MemoryError, Reservation, UNACCOUNTED_BYTES};
 use crate::replica::Rows;
@@ -45,7 +46,7 @@ impl<T> Answer<T> {
 
 /// The result of a quick read.
 enum Looked<Found, Request> {
-    Found(Found, Option<Reservation>),
+    Found(Found, Option<Reservation>, Request),
     /// The quick read is left to the client's thread.
     View(ReadView, Request),
     /// The read takes longer, or there is no memory for its result now.
@@ -59,10 +60,10 @@ impl<Found, Request> Looked<Found, Request> {
         };
         let bytes = memory(&found);
         if bytes <= UNACCOUNTED_BYTES {
-            return Looked::Found(found, None);
+            return Looked::Found(found, None, request);
         }
         if budget.responses.admits_quick(bytes) {
-            Looked::Found(found, Some(budget.responses.charge(bytes)))
+            Looked::Found(found, Some(budget.responses.charge(bytes)), request)
         } else {
             Looked::TooLarge(request)
         }
@@ -167,6 +168,7 @@ impl Replica {
         self.store_status.operations.ranges.fetch_add(1, Relaxed);
         self.admit_read(caller, serializable).await?;
         range.check()?;
+        let ticket = self.begin_request(Kind::Read);
         // The node's thread must not wait until a client's thread has read from the disk.
         let on_node = (!self.off_thread).then(|| self.budget.clone());
         let quick = self.read_for(caller, serializable, Rows::InMemory, move |kv, who| {
@@ -182,9 +184,13 @@ impl Replica {
             looked = Looked::new(&self.budget, view.quick_range(&range)?, range_memory, range);
         }
         Ok(match looked {
-            Looked::Found(found, memory) => Answer::Ready(found, memory),
+            Looked::Found(found, memory, range) => {
+                self.record(&ticket, caller, Served::Range(&range, Some(&found)));
+                Answer::Ready(found, memory)
+            }
             Looked::View(_, range) | Looked::TooLarge(range) => {
-                Answer::Large(Download::new(self, Source::Range(caller.clone(), range)))
+                let meter = self.record_streamed(&ticket, caller, Served::Range(&range, None));
+                Answer::Large(Download::new(self, Source::Range(caller.clone(), range), meter))
             }
         })
     }
@@ -224,6 +230,7 @@ impl Replica {
         txn.check_with(self.max_txn_ops())?;
         if txn.is_read_only() {
             // There is nothing to replicate.
+            let ticket = self.begin_request(Kind::Read);
             let budget = self.budget.clone();
             let quick = self.read_for(caller, serializable, Rows::OnDisk, move |kv, who| {
                 kv.check_txn(who, &txn)?;
@@ -235,9 +242,17 @@ impl Replica {
                 ))
             });
             return Ok(match quick.await? {
-                Looked::Found(response, memory) => Answer::Ready(response, memory),
+                Looked::Found(response, memory, txn) => {
+                    self.record(&ticket, caller, Served::ReadTxn(&txn, Some(&response)));
+                    Answer::Ready(response, memory)
+                }
                 Looked::View(_, txn) | Looked::TooLarge(txn) => {
-                    Answer::Large(Download::new(self, Source::Txn(caller.clone(), Arc::new(txn))))
+                    let meter = self.record_streamed(&ticket, caller, Served::ReadTxn(&txn, None));
+                    Answer::Large(Download::new(
+                        self,
+                        Source::Txn(caller.clone(), Arc::new(txn)),
+                        meter,
+                    ))
                 }
             });
         }
@@ -254,6 +269,7 @@ impl Replica {
 
     /// Replicates a command whose response may contain keys.
     async fn write(&self, command: &Command, caller: &Caller) -> Result<Answer<Response>, Error> {
+        let ticket = self.begin_request(Kind::Write);
         self.flow_control.admit().await;
         let max_keys = command.max_response_keys();
         if max_keys > 0 && !self.budget.responses.admits_quick(0) {
@@ -261,17 +277,29 @@ impl Replica {
             Box::pin(self.unless_stopping(self.budget.responses.reserve(Lane::Small, 0))).await?;
         }
         if max_keys <= 1 {
-            return Ok(Answer::Ready(self.propose(command, caller).await?.response, None));
+            let response = self.propose(command, caller).await?.response;
+            self.record(&ticket, caller, Served::Write(command, Some(&response)));
+            return Ok(Answer::Ready(response, None));
         }
-        let command = command.encode_from(self.requester(caller).await?.as_ref());
-        let (handle, registration) = (self.handle.clone(), self.deferred.register(command.clone()));
+        let encoded = command.encode_from(self.requester(caller).await?.as_ref());
+        let (handle, registration) = (self.handle.clone(), self.deferred.register(encoded.clone()));
         let proposal = Box::pin(async move {
-            let applied = handle.propose(command).await??;
+            let applied = handle.propose(encoded).await??;
             Ok::<_, Error>((registration.take(&applied), applied))
         });
         match deferred::uncancellable(proposal).await? {
-            (None, applied) => Ok(Answer::Ready(applied.response, None)),
-            (Some(written @ Some(_)), _) => Ok(Answer::Large(Download::new(self, Source::Written(written)))),
+            (None, applied) => {
+                self.record(&ticket, caller, Served::Write(command, Some(&applied.response)));
+                Ok(Answer::Ready(applied.response, None))
+            }
+            (Some(written @ Some(_)), _) => {
+                let meter = self.record_streamed(&ticket, caller, Served::Write(command, None));
+                Ok(Answer::Large(Download::new(
+                    self,
+                    Source::Written(written),
+                    meter,
+                )))
+            }
             (Some(None), _) => Err(self.budget.refuse(MemoryError::Applied).into()),
         }
     }
@@ -293,7 +321,7 @@ impl Replica {
     }
 
     /// Members of version 0.1.0 apply no larger transactions than those of etcd's default.
-    fn max_txn_ops(&self) -> usize {
+    pub(crate) fn max_txn_ops(&self) -> usize {
         match self.check_level(USERS_LEVEL) {
             Ok(()) => self.options.max_txn_ops,
             Err(_) => self.options.max_txn_ops.min(quorate_kv::check::MAX_TXN_OPS),

@@ -2,6 +2,8 @@
 //! that reach another member are sent to the leader. The rules of what a leader may do about leases are in
 //! `quorate-kv`, and the simulator tests them, too.
 
+mod listing;
+pub(crate) mod owners;
 mod permitted;
 mod requests;
 
@@ -50,6 +52,7 @@ pub(crate) struct Leases {
     term: watch::Sender<Option<Term>>,
     epoch: Instant,
     permitted: permitted::Permitted,
+    owners: owners::Owners,
 }
 
 /// A lease's remaining and granted seconds, and its keys if they were asked for.
@@ -70,6 +73,7 @@ impl Default for Leases {
             term: watch::Sender::new(None),
             epoch: Instant::now(),
             permitted: permitted::Permitted::default(),
+            owners: owners::Owners::default(),
         }
     }
 }

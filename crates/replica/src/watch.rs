@@ -2,6 +2,7 @@
 //! hub passes their events to the stream's [`WatchSink`], and the [`WatchStream`] yields what the sink made of
 //! them.
 
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
@@ -82,9 +83,11 @@ impl Replica {
             sink,
             out,
             ending: ending.clone(),
+            recent: VecDeque::new(),
         });
         let (reply, id) = oneshot::channel();
-        let open = self.hub.requests.send(HubRequest::Open { out, reply });
+        let address = caller.address;
+        let open = self.hub.requests.send(HubRequest::Open { out, address, reply });
         open.await.map_err(|_| Error::Stopped)?;
         let id = id.await.map_err(|_| Error::Stopped)?;
         let (alive, dropped) = watch::channel(());
@@ -116,15 +119,25 @@ struct SinkOutlet<S: WatchSink> {
     out: queue::Sender<(S::Message, usize)>,
     queued_bytes: Arc<AtomicUsize>,
     ending: Ending,
+    /// The watch ID and first revision (0 without events) of the latest messages, including all that are in `out`.
+    recent: VecDeque<(i64, i64)>,
 }
 
 impl<S: WatchSink> Outlet for SinkOutlet<S> {
     fn fill(&mut self, next: &mut dyn FnMut() -> Option<WatchResponse>) -> bool {
+        while self.recent.len() > self.out.unread() {
+            self.recent.pop_front();
+        }
         self.out.fill(|| {
             if self.queued_bytes.load(SeqCst) >= STREAM_QUEUE_BYTES {
                 return None;
             }
             let response = next()?;
+            if self.recent.len() == STREAM_QUEUE {
+                self.recent.pop_front();
+            }
+            let first = response.events.first_revision().unwrap_or(0);
+            self.recent.push_back((response.watch_id, first));
             let bytes = response.events.bytes();
             self.queued_bytes.fetch_add(bytes, SeqCst);
             Some((self.sink.message(response), bytes))
@@ -133,6 +146,16 @@ impl<S: WatchSink> Outlet for SinkOutlet<S> {
 
     fn cancel_reason(&self, error: AuthError) -> &'static str {
         self.sink.cancel_reason(error)
+    }
+
+    fn unread_from(&self, watch_id: i64) -> Option<i64> {
+        let read = self.recent.len().saturating_sub(self.out.unread());
+        let mut unread = self.recent.range(read..);
+        unread.find_map(|(id, first)| (*id == watch_id && *first > 0).then_some(*first))
+    }
+
+    fn unread_bytes(&self) -> usize {
+        self.queued_bytes.load(SeqCst)
     }
 
     fn end(self: Box<Self>, error: Option<Error>) {

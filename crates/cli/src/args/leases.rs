@@ -25,7 +25,8 @@ is revoked.")]
     #[command(after_help = "Example:\n  quorate lease timetolive 2f1c --keys")]
     Timetolive(TimeToLiveArgs),
     /// List the leases
-    List(ClientArgs),
+    #[command(after_help = "Examples:\n  quorate lease list\n  quorate lease list --verbose")]
+    List(ListArgs),
     /// Keep renewing a lease until interrupted
     #[command(after_help = "\
 Examples:
@@ -64,6 +65,16 @@ pub struct TimeToLiveArgs {
     pub keys: bool,
     #[command(flatten)]
     pub of: LeaseArgs,
+}
+
+/// `quorate lease list`
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// Also show each lease's remaining time, client and keys (needs root)
+    #[arg(long)]
+    pub verbose: bool,
+    #[command(flatten)]
+    pub client: ClientArgs,
 }
 
 /// `quorate lease keep-alive`

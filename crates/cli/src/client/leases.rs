@@ -1,6 +1,8 @@
 //! `lease …`: grants, renews and ends leases. Renewing is safe to repeat, so a renewal goes to the next
 //! endpoint if one does not answer.
 
+mod details;
+
 use std::time::Duration;
 
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
@@ -21,7 +23,8 @@ pub async fn lease(command: LeaseCommand) -> Result<(), Failure> {
         LeaseCommand::Grant(args) => grant(args).await,
         LeaseCommand::Revoke(args) => revoke(args).await,
         LeaseCommand::Timetolive(args) => time_to_live(args).await,
-        LeaseCommand::List(args) => list(args).await,
+        LeaseCommand::List(args) if args.verbose => details::list(&args.client).await,
+        LeaseCommand::List(args) => list(args.client).await,
         LeaseCommand::KeepAlive(args) => keep_alive(args).await,
     }
 }

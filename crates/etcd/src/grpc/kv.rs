@@ -53,12 +53,12 @@ impl Api {
 
     pub(crate) async fn start_range(
         &self,
-        request: Request<pb::RangeRequest>,
+        caller: &Caller,
+        request: pb::RangeRequest,
     ) -> Result<Reply<pb::RangeResponse>, Status> {
-        let (request, caller) = caller::split(request);
         let serializable = request.serializable;
-        let range = self.convert_range(&caller, request, serializable).await?;
-        let answer = self.replica().start_range(&caller, range, serializable).await;
+        let range = self.convert_range(caller, request, serializable).await?;
+        let answer = self.replica().start_range(caller, range, serializable).await;
         Ok(Reply::new(answer.map_err(status)?, |found| {
             self.range_response(found)
         }))
@@ -66,12 +66,12 @@ impl Api {
 
     pub(super) async fn start_put(
         &self,
-        request: Request<pb::PutRequest>,
+        caller: &Caller,
+        request: pb::PutRequest,
     ) -> Result<Reply<pb::PutResponse>, Status> {
-        let (request, caller) = caller::split(request);
         let done = self
             .replica()
-            .put(&caller, convert::put(request))
+            .put(caller, convert::put(request))
             .await
             .map_err(status)?;
         Ok(Reply::Message(convert::put_response(
@@ -82,12 +82,12 @@ impl Api {
 
     pub(crate) async fn start_delete_range(
         &self,
-        request: Request<pb::DeleteRangeRequest>,
+        caller: &Caller,
+        request: pb::DeleteRangeRequest,
     ) -> Result<Reply<pb::DeleteRangeResponse>, Status> {
-        let (request, caller) = caller::split(request);
         let answer = self
             .replica()
-            .start_delete_range(&caller, convert::delete_range(request));
+            .start_delete_range(caller, convert::delete_range(request));
         Ok(Reply::new(answer.await.map_err(status)?, |done| {
             convert::delete_range_response(self.header_at(done.revision), done)
         }))
@@ -95,13 +95,13 @@ impl Api {
 
     pub(crate) async fn start_txn(
         &self,
-        request: Request<pb::TxnRequest>,
+        caller: &Caller,
+        request: pb::TxnRequest,
     ) -> Result<Reply<pb::TxnResponse>, Status> {
-        let (request, caller) = caller::split(request);
         let serializable = convert::is_serializable(&request);
         let answer = self
             .replica()
-            .start_txn(&caller, convert::txn(request), serializable);
+            .start_txn(caller, convert::txn(request), serializable);
         Ok(Reply::new(answer.await.map_err(status)?, |done| {
             convert::txn_response(self.header_at(done.revision), done)
         }))

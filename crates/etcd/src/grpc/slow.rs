@@ -1,8 +1,10 @@
-//! Log lines about requests that took long, with what they did. Values stay out of the log.
+//! Log lines about requests that took long, with what they did. Values stay out of the log. The replica
+//! also keeps the latest of them for the admin API.
 
 use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb::{self as pb, request_op::Request};
+use quorate_replica::Caller;
 use tonic::Status;
 
 use super::Api;
@@ -19,25 +21,48 @@ const WAITING: [&str; 4] = [
 ];
 
 /// Logs a call that ends now, if it was slow. `path` names it. Streams may take any time.
-pub(crate) fn check(api: &Api, begun: Instant, path: &str, error: Option<&Status>) {
+pub(crate) fn check(api: &Api, caller: &Caller, begun: Instant, path: &str, error: Option<&Status>) {
     let took = begun.elapsed();
     let shared = &api.shared;
     if took >= shared.slow_request && !WAITING.contains(&path) && !shared.calls.is_stream(path) {
-        log(api, took, path, error, None);
+        log(api, caller, took, path, error, None);
     }
 }
 
 /// Logs a slow request. etcd has the same message.
 pub(super) fn log(
     api: &Api,
+    caller: &Caller,
     took: Duration,
     request: &str,
     error: Option<&Status>,
     answer_bytes: Option<usize>,
 ) {
+    api.replica().record_slow_request(caller, took, request);
     let error = error.map(|status| status.message().to_owned());
     let remote = api.remote.map(|remote| remote.to_string());
     tracing::warn!(?took, request, remote, answer_bytes, error, "request stats");
+}
+
+/// Runs a function if a call is dropped before it ends: its deadline has passed, or its client has gone.
+pub(super) struct OnCancel<F: FnOnce()>(Option<F>);
+
+impl<F: FnOnce()> OnCancel<F> {
+    pub fn new(run: F) -> OnCancel<F> {
+        OnCancel(Some(run))
+    }
+
+    pub fn disarm(mut self) {
+        self.0 = None;
+    }
+}
+
+impl<F: FnOnce()> Drop for OnCancel<F> {
+    fn drop(&mut self) {
+        if let Some(run) = self.0.take() {
+            run();
+        }
+    }
 }
 
 fn key(key: &[u8]) -> String {

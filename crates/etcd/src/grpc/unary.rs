@@ -15,18 +15,17 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http_body::Frame;
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
-use quorate_replica::Chunks;
 use quorate_replica::budget::UNACCOUNTED_BYTES;
+use quorate_replica::{Caller, Chunks};
 use tokio_stream::Stream;
 use tonic::Status;
 use tonic::codegen::StdError;
 use tonic::codegen::http::{HeaderMap, HeaderValue, Method, Request, Response, header};
-use tonic::metadata::MetadataMap;
 
 use super::encoder::GrpcEncoder;
 use super::{Api, Reply, slow};
 use crate::transfer::{self, Outgoing, Upload};
-use crate::{errors, time_limit};
+use crate::{caller, errors, time_limit};
 
 /// The bytes before a message: a flag that says whether it is compressed, and its length.
 pub(super) const PREFIX: usize = 5;
@@ -79,22 +78,28 @@ where
 {
     let counted = api.shared.calls.begin_unary(call, request.headers());
     let deadline = time_limit::grpc_deadline(request.headers());
+    let peer = request.extensions().get().cloned();
+    let mut caller = caller::from_metadata(request.headers(), peer);
+    caller.address = api.remote.map(|remote| remote.ip());
+    let caller = &caller;
     let served = pin!(async {
         match call {
             Call::Range => {
-                unary(call, request, &api, slow::range, |request| {
-                    api.start_range(request)
-                })
-                .await
+                let start = |range| api.start_range(caller, range);
+                unary(call, request, &api, caller, slow::range, start).await
             }
-            Call::Put => unary(call, request, &api, slow::put, |request| api.start_put(request)).await,
+            Call::Put => {
+                let start = |put| api.start_put(caller, put);
+                unary(call, request, &api, caller, slow::put, start).await
+            }
             Call::DeleteRange => {
-                unary(call, request, &api, slow::delete, |request| {
-                    api.start_delete_range(request)
-                })
-                .await
+                let start = |delete| api.start_delete_range(caller, delete);
+                unary(call, request, &api, caller, slow::delete, start).await
             }
-            Call::Txn => unary(call, request, &api, slow::txn, |request| api.start_txn(request)).await,
+            Call::Txn => {
+                let start = |txn| api.start_txn(caller, txn);
+                unary(call, request, &api, caller, slow::txn, start).await
+            }
         }
     });
     let response = match deadline {
@@ -113,8 +118,9 @@ async fn unary<B, Q, A, F>(
     kind: Call,
     request: Request<B>,
     api: &Api,
-    describe: impl FnOnce(Q) -> String,
-    call: impl FnOnce(tonic::Request<Q>) -> F,
+    caller: &Caller,
+    describe: impl Fn(Q) -> String,
+    call: impl FnOnce(Q) -> F,
 ) -> Result<ResponseBody, Status>
 where
     B: http_body::Body<Data = Bytes>,
@@ -160,8 +166,21 @@ where
         Q::decode(bytes)
     };
     let message = message.map_err(|error| undecodable(&error.to_string()))?;
-    let metadata = MetadataMap::from_headers(head.headers);
-    let response = match call(tonic::Request::from_parts(metadata, head.extensions, message)).await {
+    drop(head);
+    let what = || {
+        let described = (decoded_bytes <= MAX_INLINE_DECODED).then(|| Q::decode(received.clone()).ok());
+        described
+            .flatten()
+            .map_or_else(|| CALLS[kind as usize].to_owned(), &describe)
+    };
+    let cancelled = slow::OnCancel::new(|| {
+        let took = begun.elapsed();
+        if took >= api.shared.slow_request {
+            api.replica()
+                .record_slow_request(caller, took, &format!("{} (cancelled)", what()));
+        }
+    });
+    let response = match call(message).await {
         Ok(Reply::Message(message)) => framed(&message).map(|bytes| (bytes.len(), Step::Message(bytes))),
         Ok(Reply::Large(download)) => {
             let chunks = Box::pin(download.encode(GrpcEncoder::new(api.partial_header()))).await;
@@ -172,14 +191,11 @@ where
         }
         Err(status) => Err(status),
     };
+    cancelled.disarm();
     let took = begun.elapsed();
     if took >= api.shared.slow_request {
-        let described = (decoded_bytes <= MAX_INLINE_DECODED).then(|| Q::decode(received).ok());
-        let what = described
-            .flatten()
-            .map_or_else(|| CALLS[kind as usize].to_owned(), describe);
         let answer_bytes = response.as_ref().ok().map(|(length, _)| *length);
-        slow::log(api, took, &what, response.as_ref().err(), answer_bytes);
+        slow::log(api, caller, took, &what(), response.as_ref().err(), answer_bytes);
     }
     let (length, step) = response?;
     calls.sent_bytes.fetch_add(length as u64, Relaxed);

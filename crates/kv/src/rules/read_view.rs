@@ -3,6 +3,8 @@
 //! view holds the active memory table, the next write copies the tree of that table. The tree is bounded, and
 //! both copies share the values.
 
+mod leases;
+
 use std::sync::Arc;
 
 use bytes::Bytes;

@@ -82,6 +82,12 @@ impl Events {
         self.parts().flat_map(|part| &part.list)
     }
 
+    /// The revision of the first event.
+    #[inline]
+    pub fn first_revision(&self) -> Option<i64> {
+        Some(self.first.as_ref()?.list.first()?.kv.mod_revision)
+    }
+
     /// The number of events.
     pub fn len(&self) -> usize {
         self.parts().map(|part| part.list.len()).sum()

@@ -1,5 +1,7 @@
 //! [`Hub`]: the watchers of a node, and the delivery of events to them.
 
+mod backlog;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -13,6 +15,8 @@ use super::oversized::{Laggards, Portion};
 use super::stream::{Kind, Stream};
 use super::{HistoryWanted, HubOptions, StreamId, WatchRequest, WatchResponse};
 use crate::types::Event;
+
+pub use backlog::Backlog;
 
 /// The watch id in responses that belong to no watcher.
 const NO_WATCH: i64 = -1;
@@ -84,6 +88,8 @@ struct Watcher {
     notified: bool,
     /// Bytes of its events in the stream's queue.
     queued: usize,
+    /// While there are any, none of them is before this revision.
+    queued_from: i64,
     /// The queue number of its last response with events.
     last_events: Option<u64>,
 }
@@ -198,6 +204,7 @@ impl Hub {
             quiet: true,
             notified: false,
             queued: 0,
+            queued_from: 0,
             last_events: None,
         };
         self.watchers.insert(key, watcher);
@@ -609,6 +616,9 @@ impl Hub {
             Kind::Events | Kind::Notification => {
                 if let Some(watcher) = self.watchers.get_mut(&queued.watcher) {
                     watcher.queued -= queued.bytes;
+                    if queued.kind == Kind::Events {
+                        watcher.queued_from = queued.response.revision + i64::from(!queued.response.fragment);
+                    }
                     watcher.notified &= queued.kind != Kind::Notification;
                     let (synced, next) = (watcher.synced, watcher.next);
                     if !synced && self.has_room(&self.watchers[&queued.watcher]) {
@@ -638,6 +648,10 @@ impl Hub {
             .expect("watchers go with their stream");
         let prev_kv = self.groups[watcher.group].filter.prev_kv;
         watcher.quiet = false;
+        if watcher.queued == 0 {
+            let first = pieces.first().and_then(|piece| piece.events.first_revision());
+            watcher.queued_from = first.unwrap_or(through);
+        }
         let last = pieces.len().saturating_sub(1);
         for (n, Piece { events, fragment }) in pieces.iter().enumerate() {
             let bytes = events.bytes();

@@ -20,7 +20,7 @@ mod stream;
 pub use batch::{EventBatch, History};
 pub(crate) use batch::{Wanted, event_bytes};
 pub use events::Events;
-pub use hub::Hub;
+pub use hub::{Backlog, Hub};
 pub use meter::{Charge, Meter};
 pub(crate) use oversized::EventFilter;
 pub use oversized::{Laggards, Portion};

@@ -17,6 +17,11 @@ pub(crate) fn queue<T>(length: usize) -> (Sender<T>, Receiver<T>) {
 }
 
 impl<T> Sender<T> {
+    /// The number of items that the reader has not taken.
+    pub fn unread(&self) -> usize {
+        self.0.max_capacity() - self.0.capacity()
+    }
+
     /// Queues the items that `next` returns, as far as there is room. Returns `false` if nobody reads any
     /// more.
     pub fn fill(&self, mut next: impl FnMut() -> Option<T>) -> bool {

@@ -23,6 +23,7 @@ use quorate_kv::{
 use tokio::sync::mpsc;
 
 use super::deferred::Written;
+use crate::activity::Meter;
 use crate::budget::{Budget, Lane, MemoryError, Reservation};
 use crate::list_threads::ListThreads;
 use crate::replica::Rows;
@@ -88,6 +89,7 @@ impl Drop for Source {
 pub struct Download {
     replica: Replica,
     source: Source,
+    meter: Arc<Meter>,
 }
 
 /// The bytes of an encoded response. Dropping this stops the read.
@@ -126,9 +128,13 @@ impl Drop for CancelOnDrop {
 type Open = Box<dyn FnOnce(&AtomicBool) -> Result<StreamedResponse, ListError> + Send>;
 
 impl Download {
-    pub(super) fn new(replica: &Replica, source: Source) -> Box<Download> {
+    pub(super) fn new(replica: &Replica, source: Source, meter: Arc<Meter>) -> Box<Download> {
         let replica = replica.clone();
-        Box::new(Download { replica, source })
+        Box::new(Download {
+            replica,
+            source,
+            meter,
+        })
     }
 
     /// Waits for memory, then starts to read and encode the response.
@@ -142,7 +148,7 @@ impl Download {
         loop {
             let is_admitted = admission.is_some();
             let reading = self.begin(admission.take(), &cancel).await?;
-            let mut job = Box::new(Job::new(reading, encoder, sender.clone()));
+            let mut job = Box::new(Job::new(reading, encoder, sender.clone(), self.meter.clone()));
             job.is_admitted = is_admitted;
             let pinned = loop {
                 let progress;
@@ -178,7 +184,9 @@ impl Download {
         let cancel = CancelOnDrop::default();
         let reading = Box::new(self.begin(None, &cancel).await?);
         let (_, response) = step(&self.replica.list_threads, reading, Reading::collect).await?;
-        response.map_err(|error| self.source.error(&self.replica.budget, error))
+        let response = response.map_err(|error| self.source.error(&self.replica.budget, error))?;
+        self.meter.add_response(&response);
+        Ok(response)
     }
 
     /// Waits for a place in the large lane, and for room for a view that pins about `pinned` bytes.
@@ -281,7 +289,7 @@ impl Replica {
         bytes.min(self.budget.responses.capacity() / 2)
     }
 
-    pub(super) async fn unless_stopping<T>(&self, wait: impl Future<Output = T>) -> Result<T, Error> {
+    pub(crate) async fn unless_stopping<T>(&self, wait: impl Future<Output = T>) -> Result<T, Error> {
         tokio::select! {
             biased;
             done = wait => Ok(done),
@@ -493,10 +501,18 @@ struct Job<E> {
     unsent: Bytes,
     sender: mpsc::Sender<Result<Bytes, Error>>,
     sent: usize,
+    meter: Arc<Meter>,
+    /// The size of the keys and values that were encoded in this step.
+    unmetered: usize,
 }
 
 impl<E: Encoder> Job<E> {
-    fn new(reading: Reading, encoder: E, sender: mpsc::Sender<Result<Bytes, Error>>) -> Job<E> {
+    fn new(
+        reading: Reading,
+        encoder: E,
+        sender: mpsc::Sender<Result<Bytes, Error>>,
+        meter: Arc<Meter>,
+    ) -> Job<E> {
         Job {
             reading,
             is_admitted: false,
@@ -505,6 +521,8 @@ impl<E: Encoder> Job<E> {
             unsent: Bytes::new(),
             sender,
             sent: 0,
+            meter,
+            unmetered: 0,
         }
     }
 
@@ -599,6 +617,7 @@ impl<E: Encoder> Job<E> {
             self.sent += length;
             slot.send(Ok(self.unsent.split_to(length)));
         }
+        self.meter.add_bytes(std::mem::take(&mut self.unmetered));
         self.reading.settle();
         Ok(())
     }
@@ -612,6 +631,7 @@ impl<E: Encoder> Job<E> {
                 Some(Part::Keys(kvs)) if !kvs.is_empty() => {
                     let kv = kvs.pop_front().expect("not empty");
                     reading.buffered -= kv.memory();
+                    self.unmetered += kv.key.len() + kv.value.len();
                     self.encoder.key(kv, &mut out);
                     continue;
                 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quorate_kv::{Access, Kv, RangeRequest, RangeResponse, SortOrder, SortTarget};
 use tokio::sync::mpsc;
 
+use crate::activity::{Kind, Meter, Served};
 use crate::budget::Lane;
 use crate::replica::{Rows, blocking_read};
 use crate::{Caller, Error, Replica};
@@ -44,6 +45,7 @@ impl Replica {
         self.admit(caller).await?;
         range.check()?;
         check_pageable(&range)?;
+        let ticket = self.begin_request(Kind::Read);
         let memory = self.budget.responses.reserve(Lane::Large, self.stream_bytes());
         let memory = self.unless_stopping(memory).await?;
         let opened = self.read_for(caller, serializable, Rows::InMemory, move |kv, who| {
@@ -56,10 +58,11 @@ impl Replica {
         if range.revision <= 0 {
             range.revision = now;
         }
+        let meter = self.record_streamed(&ticket, caller, Served::Range(&range, None));
         let (out, pages) = mpsc::channel(1);
         let replica = self.clone();
         tokio::spawn(async move {
-            if let Err(error) = stream_range(&replica, range, now, &out).await {
+            if let Err(error) = stream_range(&replica, range, now, &out, &meter).await {
                 // This fails only if the receiver is gone.
                 let _ = out.send(Err(error)).await;
             }
@@ -96,9 +99,10 @@ async fn stream_range(
     mut range: RangeRequest,
     now: i64,
     out: &mpsc::Sender<Result<Page, Error>>,
+    meter: &Meter,
 ) -> Result<(), Error> {
     if range.sort_target != SortTarget::Key && !range.count_only {
-        return send_piece(out, Some(now), sorted_piece(replica, range).await?).await;
+        return send_piece(out, meter, Some(now), sorted_piece(replica, range).await?).await;
     }
     let limit = if range.limit > 0 { range.limit } else { i64::MAX };
     let piece = replica.config.max_request_bytes;
@@ -112,18 +116,18 @@ async fn stream_range(
         sent += page.kvs.len() as i64;
         let Some(last) = page.kvs.last().filter(|_| page.more) else {
             page.count = sent;
-            return send_piece(out, Some(now), page).await;
+            return send_piece(out, meter, Some(now), page).await;
         };
         range.key = [&last.key[..], &[0]].concat().into();
         if sent == limit {
             range.count_only = true;
             page.count = sent + count(replica, range).await?.count;
-            return send_piece(out, Some(now), page).await;
+            return send_piece(out, meter, Some(now), page).await;
         }
         page.more = false;
-        send_piece(out, None, page).await?;
+        send_piece(out, meter, None, page).await?;
     }
-    send_piece(out, Some(now), count(replica, range).await?).await
+    send_piece(out, meter, Some(now), count(replica, range).await?).await
 }
 
 /// Answers a request with a sort target but no order, which means ascending. etcd sorts each piece separately,
@@ -152,9 +156,11 @@ async fn count(replica: &Replica, range: RangeRequest) -> Result<RangeResponse, 
 /// Fails if the receiver is gone, which ends the read. Nobody sees that error.
 async fn send_piece(
     out: &mpsc::Sender<Result<Page, Error>>,
+    meter: &Meter,
     revision: Option<i64>,
     range: RangeResponse,
 ) -> Result<(), Error> {
+    meter.add_keys(&range.kvs);
     out.send(Ok(Page { range, revision }))
         .await
         .map_err(|_| Error::Stopped)

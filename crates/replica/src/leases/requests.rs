@@ -1,7 +1,7 @@
 //! Clients' requests about leases. Grants and revocations go through the log; the leader handles renewals and
 //! remaining times.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use quorate_kv::{Access, Command, Response};
 use ring::rand::{SystemRandom, generate};
 
 use super::Remaining;
+use crate::activity::{Client, Kind, Served};
 use crate::replica::{Rows, blocking_read};
 use crate::{Caller, Error, Replica, Reply};
 
@@ -24,6 +25,7 @@ impl Replica {
         self.check_user(caller).await?;
         self.check_space(caller).await?;
         let ttl = granted_ttl(ttl, min_ttl(self.config.election))?;
+        let ticket = self.begin_request(Kind::Write);
         loop {
             let command = Command::grant(if id == 0 { random_id()? } else { id }, ttl);
             let applied = match self.propose(&command, caller).await {
@@ -34,6 +36,8 @@ impl Replica {
             let Response::LeaseGrant { id, ttl } = applied.response else {
                 return Err(Error::mismatched_response());
             };
+            self.record(&ticket, caller, Served::Write(&command, None));
+            self.leases.owners.record(&Arc::new(self.client(caller)), [id]);
             return Ok(Reply {
                 revision: applied.revision,
                 value: (id, ttl),
@@ -49,7 +53,10 @@ impl Replica {
         self.admit(caller).await?;
         self.check_user(caller).await?;
         let command = Command::LeaseRevoke { id, expiry: None };
-        Ok(self.propose(&command, caller).await?.revision)
+        let ticket = self.begin_request(Kind::Write);
+        let applied = self.propose(&command, caller).await?;
+        self.record(&ticket, caller, Served::Write(&command, None));
+        Ok(applied.revision)
     }
 
     /// The remaining time of a lease, with its keys if `keys` is set. `None` if there is no such lease.
@@ -97,7 +104,12 @@ impl Replica {
         self.check_learner()?;
         self.ready().await?;
         let replica = self.clone();
-        Ok(LeaseRenewer { replica, caller })
+        let client = OnceLock::new();
+        Ok(LeaseRenewer {
+            replica,
+            caller,
+            client,
+        })
     }
 }
 
@@ -106,6 +118,8 @@ impl Replica {
 pub struct LeaseRenewer {
     replica: Arc<Replica>,
     caller: Caller,
+    /// The caller as the owner of leases, from its first renewal on.
+    client: OnceLock<Arc<Client>>,
 }
 
 /// The result of [`LeaseRenewer::renew`].
@@ -126,8 +140,14 @@ impl LeaseRenewer {
     pub async fn renew(&self, ids: &[i64]) -> Result<Renewed, Error> {
         let refused = self.first_refused(ids).await?;
         let allowed = refused.as_ref().map_or(ids.len(), |(at, _)| *at);
+        let ttls = super::renew(&self.replica, &ids[..allowed]).await?;
+        let client = self
+            .client
+            .get_or_init(|| Arc::new(self.replica.client(&self.caller)));
+        let renewed = ids.iter().zip(&ttls).filter_map(|(id, ttl)| ttl.map(|_| *id));
+        self.replica.leases.owners.record(client, renewed);
         Ok(Renewed {
-            ttls: super::renew(&self.replica, &ids[..allowed]).await?,
+            ttls,
             refusal: refused.map(|(_, error)| error.into()),
         })
     }

@@ -1,0 +1,175 @@
+//! What clients are doing: the busiest prefixes and clients, slow requests, watchers, leases and locks.
+
+use crate::{Blob, Id, Millis, Missing};
+
+requests! {
+    /// Reports the recent activity of all members. Needs `root`, but no leader.
+    "top" Read: TopRequest -> Top {
+        /// The most rows in each list; 10 by default, at most 100.
+        pub limit: Option<u32>,
+    }
+
+    /// Lists leases with their keys. Needs `root`.
+    "leases" Read: LeasesRequest -> Leases {
+        /// The `next` of the previous page.
+        pub from: Option<Id>,
+        /// The most leases; 100 by default, at most 1,000.
+        pub limit: Option<u32>,
+    }
+
+    /// Lists locks and elections with their holders and waiters, among the keys that the caller may read.
+    "locks" LongRead: LocksRequest -> Locks {
+        /// Only locks whose names begin with this.
+        pub prefix: Blob,
+        /// The most locks; 100 by default, at most 1,000.
+        pub limit: Option<u32>,
+    }
+}
+
+records! {
+    /// Recent activity. Rates are estimates from a sample of the requests.
+    Top {
+        /// The rates are averages over this many seconds.
+        pub window_seconds: f64,
+        /// All successful reads and writes. Its `name` is empty.
+        pub total: Load,
+        /// The busiest key prefixes.
+        pub prefixes: Vec<Load>,
+        /// The busiest client addresses.
+        pub clients: Vec<Load>,
+        /// The busiest users.
+        pub users: Vec<Load>,
+        /// The most recent slow requests, newest first.
+        pub slow_requests: Vec<SlowRequest>,
+        /// The number of watchers.
+        pub watcher_count: u64,
+        /// Watchers, those that lag most first.
+        pub watchers: Vec<Watcher>,
+        /// Members whose activity is not included.
+        pub missing: Vec<Missing>,
+    }
+
+    /// The requests for one prefix, or from one client or user.
+    Load {
+        /// The prefix, address or user name. The empty prefix stands for keys that fit no other row.
+        pub name: Blob,
+        /// Reads per second.
+        pub reads: f64,
+        /// Writes per second.
+        pub writes: f64,
+        /// Bytes read per second.
+        pub read_bytes: f64,
+        /// Bytes written per second.
+        pub written_bytes: f64,
+    }
+
+    /// A request that took longer than `--warning-unary-request-duration`.
+    SlowRequest {
+        /// When it ended.
+        pub time: Millis,
+        /// The member that served it.
+        pub member: String,
+        /// How long it took.
+        pub took_ms: f64,
+        /// What it asked for, without values.
+        pub request: String,
+        /// The client's address.
+        pub client: Option<String>,
+        /// The user.
+        pub user: Option<String>,
+    }
+
+    /// One watcher.
+    Watcher {
+        /// The member that serves it.
+        pub member: String,
+        /// The first key that it watches, cut after 128 bytes like `range_end`.
+        pub key: Blob,
+        /// The end of its range as in etcd: empty for one key, a zero byte for no end.
+        pub range_end: Blob,
+        /// The client's address.
+        pub client: Option<String>,
+        /// The user.
+        pub user: Option<String>,
+        /// The revisions from its first undelivered event to the member's latest. 0 if no event waits for it.
+        pub lag: i64,
+        /// Bytes that wait for its stream's client to read them.
+        pub queued_bytes: u64,
+    }
+
+    /// A page of leases, by ID.
+    Leases {
+        /// The number of leases in the store.
+        pub count: u64,
+        /// The leases.
+        pub leases: Vec<Lease>,
+        /// Where the next page begins.
+        pub next: Option<Id>,
+        /// No leader confirmed this state, so it may be out of date.
+        pub stale: bool,
+    }
+
+    /// A lease.
+    Lease {
+        /// Its ID.
+        pub id: Id,
+        /// The TTL that was granted, in seconds.
+        pub granted_ttl: i64,
+        /// The seconds left. Unknown without a leader.
+        pub remaining_ttl: Option<i64>,
+        /// The client that granted or last renewed it, if known.
+        pub owner: Option<Owner>,
+        /// The number of its keys.
+        pub key_count: u64,
+        /// The first ten, each cut after 256 bytes.
+        pub keys: Vec<Blob>,
+    }
+
+    /// The client that keeps a lease alive.
+    Owner {
+        /// The member that it is connected to.
+        pub member: String,
+        /// Its address.
+        pub client: Option<String>,
+        /// Its user.
+        pub user: Option<String>,
+    }
+
+    /// Locks and elections, by name.
+    Locks {
+        /// The locks.
+        pub locks: Vec<Lock>,
+        /// Whether there are more.
+        pub truncated: bool,
+        /// No leader confirmed this state, so it may be out of date.
+        pub stale: bool,
+    }
+
+    /// A lock or election in the layout of etcd's clients: one key `NAME/LEASE` for each contender.
+    Lock {
+        /// The name.
+        pub name: Blob,
+        /// The contender that holds it.
+        pub holder: Contender,
+        /// The number of waiters.
+        pub waiter_count: u64,
+        /// The first 20 waiters, in the order in which they will get it.
+        pub waiters: Vec<Contender>,
+    }
+
+    /// The holder of a lock, or a waiter.
+    Contender {
+        /// Its lease.
+        pub lease: Id,
+        /// The seconds left of the lease. Unknown without a leader.
+        pub remaining_ttl: Option<i64>,
+        /// The revision at which it joined the queue.
+        pub revision: i64,
+        /// The time of that revision, if known.
+        pub since: Option<Millis>,
+        /// Its value, cut after 256 bytes. In an election this names the candidate.
+        pub value: Blob,
+        /// The client that keeps the lease alive, if known. Only `root` sees it.
+        pub owner: Option<Owner>,
+    }
+}

@@ -1,0 +1,90 @@
+//! `quorate locks`: the holder and the waiters of each lock and election.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+
+use clap::value_parser;
+use quorate_admin::activity::{Contender, Lock, LocksRequest};
+
+use super::top::table;
+use crate::args::ClientArgs;
+use crate::client::{Cluster, Failure};
+use crate::output;
+
+/// `quorate locks`
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  quorate locks
+  quorate locks /jobs/
+
+Elections are listed too, with each candidate's value. AGE is the time since a contender joined the queue, and TTL \
+the time left of its lease. CLIENT renews that lease, and is shown only to root. A lock is listed only if you may \
+read all keys under NAME/. To release a lock by force, run 'quorate lease revoke' on its holder's lease.")]
+pub struct Args {
+    /// List only locks whose names begin with this
+    prefix: Option<OsString>,
+    /// Maximum number of locks
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = value_parser!(u32).range(1..=1000))]
+    limit: u32,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// Runs the command.
+pub async fn run(args: Args) -> Result<(), Failure> {
+    let json = super::wants_json(&args.client)?;
+    let request = LocksRequest {
+        prefix: args.prefix.unwrap_or_default().into_vec().into(),
+        limit: Some(args.limit),
+    };
+    let found = super::call(&Cluster::new(&args.client)?, &request).await?;
+    super::warn_if_stale(found.stale);
+    if json {
+        super::print_json(&found);
+    } else if found.locks.is_empty() {
+        output::print(b"No locks found.\n");
+    } else {
+        output::print(report(&found.locks).as_bytes());
+    }
+    if found.truncated {
+        output::report("warning: there are more locks; give a prefix or raise --limit");
+    }
+    Ok(())
+}
+
+fn report(locks: &[Lock]) -> String {
+    let mut headings = vec!["LOCK", "STATE", "LEASE", "TTL", "AGE", "CLIENT", "VALUE"];
+    let row = |name: String, state: &str, contender: &Contender| {
+        vec![
+            name,
+            state.to_owned(),
+            format!("{:016x}", contender.lease.0),
+            table::seconds(contender.remaining_ttl),
+            table::since(contender.since),
+            table::owner(contender.owner.as_ref()),
+            output::readable(&contender.value),
+        ]
+    };
+    let mut rows = Vec::new();
+    for lock in locks {
+        rows.push(row(output::readable(&lock.name), "holds", &lock.holder));
+        rows.extend(
+            lock.waiters
+                .iter()
+                .map(|waiter| row(String::new(), "waits", waiter)),
+        );
+        let more = lock.waiter_count.saturating_sub(lock.waiters.len() as u64);
+        if more > 0 {
+            let mut row = vec![String::new(); headings.len()];
+            (row[1], row[2]) = ("waits".to_owned(), format!("({more} more)"));
+            rows.push(row);
+        }
+    }
+    // Only elections have values.
+    if rows.iter().all(|row| row.last().is_some_and(String::is_empty)) {
+        headings.pop();
+        rows.iter_mut().for_each(|row| row.truncate(headings.len()));
+    }
+    table::fitted(&headings, &rows, table::stdout_width())
+}

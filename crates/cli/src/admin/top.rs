@@ -1,0 +1,253 @@
+//! `quorate top`: the busiest prefixes, clients and users, lagging watchers and slow requests of all members.
+//!
+//! On a terminal it draws over the previous frame. It changes no terminal mode, so there is nothing to restore
+//! however it ends.
+
+pub mod table;
+
+use std::io::{self, IsTerminal};
+use std::time::Duration;
+
+use clap::value_parser;
+use quorate_admin::activity::{Load, SlowRequest, Top, TopRequest, Watcher};
+
+use crate::args::ClientArgs;
+use crate::client::{Cluster, Failure, signals};
+use crate::output;
+
+/// `quorate top`
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  quorate top
+  quorate top --once --limit 20
+
+Rates are averages over about the last minute, and are estimated from a sample when they are high. LAG is the \
+number of revisions since a watcher's first undelivered event. On a terminal the report is redrawn until you press \
+Ctrl-C; otherwise it is printed once. The command needs the root role, but no leader.")]
+pub struct Args {
+    /// Print one report and exit
+    #[arg(long)]
+    once: bool,
+    /// Time between redraws
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = crate::args::duration)]
+    interval: Duration,
+    /// Maximum number of rows in each table
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = value_parser!(u32).range(1..=100))]
+    limit: u32,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// Runs the command.
+pub async fn run(args: Args) -> Result<(), Failure> {
+    let json = super::wants_json(&args.client)?;
+    let cluster = Cluster::new(&args.client)?;
+    let request = TopRequest {
+        limit: Some(args.limit),
+    };
+    let top = super::call(&cluster, &request).await?;
+    if json {
+        super::print_json(&top);
+        return Ok(());
+    }
+    let is_dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
+    if args.once || is_dumb || !io::stdout().is_terminal() {
+        output::print(report(&top, table::stdout_width(), usize::MAX).as_bytes());
+        return Ok(());
+    }
+    signals::end_the_program();
+    let mut latest = Ok(top);
+    loop {
+        draw(&latest);
+        tokio::time::sleep(args.interval).await;
+        latest = super::call(&cluster, &request).await;
+    }
+}
+
+fn draw(latest: &Result<Top, Failure>) {
+    let size = rustix::termios::tcgetwinsize(io::stdout()).ok();
+    let rows = size.map(|size| usize::from(size.ws_row)).filter(|rows| *rows > 0);
+    // The cursor needs a line. After a full line, erasing to its end would erase the last character.
+    let (width, height) = (table::stdout_width() - 1, rows.unwrap_or(24) - 1);
+    let text = match latest {
+        Ok(top) => report(top, width, height),
+        Err(failure) => {
+            let lines = ["The request failed. Retrying."]
+                .into_iter()
+                .chain(failure.message.lines());
+            lines.map(|text| line(text, width)).collect()
+        }
+    };
+    let lines: String = text
+        .lines()
+        .take(height)
+        .flat_map(|line| [line, "\x1b[K\n"])
+        .collect();
+    output::print(format!("\x1b[H{lines}\x1b[J").as_bytes());
+}
+
+fn line(text: &str, width: usize) -> String {
+    output::elide(&output::readable(text.as_bytes()), width) + "\n"
+}
+
+/// The report in at most `height` lines, as far as each table can keep one row.
+fn report(top: &Top, width: usize, height: usize) -> String {
+    let total = &top.total;
+    let summary = format!(
+        "Last {:.0}s: {} reads/s ({}/s), {} writes/s ({}/s), {}",
+        top.window_seconds,
+        rate(total.reads),
+        bytes(total.read_bytes),
+        rate(total.writes),
+        bytes(total.written_bytes),
+        output::counted(top.watcher_count, "watcher", "watchers"),
+    );
+    let mut text = line(&summary, width);
+    for missing in &top.missing {
+        text += &line(
+            &format!("Not included: {}: {}", missing.member, missing.error),
+            width,
+        );
+    }
+    let loads = |name, loads: &[Load]| {
+        let headings = vec![name, "READS/S", "WRITES/S", "READ/S", "WRITTEN/S"];
+        (headings, loads.iter().map(load_row).collect::<Vec<_>>())
+    };
+    let lagging = top.watchers.iter().filter(|watcher| watcher.lag > 0);
+    let mut tables = vec![
+        loads("PREFIX", &top.prefixes),
+        loads("CLIENT", &top.clients),
+        loads("USER", &top.users),
+        (
+            vec!["LAGGING WATCHER", "LAG", "QUEUED", "CLIENT", "MEMBER"],
+            lagging.map(watcher_row).collect(),
+        ),
+        (
+            vec!["SLOW REQUEST", "TOOK", "AGO", "CLIENT", "MEMBER"],
+            top.slow_requests.iter().map(slow_row).collect(),
+        ),
+    ];
+    tables.retain(|(_, rows)| !rows.is_empty());
+    let mut lines = text.lines().count() + tables.iter().map(|(_, rows)| 2 + rows.len()).sum::<usize>();
+    while lines > height
+        && let Some((_, rows)) = tables.iter_mut().max_by_key(|(_, rows)| rows.len())
+        && rows.len() > 1
+    {
+        rows.pop();
+        lines -= 1;
+    }
+    for (headings, rows) in &tables {
+        text += "\n";
+        text += &table::fitted(headings, rows, width);
+    }
+    text
+}
+
+/// A rate with about three digits. One request in a minute is not rounded to zero.
+fn rate(rate: f64) -> String {
+    match rate {
+        ..=0.0 => "0".to_owned(),
+        ..10.0 => format!("{rate:.2}"),
+        ..100.0 => format!("{rate:.1}"),
+        _ => format!("{rate:.0}"),
+    }
+}
+
+fn bytes(bytes: f64) -> String {
+    output::size(bytes.ceil() as i64)
+}
+
+fn load_row(load: &Load) -> Vec<String> {
+    let name = if load.name.is_empty() {
+        &b"(other)"[..]
+    } else {
+        &load.name[..]
+    };
+    vec![
+        output::readable(name),
+        rate(load.reads),
+        rate(load.writes),
+        bytes(load.read_bytes),
+        bytes(load.written_bytes),
+    ]
+}
+
+fn watcher_row(watcher: &Watcher) -> Vec<String> {
+    let (key, end) = (&watcher.key[..], &watcher.range_end[..]);
+    let is_prefix = matches!((key.split_last(), end.split_last()),
+        (Some((last, stem)), Some((next, other))) if stem == other && last.checked_add(1) == Some(*next));
+    let keys = match (key, end) {
+        (_, []) => output::readable(key),
+        ([0], [0]) => "*".to_owned(),
+        (_, [0]) => format!("{}..", output::readable(key)),
+        _ if is_prefix => format!("{}*", output::readable(key)),
+        _ => format!("{}..{}", output::readable(key), output::readable(end)),
+    };
+    vec![
+        keys,
+        watcher.lag.to_string(),
+        bytes(watcher.queued_bytes as f64),
+        table::client(watcher.client.as_deref(), watcher.user.as_deref()),
+        watcher.member.clone(),
+    ]
+}
+
+fn slow_row(slow: &SlowRequest) -> Vec<String> {
+    let took = if slow.took_ms < 1000.0 {
+        format!("{:.0}ms", slow.took_ms)
+    } else {
+        format!("{:.1}s", slow.took_ms / 1000.0)
+    };
+    vec![
+        slow.request.clone(),
+        took,
+        table::since(Some(slow.time)),
+        table::client(slow.client.as_deref(), slow.user.as_deref()),
+        slow.member.clone(),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_report_fits_a_small_terminal_and_keeps_every_table() {
+        let hostile = format!("\x1b]0;x\n{}", "名".repeat(90));
+        let load = Load {
+            name: hostile.clone().into(),
+            reads: 1e6,
+            read_bytes: 1e10,
+            ..Load::default()
+        };
+        let watcher = Watcher {
+            key: "/a/".into(),
+            range_end: "/a0".into(),
+            user: Some(hostile.clone()),
+            lag: 1,
+            ..Watcher::default()
+        };
+        let slow = SlowRequest {
+            request: hostile.clone(),
+            member: hostile,
+            ..SlowRequest::default()
+        };
+        let top = Top {
+            prefixes: vec![load.clone(); 10],
+            clients: vec![load.clone(); 10],
+            users: vec![load; 10],
+            watchers: vec![watcher; 10],
+            slow_requests: vec![slow; 10],
+            ..Top::default()
+        };
+        let text = report(&top, 79, 23).replace("\x1b[1m", "").replace("\x1b[0m", "");
+        assert_eq!(text.lines().count(), 23, "{text}");
+        let columns = |line: &str| line.chars().count() + line.matches('名').count();
+        assert!(text.lines().all(|line| columns(line) <= 79), "{text}");
+        assert!(
+            !text.contains('\x1b') && text.contains("/a/*") && text.contains("SLOW REQUEST"),
+            "{text}"
+        );
+    }
+}
