@@ -3,6 +3,7 @@
 //! user may not make.
 
 mod apply;
+pub(crate) mod changed;
 pub mod check;
 mod contents;
 pub(crate) mod hash;
@@ -17,3 +18,5 @@ pub(crate) mod read_view;
 mod select;
 pub(crate) mod streamed;
 mod txn;
+pub(crate) mod usage;
+pub(crate) mod walk;

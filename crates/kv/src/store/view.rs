@@ -2,6 +2,7 @@
 //! `keys` override those in that table. [`Layers`] shows the two memory tables and a view as one: the active
 //! table overrides the frozen one, which overrides the view.
 
+mod changes;
 mod keys;
 
 use std::cmp::Ordering;
