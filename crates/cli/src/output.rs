@@ -1,10 +1,12 @@
 //! The output of the commands: aligned columns for people, and bytes made readable.
 
+mod elide;
 mod escape;
 
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 
+pub use elide::elide;
 pub use escape::{is_printable, readable, readable_json, readable_lines, shell_assignment, shell_word};
 
 /// Whether to send escape codes to standard output. It must be a terminal that supports them, and the user

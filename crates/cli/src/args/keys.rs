@@ -193,6 +193,9 @@ pub struct GetArgs {
 pub struct DelArgs {
     #[command(flatten)]
     pub delete: Delete,
+    /// Show how many keys would be deleted, and the first 20; delete nothing
+    #[arg(long)]
+    pub dry_run: bool,
     #[command(flatten)]
     pub client: ClientArgs,
 }

@@ -19,6 +19,9 @@ use crate::program_name::runs_as_etcdctl;
 
 type Bytes = Vec<u8>;
 
+/// How many keys `del --dry-run` shows.
+const PREVIEW_KEYS: i64 = 20;
+
 /// The API's `key` and `range_end` for a key argument.
 pub fn range_of(keys: &KeyArgs) -> (Bytes, Bytes) {
     let key = keys.key.clone().into_vec();
@@ -284,6 +287,9 @@ pub async fn delete(cluster: &Cluster, request: DeleteRangeRequest) -> Result<De
 /// `quorate del`
 pub async fn del(args: DelArgs) -> Result<(), Failure> {
     let cluster = Cluster::new(&args.client)?;
+    if args.dry_run {
+        return preview_delete(&cluster, &args).await;
+    }
     let answer = delete(&cluster, delete_request(&args.delete)).await?;
     etcdctl::print(&args.client, &answer, || {
         let keys = output::counted(answer.deleted, "key", "keys");
@@ -295,6 +301,44 @@ pub async fn del(args: DelArgs) -> Result<(), Failure> {
         };
         format!("{keys} deleted\n{before}")
     });
+    Ok(())
+}
+
+/// `quorate del --dry-run`. It is a plain range request, so it also works with etcd.
+async fn preview_delete(cluster: &Cluster, args: &DelArgs) -> Result<(), Failure> {
+    let (key, range_end) = range_of(&args.delete.keys);
+    let request = RangeRequest {
+        key: key.into(),
+        range_end: range_end.into(),
+        limit: PREVIEW_KEYS,
+        keys_only: !args.delete.prev_kv,
+        ..RangeRequest::default()
+    };
+    let answer = range(cluster, request).await?;
+    let text = || {
+        let mut text = format!(
+            "{} would be deleted\n",
+            output::counted(answer.count, "key", "keys")
+        );
+        if args.delete.prev_kv && !answer.kvs.is_empty() {
+            text += &table_of(&answer.kvs, false);
+        } else {
+            let room = output::width(&std::io::stdout()).unwrap_or(80).saturating_sub(2);
+            for pair in &answer.kvs {
+                text += &format!("  {}\n", output::elide(&output::readable(&pair.key), room));
+            }
+        }
+        if answer.more {
+            text += &format!("  ... and {} more\n", answer.count - answer.kvs.len() as i64);
+        }
+        text
+    };
+    // The simple form of a range lacks the count.
+    if args.client.form() == Form::Etcdctl(WriteOut::Simple) {
+        output::print(text().as_bytes());
+    } else {
+        etcdctl::print(&args.client, &answer, text);
+    }
     Ok(())
 }
 
