@@ -33,6 +33,19 @@ impl Plan {
     /// # Errors
     /// If the timeline does not have the target.
     pub fn new(timeline: &Timeline, target: Target) -> Result<Plan, Error> {
+        Plan::with_start(timeline, target, false)
+    }
+
+    /// Like [`new`](Plan::new), but starts from a snapshot before the target's revision if there is one, so that
+    /// the entries which led to that revision are replayed.
+    ///
+    /// # Errors
+    /// If the timeline does not have the target.
+    pub fn replaying(timeline: &Timeline, target: Target) -> Result<Plan, Error> {
+        Plan::with_start(timeline, target, true)
+    }
+
+    fn with_start(timeline: &Timeline, target: Target, prefers_replay: bool) -> Result<Plan, Error> {
         let spans = timeline.spans();
         let at = spans.iter().rposition(|span| target.is_after_start_of(span));
         let at = at.ok_or(Error::TooEarly)?;
@@ -42,7 +55,15 @@ impl Plan {
             Target::Time(time) => snapshot.time <= time,
             Target::Revision(revision) => snapshot.revision <= revision,
         };
-        let snapshot = *run.snapshots.iter().rfind(is_before).ok_or(Error::TooEarly)?;
+        let revision = match target {
+            Target::Revision(revision) => revision,
+            Target::Latest | Target::Time(_) => spans[at].last_revision,
+        };
+        let mut usable = run.snapshots.iter().filter(is_before);
+        let older = usable
+            .clone()
+            .rfind(|it| prefers_replay && it.revision < revision);
+        let snapshot = *older.or(usable.next_back()).ok_or(Error::TooEarly)?;
         let has_damaged_end = is_last && timeline.has_damaged_end();
         let plan = Plan {
             target,
@@ -78,6 +99,11 @@ impl Plan {
     /// The path of the snapshot to start from.
     pub fn snapshot(&self) -> String {
         self.snapshot.path()
+    }
+
+    /// The revision of the snapshot to start from.
+    pub fn first_revision(&self) -> i64 {
+        self.snapshot.revision
     }
 
     /// No change before this time is missing after the snapshot.

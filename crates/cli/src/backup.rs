@@ -1,6 +1,7 @@
 //! `quorate backup` shows what an archive of `serve --backup-to` holds, and `quorate restore` makes a new
 //! cluster with the state of any moment in it.
 
+mod opened;
 mod status;
 
 use chrono::SecondsFormat;
@@ -14,6 +15,7 @@ use crate::scratch::Scratch;
 use crate::snapshot::args::{BumpArgs, FounderArgs};
 use crate::snapshot::{config_of, print_restored, show_progress};
 use crate::{block_on, output};
+pub use opened::Opened;
 
 /// `quorate backup …`
 #[derive(Debug, Subcommand)]
@@ -111,7 +113,8 @@ pub struct RestoreArgs {
     pub skip_hash_check: bool,
 }
 
-fn timeline(text: &str) -> Result<u64, &'static str> {
+/// Parses the ID of a timeline.
+pub fn timeline(text: &str) -> Result<u64, &'static str> {
     crate::args::cluster_id(text).map_err(|_| "expected a timeline ID as shown by `quorate backup status`")
 }
 
@@ -119,7 +122,8 @@ fn refused(error: impl std::error::Error) -> Failure {
     Failure::refused(error.to_string())
 }
 
-fn moment(text: &str) -> Result<Moment, String> {
+/// Parses a revision or an RFC 3339 time.
+pub fn moment(text: &str) -> Result<Moment, String> {
     if let Ok(revision) = text.parse() {
         return Ok(Moment::Revision(revision));
     }
@@ -136,7 +140,7 @@ fn shown(millis: u64) -> String {
 }
 
 /// A time that means the same state when it is given to `--at`.
-fn shown_exactly(millis: u64) -> String {
+pub fn shown_exactly(millis: u64) -> String {
     shown_as(millis, SecondsFormat::Millis)
 }
 
@@ -212,6 +216,12 @@ async fn restored(
     let (moment, copy) = (args.at.unwrap_or(Moment::Latest), scratch.0.join("snapshot.db"));
     let recovery = Recovery::fetch(&archive, args.backup, moment, compares_hashes, &copy).await;
     let mut recovery = recovery.map_err(refused)?;
+    report_choice(&mut recovery, moment);
+    recovery.restore(&config, bump).map_err(refused)
+}
+
+/// Says what is about to be restored if that is not obvious, and turns on the display of progress.
+fn report_choice(recovery: &mut Recovery, moment: Moment) {
     if recovery.was_chosen {
         eprintln!("Using timeline {:016x}.", recovery.timeline);
     }
@@ -222,7 +232,6 @@ async fn restored(
         eprintln!("The backup ends at {until}. Any later changes are missing.");
     }
     show_progress(&mut recovery.fetched.snapshot);
-    recovery.restore(&config, bump).map_err(refused)
 }
 
 #[cfg(test)]

@@ -102,6 +102,15 @@ impl Command {
         }
     }
 
+    /// The name of the user who sent an encoded command; empty if it names none. The rest is not decoded.
+    #[inline]
+    pub fn user_of(bytes: &[u8]) -> &[u8] {
+        match bytes {
+            [VERSION, REQUESTER, rest @ ..] => Reader(rest).slice("user").unwrap_or_default(),
+            _ => &[],
+        }
+    }
+
     /// Like [`decode`](Command::decode), with the user who sent the command.
     pub(crate) fn decode_with_requester(bytes: &Bytes) -> Result<(Option<Requester>, Command), Error> {
         decode(bytes).map_err(|e| Error::Malformed(e.to_string()))

@@ -16,7 +16,9 @@ use tokio::sync::{Notify, mpsc};
 use crate::archiver::Archiver;
 use crate::auth::Authentication;
 use crate::budget::Budget;
+use crate::events::EventLog;
 use crate::hub::ChargedBatch;
+use crate::journal::{Journal, Recorder};
 use crate::keys::{Deferred, Written};
 use crate::leases::Leases;
 use crate::metrics::Operations;
@@ -73,6 +75,8 @@ pub(crate) struct Observers {
     pub auth: Arc<Authentication>,
     pub budget: Arc<Budget>,
     pub deferred: Arc<Deferred>,
+    pub journal: Arc<Journal>,
+    pub event_log: Arc<EventLog>,
     /// Every batch of events, for the watch hub. Applying must not wait for watchers, so the channel has no bound.
     /// Instead, a batch that exceeds the budget loses its events, and watchers read them from history.
     pub events: mpsc::UnboundedSender<ChargedBatch>,
@@ -84,6 +88,7 @@ pub(crate) struct Observers {
 pub struct KvMachine {
     kv: Arc<SharedKv>,
     observers: Observers,
+    recorder: Recorder,
 }
 
 impl KvMachine {
@@ -93,7 +98,13 @@ impl KvMachine {
         if let Some(backup) = &observers.backup {
             backup.opened(&*disk, kv.applied().index, kv.revision());
         }
+        observers.event_log.store_opened(&kv);
         let machine = KvMachine {
+            recorder: Recorder::new(
+                observers.journal.clone(),
+                observers.event_log.clone(),
+                kv.revision(),
+            ),
             kv: Arc::new(SharedKv::new(kv)),
             observers,
         };
@@ -113,19 +124,24 @@ impl KvMachine {
 
     /// Applies a command with `apply`, and tells the observers.
     fn apply_with(
-        &self,
+        &mut self,
         command: &Bytes,
-        apply: impl FnOnce(&mut Kv) -> Result<Applied, Error>,
+        apply: impl FnOnce(&mut Kv, &Observers) -> Result<Applied, Error>,
     ) -> Result<Applied, Error> {
         let mut kv = self.kv.write();
         let started = Instant::now();
-        let output = apply(&mut kv);
+        self.recorder.begin();
+        let output = apply(&mut kv, &self.observers);
         let timings = &self.observers.store_status.operations.timings;
         timings.applied(command, &output, started);
         self.note_for_backup(&kv);
         if let Ok(applied) = &output {
             self.observers.store_status.operations.applied(applied);
             self.observers.leases.applied(&kv, command, applied);
+            self.observers.event_log.applied(&kv, &applied.response);
+            if self.recorder.applied(command, applied) {
+                self.recorder.report_deletes(&kv, command);
+            }
             if let Response::Auth { index } = applied.response {
                 let command = Command::decode(command).expect("it was just applied");
                 self.observers.auth.applied(kv.auth(), &command, index.0);
@@ -168,19 +184,19 @@ impl StateMachine for KvMachine {
 
     fn apply(&mut self, at: LogId, command: &Bytes) -> Self::Output {
         if !self.observers.deferred.is_registered(command) {
-            return self.apply_with(command, |kv| kv.apply(at, command));
+            return self.apply_with(command, |kv, _| kv.apply(at, command));
         }
-        self.apply_with(command, |kv| {
+        self.apply_with(command, |kv, observers| {
             let (output, complete) = kv.apply_bounded(at, command);
             if let (Ok(applied), Some(response)) = (&output, complete) {
-                let budget = &self.observers.budget;
+                let budget = &observers.budget;
                 // Reads alone may fill the pool. They can wait and this cannot, so it may draw on the reserve.
                 let has_room = budget.views.used() < 2 * budget.views.capacity();
                 let written = has_room.then(|| Written {
                     _pins: budget.pin(response.view()),
                     response,
                 });
-                self.observers.deferred.put(command, applied.clone(), written);
+                observers.deferred.put(command, applied.clone(), written);
             }
             output
         })
@@ -188,7 +204,7 @@ impl StateMachine for KvMachine {
 
     fn apply_without_output(&mut self, at: LogId, command: &Bytes) {
         // An error is an output too.
-        let _ = self.apply_with(command, |kv| kv.apply_without_keys(at, command));
+        let _ = self.apply_with(command, |kv, _| kv.apply_without_keys(at, command));
     }
 
     fn conflict_key(command: &Bytes) -> Option<u64> {
@@ -202,6 +218,7 @@ impl StateMachine for KvMachine {
     }
 
     fn batch_applied(&mut self) {
+        self.recorder.end_batch();
         let events = {
             let mut kv = self.kv.write();
             kv.batch_applied();
@@ -273,7 +290,9 @@ impl StateMachine for KvMachine {
         let restored = kv.restore(at, source);
         self.kv.put(kv);
         restored?;
+        self.observers.event_log.store_opened(&self.kv.read());
         self.note_for_backup(&self.kv.read());
+        self.recorder.skip_to(self.kv.read().revision());
         // Clients' threads read the new state from here on. They also need its users and alarms at once.
         self.batch_applied();
         Ok(())
@@ -317,6 +336,8 @@ mod tests {
         let observers = Observers {
             budget: Arc::new(Budget::new(crate::MemoryLimit::MIN, std::time::Duration::MAX)),
             deferred: Arc::default(),
+            journal: Arc::default(),
+            event_log: Arc::default(),
             store_status,
             leases: leases.clone(),
             auth,

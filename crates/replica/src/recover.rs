@@ -45,6 +45,8 @@ fn open(disk: Arc<dyn Disk>) -> io::Result<KvMachine> {
         // No client is served.
         budget: Arc::new(Budget::new(MemoryLimit::MIN, Duration::MAX)),
         deferred: Arc::default(),
+        journal: Arc::default(),
+        event_log: Arc::default(),
         store_status: Arc::default(),
         leases: Arc::default(),
         auth: Arc::new(Authentication::new(&AuthOptions::default())),

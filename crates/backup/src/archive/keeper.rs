@@ -35,8 +35,8 @@ pub struct BackupOptions {
 /// The continuous backup of one member. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Backup {
-    options: BackupOptions,
-    state: Arc<BackupState>,
+    pub(super) options: BackupOptions,
+    pub(super) state: Arc<BackupState>,
 }
 
 impl Backup {

@@ -75,7 +75,7 @@ fn is_denied(error: &object_store::Error) -> bool {
 
 /// Where an archive is kept. Its directory need not be there yet.
 #[derive(Clone, Debug)]
-pub struct Place(String);
+pub struct Place(pub(super) String);
 
 impl Place {
     /// Checks the URL, and the settings of an object store. Touches no directory and opens no connection.

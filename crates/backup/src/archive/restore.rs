@@ -6,6 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::mpsc;
 
+use bytes::Bytes;
 use prost::Message;
 use quorate::{Disk, LogId, StateMachine};
 use quorate_archive::{Entry, Error, Parent, Plan, Proof, Target, choose, lineage, timelines};
@@ -69,6 +70,10 @@ pub async fn fetch(
         .fetched)
 }
 
+/// Sees the store after each replayed entry that made a revision, with the entry's command and, if it is known,
+/// its time.
+pub type Observer = Box<dyn FnMut(&Kv, &Bytes, Option<u64>) -> Result<(), quorate_kv::Error> + Send>;
+
 /// A downloaded state, ready to be restored.
 pub struct Recovery {
     /// The state.
@@ -77,6 +82,8 @@ pub struct Recovery {
     pub timeline: u64,
     /// Whether that timeline was chosen from several.
     pub was_chosen: bool,
+    /// The revision of the snapshot from which the entries are replayed.
+    pub first_revision: i64,
     outcome: mpsc::Receiver<Result<Proof, Error>>,
 }
 
@@ -93,6 +100,22 @@ impl Recovery {
         compares_hashes: bool,
         copy: &Path,
     ) -> Result<Recovery, MomentError> {
+        Recovery::fetch_observed(archive, timeline, moment, compares_hashes, copy, None).await
+    }
+
+    /// Like [`fetch`](Recovery::fetch). With an observer, it starts from a snapshot before the moment's revision
+    /// if there is one, and [`restore`](Recovery::restore) shows the observer every later revision.
+    ///
+    /// # Errors
+    /// As for [`fetch`](Recovery::fetch).
+    pub async fn fetch_observed(
+        archive: &Archive,
+        timeline: Option<u64>,
+        moment: Moment,
+        compares_hashes: bool,
+        copy: &Path,
+        mut observer: Option<Observer>,
+    ) -> Result<Recovery, MomentError> {
         let target = match moment {
             Moment::Latest => Target::Latest,
             Moment::Time(time) => Target::Time(time),
@@ -105,7 +128,12 @@ impl Recovery {
         };
         let all = all.map_err(ArchiveError::of)?;
         let chosen = choose(&all, timeline, target).map_err(ArchiveError::of)?;
-        let plan = Plan::new(chosen, target).map_err(ArchiveError::of)?;
+        let plan = if observer.is_some() {
+            Plan::replaying
+        } else {
+            Plan::new
+        };
+        let plan = plan(chosen, target).map_err(ArchiveError::of)?;
 
         // The entries may not fit in memory. They wait in a file without a name.
         let mut spool = BufWriter::new(create(copy)?);
@@ -133,7 +161,7 @@ impl Recovery {
         let (report, outcome) = mpsc::channel();
         let id = chosen.id();
         let apply = move |store: &mut Replay, disk: &dyn Disk| {
-            let result = apply_all(store, replay.clone(), &spool, count);
+            let result = apply_all(store, replay.clone(), &spool, count, &mut observer);
             let revision = result.as_ref().map(|proof| proof.revision);
             let revision = revision.map_err(|error| io::Error::other(error.to_string()));
             // The caller of `fetch` has no receiver, and gets the message alone.
@@ -150,6 +178,7 @@ impl Recovery {
             fetched,
             timeline: id,
             was_chosen: timeline.is_none() && all.len() > 1,
+            first_revision: plan.first_revision(),
             outcome,
         })
     }
@@ -194,7 +223,7 @@ fn read_entry(spool: &mut impl Read) -> io::Result<Entry> {
     spool.read_exact(&mut length)?;
     let mut bytes = vec![0; usize::from_le_bytes(length)];
     spool.read_exact(&mut bytes)?;
-    Entry::decode(bytes::Bytes::from(bytes)).map_err(io::Error::other)
+    Entry::decode(Bytes::from(bytes)).map_err(io::Error::other)
 }
 
 fn apply_all(
@@ -202,12 +231,18 @@ fn apply_all(
     mut replay: quorate_archive::Replay,
     spool: &File,
     count: u64,
+    observer: &mut Option<Observer>,
 ) -> Result<Proof, Error> {
     let mut spool = BufReader::new(spool);
     spool.rewind().map_err(Error::io)?;
     replay.begin(&store.0)?;
     for _ in 0..count {
-        replay.apply(&mut store.0, &read_entry(&mut spool).map_err(Error::io)?)?;
+        let (entry, before) = (read_entry(&mut spool).map_err(Error::io)?, store.revision());
+        replay.apply(&mut store.0, &entry)?;
+        if let Some(observe) = observer.as_mut().filter(|_| store.revision() > before) {
+            let time = (!entry.is_replayed).then_some(entry.time);
+            observe(&store.0, &entry.command, time).map_err(Error::io)?;
+        }
         store.applied().map_err(Error::io)?;
     }
     replay.finish(&store.0)

@@ -1,4 +1,6 @@
-//! Reads past events for watchers that lag.
+//! Reads past events for watchers that lag. `rows` reads them for an operator.
+
+mod rows;
 
 use std::ops::Bound;
 use std::sync::Arc;

@@ -1,0 +1,166 @@
+//! `quorate history`: the changes of a key or prefix, from the live store or from a backup.
+
+mod backup;
+pub(super) mod text;
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+
+use quorate_admin::history::{Change, History, HistoryRequest};
+
+use super::revert::CommandLine;
+use crate::args::ClientArgs;
+use crate::backup::shown_exactly;
+use crate::client::{Cluster, Failure};
+use crate::output::{self, counted, readable};
+
+/// A longer user name is cut.
+const MAX_USER_WIDTH: usize = 12;
+
+/// `quorate history`
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  quorate history /app/config
+  quorate history --prefix /app/
+  quorate history --prefix /app/ --from /backups
+
+Changes are listed newest first. Times are in UTC; '-' means that the member
+does not know the time or the user. To print a value, use
+'quorate get KEY --rev REVISION'.")]
+pub struct Args {
+    /// Key, or with --prefix, the prefix
+    key: OsString,
+    /// Show all keys with the prefix KEY ('' selects every key)
+    #[arg(long)]
+    prefix: bool,
+    /// Maximum number of revisions to show
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    limit: u32,
+    /// Show only changes before this revision
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(2..))]
+    before: Option<i64>,
+    #[command(flatten)]
+    source: Source,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// Where earlier states come from.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Source {
+    /// Read a backup instead of the live history: a directory or s3://BUCKET/PATH
+    #[arg(long, value_name = "BACKUP")]
+    pub from: Option<String>,
+    /// Timeline of the backup [default: the only one that fits]
+    #[arg(long, value_name = "ID", value_parser = crate::backup::timeline, requires = "from")]
+    pub backup: Option<u64>,
+}
+
+/// Runs the command.
+pub async fn run(mut args: Args) -> Result<(), Failure> {
+    let json = super::wants_json(&args.client)?;
+    let request = HistoryRequest {
+        key: args.key.as_bytes().to_vec().into(),
+        prefix: args.prefix,
+        before_revision: args.before,
+        limit: Some(args.limit),
+    };
+    let history = match &args.source.from {
+        Some(location) => {
+            let (history, timeline) = backup::read(location, args.source.backup, &request).await?;
+            args.source.backup = Some(timeline);
+            if args.before.is_none() {
+                eprintln!("The backup ends at revision {}.", history.revision);
+            }
+            history
+        }
+        None => super::call(&Cluster::new(&args.client)?, &request).await?,
+    };
+    super::warn_if_stale(history.stale);
+    if json {
+        super::print_json(&history);
+    } else {
+        output::print((table(&history, &args) + &footer(&history, &args)).as_bytes());
+    }
+    Ok(())
+}
+
+fn table(history: &History, args: &Args) -> String {
+    if history.changes.is_empty() {
+        return "No changes found.\n".to_owned();
+    }
+    let cells = |change: &Change| {
+        let user = change.user.as_ref().map(|user| readable(user.as_bytes()));
+        [
+            change.revision.to_string(),
+            change.time.map_or_else(|| "-".to_owned(), shown_exactly),
+            user.map_or_else(|| "-".to_owned(), |user| text::cut(&user, MAX_USER_WIDTH)),
+        ]
+    };
+    let headings = ["REVISION", "TIME", "USER"].map(str::to_owned);
+    let rows: Vec<_> = [headings]
+        .into_iter()
+        .chain(history.changes.iter().map(cells))
+        .collect();
+    let has_users = history.changes.iter().any(|change| change.user.is_some());
+    let width = |column: usize| {
+        rows.iter()
+            .map(|row| row[column].chars().count())
+            .max()
+            .unwrap_or(0)
+    };
+    let widths: Vec<usize> = (0..if has_users { 3 } else { 2 }).map(width).collect();
+    let start = |row: &[String; 3]| {
+        let padded = row
+            .iter()
+            .zip(&widths)
+            .map(|(cell, width)| format!("{cell:width$}  "));
+        padded.collect::<String>()
+    };
+    let mut out = start(&rows[0]) + "CHANGE\n";
+    for (row, change) in rows[1..].iter().zip(&history.changes) {
+        out += &text::hanging(&start(row), &describe(change));
+        if change.deleted && change.count > 1 {
+            out += &undo_hint(change, history, args);
+        }
+    }
+    out
+}
+
+fn describe(change: &Change) -> String {
+    let (key, size) = (readable(&change.key), output::size(change.value_bytes as i64));
+    let keys = counted(change.count, "key", "keys");
+    match (change.deleted, change.count) {
+        (true, 1) => format!("delete {key}"),
+        (true, _) => format!("delete {keys} {key}*"),
+        (false, 1) => format!("put {key} ({size})"),
+        (false, _) => format!("put {keys} {key}* ({size})"),
+    }
+}
+
+fn undo_hint(delete: &Change, history: &History, args: &Args) -> String {
+    let (target, mut source) = (delete.revision - 1, args.source.clone());
+    if target < history.compacted_revision && source.from.is_none() {
+        source.from = Some("BACKUP".to_owned());
+    }
+    CommandLine::new(&delete.key, target, &source, &args.client).format("  undo: ")
+}
+
+fn footer(history: &History, args: &Args) -> String {
+    let oldest = history.compacted_revision;
+    let text = match (history.next, &args.source.from) {
+        (Some(next), _) => format!("To see older changes, add --before {next}."),
+        (None, _) if oldest <= 2 => return String::new(),
+        (None, None) => {
+            format!(
+                "The history before revision {oldest} has been compacted. To search a backup, add --from BACKUP."
+            )
+        }
+        (None, Some(_)) => format!(
+            "This part of the backup begins at revision {oldest}. 'quorate backup status' shows whether there \
+             are earlier parts, which --before selects."
+        ),
+    };
+    "\n".to_owned() + &text::hanging("", &text)
+}

@@ -1,0 +1,71 @@
+//! Reads history from a backup. Replaying the archived log shows every change with its time and user, also those
+//! that were compacted later. This replays the stretch after the newest snapshot, then the one before it, and so
+//! on until the page is full. The oldest snapshot contributes its own history, which has no times or users.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use quorate_admin::history::{History, HistoryRequest};
+use quorate_replica::history::{Page, Query, author};
+use quorate_server::backup::archive::{Moment, Observer};
+
+use crate::backup::Opened;
+use crate::client::Failure;
+use crate::client::progress::Progress;
+use crate::scratch::Scratch;
+
+/// Progress is shown after this many revisions.
+const PROGRESS_EVERY: u64 = 1000;
+
+/// Returns the page, and the timeline that it is from.
+pub async fn read(
+    location: &str,
+    mut timeline: Option<u64>,
+    request: &HistoryRequest,
+) -> Result<(History, u64), Failure> {
+    let query = Query::new(request).map_err(|error| Failure::usage(error.to_string()))?;
+    let scratch = Scratch::temporary()?;
+    let (mut history, mut page) = (History::default(), query.page());
+    let mut moment = request
+        .before_revision
+        .map_or(Moment::Latest, |before| Moment::Revision(before - 1));
+    loop {
+        let replayed = Arc::new(Mutex::new(query.page()));
+        let observer = observer(query.clone(), replayed.clone());
+        let state = Opened::restore(&scratch, location, timeline, moment, Some(observer)).await?;
+        state.warn_if_unproven();
+        let (first, last) = (state.first_revision, state.kv.revision());
+        history.revision = history.revision.max(last);
+        let mut replayed = replayed.lock().unwrap_or_else(PoisonError::into_inner);
+        page.prepend(std::mem::replace(&mut replayed, query.page()));
+        if first == last {
+            let oldest = state.kv.compacted_revision().max(0);
+            let stored = query.read(&state.kv.read_view(), oldest, last);
+            page.prepend(stored.map_err(|error| Failure::refused(error.to_string()))?);
+            history.compacted_revision = oldest;
+        }
+        if first == last || first <= 1 || page.has_more() {
+            (history.changes, history.next) = page.into_changes();
+            return Ok((history, state.timeline));
+        }
+        (timeline, moment) = (Some(state.timeline), Moment::Revision(first));
+    }
+}
+
+fn observer(query: Query, page: Arc<Mutex<Page>>) -> Observer {
+    let (mut progress, mut count) = (Progress::new(), 0_u64);
+    Box::new(move |kv, command, time| {
+        let mut changes = query.read(&kv.read_view(), kv.revision(), kv.revision())?;
+        changes.describe(|_| {
+            let user = Some(author(command)).filter(|user| !user.is_empty());
+            (time, user.map(|user| String::from_utf8_lossy(user).into_owned()))
+        });
+        page.lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .append(changes);
+        count += 1;
+        if count.is_multiple_of(PROGRESS_EVERY) {
+            progress.show_count("replaying revisions", count);
+        }
+        Ok(())
+    })
+}

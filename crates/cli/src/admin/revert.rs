@@ -1,0 +1,250 @@
+//! `quorate revert`: previews, confirms and writes the revert of a prefix. A member does the work for the live
+//! history; for a backup, this process runs the same engine.
+
+mod backup;
+mod report;
+
+use std::ffi::OsString;
+use std::io::{self, IsTerminal};
+use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
+
+use quorate_admin::Blob;
+use quorate_admin::history::{Preview, PreviewRequest, RevertRequest, Reverted};
+use quorate_server::backup::archive::Moment;
+
+use super::history::Source;
+use crate::args::ClientArgs;
+use crate::client::{Cluster, Failure, signals};
+use crate::output::{self, counted};
+use crate::scratch::Scratch;
+use backup::FromBackup;
+pub use report::CommandLine;
+
+/// How often a revert is attempted while no member responds or there is no leader.
+const ATTEMPTS: usize = 10;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// `quorate revert`
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  quorate revert --prefix /app/ --to 1041 --dry-run
+  quorate revert --prefix /app/ --to 10m
+  quorate revert --prefix /app/ --to 2026-12-24T18:00:00Z --from /backups
+
+The difference is written as new revisions, so watchers see it. A key that
+changes after the preview is never overwritten; the exit code is then 1.")]
+pub struct Args {
+    /// Prefix of the keys to revert ('' selects every key)
+    #[arg(long)]
+    prefix: OsString,
+    /// State to restore: a revision, a time such as 2026-12-24T18:00:00Z, or a duration before now such as 10m
+    #[arg(long, value_name = "REVISION|TIME", value_parser = target)]
+    to: Moment,
+    #[command(flatten)]
+    source: Source,
+    /// Show the difference and write nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    /// Continue a revert that was previewed at this revision; keys changed since then are left alone
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
+    resume: Option<i64>,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+fn target(text: &str) -> Result<Moment, &'static str> {
+    let ago = || {
+        let millis = u64::try_from(crate::flags::value::parse_duration(text)?.as_millis()).ok()?;
+        Some(Moment::Time(quorate_replica::now_millis().checked_sub(millis)?))
+    };
+    match crate::backup::moment(text).ok().or_else(ago) {
+        Some(Moment::Revision(..=0)) => Err("a revision is positive"),
+        Some(moment) => Ok(moment),
+        None => Err("expected a revision, a time such as 2026-12-24T18:00:00Z, or a duration such as 10m"),
+    }
+}
+
+/// Runs the command.
+pub async fn run(mut args: Args) -> Result<(), Failure> {
+    let json = super::wants_json(&args.client)?;
+    let cluster = Cluster::new(&args.client)?;
+    let prefix = Blob::from(args.prefix.as_bytes().to_vec());
+    let scratch = args
+        .source
+        .from
+        .as_ref()
+        .map(|_| Scratch::temporary())
+        .transpose()?;
+    let backup = match args.source.from.as_deref().zip(scratch.as_ref()) {
+        Some((location, scratch)) => {
+            Some(FromBackup::open(&cluster, &prefix, scratch, location, args.source.backup, args.to).await?)
+        }
+        None => None,
+    };
+    args.source.backup = backup.as_ref().map(FromBackup::timeline);
+    let preview = match &backup {
+        Some(backup) => backup.preview(&cluster, &prefix, args.resume).await?,
+        None => preview_live(&cluster, &prefix, &args).await?,
+    };
+
+    let writes = !args.dry_run && preview.creates + preview.updates + preview.deletes > 0;
+    let text = report::preview(&preview, &prefix, backup.is_some(), args.resume.is_some());
+    if !json {
+        output::print(text.as_bytes());
+    } else if writes && !args.yes {
+        eprint!("{text}");
+    }
+    if !writes {
+        if json {
+            super::print_json(&serde_json::json!({ "preview": preview, "result": null }));
+        }
+        return Ok(());
+    }
+    if !args.yes {
+        confirm()?;
+    }
+
+    let command = CommandLine::new(&prefix, preview.to_revision, &args.source, &args.client);
+    let resume = command.resuming(preview.preview_revision).format("  ");
+    if !preview.atomic {
+        // This also covers an end that leaves no time to print anything.
+        eprint!("If this is interrupted, continue with:\n{resume}");
+    }
+    report_signals(&resume, scratch.is_some());
+    let request = RevertRequest {
+        prefix,
+        to_revision: preview.to_revision,
+        preview_revision: preview.preview_revision,
+        atomic: preview.atomic,
+    };
+    let result = apply(&cluster, backup.as_ref(), &request)
+        .await
+        .map_err(|mut failure| {
+            failure.message += &format!("\n{}", unfinished(&resume).trim_end());
+            failure
+        })?;
+    if json {
+        super::print_json(&serde_json::json!({ "preview": preview, "result": result }));
+    } else {
+        output::print(report::result(&result).as_bytes());
+    }
+    match result.conflicts.count {
+        0 => Ok(()),
+        count => Err(Failure::refused(format!(
+            "the revert is incomplete: {} changed after the preview",
+            counted(count, "key", "keys")
+        ))),
+    }
+}
+
+async fn preview_live(cluster: &Cluster, prefix: &Blob, args: &Args) -> Result<Preview, Failure> {
+    let mut request = PreviewRequest {
+        prefix: prefix.clone(),
+        preview_revision: args.resume,
+        ..PreviewRequest::default()
+    };
+    match args.to {
+        Moment::Revision(revision) => request.to_revision = Some(revision),
+        Moment::Time(time) => request.to_time = Some(time),
+        Moment::Latest => unreachable!("--to names a revision or a time"),
+    }
+    if request.to_time.is_none() {
+        return super::call(cluster, &request).await;
+    }
+    // Each member has its own journal, so another one may know the time.
+    let mut failures: Vec<Failure> = Vec::new();
+    for endpoint in cluster.endpoints().chunks(1) {
+        match super::call(&cluster.at(endpoint), &request).await {
+            Ok(preview) => return Ok(preview),
+            Err(failure) if failures.contains(&failure) => {}
+            Err(failure) => failures.push(failure),
+        }
+    }
+    // A refusal decides the exit code, because trying again will not help.
+    failures.sort_by_key(Failure::is_unreachable);
+    let combined = failures.into_iter().reduce(|mut all, failure| {
+        all.message += &format!("\n{}", failure.message);
+        all
+    });
+    Err(combined.expect("a cluster has an endpoint"))
+}
+
+fn confirm() -> Result<(), Failure> {
+    if !io::stdin().is_terminal() {
+        return Err(Failure::usage(
+            "nothing was written: without a terminal, confirm with --yes",
+        ));
+    }
+    eprint!("Write these changes? [y/N] ");
+    let mut line = String::new();
+    let read = io::stdin().read_line(&mut line);
+    if read.is_ok() && ["y", "yes"].contains(&line.trim().to_ascii_lowercase().as_str()) {
+        Ok(())
+    } else {
+        Err(Failure::refused("not confirmed; nothing was written"))
+    }
+}
+
+fn unfinished(resume: &str) -> String {
+    format!("The revert may be incomplete. To continue it, run:\n{resume}")
+}
+
+/// Says how to continue after Ctrl-C. A scratch directory ends the process itself, once it is removed.
+fn report_signals(resume: &str, has_scratch: bool) {
+    let message = unfinished(resume);
+    signals::on_each(move |signal| {
+        eprint!("\n{message}");
+        if !has_scratch {
+            std::process::exit(128 + signal.as_raw_value());
+        }
+    });
+}
+
+/// Writes the revert. Every write is guarded, so repeating it after an unknown outcome is safe.
+async fn apply(
+    cluster: &Cluster,
+    backup: Option<&FromBackup>,
+    request: &RevertRequest,
+) -> Result<Reverted, Failure> {
+    let (mut endpoints, mut attempt) = (cluster.endpoints().to_vec(), 1);
+    loop {
+        let cluster = cluster.at(&endpoints);
+        let result = match backup {
+            Some(backup) => backup.apply(&cluster, request).await,
+            None => super::call(&cluster, request).await,
+        };
+        match result {
+            Err(failure) if failure.is_unreachable() && attempt < ATTEMPTS => {
+                output::report(&format!("{}\nContinuing the revert.", failure.message));
+            }
+            result => return result,
+        }
+        attempt += 1;
+        endpoints.rotate_left(1);
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_target_is_a_revision_a_time_or_a_duration() {
+        assert_eq!(target("17"), Ok(Moment::Revision(17)));
+        assert_eq!(target("1970-01-01T00:00:02.345Z"), Ok(Moment::Time(2345)));
+        let earliest = quorate_replica::now_millis() - 90 * 60_000;
+        let Ok(Moment::Time(time)) = target("1h30m") else {
+            panic!("a duration is a time")
+        };
+        assert!((earliest..=quorate_replica::now_millis() - 90 * 60_000).contains(&time));
+        for text in ["0", "-3", "", "yesterday", "2026-12-24", "9999999999h"] {
+            assert!(target(text).is_err(), "{text}");
+        }
+    }
+}

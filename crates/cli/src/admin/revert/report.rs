@@ -1,0 +1,219 @@
+//! The output of `quorate revert` for people: the preview, the result, and command lines to copy.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+
+use quorate_admin::Blob;
+use quorate_admin::history::{Action, Difference, Preview, Reverted, Skipped};
+
+use crate::admin::history::Source;
+use crate::admin::history::text::{WIDTH, cut, hanging};
+use crate::args::ClientArgs;
+use crate::backup::shown_exactly;
+use crate::output::{counted, readable, shell_word};
+
+/// This many keys of a list are shown. The JSON output has more.
+const MAX_SHOWN: usize = 20;
+/// Two long values are shown from this many characters before their first difference.
+const CONTEXT: usize = 20;
+const VALUE_WIDTH: usize = WIDTH - "          after: ".len();
+
+/// A `quorate revert` command, as a list of options.
+pub struct CommandLine(Vec<String>);
+
+impl CommandLine {
+    /// The command that reverts a prefix in the cluster of `client`. It contains no credentials.
+    pub fn new(prefix: &[u8], to: i64, source: &Source, client: &ClientArgs) -> CommandLine {
+        // A value that starts with a hyphen would be taken for an option.
+        let separator = if prefix.starts_with(b"-") { '=' } else { ' ' };
+        let prefix = shell_word(OsStr::from_bytes(prefix));
+        let mut options = vec![format!("--prefix{separator}{prefix}"), format!("--to {to}")];
+        let location = source
+            .from
+            .as_deref()
+            .map(quorate_server::backup::archive::redact_urls);
+        options.extend(location.map(|location| format!("--from {}", shell_word(&location))));
+        options.extend(source.backup.map(|timeline| format!("--backup {timeline:016x}")));
+        let endpoints = client
+            .servers
+            .endpoints
+            .iter()
+            .filter(|endpoint| !endpoint.is_empty());
+        options.extend(endpoints.map(|endpoint| format!("--endpoints {}", shell_word(endpoint))));
+        CommandLine(options)
+    }
+
+    /// The same command, continuing the revert that was previewed at this revision.
+    pub fn resuming(mut self, preview_revision: i64) -> CommandLine {
+        self.0.insert(2, format!("--resume {preview_revision}"));
+        self
+    }
+
+    /// The command after `start`, continued on further lines as a shell expects it.
+    pub fn format(&self, start: &str) -> String {
+        let (mut out, mut line) = (String::new(), format!("{start}quorate revert"));
+        for option in &self.0 {
+            if line.chars().count() + option.chars().count() + "  \\".len() > WIDTH {
+                out += &format!("{line} \\\n");
+                line = "   ".to_owned();
+            }
+            line += &format!(" {option}");
+        }
+        out + &line + "\n"
+    }
+}
+
+/// What a revert would do.
+pub fn preview(preview: &Preview, prefix: &Blob, from_backup: bool, is_resumed: bool) -> String {
+    let scope = if prefix.is_empty() {
+        "all keys".to_owned()
+    } else {
+        format!("\"{}\"", readable(prefix))
+    };
+    let origin = match preview.to_time {
+        _ if from_backup => " of the backup".to_owned(),
+        Some(time) => format!(" ({})", shown_exactly(time)),
+        None => String::new(),
+    };
+    let (target, current) = (preview.to_revision, preview.preview_revision);
+    let mut out = hanging(
+        "",
+        &format!("Revert {scope} from revision {current} to revision {target}{origin}:"),
+    );
+    let total = preview.creates + preview.updates + preview.deletes;
+    if total > 0 {
+        out += "\n";
+        out.extend(preview.sample.iter().take(MAX_SHOWN).map(difference));
+        out += &more(total, preview.sample.len());
+    }
+    out += &lease_gone(&preview.lease_gone);
+    if total == 0 {
+        return out + "\nNothing to revert.\n";
+    }
+    let Preview {
+        creates,
+        updates,
+        deletes,
+        ..
+    } = preview;
+    let keys = counted(total, "key", "keys");
+    out += &format!("\n{keys}: {creates} to create, {updates} to update, {deletes} to delete.\n");
+    if is_resumed {
+        out += "This is the original preview. Keys that are already restored will be skipped.\n";
+    }
+    out + if preview.atomic {
+        "The revert is atomic: it is written in one transaction.\n"
+    } else {
+        "The revert is not atomic: clients can see the state between its transactions.\n"
+    }
+}
+
+fn difference(difference: &Difference) -> String {
+    let action = match difference.action {
+        Action::Create => "  create  ",
+        Action::Update => "  update  ",
+        Action::Delete => "  delete  ",
+    };
+    let lease = difference.lease.map(|lease| format!(" (lease {lease})"));
+    let mut out = hanging(action, &(readable(&difference.key) + &lease.unwrap_or_default()));
+    let [now, after] =
+        [&difference.current, &difference.restored].map(|value| value.as_deref().map(readable));
+    let common = now
+        .iter()
+        .zip(&after)
+        .flat_map(|(now, after)| now.chars().zip(after.chars()));
+    let common = common.take_while(|(now, after)| now == after).count();
+    let skipped = if common + CONTEXT > VALUE_WIDTH {
+        common - CONTEXT
+    } else {
+        0
+    };
+    for (label, value) in [("now:  ", now), ("after:", after)] {
+        let Some(value) = value else { continue };
+        let ellipsis = (skipped > 0).then_some('…');
+        let shown: String = ellipsis.into_iter().chain(value.chars().skip(skipped)).collect();
+        out += format!("          {label} {}", cut(&shown, VALUE_WIDTH)).trim_end();
+        out += "\n";
+    }
+    out
+}
+
+/// What a revert has done.
+pub fn result(result: &Reverted) -> String {
+    let Reverted {
+        created,
+        updated,
+        deleted,
+        revision,
+        ..
+    } = result;
+    let mut text = if result.transactions == 0 {
+        "Nothing was written.".to_owned()
+    } else {
+        let transactions = counted(result.transactions, "transaction", "transactions");
+        format!(
+            "Created {created}, updated {updated} and deleted {deleted} in {transactions}, up to revision {revision}."
+        )
+    };
+    if result.already_restored > 0 {
+        let keys = counted(result.already_restored, "key was", "keys were");
+        text += &format!(" {keys} already restored.");
+    }
+    let mut out = "\n".to_owned() + &hanging("", &text) + &lease_gone(&result.lease_gone);
+    if result.conflicts.count > 0 {
+        out += &skipped(
+            "Left alone, because they changed after the preview",
+            &result.conflicts,
+        );
+        out += "To include them, run the command again without --resume for a new preview.\n";
+    }
+    out
+}
+
+fn lease_gone(keys: &Skipped) -> String {
+    skipped(
+        "Not restored, because their lease has expired or was revoked",
+        keys,
+    )
+}
+
+fn skipped(heading: &str, skipped: &Skipped) -> String {
+    if skipped.count == 0 {
+        return String::new();
+    }
+    let keys = skipped.keys.iter().take(MAX_SHOWN);
+    let keys: String = keys.map(|key| hanging("  ", &readable(key))).collect();
+    format!(
+        "\n{heading} ({}):\n{keys}{}",
+        skipped.count,
+        more(skipped.count, skipped.keys.len())
+    )
+}
+
+fn more(total: u64, listed: usize) -> String {
+    match total.saturating_sub(listed.min(MAX_SHOWN) as u64) {
+        0 => String::new(),
+        hidden => format!("  ... and {hidden} more\n"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_values_are_shown_where_they_differ() {
+        let value = |end: &str| Some(Blob::from("x".repeat(500) + end));
+        let text = difference(&Difference {
+            key: "k\x1b".into(),
+            action: Action::Update,
+            current: value("new"),
+            restored: value("old\n"),
+            ..Difference::default()
+        });
+        let start = format!("…{}", "x".repeat(CONTEXT));
+        let expected =
+            format!("  update  k\\u{{1b}}\n          now:   {start}new\n          after: {start}old\\n\n");
+        assert_eq!(text, expected);
+    }
+}

@@ -1,0 +1,75 @@
+//! A state from a backup, restored and verified in a temporary directory and opened for reading.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use quorate::DirDisk;
+use quorate_kv::{Kv, Options};
+use quorate_server::backup::archive::{Archive, Moment, Observer, Proof, Recovery};
+use quorate_server::backup::{Bump, NodeConfigSource};
+
+use super::{describe_proof, refused, report_choice};
+use crate::client::Failure;
+use crate::scratch::Scratch;
+use crate::snapshot::args::FounderArgs;
+use crate::snapshot::config_of;
+
+/// See the module. A scratch directory holds one at a time.
+pub struct Opened {
+    /// The store.
+    pub kv: Kv,
+    /// The timeline that it is from.
+    pub timeline: u64,
+    /// The revision of the snapshot that it was built from.
+    pub first_revision: i64,
+    proof: Proof,
+    _dir: Removed,
+}
+
+struct Removed(PathBuf);
+
+impl Drop for Removed {
+    fn drop(&mut self) {
+        // The scratch directory goes at the end in any case.
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+impl Opened {
+    /// Restores a moment as `quorate restore` would. See [`Recovery::fetch_observed`] for the observer.
+    pub async fn restore(
+        scratch: &Scratch,
+        location: &str,
+        timeline: Option<u64>,
+        moment: Moment,
+        observer: Option<Observer>,
+    ) -> Result<Opened, Failure> {
+        let archive = Archive::open(location).map_err(refused)?;
+        let dir = Removed(scratch.0.join("state"));
+        fs::create_dir(&dir.0).map_err(refused)?;
+        let config = config_of(&FounderArgs::scratch(dir.0.join("data")))?;
+        let copy = dir.0.join("snapshot.db");
+        let recovery = Recovery::fetch_observed(&archive, timeline, moment, true, &copy, observer).await;
+        let mut recovery = recovery.map_err(refused)?;
+        report_choice(&mut recovery, moment);
+        let (timeline, first_revision) = (recovery.timeline, recovery.first_revision);
+        let (_, proof) = recovery.restore(&config, Bump::default()).map_err(refused)?;
+        let node = config.node_config();
+        let disk = Arc::new(DirDisk::open(node.data_dir).map_err(refused)?);
+        Ok(Opened {
+            kv: Kv::open(disk, Options::of_member(node.id.0)).map_err(refused)?,
+            timeline,
+            first_revision,
+            proof,
+            _dir: dir,
+        })
+    }
+
+    /// Warns on standard error if the hashes could not vouch for the state.
+    pub fn warn_if_unproven(&self) {
+        if self.proof.state_hash_at.is_none() || !self.proof.is_chained {
+            eprint!("{}", describe_proof(&self.proof));
+        }
+    }
+}

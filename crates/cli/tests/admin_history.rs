@@ -1,0 +1,716 @@
+//! `quorate history` and `quorate revert` against real servers.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Read};
+use std::process::{Command, Output, Stdio};
+
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::watch_client::WatchClient;
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
+};
+use quorate_testkit::Random;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tokio_stream::StreamExt;
+
+use crate::common::admin::blob;
+use crate::common::{
+    Cluster, Process, QUORATE, Server, ends, fresh_dir, quorate, quorate_ok, random, says, single, wait_for,
+    words,
+};
+
+type State = BTreeMap<String, String>;
+
+fn run(server: &Server, line: &str) -> Output {
+    let url = server.url();
+    let options = [
+        "--endpoints",
+        &url,
+        "--dial-timeout=60s",
+        "--command-timeout=100s",
+    ];
+    quorate(&[&words(line)[..], &options].concat(), None)
+}
+
+/// The output of a command that must succeed.
+#[track_caller]
+fn ok(server: &Server, line: &str) -> String {
+    let output = run(server, line);
+    ends(&output, 0, &[]);
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[track_caller]
+fn ok_json(server: &Server, line: &str) -> Value {
+    serde_json::from_str(&ok(server, &format!("{line} -o json"))).unwrap()
+}
+
+#[track_caller]
+fn fits_80_columns(text: &str) {
+    assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
+}
+
+/// The arguments of the first `quorate revert` command that a text suggests.
+fn suggested(text: &str) -> Vec<String> {
+    let text = text.replace("\\\n", "");
+    let command = text.lines().find_map(|line| line.split_once("quorate revert "));
+    let options = command.unwrap_or_else(|| panic!("no command in {text}")).1;
+    ["revert"]
+        .into_iter()
+        .chain(options.split_whitespace())
+        .map(str::to_owned)
+        .collect()
+}
+
+fn put(key: &str, value: &str) -> Request {
+    Request::RequestPut(PutRequest {
+        key: key.to_owned().into(),
+        value: value.to_owned().into(),
+        ..PutRequest::default()
+    })
+}
+
+fn delete(key: &str) -> Request {
+    Request::RequestDeleteRange(DeleteRangeRequest {
+        key: key.to_owned().into(),
+        ..DeleteRangeRequest::default()
+    })
+}
+
+/// Writes one transaction, which is repeated if an election interrupts it, and returns the revision.
+async fn write(server: &Server, requests: impl IntoIterator<Item = Request>) -> i64 {
+    let operation = |request| RequestOp {
+        request: Some(request),
+    };
+    let txn = TxnRequest {
+        success: requests.into_iter().map(operation).collect(),
+        ..TxnRequest::default()
+    };
+    let response = wait_for("a write", async || server.kv().await.txn(txn.clone()).await.ok()).await;
+    response.into_inner().header.unwrap().revision
+}
+
+/// Puts `count` keys with a prefix, `batch` in each transaction.
+async fn fill(server: &Server, prefix: &str, count: usize, batch: usize) -> i64 {
+    let (numbers, mut revision): (Vec<usize>, _) = ((0..count).collect(), 0);
+    for numbers in numbers.chunks(batch) {
+        let puts = numbers
+            .iter()
+            .map(|n| put(&format!("{prefix}{n:04}"), &format!("v{n}")));
+        revision = write(server, puts).await;
+    }
+    revision
+}
+
+async fn state(server: &Server) -> State {
+    let all = RangeRequest {
+        key: vec![0].into(),
+        range_end: vec![0].into(),
+        ..RangeRequest::default()
+    };
+    let response = wait_for("a read", async || server.kv().await.range(all.clone()).await.ok()).await;
+    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+    let kvs = response.into_inner().kvs;
+    kvs.iter().map(|kv| (text(&kv.key), text(&kv.value))).collect()
+}
+
+/// A server's history, as a list of states and one of changes.
+struct Model {
+    /// By revision.
+    states: Vec<State>,
+    /// The revision, whether it was a delete, and the key.
+    changes: Vec<(i64, bool, String)>,
+}
+
+impl Model {
+    fn revision(&self) -> i64 {
+        self.states.len() as i64 - 1
+    }
+
+    fn now(&self) -> &State {
+        self.states.last().unwrap()
+    }
+
+    fn push(&mut self, state: State, touched: impl Iterator<Item = String>) {
+        let revision = self.revision() + 1;
+        self.changes
+            .extend(touched.map(|key| (revision, !state.contains_key(&key), key)));
+        self.states.push(state);
+    }
+
+    /// Puts or deletes up to three keys in one revision, and returns them.
+    async fn write(&mut self, server: &Server, random: &mut Random) -> Vec<String> {
+        let mut next = self.now().clone();
+        let mut requests = BTreeMap::new();
+        for _ in 0..=random.below(3) {
+            let key = format!("{}{}", random.pick(&["/a/", "/a/", "/a", "/b/"]), random.below(8));
+            if requests.contains_key(&key) {
+                continue;
+            }
+            let request = if random.one_in(2) && next.remove(&key).is_some() {
+                delete(&key)
+            } else {
+                next.insert(key.clone(), random.below(3).to_string());
+                put(&key, &next[&key])
+            };
+            requests.insert(key, request);
+        }
+        assert_eq!(
+            write(server, requests.values().cloned()).await,
+            self.revision() + 1
+        );
+        self.push(next, requests.keys().cloned());
+        requests.into_keys().collect()
+    }
+
+    /// Takes over the revisions that a revert has written, as a watcher sees them.
+    async fn watch(&mut self, server: &Server, through: i64) {
+        let create = RequestUnion::CreateRequest(WatchCreateRequest {
+            key: "/".into(),
+            range_end: "0".into(),
+            start_revision: self.revision() + 1,
+            ..WatchCreateRequest::default()
+        });
+        let requests = tokio_stream::once(WatchRequest {
+            request_union: Some(create),
+        });
+        let mut client =
+            WatchClient::new(wait_for("a connection", async || server.try_channel().await).await);
+        let stream = client.watch(requests.chain(tokio_stream::pending())).await;
+        let mut stream = stream.unwrap().into_inner();
+        while self.revision() < through {
+            let events = stream.message().await.unwrap().unwrap().events;
+            let kvs: Vec<_> = events.into_iter().map(|event| event.kv.unwrap()).collect();
+            for revision in kvs.chunk_by(|a, b| a.mod_revision == b.mod_revision) {
+                let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+                let mut next = self.now().clone();
+                for kv in revision {
+                    match kv.version {
+                        0 => next.remove(&text(&kv.key)),
+                        _ => next.insert(text(&kv.key), text(&kv.value)),
+                    };
+                }
+                self.push(next, revision.iter().map(|kv| text(&kv.key)));
+            }
+        }
+    }
+
+    /// Compares all pages of a history with the changes from the revision `first` on.
+    fn check_history(&self, server: &Server, key: &str, prefix: bool, first: i64) {
+        let mut request = json!({ "key": blob(key), "prefix": prefix, "limit": 7 });
+        let mut listed = Vec::new();
+        loop {
+            let page = server.admin("history", &request);
+            let changes = page["changes"].as_array().unwrap().iter();
+            listed.extend(changes.map(|it| json!([it["revision"], it["deleted"], it["key"]])));
+            request["before_revision"] = page["next"].clone();
+            if page["next"].is_null() {
+                break;
+            }
+        }
+        let matches = |other: &str| {
+            if prefix {
+                other.starts_with(key)
+            } else {
+                other == key
+            }
+        };
+        let mut expected: Vec<_> = self
+            .changes
+            .iter()
+            .filter(|it| it.0 >= first && matches(&it.2))
+            .collect();
+        expected.sort_by_key(|(revision, deleted, key)| (-revision, *deleted, key.clone()));
+        let expected: Vec<_> = expected
+            .iter()
+            .map(|it| json!([it.0, it.1, blob(&it.2)]))
+            .collect();
+        assert_eq!(listed, expected, "history of {key}");
+    }
+}
+
+#[tokio::test]
+async fn history_and_revert_agree_with_a_model() {
+    let mut server = single("revert-model", &["--max-txn-ops=4"]).await;
+    let mut random = random();
+    let mut model = Model {
+        states: vec![State::new(); 2],
+        changes: Vec::new(),
+    };
+    let mut oldest = 1;
+    for round in 0..16 {
+        for _ in 0..10 {
+            model.write(&server, &mut random).await;
+        }
+        let span = (model.revision() - oldest).min(random.pick(&[3, 100]));
+        let to = model.revision() - 1 - random.below(span as u64) as i64;
+        let mut request = json!({ "prefix": blob("/a/"), "to_revision": to });
+        let preview = server.admin("revert/preview", &request);
+        let (earlier, previewed) = (model.states[to as usize].clone(), model.now().clone());
+        let differing = (0..8).map(|n| format!("/a/{n}"));
+        let differing: Vec<_> = differing
+            .filter(|key| earlier.get(key) != previewed.get(key))
+            .collect();
+        let sample = preview["sample"].as_array().unwrap().iter();
+        let sample: Vec<_> = sample
+            .map(|it| json!([it["key"], it["current"], it["restored"]]))
+            .collect();
+        let difference = |key| {
+            json!([
+                blob(key),
+                previewed.get(key).map(blob),
+                earlier.get(key).map(blob)
+            ])
+        };
+        assert_eq!(sample, differing.iter().map(difference).collect::<Vec<_>>());
+        assert_eq!(preview["atomic"], differing.len() <= 4);
+
+        let mut touched = Vec::new();
+        for _ in 0..random.pick(&[0, 1, 6]) {
+            touched.extend(model.write(&server, &mut random).await);
+        }
+        if round % 6 == 5 {
+            oldest = to;
+            ok(&server, &format!("compaction --physical {oldest}"));
+            server.kill();
+            server.start_and_serve().await;
+        }
+        let mut expected = model.now().clone();
+        let is_conflict = |key: &&String| touched.contains(key) && expected.get(*key) != earlier.get(*key);
+        let conflicts: Vec<_> = differing.iter().filter(is_conflict).map(blob).collect();
+        if conflicts.is_empty() || differing.len() > 4 {
+            for key in differing.iter().filter(|key| !touched.contains(key)) {
+                match earlier.get(key) {
+                    Some(value) => expected.insert(key.clone(), value.clone()),
+                    None => expected.remove(key),
+                };
+            }
+        }
+        request["preview_revision"] = preview["preview_revision"].clone();
+        request["atomic"] = preview["atomic"].clone();
+        let result = server.admin("revert/apply", &request);
+        assert_eq!(result["conflicts"]["keys"], json!(conflicts));
+        let again = server.admin("revert/apply", &request);
+        assert_eq!(
+            (&again["transactions"], &again["conflicts"]),
+            (&json!(0), &result["conflicts"])
+        );
+        model.watch(&server, result["revision"].as_i64().unwrap()).await;
+        assert_eq!((&state(&server).await, model.now()), (&expected, &expected));
+        if round % 4 == 3 {
+            model.check_history(&server, "/a/", true, oldest);
+            model.check_history(&server, "/a/3", false, oldest);
+        }
+    }
+
+    for (name, request, code) in [
+        ("history", json!({}), 3),
+        ("history", json!({ "key": blob("k"), "limit": 0 }), 3),
+        ("revert/preview", json!({}), 3),
+        ("revert/preview", json!({ "to_revision": 0 }), 3),
+        ("revert/preview", json!({ "to_revision": 1 }), 11),
+        ("revert/preview", json!({ "to_revision": i64::MAX }), 11),
+        ("revert/preview", json!({ "to_time": u64::MAX }), 3),
+        ("revert/preview", json!({ "to_time": 5 }), 9),
+        ("revert/apply", json!({ "to_revision": oldest }), 11),
+        ("revert/keys", json!({ "preview_revision": 1 }), 11),
+        (
+            "revert/check",
+            json!({ "prefix": blob("/a/"), "keys": [blob("/b/1")] }),
+            3,
+        ),
+    ] {
+        let error = server.admin_as(None, name, &request).unwrap_err();
+        assert_eq!(error["code"], code, "{name} {request}: {error}");
+    }
+}
+
+/// Writes `key` until the server knows the time of that write, and returns the change.
+async fn timed_write(server: &Server, key: &str, value: &str) -> Value {
+    wait_for("a write with a known time", async || {
+        write(server, [put(key, value)]).await;
+        let change = server.admin("history", &json!({ "key": blob(key) }))["changes"][0].take();
+        change["time"].is_u64().then_some(change)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_mass_delete_is_logged_once_and_its_line_leads_to_the_revert() {
+    let mut server = single("revert-mass", &[]).await;
+    timed_write(&server, "/other", "1").await;
+    fill(&server, "/app/", 300, 100).await;
+    let before = state(&server).await;
+    ok(&server, "del --prefix /app/");
+    let lease = ok_json(&server, "lease grant 600")["ID"]
+        .as_str()
+        .unwrap()
+        .parse::<i64>()
+        .unwrap();
+    let leased = (0..100).map(|n| {
+        Request::RequestPut(PutRequest {
+            key: format!("/\x1b[31m/{n}").into(),
+            lease,
+            ..PutRequest::default()
+        })
+    });
+    let with_lease = write(&server, leased).await;
+    ok(&server, &format!("lease revoke {lease:x}"));
+    let reports = |server: &Server| server.log_text().matches("mass delete").count();
+    wait_for("two reports", async || (reports(&server) == 2).then_some(())).await;
+    says(&server.log_text(), &["300", "/app/0", "x1b[31m/"]);
+    says(&ok(&server, "events"), &["300 keys"]);
+
+    let history = ok(&server, "history --prefix /app/");
+    says(&history, &["delete 300 keys /app/0*", "put 100 keys /app/02*"]);
+    fits_80_columns(&history);
+    let undo = suggested(&history);
+    let undo: Vec<&str> = undo.iter().map(String::as_str).collect();
+    ends(&quorate(&undo, None), 2, &["nothing was written", "--yes"]);
+    let preview = quorate_ok(&[&undo[..], &["--dry-run"]].concat());
+    says(
+        &preview,
+        &[
+            "create  /app/0000",
+            "after: v0",
+            "280 more",
+            "300 to create",
+            "not atomic",
+        ],
+    );
+    fits_80_columns(&preview);
+    assert_eq!(state(&server).await.len(), 1);
+    says(
+        &quorate_ok(&[&undo[..], &["--yes"]].concat()),
+        &["Created 300", "3 transactions"],
+    );
+    assert_eq!(state(&server).await, before);
+
+    let text = ok(&server, &format!("revert --prefix / --to {with_lease} --dry-run"));
+    says(
+        &text,
+        &[
+            "lease has expired or was revoked (100)",
+            "/\\u{1b}[31m/0",
+            "300 to delete",
+        ],
+    );
+    let result = ok_json(&server, &format!("revert --prefix / --to {with_lease} --yes"))["result"].take();
+    assert_eq!(
+        (&result["deleted"], &result["lease_gone"]["count"]),
+        (&json!(300), &json!(100))
+    );
+
+    server.kill();
+    server.start_and_serve().await;
+    timed_write(&server, "/other", "2").await;
+    assert_eq!(
+        reports(&server),
+        2,
+        "neither the revert nor the replay is reported"
+    );
+}
+
+#[tokio::test]
+async fn a_time_survives_a_restart_or_becomes_unknown() {
+    let mut server = single("history-times", &[]).await;
+    let (first, second) = wait_for("two consecutive writes with known times", async || {
+        let first = timed_write(&server, "/k", "first").await;
+        let second = timed_write(&server, "/k", "second").await;
+        let follows = second["revision"] == first["revision"].as_i64().unwrap() + 1;
+        (follows && second["time"].as_u64() > first["time"].as_u64()).then_some((first, second))
+    })
+    .await;
+    let history = ok(&server, "history /k");
+    let printed = history.lines().nth(2).unwrap().split_whitespace().nth(1).unwrap();
+    let revert = format!("revert --prefix /k --to {printed} --dry-run");
+    says(
+        &ok(&server, &revert),
+        &["now:   second", "after: first", "is atomic"],
+    );
+    let just_before = json!({ "to_time": second["time"].as_u64().unwrap() - 1 });
+    assert_eq!(
+        server.admin("revert/preview", &just_before)["to_revision"],
+        first["revision"]
+    );
+    ends(
+        &run(&server, "revert --prefix /k --to 1000h"),
+        1,
+        &["does not know the revision"],
+    );
+
+    // Every frame has the records up to the moment at which it is written.
+    let journal = server.data_dir.join("journal");
+    let size = || std::fs::metadata(&journal).map_or(0, |file| file.len());
+    for _ in 0..2 {
+        let before = size();
+        write(&server, [put("/later", "")]).await;
+        wait_for("a longer journal", async || (size() > before).then_some(())).await;
+    }
+    server.kill();
+    server.start_and_serve().await;
+    wait_for("the saved times", async || {
+        (ok(&server, "history /k") == history).then_some(())
+    })
+    .await;
+    says(&ok(&server, &revert), &["after: first"]);
+
+    server.kill();
+    std::fs::write(&journal, "damaged").unwrap();
+    server.start_and_serve().await;
+    wait_for("a warning", async || {
+        server
+            .log_text()
+            .contains("damaged revision journal")
+            .then_some(())
+    })
+    .await;
+    let changes = ok_json(&server, "history /k")["changes"].take();
+    assert!(
+        changes
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|change| change["time"].is_null()),
+        "{changes}"
+    );
+    ends(
+        &run(&server, &revert),
+        1,
+        &["does not know the revision", "--from BACKUP"],
+    );
+}
+
+#[tokio::test]
+async fn a_user_sees_and_reverts_only_what_it_may() {
+    let server = single("revert-users", &["--bcrypt-cost=4"]).await;
+    fill(&server, "/t/mine/", 20, 20).await;
+    let full = fill(&server, "/t/secret/", 30, 30).await;
+    for line in [
+        "user add root:pw",
+        "user grant-role root root",
+        "user add app:pw",
+        "role add app",
+        "role grant-permission app readwrite /t/mine/ --prefix",
+        "role grant-permission app read /shared/ --prefix",
+        "user grant-role app app",
+        "auth enable",
+        "del --prefix /t/ --user root:pw",
+    ] {
+        ok(&server, line);
+    }
+    let history = ok(&server, "history --prefix / --user app:pw");
+    says(&history, &["root", "delete 20 keys /t/mine/00*"]);
+    assert!(
+        !history.contains("secret") && !history.contains("50 keys"),
+        "{history}"
+    );
+    fits_80_columns(&history);
+    ends(
+        &run(&server, "history /t/secret/0001 --user app:pw"),
+        1,
+        &["permission denied"],
+    );
+    for prefix in ["/t/", "/shared/"] {
+        let denied = run(
+            &server,
+            &format!("revert --prefix {prefix} --to {full} --dry-run --user app:pw"),
+        );
+        ends(&denied, 1, &["permission denied"]);
+    }
+    let token = server.admin_login("app", "pw");
+    for name in ["revert/keys", "revert/check", "revert/apply"] {
+        let request = json!({ "prefix": blob("/t/"), "preview_revision": full });
+        assert_eq!(
+            server.admin_as(Some(&token), name, &request).unwrap_err()["code"],
+            7
+        );
+        assert!(server.admin_as(None, name, &request).is_err());
+    }
+    ok(
+        &server,
+        &format!("revert --prefix /t/mine/ --to {full} --yes --user app:pw"),
+    );
+    let latest = ok_json(&server, "history --prefix /t/ --user root:pw")["changes"][0].take();
+    assert_eq!((&latest["user"], &latest["count"]), (&json!("app"), &json!(20)));
+}
+
+/// Starts a revert, and returns when it has written something, with what it has printed to standard error.
+async fn start_revert(server: &Server, args: &[&str]) -> (Process, BufReader<impl Read + use<>>, String) {
+    let before = state(server).await;
+    let mut command = Command::new(QUORATE);
+    let child = command
+        .args(args)
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn();
+    let mut process = Process(child.unwrap());
+    let mut stderr = BufReader::new(process.0.stderr.take().unwrap());
+    let mut said = String::new();
+    while !said.contains("quorate revert") || said.ends_with("\\\n") {
+        assert!(stderr.read_line(&mut said).unwrap() > 0, "{said}");
+    }
+    wait_for("the first write", async || {
+        (state(server).await != before).then_some(())
+    })
+    .await;
+    (process, stderr, said)
+}
+
+#[tokio::test]
+async fn a_revert_survives_a_killed_leader_and_resumes_after_ctrl_c() {
+    let mut cluster = Cluster::start("revert-failover", 3, &["--max-txn-ops=4"]).await;
+    let leader = cluster.leader().await;
+    let other = (leader + 1) % 3;
+    let full = fill(&cluster.servers[other], "/app/", 400, 4).await.to_string();
+    let mut expected = state(&cluster.servers[other]).await;
+    let endpoints = format!(
+        "{},{}",
+        cluster.servers[leader].url(),
+        cluster.servers[other].url()
+    );
+    let delete_all = async |server: &Server| {
+        wait_for("the delete", async || {
+            run(server, "del --prefix /app/").status.success().then_some(())
+        })
+        .await;
+    };
+    let revert = [
+        "revert",
+        "--prefix",
+        "/app/",
+        "--to",
+        &full,
+        "--yes",
+        "--endpoints",
+        &endpoints,
+    ];
+
+    delete_all(&cluster.servers[other]).await;
+    let (mut process, mut stderr, mut said) = start_revert(&cluster.servers[other], &revert).await;
+    cluster.servers[leader].kill();
+    stderr.read_to_string(&mut said).unwrap();
+    assert!(process.0.wait().unwrap().success(), "{said}");
+    let server = &cluster.servers[other];
+    assert_eq!(state(server).await, expected);
+
+    delete_all(server).await;
+    let (mut process, _stderr, said) = start_revert(server, &revert).await;
+    process.signal(Signal::INT);
+    process.0.wait().unwrap();
+    // The last key comes and goes after the original preview.
+    write(server, [put("/app/0399", "new")]).await;
+    write(server, [delete("/app/0399")]).await;
+    expected.remove("/app/0399");
+    let resume = suggested(&said);
+    let resume: Vec<&str> = resume.iter().map(String::as_str).chain(["--yes"]).collect();
+    let output = wait_for("a response", async || {
+        Some(quorate(&resume, None)).filter(|output| output.status.code() != Some(3))
+    });
+    let output = output.await;
+    ends(&output, 1, &["1 key changed after the preview"]);
+    says(
+        &String::from_utf8_lossy(&output.stdout),
+        &["already restored", "(1):\n  /app/0399"],
+    );
+    assert_eq!(state(server).await, expected);
+
+    // The old leader catches up, and so does not know when these revisions were committed.
+    cluster.servers[leader].start_and_serve().await;
+    let history = async |server: &Server, stale: bool| {
+        wait_for("the history", async || {
+            let history = server
+                .admin_as(None, "history", &json!({ "key": blob("/app/0399") }))
+                .ok()?;
+            (history["stale"] == stale).then(|| history["changes"][0].clone())
+        })
+        .await
+    };
+    let latest = history(&cluster.servers[leader], false).await;
+    assert_eq!(
+        (&latest["deleted"], &latest["time"]),
+        (&json!(true), &Value::Null)
+    );
+
+    cluster.servers[other].kill();
+    cluster.servers[(leader + 2) % 3].kill();
+    let server = &cluster.servers[leader];
+    assert_eq!(history(server, true).await, latest);
+    ends(
+        &run(server, &format!("revert --prefix /app/ --to {full} --dry-run")),
+        3,
+        &[],
+    );
+}
+
+#[tokio::test]
+async fn a_backup_has_the_history_and_the_keys_that_were_compacted() {
+    let dir = fresh_dir("revert-archive");
+    let archive = dir.path().join("archive").display().to_string();
+    let server = single("revert-backup", &[&format!("--backup-to={archive}")]).await;
+    let verify = |at: i64| {
+        quorate(
+            &["backup", "verify", "--from", &archive, "--at", &at.to_string()],
+            None,
+        )
+    };
+    wait_for("the first snapshot", async || {
+        verify(1).status.success().then_some(())
+    })
+    .await;
+    // Each side has more keys than one page of the comparison.
+    let large = "x".repeat(300_000);
+    for n in 0..6 {
+        write(&server, [put(&format!("/app/large/{n}"), &large)]).await;
+    }
+    let full = fill(&server, "/app/k", 150, 50).await;
+    let mut expected = state(&server).await;
+    ok(&server, "del --prefix /app/k");
+    write(&server, [delete("/app/large/1"), put("/app/large/4", "changed")]).await;
+    for n in 0..6 {
+        write(&server, [put(&format!("/app/l{n}"), &large)]).await;
+    }
+    let last = write(&server, [put("/elsewhere", "stays")]).await;
+    expected.insert("/elsewhere".into(), "stays".into());
+    ok(&server, &format!("compaction --physical {last}"));
+    wait_for("the backup", async || verify(last).status.success().then_some(())).await;
+
+    says(
+        &ok(&server, "history --prefix /app/"),
+        &["No changes", "--from BACKUP"],
+    );
+    let revert = format!("revert --prefix /app/ --to {full}");
+    ends(&run(&server, &revert), 1, &["compacted", "--from BACKUP"]);
+    let history = ok(
+        &server,
+        &format!("history --prefix /app/k --from {archive} --limit 2"),
+    );
+    says(
+        &history,
+        &[
+            "delete 150 keys /app/k0*",
+            &format!("--to {full}"),
+            &format!("--before {full}"),
+        ],
+    );
+    let older = ok_json(
+        &server,
+        &format!("history --prefix /app/k --from {archive} --before {full}"),
+    );
+    assert_eq!(
+        (older["changes"].as_array().unwrap().len(), &older["next"]),
+        (2, &Value::Null)
+    );
+
+    let result = ok_json(&server, &format!("{revert} --from {archive} --yes"))["result"].take();
+    let counts = ["created", "updated", "deleted"].map(|field| result[field].clone());
+    assert_eq!(counts, [151, 1, 6]);
+    assert!(state(&server).await == expected);
+    ends(
+        &run(&server, &format!("{revert} --from {archive} --backup 1")),
+        1,
+        &["not found"],
+    );
+}

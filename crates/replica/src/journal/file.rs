@@ -1,0 +1,223 @@
+//! The journal on disk. Frames are appended to `journal`, which replaces `journal.old` when it is full. Nothing
+//! is synced: a crash may tear the last frames, and then only their times are lost.
+//!
+//! | Bytes | Field (numbers are little-endian) |
+//! | --- | --- |
+//! | 4 | `QJN` and the format version, 1 |
+//! | 8, 8 | The IDs of the cluster and the member |
+//! | 8 | A log index that the member had applied when it wrote the frame |
+//! | 8 | The revision before the first record |
+//! | 4 | The length of the records |
+//! | length | The records, encoded as a [block](super::block) |
+//! | 8 | The start of the SHA-256 of all preceding fields |
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+
+use bytes::{Buf, BufMut};
+use ring::digest::{SHA256, digest};
+
+use super::block::{self, Block};
+use super::log::Log;
+
+const CURRENT: &str = "journal";
+const PREVIOUS: &str = "journal.old";
+const MAGIC: &[u8] = b"QJN\x01";
+const CHECKSUM_BYTES: usize = 8;
+/// No file grows beyond this.
+const MAX_FILE_BYTES: u64 = 4 << 20;
+
+/// The journal's files in one member's data directory.
+#[derive(Clone, Debug)]
+pub(super) struct Files {
+    pub dir: PathBuf,
+    pub cluster: u64,
+    pub member: u64,
+}
+
+struct Frame<'a> {
+    owner: (u64, u64),
+    index: u64,
+    after: i64,
+    records: &'a [u8],
+}
+
+impl Files {
+    /// Reads both files, and truncates each after its last valid frame. Deletes them if they describe another
+    /// history: that of another cluster or member, or one that went beyond `last_index`, the end of the log.
+    pub fn load(&self, last_index: u64) -> io::Result<Log> {
+        let mut log = Log::default();
+        for name in [PREVIOUS, CURRENT] {
+            let file = match File::options().read(true).write(true).open(self.dir.join(name)) {
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                file => file?,
+            };
+            let mut bytes = Vec::new();
+            (&file).take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
+            let mut rest = &bytes[..];
+            while let Some(frame) = take_frame(&mut rest) {
+                if frame.owner != (self.cluster, self.member) || frame.index > last_index {
+                    self.discard()?;
+                    return Ok(Log::default());
+                }
+                log.extend(frame.after, block::decode(frame.after, frame.records));
+            }
+            if !rest.is_empty() {
+                let offset = bytes.len() - rest.len();
+                tracing::warn!(
+                    file = name,
+                    offset,
+                    "truncating a damaged revision journal: some times are lost"
+                );
+                file.set_len(offset as u64)?;
+            }
+        }
+        Ok(log)
+    }
+
+    /// Deletes files that describe another history.
+    pub fn discard(&self) -> io::Result<()> {
+        tracing::warn!("discarding the revision journal: it does not match the data in this directory");
+        for name in [PREVIOUS, CURRENT] {
+            match fs::remove_file(self.dir.join(name)) {
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends the records after the revision `saved`. `index` is the last applied entry.
+    pub fn append(&self, log: &Log, saved: i64, index: u64) -> io::Result<()> {
+        for block in log.blocks().filter(|block| block.last > saved) {
+            let mut unsaved = Block::new(block.after.max(saved));
+            let records = block.records().filter(|record| record.last > saved);
+            records.for_each(|record| unsaved.push(record));
+            self.write(&self.frame(&unsaved, index))?;
+        }
+        Ok(())
+    }
+
+    fn frame(&self, block: &Block, index: u64) -> Vec<u8> {
+        let mut frame = MAGIC.to_vec();
+        frame.put_u64_le(self.cluster);
+        frame.put_u64_le(self.member);
+        frame.put_u64_le(index);
+        frame.put_i64_le(block.after);
+        frame.put_u32_le(block.bytes.len() as u32);
+        frame.put_slice(&block.bytes);
+        let checksum = digest(&SHA256, &frame);
+        frame.put_slice(&checksum.as_ref()[..CHECKSUM_BYTES]);
+        frame
+    }
+
+    fn write(&self, frame: &[u8]) -> io::Result<()> {
+        let path = self.dir.join(CURRENT);
+        let open = || File::options().append(true).create(true).mode(0o600).open(&path);
+        let mut file = open()?;
+        let mut length = file.metadata()?.len();
+        if length + frame.len() as u64 > MAX_FILE_BYTES {
+            fs::rename(&path, self.dir.join(PREVIOUS))?;
+            (file, length) = (open()?, 0);
+        }
+        // A partial frame would hide all later ones.
+        file.write_all(frame)
+            .or_else(|error| file.set_len(length).and(Err(error)))
+    }
+}
+
+/// Takes one valid frame from the start of `input`.
+fn take_frame<'a>(input: &mut &'a [u8]) -> Option<Frame<'a>> {
+    let mut rest = input.strip_prefix(MAGIC)?;
+    let owner = (rest.try_get_u64_le().ok()?, rest.try_get_u64_le().ok()?);
+    let (index, after) = (rest.try_get_u64_le().ok()?, rest.try_get_i64_le().ok()?);
+    let length = rest.try_get_u32_le().ok()? as usize;
+    let (records, rest) = rest.split_at_checked(length)?;
+    let checksum = digest(&SHA256, &input[..input.len() - rest.len()]);
+    *input = rest.strip_prefix(&checksum.as_ref()[..CHECKSUM_BYTES])?;
+    Some(Frame {
+        owner,
+        index,
+        after,
+        records,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_testkit::TempDir;
+
+    use super::super::block::{Record, Stamp};
+    use super::*;
+
+    fn files(name: &str) -> (TempDir, Files) {
+        let dir = TempDir::within(&std::env::temp_dir(), name);
+        let files = Files {
+            dir: dir.path().to_owned(),
+            cluster: 1,
+            member: 2,
+        };
+        (dir, files)
+    }
+
+    /// Saves revisions that have their own number as the time and the log index.
+    fn save(files: &Files, revisions: std::ops::RangeInclusive<i64>, user: &[u8]) {
+        let mut log = Log::default();
+        for last in revisions.clone() {
+            let (time, late) = (last as u64, None);
+            let stamp = Stamp { time, late };
+            log.push(last - 1, Record { last, stamp, user });
+            files.append(&log, last - 1, last as u64).expect("written");
+        }
+    }
+
+    #[test]
+    fn damage_loses_only_the_frames_from_there_on() {
+        let (_dir, files) = files("journal-damage");
+        save(&files, 1..=3, b"u");
+        let path = files.dir.join(CURRENT);
+        let intact = fs::read(&path).expect("a file");
+        for offset in 0..intact.len() {
+            let mut flipped = intact.clone();
+            flipped[offset] ^= 0x10;
+            for damaged in [&flipped[..], &intact[..offset]] {
+                fs::write(&path, damaged).expect("written");
+                let kept = (offset / (intact.len() / 3)) as i64;
+                assert_eq!(files.load(9).expect("loaded").last(), kept);
+                save(&files, 8..=9, b"u");
+                let log = files.load(9).expect("loaded");
+                assert_eq!((log.revision_at(7), log.revision_at(9)), (None, Some(9)));
+            }
+        }
+    }
+
+    #[test]
+    fn the_journal_of_another_history_is_deleted() {
+        let (_dir, files) = files("journal-foreign");
+        for (cluster, last_index) in [(7, 3), (1, 2)] {
+            save(&files, 1..=3, b"");
+            assert_eq!(files.load(3).expect("loaded").last(), 3);
+            let other = Files {
+                cluster,
+                ..files.clone()
+            };
+            assert_eq!(other.load(last_index).expect("loaded").last(), 0);
+            assert!(!files.dir.join(CURRENT).exists());
+        }
+    }
+
+    #[test]
+    fn a_full_file_is_rotated() {
+        let (_dir, files) = files("journal-rotation");
+        save(&files, 1..=1, b"");
+        let frame = fs::read(files.dir.join(CURRENT)).expect("a file");
+        let full = frame.repeat(MAX_FILE_BYTES as usize / frame.len());
+        fs::write(files.dir.join(CURRENT), &full).expect("written");
+        save(&files, 2..=2, b"");
+        assert!(fs::read(files.dir.join(PREVIOUS)).expect("a file") == full);
+        let log = files.load(2).expect("loaded");
+        assert_eq!((log.revision_at(1), log.revision_at(2)), (Some(1), Some(2)));
+    }
+}

@@ -1,0 +1,149 @@
+//! The journal's hook in the state machine. It runs for every command, so it only compares the revision and the
+//! user; the clock is read and a record is written once per batch. It also reports mass deletes.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_admin::cluster::EventKind;
+use quorate_kv::{Applied, Command, Kv, Response, ResponseOp};
+
+use super::Journal;
+use super::block::{Record, Stamp};
+use crate::events::EventLog;
+use crate::history::{MASS_DELETE, author, common_length, is_expiry};
+use crate::now_millis;
+
+/// A log line has at most this much of a prefix or a user name.
+const MAX_LOGGED_BYTES: usize = 200;
+
+/// See the module.
+pub(crate) struct Recorder {
+    journal: Arc<Journal>,
+    event_log: Arc<EventLog>,
+    /// The last revision that the journal has.
+    recorded: i64,
+    /// The store's revision.
+    revision: i64,
+    /// The user of the revisions between these two.
+    user: Vec<u8>,
+    /// When the current batch began.
+    stamp: Option<Stamp>,
+}
+
+impl Recorder {
+    /// For a store that was opened at this revision.
+    pub fn new(journal: Arc<Journal>, event_log: Arc<EventLog>, revision: i64) -> Recorder {
+        let mut recorder = Recorder {
+            journal,
+            event_log,
+            recorded: 0,
+            revision: 0,
+            user: Vec::new(),
+            stamp: None,
+        };
+        recorder.skip_to(revision);
+        recorder
+    }
+
+    /// Notes that the store has reached a revision without applying commands.
+    pub fn skip_to(&mut self, revision: i64) {
+        self.end_batch();
+        let (time, late) = (now_millis(), Some(self.journal.current_at()));
+        self.user.clear();
+        (self.revision, self.stamp) = (revision, Some(Stamp { time, late }));
+        self.end_batch();
+    }
+
+    /// Call this before each command. The time is taken first because a large delete can take seconds.
+    #[inline]
+    pub fn begin(&mut self) {
+        if self.stamp.is_none() {
+            self.stamp = Some(self.journal.stamp(now_millis()));
+        }
+    }
+
+    /// Notes an applied command. If it returns true, call [`report_deletes`](Recorder::report_deletes).
+    #[inline]
+    pub fn applied(&mut self, command: &Bytes, applied: &Applied) -> bool {
+        if applied.revision == self.revision {
+            return false;
+        }
+        let is_revoke = matches!(applied.response, Response::LeaseRevoke { .. });
+        let user = if is_revoke {
+            author(command)
+        } else {
+            Command::user_of(command)
+        };
+        if user != self.user {
+            self.record();
+            user.clone_into(&mut self.user);
+        }
+        self.revision = applied.revision;
+        match &applied.response {
+            Response::DeleteRange(delete) => delete.deleted >= MASS_DELETE as i64,
+            Response::Txn(txn) => deleted_by(&txn.responses) >= MASS_DELETE as i64,
+            _ => is_revoke,
+        }
+    }
+
+    /// Call this after each batch, before readers can see it.
+    pub fn end_batch(&mut self) {
+        self.record();
+        self.stamp = None;
+    }
+
+    fn record(&mut self) {
+        if let Some(stamp) = self.stamp.filter(|_| self.revision > self.recorded) {
+            let (last, user) = (self.revision, &self.user[..]);
+            self.journal
+                .log()
+                .push(self.recorded, Record { last, stamp, user });
+            self.recorded = last;
+        }
+    }
+
+    /// Logs the command that was just applied if it was a mass delete, unless the member is replaying its log.
+    #[cold]
+    pub fn report_deletes(&self, kv: &Kv, command: &Bytes) {
+        let mut keys = kv.just_deleted();
+        let Some(first) = keys.next().filter(|_| self.journal.current_at() > 0) else {
+            return;
+        };
+        let narrow = |(count, prefix): (u64, _), key| (count + 1, common_length(&first[..prefix], key));
+        let (count, length) = keys.fold((1, first.len()), narrow);
+        if count < MASS_DELETE {
+            return;
+        }
+        let (revision, prefix) = (self.revision, escaped(&first[..length]));
+        let user = escaped(&self.user);
+        let lease_expired = is_expiry(command);
+        tracing::warn!(revision, count, %prefix, %user, lease_expired, "mass delete");
+        let cause = if lease_expired {
+            " by lease expiry".to_owned()
+        } else if user.is_empty() {
+            String::new()
+        } else {
+            format!(" by user {user}")
+        };
+        let message =
+            format!("{count} keys with prefix \"{prefix}\" were deleted{cause} at revision {revision}");
+        let key = Some(format!("delete/{revision}"));
+        self.event_log.record(EventKind::MassDelete, key, message);
+    }
+}
+
+fn deleted_by(responses: &[ResponseOp]) -> i64 {
+    let deleted = |response: &ResponseOp| match response {
+        ResponseOp::DeleteRange(delete) => delete.deleted,
+        ResponseOp::Txn(txn) => deleted_by(&txn.responses),
+        ResponseOp::Range(_) | ResponseOp::Put(_) => 0,
+    };
+    responses.iter().map(deleted).sum()
+}
+
+fn escaped(text: &[u8]) -> String {
+    match text.split_at_checked(MAX_LOGGED_BYTES) {
+        Some((start, [_, ..])) => format!("{}...", start.escape_ascii()),
+        _ => text.escape_ascii().to_string(),
+    }
+}

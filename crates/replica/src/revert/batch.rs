@@ -1,0 +1,176 @@
+//! Cuts the differences of a revert into batches that fit into a transaction, and builds these transactions.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use quorate_admin::history::{Action, Check};
+use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+
+use super::{Backend, Content, Pair, Refusal};
+use crate::history::MASS_DELETE;
+
+/// No encoding needs more for a comparison and an operation, besides keys and values.
+const WRITE_OVERHEAD: usize = 64;
+/// An error shows this much of a key.
+const MAX_SHOWN_BYTES: usize = 200;
+
+/// The write that restores one key.
+#[derive(Clone, Debug)]
+pub(super) struct Write {
+    pub key: Bytes,
+    /// The mod revision that the key must have; 0 if it must not exist.
+    pub expected: i64,
+    /// `None` deletes the key.
+    pub content: Option<Content>,
+}
+
+impl Write {
+    pub fn action(&self) -> Action {
+        match (self.expected, &self.content) {
+            (_, None) => Action::Delete,
+            (0, _) => Action::Create,
+            _ => Action::Update,
+        }
+    }
+
+    /// 0 for none.
+    pub fn lease(&self) -> i64 {
+        self.content.as_ref().map_or(0, |content| content.lease)
+    }
+
+    fn size(&self) -> usize {
+        let value = self.content.as_ref().map_or(0, |content| content.value.len());
+        2 * self.key.len() + value + WRITE_OVERHEAD
+    }
+
+    fn guard(&self) -> Compare {
+        Compare {
+            key: self.key.clone(),
+            result: CompareResult::Equal as i32,
+            target: CompareTarget::Mod as i32,
+            target_union: Some(TargetUnion::ModRevision(self.expected)),
+            ..Compare::default()
+        }
+    }
+
+    fn operation(&self) -> RequestOp {
+        let key = self.key.clone();
+        let request = match self.content.clone() {
+            Some(Content { value, lease }) => Request::RequestPut(PutRequest {
+                key,
+                value,
+                lease,
+                ..PutRequest::default()
+            }),
+            None => Request::RequestDeleteRange(DeleteRangeRequest {
+                key,
+                ..DeleteRangeRequest::default()
+            }),
+        };
+        RequestOp {
+            request: Some(request),
+        }
+    }
+}
+
+/// The transaction that makes all these writes or none.
+pub(super) fn transaction(writes: &[Write]) -> TxnRequest {
+    TxnRequest {
+        compare: writes.iter().map(Write::guard).collect(),
+        success: writes.iter().map(Write::operation).collect(),
+        failure: Vec::new(),
+    }
+}
+
+/// The writes of a revert in key order, a transaction's worth at a time.
+pub(super) struct Batches {
+    max_keys: usize,
+    max_bytes: usize,
+    /// Writes that were read but not handed out.
+    queue: VecDeque<Write>,
+    queued_bytes: usize,
+    start: Option<Bytes>,
+    is_read: bool,
+    is_first: bool,
+    /// The number of keys compared so far.
+    pub compared: u64,
+}
+
+impl Batches {
+    pub fn new(limits: &Check) -> Batches {
+        Batches {
+            max_keys: (limits.max_keys as usize).max(1),
+            max_bytes: limits.max_bytes as usize,
+            queue: VecDeque::new(),
+            queued_bytes: 0,
+            start: None,
+            is_read: false,
+            is_first: true,
+            compared: 0,
+        }
+    }
+
+    /// Whether no batch follows.
+    pub fn is_empty(&self) -> bool {
+        self.is_read && self.queue.is_empty()
+    }
+
+    fn fits(&self) -> bool {
+        self.queue.len() <= self.max_keys && self.queued_bytes <= self.max_bytes
+    }
+
+    /// The next batch. The first one has all writes if they fit. `inspect` sees each difference as it is read,
+    /// and `on_page` the number of keys compared.
+    pub async fn next<B: Backend>(
+        &mut self,
+        backend: &B,
+        mut inspect: impl FnMut(&Pair),
+        on_page: impl Fn(u64),
+    ) -> Result<Vec<Write>, B::Error> {
+        while !self.is_read && self.fits() {
+            let (pairs, next) = backend.pairs(self.start.take()).await?;
+            (self.is_read, self.start) = (next.is_none(), next);
+            self.compared += pairs.len() as u64;
+            on_page(self.compared);
+            for pair in pairs {
+                if pair.earlier.as_ref() != pair.previewed.as_ref().map(|(_, content)| content) {
+                    inspect(&pair);
+                    self.push(pair)?;
+                }
+            }
+        }
+        // A long revert must not flood the log with reports of mass deletes.
+        let is_whole = std::mem::take(&mut self.is_first) && self.fits();
+        let max_deletes = if is_whole { u64::MAX } else { MASS_DELETE - 1 };
+        let (mut batch, mut bytes, mut deletes) = (Vec::new(), 0, 0);
+        while batch.len() < self.max_keys
+            && deletes < max_deletes
+            && let Some(write) = self
+                .queue
+                .pop_front_if(|next| bytes + next.size() <= self.max_bytes)
+        {
+            bytes += write.size();
+            deletes += u64::from(write.content.is_none());
+            batch.push(write);
+        }
+        self.queued_bytes -= bytes;
+        Ok(batch)
+    }
+
+    fn push(&mut self, pair: Pair) -> Result<(), Refusal> {
+        let write = Write {
+            key: pair.key,
+            expected: pair.previewed.map_or(0, |(revision, _)| revision),
+            content: pair.earlier,
+        };
+        if write.size() > self.max_bytes {
+            let shown = &write.key[..write.key.len().min(MAX_SHOWN_BYTES)];
+            return Err(Refusal::TooLarge(shown.escape_ascii().to_string()));
+        }
+        self.queued_bytes += write.size();
+        self.queue.push_back(write);
+        Ok(())
+    }
+}

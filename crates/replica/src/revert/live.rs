@@ -1,0 +1,177 @@
+//! Reverts to a revision of the live store. Both states come from one view, which is kept for the whole call, so
+//! a compaction that passes the target meanwhile does not stop the revert.
+
+use bytes::Bytes;
+use quorate_admin::Millis;
+use quorate_admin::history::{Check, CheckRequest, Preview, PreviewRequest, RevertRequest, Reverted};
+use quorate_kv::convert;
+use quorate_proto::etcdserverpb::TxnRequest;
+
+use super::requests::{check_preview, refused};
+use super::{Backend, Content, Pair, STEP_ROWS, apply, preview, remainder};
+use crate::scan::{Length, Scan};
+use crate::{Caller, Code, Error, Replica, Reporter, now_millis};
+
+struct Live<'a> {
+    replica: &'a Replica,
+    caller: &'a Caller,
+    revert: &'a RevertRequest,
+    scan: Scan,
+    progress: &'a Reporter,
+}
+
+impl Backend for Live<'_> {
+    type Error = Error;
+
+    async fn pairs(&self, start: Option<Bytes>) -> Result<(Vec<Pair>, Option<Bytes>), Error> {
+        let span = remainder(&self.revert.prefix, start);
+        let revisions = (self.revert.to_revision, self.revert.preview_revision);
+        let read = self.scan.step(move |view| {
+            let (mut pairs, mut budget) = (Vec::new(), STEP_ROWS);
+            let bounds = (&span.start, span.end.as_ref());
+            let next =
+                view.walk_changed_keys(bounds, revisions, &mut budget, |key, earlier, previewed| {
+                    pairs.push(Pair {
+                        key,
+                        earlier: earlier.map(Content::from),
+                        previewed: previewed.map(|kv| (kv.mod_revision, kv.into())),
+                    });
+                })?;
+            Ok((pairs, next))
+        });
+        read.await
+    }
+
+    async fn check(&self, request: CheckRequest) -> Result<Check, Error> {
+        self.replica.revert_check(self.caller, request).await
+    }
+
+    async fn commit(&self, txn: TxnRequest) -> Result<Option<i64>, Error> {
+        match self.replica.txn(self.caller, convert::txn(txn), false).await {
+            Ok(response) => Ok(response.succeeded.then_some(response.revision)),
+            Err(Error::Store(quorate_kv::Error::LeaseNotFound)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn progress(&self, step: &str, keys: u64) {
+        self.progress.set(step, keys, None);
+    }
+}
+
+fn check_revisions(scan: &Scan, revert: &RevertRequest) -> Result<(), Error> {
+    let (target, preview, oldest) = (revert.to_revision, revert.preview_revision, scan.compacted);
+    if target < 1 {
+        return Err(refused(
+            Code::InvalidArgument,
+            "the revision to revert to must be positive",
+        ));
+    }
+    if target < oldest {
+        let message = format!(
+            "revision {target} has been compacted; the oldest available revision is {oldest}. To revert to it \
+             from a backup, use 'quorate revert --from BACKUP'"
+        );
+        return Err(refused(Code::OutOfRange, message));
+    }
+    check_preview(scan, preview)?;
+    if target > preview {
+        let message = format!("revision {target} is in the future; it is compared with revision {preview}");
+        return Err(refused(Code::OutOfRange, message));
+    }
+    Ok(())
+}
+
+impl Replica {
+    /// Compares a prefix with an earlier state.
+    ///
+    /// # Errors
+    /// If the caller may not read and write the whole prefix, there is no leader, or the state is not available.
+    pub async fn preview_revert(
+        &self,
+        caller: &Caller,
+        request: PreviewRequest,
+        progress: &Reporter,
+    ) -> Result<Preview, Error> {
+        let began = now_millis();
+        let scan = self
+            .scan_for_revert(caller, &request.prefix, Length::Long)
+            .await?;
+        let to_revision = match (request.to_revision, request.to_time) {
+            (Some(revision), None) => revision,
+            (None, Some(time)) => self.revision_at(time, began)?.min(scan.revision),
+            _ => {
+                return Err(refused(
+                    Code::InvalidArgument,
+                    "give either to_revision or to_time",
+                ));
+            }
+        };
+        let revert = RevertRequest {
+            prefix: request.prefix,
+            to_revision,
+            preview_revision: request.preview_revision.unwrap_or(scan.revision),
+            atomic: false,
+        };
+        check_revisions(&scan, &revert)?;
+        let live = Live {
+            replica: self,
+            caller,
+            revert: &revert,
+            scan,
+            progress,
+        };
+        Ok(Preview {
+            to_time: self.journal.time_of(to_revision),
+            ..preview(&live, &revert).await?
+        })
+    }
+
+    /// Writes the difference that a preview has shown. Repeating the call after an error continues it.
+    ///
+    /// # Errors
+    /// As for [`preview_revert`](Replica::preview_revert) and [`txn`](Replica::txn). After any error, a part
+    /// of the difference may have been written.
+    pub async fn revert(
+        &self,
+        caller: &Caller,
+        revert: &RevertRequest,
+        progress: &Reporter,
+    ) -> Result<Reverted, Error> {
+        let scan = self.scan_for_revert(caller, &revert.prefix, Length::Long).await?;
+        check_revisions(&scan, revert)?;
+        let live = Live {
+            replica: self,
+            caller,
+            revert,
+            scan,
+            progress,
+        };
+        apply(&live, revert).await.map_err(|error| match error {
+            // These would tell the client that the whole call had no effect.
+            Error::NotExecuted(reason @ (quorate::Reason::NoLeader | quorate::Reason::LeaderChanged)) => {
+                Error::OutcomeUnknown(reason)
+            }
+            error => error,
+        })
+    }
+
+    /// The last revision at or before `time`. This member has everything that was committed until `current_at`.
+    fn revision_at(&self, time: Millis, current_at: Millis) -> Result<i64, Error> {
+        if time > current_at {
+            return Err(refused(
+                Code::InvalidArgument,
+                "that time is in the future by this member's clock",
+            ));
+        }
+        self.journal.revision_at(time).ok_or_else(|| {
+            let message = format!(
+                "member {} does not know the revision at that time: it was not running or lagged then, or its \
+                 journal does not reach back that far. Give a revision from 'quorate history', ask another \
+                 member, or use --from BACKUP",
+                self.name()
+            );
+            refused(Code::FailedPrecondition, message)
+        })
+    }
+}
