@@ -55,6 +55,7 @@
 //! | a new cluster that begins with a backup | [`found`] |
 //! | who belongs to the cluster | [`Handle::change_membership`], [`Membership`] |
 //! | who leads, and what is connected | [`Handle::subscribe`], [`Status`] |
+//! | why the leader changed; the log and the followers in detail | [`Handle::events`]; [`Handle::raft_state`] |
 //! | metrics | [`Handle::metrics`], [`Handle::prometheus`] |
 //! | why a node has ended | [`Running`], [`Fatal`] |
 //!
@@ -89,9 +90,11 @@ pub use error::{
     TransferError,
 };
 pub use found::{found, is_unfinished};
+pub use group::events::{ElectionCause, Event, EventKind, Events, StepDownCause, TransferReason};
 pub use group::handle::Handle;
 pub use group::log_reader::{CommittedEntry, LogReadError, LogReader};
 pub use group::membership::{Member, MemberChange, Membership};
+pub use group::raft_state::{Progress, RaftState, Replication};
 pub use group::session::{
     Answer, NotACommand, Session, SessionCommand, SessionError, SessionId, SessionTable, Sessions,
 };

@@ -452,6 +452,7 @@ fn share<S: StateMachine>(config: &Config, opened: &Opened<S>) -> (Arc<Shared<S>
     let shared = Arc::new(Shared {
         inbox: Inbox::new(),
         status: watch::channel(status).0,
+        events: Default::default(),
         ended: watch::channel(false).0,
         metrics: Arc::default(),
         requests: Arc::new(PeerRequests::new(

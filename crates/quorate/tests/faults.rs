@@ -232,6 +232,7 @@ async fn a_leader_whose_disk_hangs_transfers_leadership() {
     let moved = |now: &Status| now.leader.is_some_and(|leader| leader.0 != old);
     status_when(cluster.handle(other), moved).await;
     assert_eq!(cluster.handle(old).metrics().disk_stalls.get(), 1);
+    assert_transfer_reason(cluster.handle(old), TransferReason::StalledDisk).await;
     let sum = within(cluster.handle(other).propose(add(100))).await.unwrap();
     faults[&old].stall(false);
     match within(waiting).await.unwrap() {
@@ -313,6 +314,21 @@ async fn a_member_with_a_full_disk_keeps_running_and_catches_up_later() {
     faults.full.store(false, Ordering::SeqCst);
     until(|| cluster.handle(3).status().applied == cluster.handle(1).status().applied).await;
     assert_eq!(sum_at(cluster.handle(3)).await, done);
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_leader_whose_disk_is_full_says_why_it_transfers_leadership() {
+    let (cluster, faults) = cluster_on_such_disks().await;
+    let old = cluster.leader().await;
+    cluster.connected().await;
+    faults[&old].full.store(true, Ordering::SeqCst);
+    while cluster.handle(old).status().space == Space::Ok {
+        // A proposal fails if it meets the transfer.
+        let _ = within(cluster.handle(old).propose(megabyte())).await;
+    }
+    assert_transfer_reason(cluster.handle(old), TransferReason::FullDisk).await;
+    faults[&old].full.store(false, Ordering::SeqCst);
     cluster.stop_all().await;
 }
 

@@ -187,6 +187,7 @@ async fn a_removed_leader_transfers_leadership_and_ends() {
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     let membership = change_when_ready(&cluster, leader, remove.clone(), false, voting(&others)).await;
     assert!(membership.removed.contains(&NodeId(leader)));
+    assert_transfer_reason(cluster.handle(leader), TransferReason::Removed).await;
     wait_for_end(&mut cluster, leader).await;
     settled(&cluster, others[0], &others).await;
     let next = cluster.leader().await;

@@ -178,6 +178,9 @@ async fn a_leader_whose_machine_is_stuck_fails_requests_and_gives_up_leadership(
     while within(other.propose(add(1))).await.is_err() {}
     assert_eq!(within(stuck.local(|_| ())).await, Err(ReadError(Reason::Timeout)));
     status_when(stuck, |now| now.leader.is_some_and(|leader| leader != now.id)).await;
+    assert_transfer_reason(stuck, TransferReason::StuckMachine).await;
+    let state = within(stuck.raft_state()).await.unwrap();
+    assert!(state.status.applied < state.status.last_log.index, "{state:?}");
     drop(blocked);
     cluster.stop_all().await;
 }

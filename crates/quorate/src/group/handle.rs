@@ -11,10 +11,12 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use crate::error::{ChangeError, PeerRequestError, ProposeError, ReadError, Reason, TransferError};
+use crate::group::events::{Events, Publisher};
 use crate::group::inbox::{Inbox, Request};
 use crate::group::log_reader::{LogAccess, LogReader};
 use crate::group::mailbox::{Mailbox, OpenMailbox, Reply, deliver};
 use crate::group::membership::{MemberChange, Membership};
+use crate::group::raft_state::RaftState;
 use crate::group::status::{PeerStatus, Role, Status};
 use crate::host::peer::requests::{PeerRequest, PeerRequests};
 use crate::metrics::Metrics;
@@ -24,6 +26,7 @@ use crate::prometheus::MetricsText;
 pub(crate) struct Shared<S: StateMachine> {
     pub inbox: Inbox<S>,
     pub status: watch::Sender<Status>,
+    pub events: Publisher,
     /// Becomes true when the node has ended and has released its directory.
     pub ended: watch::Sender<bool>,
     pub metrics: Arc<Metrics>,
@@ -49,6 +52,7 @@ impl<S: StateMachine> Shared<S> {
         self.inbox.close();
         self.mailboxes().iter().for_each(|mailbox| mailbox.close());
         self.requests.close();
+        self.events.close();
         self.log.stopped.send_replace(true);
         self.status.send_modify(|status| {
             status.stopping = true;
@@ -266,6 +270,22 @@ impl<S: StateMachine> Handle<S> {
     /// returns a copy.
     pub fn subscribe(&self) -> watch::Receiver<Status> {
         self.shared.status.subscribe()
+    }
+
+    /// Subscribes to this node's elections with their causes, membership changes and snapshots. The
+    /// subscription begins with the events that the node still retains, so it includes the first election.
+    pub fn events(&self) -> Events {
+        self.shared.events.subscribe()
+    }
+
+    /// The node's Raft state in detail. This needs no leader and does not wait for the state machine.
+    ///
+    /// # Errors
+    /// If the node has stopped, or too many requests wait.
+    pub async fn raft_state(&self) -> Result<RaftState, ReadError> {
+        let (reply, answer) = oneshot::channel();
+        self.shared.inbox.request(Request::RaftState(reply));
+        answer.await.unwrap_or(Err(ReadError(Reason::Stopped)))
     }
 
     /// Changes the membership (thesis §4) and returns the new one. All of `changes` take effect at once. The

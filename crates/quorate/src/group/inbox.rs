@@ -15,6 +15,7 @@ use crate::error::{ChangeError, ChangeRefusal, ProposeError, ReadError, Reason};
 use crate::group::driver::Slice;
 use crate::group::mailbox::Reply;
 use crate::group::membership::Membership;
+use crate::group::raft_state::RaftState;
 use crate::host::flusher::Flushed;
 use crate::host::work::Report;
 
@@ -47,6 +48,7 @@ pub(crate) enum Request<S: StateMachine> {
         force: bool,
         reply: ChangeReply,
     },
+    RaftState(oneshot::Sender<Result<RaftState, ReadError>>),
     Transfer(Option<NodeId>),
     AvoidLeading(bool),
     AllowLag(NodeId, Duration),
@@ -58,7 +60,11 @@ impl<S: StateMachine> Request<S> {
     /// node must still stop when asked.
     fn is_bounded(&self) -> bool {
         match self {
-            Request::Propose { .. } | Request::Read(_) | Request::Local(_) | Request::Confirm(..) => true,
+            Request::Propose { .. }
+            | Request::Read(_)
+            | Request::Local(_)
+            | Request::Confirm(..)
+            | Request::RaftState(_) => true,
             Request::Reconfigure { .. }
             | Request::Transfer(_)
             | Request::AvoidLeading(_)
@@ -82,6 +88,7 @@ impl<S: StateMachine> Request<S> {
             Request::Confirm(_, reply) => {
                 let _ = reply.send(Err(ReadError(why)));
             }
+            Request::RaftState(reply) => drop(reply.send(Err(ReadError(why)))),
             Request::Reconfigure { reply, .. } => {
                 let _ = reply.send(Err(ChangeError::NotDone(ChangeRefusal::Request(why))));
             }

@@ -2,10 +2,12 @@
 //! which puts their requests into the [`inbox`]. A [`mailbox`] takes answers to other threads.
 
 pub(crate) mod driver;
+pub(crate) mod events;
 pub(crate) mod handle;
 pub(crate) mod inbox;
 pub(crate) mod log_reader;
 pub(crate) mod mailbox;
 pub(crate) mod membership;
+pub(crate) mod raft_state;
 pub(crate) mod session;
 pub(crate) mod status;

@@ -519,3 +519,17 @@ pub async fn until(condition: impl Fn() -> bool) {
 pub async fn breathe() {
     tokio::time::sleep(Duration::from_millis(2)).await;
 }
+
+/// Checks why a leader gave up its leadership. On a busy machine it may have lost an election first.
+pub async fn assert_transfer_reason(handle: &Handle<Sum>, expected: quorate::TransferReason) {
+    let mut events = handle.events();
+    loop {
+        match within(events.recv()).await.expect("a transfer").kind {
+            quorate::EventKind::TransferStarted { reason, .. } => return assert_eq!(reason, expected),
+            quorate::EventKind::SteppedDown(
+                quorate::StepDownCause::QuorumLost | quorate::StepDownCause::HigherTerm(_),
+            ) => return,
+            _ => {}
+        }
+    }
+}

@@ -10,6 +10,7 @@
 mod batching;
 mod machine;
 mod members;
+mod observer;
 mod outgoing;
 mod pace;
 mod read_queue;
@@ -33,6 +34,7 @@ use tokio::sync::mpsc;
 
 use crate::config::Config;
 use crate::error::{Fatal, ReadError, Reason};
+use crate::group::events::EventKind;
 use crate::group::handle::Shared;
 use crate::group::inbox::{Batch, Done};
 use crate::group::membership::Membership;
@@ -44,6 +46,7 @@ use batching::{Batching, Leading};
 use machine::MachineHost;
 pub(crate) use machine::{DirectoryGuard, Machine};
 use members::Members;
+use observer::{Observer, Trigger};
 use pace::Lag;
 use replies::{Readers, Replies};
 pub(crate) use slice::Slice;
@@ -96,6 +99,7 @@ pub(crate) struct Driver<S: StateMachine> {
     flush_timeout: Nanos,
     local: LocalState,
     members: Members,
+    observer: Observer,
     stop: Stop,
     watchdog: Watchdog,
     /// The log leaves the free disk space to the state machine.
@@ -146,6 +150,7 @@ impl<S: StateMachine> Driver<S> {
             batching: Batching::new(nanos(config.heartbeat)),
             local: LocalState::new(&config),
             members,
+            observer: Observer::new(&config, node.raft()),
             _closing: Closing(shared.clone()),
             shared,
             node,
@@ -299,7 +304,8 @@ impl<S: StateMachine> Driver<S> {
         self.leave_room();
         self.publish_retention();
         self.update_links();
-        self.log_notes();
+        self.observe_membership();
+        self.take_notes(now, Trigger::Other);
         self.publish_status();
         self.replies.send();
         if self.stop != Stop::Done {
@@ -333,8 +339,10 @@ impl<S: StateMachine> Driver<S> {
         let Inbound { from, messages } = inbound;
         for message in messages {
             self.batching.received(from, &message);
+            self.observe_message(now, from, &message);
             self.node.step(now, Event::Peer { from, message });
         }
+        self.take_notes(now, Trigger::Messages);
     }
 
     fn step_all(&mut self, now: Nanos, events: Vec<Event>) {
@@ -349,6 +357,7 @@ impl<S: StateMachine> Driver<S> {
             Done::Report(Report::Failed(fatal)) | Done::Flushed(Flushed::Failed(fatal)) => return Err(fatal),
             Done::Report(Report::Events(reported)) => {
                 self.local.note_links(&reported);
+                self.observe_links(&reported);
                 self.watchdog.answered(now, &reported);
                 events = reported;
             }
@@ -376,6 +385,7 @@ impl<S: StateMachine> Driver<S> {
                     )));
                 }
                 self.machine.restored(machine, at, &mut events);
+                self.publish(self.node.raft().term(), EventKind::SnapshotInstalled(at));
                 self.node.set_log_retention(self.machine.retention());
             }
             Done::Chunk {

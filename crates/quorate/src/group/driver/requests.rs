@@ -8,6 +8,7 @@ use quorate_raft::Change;
 use super::replies::Readers;
 use super::{Driver, nanos};
 use crate::error::{ChangeError, ChangeRefusal, ProposeError, Reason};
+use crate::group::events::TransferReason;
 use crate::group::inbox::{ChangeReply, ReadFn, Request};
 
 impl<S: StateMachine> Driver<S> {
@@ -51,8 +52,14 @@ impl<S: StateMachine> Driver<S> {
                     force,
                     reply,
                 } => self.reconfigure(now, changes, force, reply),
-                Request::Transfer(to) => self.node.step(now, Event::Transfer(to)),
-                Request::AvoidLeading(avoid) => self.node.step(now, Event::AvoidLeading(avoid)),
+                Request::RaftState(reply) => drop(reply.send(Ok(self.raft_state()))),
+                Request::Transfer(to) => {
+                    self.step_transfer(now, Event::Transfer(to), TransferReason::Requested);
+                }
+                Request::AvoidLeading(avoid) => {
+                    self.observer.avoids_leading = avoid;
+                    self.step_transfer(now, Event::AvoidLeading(avoid), TransferReason::Corrupt);
+                }
                 Request::AllowLag(peer, lasts) => {
                     self.batching
                         .allow_lag(now, peer, now.saturating_add(nanos(lasts)))

@@ -1,10 +1,10 @@
-//! Publishes the status and the gauges, and logs each change of leader or role and the core's notes.
+//! Publishes the status and the gauges, and logs each change of leader or role.
 
 use std::collections::BTreeMap;
 
 use quorate_base::{NodeId, StateMachine, Term};
 use quorate_node::event::Event;
-use quorate_raft::{Note, RoleKind};
+use quorate_raft::RoleKind;
 
 use super::Driver;
 use crate::config::Config;
@@ -89,7 +89,7 @@ impl<S: StateMachine> Driver<S> {
         (raft.role() == RoleKind::Leader).then(|| raft.term())
     }
 
-    fn status(&self) -> Status {
+    pub(super) fn status(&self) -> Status {
         let raft = self.node.raft();
         let others = self.members.membership.members.keys().copied();
         let unmatched = |id| PeerStatus {
@@ -120,17 +120,6 @@ impl<S: StateMachine> Driver<S> {
             stopping: self.local.stopping,
             membership: self.members.membership.clone(),
             peers,
-        }
-    }
-
-    /// Logs the core's notes, for example who was refused a vote and why.
-    pub(super) fn log_notes(&mut self) {
-        for Note { term, peer, kind } in self.node.take_notes() {
-            tracing::debug!(
-                term = term.0,
-                peer = peer.map(|id| tracing::field::display(format!("{:x}", id.0))),
-                "{kind}"
-            );
         }
     }
 

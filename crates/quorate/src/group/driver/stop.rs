@@ -5,6 +5,7 @@ use quorate_base::{Index, StateMachine};
 use quorate_node::event::{Event, Nanos};
 
 use super::Driver;
+use crate::group::events::TransferReason;
 
 /// How far stopping has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +42,7 @@ impl<S: StateMachine> Driver<S> {
             until: now + self.election,
         };
         if self.node_leads() && self.successor_is_connected() {
-            self.node.step(now, Event::Transfer(None));
+            self.step_transfer(now, Event::Transfer(None), TransferReason::Shutdown);
         }
     }
 

@@ -63,6 +63,12 @@ impl Watchdog {
         news
     }
 
+    /// Whether a write has taken longer than the timeout, even if earlier ones have completed meanwhile.
+    pub(crate) fn has_overdue_write(&self, now: Nanos) -> bool {
+        let oldest = self.out.front();
+        oldest.is_some_and(|(_, submitted)| now >= submitted + self.timeout)
+    }
+
     /// When to check again.
     pub(crate) fn deadline(&self) -> Option<Nanos> {
         self.limit().filter(|_| !self.reported)

@@ -1,0 +1,150 @@
+//! Describes events in sentences that name the members, for the log and for operators.
+
+use std::collections::BTreeMap;
+
+use quorate_base::{NodeId, Term};
+
+use crate::config::Config;
+use crate::group::events::{ElectionCause, EventKind, StepDownCause, TransferReason};
+use crate::group::membership::{Member, Membership};
+
+/// Descriptions of members that the current membership may lack.
+pub(super) struct Names {
+    id: NodeId,
+    name: String,
+    configured: BTreeMap<NodeId, Member>,
+    /// The members before the last change. A leader that was removed is still the cause of the next election.
+    previous: BTreeMap<NodeId, Member>,
+}
+
+impl Names {
+    pub(super) fn new(config: &Config) -> Names {
+        Names {
+            id: config.id,
+            name: config.name.clone(),
+            configured: config.members.clone(),
+            previous: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn remember(&mut self, previous: &Membership) {
+        self.previous = previous.members.clone();
+    }
+
+    pub(super) fn describe(&self, current: [&Membership; 2], term: Term, kind: EventKind) -> String {
+        let [first, second] = current;
+        let sources = [&first.members, &second.members, &self.previous, &self.configured];
+        Describer { names: self, sources }.event(term, kind)
+    }
+}
+
+struct Describer<'a> {
+    names: &'a Names,
+    /// In order of preference.
+    sources: [&'a BTreeMap<NodeId, Member>; 4],
+}
+
+impl Describer<'_> {
+    fn descriptions(&self, id: NodeId) -> impl Iterator<Item = &Member> {
+        self.sources.iter().filter_map(move |source| source.get(&id))
+    }
+
+    /// A member that has never started has no name, and goes by its ID.
+    fn name(&self, id: NodeId) -> String {
+        let own = (id == self.names.id).then_some(&self.names.name);
+        let mut names = self.descriptions(id).map(|member| &member.name).chain(own);
+        match names.find(|name| !name.is_empty()) {
+            Some(name) => name.escape_debug().to_string(),
+            None => format!("member {:x}", id.0),
+        }
+    }
+
+    fn addresses(&self, id: NodeId) -> String {
+        let addresses = self
+            .descriptions(id)
+            .next()
+            .map(|member| member.addresses.join(", "));
+        addresses.unwrap_or_default().escape_debug().to_string()
+    }
+
+    fn event(&self, term: Term, kind: EventKind) -> String {
+        let (this, term) = (self.name(self.names.id), term.0);
+        match kind {
+            EventKind::LeaderLost(cause) => format!("{this} started an election: {}", self.election(cause)),
+            EventKind::Elected(cause) => {
+                format!("{this} became leader in term {term}: {}", self.election(cause))
+            }
+            EventKind::SteppedDown(cause) => {
+                format!("{this} stepped down in term {term}: {}", self.step_down(cause))
+            }
+            EventKind::TransferStarted { to, reason } => {
+                let (to, reason) = (self.name(to), transfer(reason));
+                format!("{this} is transferring leadership to {to}: {reason}")
+            }
+            EventKind::TransferFailed(to) => {
+                format!(
+                    "{this} remains leader: the transfer to {} timed out",
+                    self.name(to)
+                )
+            }
+            EventKind::MemberAdded(id) => format!("{} was added at {}", self.name(id), self.addresses(id)),
+            EventKind::MemberPromoted(id) => format!("{} became a voter", self.name(id)),
+            EventKind::MemberRemoved(id) => format!("{} was removed from the cluster", self.name(id)),
+            EventKind::MemberMoved(id) => format!("{} moved to {}", self.name(id), self.addresses(id)),
+            EventKind::SnapshotSent { to, bytes } => {
+                let megabytes = bytes as f64 / 1e6;
+                format!("{this} sent a snapshot of {megabytes:.1} MB to {}", self.name(to))
+            }
+            EventKind::SnapshotFailed(to) => format!("{this} failed to send a snapshot to {}", self.name(to)),
+            EventKind::SnapshotInstalled(last) => {
+                format!("{this} installed a snapshot up to index {}", last.index.0)
+            }
+        }
+    }
+
+    fn election(&self, cause: ElectionCause) -> String {
+        match cause {
+            ElectionCause::Startup => "first election after its start".to_owned(),
+            ElectionCause::Transfer(leader) => format!("leadership transfer from {}", self.name(leader)),
+            ElectionCause::LeaderExited(leader) => {
+                format!("the process of leader {} has ended", self.name(leader))
+            }
+            ElectionCause::LeaderResigned(leader) => {
+                format!("leader {} has stepped down or restarted", self.name(leader))
+            }
+            ElectionCause::Timeout { leader, silence } => {
+                format!(
+                    "no heartbeat from leader {} for {} ms",
+                    self.name(leader),
+                    silence.as_millis()
+                )
+            }
+            ElectionCause::SteppedDown(cause) => format!("it had stepped down ({})", self.step_down(cause)),
+        }
+    }
+
+    fn step_down(&self, cause: StepDownCause) -> String {
+        match cause {
+            StepDownCause::Transfer { to, reason } => {
+                format!("leadership transfer to {}, {}", self.name(to), transfer(reason))
+            }
+            StepDownCause::QuorumLost => "lost contact with a majority".to_owned(),
+            StepDownCause::HigherTerm(peer) => format!("saw a higher term from {}", self.name(peer)),
+            StepDownCause::StalledDisk => transfer(TransferReason::StalledDisk).to_owned(),
+            StepDownCause::Removed => transfer(TransferReason::Removed).to_owned(),
+        }
+    }
+}
+
+fn transfer(reason: TransferReason) -> &'static str {
+    match reason {
+        TransferReason::Requested => "requested by an operator",
+        TransferReason::Shutdown => "shutting down",
+        TransferReason::Priority => "the successor has a higher election priority",
+        TransferReason::StalledDisk => "stalled disk",
+        TransferReason::StuckMachine => "stuck state machine",
+        TransferReason::FullDisk => "full disk",
+        TransferReason::Corrupt => "its data may be corrupt",
+        TransferReason::Removed => "removed from the cluster",
+    }
+}

@@ -1,0 +1,220 @@
+//! What has happened to a node, and why: elections, leadership transfers, membership changes and snapshots.
+//! The driver publishes these events to a bounded buffer and never waits for a subscriber.
+
+use std::collections::VecDeque;
+use std::time::{Duration, SystemTime};
+
+use quorate_base::{LogId, NodeId, Term};
+use tokio::sync::watch;
+
+/// The number of events that a node retains for its subscribers.
+const MAX_EVENTS: usize = 256;
+
+/// Something that happened at this node. See [`Handle::events`](crate::Handle::events).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Event {
+    /// When it happened.
+    pub time: SystemTime,
+    /// This node's term at that time.
+    pub term: Term,
+    /// What happened.
+    pub kind: EventKind,
+    /// The same as a sentence, with the members' names. The wording may change between releases.
+    pub message: String,
+}
+
+/// The subject of an [`Event`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum EventKind {
+    /// This node has given up on its leader and starts an election. Further attempts are not reported.
+    LeaderLost(ElectionCause),
+    /// This node has become the leader.
+    Elected(ElectionCause),
+    /// This node is no longer the leader.
+    SteppedDown(StepDownCause),
+    /// This leader has started to transfer leadership.
+    #[non_exhaustive]
+    TransferStarted {
+        /// The intended successor.
+        to: NodeId,
+        /// Why.
+        reason: TransferReason,
+    },
+    /// This member did not take over in time, and this node remains the leader.
+    TransferFailed(NodeId),
+    /// This member has joined as a learner. Like the other membership events, it is reported when this node
+    /// learns that the change is committed, which can happen again after a restart.
+    MemberAdded(NodeId),
+    /// This learner has become a voter.
+    MemberPromoted(NodeId),
+    /// This member was removed.
+    MemberRemoved(NodeId),
+    /// This member's peer addresses have changed.
+    MemberMoved(NodeId),
+    /// A follower has received a snapshot from this leader.
+    #[non_exhaustive]
+    SnapshotSent {
+        /// The follower.
+        to: NodeId,
+        /// The snapshot's size.
+        bytes: u64,
+    },
+    /// A snapshot transfer to this follower failed. The leader will try again.
+    SnapshotFailed(NodeId),
+    /// The state machine was replaced by a snapshot that ends with this entry.
+    SnapshotInstalled(LogId),
+}
+
+/// Why a node started an election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ElectionCause {
+    /// It has not heard from a leader since it started.
+    Startup,
+    /// This leader transferred leadership to it. Only that leader knows the [`TransferReason`].
+    Transfer(NodeId),
+    /// The connection to this leader broke and a new one was refused, so its process has ended.
+    LeaderExited(NodeId),
+    /// This leader asked for pre-votes, so it has stepped down or restarted.
+    LeaderResigned(NodeId),
+    /// The leader was silent for an election timeout.
+    #[non_exhaustive]
+    Timeout {
+        /// The leader.
+        leader: NodeId,
+        /// The time from its last message to the start of the election.
+        silence: Duration,
+    },
+    /// This node was the last leader that it knows of, and had stepped down.
+    SteppedDown(StepDownCause),
+}
+
+/// Why a leader stepped down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StepDownCause {
+    /// It transferred leadership.
+    #[non_exhaustive]
+    Transfer {
+        /// The successor.
+        to: NodeId,
+        /// Why.
+        reason: TransferReason,
+    },
+    /// A majority did not respond within an election timeout.
+    QuorumLost,
+    /// This member is in a higher term.
+    HigherTerm(NodeId),
+    /// Its disk is stalled, and no other voter has taken over.
+    StalledDisk,
+    /// It is no longer a voter.
+    Removed,
+}
+
+/// Why a leader transfers leadership.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TransferReason {
+    /// [`Handle::transfer`](crate::Handle::transfer) was called.
+    Requested,
+    /// It is shutting down.
+    Shutdown,
+    /// The successor has a higher [priority](crate::Config::priority).
+    Priority,
+    /// Its disk is stalled.
+    StalledDisk,
+    /// Its state machine has stopped applying entries.
+    StuckMachine,
+    /// Its disk is full.
+    FullDisk,
+    /// Its state may be corrupt: [`Handle::avoid_leading`](crate::Handle::avoid_leading) was called.
+    Corrupt,
+    /// It was removed from the cluster.
+    Removed,
+}
+
+/// The latest events of a node.
+#[derive(Debug, Default)]
+struct Buffer {
+    events: VecDeque<Event>,
+    /// The number of earlier events, which is the sequence number of the first in `events`.
+    dropped: u64,
+    closed: bool,
+}
+
+/// The driver's end of the buffer.
+#[derive(Debug, Default)]
+pub(crate) struct Publisher(watch::Sender<Buffer>);
+
+impl Publisher {
+    pub(crate) fn publish(&self, event: Event) {
+        self.0.send_modify(|buffer| {
+            if buffer.events.len() == MAX_EVENTS {
+                buffer.events.pop_front();
+                buffer.dropped += 1;
+            }
+            buffer.events.push_back(event);
+        });
+    }
+
+    pub(crate) fn close(&self) {
+        self.0.send_modify(|buffer| buffer.closed = true);
+    }
+
+    pub(crate) fn subscribe(&self) -> Events {
+        Events {
+            buffer: self.0.subscribe(),
+            next: 0,
+        }
+    }
+}
+
+/// A subscription to a node's events. The node retains the latest 256, and a subscriber that falls further
+/// behind skips the older ones.
+#[derive(Debug)]
+pub struct Events {
+    buffer: watch::Receiver<Buffer>,
+    next: u64,
+}
+
+impl Events {
+    /// Waits for the next event. Returns `None` after the last event of a node that has stopped. No event is
+    /// lost if the future is dropped.
+    pub async fn recv(&mut self) -> Option<Event> {
+        let next = self.next;
+        let is_ready = |buffer: &Buffer| buffer.closed || next < buffer.dropped + buffer.events.len() as u64;
+        let buffer = self.buffer.wait_for(is_ready).await.ok()?;
+        let next = next.max(buffer.dropped);
+        let event = buffer.events.get((next - buffer.dropped) as usize)?.clone();
+        self.next = next + 1;
+        Some(event)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_slow_subscriber_gets_the_latest_events_and_then_the_end() {
+        let publisher = Publisher::default();
+        let mut events = publisher.subscribe();
+        let count = MAX_EVENTS as u64 + 10;
+        for term in 0..count {
+            publisher.publish(Event {
+                time: SystemTime::UNIX_EPOCH,
+                term: Term(term),
+                kind: EventKind::Elected(ElectionCause::Startup),
+                message: String::new(),
+            });
+        }
+        publisher.close();
+        let mut terms = Vec::new();
+        while let Some(event) = events.recv().await {
+            terms.push(event.term.0);
+        }
+        assert_eq!(terms, (10..count).collect::<Vec<_>>());
+    }
+}
