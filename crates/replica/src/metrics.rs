@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use quorate::MetricsText;
 use quorate_kv::{Alarm, AlarmKind, Applied, Kv, RangeRequest, Response, ResponseOp};
 
+use crate::inspect::Samples;
 use crate::replica::{Replica, blocking_read};
 use timings::Timings;
 
@@ -26,6 +27,7 @@ pub(crate) struct Operations {
     pub leases_renewed: AtomicU64,
     pub leases_expired: AtomicU64,
     pub timings: Timings,
+    pub samples: Samples,
     keys: Mutex<KeyCount>,
 }
 
@@ -64,7 +66,13 @@ impl Operations {
         }
     }
 
-    async fn keys(&self, replica: &Replica) -> i64 {
+    /// The result of the last count.
+    pub fn counted_keys(&self) -> i64 {
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner).keys
+    }
+
+    /// The number of keys, counted again if that is due.
+    pub async fn keys(&self, replica: &Replica) -> i64 {
         let count = {
             let mut count = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
             if count.again.is_some_and(|again| Instant::now() < again) {

@@ -1,8 +1,8 @@
 //! This server as the archive's writer sees it.
 
 use std::cell::Cell;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use quorate::{Index, LogReadError, LogReader, StateMachine};
@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 
 use super::objects::Archive;
 use super::state::{BackupState, now};
+use super::status::redact;
 use crate::export;
 
 /// The pause between two rounds. If the whole cluster is lost, so are the changes of about this time.
@@ -34,6 +35,8 @@ pub(super) struct Failures {
 impl Failures {
     pub fn add(&self, state: &BackupState, error: &dyn std::fmt::Display) {
         state.failures.fetch_add(1, Relaxed);
+        let failure = Some((now(), redact(&error.to_string())));
+        *state.last_failure.lock().unwrap_or_else(PoisonError::into_inner) = failure;
         if self
             .logged
             .get()
@@ -96,7 +99,11 @@ impl Member for Leader<'_> {
     fn report(&self, report: Report) {
         match report {
             Report::Position(position) => self.state.set_position(position),
-            Report::Complete(time) => self.state.saved.store(time, Relaxed),
+            Report::Complete(time) => {
+                let revision = self.state.saving_revision.load(Relaxed);
+                self.state.saved_revision.store(revision, Relaxed);
+                self.state.saved.store(time, Relaxed);
+            }
             Report::Gaps(gaps) => self.state.gaps.store(gaps as u64, Relaxed),
             Report::Failed(error) => self.failures.add(self.state, &error),
         }
@@ -107,10 +114,10 @@ impl Member for Leader<'_> {
     }
 
     async fn catch_up(&self) -> Result<Applied, Error> {
-        self.replica
-            .read_unchecked(false, applied)
-            .await
-            .map_err(Error::io)
+        let read = self.replica.read_unchecked(false, applied);
+        let applied = read.await.map_err(Error::io)?;
+        self.state.saving_revision.store(applied.revision, Relaxed);
+        Ok(applied)
     }
 
     async fn confirm_leadership(&self) -> Result<(), Error> {

@@ -1,7 +1,7 @@
 //! What the backup shares with the state machine, the other members and the metrics.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -28,7 +28,15 @@ pub(crate) struct BackupState {
     pub(super) leading_since: AtomicU64,
     /// Until when everything is saved; zero until this member has completed a round.
     pub(super) saved: AtomicU64,
+    /// The revision that the current round saves.
+    pub(super) saving_revision: AtomicI64,
+    /// The revision at `saved`.
+    pub(super) saved_revision: AtomicI64,
     pub(super) failures: AtomicU64,
+    /// The time and the redacted text of the last failure.
+    pub(super) last_failure: Mutex<Option<(Millis, String)>>,
+    /// Held while the archive is listed for an operator.
+    pub(super) listing: Arc<tokio::sync::Mutex<()>>,
     pub(super) gaps: AtomicU64,
     pub(super) restored_from: OnceLock<Parent>,
 }
@@ -48,7 +56,11 @@ impl Default for BackupState {
             retained_bytes: AtomicU64::new(0),
             leading_since: AtomicU64::new(0),
             saved: AtomicU64::new(0),
+            saving_revision: AtomicI64::new(0),
+            saved_revision: AtomicI64::new(0),
             failures: AtomicU64::new(0),
+            last_failure: Mutex::default(),
+            listing: Arc::default(),
             gaps: AtomicU64::new(0),
             restored_from: OnceLock::new(),
         }

@@ -1,9 +1,164 @@
-//! Lists and deletes the timelines of an archive.
+//! Lists, describes and deletes the timelines of an archive, and reports on the backup of a running member.
 
-use quorate_archive::Timeline;
+use std::io;
+use std::sync::PoisonError;
+use std::sync::atomic::Ordering::Relaxed;
 
+use quorate_archive::{Cause, Gap, Millis, Parent, Timeline};
+use tokio::sync::oneshot;
+
+use super::keeper::Backup;
 use super::objects::{Archive, ArchiveError, Objects};
 use super::state::now;
+
+/// A failure is reported for this long, which is longer than the pause before any retry.
+const FAILURE_LASTS: Millis = 30_000;
+/// The length of the longest error text that is reported, in characters.
+const MAX_ERROR_CHARS: usize = 500;
+
+/// How the backup of a running member is doing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Health {
+    /// When this member began to write the archive. `None` if it does not write it.
+    pub writing_since: Option<Millis>,
+    /// The time and the revision up to which this member has completed the archive.
+    pub complete: Option<(Millis, i64)>,
+    /// The number of gaps that the writer has found.
+    pub gaps: u64,
+    /// The last failure, if it is recent or nothing has been archived since. It has no credentials.
+    pub error: Option<String>,
+}
+
+impl Backup {
+    /// Where the archive is, without credentials.
+    pub fn location(&self) -> String {
+        redact(&self.options.place.0)
+    }
+
+    /// The current state. It does not access the archive.
+    pub fn health(&self) -> Health {
+        let state = &self.state;
+        let writing_since = Some(state.leading_since.load(Relaxed)).filter(|time| *time > 0);
+        let saved = state.saved.load(Relaxed);
+        let is_current = |at: Millis| {
+            let is_unresolved = writing_since.is_some_and(|since| at >= since.max(saved));
+            is_unresolved || now().saturating_sub(at) < FAILURE_LASTS
+        };
+        let failure = state.last_failure.lock().unwrap_or_else(PoisonError::into_inner);
+        let failure = failure.clone().filter(|(at, _)| is_current(*at));
+        Health {
+            writing_since,
+            complete: (saved > 0).then(|| (saved, state.saved_revision.load(Relaxed))),
+            gaps: state.gaps.load(Relaxed),
+            error: failure.map(|(_, text)| text),
+        }
+    }
+
+    /// Lists the [`timelines`] on a thread of its own, so that a slow store does not delay Raft. Concurrent
+    /// calls take turns.
+    ///
+    /// # Errors
+    /// If the archive cannot be read.
+    pub async fn timelines(&self) -> Result<Vec<Timeline>, ArchiveError> {
+        let turn = self.state.listing.clone().lock_owned().await;
+        let url = self.options.place.0.clone();
+        let (mut reply, result) = oneshot::channel();
+        let list = move || {
+            let _turn = turn;
+            let listed = async { timelines(&Archive::open(&url)?).await };
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            let listed = runtime.map(|runtime| {
+                runtime.block_on(async {
+                    tokio::select! {
+                        listed = listed => Some(listed),
+                        () = reply.closed() => None,
+                    }
+                })
+            });
+            if let Some(listed) = listed.transpose() {
+                // The caller may have gone.
+                let _ = reply.send(listed);
+            }
+        };
+        let failed = |error: io::Error| ArchiveError::Absent(format!("cannot list the archive: {error}"));
+        let thread = std::thread::Builder::new().name("quorate-listing".into());
+        thread.spawn(list).map_err(failed)?;
+        let ended = result.await.map_err(io::Error::other);
+        ended.and_then(|listed| listed).map_err(failed)?
+    }
+}
+
+/// Removes credentials from a location or from an error of the archive: the user, password and query of URLs,
+/// the values of this process's secret `AWS_*` variables, and the body of an S3 error, which may quote the
+/// request.
+pub fn redact(text: &str) -> String {
+    let is_secret = |name: &str| ["KEY", "TOKEN", "SECRET"].iter().any(|word| name.contains(word));
+    let secrets = super::s3::environment()
+        .into_iter()
+        .filter(|(name, _)| is_secret(name));
+    redact_with(text, &secrets.map(|(_, value)| value).collect::<Vec<_>>())
+}
+
+fn redact_with(text: &str, secrets: &[String]) -> String {
+    let mut text = text.to_owned();
+    if let Some(body) = ["<?xml", "<Error"].iter().filter_map(|tag| text.find(tag)).min() {
+        let code = text[body..]
+            .split_once("<Code>")
+            .and_then(|(_, rest)| rest.split('<').next());
+        text = format!("{}{}", &text[..body], code.unwrap_or_default());
+    }
+    // A very short secret would match ordinary words.
+    for secret in secrets.iter().filter(|secret| secret.len() >= 4) {
+        text = text.replace(secret, "***");
+    }
+    redact_urls(&text).chars().take(MAX_ERROR_CHARS).collect()
+}
+
+/// Removes the user, the password and the query from each URL in a text.
+pub fn redact_urls(text: &str) -> String {
+    let redacted = text.split_inclusive(char::is_whitespace).map(|word| {
+        let Some((scheme, rest)) = word.split_once("://") else {
+            return word.to_owned();
+        };
+        let (url, space) = rest.split_at(rest.trim_end().len());
+        let url = url.rsplit_once('@').map_or(url, |(_, url)| url);
+        let url = url.split_once('?').map_or(url, |(url, _)| url);
+        format!("{scheme}://{url}{space}")
+    });
+    redacted.collect()
+}
+
+/// The word for JSON, and the phrase for people.
+pub fn cause_names(cause: Cause) -> (&'static str, &'static str) {
+    match cause {
+        Cause::Recovered => ("recovered", "Recovered from"),
+        Cause::Restored => ("restored", "Restored from"),
+        Cause::Gap => ("gap", "Could not continue"),
+        Cause::Upgraded => ("upgraded", "Upgraded from"),
+        _ => ("diverged", "Diverged from"),
+    }
+}
+
+/// Where a timeline comes from, in one sentence.
+pub fn describe_parent(parent: &Parent) -> String {
+    let (_, phrase) = cause_names(parent.cause());
+    match parent.revision {
+        0 => format!("{phrase} timeline {:016x}.", parent.timeline),
+        revision => format!(
+            "{phrase} timeline {:016x} at revision {revision}.",
+            parent.timeline
+        ),
+    }
+}
+
+/// What a gap lacks, as a clause.
+pub fn describe_gap(gap: &Gap) -> String {
+    match gap.before {
+        Some(before) => format!("revisions {} to {} cannot be restored", gap.after + 1, before - 1),
+        None => format!("the changes after revision {} are missing", gap.after),
+    }
+}
 
 /// A summary of a timeline. [`timelines`] has the details, including gaps before its last snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,4 +233,22 @@ pub async fn delete_timeline(
 ) -> Result<(), ArchiveError> {
     let deleted = quorate_archive::delete_timeline(&Objects(archive), all, id, now(), dry_run).await;
     deleted.map_err(ArchiveError::of)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_are_removed_from_errors() {
+        let error = "GET http://me:p@ss@127.0.0.1:9/b?X-Amz-Signature=sig as AKIAPLANTED failed: \
+                     <?xml version=\"1.0\"?><Error><Code>AccessDenied</Code><Request>token</Request></Error>";
+        assert_eq!(
+            redact_with(error, &["AKIAPLANTED".into(), "a".into()]),
+            "GET http://127.0.0.1:9/b as *** failed: AccessDenied"
+        );
+        for harmless in ["/var/backups/a@b", "s3://bucket/path"] {
+            assert_eq!(redact_with(harmless, &[]), harmless);
+        }
+    }
 }

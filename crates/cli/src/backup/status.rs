@@ -4,7 +4,8 @@ use std::fmt::Write;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_server::backup::archive::{
-    Archive, Cause, Gap, Parent, Saved, Span, Timeline, delete_timeline, timelines,
+    Archive, Gap, Parent, Saved, Span, Timeline, cause_names, delete_timeline, describe_gap, describe_parent,
+    timelines,
 };
 use serde_json::{Value, json};
 
@@ -84,7 +85,12 @@ fn describe(timeline: &Timeline) -> String {
     let lines = lines
         .chain((!timeline.has_hashes()).then(|| "Written by an earlier release, without hashes.".to_owned()))
         .chain(table.lines().map(str::to_owned))
-        .chain(timeline.gaps().iter().map(describe_gap))
+        .chain(
+            timeline
+                .gaps()
+                .iter()
+                .map(|gap| format!("GAP: {}.", describe_gap(gap))),
+        )
         .chain(
             timeline
                 .damaged()
@@ -95,39 +101,6 @@ fn describe(timeline: &Timeline) -> String {
         writeln!(text, "  {line}").expect("a string takes any text");
     }
     text
-}
-
-/// The word for JSON, and the phrase for people.
-fn cause_names(cause: Cause) -> (&'static str, &'static str) {
-    match cause {
-        Cause::Recovered => ("recovered", "Recovered from"),
-        Cause::Restored => ("restored", "Restored from"),
-        Cause::Gap => ("gap", "Could not continue"),
-        Cause::Upgraded => ("upgraded", "Upgraded from"),
-        _ => ("diverged", "Diverged from"),
-    }
-}
-
-fn describe_parent(parent: &Parent) -> String {
-    let (_, phrase) = cause_names(parent.cause());
-    match parent.revision {
-        0 => format!("{phrase} timeline {:016x}.", parent.timeline),
-        revision => format!(
-            "{phrase} timeline {:016x} at revision {revision}.",
-            parent.timeline
-        ),
-    }
-}
-
-fn describe_gap(gap: &Gap) -> String {
-    match gap.before {
-        Some(before) => format!(
-            "GAP: revisions {} to {} cannot be restored.",
-            gap.after + 1,
-            before - 1
-        ),
-        None => format!("GAP: the changes after revision {} are missing.", gap.after),
-    }
 }
 
 /// How old the state is that can be restored.

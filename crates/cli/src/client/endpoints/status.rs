@@ -1,43 +1,106 @@
-//! `quorate endpoint status`, and `quorate status`: each endpoint's member, role, term and indexes.
+//! `quorate endpoint status`, and `quorate status`: each endpoint's member, role, term and indexes. [`details`]
+//! adds what etcd's status lacks, and [`table`] has the default format.
 
-use std::collections::BTreeSet;
+mod details;
+mod table;
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_admin::cluster::{Member, MemberReport};
 use quorate_proto::etcdserverpb::StatusResponse;
 use serde_json::json;
 
 use super::{EndpointAnswer, ask_each, cluster_to_ask, print};
+use crate::args::Form;
 use crate::args::cluster::EndpointArgs;
 use crate::client::etcdctl::json::{encode, quoted};
 use crate::client::etcdctl::text::{Lines, size};
-use crate::client::{Failure, members};
+use crate::client::{Cluster, Failure, members};
 use crate::output;
 
-/// The member and the kind of an alarm, which a server gives as `memberID:6234764781676093978 alarm:NOSPACE`.
-fn alarm(error: &str) -> Option<(u64, &str)> {
-    let (member, kind) = error.trim().strip_prefix("memberID:")?.split_once(" alarm:")?;
-    Some((member.parse().ok()?, kind))
-}
+/// How long a member may take to apply a committed entry without being shown as behind.
+const APPLY_ALLOWANCE: Duration = Duration::from_millis(200);
 
 struct Status {
     url: String,
     /// The endpoint as the options name it, which may be without a scheme.
     written: String,
     answer: StatusResponse,
+    /// See [`measure_lag`].
+    behind: u64,
+    /// All members of the cluster, if they are known.
+    members: Arc<[Member]>,
 }
 
 /// `quorate endpoint status`, and `quorate status`.
 pub async fn status(args: EndpointArgs) -> Result<(), Failure> {
-    let cluster = cluster_to_ask(&args).await?;
-    let (answers, failed) = ask_each(&cluster, async |endpoint| {
+    let form = args.client.form();
+    let is_etcdctls = matches!(form, Form::Etcdctl(_));
+    let cluster = match cluster_to_ask(&args).await {
+        Err(failure) if failure.is_unreachable() && !is_etcdctls => {
+            locally_known(&args).await.ok_or(failure)?
+        }
+        cluster => cluster?,
+    };
+    let (mut answers, failed) = ask_each(&cluster, async |endpoint| {
         Ok(Status {
             url: endpoint.to_owned(),
             written: cluster.as_written(endpoint).to_owned(),
             answer: members::status_at(&cluster, endpoint).await?,
+            behind: 0,
+            members: Arc::default(),
         })
     })
     .await;
+    if form == Form::People {
+        let ask_again = async |endpoint: &str| members::status_at(&cluster, endpoint).await.ok();
+        measure_lag(&mut answers, &ask_again).await;
+    }
+    if !is_etcdctls && !answers.is_empty() {
+        let responding: Vec<String> = answers.iter().map(|status| status.url.clone()).collect();
+        let members: Arc<[Member]> = details::members(&cluster.at(&responding)).await.into();
+        for status in &mut answers {
+            status.members = members.clone();
+        }
+    }
+    if args.cluster && form == Form::People {
+        answers.sort_by_key(|status| status.details().map(|member| member.name.clone()));
+    }
     print(&args.client, &answers)?;
     failed.result()
+}
+
+/// For `--cluster` without a quorum: the members as one endpoint knows them.
+async fn locally_known(args: &EndpointArgs) -> Option<Cluster> {
+    let cluster = Cluster::new(&args.client).ok()?;
+    let members = details::members(&cluster).await;
+    let urls: Vec<String> = members
+        .into_iter()
+        .flat_map(|member| member.client_urls)
+        .collect();
+    if urls.is_empty() {
+        return None;
+    }
+    output::report("warning: no quorum confirmed the member list, so it may be out of date");
+    Some(cluster.at(&urls))
+}
+
+/// Counts the entries that were committed when the endpoints were asked, and that a member has still not
+/// applied a moment later. One round of answers cannot tell that: under any write load, the first endpoint
+/// lacks what was committed before the last one answered, and every member has entries that it is about to
+/// apply.
+async fn measure_lag(answers: &mut [Status], ask_again: &impl AsyncFn(&str) -> Option<StatusResponse>) {
+    let committed = answers.iter().map(|status| status.answer.raft_index).max();
+    let behind = |answer: &StatusResponse| committed.unwrap_or(0).saturating_sub(answer.raft_applied_index);
+    let suspects = answers.iter_mut().filter(|status| behind(&status.answer) > 0);
+    join_all(suspects.map(|status| async move {
+        tokio::time::sleep(APPLY_ALLOWANCE).await;
+        let later = ask_again(&status.url).await;
+        status.behind = behind(later.as_ref().unwrap_or(&status.answer));
+    }))
+    .await;
 }
 
 impl Status {
@@ -50,22 +113,12 @@ impl Status {
         self.url.split_once("://").map_or(&self.url, |(_, host)| host)
     }
 
-    /// A row for people. `furthest` is the highest commit index of the members that answered.
-    fn short_row(&self, furthest: u64) -> Vec<String> {
-        let status = &self.answer;
-        let behind = match furthest.saturating_sub(status.raft_applied_index) {
-            0 => "-".to_owned(),
-            entries => entries.to_string(),
-        };
-        vec![
-            self.host().to_owned(),
-            format!("{:x}", self.member()),
-            status.version.clone(),
-            output::size(status.db_size),
-            members::role(status).to_owned(),
-            status.raft_term.to_string(),
-            behind,
-        ]
+    fn details(&self) -> Option<&Member> {
+        self.members.iter().find(|member| member.id.0 == self.member())
+    }
+
+    fn report(&self) -> Option<&MemberReport> {
+        self.details()?.report.as_ref()
     }
 }
 
@@ -89,30 +142,8 @@ impl EndpointAnswer for Status {
         "DOWNGRADE ENABLED",
     ];
 
-    /// These fit into 80 columns with short names. `-o json` has all figures.
     fn for_people(answers: &[Status]) -> String {
-        let headings = ["ENDPOINT", "MEMBER", "VERSION", "STORE", "ROLE", "TERM", "BEHIND"];
-        let furthest = answers.iter().map(|status| status.answer.raft_index).max();
-        let furthest = furthest.unwrap_or_default();
-        let rows: Vec<Vec<String>> = answers.iter().map(|status| status.short_row(furthest)).collect();
-        let mut text = output::columns(&headings, &rows);
-        // All members know all alarms.
-        let mut alarms = BTreeSet::new();
-        for status in answers {
-            for error in &status.answer.errors {
-                match alarm(error) {
-                    Some(alarm) => drop(alarms.insert(alarm)),
-                    None => {
-                        text += &output::readable(format!("{}: {error}", status.host()).as_bytes());
-                        text.push('\n');
-                    }
-                }
-            }
-        }
-        for (member, kind) in alarms {
-            text += &format!("{member:x}: alarm {kind}\n");
-        }
-        text
+        table::describe(answers, output::width(&std::io::stdout()).unwrap_or(80))
     }
 
     fn row(&self) -> Vec<String> {
@@ -168,7 +199,15 @@ impl EndpointAnswer for Status {
     fn json(&self) -> String {
         let status = quorate_proto::json::encode(&self.answer);
         let (endpoint, status) = (json!(self.url), String::from_utf8_lossy(&status));
-        format!("{{\"Endpoint\":{endpoint},\"Status\":{status}}}")
+        let mut json = format!("{{\"Endpoint\":{endpoint},\"Status\":{status}");
+        if let Some(member) = self.details() {
+            json += &format!(",\"Name\":{}", json!(member.name));
+        }
+        if let Some(report) = self.report() {
+            let (quota, backup) = (json!(report.store.quota_bytes), json!(report.backup));
+            json += &format!(",\"Quota\":{quota},\"Backup\":{backup}");
+        }
+        json + "}"
     }
 }
 
@@ -176,29 +215,35 @@ impl EndpointAnswer for Status {
 mod tests {
     use super::*;
 
-    #[test]
-    fn each_alarm_is_shown_once_and_with_the_id_of_the_table() {
-        let errors = [
-            "etcdserver: no leader",
-            "memberID:6234764781676093978 alarm:NOSPACE ",
-            "memberID:17 alarm:NOSPACE ",
+    fn answer(committed: u64, applied: u64) -> StatusResponse {
+        StatusResponse {
+            raft_index: committed,
+            raft_applied_index: applied,
+            ..StatusResponse::default()
+        }
+    }
+
+    #[tokio::test]
+    async fn writes_between_the_answers_do_not_count_as_lag() {
+        let first = [
+            ("leader", 10, 10),
+            ("stuck", 11, 4),
+            ("gone", 11, 9),
+            ("follower", 11, 11),
         ];
-        let status = |port| Status {
-            url: format!("http://127.0.0.1:{port}"),
+        let mut answers = first.map(|(url, committed, applied)| Status {
+            url: url.into(),
             written: String::new(),
-            answer: StatusResponse {
-                errors: errors.map(str::to_owned).into(),
-                ..StatusResponse::default()
-            },
+            answer: answer(committed, applied),
+            behind: 0,
+            members: Arc::default(),
+        });
+        let ask_again = async |endpoint: &str| match endpoint {
+            "leader" => Some(answer(30, 29)),
+            "stuck" => Some(answer(30, 4)),
+            _ => None,
         };
-        let text = Status::for_people(&[status(1), status(2)]);
-        let (_, below) = text.split_once("127.0.0.1:1: ").expect("the first error");
-        assert_eq!(
-            below,
-            "etcdserver: no leader\n\
-             127.0.0.1:2: etcdserver: no leader\n\
-             11: alarm NOSPACE\n\
-             5686558925eb621a: alarm NOSPACE\n"
-        );
+        measure_lag(&mut answers, &ask_again).await;
+        assert_eq!(answers.map(|status| status.behind), [0, 7, 2, 0]);
     }
 }

@@ -1,0 +1,156 @@
+//! `quorate doctor`: prints the findings of the server's checks, and turns them into an exit code. [`bundle`]
+//! writes the support file.
+
+mod bundle;
+
+use std::path::PathBuf;
+
+use quorate_admin::doctor::{Diagnosis, DoctorRequest, Finding, Severity};
+
+use super::{call, print_json, wants_json};
+use crate::args::ClientArgs;
+use crate::client::{Cluster, Failure};
+use crate::output;
+use bundle::Bundle;
+
+const WIDTH: usize = 80;
+
+/// `quorate doctor`
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  quorate doctor
+  quorate doctor --fail-on critical -o json
+  quorate doctor --bundle support.json
+
+One endpoint is enough: it asks the other members. The command needs the root role, but no quorum.
+
+The exit code is 0 if no finding reaches --fail-on, 1 if one does or the request is refused, and 3 if no \
+endpoint responds. Findings marked 'info' or 'unknown' never cause a failure.
+
+A bundle has the findings, each member's report, settings and metrics, and the recent events. It has member \
+names and addresses, but no key names, values, passwords or tokens.")]
+pub struct Args {
+    /// Lowest severity that causes exit code 1
+    #[arg(long, value_enum, value_name = "SEVERITY", default_value = "warning")]
+    fail_on: FailOn,
+    /// Also write a support bundle to this new file, as JSON
+    #[arg(long, value_name = "FILE")]
+    bundle: Option<PathBuf>,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum FailOn {
+    Warning,
+    Critical,
+}
+
+/// Runs the command.
+pub async fn run(args: Args) -> Result<(), Failure> {
+    let json = wants_json(&args.client)?;
+    let cluster = Cluster::new(&args.client)?;
+    let diagnosis = call(&cluster, &DoctorRequest {}).await?;
+    if json {
+        print_json(&diagnosis);
+    } else {
+        output::print(describe(&diagnosis).as_bytes());
+    }
+    if let Some(path) = &args.bundle {
+        Bundle::collect(&cluster, &diagnosis).await?.write(path)?;
+        output::report(&format!("wrote {}", path.display()));
+        output::report("the bundle has no key names, values, passwords or tokens");
+    }
+    let threshold = match args.fail_on {
+        FailOn::Warning => Severity::Warning,
+        FailOn::Critical => Severity::Critical,
+    };
+    if diagnosis.severity >= threshold {
+        return Err(Failure::silent());
+    }
+    Ok(())
+}
+
+fn describe(diagnosis: &Diagnosis) -> String {
+    let findings = &diagnosis.findings;
+    let mut text: String = findings.iter().map(describe_finding).collect();
+    let count = |severity| findings.iter().filter(|it| it.severity == severity).count();
+    let counts = [
+        (Severity::Critical, "critical problem", "critical problems"),
+        (Severity::Warning, "warning", "warnings"),
+        (Severity::Unknown, "incomplete check", "incomplete checks"),
+    ];
+    let counts = counts.into_iter().filter(|(severity, ..)| count(*severity) > 0);
+    let counts: Vec<_> = counts
+        .map(|(it, one, many)| output::counted(count(it), one, many))
+        .collect();
+    if counts.is_empty() {
+        text += "\nNo problems found.\n";
+    } else {
+        text += &format!("\n{}.\n", counts.join(", "));
+    }
+    text
+}
+
+fn describe_finding(finding: &Finding) -> String {
+    let severity = match finding.severity {
+        Severity::Ok => "ok",
+        Severity::Info => "info",
+        Severity::Unknown => "unknown",
+        Severity::Warning => "WARNING",
+        Severity::Critical => "CRITICAL",
+    };
+    let check = output::elide(&output::readable(finding.check.as_bytes()), 12);
+    let label = format!("{severity:<9}{check:<14}");
+    let mut text = paragraph(&label, &finding.message);
+    if let Some(fix) = &finding.fix {
+        text += &paragraph(&format!("{:>23}", "Fix: "), fix);
+    }
+    text
+}
+
+/// Escapes a text and wraps it at 80 columns, with `label` before its first line and as much indentation before
+/// the others.
+pub fn paragraph(label: &str, text: &str) -> String {
+    let indent = label.chars().count();
+    let room = WIDTH.saturating_sub(indent).max(20);
+    let mut lines: Vec<String> = Vec::new();
+    for word in output::readable(text.as_bytes()).split(' ') {
+        let word: Vec<char> = word.chars().collect();
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + 1 + word.len() <= room => {
+                line.push(' ');
+                line.extend(word);
+            }
+            _ => lines.extend(word.chunks(room).map(String::from_iter)),
+        }
+    }
+    format!("{label}{}\n", lines.join(&format!("\n{}", " ".repeat(indent))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn findings_are_escaped_and_fit_80_columns() {
+        let finding = Finding {
+            check: "certificates".into(),
+            severity: Severity::Critical,
+            message: format!("n1\x1b[2J\n {} ends", "x".repeat(200)),
+            fix: Some("word ".repeat(40)),
+        };
+        let text = describe(&Diagnosis {
+            severity: Severity::Critical,
+            findings: vec![finding],
+        });
+        assert!(text.lines().all(|line| line.chars().count() <= WIDTH), "{text}");
+        assert!(
+            text.starts_with("CRITICAL certificates  n1\\u{1b}[2J\\n\n"),
+            "{text}"
+        );
+        assert_eq!(text.matches("word").count(), 40);
+        assert!(text.ends_with("\n\n1 critical problem.\n"), "{text}");
+    }
+}

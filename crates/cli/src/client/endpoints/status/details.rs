@@ -1,0 +1,71 @@
+//! What `quorate status` adds to etcd's status: names, quotas and the backup's health. All of it is optional,
+//! since etcd, earlier versions and users without the `root` role provide only the names.
+
+use std::time::Duration;
+
+use quorate_admin::Id;
+use quorate_admin::cluster::{ClusterRequest, Member, MemberReport};
+use quorate_proto::etcdserverpb as pb;
+use tokio::time::timeout;
+
+use crate::client::{Call, Cluster};
+
+/// How long each of the two requests may delay the status. A member waits a second for a hung peer.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The members as the first responding endpoint knows them, with their reports if those are available. It needs
+/// no quorum. Empty if no endpoint says.
+pub(super) async fn members(cluster: &Cluster) -> Vec<Member> {
+    let reported = cluster.client().admin(&ClusterRequest {}, &|_| ());
+    if let Ok(Ok(reported)) = timeout(TIMEOUT, reported).await {
+        return reported.members;
+    }
+    let list = |channel| async move {
+        let request = pb::MemberListRequest { linearizable: false };
+        pb::cluster_client::ClusterClient::new(channel)
+            .member_list(request)
+            .await
+    };
+    let Ok(Ok(listed)) = timeout(TIMEOUT, cluster.call(Call::Read, list)).await else {
+        return Vec::new();
+    };
+    let member = |member: pb::Member| Member {
+        id: Id(member.id),
+        name: member.name,
+        client_urls: member.client_ur_ls,
+        ..Member::default()
+    };
+    listed.into_inner().members.into_iter().map(member).collect()
+}
+
+/// The backup's health in a sentence or two. `None` if the reports do not tell.
+pub(super) fn backup(members: &[Member]) -> Option<String> {
+    let reports = || members.iter().filter_map(|member| member.report.as_ref());
+    let writes = |report: &&MemberReport| report.backup.as_ref().is_some_and(|backup| backup.writing);
+    let Some(writer) = reports().filter(writes).max_by_key(|report| report.raft.term) else {
+        reports().next()?;
+        let is_configured = reports().any(|report| report.backup.is_some());
+        let state = match (is_configured, reports().count() == members.len()) {
+            (false, true) => "not configured",
+            (false, false) => "not configured on the members that reported",
+            (true, true) => "NOT RUNNING: no member writes it",
+            (true, false) => "none of the members that reported writes it",
+        };
+        return Some(state.to_owned());
+    };
+    let backup = writer.backup.as_ref()?;
+    let mut text = match backup.complete_until.zip(backup.archived_revision) {
+        Some((time, revision)) => {
+            let age = writer.time.saturating_sub(time) / 1000;
+            format!("complete up to revision {revision}, {age} s ago")
+        }
+        None => format!("{} has not completed one yet", writer.name),
+    };
+    if backup.gaps > 0 {
+        text += "; it has GAPS";
+    }
+    if let Some(error) = &backup.error {
+        text += &format!("; FAILING: {error}");
+    }
+    Some(text)
+}

@@ -1,0 +1,131 @@
+//! The checks of Raft itself: the quorum's margin, the connections between members, and their progress.
+
+use quorate_admin::cluster::{Cluster, Contact, Member, Replication};
+use quorate_admin::doctor::Severity::{Critical, Info, Unknown, Warning};
+
+use super::{Check, counted, duration};
+use crate::cluster::health::{leaders_report, margin, name, names, reports, voter_sets};
+
+/// A member lags if it is more than this many entries behind the leader.
+const MAX_LAG: u64 = 10_000;
+/// A state machine is stuck if it has applied nothing for this long.
+const STUCK_MS: u64 = 10_000;
+
+const START_OR_REPLACE: &str = "Start each member that is down; its log says why it stopped. If its \
+                                data is lost, use `quorate member replace`.";
+const CHECK_NETWORK: &str = "Check the peer URLs in `quorate member list`, the firewall, and both \
+                             members' logs for TLS errors.";
+
+pub(super) fn quorum(cluster: &Cluster, check: &mut Check) {
+    let (margin, sets) = (margin(cluster), voter_sets(cluster));
+    if !cluster.has_quorum {
+        let fix = if margin < 0 {
+            "Start the members that are down, or repair the network between them. If a majority is lost \
+             permanently, run `quorate recover` on a survivor."
+        } else {
+            "An election normally ends within seconds. If this one does not, see `quorate events` and the \
+             members' logs."
+        };
+        return check.add(Critical, &cluster.summary, fix);
+    }
+    let votes = |member: &Member| sets.iter().any(|voters| voters.contains(&member.id));
+    let voters = sets[0].len();
+    let tolerated = match margin {
+        0 => "One more failure stops the cluster".to_owned(),
+        _ => format!("The cluster tolerates {}", counted(margin as u64, "more failure")),
+    };
+    let severity = if margin == 0 { Critical } else { Warning };
+    if let Some(down) = names(cluster, |it| it.contact == Contact::None && votes(it)) {
+        let message = format!("No response from {down}. {tolerated}.");
+        check.add(severity, message, START_OR_REPLACE);
+    } else if sets.len() > 1 {
+        let message = format!("The voters are being changed (joint consensus). {tolerated}.");
+        check.add(
+            Info,
+            message,
+            "Wait for the change to end; see `quorate member list`.",
+        );
+    } else if margin < ((voters - 1) / 2).cast_signed() {
+        let message = format!("The leader is not connected to every voter. {tolerated}.");
+        check.add(severity, message, CHECK_NETWORK);
+    } else if voters == 1 {
+        let fix = "For fault tolerance, add two members with `quorate member add`.";
+        check.add(Info, "The cluster has one voter and tolerates no failure.", fix);
+    } else if voters.is_multiple_of(2) {
+        let message = format!("{voters} voters tolerate no more failures than {}.", voters - 1);
+        let fix = "Use an odd number of voters: see `quorate member add` and `quorate member remove`.";
+        check.add(Info, message, fix);
+    }
+    if let Some(down) = names(cluster, |it| it.contact == Contact::None && !votes(it)) {
+        let fix = "Start each member that is down, or use `quorate member remove`.";
+        check.add(Warning, format!("No response from {down} (not voting)."), fix);
+    }
+    // Every voter was found to be running, with or without a report.
+    check.unchecked = None;
+    let failures = counted(margin as u64, "failure");
+    check.pass(format!(
+        "{voters} voters are running; the cluster tolerates {failures}."
+    ));
+}
+
+pub(super) fn connections(cluster: &Cluster, check: &mut Check) {
+    for (member, report) in reports(cluster) {
+        let is_missing = |other: &Member| {
+            let is_known = [
+                &report.raft.voters,
+                &report.raft.outgoing_voters,
+                &report.raft.learners,
+            ]
+            .iter()
+            .any(|ids| ids.contains(&other.id));
+            let is_running = other.contact != Contact::None;
+            other.id != member.id && is_known && is_running && !report.raft.connected.contains(&other.id)
+        };
+        if let Some(others) = names(cluster, is_missing) {
+            let message = format!("{} has no connection to a running member: {others}.", member.name);
+            check.add(Warning, message, CHECK_NETWORK);
+        }
+    }
+    check.pass("No connection between running members is missing.");
+}
+
+pub(super) fn replication(cluster: &Cluster, check: &mut Check) {
+    let leader = leaders_report(cluster);
+    // An older leader sends no report. Its followers know nearly the same commit index.
+    let commit = reports(cluster).map(|(_, it)| it.raft.commit).max().unwrap_or(0);
+    for member in cluster.members.iter().filter(|it| it.contact != Contact::None) {
+        let (name, report) = (&member.name, member.report.as_ref());
+        let followed = leader.and_then(|it| it.raft.followers.iter().find(|it| it.id == member.id));
+        let stalled = report.map_or(0, |report| report.apply_stalled_ms);
+        let reached = report
+            .map(|it| it.raft.applied)
+            .or(followed.map(|it| it.match_index));
+        let lag = reached.map_or(0, |reached| commit.saturating_sub(reached));
+        if report.is_some_and(|report| report.raft.restoring)
+            || followed.is_some_and(|follower| follower.state == Replication::Snapshot)
+        {
+            let fix = "Wait until `quorate status` shows that it has caught up, and restart no other member \
+                       meanwhile.";
+            check.add(Warning, format!("{name} is catching up from a snapshot."), fix);
+        } else if stalled >= STUCK_MS {
+            let message = format!(
+                "{name} has not applied its committed entries for {}.",
+                duration(stalled)
+            );
+            let fix = "Check its disk and its log. If it does not recover, restart it.";
+            check.add(Critical, message, fix);
+        } else if lag > MAX_LAG {
+            let fix = "If the lag in `quorate status` does not shrink, check its disk, CPU and network, or \
+                       find the source of the writes with `quorate top`.";
+            check.add(Warning, format!("{name} is {lag} entries behind."), fix);
+        }
+    }
+    if !cluster.has_quorum {
+        let responder = name(cluster, cluster.responder);
+        let message = format!("{responder} knows no leader with a quorum, so lag cannot be measured.");
+        check.add(Unknown, message, "Restore the quorum first.");
+    }
+    check.pass(format!(
+        "No member is stuck, or more than {MAX_LAG} entries behind."
+    ));
+}

@@ -1,0 +1,214 @@
+//! The checks of the stored data: space and alarms, the growth of history, and the continuous backup.
+
+use quorate_admin::cluster::{BackupState, Cluster, Contact, MemberReport};
+use quorate_admin::doctor::Severity::{Critical, Info, Unknown, Warning};
+
+use super::{Check, counted, duration, grade, size};
+use crate::cluster::health::{alarms, leaders_report, name, names, reports};
+
+const QUOTA_WARNING_PERCENT: u64 = 80;
+const QUOTA_CRITICAL_PERCENT: u64 = 95;
+const DISK_WARNING_BYTES: u64 = 1_000_000_000;
+const DISK_CRITICAL_BYTES: u64 = 200_000_000;
+/// The most old revisions in a store that has never been compacted.
+const MAX_UNCOMPACTED: i64 = 100_000;
+/// The most old revisions in a store that clients compact. Kubernetes keeps up to ten minutes of them.
+const MAX_SINCE_COMPACTION: i64 = 5_000_000;
+const BACKUP_WARNING_MS: u64 = 60_000;
+const BACKUP_CRITICAL_MS: u64 = 300_000;
+
+const FREE_SPACE: &str = "Find what fills the store with `quorate du`, delete what you can, and run \
+                          `quorate compaction REVISION` and `quorate defrag --cluster`.";
+const ENABLE_COMPACTION: &str = "Unless a client such as Kubernetes compacts, set \
+                                 `--auto-compaction-retention=8h`, or another period, on all members.";
+
+pub(super) fn space(cluster: &Cluster, check: &mut Check) {
+    for alarm in alarms(cluster) {
+        let fix = match alarm.as_str() {
+            "NOSPACE" => format!("{FREE_SPACE} The alarm then clears by itself."),
+            "CORRUPT" => {
+                "Stop the member that `quorate alarm list` names, and use `quorate member replace`.".into()
+            }
+            _ => "See `quorate alarm list`.".into(),
+        };
+        check.add(
+            Critical,
+            format!("The {alarm} alarm is active, so puts are rejected."),
+            fix,
+        );
+    }
+    for (member, MemberReport { store, .. }) in reports(cluster) {
+        let name = &member.name;
+        if let Some(quota) = store.quota_bytes {
+            let percent = store.size_bytes.saturating_mul(100) / quota.max(1);
+            if let Some(severity) = grade(
+                percent >= QUOTA_WARNING_PERCENT,
+                percent >= QUOTA_CRITICAL_PERCENT,
+            ) {
+                let message = format!(
+                    "The store of {name} takes {percent}% of its quota of {}.",
+                    size(quota)
+                );
+                let fix = format!("{FREE_SPACE} Or raise `--quota-backend-bytes`.");
+                check.add(severity, message, fix);
+            }
+        }
+        // Defragmentation writes a second copy of the data.
+        let needed = DISK_WARNING_BYTES.max(store.used_bytes);
+        if let Some(free) = store.disk_free_bytes
+            && let Some(severity) = grade(free < needed, free < DISK_CRITICAL_BYTES)
+        {
+            let (free, used) = (size(free), size(store.used_bytes));
+            let message = format!("The disk of {name} has {free} free, and its store holds {used}.");
+            let fix = format!("Enlarge the file system of `--data-dir`, or free space on it. {FREE_SPACE}");
+            check.add(severity, message, fix);
+        }
+        if store.stale || store.disk_free_bytes.is_none() {
+            let message = format!("{name} could not measure its store or its disk just now.");
+            check.add(
+                Unknown,
+                message,
+                "Run the command again. If this persists, see its log.",
+            );
+        }
+    }
+    let stores = || reports(cluster).map(|(_, report)| &report.store);
+    let largest = size(stores().map(|store| store.size_bytes).max().unwrap_or(0));
+    let free = size(
+        stores()
+            .filter_map(|store| store.disk_free_bytes)
+            .min()
+            .unwrap_or(0),
+    );
+    check.pass(format!(
+        "Stores take up to {largest}; disks have at least {free} free."
+    ));
+}
+
+pub(super) fn history(cluster: &Cluster, check: &mut Check) {
+    let current = reports(cluster)
+        .map(|(_, it)| &it.store)
+        .filter(|store| !store.stale);
+    let Some(store) = current.max_by_key(|store| store.revision) else {
+        return check.add(
+            Unknown,
+            "No store could be read just now.",
+            "Run the command again.",
+        );
+    };
+    let kept = store.revision - store.compacted_revision;
+    // A revision that holds a current key is not history.
+    let old = kept.saturating_sub_unsigned(store.keys);
+    // The leader compacts, so its setting is the one in effect.
+    let is_automatic = match leaders_report(cluster) {
+        Some(leader) => leader.store.auto_compaction,
+        None => store.auto_compaction,
+    };
+    let kept = counted(kept.unsigned_abs(), "revision");
+    if is_automatic {
+        check.pass(format!("Automatic compaction is on; the store keeps {kept}."));
+    } else if store.compacted_revision == 0 {
+        let severity = if old >= MAX_UNCOMPACTED { Warning } else { Info };
+        let message = format!("History has never been compacted; the store keeps {kept}.");
+        check.add(severity, message, ENABLE_COMPACTION);
+    } else if old >= MAX_SINCE_COMPACTION {
+        let message = format!("Automatic compaction is off, and the store keeps {kept}.");
+        check.add(Warning, message, ENABLE_COMPACTION);
+    } else {
+        check.pass(format!(
+            "A client has compacted the history; the store keeps {kept}."
+        ));
+    }
+}
+
+pub(super) fn backup(cluster: &Cluster, check: &mut Check) {
+    let configured = || reports(cluster).filter_map(|(member, it)| Some((member, it, it.backup.as_ref()?)));
+    if configured().next().is_none() {
+        let scope = if check.unchecked.is_some() {
+            " on any member that reported"
+        } else {
+            ""
+        };
+        let fix = "For point-in-time recovery, set `--backup-to` on all members. Otherwise run \
+                   `quorate snapshot save` regularly.";
+        return check.add(Info, format!("No continuous backup is configured{scope}."), fix);
+    }
+    let writers = configured().filter(|(_, _, backup)| backup.writing);
+    if let Some((member, report, backup)) = writers.max_by_key(|(_, report, _)| report.raft.term) {
+        return written_backup(&member.name, report.time, backup, check);
+    }
+    let leader = cluster.leader.filter(|_| cluster.has_quorum);
+    let Some(leader) = leader.map(|leader| name(cluster, leader)) else {
+        let message = "No member that reported writes the backup, because none of them leads.";
+        return check.add(Warning, message, "Restore the quorum first.");
+    };
+    match leaders_report(cluster).map(|report| &report.backup) {
+        Some(None) => {
+            let message = format!("No member writes the backup: the leader, {leader}, has no `--backup-to`.");
+            check.add(Critical, message, "Set the same `--backup-to` on all members.");
+        }
+        Some(Some(BackupState {
+            error: Some(error), ..
+        })) => {
+            let message = format!("{leader} cannot start the backup: {error}");
+            check.add(Critical, message, "See its log, and restart it.");
+        }
+        Some(Some(_)) => {
+            let message = format!("The leader, {leader}, has not begun to write the backup.");
+            check.add(Unknown, message, "Run the command again.");
+        }
+        None => {
+            let is_older = names(cluster, |it| {
+                Some(it.id) == cluster.leader && it.contact == Contact::OlderVersion
+            });
+            let why = if is_older.is_some() {
+                "runs an older version"
+            } else {
+                "sent no report"
+            };
+            let message = format!("The leader, {leader}, {why}, so the backup's age is unknown.");
+            check.add(Unknown, message, "Use `quorate backup status --from LOCATION`.");
+        }
+    }
+}
+
+/// `now` is the writer's own clock.
+fn written_backup(writer: &str, now: u64, backup: &BackupState, check: &mut Check) {
+    let age = now.saturating_sub(backup.complete_until.or(backup.writing_since).unwrap_or(now));
+    let state = match backup.complete_until {
+        Some(_) => format!("The latest restorable state is {} old.", duration(age)),
+        None => format!(
+            "{writer} has completed no backup since it began to lead {} ago.",
+            duration(age)
+        ),
+    };
+    let fix = "Check that the location in `--backup-to` is reachable, writable and not full. The writer's log \
+               has the details.";
+    let severity = grade(
+        age > BACKUP_WARNING_MS || backup.error.is_some(),
+        age > BACKUP_CRITICAL_MS,
+    );
+    match (severity, &backup.error) {
+        (Some(severity), Some(error)) => {
+            check.add(
+                severity,
+                format!("{state} An attempt on {writer} failed: {error}"),
+                fix,
+            );
+        }
+        (Some(severity), None) => check.add(severity, &state, fix),
+        (None, _) if backup.complete_until.is_none() => check.add(Unknown, &state, "Run the command again."),
+        (None, _) => {}
+    }
+    if backup.gaps > 0 {
+        let message = format!(
+            "The backup has {}: some revisions cannot be restored.",
+            counted(backup.gaps, "gap")
+        );
+        let fix = "List them with `quorate backup status --from LOCATION`. Later revisions can be restored.";
+        check.add(Warning, message, fix);
+    }
+    // Only the writer matters.
+    check.unchecked = None;
+    check.pass(state);
+}

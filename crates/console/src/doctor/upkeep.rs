@@ -1,0 +1,109 @@
+//! The checks of what an operator must keep current or equal: certificates, versions, settings and clocks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_admin::cluster::{Cluster, Contact};
+use quorate_admin::doctor::Severity::Warning;
+
+use super::{Check, duration, grade};
+use crate::cluster::health::{name, names, reports};
+
+const DAY_MS: u64 = 86_400_000;
+const CERTIFICATE_WARNING_MS: u64 = 30 * DAY_MS;
+const CERTIFICATE_CRITICAL_MS: u64 = 7 * DAY_MS;
+const MAX_CLOCK_OFFSET_MS: u64 = 1000;
+
+pub(super) fn certificates(cluster: &Cluster, check: &mut Check) {
+    let mut all = Vec::new();
+    for (member, report) in reports(cluster) {
+        for certificate in &report.certificates {
+            let left = certificate.expires.saturating_sub(report.time);
+            all.push(left);
+            if let Some(severity) = grade(left < CERTIFICATE_WARNING_MS, left < CERTIFICATE_CRITICAL_MS) {
+                let when = match left {
+                    0 => "has expired".to_owned(),
+                    _ => format!("expires in {}", duration(left)),
+                };
+                let message = format!(
+                    "The certificate of {}'s {} {when}.",
+                    member.name, certificate.purpose
+                );
+                let fix = "Issue a new one, for example with `quorate cert renew DIRECTORY`, and \
+                           install it over the old one. No restart is needed.";
+                check.add(severity, message, fix);
+            }
+        }
+    }
+    match all.into_iter().min() {
+        Some(left) => check.pass(format!(
+            "The first member certificate expires in {}.",
+            duration(left)
+        )),
+        None => check.pass("TLS is not configured."),
+    }
+}
+
+pub(super) fn versions(cluster: &Cluster, check: &mut Check) {
+    let older = cluster
+        .members
+        .iter()
+        .filter(|it| it.contact == Contact::OlderVersion);
+    let versions: Vec<(&str, &str)> = reports(cluster)
+        .map(|(member, report)| (member.name.as_str(), report.version.as_str()))
+        .chain(older.map(|member| (member.name.as_str(), "0.1.1 or earlier")))
+        .collect();
+    if let Some(differences) = differences(&versions) {
+        let fix = "Finish the rolling upgrade, one member at a time.";
+        check.add(Warning, format!("Versions differ: {differences}."), fix);
+    }
+    if let Some((_, version)) = versions.first() {
+        check.pass(format!("The members run version {version}."));
+    }
+}
+
+pub(super) fn settings(cluster: &Cluster, check: &mut Check) {
+    let flags: BTreeSet<&String> = reports(cluster).flat_map(|(_, it)| it.settings.keys()).collect();
+    for flag in &flags {
+        // A member of another version may not report this flag.
+        let values: Vec<(&str, &str)> = reports(cluster)
+            .filter_map(|(member, report)| Some((member.name.as_str(), report.settings.get(*flag)?.as_str())))
+            .collect();
+        if let Some(differences) = differences(&values) {
+            let fix = format!("Set the same `--{flag}` on all members, and restart them one at a time.");
+            check.add(Warning, format!("`--{flag}` differs: {differences}."), fix);
+        }
+    }
+    check.pass(format!("None of the {} compared settings differs.", flags.len()));
+}
+
+/// Says which members have which value. `None` if all have the same.
+fn differences(values: &[(&str, &str)]) -> Option<String> {
+    let mut members: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for &(member, value) in values {
+        let value = if value.is_empty() { "not set" } else { value };
+        members.entry(value).or_default().push(member);
+    }
+    let describe = |(value, members): (&&str, &Vec<&str>)| format!("{value} on {}", members.join(", "));
+    (members.len() > 1).then(|| members.iter().map(describe).collect::<Vec<_>>().join("; "))
+}
+
+pub(super) fn clocks(cluster: &Cluster, check: &mut Check) {
+    let responder = name(cluster, cluster.responder);
+    for member in &cluster.members {
+        let offset = member.clock_offset_ms.unwrap_or(0);
+        if offset.unsigned_abs() > MAX_CLOCK_OFFSET_MS {
+            let (name, by) = (&member.name, duration(offset.unsigned_abs()));
+            let direction = if offset > 0 { "ahead of" } else { "behind" };
+            let message = format!("The clock of {name} is at least {by} {direction} that of {responder}.");
+            let fix =
+                "Synchronize the hosts' clocks with NTP. Backups, events and certificates rely on them.";
+            check.add(Warning, message, fix);
+        }
+    }
+    match names(cluster, |it| {
+        it.id != cluster.responder && it.clock_offset_ms.is_some()
+    }) {
+        Some(_) => check.pass("No clock offset of more than a second was found."),
+        None => check.pass("There is no other clock to compare with."),
+    }
+}

@@ -1,0 +1,93 @@
+//! What the admin API learns about this process: its clients, peers, certificates, backup and settings.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, SystemTime};
+
+use quorate_backup::archive::Backup;
+use quorate_base::NodeId;
+use quorate_console::Environment;
+use quorate_replica::Retention;
+
+use super::Context;
+
+impl Environment for Context {
+    fn started(&self) -> SystemTime {
+        self.started
+    }
+
+    fn connections(&self) -> usize {
+        self.connections.load(Relaxed)
+    }
+
+    fn heartbeat(&self) -> Duration {
+        self.config.heartbeat
+    }
+
+    fn election_timeout(&self) -> Duration {
+        self.config.election
+    }
+
+    fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
+        self.round_trips.medians(tokio::time::Instant::now())
+    }
+
+    fn certificates(&self) -> Vec<(&'static str, SystemTime)> {
+        let config = &self.config;
+        [
+            ("client port", &config.client_tls),
+            ("peer port", &config.peer_tls),
+        ]
+        .into_iter()
+        .filter_map(|(purpose, tls)| Some((purpose, tls.as_ref()?.expires()?)))
+        .collect()
+    }
+
+    fn backup(&self) -> Option<&Backup> {
+        self.backup.as_ref()
+    }
+
+    fn settings(&self) -> Vec<(&'static str, String)> {
+        let config = &self.config;
+        let retention = match config.auto_compaction {
+            None => "0".to_owned(),
+            Some(Retention::Time(time)) => duration(time),
+            Some(Retention::Revisions(revisions)) => format!("{revisions} revisions"),
+        };
+        let tokens = if config.auth.jwt.is_some() {
+            "jwt"
+        } else {
+            "simple"
+        };
+        let location = self.backup.as_ref().map(Backup::location);
+        let corrupt_check = config.consistency.every.unwrap_or_default();
+        let mut settings = vec![
+            ("auth-token", tokens.to_owned()),
+            ("auth-token-ttl", config.auth.token_ttl.as_secs().to_string()),
+            ("auto-compaction-retention", retention),
+            ("backup-to", location.unwrap_or_default()),
+            ("corrupt-check-time", duration(corrupt_check)),
+            ("election-timeout", config.election.as_millis().to_string()),
+            ("heartbeat-interval", config.heartbeat.as_millis().to_string()),
+            ("lease-reads", config.lease_reads.to_string()),
+            ("max-learners", config.max_learners.to_string()),
+            ("max-request-bytes", config.max_request_bytes.to_string()),
+            ("max-txn-ops", config.max_txn_ops.to_string()),
+            ("quota-backend-bytes", config.quota.unwrap_or(0).to_string()),
+            ("strict-reconfig-check", config.strict_reconfig_check.to_string()),
+        ];
+        let backup = config.backup.as_ref();
+        settings.extend(backup.map(|backup| ("backup-retention", duration(backup.retention))));
+        settings
+    }
+}
+
+/// A duration as a flag takes it.
+fn duration(time: Duration) -> String {
+    match time.as_millis() {
+        0 => "0".to_owned(),
+        millis if millis % 3_600_000 == 0 => format!("{}h", millis / 3_600_000),
+        millis if millis % 60_000 == 0 => format!("{}m", millis / 60_000),
+        _ => format!("{}s", time.as_secs_f64()),
+    }
+}
