@@ -1,0 +1,42 @@
+//! The call `events`: asks every member for its event log and merges the answers.
+
+use quorate_admin::Millis;
+use quorate_admin::cluster::{Events, EventsRequest};
+use quorate_replica::Root;
+use quorate_replica::events::{Record, merge};
+use serde::{Deserialize, Serialize};
+
+use crate::peers::Question;
+use crate::{Console, Context, Error};
+
+const DEFAULT_LIMIT: u32 = 100;
+const MAX_LIMIT: u32 = 1000;
+
+/// Asks a member for its latest events.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct EventsQuestion {
+    since: Millis,
+    limit: usize,
+}
+
+impl Question for EventsQuestion {
+    const NAME: &'static str = "events";
+    type Answer = Vec<Record>;
+
+    async fn answer(self, console: &Console, root: &Root) -> Result<Vec<Record>, Error> {
+        Ok(console.replica.recent_events(root, self.since, self.limit))
+    }
+}
+
+pub(crate) async fn events(ctx: &Context, request: EventsRequest) -> Result<Events, Error> {
+    let root = ctx.root().await?;
+    let limit = request.limit.unwrap_or(DEFAULT_LIMIT);
+    if !(1..=MAX_LIMIT).contains(&limit) {
+        return Err(Error::Invalid(format!("limit must be between 1 and {MAX_LIMIT}")));
+    }
+    let (since, limit) = (request.since.unwrap_or(0), limit as usize);
+    let answers = ctx.console.ask_all(&root, EventsQuestion { since, limit }).await;
+    let missing = answers.missing();
+    let events = merge(answers.answers.into_iter().map(|(_, records)| records), limit);
+    Ok(Events { events, missing })
+}
