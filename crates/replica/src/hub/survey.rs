@@ -17,7 +17,7 @@ use crate::Error;
 use crate::activity::Client;
 
 /// The number of watchers in a slice.
-const SLICE: usize = 1024;
+const SLICE: usize = 512;
 /// Longer keys are cut.
 const MAX_KEY_BYTES: usize = 128;
 
@@ -53,6 +53,8 @@ impl HubClient {
                 Surveyed::Partly(rest) => survey = rest,
                 Surveyed::Fully(watchers) => return Ok(watchers),
             }
+            // Otherwise this task and the hub's would keep the runtime busy, and it would seldom poll its sockets.
+            tokio::task::yield_now().await;
         }
     }
 }
