@@ -1,0 +1,44 @@
+// The demo's controls, and the Raft page during an election and a log repair.
+
+import { button, expect, printedAddress, region, test } from "../support/fixtures.js";
+import { freeBasePort } from "../support/processes.js";
+
+test("an isolated leader's entries are shown in conflict and then repaired", async ({ page, processes }) => {
+  const base = await freeBasePort([0, 1, 2, 100, 101, 200, 201]);
+  const demo = processes.start("demo", `--base-port=${base}`, "--data-dir=demo", "--restart-after=3600");
+  await page.goto(`${await printedAddress(demo)}#/raft`);
+  const log = (name) => page.getByRole("group", { name: `Log of ${name}` });
+  const controls = (name) => region(page, "Demo controls").getByRole("group", { name });
+  const leaders = page
+    .getByRole("group", { name: /^Log of/ })
+    .filter({ has: page.getByText("Leader", { exact: true }) });
+  await expect(leaders).toHaveCount(1);
+  await button(page, "Start write load").click();
+  await expect(button(page, "Stop write load")).toBeVisible();
+
+  // On a busy machine, the leader may change or get no write before it steps down. Then the next one is isolated.
+  let name;
+  await expect(async () => {
+    if (name) await button(page, `Reconnect ${name}`).click();
+    await expect(page.getByText("Isolated", { exact: true })).toHaveCount(0);
+    name = await leaders.first().locator("strong").textContent();
+    await button(page, `Isolate ${name}`).click();
+    await expect(log(name)).toContainText("The leader will overwrite", { timeout: 20_000 });
+  }).toPass({ timeout: 180_000 });
+  await expect(log(name).locator(".cell.conflict").first()).toBeVisible();
+  await expect(region(page, "Elections")).toContainText("Term 2");
+  await button(page, `Reconnect ${name}`).click();
+  await expect(region(page, "Replicated log")).toContainText(`Log repaired. ${name} discarded`);
+  await expect(log(name).locator(".cell.conflict")).toHaveCount(0);
+  await button(page, "Stop write load").click();
+
+  await button(page, "Pause n2").click();
+  await expect(log("n2")).toContainText("Paused");
+  await button(page, "Resume n2").click();
+  await expect(controls("n2")).toContainText("running");
+  await button(page, "Kill n1").click();
+  await expect(log("n1")).toContainText("Down");
+  await expect(page.getByText("2 of 3 members up")).toBeVisible();
+  await button(page, "Restart n1").click();
+  await expect(page.getByText("3 of 3 members up")).toBeVisible();
+});

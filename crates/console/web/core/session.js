@@ -1,0 +1,43 @@
+// Who is using the console, and how they prove it: a password, or the one-time link of `quorate ui`.
+
+import { ApiError, attempt, call, GATEWAY_SESSION, TOKEN } from "./api.js";
+/** @import { Session } from "../api.js" */
+
+/** @type {Session} */
+export const session = { member: "", version: "", auth_enabled: false, user: null, is_root: false, has_leader: true };
+
+export async function loadSession() {
+  Object.assign(session, await call("session", {}));
+  if (session.user === null) sessionStorage.removeItem(TOKEN);
+  return session;
+}
+
+/** Exchanges the token in the address for a session, and removes it from the address bar and the history. */
+export async function redeemLink() {
+  const token = /^#token=(.*)$/.exec(location.hash)?.[1];
+  if (token === undefined) return;
+  history.replaceState(null, "", location.pathname);
+  const redeemed = await attempt(call("local/session", { token }));
+  // After a failure, the tab continues with the session that it has. Without one, the next call is refused.
+  if (!(redeemed instanceof ApiError)) sessionStorage.setItem(GATEWAY_SESSION, redeemed.session);
+}
+
+/**
+ * @param {string} user
+ * @param {string} password
+ */
+export async function logIn(user, password) {
+  const { token } = await call("login", { user, password });
+  sessionStorage.setItem(TOKEN, token);
+}
+
+export function canLogOut() {
+  return session.user !== null && sessionStorage.getItem(TOKEN) !== null;
+}
+
+/** Forgets the token. Reloading also drops everything that the user has seen. */
+export function logOut() {
+  sessionStorage.removeItem(TOKEN);
+  history.replaceState(null, "", location.pathname);
+  location.reload();
+}

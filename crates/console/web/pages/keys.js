@@ -1,0 +1,136 @@
+// The Keys page: a folder's listing beside the selected key or the folder's summary. It follows changes with one
+// long poll.
+
+import { ApiError, attempt, call } from "../core/api.js";
+import { encode, parentOf } from "../core/bytes.js";
+import { h, mount, patch } from "../core/dom.js";
+import { poll, scopes } from "../core/poll.js";
+import { href } from "../core/route.js";
+import { icon } from "../ui/icons.js";
+import { keyText } from "../ui/text.js";
+import { button, pageHeader } from "../ui/widgets.js";
+import { keyPanel } from "./keys/detail.js";
+import { createKey } from "./keys/editor.js";
+import { folderPanel } from "./keys/folder.js";
+import { listing } from "./keys/listing.js";
+/** @import { Bytes } from "../core/bytes.js" */
+/** @import { Route } from "../core/route.js" */
+/** @import { Section } from "../ui/shell.js" */
+/** @typedef {{ prefix: Bytes, search: Bytes, from: Bytes, key: Bytes }} Place what the address says */
+
+/** Under heavy writes, the page is updated this often. */
+const THROTTLE_MS = 1000;
+
+/** @type {Section["open"]} */
+export function keysPage(route, signal) {
+  const [crumbs, side] = [h("nav", { class: "crumbs", "aria-label": "Folder" }), h("div", "side")];
+  const [folderScope, keyScope] = [scopes(signal), scopes(signal)];
+  const browser = h("section", { class: "card browser", "aria-label": "Keys" });
+  let place = placeOf(route);
+  let folder = openFolder();
+  let selected = openKey();
+
+  function openFolder() {
+    const scope = folderScope();
+    const { prefix } = place;
+    let isWatching = false;
+    const panel = folderPanel(prefix, scope, () => list.draw(), onWrite);
+    // Sizes and changes wait for the listing, which is what the user is waiting for.
+    const list = listing(place, scope, panel.usage, (revision) => {
+      panel.measure();
+      if (isWatching || revision === null) return;
+      isWatching = true;
+      watch(prefix, revision, scope, (changedAt) => {
+        if (place.search === "") list.refresh();
+        if (changedAt !== null) panel.changed(changedAt);
+        selected?.refresh();
+      });
+    });
+    patch(crumbs, breadcrumbs(prefix));
+    mount(browser, list.element);
+    return { list, panel };
+  }
+
+  function openKey() {
+    const scope = keyScope();
+    const panel = place.key === "" ? null : keyPanel(place.key, hrefOf({ ...place, key: "" }), scope, onWrite);
+    mount(side, panel?.element ?? folder.panel.element);
+    side.classList.toggle("selected", panel !== null);
+    return panel;
+  }
+
+  /** The user has changed something. */
+  function onWrite() {
+    folder.list.refresh();
+    (selected ?? folder.panel).refresh();
+  }
+
+  /** @param {Route} next */
+  function navigate(next) {
+    const was = place;
+    place = placeOf(next);
+    if (place.prefix !== was.prefix) folder = openFolder();
+    else folder.list.navigate(place);
+    if (place.prefix !== was.prefix || place.key !== was.key) selected = openKey();
+    // In one column, the key is above the listing.
+    if (place.key !== was.key && side.getBoundingClientRect().top < 0) side.scrollIntoView();
+  }
+
+  const create = button([icon("plus"), "New key"], () => createKey(place.prefix, onWrite), {
+    class: "primary",
+    "data-shortcut": "n",
+  });
+  const header = pageHeader("Keys", "Browse, edit and restore the keys that you may read.", create);
+  return { element: h("div", "page", header, crumbs, h("div", "keys", browser, side)), navigate };
+}
+
+/**
+ * @param {Route} route
+ * @returns {Place}
+ */
+function placeOf({ params }) {
+  const [prefix = "", search = "", from = "", key = ""] = ["prefix", "search", "from", "key"].map((name) =>
+    params.get(name),
+  );
+  // A link to a key alone opens its folder.
+  const isInside = key.startsWith(prefix) && (key === "" || prefix !== "" || search !== "");
+  return { prefix: isInside || key === "" ? prefix : parentOf(key), search, from, key };
+}
+
+/** @param {Place} place */
+const hrefOf = (place) => href("keys", place);
+
+/** @param {Bytes} prefix */
+function breadcrumbs(prefix) {
+  const chain = [prefix];
+  while (chain[0] !== "") chain.unshift(parentOf(chain[0]));
+  return chain.map((folder, depth) => {
+    const attributes = {
+      href: href("keys", { prefix: folder }),
+      "aria-current": folder === prefix ? "location" : null,
+      "data-shortcut": depth === chain.length - 2 ? "u" : null,
+    };
+    return h("a", attributes, depth === 0 ? "All keys" : keyText(folder.slice(chain[depth - 1].length)));
+  });
+}
+
+/**
+ * Calls `onWake` after each change under the prefix, and also when a wait has ended or failed without one.
+ * @param {Bytes} prefix
+ * @param {number} revision
+ * @param {AbortSignal} signal
+ * @param {(changedAt: number | null) => void} onWake
+ */
+function watch(prefix, revision, signal, onWake) {
+  let known = revision;
+  poll(signal, async (round) => {
+    const waited = await attempt(
+      call("keys/wait", { prefix: encode(prefix), after_revision: known }, { signal: round }),
+    );
+    if (round.aborted) return 0;
+    onWake(!(waited instanceof ApiError) && waited.changed ? waited.revision : null);
+    if (waited instanceof ApiError) return 3 * THROTTLE_MS;
+    known = waited.revision;
+    return THROTTLE_MS;
+  });
+}

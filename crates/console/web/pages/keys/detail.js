@@ -1,0 +1,151 @@
+// The selected key: its value, its revisions and its history.
+
+import { ApiError, attempt, call, Code } from "../../core/api.js";
+import { decode, encode, toArray } from "../../core/bytes.js";
+import { h, patch } from "../../core/dom.js";
+import { count, size } from "../../core/format.js";
+import { openDialog } from "../../ui/dialog.js";
+import { icon } from "../../ui/icons.js";
+import { live, staleNotice, state } from "../../ui/states.js";
+import { keyText } from "../../ui/text.js";
+import { badge, button, card, notice, segmented } from "../../ui/widgets.js";
+import { difference } from "./difference.js";
+import { editKey } from "./editor.js";
+import { historyList } from "./history.js";
+import { deleteKeys } from "./remove.js";
+import { formatsOf, valueView } from "./value.js";
+/** @import { Change, Got, KeyValue } from "../../api.js" */
+/** @import { Bytes } from "../../core/bytes.js" */
+/** @import { Format } from "./value.js" */
+
+/**
+ * @param {Bytes} key
+ * @param {string} closeHref
+ * @param {AbortSignal} signal
+ * @param {() => void} onWrite
+ */
+export function keyPanel(key, closeHref, signal, onWrite) {
+  const [body, changes] = [h("div"), h("div")];
+  /** @type {Got | null} */
+  let latest = null;
+  /** @type {Format | null} */
+  let preferred = null;
+
+  const history = historyList(changes, key, false, signal, (change) =>
+    button("Compare", () => showChange(key, change, () => latest, onWrite), {
+      class: "small",
+      "aria-label": `Compare revision ${change.revision}`,
+    }),
+  );
+  const view = live(body, signal, {
+    load: (options) => call("keys/get", { key: encode(key) }, options),
+    interval: ({ stale }) => (stale ? 3000 : Infinity),
+    onLoad(got) {
+      if (latest && latest.found?.mod_revision !== got.found?.mod_revision) history.refresh();
+      latest = got;
+    },
+    render: ({ found, writable, stale }) => [staleNotice(stale), found ? present(found, writable) : absent(writable)],
+  });
+
+  /** @param {boolean} writable */
+  function absent(writable) {
+    const create = writable && button("Create it", () => editKey(key, null, "", onWrite));
+    return state("file", "This key does not exist", "If it was deleted, its history has the earlier values.", create);
+  }
+
+  /**
+   * @param {KeyValue} found
+   * @param {boolean} writable
+   */
+  function present(found, writable) {
+    const value = decode(found.value);
+    const formats = formatsOf(value);
+    const format = preferred && formats.all.includes(preferred) ? preferred : formats.best;
+    const chooser = segmented("Format", formats.all, format, (choice) => {
+      preferred = choice;
+      view.draw();
+    });
+    const actions = writable
+      ? [
+          button("Delete…", () => deleteKeys(key, false, onWrite), { class: "small danger" }),
+          button("Edit", () => editKey(key, found, value, onWrite), { class: "small", "data-shortcut": "e" }),
+        ]
+      : badge("neutral", "Read-only");
+    const facts = [
+      ["Size", size(value.length)],
+      ["Version", count(found.version)],
+      ["Created", `revision ${count(found.create_revision)}`],
+      ["Modified", `revision ${count(found.mod_revision)}`],
+      ["Lease", found.lease ?? "none"],
+    ].map(([name, text]) => h("div", null, h("dt", null, name), h("dd", null, text)));
+    const download = button("Download", () => save(key, value), { class: "small" });
+    const toolbar = h("div", "toolbar", chooser, h("div", "actions", download, actions));
+    return [toolbar, h("div", "padded", valueView(value, format)), h("dl", "facts", facts)];
+  }
+
+  const close = h("a", { class: "button quiet square", href: closeHref, "aria-label": "Close the key" }, icon("close"));
+  const header = h("header", "card-header key-title", h("h2", null, keyText(key)), close);
+  const element = [h("section", { class: "card", "aria-label": "Key" }, header, body), card("History", changes)];
+  return { element, refresh: view.refresh };
+}
+
+/**
+ * @param {Bytes} key
+ * @param {Bytes} value
+ */
+function save(key, value) {
+  const url = URL.createObjectURL(new Blob([toArray(value)], { type: "application/octet-stream" }));
+  const name = key.slice(key.lastIndexOf("/") + 1).replace(/[^\w-]/g, "_");
+  h("a", { href: url, download: `${name.slice(0, 64) || "value"}.bin` }).click();
+  setTimeout(() => URL.revokeObjectURL(url), 60_000);
+}
+
+/**
+ * Shows what a change did, and offers to restore the value before or after it.
+ * @param {Bytes} key
+ * @param {Change} change
+ * @param {() => Got | null} current
+ * @param {() => void} onWrite
+ */
+function showChange(key, { revision }, current, onWrite) {
+  const [body, actions] = [h("div"), h("div", "actions")];
+  const dialog = openDialog({
+    title: `Revision ${count(revision)}`,
+    body: [h("p", null, keyText(key)), body],
+    footer: actions,
+    wide: true,
+  });
+  /**
+   * @param {string} label
+   * @param {Bytes | null} value
+   */
+  function restorer(label, value) {
+    if (value === null || !current()?.writable) return null;
+    return button(label, () => {
+      dialog.close();
+      editKey(key, current()?.found ?? null, value, onWrite);
+    });
+  }
+  live(body, dialog.signal, {
+    async load(options) {
+      /** @param {number} at */
+      const read = async (at) => {
+        const { found } = await call("keys/get", { key: encode(key), revision: at }, options);
+        return found && decode(found.value);
+      };
+      const [after, before] = [await read(revision), await attempt(read(revision - 1))];
+      if (before instanceof ApiError && before.code !== Code.OUT_OF_RANGE) throw before;
+      return before instanceof ApiError
+        ? { before: null, after, isCompacted: true }
+        : { before, after, isCompacted: false };
+    },
+    onLoad({ before, after }) {
+      const close = button("Close", dialog.close, { class: "primary" });
+      patch(actions, restorer("Restore the value before…", before), restorer("Restore the value after…", after), close);
+    },
+    render: ({ before, after, isCompacted }) => [
+      isCompacted && notice("info", "The value before this revision has been compacted."),
+      difference(before, after),
+    ],
+  });
+}

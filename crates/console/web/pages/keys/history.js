@@ -1,0 +1,80 @@
+// The changes of a key or a prefix, a page at a time.
+
+import { call } from "../../core/api.js";
+import { decode, encode } from "../../core/bytes.js";
+import { h } from "../../core/dom.js";
+import { count, counted, size } from "../../core/format.js";
+import { scopes } from "../../core/poll.js";
+import { live, state } from "../../ui/states.js";
+import { keyLink, prefixLink, time } from "../../ui/text.js";
+import { badge, button } from "../../ui/widgets.js";
+/** @import { Change, History } from "../../api.js" */
+/** @import { Bytes } from "../../core/bytes.js" */
+/** @import { Child } from "../../core/dom.js" */
+
+const PAGE_SIZE = 10;
+
+/**
+ * @param {HTMLElement} body
+ * @param {Bytes} key
+ * @param {boolean} isPrefix
+ * @param {AbortSignal} signal
+ * @param {(change: Change) => Child} action
+ */
+export function historyList(body, key, isPrefix, signal, action) {
+  const pageScope = scopes(signal);
+  /**
+   * The `before_revision` of each page up to this one.
+   * @type {number[]}
+   */
+  const pages = [];
+  let view = open();
+
+  function open() {
+    const request = { key: encode(key), prefix: isPrefix, before_revision: pages.at(-1) ?? null, limit: PAGE_SIZE };
+    return live(body, pageScope(), { load: (options) => call("history", request, options), render });
+  }
+
+  /** @param {number | null} next null for the newer page */
+  function turn(next) {
+    if (next === null) pages.pop();
+    else pages.push(next);
+    view = open();
+  }
+
+  /** @param {History} history */
+  function render({ changes, next, compacted_revision: compacted }) {
+    const buttons = (next !== null || pages.length > 0) && [
+      button("Newer", () => turn(null), { class: "small", disabled: pages.length === 0 }),
+      button("Older", () => turn(next), { class: "small", disabled: next === null }),
+    ];
+    const horizon = compacted > 0 && `History before revision ${count(compacted)} was compacted.`;
+    return [
+      changes.length > 0 ? h("ul", "feed", changes.map(item)) : state("clock", "No changes"),
+      (buttons || horizon) && h("footer", "pager", h("span", "muted", horizon), h("div", "actions", buttons)),
+    ];
+  }
+
+  /** @param {Change} change */
+  function item(change) {
+    const { revision, deleted, user } = change;
+    const name = decode(change.key);
+    const keys = change.count === 1 ? keyLink(name) : [`${counted(change.count, "key")} in `, prefixLink(name)];
+    const label = `Revision ${count(revision)}`;
+    const details = [
+      isPrefix && label,
+      change.time !== null && time(change.time),
+      user,
+      !deleted && size(change.value_bytes),
+    ];
+    const line = details.filter(Boolean).map((detail, index) => [index > 0 && " · ", detail]);
+    return h(
+      "li",
+      { class: "change", "data-key": `${revision} ${deleted} ${change.key}` },
+      h("span", "label", deleted ? badge("critical", "Delete") : badge("neutral", "Put")),
+      h("div", null, h("p", null, isPrefix ? keys : label), h("small", null, line)),
+      action(change),
+    );
+  }
+  return { refresh: () => view.refresh() };
+}

@@ -1,0 +1,70 @@
+// The login form: a page at first, and a dialog when the token has expired, so that unsaved work stays in place.
+
+import { ApiError, attempt, call } from "../core/api.js";
+import { h, patch } from "../core/dom.js";
+import { sentence } from "../core/format.js";
+import { sleep } from "../core/poll.js";
+import { logIn, logOut, session } from "../core/session.js";
+import { openDialog } from "./dialog.js";
+import { button, field, notice, textInput } from "./widgets.js";
+
+/**
+ * @param {string | null} knownUser
+ * @param {() => void} onLogin
+ */
+function loginFields(knownUser, onLogin) {
+  const isKnown = knownUser !== null;
+  const user = textInput({ autocomplete: "username", required: true, readonly: isKnown, autofocus: !isKnown });
+  const password = h("input", { type: "password", autocomplete: "current-password", autofocus: isKnown });
+  const submitButton = h("button", "button primary", "Log in");
+  const problem = h("div");
+  user.value = knownUser ?? "";
+
+  async function submit() {
+    submitButton.disabled = true;
+    const result = await attempt(logIn(knownUser ?? user.value, password.value));
+    submitButton.disabled = false;
+    if (result instanceof ApiError) {
+      patch(problem, notice("critical", sentence(result.message)));
+      password.select();
+      password.focus();
+    } else {
+      onLogin();
+    }
+  }
+  return { user, fields: [field("User", user), field("Password", password), problem], submitButton, submit };
+}
+
+/** @param {() => void} onLogin */
+export function loginPage(onLogin) {
+  const { user, fields, submitButton, submit } = loginFields(null, onLogin);
+  /** @param {SubmitEvent} event */
+  const onsubmit = (event) => {
+    event.preventDefault();
+    submit();
+  };
+  document.title = "Log in · Quorate";
+  queueMicrotask(() => user.focus());
+  const description = h("p", "muted", "This cluster requires authentication.");
+  return h("form", { class: "login", onsubmit }, h("h1", null, "Log in"), description, fields, submitButton);
+}
+
+/** Resolves when the user has logged in again. */
+export async function loginAgain() {
+  // If authentication was enabled or disabled while the page was open, the pages on offer may change.
+  const now = await attempt(call("session", {}));
+  if (!(now instanceof ApiError) && !now.auth_enabled) logOut();
+  const { fields, submitButton, submit } = loginFields(session.user, () => {
+    if (session.user === null) location.reload();
+    dialog.close();
+  });
+  const reason = session.user === null ? "The cluster now requires authentication." : "Your session has expired.";
+  const dialog = openDialog({
+    title: "Log in again",
+    body: [h("p", "muted", `${reason} Log in to continue.`), fields],
+    footer: [session.user !== null && button("Log out", logOut), submitButton],
+    onSubmit: submit,
+    mayDismiss: null,
+  });
+  await sleep(Infinity, dialog.signal);
+}

@@ -1,0 +1,61 @@
+// Shows keys, ranges and times. Bytes that would be invisible or misleading appear as highlighted escapes.
+
+import { decode, prefixEnd, segments } from "../core/bytes.js";
+import { h } from "../core/dom.js";
+import { clock, dateTime } from "../core/format.js";
+import { href } from "../core/route.js";
+/** @import { Base64 } from "../api.js" */
+/** @import { Bytes } from "../core/bytes.js" */
+
+/** A longer key is cut in lists and titles. */
+const MAX_KEY_BYTES = 512;
+
+/**
+ * @param {Bytes} bytes
+ * @param {string} [kept] control characters that stay as they are
+ */
+export function visible(bytes, kept) {
+  return segments(bytes, kept).map(({ text, escaped }) => (escaped ? h("span", "escape", text) : new Text(text)));
+}
+
+/** @param {Bytes} key */
+export function keyText(key) {
+  const isCut = key.length > MAX_KEY_BYTES;
+  return h("span", "bytes", visible(key.slice(0, MAX_KEY_BYTES)), isCut && h("span", "escape", "…"));
+}
+
+/** @param {Bytes} key */
+export const keyLink = (key) => h("a", { href: href("keys", { key }) }, keyText(key));
+
+/** @param {Bytes} prefix */
+export function prefixLink(prefix) {
+  return h("a", { href: href("keys", { prefix }) }, prefix === "" ? "All keys" : keyText(prefix));
+}
+
+/**
+ * A range of keys as etcd gives it.
+ * @param {{ key: Base64, range_end: Base64 }} range
+ */
+export function rangeText(range) {
+  const [key, end] = [decode(range.key), decode(range.range_end)];
+  /** @param {string} text */
+  const word = (text) => h("span", "muted", text);
+  if (end === "") return [keyLink(key)];
+  if (end === "\0" && key <= "\0") return [prefixLink("")];
+  if (end === prefixEnd(key)) return [word("prefix "), prefixLink(key)];
+  return [word("from "), keyText(key), end !== "\0" && [word(" up to "), keyText(end)]];
+}
+
+/**
+ * A local time, with its date unless that is today.
+ * @param {number | null} millis
+ */
+export function time(millis) {
+  if (millis === null) return unknown();
+  const date = new Date(millis);
+  const isToday = date.toDateString() === new Date().toDateString();
+  const utc = date.toJSON();
+  return h("time", { datetime: utc, title: utc }, isToday ? clock(millis) : dateTime(millis));
+}
+
+export const unknown = () => h("span", "muted", "–");
