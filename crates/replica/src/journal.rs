@@ -13,10 +13,11 @@ mod recorder;
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use quorate_admin::Millis;
+use quorate_base::Disk;
 use tokio::sync::watch;
 
 use crate::{Replica, now_millis};
@@ -36,9 +37,16 @@ pub(crate) struct Journal {
     log: Mutex<Log>,
     /// Entries that are applied from now on were committed after this time. 0 until the first read.
     current_at: AtomicU64,
+    /// The data directory. Its path may come to name another directory while the member runs.
+    disk: OnceLock<Arc<dyn Disk>>,
 }
 
 impl Journal {
+    /// Names the directory for the journal's files, when the store is opened there.
+    pub(crate) fn attach(&self, disk: Arc<dyn Disk>) {
+        file::make_private(&**self.disk.get_or_init(|| disk));
+    }
+
     fn log(&self) -> MutexGuard<'_, Log> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -119,7 +127,12 @@ async fn confirm_current(replica: &Replica, first_read: watch::Sender<Option<i64
 
 async fn persist(replica: &Replica, mut first_read: watch::Receiver<Option<i64>>) {
     let files = Files {
-        dir: replica.data_dir().to_owned(),
+        disk: replica
+            .journal
+            .disk
+            .get()
+            .expect("the store has been opened")
+            .clone(),
         cluster: replica.cluster_id(),
         member: replica.id().0,
     };

@@ -99,6 +99,7 @@ impl KvMachine {
             backup.opened(&*disk, kv.applied().index, kv.revision());
         }
         observers.event_log.store_opened(&kv);
+        observers.journal.attach(disk);
         let machine = KvMachine {
             recorder: Recorder::new(
                 observers.journal.clone(),

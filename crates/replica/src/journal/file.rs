@@ -11,12 +11,11 @@
 //! | length | The records, encoded as a [block](super::block) |
 //! | 8 | The start of the SHA-256 of all preceding fields |
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::PathBuf;
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
+use quorate_base::Disk;
 use ring::digest::{SHA256, digest};
 
 use super::block::{self, Block};
@@ -32,7 +31,7 @@ const MAX_FILE_BYTES: u64 = 4 << 20;
 /// The journal's files in one member's data directory.
 #[derive(Clone, Debug)]
 pub(super) struct Files {
-    pub dir: PathBuf,
+    pub disk: Arc<dyn Disk>,
     pub cluster: u64,
     pub member: u64,
 }
@@ -50,12 +49,12 @@ impl Files {
     pub fn load(&self, last_index: u64) -> io::Result<Log> {
         let mut log = Log::default();
         for name in [PREVIOUS, CURRENT] {
-            let file = match File::options().read(true).write(true).open(self.dir.join(name)) {
+            let file = match self.disk.open(name, false) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 file => file?,
             };
-            let mut bytes = Vec::new();
-            (&file).take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
+            let mut bytes = vec![0; file.len()?.min(MAX_FILE_BYTES) as usize];
+            file.read_at(0, &mut bytes)?;
             let mut rest = &bytes[..];
             while let Some(frame) = take_frame(&mut rest) {
                 if frame.owner != (self.cluster, self.member) || frame.index > last_index {
@@ -81,7 +80,7 @@ impl Files {
     pub fn discard(&self) -> io::Result<()> {
         tracing::warn!("discarding the revision journal: it does not match the data in this directory");
         for name in [PREVIOUS, CURRENT] {
-            match fs::remove_file(self.dir.join(name)) {
+            match self.disk.remove(name) {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
@@ -114,17 +113,23 @@ impl Files {
     }
 
     fn write(&self, frame: &[u8]) -> io::Result<()> {
-        let path = self.dir.join(CURRENT);
-        let open = || File::options().append(true).create(true).mode(0o600).open(&path);
-        let mut file = open()?;
-        let mut length = file.metadata()?.len();
+        let mut file = self.disk.open(CURRENT, true)?;
+        let mut length = file.len()?;
         if length + frame.len() as u64 > MAX_FILE_BYTES {
-            fs::rename(&path, self.dir.join(PREVIOUS))?;
-            (file, length) = (open()?, 0);
+            self.disk.rename(CURRENT, PREVIOUS)?;
+            (file, length) = (self.disk.open(CURRENT, true)?, 0);
         }
         // A partial frame would hide all later ones.
-        file.write_all(frame)
+        file.write_at(length, frame)
             .or_else(|error| file.set_len(length).and(Err(error)))
+    }
+}
+
+/// Makes existing files private before the member serves, like its other files. Opening them does that.
+pub(super) fn make_private(disk: &dyn Disk) {
+    for name in [PREVIOUS, CURRENT] {
+        // Loading reports errors.
+        let _ = disk.open(name, false);
     }
 }
 
@@ -147,6 +152,9 @@ fn take_frame<'a>(input: &mut &'a [u8]) -> Option<Frame<'a>> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
+    use quorate::DirDisk;
     use quorate_testkit::TempDir;
 
     use super::super::block::{Record, Stamp};
@@ -155,7 +163,7 @@ mod tests {
     fn files(name: &str) -> (TempDir, Files) {
         let dir = TempDir::within(&std::env::temp_dir(), name);
         let files = Files {
-            dir: dir.path().to_owned(),
+            disk: Arc::new(DirDisk::open(dir.path()).expect("a directory")),
             cluster: 1,
             member: 2,
         };
@@ -175,9 +183,9 @@ mod tests {
 
     #[test]
     fn damage_loses_only_the_frames_from_there_on() {
-        let (_dir, files) = files("journal-damage");
+        let (dir, files) = files("journal-damage");
         save(&files, 1..=3, b"u");
-        let path = files.dir.join(CURRENT);
+        let path = dir.path().join(CURRENT);
         let intact = fs::read(&path).expect("a file");
         for offset in 0..intact.len() {
             let mut flipped = intact.clone();
@@ -195,7 +203,7 @@ mod tests {
 
     #[test]
     fn the_journal_of_another_history_is_deleted() {
-        let (_dir, files) = files("journal-foreign");
+        let (dir, files) = files("journal-foreign");
         for (cluster, last_index) in [(7, 3), (1, 2)] {
             save(&files, 1..=3, b"");
             assert_eq!(files.load(3).expect("loaded").last(), 3);
@@ -204,19 +212,19 @@ mod tests {
                 ..files.clone()
             };
             assert_eq!(other.load(last_index).expect("loaded").last(), 0);
-            assert!(!files.dir.join(CURRENT).exists());
+            assert!(!dir.path().join(CURRENT).exists());
         }
     }
 
     #[test]
     fn a_full_file_is_rotated() {
-        let (_dir, files) = files("journal-rotation");
+        let (dir, files) = files("journal-rotation");
         save(&files, 1..=1, b"");
-        let frame = fs::read(files.dir.join(CURRENT)).expect("a file");
+        let frame = fs::read(dir.path().join(CURRENT)).expect("a file");
         let full = frame.repeat(MAX_FILE_BYTES as usize / frame.len());
-        fs::write(files.dir.join(CURRENT), &full).expect("written");
+        fs::write(dir.path().join(CURRENT), &full).expect("written");
         save(&files, 2..=2, b"");
-        assert!(fs::read(files.dir.join(PREVIOUS)).expect("a file") == full);
+        assert!(fs::read(dir.path().join(PREVIOUS)).expect("a file") == full);
         let log = files.load(2).expect("loaded");
         assert_eq!((log.revision_at(1), log.revision_at(2)), (Some(1), Some(2)));
     }
