@@ -16,6 +16,7 @@ pub mod users;
 
 use clap::{Parser, Subcommand};
 
+use crate::admin;
 pub use cluster::{
     AddArgs, AlarmCommand, CheckCommand, DowngradeCommand, EndpointCommand, MemberArgs, MemberCommand,
     ReplaceArgs, UpdateArgs,
@@ -86,7 +87,11 @@ Examples:
   quorate get a z --keys-only")]
     Get(GetArgs),
     /// Delete a key or a range of keys
-    #[command(after_help = "Examples:\n  quorate del greeting\n  quorate del --prefix /jobs/")]
+    #[command(after_help = "\
+Examples:
+  quorate del greeting
+  quorate del --prefix /jobs/ --dry-run
+  quorate del --prefix /jobs/")]
     Del(DelArgs),
     /// Watch a key or a range of keys for changes
     #[command(after_help = "\
@@ -147,16 +152,25 @@ Examples:
   quorate elect scheduler n1          Campaign, then lead until interrupted
   quorate elect scheduler --listen    Print each new leader")]
     Elect(leases::ElectArgs),
-    /// Show the role, term and lag of each endpoint
-    #[command(after_help = "\
-Example:
-  quorate status --endpoints 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379
-
-VERSION is the version of the etcd API, and BEHIND the number of committed
-entries that the member has not applied ('-' if none). The exit code is 0 if
-every endpoint responds, even without a leader; 'quorate endpoint health' fails
-in that case. To query every member, use 'quorate endpoint status --cluster'.")]
-    Status(ClientArgs),
+    /// Show who holds each lock and who waits for it
+    Locks(admin::locks::Args),
+    /// Show the role, term, lag and size of members
+    #[command(after_help = crate::client::endpoints::STATUS_HELP)]
+    Status(cluster::EndpointArgs),
+    /// Check the cluster for problems and suggest fixes
+    Doctor(admin::doctor::Args),
+    /// Show the busiest prefixes and clients, and lagging watchers
+    Top(admin::top::Args),
+    /// Show elections, membership changes and other events
+    Events(admin::events::Args),
+    /// Show what fills the store, by prefix
+    Du(admin::du::Args),
+    /// Show the changes of a key or prefix
+    History(admin::history::Args),
+    /// Restore a prefix to an earlier state in the live cluster
+    Revert(admin::revert::Args),
+    /// Serve the web console locally with your credentials
+    Ui(crate::ui::Args),
     /// Check the health, status or data hash of endpoints
     Endpoint {
         /// What to show.

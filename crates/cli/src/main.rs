@@ -1,6 +1,7 @@
 //! The `quorate` binary. It picks the sub-command, runs it on a current-thread runtime, and turns its failure
 //! into a message and an exit code. The modules hold the commands.
 
+mod admin;
 mod args;
 mod backup;
 mod bench;
@@ -27,6 +28,7 @@ mod serve;
 mod settings;
 mod snapshot;
 mod tls;
+mod ui;
 mod urls;
 
 use std::ffi::OsString;
@@ -35,7 +37,6 @@ use std::pin::Pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use args::cluster::EndpointArgs;
 use args::{Command, DebugCommand, MemberCommand, parse};
 use client::Failure;
 use flags::Program;
@@ -108,13 +109,15 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Lease { command } => block_on(client::leases::lease(command)),
         Command::Lock(args) => block_on(client::lock::lock(args)),
         Command::Elect(args) => block_on(client::lock::elect(args)),
-        Command::Status(client) => {
-            let args = EndpointArgs {
-                cluster: false,
-                client,
-            };
-            block_on(client::endpoints::status(args))
-        }
+        Command::Status(args) => block_on(client::endpoints::status(args)),
+        Command::Doctor(args) => block_on(admin::doctor::run(args)),
+        Command::Top(args) => block_on(admin::top::run(args)),
+        Command::Events(args) => block_on(admin::events::run(args)),
+        Command::Du(args) => block_on(admin::du::run(args)),
+        Command::History(args) => block_on(admin::history::run(args)),
+        Command::Revert(args) => block_on(admin::revert::run(args)),
+        Command::Locks(args) => block_on(admin::locks::run(args)),
+        Command::Ui(args) => block_on(ui::run(args)),
         Command::Endpoint { command } => block_on(client::endpoints::endpoint(command)),
         Command::MoveLeader(args) => block_on(client::maintenance::move_leader(args)),
         Command::MakeMirror(args) => block_on(client::mirror::mirror(args)),

@@ -1,6 +1,11 @@
 //! The program and its clusters as users meet them: real processes. One program for all of them, since each
 //! would be linked with everything below it.
 
+mod admin_activity;
+mod admin_cluster;
+mod admin_events;
+mod admin_history;
+mod admin_keys;
 mod architecture;
 mod as_etcd;
 mod backups;
@@ -27,4 +32,5 @@ mod setups;
 mod snapshots;
 mod starting;
 mod tls;
+mod ui;
 mod users;

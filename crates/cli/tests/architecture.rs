@@ -13,6 +13,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("quorate-wal", &["quorate-base", "quorate-marks"]),
     ("quorate-kv", &["quorate-base", "quorate-proto"]),
     ("quorate-proto", &[]),
+    ("quorate-admin", &[]),
     ("quorate-archive", &["quorate-base", "quorate-kv"]),
     (
         "quorate-node",
@@ -27,7 +28,24 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("quorate-compare", &["quorate-proto", "quorate-testkit"]),
     (
         "quorate-replica",
-        &["quorate-base", "quorate", "quorate-kv", "quorate-proto"],
+        &[
+            "quorate-admin",
+            "quorate-base",
+            "quorate",
+            "quorate-kv",
+            "quorate-proto",
+        ],
+    ),
+    (
+        "quorate-console",
+        &[
+            "quorate",
+            "quorate-admin",
+            "quorate-backup",
+            "quorate-base",
+            "quorate-kv",
+            "quorate-replica",
+        ],
     ),
     (
         "quorate-backup",
@@ -57,12 +75,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-base",
             "quorate",
             "quorate-backup",
+            "quorate-admin",
+            "quorate-console",
             "quorate-etcd",
             "quorate-kv",
             "quorate-replica",
         ],
     ),
-    ("quorate-client", &["quorate", "quorate-proto"]),
+    ("quorate-client", &["quorate", "quorate-admin", "quorate-proto"]),
     ("quorate-load", &["quorate", "quorate-client", "quorate-proto"]),
     (
         "quorate-sim",
@@ -92,7 +112,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-proto",
             "quorate-backup",
             "quorate-client",
+            "quorate-admin",
+            "quorate-console",
             "quorate-load",
+            "quorate-replica",
             "quorate-server",
         ],
     ),
@@ -212,6 +235,7 @@ fn the_replica_knows_no_protocol_and_the_libraries_no_command_line() {
 fn front_ends_do_not_bypass_authorization() {
     let mut files = Vec::new();
     rust_files(&root().join("crates/etcd/src"), &mut files);
+    rust_files(&root().join("crates/console/src"), &mut files);
     assert!(!files.is_empty());
     for file in files {
         let text = std::fs::read_to_string(&file).expect("a source file");

@@ -139,6 +139,17 @@ impl Cluster {
         })
     }
 
+    /// The same cluster with other credentials.
+    pub fn with_login(&self, login: Option<Arc<Login>>) -> Cluster {
+        let mut cluster = self.clone();
+        cluster.options.login = login;
+        cluster
+    }
+
+    pub(crate) fn login(&self) -> Option<&Login> {
+        self.options.login.as_deref()
+    }
+
     pub(crate) fn has_login(&self) -> bool {
         self.options.login.is_some()
     }

@@ -4,6 +4,7 @@
 //! | item | purpose |
 //! | --- | --- |
 //! | [`Cluster`] | requests with time limits, endpoint failover and token renewal |
+//! | [`Cluster::admin`] | calls of Quorate's admin API |
 //! | [`Dialer`] | TCP, Unix socket and TLS connections |
 //! | [`Login`] | credentials and the current token |
 //! | [`Fault`], [`Error`] | why a request failed at one endpoint, and overall |
@@ -11,6 +12,7 @@
 //! | [`metric`] | one value from a server's `/metrics` |
 //! | [`proxy`] | a TCP proxy to the members of a cluster |
 
+mod admin;
 mod cluster;
 mod dial;
 mod fault;
@@ -19,9 +21,10 @@ mod login;
 mod metrics;
 pub mod proxy;
 
+pub use admin::OnProgress;
 pub use cluster::{Call, Cluster, Keepalive, Options, Trace};
 pub use dial::Dialer;
 pub use fault::{Attempts, Error, Fault};
 pub use follow::{WatchError, follow};
 pub use login::{Connection, Login, Token, is_refused_token};
-pub use metrics::{MetricError, metric};
+pub use metrics::{MetricError, metric, metrics_page};

@@ -4,12 +4,14 @@ use std::fmt;
 
 use quorate_proto::etcdserverpb::AuthenticateRequest;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
+
+pub(crate) const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 
 /// A connection whose calls carry a token.
 pub type Connection = InterceptedService<Channel, Token>;
@@ -58,6 +60,21 @@ impl Login {
         }
     }
 
+    /// The name and password, unless the caller supplied the token.
+    pub(crate) fn credentials(&self) -> Option<(String, String)> {
+        self.credentials.clone()
+    }
+
+    /// The current token. Other callers wait while the guard is held.
+    pub(crate) async fn token_slot(&self) -> MutexGuard<'_, Option<Token>> {
+        self.token.lock().await
+    }
+
+    /// Forgets a token that a password can replace. Returns whether there was one.
+    pub(crate) async fn forget_token(&self) -> bool {
+        self.credentials.is_some() && self.token.lock().await.take().is_some()
+    }
+
     /// The token for the next call. `refused` is one that the server has refused. Callers that meet the same
     /// refusal at once share one new sign-in.
     pub(crate) async fn token(&self, channel: &Channel, refused: Option<&Token>) -> Result<Token, Status> {
@@ -73,7 +90,7 @@ impl Login {
                 let token = answer.into_inner().token.parse();
                 Some(token.map_err(|_| Status::internal("the server sent a token that is not ASCII"))?)
             }
-            Err(status) if status.message() == "etcdserver: authentication is not enabled" => None,
+            Err(status) if status.message() == AUTH_NOT_ENABLED => None,
             Err(status) => return Err(status),
         };
         Ok(current.insert(Token(token)).clone())

@@ -39,18 +39,23 @@ pub enum MetricError {
     },
 }
 
-/// The value of a metric without labels.
-pub async fn metric(dialer: &Dialer, endpoint: &str, name: &str) -> Result<f64, MetricError> {
+/// The whole page.
+pub async fn metrics_page(dialer: &Dialer, endpoint: &str) -> Result<String, MetricError> {
     let url = format!("{endpoint}/metrics");
     let page = tokio::time::timeout(PAGE_TIMEOUT, fetch(dialer, endpoint)).await;
-    let page = match page.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-        Ok(page) => page,
-        Err(error) => return Err(MetricError::Unreachable { url, error }),
-    };
-    let value = String::from_utf8_lossy(&page)
+    match page.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+        Ok(page) => Ok(String::from_utf8_lossy(&page).into_owned()),
+        Err(error) => Err(MetricError::Unreachable { url, error }),
+    }
+}
+
+/// The value of a metric without labels.
+pub async fn metric(dialer: &Dialer, endpoint: &str, name: &str) -> Result<f64, MetricError> {
+    let value = metrics_page(dialer, endpoint)
+        .await?
         .lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
-    let name = name.to_owned();
+    let (url, name) = (format!("{endpoint}/metrics"), name.to_owned());
     value.ok_or(MetricError::Missing { url, name })
 }
 

@@ -61,6 +61,14 @@ pub enum Error {
         /// Its text.
         message: String,
     },
+    /// A request of the admin API is invalid, or cannot be served in the current state.
+    #[error("{message}")]
+    Refused {
+        /// Its category.
+        code: Code,
+        /// The reason, and the remedy if there is one.
+        message: String,
+    },
     /// A bug, or a failure of the operating system.
     #[error("{0}")]
     Internal(String),
@@ -157,7 +165,7 @@ impl Error {
             Error::Login(_) => Code::Unknown,
             Error::Membership(error) => error.code(),
             Error::Unpageable(_) => Code::Unimplemented,
-            Error::Forwarded { code, .. } => *code,
+            Error::Forwarded { code, .. } | Error::Refused { code, .. } => *code,
             Error::Internal(_) => Code::Internal,
         }
     }

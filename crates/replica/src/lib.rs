@@ -32,40 +32,54 @@
 //! | `ready`, `space`, `auto_compaction`, `consistency`, `members`, [`supervise`] | Background tasks |
 //! | `peer_requests`, `flow_control`, `lag` | Requests between members, and the pace of replication |
 //! | `archiver`, `metrics` | What backups and monitoring observe |
+//! | `operator`, `scan` | Authorization and views for the admin API |
+//! | `browse`, `usage`, [`history`], [`revert`], `locks`, `inspect` | The admin API's requests |
+//! | [`activity`], [`events`], [`journal`] | What a member records for them |
 //! | [`ids`], `urls`, [`recover`] | Member identities, and recovery from a lost quorum |
 //!
 //! The store's rules are in `quorate-kv`; Raft's are in `quorate-raft` and `quorate-node`.
 
+pub mod activity;
 mod admission;
 mod archiver;
 mod auth;
 mod auto_compaction;
+mod browse;
 pub mod budget;
 mod caller;
 mod changes;
 mod consistency;
 mod error;
+pub mod events;
 mod flow_control;
+pub mod history;
 mod hub;
 pub mod ids;
+mod inspect;
+pub mod journal;
 mod keys;
 mod lag;
 mod leases;
 mod list_threads;
+mod locks;
 pub mod machine;
 mod maintenance;
 mod members;
 mod metrics;
+mod operator;
 mod options;
 mod peer_requests;
 mod ready;
 pub mod recover;
 mod replica;
+pub mod revert;
+mod scan;
 mod shared_kv;
 mod space;
 mod start;
 pub mod supervise;
 mod urls;
+mod usage;
 mod watch;
 
 pub use archiver::Archiver;
@@ -83,6 +97,7 @@ pub use machine::KvMachine;
 pub use maintenance::{MemberStatus, SnapshotView};
 pub use members::MemberInfo;
 pub use metrics::alarm_name;
+pub use operator::{Identity, Question, Reporter, Root, Unanswered, now_millis};
 pub use options::Options;
 pub use replica::{Replica, Reply};
 pub use start::Running;

@@ -66,6 +66,7 @@ impl Default for Options {
 pub(crate) struct NodeConfig {
     pub id: NodeId,
     pub cluster: u64,
+    pub name: String,
     pub data_dir: PathBuf,
     pub heartbeat: Duration,
     pub election: Duration,
@@ -79,6 +80,7 @@ impl NodeConfig {
         NodeConfig {
             id: node.id,
             cluster: node.cluster,
+            name: node.name.clone(),
             data_dir: node.data_dir.clone(),
             heartbeat: node.heartbeat,
             election: node.election,

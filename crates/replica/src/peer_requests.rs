@@ -39,6 +39,10 @@ pub(crate) enum Request {
     AllowLag(bool),
     /// The sender's store is this far behind the log. Earlier releases refuse this request.
     Behind(Duration),
+    /// A question of the admin API. Earlier releases refuse this request.
+    Question(Bytes),
+    /// An event for the receiver's event log, as JSON. Earlier releases refuse this request.
+    Event(Bytes),
 }
 
 const RENEW: u8 = 1;
@@ -49,6 +53,8 @@ const HASH: u8 = 5;
 const BACKUP_POSITION: u8 = 6;
 const ALLOW_LAG: u8 = 7;
 const BEHIND: u8 = 8;
+const QUESTION: u8 = 9;
+const EVENT: u8 = 10;
 
 const OK: u8 = 0;
 const FAILED: u8 = 1;
@@ -66,6 +72,8 @@ impl Request {
             Request::BackupPosition => Bytes::from_static(&[BACKUP_POSITION]),
             Request::AllowLag(allow) => Bytes::from(vec![ALLOW_LAG, u8::from(*allow)]),
             Request::Behind(lag) => tagged_numbers(BEHIND, [lag.as_millis() as i64].into_iter()),
+            Request::Question(question) => [&[QUESTION][..], question].concat().into(),
+            Request::Event(event) => [&[EVENT][..], event].concat().into(),
             Request::RenewAll { ids } => tagged_numbers(RENEW_ALL, ids.iter().copied()),
         }
     }
@@ -94,6 +102,8 @@ impl Request {
                 let millis = u64::try_from(*decode_numbers(&bytes)?.first()?).ok()?;
                 Some(Request::Behind(Duration::from_millis(millis)))
             }
+            QUESTION => Some(Request::Question(bytes)),
+            EVENT => Some(Request::Event(bytes)),
             RENEW_ALL => decode_numbers(&bytes).map(|ids| Request::RenewAll { ids }),
             _ => None,
         }
@@ -318,6 +328,15 @@ pub(crate) async fn serve(replica: Arc<Replica>, mut requests: mpsc::Receiver<Pe
                     replica.flow_control.reported(lag);
                     encode_response(Ok(Bytes::new()))
                 }
+                Request::Question(question) => match replica.questions.answer(question).await {
+                    Some(answer) => encode_response(Ok(answer)),
+                    // Dropping the reply refuses the request.
+                    None => return,
+                },
+                Request::Event(event) => {
+                    replica.events.receive(&event);
+                    encode_response(Ok(Bytes::new()))
+                }
                 Request::Hash { revision } => encode_response(
                     consistency::hash(&replica, revision)
                         .await
@@ -348,6 +367,7 @@ mod tests {
             Request::Hash { revision: 9 },
             Request::AllowLag(true),
             Request::AllowLag(false),
+            Request::Question("member\n{}".into()),
             Request::Behind(Duration::from_millis(1_500)),
             Request::Attributes(pb::Member {
                 id: 3,

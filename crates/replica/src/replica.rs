@@ -14,15 +14,19 @@ use quorate_kv::{Applied, Command, Kv, Requester};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::{Semaphore, mpsc, watch};
 
+use crate::activity::Activity;
 use crate::auth::Authentication;
 use crate::budget::Budget;
+use crate::events::EventLog;
 use crate::flow_control::FlowControl;
 use crate::hub::HubClient;
+use crate::journal::Journal;
 use crate::keys::Deferred;
 use crate::leases::Leases;
 use crate::list_threads::ListThreads;
 use crate::machine::{KvMachine, StoreStatus};
 use crate::members::{self, MemberAttributes};
+use crate::operator::Questions;
 use crate::options::NodeConfig;
 use crate::shared_kv::SharedKv;
 use crate::{Caller, Error, MemberInfo, Options};
@@ -58,6 +62,11 @@ pub struct Replica {
     pub(crate) budget: Arc<Budget>,
     pub(crate) deferred: Arc<Deferred>,
     pub(crate) flow_control: Arc<FlowControl>,
+    pub(crate) long_scans: Arc<Semaphore>,
+    pub(crate) questions: Arc<Questions>,
+    pub(crate) activity: Arc<Activity>,
+    pub(crate) events: Arc<EventLog>,
+    pub(crate) journal: Arc<Journal>,
 }
 
 impl fmt::Debug for Replica {

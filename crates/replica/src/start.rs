@@ -9,15 +9,19 @@ use tokio::runtime::Handle as Runtime;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 
+use crate::activity::Activity;
 use crate::auth::Authentication;
 use crate::budget::{Budget, MemoryLimit};
+use crate::events::EventLog;
 use crate::flow_control::{self, FlowControl};
+use crate::journal::Journal;
 use crate::keys::Deferred;
 use crate::leases::Leases;
 use crate::list_threads::ListThreads;
 use crate::machine::{KvMachine, Observers, StoreStatus};
 use crate::members::MemberAttributes;
 use crate::options::NodeConfig;
+use crate::scan::MAX_LONG_SCANS;
 use crate::supervise::{first_panic, supervise};
 use crate::{
     Options, Replica, auto_compaction, consistency, hub, leases, members, peer_requests, ready, space,
@@ -54,7 +58,10 @@ impl Replica {
         tracing::info!(%limit, source, "memory limit");
         let budget = Arc::new(Budget::new(limit, options.stall_timeout));
         let deferred = Arc::new(Deferred::default());
+        let (journal, event_log) = (Arc::new(Journal::default()), Arc::new(EventLog::default()));
         let observers = Observers {
+            journal: journal.clone(),
+            event_log: event_log.clone(),
             budget: budget.clone(),
             deferred: deferred.clone(),
             store_status: store_status.clone(),
@@ -63,7 +70,7 @@ impl Replica {
             events,
             backup: options.archiver.clone(),
         };
-        let (mut config, name) = (NodeConfig::of(&node), node.name.clone());
+        let mut config = NodeConfig::of(&node);
         let store_options = budget.store_options(quorate_kv::Options::of_member(node.id.0));
         let mut at_open = None;
         let (handle, node) = quorate::start(node, |disk| {
@@ -96,7 +103,7 @@ impl Replica {
         let replica = Arc::new(Replica {
             attributes: Arc::new(MemberAttributes::new(
                 config.id,
-                &name,
+                &config.name,
                 options.client_urls.clone(),
             )),
             flow_control: Arc::new(FlowControl::new(config.timeout)),
@@ -116,6 +123,11 @@ impl Replica {
             list_threads: ListThreads::new(),
             budget,
             deferred,
+            long_scans: Arc::new(Semaphore::new(MAX_LONG_SCANS)),
+            questions: Arc::default(),
+            activity: Arc::new(Activity::default()),
+            events: event_log,
+            journal,
         });
         let mut tasks = JoinSet::new();
         tasks.spawn(peer_requests::serve(replica.clone(), handle.peer_requests()));
@@ -130,6 +142,10 @@ impl Replica {
         tasks.spawn(optional(&replica, "member publication", members::publish));
         tasks.spawn(optional(&replica, "replication batching", crate::lag::run));
         tasks.spawn(optional(&replica, "flow control", flow_control::run));
+        tasks.spawn(optional(&replica, "activity", crate::activity::run));
+        tasks.spawn(optional(&replica, "health sampling", crate::inspect::run));
+        tasks.spawn(optional(&replica, "event log", crate::events::run));
+        tasks.spawn(optional(&replica, "revision journal", crate::journal::run));
         tasks.spawn(optional(&replica, "auto compaction", auto_compaction::run));
         tasks.spawn(optional(&replica, "consistency checks", consistency::run));
         tasks.spawn_on(hub_task.run(), &watch_runtime);
@@ -138,6 +154,7 @@ impl Replica {
             node,
             tasks,
             failed,
+            events: replica.events.clone(),
         };
         Ok((replica, running))
     }
@@ -161,6 +178,7 @@ pub struct Running {
     tasks: JoinSet<()>,
     /// Why this member must stop, if one of its tasks finds a reason.
     failed: mpsc::Receiver<Fatal>,
+    events: Arc<EventLog>,
 }
 
 impl Running {
@@ -177,6 +195,13 @@ impl Running {
     /// # Errors
     /// Why the member could not continue.
     pub async fn ended(&mut self, other_panic: impl Future<Output = String>) -> Result<(), Fatal> {
+        let ended = self.wait_for_end(other_panic).await;
+        // This does not await, because a `select!` must not cancel the call after the node has ended.
+        self.events.close(&ended);
+        ended
+    }
+
+    async fn wait_for_end(&mut self, other_panic: impl Future<Output = String>) -> Result<(), Fatal> {
         let why = tokio::select! {
             ended = &mut self.node => return ended,
             Some(fatal) = self.failed.recv() => {
@@ -197,8 +222,13 @@ impl Running {
     /// If the node failed before or during the shutdown.
     pub async fn join(self) -> Result<(), Fatal> {
         let Running {
-            node, tasks: _tasks, ..
+            node,
+            events,
+            tasks: _tasks,
+            ..
         } = self;
-        node.await
+        let ended = node.await;
+        events.close(&ended);
+        ended
     }
 }

@@ -165,6 +165,8 @@ pub struct ServerOptions {
     pub memory_limit: Option<quorate_replica::MemoryLimit>,
     /// How long a client may take for one piece of a request or response before its connection is closed.
     pub stall_timeout: Duration,
+    /// Whether the web console is served under `/ui/`. The admin API is served in any case.
+    pub console: bool,
 }
 
 impl Default for ServerOptions {
@@ -173,6 +175,7 @@ impl Default for ServerOptions {
         ServerOptions {
             memory_limit: replica.memory_limit,
             stall_timeout: replica.stall_timeout,
+            console: true,
         }
     }
 }

@@ -1,9 +1,11 @@
-//! The HTTP side of the client ports: the routes for the JSON gateway, health checks, metrics and the version.
-//! `connection` serves them, and lets gRPC calls bypass the router.
+//! The HTTP side of the client ports: the routes for the JSON gateway, the console, health checks, metrics and
+//! the version. `connection` serves them, and lets gRPC calls bypass the router.
 
 mod authority;
 mod connection;
+mod console;
 mod cork;
+mod environment;
 pub(crate) mod metrics;
 mod origins;
 mod probes;
@@ -27,7 +29,7 @@ use quorate_etcd::Frontend;
 use quorate_replica::Replica;
 use tokio::runtime::Handle as Runtime;
 
-use crate::config::{API_VERSION, CLUSTER_VERSION, ServerConfig, Serves};
+use crate::config::{API_VERSION, CLUSTER_VERSION, ServerConfig, ServerOptions, Serves};
 pub(crate) use connection::HttpHandler;
 use metrics::round_trips::RoundTrips;
 use origins::PageOrigin;
@@ -42,6 +44,7 @@ const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 #[derive(Clone)]
 pub(crate) struct Context {
     pub config: Arc<ServerConfig>,
+    pub options: Arc<ServerOptions>,
     pub replica: Arc<Replica>,
     pub etcd: Frontend,
     pub backup: Option<Backup>,
@@ -88,6 +91,7 @@ fn routes(ctx: &Arc<Context>, serves: Serves) -> Router {
     if serves == Serves::Metrics {
         return router;
     }
+    router = router.merge(console::routes(ctx));
     if ctx.config.json_gateway {
         router = router.merge(ctx.etcd.gateway());
     }

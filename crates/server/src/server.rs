@@ -164,6 +164,7 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
     };
     let ctx = Arc::new(Context {
         config: Arc::new(config),
+        options: Arc::new(extra),
         etcd: Frontend::new(replica.clone(), etcd),
         replica,
         backup,
@@ -176,6 +177,9 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
     running.spawn(supervise("round-trip metrics", move || {
         round_trips::measure(measured.clone())
     }));
+
+    let console = ctx.console();
+    running.spawn(supervise("admin API", move || console.clone().answer_peers()));
 
     let threads = client_threads(&runtimes, &ctx);
     let (stop, stopped) = watch::channel(false);

@@ -14,14 +14,17 @@ pub const GLOBAL_OPTIONS: &str = "Global options";
 const MAX_WIDTH: usize = 80;
 
 /// The commands by task. A test checks that each command is in exactly one group.
-pub const GROUPS: [(&str, &[&str]); 8] = [
+pub const GROUPS: [(&str, &[&str]); 9] = [
     ("Servers", &["serve", "demo"]),
     ("Keys", &["put", "get", "del", "watch", "txn"]),
-    ("Coordination", &["lease", "lock", "elect"]),
+    ("Coordination", &["lease", "lock", "locks", "elect"]),
+    (
+        "Diagnostics",
+        &["status", "doctor", "top", "events", "du", "history", "ui"],
+    ),
     (
         "Cluster administration",
         &[
-            "status",
             "endpoint",
             "member",
             "move-leader",
@@ -33,7 +36,7 @@ pub const GROUPS: [(&str, &[&str]); 8] = [
     ("Security", &["auth", "user", "role", "cert"]),
     (
         "Backup and recovery",
-        &["snapshot", "backup", "restore", "recover"],
+        &["revert", "snapshot", "backup", "restore", "recover"],
     ),
     ("Migration", &["migrate", "import", "make-mirror", "downgrade"]),
     (

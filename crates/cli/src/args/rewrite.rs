@@ -113,18 +113,26 @@ pub fn rewrite(
 }
 
 /// Commands that etcdctl does not have. They must not make one of its abbreviations ambiguous.
-const NOT_IN_ETCDCTL: [&str; 12] = [
+const NOT_IN_ETCDCTL: [&str; 20] = [
     "backup",
     "bench",
     "cert",
     "debug",
     "demo",
+    "doctor",
+    "du",
+    "events",
+    "history",
     "import",
+    "locks",
     "migrate",
     "recover",
     "restore",
+    "revert",
     "serve",
     "status",
+    "top",
+    "ui",
     "member replace",
 ];
 

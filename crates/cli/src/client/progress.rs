@@ -34,14 +34,24 @@ impl Progress {
     /// Shows the current work and, if it is known, how much of it is done.
     pub fn show(&mut self, what: &str, done: Option<Done>) {
         let what = &output::readable(what.as_bytes());
+        self.draw(what, &text(what, done, self.terminal));
+    }
+
+    /// Shows work whose size is not known, and how much of it is done.
+    pub fn show_count(&mut self, what: &str, done: u64) {
+        let what = &output::readable(what.as_bytes());
+        self.draw(what, &format!("{what}: {done}"));
+    }
+
+    fn draw(&mut self, what: &str, text: &str) {
         if self.terminal {
             // Some terminals do not report their width.
             let width = output::width(&io::stderr()).unwrap_or(80).max(20);
-            let line: String = text(what, done, true).chars().take(width - 1).collect();
+            let line: String = text.chars().take(width - 1).collect();
             say(&format!("\r\x1b[2K{line}"));
             self.drawn = true;
         } else if self.is_news(what) {
-            say(&format!("{}\n", text(what, done, false)));
+            say(&format!("{text}\n"));
             self.last = Some((what.to_owned(), Instant::now()));
         }
     }

@@ -28,13 +28,17 @@ pub const IDENTITY: &str = "identity";
 /// The file that a running server has locked.
 pub const LOCK: &str = "LOCK";
 /// The files that a server may write into the node's directory, besides the segments of the log.
-const NODE_FILES: [&str; 21] = [
+const NODE_FILES: [&str; 25] = [
     LOCK,
     IDENTITY,
     "identity.new",
     "boots",
     "boots.new",
+    "events",
+    "events.new",
     "incoming-snapshot",
+    "journal",
+    "journal.old",
     "peers",
     "peers.new",
     "refused",

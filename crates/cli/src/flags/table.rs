@@ -176,6 +176,7 @@ pub const TABLE: &[Flag] = &[
     as_etcd(Section::Network, "listen-peer-urls", List, "http://localhost:2380", "URLs to listen on for other members."),
     as_etcd(Section::Network, "initial-advertise-peer-urls", List, "http://localhost:2380", "Peer URLs at which other members reach this one. If unset, this member's entry in --initial-cluster is used, or else the listen URLs."),
     as_etcd(Section::Network, "listen-client-http-urls", List, "", "URLs that serve only HTTP: the JSON gateway, health checks and metrics. If set, --listen-client-urls serves only gRPC."),
+    as_etcd(Section::Network, "enable-console", Bool, "true", "Serve the web console under /ui/ on the client port."),
     as_etcd(Section::Network, "enable-grpc-gateway", Bool, "true", "Serve the API as JSON over HTTP under /v3/."),
     as_etcd(Section::Network, "cors", List, "*", "Origins allowed to make cross-origin HTTP requests; '*' allows all. If unset, cross-origin requests are rejected (etcd allows them)."),
     as_etcd(Section::Network, "host-whitelist", List, "*", "Additional host names under which same-origin browser requests are accepted. If unset, those in --advertise-client-urls are used."),
@@ -373,6 +374,7 @@ mod tests {
             let ours = [
                 "client-threads",
                 "memory-limit",
+                "enable-console",
                 "exit-with-parent",
                 "election-priority",
                 "lease-reads",

@@ -4,6 +4,7 @@
 // Each test file uses only some of these items.
 #![allow(dead_code)]
 
+pub mod admin;
 pub mod certs;
 pub mod generated;
 pub mod load;

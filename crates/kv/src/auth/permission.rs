@@ -66,6 +66,23 @@ impl Auth {
         covered.then_some(()).ok_or(AuthError::PermissionDenied)
     }
 
+    /// The ranges of keys with which the user may do this, in order. Each excludes its end; `None` is no end.
+    pub fn allowed_ranges(
+        &self,
+        who: Option<&Requester>,
+        access: Access,
+    ) -> Result<Vec<(Bytes, Option<Bytes>)>, AuthError> {
+        let Some(granted) = self.granted(who, access)? else {
+            return Ok(vec![(Bytes::new(), None)]);
+        };
+        let ranges = granted.iter().map(|(start, end)| match end {
+            Bound::Included(last) => (start.clone(), Some([last, &[0][..]].concat().into())),
+            Bound::Excluded(end) => (start.clone(), Some(end.clone())),
+            Bound::Unbounded => (start.clone(), None),
+        });
+        Ok(ranges.collect())
+    }
+
     /// The first key after `key` with which the user may not do this; `None` if there is none. Fails if that
     /// is `key` itself.
     pub(crate) fn allowed_until(

@@ -56,6 +56,15 @@ impl<K: Ord + Clone> RangeSet<K> {
         }
     }
 
+    /// The ranges in order, each with its first key and its end.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, Bound<&K>)> {
+        self.ranges.iter().map(|(start, end)| match end {
+            End::At(end, true) => (start, Bound::Included(end)),
+            End::At(end, false) => (start, Bound::Excluded(end)),
+            End::Open => (start, Bound::Unbounded),
+        })
+    }
+
     /// The end of the range that contains `key`; `None` if none does.
     pub(crate) fn end_around(&self, key: &K) -> Option<Bound<K>> {
         let (_, last) = self.ranges.range(..=key).next_back()?;

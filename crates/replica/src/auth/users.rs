@@ -88,6 +88,32 @@ impl Replica {
     pub async fn login(&self, caller: &Caller, name: String, password: &str) -> Result<Reply<String>, Error> {
         self.admit(caller).await?;
         self.sync().await?;
+        self.issue_token(caller, name, password, true).await
+    }
+
+    /// Like [`login`](Replica::login), but also without a leader and on a learner, so that an operator can look at
+    /// a cluster that is down. The password is then checked against this member's copy of the users, and a token
+    /// that is not signed is valid only here.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn login_operator(
+        &self,
+        caller: &Caller,
+        name: String,
+        password: &str,
+    ) -> Result<String, Error> {
+        let replicate = !self.is_learner() && self.sync_if_led().await?;
+        Ok(self.issue_token(caller, name, password, replicate).await?.value)
+    }
+
+    async fn issue_token(
+        &self,
+        caller: &Caller,
+        name: String,
+        password: &str,
+        replicate: bool,
+    ) -> Result<Reply<String>, Error> {
         loop {
             let auth = self.auth.state();
             if !auth.is_enabled() {
@@ -114,11 +140,20 @@ impl Replica {
                 });
             }
             let secret = tokens::new_secret();
-            let login = Command::Auth(AuthChange(Change::Login(Login {
+            let login = Login {
                 user: name.clone(),
                 token_hash: tokens::hash(&secret),
                 revision: auth.revision(),
-            })));
+            };
+            if !replicate {
+                // No entry has index 0, so no member waits for this token.
+                self.auth.tokens.add(&auth, &login, 0);
+                return Ok(Reply {
+                    revision: self.revision(),
+                    value: tokens::join(&secret, 0),
+                });
+            }
+            let login = Command::Auth(AuthChange(Change::Login(login)));
             let applied = match self.propose_own(&login).await {
                 // Users or roles have changed since the password was checked.
                 Err(Error::Store(quorate_kv::Error::Auth(AuthError::OldRevision))) => continue,

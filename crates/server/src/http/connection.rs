@@ -14,13 +14,14 @@ use hyper::service::Service;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
+use quorate_admin::wire::GRPC_METHOD;
 use quorate_etcd::{GrpcResponse, Peer, is_grpc};
 use quorate_replica::budget::Link;
 use tokio::sync::watch;
 
 use super::authority::AnyAuthority;
 use super::cork::{Cork, drive};
-use super::{Context, not_found, routes};
+use super::{Context, console, not_found, routes};
 use crate::config::Serves;
 use crate::listener::{ByteStream, Connection, ConnectionHandler, ConnectionSlot};
 
@@ -92,6 +93,9 @@ impl Service<Request<Incoming>> for ConnectionService {
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
         let HttpHandler { ctx, serves, router } = &*self.handler;
         if matches!(serves, Serves::Everything | Serves::Grpc) && is_grpc(&request) {
+            if request.uri().path() == GRPC_METHOD {
+                return console::serve_grpc(ctx, &self.peer, request);
+            }
             return ctx.etcd.serve_grpc(&self.peer, request);
         }
         if *serves == Serves::Grpc {

@@ -1,0 +1,82 @@
+//! Who the caller is, and the users and roles of the cluster.
+
+use crate::Blob;
+
+requests! {
+    /// Describes the caller. It needs no credentials and no leader. An invalid token counts as none.
+    "session" Read: SessionRequest -> Session {}
+
+    /// Exchanges a password for a token, which later calls send in the `Authorization` header. Without
+    /// a leader, the token may be valid only at the member that issued it.
+    "login" Read: LoginRequest -> Login {
+        /// The user's name.
+        pub user: String,
+        /// The password.
+        pub password: String,
+    }
+
+    /// Lists users and roles. Needs `root`.
+    "users" Read: UsersRequest -> Users {}
+}
+
+records! {
+    /// The caller, and the member that responds.
+    Session {
+        /// The member's name.
+        pub member: String,
+        /// Quorate's version.
+        pub version: String,
+        /// Whether the member knows a leader.
+        pub has_leader: bool,
+        /// Whether authentication is enabled.
+        pub auth_enabled: bool,
+        /// The authenticated user.
+        pub user: Option<String>,
+        /// Whether the caller may do everything. That is always so while authentication is disabled.
+        pub is_root: bool,
+    }
+
+    /// A successful login.
+    Login {
+        /// The token.
+        pub token: String,
+    }
+
+    /// All users and roles.
+    Users {
+        /// Whether authentication is enabled.
+        pub auth_enabled: bool,
+        /// The users, by name.
+        pub users: Vec<User>,
+        /// The roles, by name.
+        pub roles: Vec<Role>,
+    }
+
+    /// A user.
+    User {
+        /// The name.
+        pub name: String,
+        /// The names of the user's roles.
+        pub roles: Vec<String>,
+    }
+
+    /// A role.
+    Role {
+        /// The name.
+        pub name: String,
+        /// What it grants. The role `root` grants everything without an entry here.
+        pub permissions: Vec<Permission>,
+    }
+
+    /// Access to a range of keys.
+    Permission {
+        /// The first key.
+        pub key: Blob,
+        /// The end of the range as in etcd: empty for one key, a zero byte for no end.
+        pub range_end: Blob,
+        /// Whether the keys may be read.
+        pub read: bool,
+        /// Whether the keys may be written.
+        pub write: bool,
+    }
+}

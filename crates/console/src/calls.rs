@@ -1,0 +1,122 @@
+//! Runs a call by its name. Each call is a task of its own, so a client that stops reading cannot hold it in the
+//! middle of a scan, and a panic ends only that call. The task is cancelled when its client has gone.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use quorate_admin::wire::Frame;
+use quorate_admin::{self as admin, Call, Kind};
+use quorate_replica::budget::Reservation;
+use quorate_replica::{Caller, Reporter};
+use tokio::task::JoinSet;
+
+use crate::{Console, Context, Error};
+use crate::{activity, backups, cluster, doctor, events, history, keys, leases, session};
+
+/// How often a long call reports its progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Progress reports, then one result as JSON or one error.
+pub type Frames = BoxStream<'static, Frame<Bytes>>;
+
+macro_rules! calls {
+    ($($request:ty => $handler:path,)*) => {
+        /// The kind of the call with this name, if there is one.
+        pub fn kind(name: &str) -> Option<Kind> {
+            [$((<$request>::NAME, <$request>::KIND)),*]
+                .into_iter()
+                .find_map(|(known, kind)| (known == name).then_some(kind))
+        }
+
+        async fn dispatch(ctx: &Context, name: &str, json: &[u8]) -> Result<Vec<u8>, Error> {
+            $(if name == <$request>::NAME {
+                let request: $request = serde_json::from_slice(json)?;
+                let handled: BoxFuture<'_, Result<<$request as Call>::Response, Error>> =
+                    Box::pin($handler(ctx, request));
+                return Ok(serde_json::to_vec(&handled.await?).expect("responses are valid JSON"));
+            })*
+            Err(Error::UnknownCall(name.chars().take(64).collect()))
+        }
+    };
+}
+
+calls! {
+    admin::session::SessionRequest => session::session,
+    admin::session::LoginRequest => session::login,
+    admin::session::UsersRequest => session::users,
+    admin::keys::ListRequest => keys::list,
+    admin::keys::SearchRequest => keys::search,
+    admin::keys::GetRequest => keys::get,
+    admin::keys::PutRequest => keys::put,
+    admin::keys::DeleteRequest => keys::delete,
+    admin::keys::WaitRequest => keys::wait,
+    admin::keys::UsageRequest => keys::usage,
+    admin::history::HistoryRequest => history::history,
+    admin::history::PreviewRequest => history::preview,
+    admin::history::RevertRequest => history::revert,
+    admin::history::KeysRequest => history::keys,
+    admin::history::CheckRequest => history::check,
+    admin::activity::TopRequest => activity::top,
+    admin::activity::LeasesRequest => leases::leases,
+    admin::activity::LocksRequest => leases::locks,
+    admin::cluster::MemberRequest => cluster::member,
+    admin::cluster::ClusterRequest => cluster::cluster,
+    admin::cluster::TransferRequest => cluster::transfer,
+    admin::cluster::EventsRequest => events::events,
+    admin::cluster::BackupsRequest => backups::backups,
+    admin::doctor::DoctorRequest => doctor::doctor,
+}
+
+/// A response, charged to the memory budget until the transport has written it.
+struct Charged {
+    json: Vec<u8>,
+    _memory: Reservation,
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.json
+    }
+}
+
+impl Console {
+    /// Starts a call. An empty `json` is the empty request. `memory` is held until the call ends.
+    pub(crate) fn call(&self, caller: Caller, name: String, json: Bytes, memory: Reservation) -> Frames {
+        let is_long = kind(&name).is_some_and(Kind::is_long);
+        let progress = Reporter::default();
+        let ctx = Context {
+            console: self.clone(),
+            caller,
+            progress: progress.clone(),
+        };
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            let _memory = memory;
+            let json = if json.is_empty() { &b"{}"[..] } else { &json };
+            let json = dispatch(&ctx, &name, json).await?;
+            let _memory = ctx.replica().budget().charge_response(json.len());
+            Ok::<_, Error>(Bytes::from_owner(Charged { json, _memory }))
+        });
+        let frames = stream::unfold((task, progress), move |(mut task, progress)| async move {
+            let frame = tokio::select! {
+                ended = task.join_next() => match ended? {
+                    Ok(Ok(json)) => Frame::Result(json),
+                    Ok(Err(error)) => Frame::Error(error.into()),
+                    Err(panic) => Frame::Error(Error::from(internal(&panic)).into()),
+                },
+                () = tokio::time::sleep(PROGRESS_INTERVAL), if is_long && !task.is_empty() => {
+                    Frame::Progress(progress.get())
+                }
+            };
+            Some((frame, (task, progress)))
+        });
+        frames.boxed()
+    }
+}
+
+fn internal(panic: &tokio::task::JoinError) -> quorate_replica::Error {
+    tracing::error!(%panic, "an admin call failed");
+    quorate_replica::Error::Internal("the call failed unexpectedly; see the server's log".into())
+}

@@ -1,0 +1,67 @@
+//! The admin API and the web console, as a front end of a [`Replica`]. `quorate-admin` has the API's types, and
+//! `docs/reference/admin-api.md` describes it. The replica decides what a caller may see.
+//!
+//! | Modules | Job |
+//! | --- | --- |
+//! | `calls`, `error` | Runs a call by its name, with progress reports |
+//! | [`http`], `grpc` | The two transports |
+//! | [`pages`] | The web console's files, which are in `web/` |
+//! | `peers` | Questions to the other members |
+//! | `session`, `keys`, `history`, `activity`, `leases`, `cluster`, `events`, `backups`, `doctor` | The calls |
+//! | [`Environment`] | What only the server process knows |
+
+mod activity;
+mod backups;
+mod calls;
+mod cluster;
+mod doctor;
+mod environment;
+mod error;
+mod events;
+mod grpc;
+mod history;
+pub mod http;
+mod keys;
+mod leases;
+pub mod pages;
+mod peers;
+mod session;
+
+use std::sync::Arc;
+
+use quorate_replica::{Caller, Replica, Reporter, Root};
+
+pub use environment::Environment;
+use error::Error;
+
+/// Serves the admin API on one thread.
+#[derive(Clone)]
+pub struct Console {
+    replica: Arc<Replica>,
+    environment: Arc<dyn Environment>,
+}
+
+impl Console {
+    /// A front end for this replica.
+    pub fn new(replica: Arc<Replica>, environment: Arc<dyn Environment>) -> Console {
+        Console { replica, environment }
+    }
+}
+
+/// One call in progress.
+struct Context {
+    console: Console,
+    caller: Caller,
+    progress: Reporter,
+}
+
+impl Context {
+    fn replica(&self) -> &Arc<Replica> {
+        &self.console.replica
+    }
+
+    /// Fails unless the caller has the `root` role.
+    async fn root(&self) -> Result<Root, Error> {
+        Ok(self.replica().authorize_root(&self.caller).await?)
+    }
+}

@@ -1,0 +1,27 @@
+//! The calls about the caller, and about users and roles.
+
+use quorate_admin::session::{Login, LoginRequest, Session, SessionRequest, Users, UsersRequest};
+
+use crate::{Context, Error};
+
+pub(crate) async fn session(ctx: &Context, _: SessionRequest) -> Result<Session, Error> {
+    let identity = ctx.replica().identify(&ctx.caller).await?;
+    Ok(Session {
+        member: ctx.replica().name().to_owned(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        has_leader: ctx.replica().leader().is_some(),
+        auth_enabled: identity.auth_enabled,
+        user: identity.user,
+        is_root: identity.is_root,
+    })
+}
+
+pub(crate) async fn login(ctx: &Context, request: LoginRequest) -> Result<Login, Error> {
+    let LoginRequest { user, password } = request;
+    let token = ctx.replica().login_operator(&ctx.caller, user, &password).await?;
+    Ok(Login { token })
+}
+
+pub(crate) async fn users(ctx: &Context, _: UsersRequest) -> Result<Users, Error> {
+    Ok(ctx.replica().users_and_roles(&ctx.root().await?))
+}

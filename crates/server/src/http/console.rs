@@ -1,0 +1,66 @@
+//! The routes of the admin API and the web console.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::response::{Redirect, Response};
+use axum::routing::{any, get};
+use hyper::body::Incoming;
+use quorate_admin::wire::HTTP_PREFIX;
+use quorate_console::http::Client;
+use quorate_console::{Console, pages};
+use quorate_etcd::{GrpcResponse, Peer};
+use quorate_replica::Caller;
+
+use super::{Context, Ctx, not_found, page};
+
+impl Context {
+    /// The admin API on this thread.
+    pub fn console(self: &Arc<Self>) -> Console {
+        Console::new(self.replica.clone(), self.clone())
+    }
+}
+
+pub(super) fn routes(ctx: &Arc<Context>) -> Router {
+    let mut router = Router::new().route(&format!("{HTTP_PREFIX}{{*call}}"), any(call));
+    if ctx.options.console {
+        router = router
+            .route("/ui", get(async || Redirect::temporary("ui/")))
+            .route("/ui/", page(file))
+            .route("/ui/{*file}", page(file));
+    }
+    router.with_state(ctx.clone())
+}
+
+async fn file(request: Request) -> Response {
+    let name = request.uri().path().strip_prefix("/ui/").unwrap_or_default();
+    pages::file(name).unwrap_or_else(not_found)
+}
+
+async fn call(State(ctx): Ctx, request: Request) -> Response {
+    let peer = request.extensions().get::<Peer>().cloned().unwrap_or_default();
+    // As in the JSON gateway, a certificate names no user here: a browser presents it for any page, and a proxy
+    // presents its own for all its clients.
+    let peer = Peer {
+        certificate_name: None,
+        ..peer
+    };
+    ctx.console().serve_http(&client(&peer), request).await
+}
+
+pub(super) fn serve_grpc(ctx: &Arc<Context>, peer: &Peer, request: Request<Incoming>) -> GrpcResponse {
+    let (console, client) = (ctx.console(), client(peer));
+    Box::pin(async move { Ok(console.serve_grpc(&client, request.map(Body::new)).await) })
+}
+
+fn client(peer: &Peer) -> Client {
+    let mut caller = Caller {
+        address: peer.address.map(|address| address.ip()),
+        ..Caller::default()
+    };
+    caller.credentials.certificate_name = peer.certificate_name.clone();
+    let link = peer.link.clone();
+    Client { caller, link }
+}
