@@ -2,7 +2,7 @@
 //! is in `quorate-server`.
 
 use std::fmt::Display;
-use std::io::Read;
+use std::io::{BufRead, Read};
 use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use tokio::sync::oneshot;
 
 use crate::client::Failure;
 use crate::data_dir::{DataDirError, Layout};
+use crate::demo::partition::Partition;
 use crate::flags::{self, Action, FlagErrors, Program, Values};
 use crate::settings::{self, Settings};
 use crate::{data_dir, logging, notify, output, recover};
@@ -211,7 +212,8 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
     announce(&settings);
     settings.data_dir = node_dir;
     crate::block_on(async {
-        let transport = transport(&settings, &peer_tls)?;
+        let partition = Partition::of_this_process();
+        let transport = transport(&settings, &peer_tls, partition.as_ref())?;
         let joined = match owner {
             // As in etcd, a member that was started before continues, whatever the flag says.
             None if settings.joins => Some(join(&settings, transport.clone()).await?),
@@ -219,6 +221,7 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
         };
         let mut options = ServerOptions::default();
         options.memory_limit = settings.memory_limit;
+        options.console = values.is_true("enable-console");
         let mut config = server_config(settings, joined);
         config.listeners = listeners;
         (config.client_tls, config.peer_tls) = (client_tls, peer_tls);
@@ -227,7 +230,10 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
             config.listen_peers.clear();
             config.transport = transport;
         }
-        serve(config, options, values.is_true("exit-with-parent")).await
+        let parent = values
+            .is_true("exit-with-parent")
+            .then(|| closed_stdin(partition));
+        serve(config, options, parent).await
     })
 }
 
@@ -251,9 +257,13 @@ fn certificates(settings: &Settings) -> Result<(Certificates, Certificates), Fai
 
 /// The connections between members, if they have certificates or sockets in the file system. They are plain
 /// TCP otherwise.
-fn transport(settings: &Settings, tls: &Certificates) -> Result<Option<Arc<dyn Transport>>, Failure> {
+fn transport(
+    settings: &Settings,
+    tls: &Certificates,
+    partition: Option<&Partition>,
+) -> Result<Option<Arc<dyn Transport>>, Failure> {
     let listen = &settings.listen_peers;
-    if tls.is_none() && listen.plain.iter().all(|address| address.port().is_some()) {
+    if tls.is_none() && partition.is_none() && listen.plain.iter().all(|address| address.port().is_some()) {
         return Ok(None);
     }
     let ((plain, sockets), (secure, secure_sockets)) = (bind(&listen.plain)?, bind(&listen.tls)?);
@@ -268,7 +278,10 @@ fn transport(settings: &Settings, tls: &Certificates) -> Result<Option<Arc<dyn T
         })
     };
     let made = made().map_err(|error| Failure::refused(format!("cannot listen for peers: {error}")));
-    made.map(Some)
+    Ok(Some(match partition {
+        Some(partition) => partition.apply_to(made?),
+        None => made?,
+    }))
 }
 
 /// Ports and sockets in the file system that listen.
@@ -344,14 +357,13 @@ fn announce(settings: &Settings) {
     );
 }
 
-async fn serve(config: ServerConfig, options: ServerOptions, exit_with_parent: bool) -> Result<(), Failure> {
+async fn serve(
+    config: ServerConfig,
+    options: ServerOptions,
+    parent: Option<oneshot::Receiver<()>>,
+) -> Result<(), Failure> {
     let failed = |error: std::io::Error| Failure::refused(format!("cannot handle signals: {error}"));
     let signals = Signals::new().map_err(failed)?;
-    let parent = if exit_with_parent {
-        Some(closed_stdin())
-    } else {
-        None
-    };
     let mut server = match quorate_server::start_with(config, options).await {
         Ok(server) => server,
         Err(ServeError::Node(error @ StartError::Refused { .. })) => {
@@ -493,11 +505,15 @@ async fn shutdown_requested(mut signals: Signals, parent: Option<oneshot::Receiv
 }
 
 /// Completes when standard input is closed. This needs a thread, since nothing else waits for the end of a
-/// pipe on every kind of standard input.
-fn closed_stdin() -> oneshot::Receiver<()> {
+/// pipe on every kind of standard input. The demo sends its partitions there.
+fn closed_stdin(partition: Option<Partition>) -> oneshot::Receiver<()> {
     let (closed, when) = oneshot::channel();
     std::thread::spawn(move || {
         let mut stdin = std::io::stdin().lock();
+        if let Some(partition) = partition {
+            let lines = (&mut stdin).lines().map_while(Result::ok);
+            lines.for_each(|ports| partition.block(&ports));
+        }
         let mut ignored = [0; 256];
         while stdin.read(&mut ignored).is_ok_and(|read| read > 0) {}
         let _ = closed.send(());

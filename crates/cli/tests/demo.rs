@@ -9,10 +9,12 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
+use common::admin::http;
 use common::ports::free_pairs;
-use common::{Process, WAIT_LIMIT, ends, fresh_dir, quorate, quorate_ok, says, words};
+use common::{Process, WAIT_LIMIT, ends, fresh_dir, quorate, quorate_ok, says};
 use quorate_testkit::TempDir;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+use serde_json::{Value, json};
 
 struct Demo {
     process: Process,
@@ -28,6 +30,7 @@ impl Demo {
             .arg("demo")
             .arg(format!("--base-port={base_port}"))
             .arg(format!("--data-dir={}", dir.path().join("demo").display()))
+            .arg("--console-port=0")
             .args(more)
             .stdout(Stdio::piped())
             .stderr(std::fs::File::create(&errors).expect("a file"))
@@ -125,7 +128,7 @@ fn three_nodes_come_up_one_is_killed_and_comes_back_and_ctrl_c_ends_all() {
     let first = format!("127.0.0.1:{base}");
     says(
         &introduction,
-        &["etcdctl --endpoints", "kill -9", "Ctrl-C", &first],
+        &["ETCDCTL_ENDPOINTS", "/ui/", "kill -9", "Ctrl-C", &first],
     );
     let endpoints = format!("{first},127.0.0.1:{},127.0.0.1:{}", base + 100, base + 200);
     quorate_ok(&["put", "greeting", "hello", "--endpoints", &endpoints]);
@@ -166,6 +169,98 @@ fn three_nodes_come_up_one_is_killed_and_comes_back_and_ctrl_c_ends_all() {
     wait_until_gone(&pids(&line));
 }
 
+/// The demo's console, as its page uses it.
+struct Console(String);
+
+impl Console {
+    fn post(&self, path: &str, request: Value) -> (u16, Value) {
+        let (status, _, body) = http(&self.0, &format!("POST {path}"), &[], &request.to_string());
+        (status, serde_json::from_str(&body).expect("JSON"))
+    }
+
+    fn control(&self, member: &Value, action: &str) {
+        let order = json!({ "member": member["name"], "action": action });
+        assert_eq!(self.post("/local/v1/demo/control", order), (200, json!({})));
+    }
+
+    /// Polls the members until `find` returns something.
+    fn until<T>(&self, what: &str, find: impl Fn(&[Value]) -> Option<T>) -> T {
+        let deadline = Instant::now() + WAIT_LIMIT;
+        loop {
+            let (_, state) = self.post("/local/v1/demo/state", json!({}));
+            if let Some(found) = find(state["members"].as_array().expect("members")) {
+                return found;
+            }
+            assert!(Instant::now() < deadline, "waited for {what}: {state}");
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    fn leader_except(&self, other: &Value) -> Value {
+        let leads =
+            |member: &&Value| member["report"]["raft"]["role"] == "leader" && member["name"] != other["name"];
+        self.until("a leader", |members| members.iter().find(leads).cloned())
+    }
+
+    fn until_member(&self, member: &Value, what: &str, holds: impl Fn(&Value) -> bool) {
+        let is_wanted = |now: &Value| now["name"] == member["name"] && holds(now);
+        self.until(what, |members| members.iter().any(is_wanted).then_some(()));
+    }
+}
+
+#[test]
+fn the_console_isolates_pauses_kills_and_restarts_members() {
+    let dir = fresh_dir("demo-console");
+    let mut demo = Demo::start(&dir, free_pairs(3), &["--restart-after=3600"]);
+    let line = demo.line("the console's address", |line| line.starts_with("Console:"));
+    let console = Console(line.split('/').nth(2).expect("an address").to_owned());
+    let commit = |member: &Value| member["report"]["raft"]["commit"].as_u64();
+
+    let first = console.leader_except(&Value::Null);
+    let start_load = || console.post("/local/v1/demo/load", json!({ "running": true })).0 == 200;
+    console.until("the load to start", |_| start_load().then_some(()));
+    console.control(&first, "isolate");
+    let second = console.leader_except(&first);
+    console.until_member(&first, "the isolated member to lose its leader", |now| {
+        now["state"] == "isolated" && now["report"]["raft"].get("leader") == Some(&Value::Null)
+    });
+    let target = commit(&second).map(|commit| commit + 10);
+    console.until("the load to continue", |members| {
+        members.iter().find(|now| commit(now) > target).map(drop)
+    });
+    console.control(&first, "reconnect");
+    console.until_member(&first, "it to catch up", |now| commit(now) > target);
+
+    console.control(&second, "pause");
+    let third = console.leader_except(&second);
+    console.control(&second, "resume");
+    console.control(&third, "kill");
+    console.until_member(&third, "it to be down", |now| now["state"] == "down");
+    console.until("the console to show a quorum", |_| {
+        let (_, cluster) = console.post("/admin/v1/cluster", json!({}));
+        (cluster["has_quorum"] == true).then_some(())
+    });
+    let order = json!({ "member": third["name"], "action": "pause" });
+    assert_eq!(console.post("/local/v1/demo/control", order).0, 400);
+    console.control(&third, "restart");
+    console.until_member(&third, "it to return", |now| {
+        commit(now) > target && now["pid"] != third["pid"]
+    });
+
+    let order = json!({ "member": "n1", "action": "kill" }).to_string();
+    for header in ["Origin: http://other.example", "Host: rebound.example"] {
+        assert_eq!(
+            http(&console.0, "POST /local/v1/demo/control", &[header], &order).0,
+            403
+        );
+    }
+    // A paused member must not delay the end.
+    console.control(&first, "pause");
+    demo.process.signal(Signal::INT);
+    assert_eq!(demo.wait(), Some(0));
+    assert_eq!(std::fs::read_to_string(&demo.errors).expect("its errors"), "");
+}
+
 #[test]
 fn with_tls_the_printed_commands_have_the_certificates() {
     let dir = fresh_dir("demo-tls");
@@ -174,15 +269,23 @@ fn with_tls_the_printed_commands_have_the_certificates() {
         // The second demo renews the certificates of the first.
         let mut demo = Demo::start(&dir, base, &["--tls"]);
         let serving = pids(&demo.all_serve(3));
-        let printed = |command: &str| {
-            let line = demo.seen.iter().find(|line| line.contains(command));
-            let words: Vec<&str> = line.expect("it is printed").split_whitespace().collect();
-            words[1..].join(" ")
-        };
-        for command in ["quorate put greeting hello", "quorate get greeting"] {
-            quorate_ok(&words(&printed(command)));
-        }
-        says(&printed("etcdctl"), &["--cacert", "https://"]);
+        let wanted = ["export ", "quorate put greeting hello", "quorate get greeting"];
+        let printed = demo
+            .seen
+            .iter()
+            .filter(|line| wanted.iter().any(|part| line.contains(part)));
+        let script = printed.cloned().collect::<Vec<_>>().join("\n");
+        let mut shell = common::without_settings(Command::new("sh"));
+        shell.args(["-ec", &script]).env_remove("QUORATE_ENDPOINTS");
+        // The machine may be slow.
+        shell.envs([
+            ("ETCDCTL_DIAL_TIMEOUT", "60s"),
+            ("ETCDCTL_COMMAND_TIMEOUT", "100s"),
+        ]);
+        let ran = shell.output().expect("a shell");
+        assert!(ran.status.success(), "{script}\n{ran:?}");
+        says(&String::from_utf8_lossy(&ran.stdout), &["hello"]);
+        says(&script, &["ETCDCTL_CACERT", "https://"]);
         demo.process.signal(Signal::INT);
         assert_eq!(demo.wait(), Some(0));
         wait_until_gone(&serving);
@@ -195,7 +298,14 @@ fn a_taken_port_and_a_foreign_directory_are_reported() {
     let base = free_pairs(3);
     let data = dir.path().join("demo").display().to_string();
     let refuses = |said: &[&str]| {
-        let args = ["demo", "--base-port", &base.to_string(), "--data-dir", &data];
+        let args = [
+            "demo",
+            "--base-port",
+            &base.to_string(),
+            "--data-dir",
+            &data,
+            "--console-port=0",
+        ];
         ends(&quorate(&args, None), 1, said);
     };
     std::fs::create_dir_all(dir.path().join("demo")).expect("a directory");

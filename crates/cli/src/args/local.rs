@@ -100,7 +100,9 @@ Examples:
 
 Each node is a server process. Client ports start at --base-port and are 100 apart; a node's peer port is \
 its client port plus 1. A node that is killed restarts automatically. Ctrl-C stops all nodes, and the next \
-run reuses the data in --data-dir.")]
+run reuses the data in --data-dir.
+
+The demo prints the address of a web console, whose buttons kill, pause, isolate and restart nodes.")]
 pub struct DemoArgs {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
@@ -114,6 +116,9 @@ pub struct DemoArgs {
     /// Seconds to wait before restarting a node that has exited
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     pub restart_after: u64,
+    /// Port of the web console; 0 for any [default: --base-port + 2, if free]
+    #[arg(long, value_name = "PORT")]
+    pub console_port: Option<u16>,
     /// Generate certificates and use TLS for all connections
     #[arg(long)]
     pub tls: bool,

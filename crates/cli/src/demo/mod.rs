@@ -1,10 +1,13 @@
 //! `quorate demo`: a cluster of real server processes on this machine, and a live view of it.
 //!
 //! This file runs the demo from start to end. [`node`] has the processes, [`certs`] their certificates, and
-//! [`view`] the output.
+//! [`view`] the output. [`controls`], [`load`] and [`partition`] are behind the buttons of its web console.
 
 mod certs;
+mod controls;
+mod load;
 mod node;
+pub mod partition;
 mod view;
 
 use std::net::{Ipv4Addr, TcpListener};
@@ -12,16 +15,23 @@ use std::path::Path;
 use std::time::Duration;
 
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::args::DemoArgs;
 use crate::client::Failure;
+use crate::ui::{self, Gateway, Mode};
 use certs::Certs;
+pub use controls::Controls;
+use controls::{Ordered, Process};
 use node::{Node, Plan};
 use view::View;
 
 /// The time between two status requests to the nodes.
 const POLL_EVERY: Duration = Duration::from_millis(500);
+
+/// How long the console's gateway waits for a connection to a node.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the demo until Ctrl-C.
 pub async fn run(args: DemoArgs) -> Result<(), Failure> {
@@ -31,12 +41,19 @@ pub async fn run(args: DemoArgs) -> Result<(), Failure> {
         let made = certs.make(plans.iter().map(|plan| plan.name.as_str()));
         made.map_err(|error| Failure::refused(format!("demo: {}: {error}", certs.dir().display())))?;
     }
+    let (listener, console) = listen_for_console(&args).await?;
+    let (orders, ordered) = mpsc::channel(16);
+    let (processes, published) = watch::channel(Vec::new());
+    let cluster = node::cluster_of(&plans, DIAL_TIMEOUT, None)?;
+    let gateway = Gateway::new(&cluster, Mode::Demo(Controls::new(orders, published)));
+    let gateway = tokio::spawn(gateway.serve(listener));
     let mut nodes = Vec::new();
     for plan in &plans {
         nodes.push(Node::start(plan.clone()).map_err(|error| cannot_start(plan, &error))?);
     }
-    let mut view = View::new(&args, &plans);
-    let result = run_until_signal(&args, &mut nodes, &mut view).await;
+    let mut view = View::new(&args, &plans, &console);
+    let result = run_until_signal(&args, &mut nodes, &mut view, ordered, &processes).await;
+    gateway.abort();
     view.ending();
     node::stop_all(&mut nodes).await;
     if result.is_ok() {
@@ -45,12 +62,29 @@ pub async fn run(args: DemoArgs) -> Result<(), Failure> {
     result
 }
 
+/// The default port is only a preference, so that a demo that ran before it had a console still runs.
+async fn listen_for_console(args: &DemoArgs) -> Result<(tokio::net::TcpListener, String), Failure> {
+    let port = args.console_port.unwrap_or(args.base_port + 2);
+    let listening = match ui::listen(port).await {
+        Err(_) if args.console_port.is_none() => ui::listen(0).await,
+        listening => listening,
+    };
+    listening
+        .map_err(|error| Failure::refused(format!("demo: cannot use port {port} for the console: {error}")))
+}
+
 fn cannot_start(plan: &Plan, error: &std::io::Error) -> Failure {
     Failure::refused(format!("demo: cannot start {}: {error}", plan.name))
 }
 
 /// Polls the nodes and shows them until a signal comes. A node that never starts is an error.
-async fn run_until_signal(args: &DemoArgs, nodes: &mut [Node], view: &mut View) -> Result<(), Failure> {
+async fn run_until_signal(
+    args: &DemoArgs,
+    nodes: &mut [Node],
+    view: &mut View,
+    mut orders: mpsc::Receiver<Ordered>,
+    processes: &watch::Sender<Vec<Process>>,
+) -> Result<(), Failure> {
     let handler = |kind| signal(kind).map_err(|error| Failure::refused(format!("demo: signals: {error}")));
     let mut interrupt = handler(SignalKind::interrupt())?;
     let mut terminate = handler(SignalKind::terminate())?;
@@ -58,11 +92,26 @@ async fn run_until_signal(args: &DemoArgs, nodes: &mut [Node], view: &mut View) 
     let mut ticks = interval(POLL_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let restart_after = Duration::from_secs(args.restart_after);
+    let publish = |nodes: &[Node]| {
+        processes.send_replace(
+            nodes
+                .iter()
+                .map(|node| Process::of(node, restart_after))
+                .collect(),
+        );
+    };
     loop {
+        publish(nodes);
         tokio::select! {
             _ = interrupt.recv() => return Ok(()),
             _ = terminate.recv() => return Ok(()),
             _ = hangup.recv() => return Ok(()),
+            Some((order, reply)) = orders.recv() => {
+                let outcome = controls::obey(&order, nodes).await;
+                publish(nodes);
+                // The page may have been closed.
+                let _ = reply.send(outcome);
+            }
             _ = ticks.tick() => {}
         }
         node::poll_all(nodes).await;
@@ -73,7 +122,7 @@ async fn run_until_signal(args: &DemoArgs, nodes: &mut [Node], view: &mut View) 
             if !node.ever_served() {
                 return Err(Failure::refused(format!("demo: {}", node.start_error())));
             }
-            if since.elapsed() >= restart_after {
+            if since.elapsed() >= restart_after || node.restart_requested() {
                 let name = node.plan().name.clone();
                 node.restart()
                     .map_err(|error| Failure::refused(format!("demo: {name}: {error}")))?;
@@ -100,6 +149,7 @@ fn plan(args: &DemoArgs) -> Result<Vec<Plan>, Failure> {
         plans.push(Plan {
             client_url: url(client_port(k)),
             peer_url: peer_url(k),
+            peer_port: client_port(k) + 1,
             cluster: cluster.join(","),
             data_dir: args.data_dir.join(&name),
             log: args.data_dir.join(format!("{name}.log")),

@@ -9,11 +9,13 @@ use std::time::Duration;
 
 use quorate_proto::etcdserverpb::StatusResponse;
 use rustix::process::{Pid, Signal, kill_process};
+use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::certs::Certs;
+use super::partition;
 use crate::args::ServerArgs;
 use crate::client::{Cluster, Failure, members};
 use crate::notify;
@@ -34,6 +36,8 @@ pub struct Plan {
     pub client_url: String,
     /// Its peer URL.
     pub peer_url: String,
+    /// The port of that URL.
+    pub peer_port: u16,
     /// `--initial-cluster`.
     pub cluster: String,
     /// `--data-dir`.
@@ -58,27 +62,97 @@ pub struct Node {
     status: Option<StatusResponse>,
     served: bool,
     down: Option<(Instant, ExitStatus)>,
+    /// Whether the console has cut it off from the others.
+    pub isolated: bool,
+    /// The peer ports that it cannot reach, in the form of [`partition`].
+    blocked: String,
+    paused: bool,
+    restart_requested: bool,
 }
 
 impl Node {
     /// Starts the process.
     pub fn start(plan: Plan) -> io::Result<Node> {
-        let child = spawn(&plan)?;
+        let child = spawn(&plan, "")?;
         Ok(Node {
             plan,
             child: Some(child),
             status: None,
             served: false,
             down: None,
+            isolated: false,
+            blocked: String::new(),
+            paused: false,
+            restart_requested: false,
         })
     }
 
     /// Starts the process again after it ended.
     pub fn restart(&mut self) -> io::Result<()> {
         assert!(self.child.is_none(), "only a node that is down is started again");
-        self.child = Some(spawn(&self.plan)?);
-        self.down = None;
+        self.child = Some(spawn(&self.plan, &self.blocked)?);
+        (self.down, self.restart_requested) = (None, false);
         Ok(())
+    }
+
+    /// Kills the process, and waits until it has ended.
+    pub async fn kill(&mut self) -> io::Result<()> {
+        self.child.as_mut().ok_or_else(not_running)?.kill().await?;
+        // This end is no failure to start.
+        (self.served, self.restart_requested) = (true, false);
+        self.check_exit();
+        Ok(())
+    }
+
+    /// Stops or continues the process.
+    pub fn set_paused(&mut self, paused: bool) -> io::Result<()> {
+        self.signal(if paused { Signal::STOP } else { Signal::CONT })?;
+        self.paused = paused;
+        Ok(())
+    }
+
+    /// Has the node started again without the usual delay. If it is running, it shuts down cleanly first.
+    pub fn request_restart(&mut self) -> io::Result<()> {
+        if self.must_not_restart() {
+            return Err(io::Error::other("it is no longer a member"));
+        }
+        // A second SIGTERM would end the shutdown abruptly.
+        if self.child.is_some() && !self.restart_requested {
+            self.signal(Signal::TERM)?;
+            self.set_paused(false)?;
+        }
+        (self.served, self.restart_requested) = (true, true);
+        Ok(())
+    }
+
+    /// Whether it is to be started again as soon as it is down.
+    pub fn restart_requested(&self) -> bool {
+        self.restart_requested
+    }
+
+    /// Sets the peer ports that it cannot reach, now and after a restart.
+    pub async fn block(&mut self, ports: String) {
+        if let Some(input) = self.child.as_mut().and_then(|child| child.stdin.as_mut()) {
+            // A process that has just ended gets the ports at its next start.
+            let _ = timeout(ANSWER_TIMEOUT, input.write_all(format!("{ports}\n").as_bytes())).await;
+        }
+        self.blocked = ports;
+    }
+
+    /// `running`, `paused`, `isolated` or `down`.
+    pub fn condition(&self) -> &'static str {
+        match &self.child {
+            None => "down",
+            Some(_) if self.paused => "paused",
+            Some(_) if self.isolated => "isolated",
+            Some(_) => "running",
+        }
+    }
+
+    fn signal(&self, signal: Signal) -> io::Result<()> {
+        // Nobody has waited for this child yet, so its id cannot belong to another process.
+        let pid = self.pid().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
+        Ok(kill_process(pid.ok_or_else(not_running)?, signal)?)
     }
 
     /// The settings that it was started with.
@@ -141,10 +215,14 @@ impl Node {
         let Some(child) = &mut self.child else { return };
         if let Ok(Some(status)) = child.try_wait() {
             self.child = None;
-            self.status = None;
+            (self.status, self.paused) = (None, false);
             self.down = Some((Instant::now(), status));
         }
     }
+}
+
+fn not_running() -> io::Error {
+    io::Error::other("it is not running")
 }
 
 /// Requests the status of all nodes at the same time.
@@ -165,14 +243,27 @@ pub async fn poll_all(nodes: &mut [Node]) {
     }
 }
 
+/// A client of these nodes.
+pub fn cluster_of(
+    plans: &[Plan],
+    dial_timeout: Duration,
+    request_timeout: Option<Duration>,
+) -> Result<Cluster, Failure> {
+    let servers = ServerArgs {
+        endpoints: plans.iter().map(|plan| plan.client_url.clone()).collect(),
+        dial_timeout,
+    };
+    let certs = plans.first().and_then(|plan| plan.certs.as_ref());
+    Cluster::with_servers(
+        &servers,
+        &certs.map(Certs::of_client).unwrap_or_default(),
+        request_timeout,
+    )
+}
+
 async fn ask(plan: &Plan) -> Option<StatusResponse> {
     let url = &plan.client_url;
-    let servers = ServerArgs {
-        endpoints: vec![url.clone()],
-        dial_timeout: ANSWER_TIMEOUT,
-    };
-    let tls = plan.certs.as_ref().map(Certs::of_client).unwrap_or_default();
-    let cluster = Cluster::with_servers(&servers, &tls, Some(ANSWER_TIMEOUT)).ok()?;
+    let cluster = cluster_of(std::slice::from_ref(plan), ANSWER_TIMEOUT, Some(ANSWER_TIMEOUT)).ok()?;
     timeout(ANSWER_TIMEOUT, members::status_at(&cluster, url))
         .await
         .ok()?
@@ -182,15 +273,8 @@ async fn ask(plan: &Plan) -> Option<StatusResponse> {
 /// Ends all nodes at once with SIGTERM, and kills those that do not end in time.
 pub async fn stop_all(nodes: &mut [Node]) {
     for node in nodes.iter() {
-        // Nobody has waited for this child yet, so its id cannot belong to another process.
-        if let Some(pid) = node
-            .pid()
-            .and_then(|id| i32::try_from(id).ok())
-            .and_then(Pid::from_raw)
-        {
-            // An error means that it has just ended by itself.
-            let _ = kill_process(pid, Signal::TERM);
-        }
+        // An error means that it has ended already.
+        let _ = node.signal(Signal::TERM).and_then(|()| node.signal(Signal::CONT));
     }
     let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
     for node in nodes.iter_mut() {
@@ -209,7 +293,7 @@ pub async fn stop_all(nodes: &mut [Node]) {
 
 /// Starts a server in its own process group. So the terminal's Ctrl-C does not reach it, and the demo ends
 /// it. Its standard input is a pipe, which closes however this process ends.
-fn spawn(plan: &Plan) -> io::Result<Child> {
+fn spawn(plan: &Plan, blocked: &str) -> io::Result<Child> {
     let log = OpenOptions::new().create(true).append(true).open(&plan.log)?;
     Command::new(std::env::current_exe()?)
         .arg("serve")
@@ -227,6 +311,7 @@ fn spawn(plan: &Plan) -> io::Result<Child> {
             std::env::vars_os()
                 .filter(|(name, _)| !name.to_string_lossy().starts_with("ETCD_") && name != notify::VARIABLE),
         )
+        .env(partition::VARIABLE, blocked)
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(log)

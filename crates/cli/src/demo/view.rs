@@ -28,8 +28,8 @@ pub struct View {
 
 impl View {
     /// Prints the introduction.
-    pub fn new(args: &DemoArgs, plans: &[Plan]) -> View {
-        output::print(introduction(args, plans).as_bytes());
+    pub fn new(args: &DemoArgs, plans: &[Plan], console: &str) -> View {
+        output::print(introduction(args, plans, console).as_bytes());
         View {
             terminal: io::stdout().is_terminal(),
             styled: output::styled(),
@@ -95,7 +95,9 @@ impl View {
                 let how = node.how_it_ended();
                 (format!("down, restart in {left} s ({how})"), None)
             }
+            (None, _) if node.condition() == "paused" => ("paused".to_owned(), None),
             (None, None) => ("no answer".to_owned(), None),
+            (None, Some(status)) if node.isolated => (format!("isolated, {}", role(status)), Some(status)),
             (None, Some(status)) => (role(status).to_owned(), Some(status)),
         };
         let number = |of: fn(&StatusResponse) -> u64| numbers.map_or("-".to_owned(), |s| of(s).to_string());
@@ -171,23 +173,33 @@ fn is_leader(node: &Node) -> bool {
     node.pid().is_some() && node.status().is_some_and(|status| role(status) == "leader")
 }
 
-fn introduction(args: &DemoArgs, plans: &[Plan]) -> String {
+fn introduction(args: &DemoArgs, plans: &[Plan], console: &str) -> String {
     let endpoints: Vec<&str> = plans
         .iter()
         .map(|plan| plan.client_url.trim_start_matches("http://"))
         .collect();
     let endpoints = endpoints.join(",");
-    let tls = Certs::of(args).map_or_else(String::new, |certs| options(&certs.of_client()));
+    let tls = Certs::of(args).map_or_else(Vec::new, |certs| client_files(&certs.of_client()));
+    let exports = tls
+        .iter()
+        .map(|(name, file)| format!("  export ETCDCTL_{}={file}\n", name.to_uppercase()));
+    let exports: String = exports.collect();
+    let options: String = tls
+        .iter()
+        .map(|(name, file)| format!(" \\\n    --{name} {file}"))
+        .collect();
     let program = std::env::current_exe().map_or("quorate".to_owned(), |path| output::shell_word(&path));
     format!(
         "Running a cluster of {}. Data and logs: {}\n\
-         Endpoints: {endpoints}\n\n\
+         Endpoints: {endpoints}\n\
+         Console:   {console}\n\n\
          Try in another terminal:\n  \
-           {program} put greeting hello --endpoints {endpoints}{tls}\n  \
-           {program} get greeting --endpoints {endpoints}{tls}\n  \
-           {program} member replace n1 --name new --peer-urls {}://127.0.0.1:{} --dry-run --endpoints {endpoints}{tls}\n  \
-           etcdctl --endpoints {endpoints}{tls} get greeting\n  \
-           curl -s{tls} {}/version\n  \
+           export ETCDCTL_ENDPOINTS={endpoints}\n{exports}  \
+           {program} put greeting hello\n  \
+           {program} get greeting\n  \
+           {program} member replace n1 --dry-run \\\n    --name new --peer-urls {}://127.0.0.1:{}\n  \
+           etcdctl get greeting\n  \
+           curl -s {}/version{options}\n  \
            kill -9 PID                (any node; it restarts after {} s)\n\n\
          Press Ctrl-C to stop the cluster.\n",
         output::counted(args.nodes, "server process", "server processes"),
@@ -200,15 +212,13 @@ fn introduction(args: &DemoArgs, plans: &[Plan]) -> String {
     )
 }
 
-/// A client's files as options, which are the same for `quorate`, `etcdctl` and `curl`.
-fn options(tls: &TlsArgs) -> String {
+/// A client's files, quoted for a shell, by the name of their option in `quorate`, `etcdctl` and `curl`.
+fn client_files(tls: &TlsArgs) -> Vec<(&'static str, String)> {
     let files = [("cacert", &tls.cacert), ("cert", &tls.cert), ("key", &tls.key)];
     let given = files
         .into_iter()
-        .filter_map(|(name, file)| Some((name, file.as_ref()?)));
-    given
-        .map(|(name, file)| format!(" --{name} {}", output::shell_word(file)))
-        .collect()
+        .filter_map(|(name, file)| Some((name, output::shell_word(file.as_ref()?))));
+    given.collect()
 }
 
 #[cfg(test)]
