@@ -1,7 +1,9 @@
 //! `quorate history` and `quorate revert` against real servers.
 
+mod backup;
+mod interrupted;
+
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Output, Stdio};
 
 use quorate_proto::etcdserverpb::request_op::Request;
@@ -11,17 +13,18 @@ use quorate_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
 };
 use quorate_testkit::Random;
-use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio_stream::StreamExt;
 
 use crate::common::admin::blob;
-use crate::common::{
-    Cluster, Process, QUORATE, Server, ends, fresh_dir, quorate, quorate_ok, random, says, single, wait_for,
-    words,
-};
+use crate::common::{Process, QUORATE, Server, ends, quorate, quorate_ok, random, says, wait_for, words};
 
 type State = BTreeMap<String, String>;
+
+/// A single member. Its long election timeout also gives requests 105 seconds, so none times out and is repeated.
+async fn single(test: &str, flags: &[&str]) -> Server {
+    crate::common::single(test, &[flags, &["--election-timeout=50000"]].concat()).await
+}
 
 fn run(server: &Server, line: &str) -> Output {
     let url = server.url();
@@ -361,14 +364,28 @@ async fn a_mass_delete_is_logged_once_and_its_line_leads_to_the_revert() {
     let reports = |server: &Server| server.log_text().matches("mass delete").count();
     wait_for("two reports", async || (reports(&server) == 2).then_some(())).await;
     says(&server.log_text(), &["300", "/app/0", "x1b[31m/"]);
-    says(&ok(&server, "events"), &["300 keys"]);
+    wait_for("the event", async || {
+        ok(&server, "events").contains("300 keys").then_some(())
+    })
+    .await;
 
     let history = ok(&server, "history --prefix /app/");
-    says(&history, &["delete 300 keys /app/0*", "put 100 keys /app/02*"]);
+    says(
+        &history,
+        &[
+            "delete 300 keys /app/0*",
+            "put 100 keys /app/02*",
+            "also undoes later changes",
+        ],
+    );
     fits_80_columns(&history);
     let undo = suggested(&history);
     let undo: Vec<&str> = undo.iter().map(String::as_str).collect();
-    ends(&quorate(&undo, None), 2, &["nothing was written", "--yes"]);
+    ends(
+        &run(&server, &undo[..5].join(" ")),
+        2,
+        &["nothing was written", "--yes"],
+    );
     let preview = quorate_ok(&[&undo[..], &["--dry-run"]].concat());
     says(
         &preview,
@@ -537,180 +554,27 @@ async fn a_user_sees_and_reverts_only_what_it_may() {
     assert_eq!((&latest["user"], &latest["count"]), (&json!("app"), &json!(20)));
 }
 
-/// Starts a revert, and returns when it has written something, with what it has printed to standard error.
-async fn start_revert(server: &Server, args: &[&str]) -> (Process, BufReader<impl Read + use<>>, String) {
-    let before = state(server).await;
+#[tokio::test]
+async fn a_revert_finishes_although_its_view_fills_the_memory_pool() {
+    let server = single("revert-memory", &["--memory-limit=192MiB"]).await;
+    // The pool for views has about 4.5 MiB, and the memory table is flushed at 6 MiB.
+    let value = "x".repeat(280_000);
+    for n in 0..19 {
+        write(&server, [put(&format!("/fill/{n}"), &value)]).await;
+    }
+    let full = fill(&server, "/app/", 300, 100).await;
+    ok(&server, "del --prefix /app/");
     let mut command = Command::new(QUORATE);
-    let child = command
-        .args(args)
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .spawn();
-    let mut process = Process(child.unwrap());
-    let mut stderr = BufReader::new(process.0.stderr.take().unwrap());
-    let mut said = String::new();
-    while !said.contains("quorate revert") || said.ends_with("\\\n") {
-        assert!(stderr.read_line(&mut said).unwrap() > 0, "{said}");
-    }
-    wait_for("the first write", async || {
-        (state(server).await != before).then_some(())
-    })
-    .await;
-    (process, stderr, said)
-}
-
-#[tokio::test]
-async fn a_revert_survives_a_killed_leader_and_resumes_after_ctrl_c() {
-    let mut cluster = Cluster::start("revert-failover", 3, &["--max-txn-ops=4"]).await;
-    let leader = cluster.leader().await;
-    let other = (leader + 1) % 3;
-    let full = fill(&cluster.servers[other], "/app/", 400, 4).await.to_string();
-    let mut expected = state(&cluster.servers[other]).await;
-    let endpoints = format!(
-        "{},{}",
-        cluster.servers[leader].url(),
-        cluster.servers[other].url()
+    let line = format!(
+        "revert --prefix /app/ --to {full} --yes --dial-timeout=60s --endpoints {}",
+        server.url()
     );
-    let delete_all = async |server: &Server| {
-        wait_for("the delete", async || {
-            run(server, "del --prefix /app/").status.success().then_some(())
-        })
-        .await;
-    };
-    let revert = [
-        "revert",
-        "--prefix",
-        "/app/",
-        "--to",
-        &full,
-        "--yes",
-        "--endpoints",
-        &endpoints,
-    ];
-
-    delete_all(&cluster.servers[other]).await;
-    let (mut process, mut stderr, mut said) = start_revert(&cluster.servers[other], &revert).await;
-    cluster.servers[leader].kill();
-    stderr.read_to_string(&mut said).unwrap();
-    assert!(process.0.wait().unwrap().success(), "{said}");
-    let server = &cluster.servers[other];
-    assert_eq!(state(server).await, expected);
-
-    delete_all(server).await;
-    let (mut process, _stderr, said) = start_revert(server, &revert).await;
-    process.signal(Signal::INT);
-    process.0.wait().unwrap();
-    // The last key comes and goes after the original preview.
-    write(server, [put("/app/0399", "new")]).await;
-    write(server, [delete("/app/0399")]).await;
-    expected.remove("/app/0399");
-    let resume = suggested(&said);
-    let resume: Vec<&str> = resume.iter().map(String::as_str).chain(["--yes"]).collect();
-    let output = wait_for("a response", async || {
-        Some(quorate(&resume, None)).filter(|output| output.status.code() != Some(3))
-    });
-    let output = output.await;
-    ends(&output, 1, &["1 key changed after the preview"]);
-    says(
-        &String::from_utf8_lossy(&output.stdout),
-        &["already restored", "(1):\n  /app/0399"],
+    command.args(words(&line)).stdout(Stdio::null());
+    let mut process = Process(command.spawn().unwrap());
+    assert!(
+        wait_for("the revert", async || process.0.try_wait().unwrap())
+            .await
+            .success()
     );
-    assert_eq!(state(server).await, expected);
-
-    // The old leader catches up, and so does not know when these revisions were committed.
-    cluster.servers[leader].start_and_serve().await;
-    let history = async |server: &Server, stale: bool| {
-        wait_for("the history", async || {
-            let history = server
-                .admin_as(None, "history", &json!({ "key": blob("/app/0399") }))
-                .ok()?;
-            (history["stale"] == stale).then(|| history["changes"][0].clone())
-        })
-        .await
-    };
-    let latest = history(&cluster.servers[leader], false).await;
-    assert_eq!(
-        (&latest["deleted"], &latest["time"]),
-        (&json!(true), &Value::Null)
-    );
-
-    cluster.servers[other].kill();
-    cluster.servers[(leader + 2) % 3].kill();
-    let server = &cluster.servers[leader];
-    assert_eq!(history(server, true).await, latest);
-    ends(
-        &run(server, &format!("revert --prefix /app/ --to {full} --dry-run")),
-        3,
-        &[],
-    );
-}
-
-#[tokio::test]
-async fn a_backup_has_the_history_and_the_keys_that_were_compacted() {
-    let dir = fresh_dir("revert-archive");
-    let archive = dir.path().join("archive").display().to_string();
-    let server = single("revert-backup", &[&format!("--backup-to={archive}")]).await;
-    let verify = |at: i64| {
-        quorate(
-            &["backup", "verify", "--from", &archive, "--at", &at.to_string()],
-            None,
-        )
-    };
-    wait_for("the first snapshot", async || {
-        verify(1).status.success().then_some(())
-    })
-    .await;
-    // Each side has more keys than one page of the comparison.
-    let large = "x".repeat(300_000);
-    for n in 0..6 {
-        write(&server, [put(&format!("/app/large/{n}"), &large)]).await;
-    }
-    let full = fill(&server, "/app/k", 150, 50).await;
-    let mut expected = state(&server).await;
-    ok(&server, "del --prefix /app/k");
-    write(&server, [delete("/app/large/1"), put("/app/large/4", "changed")]).await;
-    for n in 0..6 {
-        write(&server, [put(&format!("/app/l{n}"), &large)]).await;
-    }
-    let last = write(&server, [put("/elsewhere", "stays")]).await;
-    expected.insert("/elsewhere".into(), "stays".into());
-    ok(&server, &format!("compaction --physical {last}"));
-    wait_for("the backup", async || verify(last).status.success().then_some(())).await;
-
-    says(
-        &ok(&server, "history --prefix /app/"),
-        &["No changes", "--from BACKUP"],
-    );
-    let revert = format!("revert --prefix /app/ --to {full}");
-    ends(&run(&server, &revert), 1, &["compacted", "--from BACKUP"]);
-    let history = ok(
-        &server,
-        &format!("history --prefix /app/k --from {archive} --limit 2"),
-    );
-    says(
-        &history,
-        &[
-            "delete 150 keys /app/k0*",
-            &format!("--to {full}"),
-            &format!("--before {full}"),
-        ],
-    );
-    let older = ok_json(
-        &server,
-        &format!("history --prefix /app/k --from {archive} --before {full}"),
-    );
-    assert_eq!(
-        (older["changes"].as_array().unwrap().len(), &older["next"]),
-        (2, &Value::Null)
-    );
-
-    let result = ok_json(&server, &format!("{revert} --from {archive} --yes"))["result"].take();
-    let counts = ["created", "updated", "deleted"].map(|field| result[field].clone());
-    assert_eq!(counts, [151, 1, 6]);
-    assert!(state(&server).await == expected);
-    ends(
-        &run(&server, &format!("{revert} --from {archive} --backup 1")),
-        1,
-        &["not found"],
-    );
+    assert_eq!(state(&server).await.len(), 319);
 }

@@ -26,6 +26,11 @@ pub use engine::{apply, preview};
 /// One step reads this many rows, or about 1 MiB.
 const STEP_ROWS: usize = 4096;
 
+/// Ends the error for a compacted preview. A client has only the text to tell the two compactions apart.
+pub const PREVIEW_COMPACTED: &str = "so later changes cannot be told apart; start a new revert";
+/// Ends the error for a compacted target.
+pub const TARGET_COMPACTED: &str = "To revert to it from a backup, use 'quorate revert --from BACKUP'";
+
 /// What a revert restores of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Content {
@@ -84,7 +89,7 @@ pub enum Refusal {
     )]
     TooLarge(String),
     /// The preview was made on a member with higher limits.
-    #[error("the changes do not fit into one transaction on this member, so nothing was written")]
+    #[error("the changes do not fit into one transaction on this member, so this attempt wrote nothing")]
     NotAtomic,
     /// A transaction keeps failing without a visible reason.
     #[error("a transaction failed repeatedly although its keys are unchanged and its leases exist")]

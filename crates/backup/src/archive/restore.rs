@@ -9,7 +9,7 @@ use std::sync::mpsc;
 use bytes::Bytes;
 use prost::Message;
 use quorate::{Disk, LogId, StateMachine};
-use quorate_archive::{Entry, Error, Parent, Plan, Proof, Target, choose, lineage, timelines};
+use quorate_archive::{Entry, Error, Parent, Plan, Proof, Target, Timeline, choose, lineage, timelines};
 use quorate_base::disk::replace_file;
 use quorate_kv::Kv;
 
@@ -68,6 +68,48 @@ pub async fn fetch(
     Ok(Recovery::fetch(archive, history, moment, true, copy)
         .await?
         .fetched)
+}
+
+/// For a revision before the oldest snapshot or in a gap, the timeline and the revision that can be restored
+/// next. That state has the revision in its history, unless it was compacted. `None` for any other revision.
+///
+/// # Errors
+/// If several unrelated timelines begin after the revision, or the archive fails.
+pub async fn next_saved_revision(
+    archive: &Archive,
+    timeline: Option<u64>,
+    revision: i64,
+) -> Result<Option<(u64, i64)>, ArchiveError> {
+    let store = Objects(archive);
+    let all = match timeline {
+        Some(id) => lineage(&store, id).await,
+        None => timelines(&store).await,
+    };
+    let mut all = all.map_err(ArchiveError::of)?;
+    all.retain(|it| !it.spans().is_empty() && timeline.is_none_or(|id| id == it.id()));
+    let begins_later = |it: &Timeline| it.spans().iter().all(|span| span.first_revision > revision);
+    if all.len() > 1 && !all.iter().all(begins_later) {
+        return Ok(None);
+    }
+    let is_root = |it: &&Timeline| {
+        it.parent()
+            .is_none_or(|parent| all.iter().all(|other| other.id() != parent.timeline))
+    };
+    let roots: Vec<&Timeline> = all.iter().filter(is_root).collect();
+    match roots[..] {
+        [] => Ok(None),
+        [root] => {
+            let next = root
+                .spans()
+                .into_iter()
+                .find(|span| span.last_revision >= revision);
+            let next = next.filter(|span| span.first_revision > revision);
+            Ok(next.map(|span| (root.id(), span.first_revision)))
+        }
+        _ => Err(ArchiveError::of(Error::Ambiguous(
+            roots.iter().map(|it| it.id()).collect(),
+        ))),
+    }
 }
 
 /// Sees the store after each replayed entry that made a revision, with the entry's command and, if it is known,

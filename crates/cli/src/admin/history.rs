@@ -16,6 +16,8 @@ use crate::output::{self, counted, readable};
 
 /// A longer user name is cut.
 const MAX_USER_WIDTH: usize = 12;
+/// Follows each suggested revert. The history does not tell the end of a lease from other deletes.
+const UNDO_LIMITS: &str = "    (also undoes later changes to the prefix; skips keys whose lease has gone)\n";
 
 /// `quorate history`
 #[derive(Debug, clap::Args)]
@@ -141,10 +143,13 @@ fn describe(change: &Change) -> String {
 
 fn undo_hint(delete: &Change, history: &History, args: &Args) -> String {
     let (target, mut source) = (delete.revision - 1, args.source.clone());
-    if target < history.compacted_revision && source.from.is_none() {
+    if target < history.compacted_revision {
+        if source.from.is_some() {
+            return String::new();
+        }
         source.from = Some("BACKUP".to_owned());
     }
-    CommandLine::new(&delete.key, target, &source, &args.client).format("  undo: ")
+    CommandLine::new(&delete.key, target, &source, &args.client).format("  undo: ") + UNDO_LIMITS
 }
 
 fn footer(history: &History, args: &Args) -> String {

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use quorate_admin::Blob;
 use quorate_admin::history::{Preview, PreviewRequest, RevertRequest, Reverted};
+use quorate_replica::revert::{PREVIEW_COMPACTED, Refusal, TARGET_COMPACTED};
 use quorate_server::backup::archive::Moment;
 
 use super::history::Source;
@@ -122,16 +123,21 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         preview_revision: preview.preview_revision,
         atomic: preview.atomic,
     };
-    let result = apply(&cluster, backup.as_ref(), &request)
+    let (result, attempts) = apply(&cluster, backup.as_ref(), &request)
         .await
         .map_err(|mut failure| {
-            failure.message += &format!("\n{}", unfinished(&resume).trim_end());
+            if let Some(hint) = hint_after(&failure.message, &request, &args.source, &args.client) {
+                failure.message += &format!("\n{}", hint.trim_end());
+            }
             failure
         })?;
+    let is_continued = attempts > 1 || args.resume.is_some();
     if json {
-        super::print_json(&serde_json::json!({ "preview": preview, "result": result }));
+        super::print_json(
+            &serde_json::json!({ "preview": preview, "result": result, "continued": is_continued }),
+        );
     } else {
-        output::print(report::result(&result).as_bytes());
+        output::print(report::result(&result, is_continued).as_bytes());
     }
     match result.conflicts.count {
         0 => Ok(()),
@@ -194,6 +200,27 @@ fn unfinished(resume: &str) -> String {
     format!("The revert may be incomplete. To continue it, run:\n{resume}")
 }
 
+/// The command that can finish a revert after this error, if there is one.
+fn hint_after(error: &str, request: &RevertRequest, source: &Source, client: &ClientArgs) -> Option<String> {
+    if error.contains(&Refusal::NotAtomic.to_string()) {
+        return None;
+    }
+    let (mut source, is_preview_compacted) = (source.clone(), error.contains(PREVIEW_COMPACTED));
+    // A live target is not later than its preview, so it is compacted in both cases.
+    if is_preview_compacted || error.contains(TARGET_COMPACTED) {
+        source.from.get_or_insert_with(|| "BACKUP".to_owned());
+    }
+    let command = CommandLine::new(&request.prefix, request.to_revision, &source, client);
+    Some(if is_preview_compacted {
+        format!(
+            "The revert may be incomplete. To start a new one, run:\n{}",
+            command.format("  ")
+        )
+    } else {
+        unfinished(&command.resuming(request.preview_revision).format("  "))
+    })
+}
+
 /// Says how to continue after Ctrl-C. A scratch directory ends the process itself, once it is removed.
 fn report_signals(resume: &str, has_scratch: bool) {
     let message = unfinished(resume);
@@ -205,12 +232,13 @@ fn report_signals(resume: &str, has_scratch: bool) {
     });
 }
 
-/// Writes the revert. Every write is guarded, so repeating it after an unknown outcome is safe.
+/// Writes the revert, and counts the attempts. Every write is guarded, so repeating it after an unknown outcome
+/// is safe.
 async fn apply(
     cluster: &Cluster,
     backup: Option<&FromBackup>,
     request: &RevertRequest,
-) -> Result<Reverted, Failure> {
+) -> Result<(Reverted, usize), Failure> {
     let (mut endpoints, mut attempt) = (cluster.endpoints().to_vec(), 1);
     loop {
         let cluster = cluster.at(&endpoints);
@@ -222,7 +250,7 @@ async fn apply(
             Err(failure) if failure.is_unreachable() && attempt < ATTEMPTS => {
                 output::report(&format!("{}\nContinuing the revert.", failure.message));
             }
-            result => return result,
+            result => return result.map(|result| (result, attempt)),
         }
         attempt += 1;
         endpoints.rotate_left(1);
@@ -233,6 +261,28 @@ async fn apply(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_hint_after_an_error_is_a_command_that_can_work() {
+        let command = <Args as clap::Args>::augment_args(clap::Command::new("revert"));
+        let matches = command.get_matches_from(["revert", "--prefix=/a", "--to=5", "--endpoints=a:1"]);
+        let args = <Args as clap::FromArgMatches>::from_arg_matches(&matches).unwrap();
+        let request = RevertRequest {
+            prefix: "/a".into(),
+            to_revision: 5,
+            preview_revision: 9,
+            atomic: false,
+        };
+        let hint = |error: &str| hint_after(error, &request, &args.source, &args.client);
+        for (error, options) in [
+            ("etcdserver: no leader", "--to 5 --resume 9 --endpoints"),
+            (TARGET_COMPACTED, "--to 5 --resume 9 --from BACKUP"),
+            (PREVIEW_COMPACTED, "--to 5 --from BACKUP"),
+        ] {
+            assert!(hint(error).unwrap().contains(options), "{:?}", hint(error));
+        }
+        assert_eq!(hint(&Refusal::NotAtomic.to_string()), None);
+    }
 
     #[test]
     fn a_target_is_a_revision_a_time_or_a_duration() {

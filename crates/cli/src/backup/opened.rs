@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use quorate::DirDisk;
 use quorate_kv::{Kv, Options};
-use quorate_server::backup::archive::{Archive, Moment, Observer, Proof, Recovery};
+use quorate_server::backup::archive::{Archive, Moment, Observer, Proof, Recovery, next_saved_revision};
 use quorate_server::backup::{Bump, NodeConfigSource};
 
 use super::{describe_proof, refused, report_choice};
@@ -19,6 +19,11 @@ use crate::snapshot::config_of;
 pub struct Opened {
     /// The store.
     pub kv: Kv,
+    /// The revision of the moment. It is earlier than the store's if the backup has it only in the history of a
+    /// later state, and may then be compacted.
+    pub revision: i64,
+    /// The backup has every change until this time.
+    pub until: u64,
     /// The timeline that it is from.
     pub timeline: u64,
     /// The revision of the snapshot that it was built from.
@@ -37,7 +42,8 @@ impl Drop for Removed {
 }
 
 impl Opened {
-    /// Restores a moment as `quorate restore` would. See [`Recovery::fetch_observed`] for the observer.
+    /// Restores a moment as `quorate restore` would. For a revision before the oldest snapshot or in a gap, it
+    /// restores the next state and does not call the observer. See [`Recovery::fetch_observed`] for the observer.
     pub async fn restore(
         scratch: &Scratch,
         location: &str,
@@ -46,6 +52,20 @@ impl Opened {
         observer: Option<Observer>,
     ) -> Result<Opened, Failure> {
         let archive = Archive::open(location).map_err(refused)?;
+        let wanted = match moment {
+            Moment::Revision(revision) => Some(revision),
+            Moment::Latest | Moment::Time(_) => None,
+        };
+        let next = match wanted {
+            Some(revision) => next_saved_revision(&archive, timeline, revision)
+                .await
+                .map_err(refused)?,
+            None => None,
+        };
+        let (timeline, moment, observer) = match next {
+            Some((timeline, revision)) => (Some(timeline), Moment::Revision(revision), None),
+            None => (timeline, moment, observer),
+        };
         let dir = Removed(scratch.0.join("state"));
         fs::create_dir(&dir.0).map_err(refused)?;
         let config = config_of(&FounderArgs::scratch(dir.0.join("data")))?;
@@ -54,11 +74,15 @@ impl Opened {
         let mut recovery = recovery.map_err(refused)?;
         report_choice(&mut recovery, moment);
         let (timeline, first_revision) = (recovery.timeline, recovery.first_revision);
+        let until = recovery.fetched.until;
         let (_, proof) = recovery.restore(&config, Bump::default()).map_err(refused)?;
         let node = config.node_config();
         let disk = Arc::new(DirDisk::open(node.data_dir).map_err(refused)?);
+        let kv = Kv::open(disk, Options::of_member(node.id.0)).map_err(refused)?;
         Ok(Opened {
-            kv: Kv::open(disk, Options::of_member(node.id.0)).map_err(refused)?,
+            revision: wanted.filter(|_| next.is_some()).unwrap_or(kv.revision()),
+            kv,
+            until,
             timeline,
             first_revision,
             proof,

@@ -1,14 +1,16 @@
 //! Reverts to a revision of the live store. Both states come from one view, which is kept for the whole call, so
 //! a compaction that passes the target meanwhile does not stop the revert.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
 use bytes::Bytes;
 use quorate_admin::Millis;
 use quorate_admin::history::{Check, CheckRequest, Preview, PreviewRequest, RevertRequest, Reverted};
-use quorate_kv::convert;
+use quorate_kv::{AuthError, convert};
 use quorate_proto::etcdserverpb::TxnRequest;
 
 use super::requests::{check_preview, refused};
-use super::{Backend, Content, Pair, STEP_ROWS, apply, preview, remainder};
+use super::{Backend, Content, Pair, STEP_ROWS, TARGET_COMPACTED, apply, preview, remainder};
 use crate::scan::{Length, Scan};
 use crate::{Caller, Code, Error, Replica, Reporter, now_millis};
 
@@ -18,6 +20,7 @@ struct Live<'a> {
     revert: &'a RevertRequest,
     scan: Scan,
     progress: &'a Reporter,
+    has_written: AtomicBool,
 }
 
 impl Backend for Live<'_> {
@@ -48,7 +51,10 @@ impl Backend for Live<'_> {
 
     async fn commit(&self, txn: TxnRequest) -> Result<Option<i64>, Error> {
         match self.replica.txn(self.caller, convert::txn(txn), false).await {
-            Ok(response) => Ok(response.succeeded.then_some(response.revision)),
+            Ok(response) => {
+                self.has_written.fetch_or(response.succeeded, Relaxed);
+                Ok(response.succeeded.then_some(response.revision))
+            }
             Err(Error::Store(quorate_kv::Error::LeaseNotFound)) => Ok(None),
             Err(error) => Err(error),
         }
@@ -59,6 +65,23 @@ impl Backend for Live<'_> {
     }
 }
 
+/// The error of a revert that has already written something. Clients repeat a call silently if its error means
+/// that nothing was done, so neither the text nor, for a refused token, the code may stay as it is.
+fn partly_applied(error: &Error) -> Error {
+    let refused_token = [
+        AuthError::InvalidToken,
+        AuthError::OldRevision,
+        AuthError::UserEmpty,
+    ]
+    .map(Error::from);
+    let code = if refused_token.contains(error) {
+        Code::Unavailable
+    } else {
+        error.code()
+    };
+    refused(code, format!("the revert was partly applied: {error}"))
+}
+
 fn check_revisions(scan: &Scan, revert: &RevertRequest) -> Result<(), Error> {
     let (target, preview, oldest) = (revert.to_revision, revert.preview_revision, scan.compacted);
     if target < 1 {
@@ -67,14 +90,14 @@ fn check_revisions(scan: &Scan, revert: &RevertRequest) -> Result<(), Error> {
             "the revision to revert to must be positive",
         ));
     }
+    // This comes first, because a backup does not help if the preview has been compacted.
+    check_preview(preview, oldest, scan.revision)?;
     if target < oldest {
         let message = format!(
-            "revision {target} has been compacted; the oldest available revision is {oldest}. To revert to it \
-             from a backup, use 'quorate revert --from BACKUP'"
+            "revision {target} has been compacted; the oldest available revision is {oldest}. {TARGET_COMPACTED}"
         );
         return Err(refused(Code::OutOfRange, message));
     }
-    check_preview(scan, preview)?;
     if target > preview {
         let message = format!("revision {target} is in the future; it is compared with revision {preview}");
         return Err(refused(Code::OutOfRange, message));
@@ -120,6 +143,7 @@ impl Replica {
             revert: &revert,
             scan,
             progress,
+            has_written: AtomicBool::new(false),
         };
         Ok(Preview {
             to_time: self.journal.time_of(to_revision),
@@ -130,8 +154,8 @@ impl Replica {
     /// Writes the difference that a preview has shown. Repeating the call after an error continues it.
     ///
     /// # Errors
-    /// As for [`preview_revert`](Replica::preview_revert) and [`txn`](Replica::txn). After any error, a part
-    /// of the difference may have been written.
+    /// As for [`preview_revert`](Replica::preview_revert) and [`txn`](Replica::txn). After the first
+    /// transaction, every error says that the revert was partly applied.
     pub async fn revert(
         &self,
         caller: &Caller,
@@ -146,14 +170,12 @@ impl Replica {
             revert,
             scan,
             progress,
+            has_written: AtomicBool::new(false),
         };
-        apply(&live, revert).await.map_err(|error| match error {
-            // These would tell the client that the whole call had no effect.
-            Error::NotExecuted(reason @ (quorate::Reason::NoLeader | quorate::Reason::LeaderChanged)) => {
-                Error::OutcomeUnknown(reason)
-            }
-            error => error,
-        })
+        match apply(&live, revert).await {
+            Err(error) if live.has_written.load(Relaxed) => Err(partly_applied(&error)),
+            result => result,
+        }
     }
 
     /// The last revision at or before `time`. This member has everything that was committed until `current_at`.

@@ -3,10 +3,10 @@
 
 use quorate_admin::history::{Changed, Check, CheckRequest, Keys, KeysRequest, StoredKey};
 use quorate_admin::{Blob, Id};
-use quorate_kv::{Access, KeyValue};
+use quorate_kv::{Access, KeyValue, Kv, Requester};
 
 use super::engine::digest;
-use super::read_keys;
+use super::{PREVIEW_COMPACTED, read_keys};
 use crate::replica::Rows;
 use crate::scan::{Length, Scan, Span};
 use crate::{Caller, Code, Error, Replica};
@@ -15,6 +15,10 @@ use crate::{Caller, Code, Error, Replica};
 const MAX_KEYS: usize = 10_000;
 /// A command needs at most this much besides its operations and the user's name.
 const COMMAND_OVERHEAD: usize = 64;
+/// One step of a check reads this many keys. It is small because it runs on the node's thread.
+const CHECK_KEYS: usize = 256;
+/// A step also ends when its values have this many bytes.
+const CHECK_BYTES: usize = 256 << 10;
 
 pub(super) fn refused(code: Code, message: impl Into<String>) -> Error {
     let message = message.into();
@@ -22,20 +26,47 @@ pub(super) fn refused(code: Code, message: impl Into<String>) -> Error {
 }
 
 /// Checks that everything that happened after a preview is still known.
-pub(super) fn check_preview(scan: &Scan, preview: i64) -> Result<(), Error> {
-    if !(1..=scan.revision).contains(&preview) {
-        let current = scan.revision;
+pub(super) fn check_preview(preview: i64, compacted: i64, current: i64) -> Result<(), Error> {
+    if !(1..=current).contains(&preview) {
         let message = format!("there is no preview revision {preview}; the current revision is {current}");
         return Err(refused(Code::OutOfRange, message));
     }
-    if preview < scan.compacted {
-        let message = format!(
-            "the preview revision {preview} has been compacted, so later changes cannot be told apart; start a \
-             new revert"
-        );
+    if preview < compacted {
+        let message = format!("the preview revision {preview} has been compacted, {PREVIEW_COMPACTED}");
         return Err(refused(Code::OutOfRange, message));
     }
     Ok(())
+}
+
+fn check_permissions(kv: &Kv, who: Option<&Requester>, span: &Span) -> Result<(), quorate_kv::Error> {
+    for access in [Access::Read, Access::Write] {
+        kv.auth()
+            .check_keys(who, access, &span.start, &span.range_end())?;
+    }
+    Ok(())
+}
+
+/// Takes the keys of one step, and returns those that changed after `preview` and up to `through`.
+fn next_changes(
+    kv: &Kv,
+    keys: &mut std::vec::IntoIter<Blob>,
+    preview: i64,
+    through: i64,
+) -> Result<Vec<Changed>, quorate_kv::Error> {
+    // The view ends before the next write, which therefore need not copy the memory table.
+    let view = kv.read_view();
+    let (mut changed, mut bytes) = (Vec::new(), 0);
+    for key in keys.take(CHECK_KEYS) {
+        if let Some(now) = view.change_between(&key.0, preview, through)? {
+            bytes += now.as_ref().map_or(0, |now| now.value.len());
+            let digest = now.map(|now| digest(&now.into()));
+            changed.push(Changed { key, digest });
+        }
+        if bytes >= CHECK_BYTES {
+            break;
+        }
+    }
+    Ok(changed)
 }
 
 impl Replica {
@@ -52,13 +83,8 @@ impl Replica {
         if scan.stale {
             return Err(Error::NO_LEADER);
         }
-        if *scan.readable != [span.clone()] {
-            return Err(quorate_kv::AuthError::PermissionDenied.into());
-        }
         let permitted = self.read_for(caller, true, Rows::InMemory, move |kv, who| {
-            Ok(kv
-                .auth()
-                .check_keys(who, Access::Write, &span.start, &span.range_end())?)
+            check_permissions(kv, who, &span)
         });
         permitted.await?;
         Ok(scan)
@@ -73,7 +99,7 @@ impl Replica {
             .scan_for_revert(caller, &request.prefix, Length::Short)
             .await?;
         let revision = request.preview_revision.unwrap_or(scan.revision);
-        check_preview(&scan, revision)?;
+        check_preview(revision, scan.compacted, scan.revision)?;
         let start = request.start.map(|start| start.0);
         let read = scan.step(move |view| read_keys(view, &request.prefix, start, revision));
         let (keys, next) = read.await?;
@@ -91,6 +117,7 @@ impl Replica {
     }
 
     /// Tells which keys have changed since a preview, which leases have gone, and how large a transaction may be.
+    /// It opens no scan and waits for no memory, because a revert calls it while it holds a scan.
     ///
     /// # Errors
     /// As for [`revert_keys`](Replica::revert_keys), and if the caller may not attach keys to one of the leases.
@@ -109,20 +136,33 @@ impl Replica {
         if !keys.iter().all(|key| !key.is_empty() && key.starts_with(&prefix)) {
             return Err(refused(Code::InvalidArgument, "every key must have the prefix"));
         }
-        let scan = self.scan_for_revert(caller, &prefix, Length::Short).await?;
-        check_preview(&scan, preview_revision)?;
-        let through = through_revision.unwrap_or(scan.revision);
-        let changed = scan.step(move |view| {
-            let mut changed = Vec::new();
-            for key in keys {
-                if let Some(now) = view.change_between(&key.0, preview_revision, through)? {
-                    let digest = now.map(|now| digest(&now.into()));
-                    changed.push(Changed { key, digest });
-                }
-            }
-            Ok(changed)
+        self.admit(caller).await?;
+        self.check_user(caller).await?;
+        if !self.sync_if_led().await? {
+            return Err(Error::NO_LEADER);
+        }
+        let span = Span::prefix(&prefix);
+        let current = self.read_for(caller, true, Rows::InMemory, move |kv, who| {
+            check_permissions(kv, who, &span)?;
+            Ok((kv.compacted_revision(), kv.revision()))
         });
-        let changed = changed.await?;
+        let (compacted, revision) = current.await?;
+        check_preview(preview_revision, compacted, revision)?;
+        let through = through_revision.unwrap_or(revision);
+        let (mut keys, mut changed) = (keys.into_iter(), Vec::new());
+        while keys.len() > 0 {
+            let step = self.read_for(caller, true, Rows::OnDisk, move |kv, _| {
+                // A compaction may pass the preview between two steps.
+                if let Err(error) = check_preview(preview_revision, kv.compacted_revision(), kv.revision()) {
+                    return Ok(Err(error));
+                }
+                let found = next_changes(kv, &mut keys, preview_revision, through)?;
+                Ok(Ok((found, keys)))
+            });
+            let (found, rest) = step.await??;
+            changed.extend(found);
+            keys = rest;
+        }
         let rows = if leases.is_empty() {
             Rows::InMemory
         } else {
@@ -140,7 +180,7 @@ impl Replica {
         });
         let (missing_leases, user_bytes) = missing.await?;
         Ok(Check {
-            revision: scan.revision,
+            revision,
             changed,
             missing_leases,
             max_keys: self.max_txn_ops().min(MAX_KEYS) as u64,

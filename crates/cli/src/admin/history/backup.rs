@@ -37,13 +37,14 @@ pub async fn read(
         history.revision = history.revision.max(last);
         let mut replayed = replayed.lock().unwrap_or_else(PoisonError::into_inner);
         page.prepend(std::mem::replace(&mut replayed, query.page()));
-        if first == last {
+        let is_oldest = first == last || state.revision < last;
+        if is_oldest {
             let oldest = state.kv.compacted_revision().max(0);
-            let stored = query.read(&state.kv.read_view(), oldest, last);
+            let stored = query.read(&state.kv.read_view(), oldest, state.revision);
             page.prepend(stored.map_err(|error| Failure::refused(error.to_string()))?);
             history.compacted_revision = oldest;
         }
-        if first == last || first <= 1 || page.has_more() {
+        if is_oldest || first <= 1 || page.has_more() {
             (history.changes, history.next) = page.into_changes();
             return Ok((history, state.timeline));
         }

@@ -13,7 +13,7 @@ use quorate_server::backup::archive::Moment;
 use tonic::Code;
 
 use crate::admin::call;
-use crate::backup::Opened;
+use crate::backup::{Opened, shown_exactly};
 use crate::client::keys::kv;
 use crate::client::progress::Progress;
 use crate::client::{Call, Cluster, Failure};
@@ -38,6 +38,23 @@ impl FromBackup {
         // A wrong endpoint or a missing permission should show before a long download.
         current_revision(cluster, prefix).await?;
         let state = Opened::restore(scratch, location, timeline, moment, None).await?;
+        if let Moment::Time(time) = moment
+            && time > state.until
+        {
+            let (time, until, last) = (shown_exactly(time), shown_exactly(state.until), state.revision);
+            return Err(Failure::refused(format!(
+                "the backup does not reach {time}\nIt ends at {until} with revision {last}.\n\
+                 To revert to that state, use --to {last}. If the backup is still running, try\n\
+                 again in 15 seconds."
+            )));
+        }
+        let oldest = state.kv.compacted_revision();
+        if state.revision < oldest {
+            return Err(Failure::refused(format!(
+                "revision {} is not in the backup: the nearest later revision is {oldest}",
+                state.revision
+            )));
+        }
         state.warn_if_unproven();
         Ok(FromBackup(state))
     }
@@ -56,7 +73,7 @@ impl FromBackup {
     ) -> Result<Preview, Failure> {
         let request = RevertRequest {
             prefix: prefix.clone(),
-            to_revision: self.0.kv.revision(),
+            to_revision: self.0.revision,
             preview_revision: match preview_revision {
                 Some(revision) => revision,
                 None => current_revision(cluster, prefix).await?,

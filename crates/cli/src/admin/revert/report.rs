@@ -138,8 +138,8 @@ fn difference(difference: &Difference) -> String {
     out
 }
 
-/// What a revert has done.
-pub fn result(result: &Reverted) -> String {
+/// What a revert has done. `is_continued` if there was an earlier attempt, whose writes are not counted.
+pub fn result(result: &Reverted, is_continued: bool) -> String {
     let Reverted {
         created,
         updated,
@@ -147,7 +147,9 @@ pub fn result(result: &Reverted) -> String {
         revision,
         ..
     } = result;
-    let mut text = if result.transactions == 0 {
+    let mut text = if result.transactions == 0 && is_continued {
+        "The last attempt wrote nothing.".to_owned()
+    } else if result.transactions == 0 {
         "Nothing was written.".to_owned()
     } else {
         let transactions = counted(result.transactions, "transaction", "transactions");
@@ -159,7 +161,11 @@ pub fn result(result: &Reverted) -> String {
         let keys = counted(result.already_restored, "key was", "keys were");
         text += &format!(" {keys} already restored.");
     }
-    let mut out = "\n".to_owned() + &hanging("", &text) + &lease_gone(&result.lease_gone);
+    let mut out = "\n".to_owned() + &hanging("", &text);
+    if is_continued {
+        out += "The counts cover only the last attempt. Earlier attempts may have written keys.\n";
+    }
+    out += &lease_gone(&result.lease_gone);
     if result.conflicts.count > 0 {
         out += &skipped(
             "Left alone, because they changed after the preview",
@@ -200,6 +206,13 @@ fn more(total: u64, listed: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_continued_revert_does_not_claim_that_nothing_was_written() {
+        assert_eq!(result(&Reverted::default(), false), "\nNothing was written.\n");
+        let text = result(&Reverted::default(), true);
+        assert!(!text.contains("Nothing was") && text.contains("Earlier attempts may have written"));
+    }
 
     #[test]
     fn long_values_are_shown_where_they_differ() {
