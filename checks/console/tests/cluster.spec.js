@@ -1,7 +1,7 @@
 // The views of the cluster, in health and after failures.
 
-import { base64 } from "../support/cluster.js";
-import { button, expect, link, open, region, test } from "../support/fixtures.js";
+import { base64, PASSWORD } from "../support/cluster.js";
+import { button, dialog, expect, link, open, region, test } from "../support/fixtures.js";
 
 const memberRow = (page, { name }) => region(page, "Members").getByRole("row").filter({ hasText: name });
 
@@ -40,6 +40,7 @@ test("without a quorum, login and reads work, and a write reports its failure", 
   // A linearizable read makes sure that this member has applied the write.
   await cluster.get("/minority/key");
   await Promise.all(others.map((member) => cluster.kill(member)));
+  await expect.poll(async () => (await cluster.etcd("maintenance/status", {})).leader ?? "0").toBe("0");
   await open(page, server, "overview");
   await expect(page.getByRole("alert")).toContainText("No quorum");
   await expect(region(page, "Doctor's findings")).toContainText("critical");
@@ -50,11 +51,25 @@ test("without a quorum, login and reads work, and a write reports its failure", 
   await button(page, "Edit").click();
   await page.getByRole("dialog").getByLabel("Value").fill("later");
   await button(page, "Save").click();
-  await expect(page.getByRole("dialog")).toContainText("Saving again is safe");
+  await expect(page.getByRole("dialog")).toContainText(/Nothing was written|Saving again is safe/);
   await cluster.restartAll();
   await button(page, "Save").click();
+  await dialog(page, "Log in again").getByLabel("Password").fill(PASSWORD);
+  await button(page, "Log in").click();
   await expect.poll(() => cluster.text("/minority/key")).toBe("later");
   await expect(page.getByRole("alert")).toHaveCount(0);
+});
+
+test("a write whose response is lost is reported as unknown, and can be repeated", async ({ page, cluster }) => {
+  await cluster.put(["/lost/key", "old"]);
+  await open(page, cluster.members[0], "keys?key=/lost/key");
+  await page.route("**/keys/put", (route) => route.fetch().then(() => route.abort()), { times: 1 });
+  await button(page, "Edit").click();
+  await page.getByRole("dialog").getByLabel("Value").fill("new");
+  await button(page, "Save").click();
+  await expect(page.getByRole("dialog")).toContainText("The outcome is unknown");
+  await button(page, "Save").click();
+  await expect(page.getByText("The key already has this value")).toBeVisible();
 });
 
 test("activity shows requests, watchers, leases and locks, and backups show their range", async ({ page, cluster }) => {

@@ -26,7 +26,7 @@ test("an isolated leader's entries are shown in conflict and then repaired", asy
     await expect(log(name)).toContainText("The leader will overwrite", { timeout: 20_000 });
   }).toPass({ timeout: 180_000 });
   await expect(log(name).locator(".cell.conflict").first()).toBeVisible();
-  await expect(region(page, "Elections")).toContainText("Term 2");
+  await expect(region(page, "Elections").getByText("became leader").nth(1)).toBeVisible();
   await button(page, `Reconnect ${name}`).click();
   await expect(region(page, "Replicated log")).toContainText(`Log repaired. ${name} discarded`);
   await expect(log(name).locator(".cell.conflict")).toHaveCount(0);
@@ -41,4 +41,10 @@ test("an isolated leader's entries are shown in conflict and then repaired", asy
   await expect(page.getByText("2 of 3 members up")).toBeVisible();
   await button(page, "Restart n1").click();
   await expect(page.getByText("3 of 3 members up")).toBeVisible();
+
+  for (const member of ["n1", "n2", "n3"]) await button(page, `Kill ${member}`).click();
+  await expect(page.getByRole("alert")).toContainText("No response from any member");
+  await page.reload();
+  await button(page, "Restart n2").click();
+  await expect(page.getByRole("alert")).toContainText("No quorum");
 });

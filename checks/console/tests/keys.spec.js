@@ -138,6 +138,13 @@ test("editing keeps every byte that the user did not change", async ({ page, clu
   await button(page, "Save").click();
   await expect(value(page)).toHaveText("é");
   expect(await cluster.text(Buffer.from("/exact/new\xff", "latin1"))).toBe("é");
+
+  const large = Buffer.alloc(100_000, "\xff\r\0", "latin1");
+  await button(page, "Edit").click();
+  await page.locator("input[type=file]").setInputFiles({ name: "large", mimeType: "text/plain", buffer: large });
+  await expect(dialog(page, "Edit key")).toContainText("too large to edit here");
+  await button(page, "Save").click();
+  await expect.poll(async () => large.equals(await cluster.get(Buffer.from("/exact/new\xff", "latin1")))).toBe(true);
 });
 
 test("changes do not repeat scans, and a hidden tab cancels its long poll", async ({ page, cluster }) => {

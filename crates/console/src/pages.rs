@@ -48,6 +48,7 @@ static FILES: &[(&str, &str)] = files![
     "pages/keys/detail.js",
     "pages/keys/difference.js",
     "pages/keys/editor.js",
+    "pages/keys/field.js",
     "pages/keys/folder.js",
     "pages/keys/history.js",
     "pages/keys/listing.js",

@@ -357,7 +357,7 @@ export interface Follower {
 export interface Store {
   revision: number;
   compacted_revision: number;
-  keys: number;
+  keys: number | null;
   size_bytes: number;
   used_bytes: number;
   quota_bytes: number | null;

@@ -40,12 +40,13 @@ export function toArray(bytes) {
 }
 
 /**
- * @param {string} text
+ * @param {Uint8Array} array
  * @returns {Bytes}
  */
-export function fromText(text) {
-  return Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
-}
+export const fromArray = (array) => Array.from(array, (byte) => String.fromCharCode(byte)).join("");
+
+/** @param {string} text */
+export const fromText = (text) => fromArray(new TextEncoder().encode(text));
 
 /**
  * The text that the bytes encode, or null if they are not UTF-8.

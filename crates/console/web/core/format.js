@@ -71,6 +71,6 @@ export const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1
  * @param {string} message
  */
 export function sentence(message) {
-  const text = message.replace(/^etcdserver: /, "");
+  const text = message.replace(/^etcdserver: /, "").replace(/(:?)\n\s*/g, (_, colon) => `${colon || ";"} `);
   return (/^[a-z]+ /.test(text) ? capitalized(text) : text) + (/[.!?]$/.test(text) ? "" : ".");
 }

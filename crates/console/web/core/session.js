@@ -1,13 +1,21 @@
 // Who is using the console, and how they prove it: a password, or the one-time link of `quorate ui`.
 
-import { ApiError, attempt, call, GATEWAY_SESSION, TOKEN } from "./api.js";
+import { ApiError, attempt, call, Code, GATEWAY_SESSION, TOKEN } from "./api.js";
 /** @import { Session } from "../api.js" */
 
 /** @type {Session} */
 export const session = { member: "", version: "", auth_enabled: false, user: null, is_root: false, has_leader: true };
 
 export async function loadSession() {
-  Object.assign(session, await call("session", {}));
+  const loaded = await attempt(call("session", {}));
+  if (loaded instanceof ApiError) {
+    // If all members of the demo are paused, only its controls can bring them back.
+    const isDemo =
+      loaded.code === Code.UNAVAILABLE && !((await attempt(call("local/demo/state", {}))) instanceof ApiError);
+    if (!isDemo) throw loaded;
+    return Object.assign(session, { gateway: "demo", is_root: true });
+  }
+  Object.assign(session, loaded);
   if (session.user === null) sessionStorage.removeItem(TOKEN);
   return session;
 }

@@ -7,6 +7,7 @@ import { monitor, nameById, newestReport, subscribe } from "../core/monitor.js";
 import { chart } from "../ui/chart.js";
 import { icon } from "../ui/icons.js";
 import { failure, live, loading } from "../ui/states.js";
+import { unknown } from "../ui/text.js";
 import { card, pageHeader, stats, toneIcon, withCode } from "../ui/widgets.js";
 import { demoPanel } from "./cluster/demo.js";
 import { eventFeed } from "./cluster/events.js";
@@ -96,7 +97,7 @@ function healthSummary(cluster) {
     stats([
       ["Leader", cluster.leader === null ? "None" : nameById(cluster.leader), `term ${count(raft.term)}`],
       ["Revision", count(store.revision), compacted],
-      ["Keys", count(store.keys)],
+      ["Keys", store.keys === null ? unknown() : count(store.keys), store.keys === null && "not counted yet"],
       ["Store", size(store.size_bytes), store.quota_bytes === null ? "no quota" : `quota ${size(store.quota_bytes)}`],
       ["Connections", count(total("connections")), counted(total("watchers"), "watcher")],
     ]),

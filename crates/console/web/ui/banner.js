@@ -1,5 +1,6 @@
 // The banner above every page when the server is lost or the cluster has no quorum.
 
+import { Code } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { clock, sentence } from "../core/format.js";
 import { monitor, nameOf } from "../core/monitor.js";
@@ -12,7 +13,8 @@ const ELECTION_MS = 2000;
 export function banner() {
   const { quorumLost, error, updated } = monitor;
   if (error) {
-    const server = session.gateway ? `quorate ${session.gateway}` : session.member;
+    const gateway = error.code === Code.NO_CONNECTION ? `quorate ${session.gateway}` : "any member";
+    const server = session.gateway ? gateway : session.member;
     const title = error.unanswered ? `No response from ${server}. ` : "The cluster's state is not available. ";
     const links = session.gateway ? [] : otherConsoles();
     return notice(

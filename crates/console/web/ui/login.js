@@ -1,6 +1,6 @@
 // The login form: a page at first, and a dialog when the token has expired, so that unsaved work stays in place.
 
-import { ApiError, attempt, call } from "../core/api.js";
+import { ApiError, attempt, call, Code } from "../core/api.js";
 import { h, patch } from "../core/dom.js";
 import { sentence } from "../core/format.js";
 import { sleep } from "../core/poll.js";
@@ -54,11 +54,17 @@ export async function loginAgain() {
   // If authentication was enabled or disabled while the page was open, the pages on offer may change.
   const now = await attempt(call("session", {}));
   if (!(now instanceof ApiError) && !now.auth_enabled) logOut();
+  // A login without a leader gives a token that only reads. Another one would be no better.
+  const isReadOnly = !(now instanceof ApiError) && now.user !== null;
+  if (isReadOnly && !now.has_leader) {
+    throw new ApiError(Code.FAILED_PRECONDITION, "Nothing was written, because the cluster has no leader.");
+  }
   const { fields, submitButton, submit } = loginFields(session.user, () => {
     if (session.user === null) location.reload();
     dialog.close();
   });
-  const reason = session.user === null ? "The cluster now requires authentication." : "Your session has expired.";
+  let reason = isReadOnly ? "A login without a leader permits only reading." : "Your session has expired.";
+  if (session.user === null) reason = "The cluster now requires authentication.";
   const dialog = openDialog({
     title: "Log in again",
     body: [h("p", "muted", `${reason} Log in to continue.`), fields],

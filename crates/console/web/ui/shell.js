@@ -1,6 +1,7 @@
 // The frame around the pages: navigation, the cluster's status, the user and the theme.
 
 import { h, patch } from "../core/dom.js";
+import { counted } from "../core/format.js";
 import { monitor, subscribe } from "../core/monitor.js";
 import { href } from "../core/route.js";
 import { canLogOut, logOut, session } from "../core/session.js";
@@ -85,10 +86,13 @@ function connection() {
   else if (monitor.quorumLost !== null) [tone, text] = ["critical", "No quorum"];
   else if (cluster) {
     tone = responding === cluster.members.length ? "ok" : "warning";
-    text = `${responding} of ${cluster.members.length} members up`;
+    text = `${responding} of ${counted(cluster.members.length, "member")} up`;
   }
   const server = session.gateway ? `quorate ${session.gateway}` : session.member;
-  return [h("p", null, h("i", `dot ${tone}`), text), h("small", null, `${server} · v${session.version}`)];
+  return [
+    h("p", null, h("i", `dot ${tone}`), text),
+    h("small", null, server, session.version && ` · v${session.version}`),
+  ];
 }
 
 function themeButton() {

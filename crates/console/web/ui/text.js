@@ -7,8 +7,8 @@ import { href } from "../core/route.js";
 /** @import { Base64 } from "../api.js" */
 /** @import { Bytes } from "../core/bytes.js" */
 
-/** A longer key is cut in lists and titles. */
-const MAX_KEY_BYTES = 512;
+/** A longer key is cut in lists. */
+const MAX_KEY_BYTES = 256;
 
 /**
  * @param {Bytes} bytes
@@ -19,9 +19,9 @@ export function visible(bytes, kept) {
 }
 
 /** @param {Bytes} key */
-export function keyText(key) {
-  const isCut = key.length > MAX_KEY_BYTES;
-  return h("span", "bytes", visible(key.slice(0, MAX_KEY_BYTES)), isCut && h("span", "escape", "…"));
+export function keyText(key, maxBytes = MAX_KEY_BYTES) {
+  const isCut = key.length > maxBytes;
+  return h("span", "bytes", visible(key.slice(0, maxBytes)), isCut && h("span", "escape", "…"));
 }
 
 /** @param {Bytes} key */

@@ -3,7 +3,7 @@
 import { ApiError, attempt, call } from "../../core/api.js";
 import { h } from "../../core/dom.js";
 import { count, duration, latency, size } from "../../core/format.js";
-import { nameOf, refreshMonitor } from "../../core/monitor.js";
+import { monitor, nameOf, refreshMonitor } from "../../core/monitor.js";
 import { openDialog, toast } from "../../ui/dialog.js";
 import { showWriteFailure } from "../../ui/states.js";
 import { unknown } from "../../ui/text.js";
@@ -21,7 +21,11 @@ const ABSENCES = {
 };
 
 /** @param {MemberReport} report */
-export const roleName = ({ id, raft }) => (raft.learners.includes(id) ? "Learner" : ROLES[raft.role]);
+export function roleName({ id, raft }) {
+  // A joining member does not know yet that it is a learner.
+  const isLearner = monitor.cluster?.members.some((member) => member.id === id && member.learner);
+  return isLearner ? "Learner" : ROLES[raft.role];
+}
 
 /**
  * Why a member has no report.

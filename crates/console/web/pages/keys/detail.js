@@ -18,6 +18,8 @@ import { formatsOf, valueView } from "./value.js";
 /** @import { Bytes } from "../../core/bytes.js" */
 /** @import { Format } from "./value.js" */
 
+const MAX_TITLE_BYTES = 16 * 1024;
+
 /**
  * @param {Bytes} key
  * @param {string} closeHref
@@ -84,7 +86,7 @@ export function keyPanel(key, closeHref, signal, onWrite) {
   }
 
   const close = h("a", { class: "button quiet square", href: closeHref, "aria-label": "Close the key" }, icon("close"));
-  const header = h("header", "card-header key-title", h("h2", null, keyText(key)), close);
+  const header = h("header", "card-header key-title", h("h2", null, keyText(key, MAX_TITLE_BYTES)), close);
   const element = [h("section", { class: "card", "aria-label": "Key" }, header, body), card("History", changes)];
   return { element, refresh: view.refresh };
 }

@@ -1,82 +1,19 @@
-// Creates and edits a key by compare-and-swap. A text field cannot hold every value: it drops carriage returns and
-// replaces invalid UTF-8. So a value is edited as text only if it comes back unchanged, and otherwise as hex.
+// Creates and edits a key by compare-and-swap.
 
 import { ApiError, attempt, call } from "../../core/api.js";
-import {
-  decode,
-  encode,
-  fromText,
-  HIDDEN,
-  isText,
-  parseEscaped,
-  parseHex,
-  toEscaped,
-  toHex,
-  toText,
-} from "../../core/bytes.js";
+import { decode, encode, parseEscaped, toEscaped } from "../../core/bytes.js";
 import { h, patch } from "../../core/dom.js";
 import { count } from "../../core/format.js";
 import { href } from "../../core/route.js";
 import { openDialog, toast } from "../../ui/dialog.js";
 import { showWriteFailure } from "../../ui/states.js";
 import { keyText } from "../../ui/text.js";
-import { button, field, notice, segmented, textInput } from "../../ui/widgets.js";
+import { button, field, notice, textInput } from "../../ui/widgets.js";
 import { difference } from "./difference.js";
+import { BAD_HEX, valueField } from "./field.js";
 /** @import { KeyValue } from "../../api.js" */
 /** @import { Bytes } from "../../core/bytes.js" */
-
-const BAD_HEX = "The value must be pairs of hexadecimal digits.";
-
-/**
- * The line end with which a value can be edited as text, if there is one.
- * @param {Bytes} value
- */
-function lineEndOf(value) {
-  if (!isText(value)) return null;
-  if (!value.includes("\r")) return "\n";
-  return /[\r\n]/.test(value.replaceAll("\r\n", "")) ? null : "\r\n";
-}
-
-/**
- * @param {Bytes} initial
- * @param {boolean} autofocus
- */
-function valueField(initial, autofocus) {
-  const area = h("textarea", {
-    rows: 12,
-    spellcheck: "false",
-    autocapitalize: "off",
-    "aria-label": "Value",
-    autofocus,
-  });
-  const toolbar = h("div", "toolbar");
-  /**
-   * Null while the field holds hex.
-   * @type {string | null}
-   */
-  let lineEnd = null;
-  const read = () => (lineEnd === null ? parseHex(area.value) : fromText(area.value).replaceAll("\n", lineEnd));
-
-  /** @param {"Text" | "Hex"} format */
-  function choose(format, value = read()) {
-    let hint = BAD_HEX;
-    if (value !== null) {
-      lineEnd = format === "Text" ? lineEndOf(value) : null;
-      area.value = lineEnd === null ? toHex(value) : (toText(value) ?? "");
-      const hasHidden = area.value.replace(/[\n\t]/g, "").search(HIDDEN) >= 0;
-      hint = lineEnd === "\r\n" ? "Lines end with CR LF. " : "";
-      if (hasHidden) hint += "The text has invisible characters.";
-      if (format === "Text" && lineEnd === null) hint = "These bytes cannot be edited as text without changing them.";
-    }
-    patch(
-      toolbar,
-      segmented("Format", ["Text", "Hex"], lineEnd === null ? "Hex" : "Text", choose),
-      h("small", null, hint),
-    );
-  }
-  choose("Text", initial);
-  return { element: h("div", "editor", toolbar, area), area, read };
-}
+/** @import { ValueField } from "./field.js" */
 
 /**
  * @param {Bytes} prefix
@@ -116,7 +53,7 @@ export function editKey(key, base, value, onWrite) {
  * @param {HTMLElement[]} heading
  * @param {() => Bytes} readKey
  * @param {KeyValue | null} base
- * @param {ReturnType<typeof valueField>} editor
+ * @param {ValueField} editor
  * @param {(key: Bytes) => void} onSaved
  */
 function openEditor(title, heading, readKey, base, editor, onSaved) {

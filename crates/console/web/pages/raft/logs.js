@@ -166,11 +166,7 @@ const shortTerm = (term) => (term < 1000 ? String(term) : `’${String(term).sli
 function remark({ report, isLive, progress, conflict }) {
   if (progress?.state === "snapshot") {
     const sent = size(progress.snapshot_bytes ?? 0);
-    return h(
-      "p",
-      "remark info",
-      `The leader has compacted the entries it needs, and sends a snapshot: ${sent} so far.`,
-    );
+    return h("p", "remark info", `The leader has compacted the missing entries, and sends a snapshot: ${sent} so far.`);
   }
   if (isLive && report?.raft.restoring) return h("p", "remark info", "It is installing a snapshot.");
   if (!conflict) return null;

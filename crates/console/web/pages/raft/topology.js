@@ -40,7 +40,7 @@ export function topology({ peers, leader }) {
  */
 function link(a, b, leader) {
   const [from, to] = b.peer.id === leader ? [b, a] : [a, b];
-  const views = [from.raft?.connected.includes(to.peer.id), to.raft?.connected.includes(from.peer.id)];
+  const views = [reaches(from.raft, to.peer.id), reaches(to.raft, from.peer.id)];
   const isCut = [from, to].some(({ peer }) => peer.trouble === "Isolated" || peer.trouble === "Down");
   let kind = !isCut && views.includes(true) && !views.includes(false) ? "connected" : "broken";
   if (kind === "connected" && from.peer.id === leader && to.raft) {
@@ -48,6 +48,16 @@ function link(a, b, leader) {
   }
   const label = kind === "snapshot" && svg("text", { x: (a.x + b.x) / 2, y: (a.y + b.y) / 2 }, "snapshot");
   return svg("g", `link ${kind}`, svg("path", { d: `M${from.x},${from.y}L${to.x},${to.y}` }), label);
+}
+
+/**
+ * Null if a member does not say. A joining member knows no others until it has the configuration.
+ * @param {Raft | null} raft
+ * @param {Id} other
+ */
+function reaches(raft, other) {
+  if (!raft || ![...raft.voters, ...raft.outgoing_voters, ...raft.learners].includes(other)) return null;
+  return raft.connected.includes(other);
 }
 
 /** @param {Place} place */
