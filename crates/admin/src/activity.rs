@@ -10,7 +10,7 @@ requests! {
     }
 
     /// Lists leases with their keys. Needs `root`.
-    "leases" Read: LeasesRequest -> Leases {
+    "leases" LongRead: LeasesRequest -> Leases {
         /// The `next` of the previous page.
         pub from: Option<Id>,
         /// The most leases; 100 by default, at most 1,000.

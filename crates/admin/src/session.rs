@@ -7,7 +7,7 @@ requests! {
     "session" Read: SessionRequest -> Session {}
 
     /// Exchanges a password for a token, which later calls send in the `Authorization` header. Without
-    /// a leader, the token may be valid only at the member that issued it.
+    /// a leader, the token is valid only at the member that issued it, and only for calls that change nothing.
     "login" Read: LoginRequest -> Login {
         /// The user's name.
         pub user: String,

@@ -120,7 +120,20 @@ async fn bad_calls_are_refused_and_change_nothing() {
 
 #[tokio::test]
 async fn root_can_log_in_without_a_leader() {
-    let mut cluster = Cluster::start("ui-login", 3, &["--bcrypt-cost=4"]).await;
+    log_in_without_a_leader("ui-login", "--auth-token=simple").await;
+}
+
+#[tokio::test]
+async fn a_member_without_a_leader_signs_no_token() {
+    let dir = fresh_dir("ui-jwt-key");
+    let key = dir.path().join("key");
+    std::fs::write(&key, "a secret of at least thirty-two bytes").expect("a file");
+    let flag = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display());
+    log_in_without_a_leader("ui-jwt", &flag).await;
+}
+
+async fn log_in_without_a_leader(test: &str, tokens: &str) {
+    let mut cluster = Cluster::start(test, 3, &["--bcrypt-cost=4", tokens]).await;
     enable_auth(&cluster.endpoints()).await;
     let has = async |server: &Server, field: &str, value: bool| {
         let holds = async || (server.admin("session", &json!({}))[field] == value).then_some(());
@@ -143,6 +156,15 @@ async fn root_can_log_in_without_a_leader() {
         users.expect("the users")["users"],
         json!([{ "name": "root", "roles": ["root"] }])
     );
+    // The password may be out of date, so the token must not change anything.
+    let write = survivor.admin_as(Some(&token), "keys/put", &json!({ "key": blob("k") }));
+    assert_eq!(
+        write.expect_err("it is refused")["message"],
+        "etcdserver: invalid auth token"
+    );
+    let header = format!("Authorization: {token}");
+    let disable = http(&address(survivor), "POST /v3/auth/disable", &[&header], "{}");
+    says(&disable.2, &["invalid auth token"]);
     let stranger = survivor.admin_as(Some("unknown.0"), "session", &json!({}));
     assert_eq!(stranger.expect("a session")["user"], Value::Null);
 
@@ -151,6 +173,23 @@ async fn root_can_log_in_without_a_leader() {
     says(&events, &["n1"]);
     let refused = quorate(&["events", "--user=root:wrong", "--endpoints", &url], None);
     ends(&refused, 1, &["authentication failed"]);
+}
+
+#[tokio::test]
+async fn a_large_value_passes_through_the_gateway_in_both_directions() {
+    let flags = ["--max-request-bytes=10000000", "--memory-limit=512MiB"];
+    let server = single("ui-large", &flags).await;
+    let ui = Ui::start(&["--endpoints", &server.url()]);
+    let session = ui.redeem(&ui.token).expect("the token is valid");
+    let value = blob((0..=255).cycle().take(700_001).collect::<Vec<u8>>());
+    let put = json!({ "key": blob("k"), "value": value });
+    assert_eq!(
+        call_at(&ui.address, &[&session], "keys/put", &put).expect("written")["succeeded"],
+        true
+    );
+    let get = json!({ "key": blob("k") });
+    let got = call_at(&ui.address, &[&session], "keys/get", &get).expect("read");
+    assert!(got["found"]["value"] == value && server.admin("keys/get", &get)["found"]["value"] == value);
 }
 
 #[tokio::test]

@@ -10,14 +10,12 @@ use quorate_admin::{Call as _, Kind};
 use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 
+use crate::fault::LEARNER;
 use crate::login::AUTH_NOT_ENABLED;
 use crate::{Attempts, Call, Cluster, Connection, Error, Fault, Token};
 
 /// Receives the progress of a long call.
 pub type OnProgress<'a> = &'a (dyn Fn(Progress) + Sync);
-
-/// A long call reports twice a second. After this much silence its server counts as gone.
-const MAX_SILENCE: Duration = Duration::from_secs(10);
 
 impl Cluster {
     /// Makes an admin call at the first endpoint that can serve it.
@@ -49,15 +47,19 @@ impl Cluster {
         };
         let name = name.to_owned();
         let request = GrpcRequest { name, json };
-        let send = |connection| exchange(connection, request.clone(), on_progress);
+        // A long call reports twice a second, so the usual time limit applies to its silence.
+        let max_silence = self.timeout(call);
+        let send = |connection| exchange(connection, request.clone(), max_silence, on_progress);
         let mut attempts = Attempts::default();
         for endpoint in self.endpoints() {
             let mut result = self.sign_in_as_operator(endpoint).await.map(|()| Bytes::new());
             if result.is_ok() {
                 result = cluster.call_at(endpoint, call, send).await;
             }
-            // The token has expired or is another member's, and etcd's login cannot renew it without a leader.
-            if let (Err(Fault::NotSignedIn(_)), Some(login)) = (&result, self.login())
+            // The token has expired or is another member's, and etcd's login cannot renew it without a leader or
+            // on a learner.
+            if result.as_ref().is_err_and(is_failed_renewal)
+                && let Some(login) = self.login()
                 && login.forget_token().await
             {
                 result = match self.sign_in_as_operator(endpoint).await {
@@ -105,11 +107,19 @@ impl Cluster {
     }
 }
 
+fn is_failed_renewal(fault: &Fault) -> bool {
+    match fault {
+        Fault::Status(status) => status.message() == LEARNER,
+        fault => matches!(fault, Fault::NotSignedIn(_)),
+    }
+}
+
 async fn log_in(connection: Connection, request: GrpcRequest) -> Result<Token, Status> {
-    let login: quorate_admin::session::Login = match exchange(connection, request, &|_| ()).await {
-        Err(status) if status.message() == AUTH_NOT_ENABLED => return Ok(Token(None)),
-        response => decode(&response?)?,
-    };
+    let login: quorate_admin::session::Login =
+        match exchange(connection, request, Duration::MAX, &|_| ()).await {
+            Err(status) if status.message() == AUTH_NOT_ENABLED => return Ok(Token(None)),
+            response => decode(&response?)?,
+        };
     let token = login.token.parse();
     Ok(Token(Some(token.map_err(|_| {
         Status::internal("the server sent a token that is not ASCII")
@@ -119,6 +129,7 @@ async fn log_in(connection: Connection, request: GrpcRequest) -> Result<Token, S
 async fn exchange(
     connection: Connection,
     request: GrpcRequest,
+    max_silence: Duration,
     on_progress: OnProgress<'_>,
 ) -> Result<Bytes, Status> {
     let mut grpc = tonic::client::Grpc::new(connection).max_decoding_message_size(usize::MAX);
@@ -126,8 +137,8 @@ async fn exchange(
     ready.map_err(|error| Status::from_error(error.into()))?;
     let (path, codec) = (PathAndQuery::from_static(GRPC_METHOD), ProstCodec::default());
     let responded = grpc.server_streaming(tonic::Request::new(request), path, codec);
-    let mut frames: tonic::Streaming<GrpcFrame> = in_time(responded).await?.into_inner();
-    while let Some(frame) = in_time(frames.message()).await? {
+    let mut frames: tonic::Streaming<GrpcFrame> = within(max_silence, responded).await?.into_inner();
+    while let Some(frame) = within(max_silence, frames.message()).await? {
         if frame.is_result {
             return Ok(frame.json);
         }
@@ -136,8 +147,8 @@ async fn exchange(
     Err(Status::unavailable("the response ended without a result"))
 }
 
-async fn in_time<T>(step: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    let done = tokio::time::timeout(MAX_SILENCE, step).await;
+async fn within<T>(limit: Duration, step: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    let done = tokio::time::timeout(limit, step).await;
     done.map_err(|_| Status::unavailable("the server stopped responding"))?
 }
 

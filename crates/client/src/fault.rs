@@ -17,6 +17,8 @@ const NOT_DONE: [&str; 2] = [
 /// the write.
 const NOT_NOW: [&str; 2] = ["etcdserver: no leader", "etcdserver: leader changed"];
 
+pub(crate) const LEARNER: &str = "etcdserver: rpc not supported for learner";
+
 /// Why a call at one endpoint failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Fault {
@@ -46,9 +48,7 @@ impl Fault {
             (Fault::NotSent(_) | Fault::NotSignedIn(_), _) | (Fault::NoAnswer, Call::Read) => true,
             (Fault::NoAnswer, Call::Write) => false,
             // A learner refuses nearly all calls, and has not executed this one.
-            (Fault::Status(status), _) if status.message() == "etcdserver: rpc not supported for learner" => {
-                true
-            }
+            (Fault::Status(status), _) if status.message() == LEARNER => true,
             (Fault::Status(status), Call::Read) => status.code() == Code::Unavailable,
             (Fault::Status(status), Call::Write) => {
                 status.code() == Code::Unavailable && NOT_NOW.contains(&status.message())

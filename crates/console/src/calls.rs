@@ -3,15 +3,16 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use axum::http::HeaderMap;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use quorate_admin::wire::Frame;
 use quorate_admin::{self as admin, Call, Kind};
-use quorate_replica::budget::Reservation;
-use quorate_replica::{Caller, Reporter};
+use quorate_replica::Reporter;
 use tokio::task::JoinSet;
 
+use crate::http::Client;
+use crate::transfer::{Payload, Received};
 use crate::{Console, Context, Error};
 use crate::{activity, backups, cluster, doctor, events, history, keys, leases, session};
 
@@ -19,7 +20,7 @@ use crate::{activity, backups, cluster, doctor, events, history, keys, leases, s
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Progress reports, then one result as JSON or one error.
-pub type Frames = BoxStream<'static, Frame<Bytes>>;
+pub type Frames = BoxStream<'static, Frame<Payload>>;
 
 macro_rules! calls {
     ($($request:ty => $handler:path,)*) => {
@@ -69,23 +70,20 @@ calls! {
     admin::doctor::DoctorRequest => doctor::doctor,
 }
 
-/// A response, charged to the memory budget until the transport has written it.
-struct Charged {
-    json: Vec<u8>,
-    _memory: Reservation,
-}
-
-impl AsRef<[u8]> for Charged {
-    fn as_ref(&self) -> &[u8] {
-        &self.json
-    }
-}
-
 impl Console {
-    /// Starts a call. An empty `json` is the empty request. `memory` is held until the call ends.
-    pub(crate) fn call(&self, caller: Caller, name: String, json: Bytes, memory: Reservation) -> Frames {
-        let is_long = kind(&name).is_some_and(Kind::is_long);
-        let progress = Reporter::default();
+    /// Starts a call. An empty body is the empty request.
+    pub(crate) fn call(
+        &self,
+        client: &Client,
+        headers: &HeaderMap,
+        name: String,
+        request: Received,
+    ) -> Frames {
+        let kind = kind(&name);
+        let is_long = kind.is_some_and(Kind::is_long);
+        let (progress, link) = (Reporter::default(), client.link.clone());
+        let mut caller = client.caller(headers);
+        caller.credentials.accepts_local_token = kind.is_some_and(|kind| !kind.writes());
         let ctx = Context {
             console: self.clone(),
             caller,
@@ -93,11 +91,10 @@ impl Console {
         };
         let mut task = JoinSet::new();
         task.spawn(async move {
-            let _memory = memory;
+            let (json, _memory) = (request.bytes, request.memory);
             let json = if json.is_empty() { &b"{}"[..] } else { &json };
             let json = dispatch(&ctx, &name, json).await?;
-            let _memory = ctx.replica().budget().charge_response(json.len());
-            Ok::<_, Error>(Bytes::from_owner(Charged { json, _memory }))
+            Ok::<_, Error>(Payload::charged(json, ctx.replica().budget(), &link))
         });
         let frames = stream::unfold((task, progress), move |(mut task, progress)| async move {
             let frame = tokio::select! {

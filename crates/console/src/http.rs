@@ -4,22 +4,19 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use axum::body::{Body, HttpBody as _};
+use axum::body::Body;
 use axum::http::{HeaderMap, Method, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use bytes::{Bytes, BytesMut};
-use futures_util::stream::{self, StreamExt};
-use http_body_util::BodyExt;
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt};
 use quorate_admin::wire::{Failure, Frame, HTTP_PREFIX};
 use quorate_replica::Caller;
-use quorate_replica::budget::{Link, Reservation, UNACCOUNTED_BYTES};
+use quorate_replica::budget::Link;
 use tonic::Code;
 
 pub use crate::calls::{Frames, kind};
+pub use crate::transfer::Payload;
 use crate::{Console, Error};
-
-/// A request is in memory up to this many times: as JSON, decoded, as a command and as a log entry.
-const COPIES: usize = 4;
 
 /// The connection of a request.
 #[derive(Clone, Debug)]
@@ -47,7 +44,7 @@ impl Console {
     /// Serves a request for a path below [`HTTP_PREFIX`].
     pub async fn serve_http(&self, client: &Client, request: Request<Body>) -> Response {
         let (parts, body) = request.into_parts();
-        let (json, memory) = match self.receive(client, body).await {
+        let received = match self.receive(&client.link, body, |_| None).await {
             Ok(received) => received,
             Err(error) => return failed(&error.into()),
         };
@@ -55,67 +52,8 @@ impl Console {
             return post_required();
         }
         let name = parts.uri.path().strip_prefix(HTTP_PREFIX).unwrap_or_default();
-        let frames = self.call(client.caller(&parts.headers), name.to_owned(), json, memory);
-        respond(name, watched(frames, client)).await
+        respond(name, self.call(client, &parts.headers, name.to_owned(), received)).await
     }
-
-    /// Reads a request's body within the memory budget.
-    pub(crate) async fn receive(
-        &self,
-        client: &Client,
-        mut body: Body,
-    ) -> Result<(Bytes, Reservation), Error> {
-        // Base64 turns three bytes into four.
-        let limit = self.replica.max_request_bytes() / 3 * 4 + UNACCOUNTED_BYTES;
-        let too_large = || Error::from(quorate_replica::Error::NotExecuted(quorate::Reason::TooLarge));
-        let length = body.size_hint().upper().map_or(limit, |length| length as usize);
-        if length > limit {
-            return Err(too_large());
-        }
-        let budget = self.replica.budget();
-        let (mut received, mut memory) = (BytesMut::new(), None);
-        let mut transfer = client.link.begin();
-        while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|error| Error::Invalid(format!("cannot read the request: {error}")))?;
-            received.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
-            if received.len() > limit {
-                return Err(too_large());
-            }
-            if received.len() > UNACCOUNTED_BYTES && memory.is_none() {
-                // Waiting for memory is not the client's stall.
-                drop(transfer);
-                let admitted = budget.admit(&client.link, received.len(), COPIES * length).await;
-                memory = Some(admitted.map_err(quorate_replica::Error::from)?);
-                transfer = client.link.begin();
-            }
-        }
-        let memory = memory.unwrap_or_else(|| budget.charge_response(0));
-        Ok((received.freeze(), memory))
-    }
-}
-
-/// A result whose connection is closed if the client does not read it.
-struct Watched {
-    json: Bytes,
-    _transfer: quorate_replica::budget::Transfer,
-}
-
-impl AsRef<[u8]> for Watched {
-    fn as_ref(&self) -> &[u8] {
-        &self.json
-    }
-}
-
-pub(crate) fn watched(frames: Frames, client: &Client) -> Frames {
-    let link = client.link.clone();
-    let watch = move |frame| match frame {
-        Frame::Result(json) => {
-            let _transfer = link.begin();
-            Frame::Result(Bytes::from_owner(Watched { json, _transfer }))
-        }
-        other => other,
-    };
-    frames.map(watch).boxed()
 }
 
 /// The HTTP response with the frames of the call `name`. A long call gets one line for each frame, unless it
@@ -126,9 +64,7 @@ pub async fn respond(name: &str, mut frames: Frames) -> Response {
         Some(Frame::Error(failure)) => failed(&failure),
         Some(Frame::Result(json)) if !is_long => succeeded(json),
         first => {
-            let lines = stream::iter(first)
-                .chain(frames)
-                .flat_map(|frame| stream::iter(line(frame)));
+            let lines = stream::iter(first).chain(frames).flat_map(line);
             let body = Body::from_stream(lines.map(Ok::<_, Infallible>));
             response(StatusCode::OK, "application/x-ndjson", body)
         }
@@ -136,19 +72,27 @@ pub async fn respond(name: &str, mut frames: Frames) -> Response {
 }
 
 /// A frame as a line of JSON, in pieces so that a result is not copied.
-fn line(frame: Frame<Bytes>) -> Vec<Bytes> {
-    let frame: Frame<()> = match frame {
-        Frame::Result(json) => return vec![r#"{"result":"#.into(), json, "}\n".into()],
-        Frame::Progress(progress) => Frame::Progress(progress),
-        Frame::Error(failure) => Frame::Error(failure),
+fn line(frame: Frame<Payload>) -> BoxStream<'static, Bytes> {
+    let whole = match frame {
+        Frame::Result(json) => {
+            let (start, end) = (Bytes::from(r#"{"result":"#), Bytes::from("}\n"));
+            return stream::iter([start].into_iter().chain(json.into_pieces()).chain([end])).boxed();
+        }
+        Frame::Progress(progress) => small_line(&Frame::Progress(progress)),
+        Frame::Error(failure) => small_line(&Frame::Error(failure)),
     };
-    let json = serde_json::to_string(&frame).expect("frames are valid JSON");
-    vec![(json + "\n").into()]
+    stream::iter([whole]).boxed()
+}
+
+fn small_line(frame: &Frame<()>) -> Bytes {
+    (serde_json::to_string(frame).expect("frames are valid JSON") + "\n").into()
 }
 
 /// The response to a short call that has succeeded.
-pub fn succeeded(json: Bytes) -> Response {
-    response(StatusCode::OK, "application/json", json.into())
+pub fn succeeded(json: Payload) -> Response {
+    let length = [(header::CONTENT_LENGTH, json.len())];
+    let body = Body::from_stream(stream::iter(json.into_pieces().map(Ok::<_, Infallible>)));
+    (length, response(StatusCode::OK, "application/json", body)).into_response()
 }
 
 /// The response to a call that has failed.
@@ -162,7 +106,7 @@ pub fn failed(failure: &Failure) -> Response {
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     };
-    let body = Bytes::from(line(Frame::Error(failure.clone())).concat());
+    let body = small_line(&Frame::Error(failure.clone()));
     response(status, "application/json", body.into())
 }
 

@@ -4,7 +4,7 @@
 //! | Modules | Job |
 //! | --- | --- |
 //! | `calls`, `error` | Runs a call by its name, with progress reports |
-//! | [`http`], `grpc` | The two transports |
+//! | [`http`], `grpc`, `transfer` | The two transports, and their share of the memory budget |
 //! | [`pages`] | The web console's files, which are in `web/` |
 //! | `peers` | Questions to the other members |
 //! | `session`, `keys`, `history`, `activity`, `leases`, `cluster`, `events`, `backups`, `doctor` | The calls |
@@ -26,6 +26,7 @@ mod leases;
 pub mod pages;
 mod peers;
 mod session;
+mod transfer;
 
 use std::sync::Arc;
 

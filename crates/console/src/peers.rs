@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use quorate_admin::Missing;
 use quorate_base::NodeId;
-use quorate_replica::{MemberInfo, Root, Unanswered};
+use quorate_replica::{MemberInfo, Root};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
@@ -18,7 +18,7 @@ use crate::{Console, Error, activity, cluster, events, leases};
 pub(crate) trait Question: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
     /// Never changes, because members of different versions ask each other.
     const NAME: &'static str;
-    /// How long to wait for a member.
+    /// How long to wait for another member.
     const TIMEOUT: Duration = Duration::from_secs(1);
     /// As JSON, it must stay below 256 KiB.
     type Answer: Serialize + DeserializeOwned + Send + 'static;
@@ -83,8 +83,7 @@ impl Console {
     ) -> Result<Q::Answer, Error> {
         let failed = Error::Unanswered;
         if member == self.replica.id() {
-            let answer = tokio::time::timeout(Q::TIMEOUT, question.answer(self, root)).await;
-            return answer.map_err(|_| failed(Unanswered::Timeout))?;
+            return question.answer(self, root).await;
         }
         let json = serde_json::to_vec(&question).expect("questions are valid JSON");
         let message = [Q::NAME.as_bytes(), b"\n", &json].concat();

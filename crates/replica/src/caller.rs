@@ -23,6 +23,9 @@ pub struct Credentials {
     pub token: Option<Arc<str>>,
     /// The common name of a client certificate that the TLS handshake has verified.
     pub certificate_name: Option<Arc<str>>,
+    /// Whether `token` may be one that this member issued without a leader. The password behind such a token may
+    /// have been changed long before, so this must be false for a request that changes anything.
+    pub accepts_local_token: bool,
 }
 
 impl fmt::Debug for Credentials {

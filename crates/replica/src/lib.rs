@@ -34,7 +34,7 @@
 //! | `archiver`, `metrics` | What backups and monitoring observe |
 //! | `operator`, `scan` | Authorization and views for the admin API |
 //! | `browse`, `usage`, [`history`], [`revert`], `locks`, `inspect` | The admin API's requests |
-//! | [`activity`], [`events`], [`journal`] | What a member records for them |
+//! | [`activity`], [`events`], `journal` | What a member records for them |
 //! | [`ids`], `urls`, [`recover`] | Member identities, and recovery from a lost quorum |
 //!
 //! The store's rules are in `quorate-kv`; Raft's are in `quorate-raft` and `quorate-node`.
@@ -56,7 +56,7 @@ pub mod history;
 mod hub;
 pub mod ids;
 mod inspect;
-pub mod journal;
+mod journal;
 mod keys;
 mod lag;
 mod leases;

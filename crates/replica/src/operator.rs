@@ -9,19 +9,23 @@ use quorate_admin::Millis;
 use quorate_admin::session::{Permission, Role, User, Users};
 use quorate_admin::wire::Progress;
 use quorate_base::NodeId;
+use quorate_kv::AuthError;
 use quorate_proto::authpb::permission::Type;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::leases::Refusal;
 use crate::peer_requests::{self, Request};
-use crate::{Caller, Error, MemberInfo, Replica};
+use crate::{Caller, Code, Error, MemberInfo, Replica};
 
 /// The most questions of other members that wait to be answered.
 const MAX_WAITING: usize = 64;
 
 /// Proof that a request comes from `root` or from another member. Methods that reveal the whole cluster take it.
 #[derive(Clone, Debug)]
-pub struct Root(());
+pub struct Root {
+    /// False if the caller was not checked, because authentication is disabled on the member that got the request.
+    is_authenticated: bool,
+}
 
 /// Who a caller is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +61,9 @@ pub enum Unanswered {
     /// It does not know the question.
     #[error("its version does not support this request")]
     Unsupported,
+    /// It is shutting down.
+    #[error("it is shutting down")]
+    Stopping,
     /// Any other reason.
     #[error(transparent)]
     Failed(Error),
@@ -66,19 +73,32 @@ pub enum Unanswered {
 #[derive(Debug, Default)]
 pub(crate) struct Questions(Mutex<Option<mpsc::Sender<Question>>>);
 
-impl Questions {
-    /// Passes a question on and waits for its answer.
-    pub async fn answer(&self, question: Bytes) -> Option<Bytes> {
-        let receiver = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
-        let (root, (reply, answer)) = (Root(()), oneshot::channel());
-        receiver
-            .try_send(Question {
-                root,
-                question,
-                reply,
-            })
-            .ok()?;
-        answer.await.ok()
+impl Replica {
+    /// Passes on a question of another member, and waits for the answer. `None` if it is not understood.
+    pub(crate) async fn answer_question(&self, message: Bytes) -> Result<Option<Bytes>, Error> {
+        let is_authenticated = message.first() == Some(&1);
+        // A new member has no users until it has caught up, and takes any caller for `root`.
+        if self.auth.is_enabled() && !is_authenticated {
+            return Err(AuthError::UserEmpty.into());
+        }
+        if self.is_stopping() {
+            return Err(Error::Stopped);
+        }
+        let (reply, answer) = oneshot::channel();
+        let question = Question {
+            root: Root { is_authenticated },
+            question: message.slice(message.len().min(1)..),
+            reply,
+        };
+        let receiver = self
+            .questions
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+        let sent = receiver.and_then(|receiver| receiver.try_send(question).ok());
+        sent.ok_or(Error::NotExecuted(quorate::Reason::Busy))?;
+        Ok(answer.await.ok())
     }
 }
 
@@ -111,7 +131,19 @@ impl Replica {
     /// # Errors
     /// If the caller lacks the role, or the credentials are invalid.
     pub async fn authorize_root(&self, caller: &Caller) -> Result<Root, Error> {
-        self.check_root(caller).await.map(|()| Root(()))
+        self.await_auth_state().await?;
+        let is_authenticated = self.auth.is_enabled();
+        self.check_root(caller).await?;
+        Ok(Root { is_authenticated })
+    }
+
+    /// A member that is still replaying its log may not have enabled authentication yet.
+    async fn await_auth_state(&self) -> Result<(), Error> {
+        if self.auth.is_enabled() {
+            Ok(())
+        } else {
+            self.ready().await
+        }
     }
 
     /// Identifies a caller. Invalid credentials count as none.
@@ -119,6 +151,7 @@ impl Replica {
     /// # Errors
     /// If this member cannot check the token now.
     pub async fn identify(&self, caller: &Caller) -> Result<Identity, Error> {
+        self.await_auth_state().await?;
         let who = match self.requester(caller).await {
             Err(Error::Store(quorate_kv::Error::Auth(_))) => None,
             who => who?,
@@ -172,18 +205,26 @@ impl Replica {
     /// If no answer arrives within `timeout`.
     pub async fn ask_member(
         &self,
-        _root: &Root,
+        root: &Root,
         member: NodeId,
         question: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, Unanswered> {
-        let request = Request::Question(question);
+        let request = Request::Question(
+            [&[u8::from(root.is_authenticated)], &question[..]]
+                .concat()
+                .into(),
+        );
         let answer = tokio::time::timeout(timeout, peer_requests::send(self, member, &request)).await;
         answer
             .map_err(|_| Unanswered::Timeout)?
             .map_err(|refusal| match refusal {
                 Refusal::NotLeader => Unanswered::Unreachable,
                 Refusal::NotTaken => Unanswered::Unsupported,
+                Refusal::Failed(Error::Forwarded {
+                    code: Code::Unavailable,
+                    ..
+                }) => Unanswered::Stopping,
                 Refusal::Failed(error) => Unanswered::Failed(error),
             })
     }

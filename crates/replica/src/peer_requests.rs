@@ -293,16 +293,15 @@ fn encode_response<T: Response>(response: Result<T, Refusal>) -> Bytes {
 
 /// Serves the other members' requests until the server ends.
 pub(crate) async fn serve(replica: Arc<Replica>, mut requests: mpsc::Receiver<PeerRequest>) {
-    let mut status = replica.status.clone();
-    loop {
-        let received = tokio::select! {
-            Some(received) = requests.recv() => received,
-            _ = status.wait_for(|now| now.stopping) => return,
-        };
+    while let Some(received) = requests.recv().await {
         let Some(request) = Request::decode(received.request) else {
             // A later version sent this. Dropping the reply refuses it.
             continue;
         };
+        // A refused question would mean that this member's version is too old for it.
+        if replica.is_stopping() && !matches!(request, Request::Question(_)) {
+            continue;
+        }
         let replica = replica.clone();
         tokio::spawn(async move {
             let response = match request {
@@ -328,8 +327,8 @@ pub(crate) async fn serve(replica: Arc<Replica>, mut requests: mpsc::Receiver<Pe
                     replica.flow_control.reported(lag);
                     encode_response(Ok(Bytes::new()))
                 }
-                Request::Question(question) => match replica.questions.answer(question).await {
-                    Some(answer) => encode_response(Ok(answer)),
+                Request::Question(question) => match replica.answer_question(question).await.transpose() {
+                    Some(answer) => encode_response(answer.map_err(Refusal::Failed)),
                     // Dropping the reply refuses the request.
                     None => return,
                 },

@@ -28,6 +28,7 @@ use crate::machine::{KvMachine, StoreStatus};
 use crate::members::{self, MemberAttributes};
 use crate::operator::Questions;
 use crate::options::NodeConfig;
+use crate::scan::ScanLimits;
 use crate::shared_kv::SharedKv;
 use crate::{Caller, Error, MemberInfo, Options};
 
@@ -62,7 +63,7 @@ pub struct Replica {
     pub(crate) budget: Arc<Budget>,
     pub(crate) deferred: Arc<Deferred>,
     pub(crate) flow_control: Arc<FlowControl>,
-    pub(crate) long_scans: Arc<Semaphore>,
+    pub(crate) scan_limits: Arc<ScanLimits>,
     pub(crate) questions: Arc<Questions>,
     pub(crate) activity: Arc<Activity>,
     pub(crate) events: Arc<EventLog>,

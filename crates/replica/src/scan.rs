@@ -5,15 +5,36 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_kv::{Access, ReadView};
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::budget::{Lane, Reservation};
 use crate::list_threads::ListThreads;
 use crate::replica::{Rows, blocking_read};
 use crate::{Caller, Error, Replica};
 
-/// At most this many long scans run at a time. Others wait.
-pub(crate) const MAX_LONG_SCANS: usize = 4;
+/// Limits how many reads of the admin API run at a time. Others wait.
+#[derive(Debug)]
+pub(crate) struct ScanLimits {
+    /// Long scans of `root`, which must not wait for those of other users.
+    root: Arc<Semaphore>,
+    others: Arc<Semaphore>,
+    /// A response is charged only after it is built, so this bounds how far short scans overdraw the pool.
+    short: Arc<Semaphore>,
+    /// Checks for changes, which run on the node's thread.
+    pub checks: Semaphore,
+}
+
+impl Default for ScanLimits {
+    fn default() -> ScanLimits {
+        let permits = |count| Arc::new(Semaphore::new(count));
+        ScanLimits {
+            root: permits(4),
+            others: permits(2),
+            short: permits(4),
+            checks: Semaphore::new(1),
+        }
+    }
+}
 
 /// The keys from `start` up to `end`, which is excluded. `None` means no end.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,7 +113,7 @@ pub(crate) struct Scan {
 struct Held {
     view: ReadView,
     _pins: Vec<Arc<Reservation>>,
-    _permit: Option<OwnedSemaphorePermit>,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Scan {
@@ -113,20 +134,25 @@ impl Scan {
 
 impl Replica {
     /// Opens a view of `span`. It is linearizable if this member knows a leader, and marked stale otherwise. A
-    /// caller who may read none of the span gets no error, but no readable keys.
+    /// caller who may read none of the span gets no error, but no readable keys. The holder of a scan must not
+    /// open another: it could wait for its own permit or memory.
     pub(crate) async fn scan(&self, caller: &Caller, span: &Span, length: Length) -> Result<Scan, Error> {
+        self.ready().await?;
         self.check_user(caller).await?;
-        let permit = match length {
-            Length::Short => None,
-            Length::Long => self
-                .unless_stopping(self.long_scans.clone().acquire_owned())
-                .await?
-                .ok(),
-        };
-        // The view's size is known only afterwards, so this waits until the pool is not full.
-        self.unless_stopping(self.budget.views.reserve(Lane::Small, 0))
-            .await?;
         let stale = !self.sync_if_led().await?;
+        let permits = match length {
+            Length::Short => &self.scan_limits.short,
+            Length::Long if self.check_root(caller).await.is_ok() => &self.scan_limits.root,
+            Length::Long => &self.scan_limits.others,
+        };
+        let admission = async {
+            let permit = permits.clone().acquire_owned().await;
+            // The sizes are known only afterwards, so this waits until the pools are not full.
+            self.budget.responses.reserve(Lane::Small, 0).await;
+            self.budget.views.reserve(Lane::Small, 0).await;
+            permit.expect("it is never closed")
+        };
+        let permit = self.unless_stopping(admission).await?;
         let opened = self.read_for(caller, true, Rows::InMemory, |kv, who| {
             let allowed = kv.auth().allowed_ranges(who, Access::Read)?;
             Ok((kv.read_view(), kv.revision(), kv.compacted_revision(), allowed))

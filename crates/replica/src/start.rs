@@ -21,7 +21,6 @@ use crate::list_threads::ListThreads;
 use crate::machine::{KvMachine, Observers, StoreStatus};
 use crate::members::MemberAttributes;
 use crate::options::NodeConfig;
-use crate::scan::MAX_LONG_SCANS;
 use crate::supervise::{first_panic, supervise};
 use crate::{
     Options, Replica, auto_compaction, consistency, hub, leases, members, peer_requests, ready, space,
@@ -123,7 +122,7 @@ impl Replica {
             list_threads: ListThreads::new(),
             budget,
             deferred,
-            long_scans: Arc::new(Semaphore::new(MAX_LONG_SCANS)),
+            scan_limits: Arc::default(),
             questions: Arc::default(),
             activity: Arc::new(Activity::default()),
             events: event_log,

@@ -117,10 +117,7 @@ impl Gateway {
             }
             _ => Err(failure(Code::Unimplemented, "there is no such call")),
         };
-        result.map_or_else(
-            |failure| http::failed(&failure),
-            |result| http::succeeded(result.to_string().into()),
-        )
+        result.map_or_else(|failure| http::failed(&failure), |result| succeeded(&result))
     }
 
     /// The cluster with the page's token, if it has logged in, and otherwise with the command's credentials.
@@ -155,8 +152,8 @@ impl Gateway {
             // A report that finds the queue full is superseded by the next one.
             let on_progress = |progress| drop(sender.try_send(Frame::Progress(progress)));
             let frame = match cluster.admin_json(&name, kind, json, &on_progress).await {
-                Ok(json) if name == SessionRequest::NAME => Frame::Result(with_gateway(json, mode)),
-                Ok(json) => Frame::Result(json),
+                Ok(json) if name == SessionRequest::NAME => Frame::Result(with_gateway(json, mode).into()),
+                Ok(json) => Frame::Result(json.into()),
                 Err(Error::Rejected(status)) => Frame::Error(failure(status.code(), status.message())),
                 Err(error) => Frame::Error(failure(Code::Unavailable, error.to_string())),
             };
@@ -183,9 +180,13 @@ fn with_gateway(session: Bytes, mode: &str) -> Bytes {
 fn redeem(access: &Access, json: &[u8]) -> Response {
     let request: Value = serde_json::from_slice(json).unwrap_or_default();
     match request["token"].as_str().and_then(|token| access.redeem(token)) {
-        Some(session) => http::succeeded(json!({ "session": session }).to_string().into()),
+        Some(session) => succeeded(&json!({ "session": session })),
         None => no_session(),
     }
+}
+
+fn succeeded(result: &Value) -> Response {
+    http::succeeded(Bytes::from(result.to_string()).into())
 }
 
 fn no_session() -> Response {

@@ -54,10 +54,18 @@ impl Replica {
         let Some(token) = &credentials.token else {
             return Ok(None);
         };
+        let login = tokens::split(token);
+        if login.is_some_and(|(_, index)| index == tokens::LOCAL_INDEX) {
+            if !credentials.accepts_local_token {
+                return Err(AuthError::InvalidToken.into());
+            }
+            let auth = self.auth.state();
+            let (user, revision) = (self.auth.tokens.user(token, &auth)?, auth.revision());
+            return Ok(Some(Requester { user, revision }));
+        }
         if let Some(jwt) = &self.auth.jwt {
             return Ok(Some(jwt.user(token)?));
         }
-        let login = tokens::split(token);
         if login.is_some_and(|(_, index)| index > self.status.borrow().applied.0) {
             self.sync().await?;
         }

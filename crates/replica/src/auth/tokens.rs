@@ -21,6 +21,9 @@ use ring::rand::{SecureRandom, SystemRandom};
 /// At most this many tokens may live. Beyond that, the tenth of them that would expire first is removed.
 const MAX_LIVE: usize = 100_000;
 
+/// The index in a token that one member has issued without the log. No entry has it.
+pub(super) const LOCAL_INDEX: u64 = 0;
+
 /// Random letters in a token. They have 114 bits.
 const SECRET: usize = 20;
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";

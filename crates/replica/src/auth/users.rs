@@ -91,9 +91,9 @@ impl Replica {
         self.issue_token(caller, name, password, true).await
     }
 
-    /// Like [`login`](Replica::login), but also without a leader and on a learner, so that an operator can look at
-    /// a cluster that is down. The password is then checked against this member's copy of the users, and a token
-    /// that is not signed is valid only here.
+    /// Like [`login`](Replica::login), but also on a learner and without a leader, so that an operator can look at a
+    /// cluster that is down. Without a leader, the password is checked against this member's copy of the users. The
+    /// token is then valid only here, and only [for reading](crate::Credentials::accepts_local_token).
     ///
     /// # Errors
     /// See [`Error`].
@@ -103,7 +103,8 @@ impl Replica {
         name: String,
         password: &str,
     ) -> Result<String, Error> {
-        let replicate = !self.is_learner() && self.sync_if_led().await?;
+        self.ready().await?;
+        let replicate = self.sync_if_led().await?;
         Ok(self.issue_token(caller, name, password, replicate).await?.value)
     }
 
@@ -129,7 +130,7 @@ impl Replica {
             {
                 return Err(AuthError::Failed.into());
             }
-            if let Some(jwt) = &self.auth.jwt {
+            if let Some(jwt) = self.auth.jwt.as_ref().filter(|_| replicate) {
                 let who = Requester {
                     user: name,
                     revision: auth.revision(),
@@ -146,11 +147,10 @@ impl Replica {
                 revision: auth.revision(),
             };
             if !replicate {
-                // No entry has index 0, so no member waits for this token.
-                self.auth.tokens.add(&auth, &login, 0);
+                self.auth.tokens.add(&auth, &login, tokens::LOCAL_INDEX);
                 return Ok(Reply {
                     revision: self.revision(),
-                    value: tokens::join(&secret, 0),
+                    value: tokens::join(&secret, tokens::LOCAL_INDEX),
                 });
             }
             let login = Command::Auth(AuthChange(Change::Login(login)));

@@ -16,6 +16,8 @@ const MAX_WAIT_MILLIS: u64 = 20_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The budget of one check. It is small because a check runs on the node's thread.
 const CHECK_ROWS: usize = 500;
+/// The pause after a check that has used up its budget, during which no other check runs.
+const CHECK_PAUSE: Duration = Duration::from_millis(10);
 
 /// The result of one check.
 struct Checked {
@@ -38,6 +40,7 @@ impl Replica {
         if request.after_revision < 0 {
             return Err(invalid("after_revision must not be negative"));
         }
+        self.ready().await?;
         self.check_user(caller).await?;
         let deadline = Instant::now() + Duration::from_millis(timeout);
         // The caller may have read from a member that is ahead of this one.
@@ -78,6 +81,7 @@ impl Replica {
         span: Span,
         mut cursor: ChangeCursor,
     ) -> Result<Checked, Error> {
+        let _permit = self.scan_limits.checks.acquire().await;
         let check = self.read_for(caller, true, Rows::OnDisk, move |kv, who| {
             let allowed = kv.auth().allowed_ranges(who, Access::Read)?.into_iter();
             let readable = allowed.filter_map(|(start, end)| span.intersect(&Span { start, end }));
@@ -89,6 +93,10 @@ impl Replica {
                 revision: kv.revision(),
             })
         });
-        check.await
+        let checked = check.await?;
+        if checked.changed.is_none() {
+            tokio::time::sleep(CHECK_PAUSE).await;
+        }
+        Ok(checked)
     }
 }
