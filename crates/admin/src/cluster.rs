@@ -61,7 +61,7 @@ choices! {
         Reported,
         /// It responds, but its version is too old to send a report.
         OlderVersion,
-        /// The responder cannot reach it, but another member is connected to it.
+        /// The responder cannot reach it or it is too busy to report, but another member is connected to it.
         Indirect,
         /// It is down, hung or unreachable.
         #[default]
@@ -232,8 +232,8 @@ records! {
         pub revision: i64,
         /// History before this revision has been compacted.
         pub compacted_revision: i64,
-        /// The number of keys. A large store is counted only from time to time.
-        pub keys: u64,
+        /// The number of keys. A large store is counted only from time to time; `None` until its first count.
+        pub keys: Option<u64>,
         /// The size of the file.
         pub size_bytes: u64,
         /// The part of it that is in use.

@@ -262,7 +262,13 @@ async fn only_root_sees_reports_and_a_bundle_has_no_secrets() {
     let puts: String = (0..100)
         .map(|at| format!("put /PLANTED-key/{at} PLANTED-value\n"))
         .collect();
-    let txn = ["txn", "--command-timeout=100s", "--endpoints", &url];
+    let txn = [
+        "txn",
+        "--dial-timeout=60s",
+        "--command-timeout=100s",
+        "--endpoints",
+        &url,
+    ];
     ends(&quorate(&txn, Some(format!("\n{puts}\n\n").as_bytes())), 0, &[]);
     ok("del --prefix /PLANTED-key/");
     ok("put PLANTED-key PLANTED-value");

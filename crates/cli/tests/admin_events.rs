@@ -54,20 +54,22 @@ async fn settled_leader(cluster: &Cluster) -> usize {
 
 /// Waits until a member other than `old` leads, and returns it with its explanation.
 async fn successor(cluster: &Cluster, old: usize) -> (usize, String) {
-    wait_for("a successor", async || {
-        for (at, server) in cluster.servers.iter().enumerate().filter(|(at, _)| *at != old) {
-            let Some(status) = server.status().await else {
-                continue;
-            };
-            if status.leader == status.header.as_ref()?.member_id {
-                let text = format!("{} became leader in term {}: ", server.name, status.raft_term);
-                let message = matching(server, &text).pop()?["message"].as_str()?.to_owned();
-                return server.log_text().contains(&message).then_some((at, message));
-            }
+    wait_for("a successor", async || elected(cluster, old).await).await
+}
+
+/// A member other than `old` that leads now and has recorded why.
+async fn elected(cluster: &Cluster, old: usize) -> Option<(usize, String)> {
+    for (at, server) in cluster.servers.iter().enumerate().filter(|(at, _)| *at != old) {
+        let Some(status) = server.status().await else {
+            continue;
+        };
+        if status.leader == status.header.as_ref()?.member_id {
+            let text = format!("{} became leader in term {}: ", server.name, status.raft_term);
+            let message = matching(server, &text).pop()?["message"].as_str()?.to_owned();
+            return server.log_text().contains(&message).then_some((at, message));
         }
-        None
-    })
-    .await
+    }
+    None
 }
 
 #[tokio::test]
@@ -81,7 +83,12 @@ async fn every_election_has_its_cause() {
         let id = to.admin_as(None, "member", &json!({})).ok()?["id"].take();
         from.admin_as(None, "leader/transfer", &json!({ "to": id }))
             .ok()?;
-        let (_, cause) = successor(&cluster, old).await;
+        // The old leader is still running, and may win the next election.
+        let outcome = wait_for("the election", async || match elected(&cluster, old).await {
+            None if cluster.leader().await != old => None,
+            outcome => Some(outcome),
+        });
+        let (_, cause) = outcome.await?;
         let reason = format!(
             "{} is transferring leadership to {}: requested by an operator",
             from.name, to.name

@@ -46,10 +46,11 @@ async fn ask_for_report(console: &Console, root: &Root, member: MemberInfo) -> M
             let why = "it runs a version before 0.1.2, which sends no report";
             (Contact::OlderVersion, Some(why.to_owned()))
         }
-        Err(error @ Error::Unanswered(Unanswered::Unreachable)) => {
-            (Contact::Indirect, Some(error.to_string()))
+        Err(error @ Error::Unanswered(Unanswered::Timeout | Unanswered::Stopping)) => {
+            (Contact::None, Some(error.to_string()))
         }
-        Err(error) => (Contact::None, Some(error.to_string())),
+        // It is unreachable from here, or too busy for a report.
+        Err(error) => (Contact::Indirect, Some(error.to_string())),
     };
     let report = answer.ok();
     Member {

@@ -49,7 +49,13 @@ fn diagnose(cluster: &Cluster) -> Diagnosis {
             rule(cluster, &mut check);
         } else {
             let fix = "Run the command again, or give another member in `--endpoints`.";
-            check.add(Severity::Unknown, "No member has sent a report in time.", fix);
+            // Monitoring must not take silence for health.
+            let severity = if name == "quorum" {
+                Severity::Critical
+            } else {
+                Severity::Unknown
+            };
+            check.add(severity, "No member has sent a report in time.", fix);
         }
         findings.append(&mut check.findings);
     }

@@ -176,7 +176,7 @@ impl Replica {
         let keys = self.store_status.operations.counted_keys();
         Store {
             revision: self.revision(),
-            keys: u64::try_from(keys).unwrap_or(0),
+            keys: keys.map(i64::unsigned_abs),
             quota_bytes: self.options.quota,
             disk_free_bytes: self.samples().disk_free_bytes,
             auto_compaction: self.options.auto_compaction.is_some(),

@@ -35,7 +35,7 @@ pub(crate) struct Operations {
 /// long as a count, but at most an hour.
 #[derive(Clone, Copy, Debug, Default)]
 struct KeyCount {
-    keys: i64,
+    keys: Option<i64>,
     again: Option<Instant>,
 }
 
@@ -67,7 +67,7 @@ impl Operations {
     }
 
     /// The result of the last count.
-    pub fn counted_keys(&self) -> i64 {
+    pub fn counted_keys(&self) -> Option<i64> {
         self.keys.lock().unwrap_or_else(PoisonError::into_inner).keys
     }
 
@@ -76,14 +76,14 @@ impl Operations {
         let count = {
             let mut count = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
             if count.again.is_some_and(|again| Instant::now() < again) {
-                return count.keys;
+                return count.keys.unwrap_or(0);
             }
             // Other requests for the metrics must not start a count of their own meanwhile.
             count.again = Some(Instant::now() + Duration::from_secs(60));
             *count
         };
         let Ok(view) = replica.read_unchecked(true, Kv::read_view).await else {
-            return count.keys;
+            return count.keys.unwrap_or(0);
         };
         let begun = Instant::now();
         let all = RangeRequest {
@@ -93,11 +93,11 @@ impl Operations {
             ..RangeRequest::default()
         };
         let Ok(found) = blocking_read(move || view.range(&all)).await else {
-            return count.keys;
+            return count.keys.unwrap_or(0);
         };
         let pause = (begun.elapsed() * 100).min(Duration::from_secs(3600));
         let counted = KeyCount {
-            keys: found.count,
+            keys: Some(found.count),
             again: Some(Instant::now() + pause),
         };
         *self.keys.lock().unwrap_or_else(PoisonError::into_inner) = counted;

@@ -118,7 +118,7 @@ async fn a_lock_shows_its_queue_and_owners_through_a_failover_and_without_a_quor
 #[tokio::test]
 async fn leases_are_paged_and_locks_are_shown_only_to_those_who_may_read_all_contenders() {
     let mut server = common::single("locks-users", &["--bcrypt-cost=4"]).await;
-    assert_eq!(run(&server, "locks"), "No locks found.\n");
+    assert_eq!(run(&server, "locks"), "No readable locks found.\n");
     for lease in (1..=25).rev() {
         attach(&server, lease, &format!("/open/long/{lease:x}"), "").await;
     }
@@ -185,7 +185,11 @@ async fn leases_are_paged_and_locks_are_shown_only_to_those_who_may_read_all_con
     says(&text, &["/open/long  holds  0000000000000019", "waits  (4 more)"]);
     assert!(!text.contains("by-service") && !text.contains("VALUE"), "{text}");
 
-    let revision = server.status().await.unwrap().header.unwrap().revision;
+    let revision = wait_for("its status", async || server.status().await)
+        .await
+        .header
+        .unwrap()
+        .revision;
     for command in [
         &format!("compaction {revision}"),
         "user add root:r",

@@ -97,8 +97,8 @@ pub(super) fn history(cluster: &Cluster, check: &mut Check) {
         );
     };
     let kept = store.revision - store.compacted_revision;
-    // A revision that holds a current key is not history.
-    let old = kept.saturating_sub_unsigned(store.keys);
+    // A revision that holds a current key is not history. Until the keys are counted, any revision may.
+    let old = store.keys.map_or(0, |keys| kept.saturating_sub_unsigned(keys));
     // The leader compacts, so its setting is the one in effect.
     let is_automatic = match leaders_report(cluster) {
         Some(leader) => leader.store.auto_compaction,

@@ -188,7 +188,7 @@ fn history_grows_without_compaction() {
     ];
     expect("history", &cases, |it, (revision, compacted, is_automatic)| {
         (it.store.revision, it.store.compacted_revision) = (revision, compacted);
-        (it.store.keys, it.store.auto_compaction) = (1000, is_automatic);
+        (it.store.keys, it.store.auto_compaction) = (Some(1000), is_automatic);
     });
 }
 
@@ -311,6 +311,6 @@ fn nothing_passes_without_any_report() {
         diagnosis(&members)
             .findings
             .iter()
-            .all(|it| it.severity == Unknown)
+            .all(|it| it.severity == if it.check == "quorum" { Critical } else { Unknown })
     );
 }
