@@ -13,12 +13,17 @@ use std::sync::{Mutex, PoisonError};
 
 use chrono::DateTime;
 use quorate_admin::{Call, Millis};
+use quorate_client::Error;
 use serde::Serialize;
+use tonic::Code;
 
 use crate::args::{ClientArgs, Form, WriteOut};
 use crate::client::progress::{Done, Progress};
 use crate::client::{Cluster, Failure};
 use crate::output;
+
+/// The calls for which no permission on keys suffices.
+const NEED_ROOT: [&str; 5] = ["cluster", "doctor", "events", "leases", "top"];
 
 /// Makes a call. The progress of a long one goes to standard error.
 pub async fn call<C: Call>(cluster: &Cluster, request: &C) -> Result<C::Response, Failure> {
@@ -32,7 +37,17 @@ pub async fn call<C: Call>(cluster: &Cluster, request: &C) -> Result<C::Response
             None => shown.show_count(&step, done),
         }
     };
-    Ok(cluster.client().admin(request, &show).await?)
+    match cluster.client().admin(request, &show).await {
+        Err(Error::Rejected(status))
+            if status.code() == Code::PermissionDenied && NEED_ROOT.contains(&C::NAME) =>
+        {
+            Err(Failure::refused(format!(
+                "{}: this command needs the root role",
+                status.message()
+            )))
+        }
+        result => Ok(result?),
+    }
 }
 
 /// Whether the options ask for JSON. These commands have none of etcdctl's other formats.

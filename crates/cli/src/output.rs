@@ -2,12 +2,14 @@
 
 mod elide;
 mod escape;
+mod wrap;
 
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 
 pub use elide::elide;
 pub use escape::{is_printable, readable, readable_json, readable_lines, shell_assignment, shell_word};
+pub use wrap::wrap;
 
 /// Whether to send escape codes to standard output. It must be a terminal that supports them, and the user
 /// must not have set `NO_COLOR` (<https://no-color.org>).
@@ -39,9 +41,14 @@ pub fn print_data(bytes: &[u8]) {
     }
 }
 
-/// Prints an error or a warning to standard error, after the program's name.
+/// Prints an error or a warning to standard error, after the program's name. It is wrapped only on a terminal, so
+/// that a log has it on one line.
 pub fn report(text: &str) {
-    eprintln!("quorate: {}", readable_lines(text.as_bytes()));
+    let text = format!("quorate: {}", readable_lines(text.as_bytes()));
+    match width(&io::stderr()) {
+        Some(width) => eprintln!("{}", wrap::wrap_message(&text, width)),
+        None => eprintln!("{text}"),
+    }
 }
 
 /// Prints JSON text and a line break.

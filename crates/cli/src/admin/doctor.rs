@@ -115,17 +115,7 @@ fn describe_finding(finding: &Finding) -> String {
 pub fn paragraph(label: &str, text: &str) -> String {
     let indent = label.chars().count();
     let room = WIDTH.saturating_sub(indent).max(20);
-    let mut lines: Vec<String> = Vec::new();
-    for word in output::readable(text.as_bytes()).split(' ') {
-        let word: Vec<char> = word.chars().collect();
-        match lines.last_mut() {
-            Some(line) if line.chars().count() + 1 + word.len() <= room => {
-                line.push(' ');
-                line.extend(word);
-            }
-            _ => lines.extend(word.chunks(room).map(String::from_iter)),
-        }
-    }
+    let lines = output::wrap(&output::readable(text.as_bytes()), room);
     format!("{label}{}\n", lines.join(&format!("\n{}", " ".repeat(indent))))
 }
 

@@ -74,25 +74,9 @@ fn lines(event: &Event) -> String {
         EventKind::Process => "process",
         EventKind::Other => "other",
     };
-    let message = wrap(&output::readable(event.message.as_bytes()), WIDTH - INDENT);
+    let message = output::wrap(&output::readable(event.message.as_bytes()), WIDTH - INDENT);
     let message = message.join(&format!("\n{:INDENT$}", ""));
     format!("{:<20}  {kind:<10}  {message}\n", admin::time(event.time))
-}
-
-/// Breaks a text at spaces, and within words that are longer than a line.
-fn wrap(text: &str, width: usize) -> Vec<String> {
-    let mut lines: Vec<String> = Vec::new();
-    for word in text.split(' ') {
-        let word: Vec<char> = word.chars().collect();
-        match lines.last_mut() {
-            Some(line) if line.chars().count() + word.len() < width => {
-                line.push(' ');
-                line.extend(word);
-            }
-            _ => lines.extend(word.chunks(width).map(String::from_iter)),
-        }
-    }
-    lines
 }
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     if json {
         super::print_json(&found);
     } else if found.locks.is_empty() {
-        output::print(b"No locks found.\n");
+        output::print(b"No readable locks found.\n");
     } else {
         output::print(report(&found.locks).as_bytes());
     }

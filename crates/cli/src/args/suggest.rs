@@ -173,7 +173,9 @@ mod tests {
             .get_subcommands()
             .map(|group| (format!("{} ", group.get_name()), group));
         for (before, group) in groups.chain([(String::new(), &cli)]) {
-            for name in group.get_subcommands().map(Command::get_name) {
+            // A single letter resembles nothing.
+            let names = group.get_subcommands().map(Command::get_name);
+            for name in names.filter(|name| name.len() > 2) {
                 let mistyped = format!("{before}{}{}", &name[..1], &name[2..]);
                 assert_eq!(
                     similar(&mistyped),
