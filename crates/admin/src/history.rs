@@ -128,6 +128,8 @@ records! {
         pub deletes: u64,
         /// Keys that are not restored, because the lease that they had has expired or was revoked.
         pub lease_gone: Skipped,
+        /// Keys that are left alone, because they now have a lease that they did not have then, like a held lock.
+        pub leased: Skipped,
         /// Whether all changes fit into one transaction.
         pub atomic: bool,
         /// The first differences, in key order.
@@ -178,6 +180,8 @@ records! {
         pub conflicts: Skipped,
         /// Keys whose lease has gone.
         pub lease_gone: Skipped,
+        /// Keys that are left alone, because they now have a lease that they did not have then, like a held lock.
+        pub leased: Skipped,
     }
 
     /// A page of a prefix, of about 1 MiB at most. It may be empty although more follow.

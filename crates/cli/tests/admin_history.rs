@@ -519,7 +519,7 @@ async fn a_user_sees_and_reverts_only_what_it_may() {
         ok(&server, line);
     }
     let history = ok(&server, "history --prefix / --user app:pw");
-    says(&history, &["root", "delete 20 keys /t/mine/00*"]);
+    says(&history, &["root", "delete 20 keys /t/mine/00*", "--user app\n"]);
     assert!(
         !history.contains("secret") && !history.contains("50 keys"),
         "{history}"
@@ -552,6 +552,37 @@ async fn a_user_sees_and_reverts_only_what_it_may() {
     );
     let latest = ok_json(&server, "history --prefix /t/ --user root:pw")["changes"][0].take();
     assert_eq!((&latest["user"], &latest["count"]), (&json!("app"), &json!(20)));
+}
+
+#[tokio::test]
+async fn a_revert_leaves_a_held_lock_alone_and_explains_an_empty_result() {
+    let server = single("revert-lock", &[]).await;
+    let full = fill(&server, "/j/cfg", 3, 3).await;
+    ok(&server, "del --prefix /j/");
+    let lease = ok_json(&server, "lease grant 6000")["ID"].take();
+    let lease: i64 = lease.as_str().unwrap().parse().unwrap();
+    ok(&server, &format!("put /j/lock holder --lease {lease:x}"));
+    says(
+        &ok(&server, "history --prefix /j/"),
+        &[&format!("undo: quorate revert --prefix /j/cfg000 --to {full}")],
+    );
+    let text = ok(&server, &format!("revert --prefix /j/ --to {full} --yes"));
+    says(&text, &["3 to create, 0 to update, 0 to delete"]);
+    assert_eq!(
+        text.matches("holds their lease (1):\n  /j/lock").count(),
+        2,
+        "{text}"
+    );
+    assert_eq!(state(&server).await["/j/lock"], "holder");
+
+    says(&ok(&server, "history /j/"), &["add --prefix"]);
+    for (prefix, is_empty) in [("/typo/", true), ("/j/", false)] {
+        let text = ok(&server, &format!("revert --prefix {prefix} --to {full}"));
+        assert_eq!(text.contains("No key has this prefix"), is_empty, "{text}");
+    }
+    write(&server, [put("/n\0/1", ""), put("/n\0/2", "")]).await;
+    ok(&server, "del --prefix /n");
+    assert!(!ok(&server, "history --prefix /n").contains("undo:"));
 }
 
 #[tokio::test]

@@ -16,8 +16,6 @@ use crate::output::{self, counted, readable};
 
 /// A longer user name is cut.
 const MAX_USER_WIDTH: usize = 12;
-/// Follows each suggested revert. The history does not tell the end of a lease from other deletes.
-const UNDO_LIMITS: &str = "    (also undoes later changes to the prefix; skips keys whose lease has gone)\n";
 
 /// `quorate history`
 #[derive(Debug, clap::Args)]
@@ -90,7 +88,12 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
 
 fn table(history: &History, args: &Args) -> String {
     if history.changes.is_empty() {
-        return "No changes found.\n".to_owned();
+        let advice = if args.prefix {
+            ""
+        } else {
+            " To include the keys that begin with this one, add --prefix."
+        };
+        return format!("No changes found.{advice}\n");
     }
     let cells = |change: &Change| {
         let user = change.user.as_ref().map(|user| readable(user.as_bytes()));
@@ -108,7 +111,7 @@ fn table(history: &History, args: &Args) -> String {
     let has_users = history.changes.iter().any(|change| change.user.is_some());
     let width = |column: usize| {
         rows.iter()
-            .map(|row| row[column].chars().count())
+            .map(|row| text::columns(&row[column]))
             .max()
             .unwrap_or(0)
     };
@@ -117,15 +120,24 @@ fn table(history: &History, args: &Args) -> String {
         let padded = row
             .iter()
             .zip(&widths)
-            .map(|(cell, width)| format!("{cell:width$}  "));
+            .map(|(cell, width)| format!("{cell}{}", " ".repeat(width + 2 - text::columns(cell))));
         padded.collect::<String>()
     };
     let mut out = start(&rows[0]) + "CHANGE\n";
-    for (row, change) in rows[1..].iter().zip(&history.changes) {
-        out += &text::hanging(&start(row), &describe(change));
-        if change.deleted && change.count > 1 {
-            out += &undo_hint(change, history, args);
+    let mut rows = rows[1..].iter();
+    for group in history
+        .changes
+        .chunk_by(|a, b| (a.revision, a.deleted) == (b.revision, b.deleted))
+    {
+        for (change, row) in group.iter().zip(&mut rows) {
+            out += &text::hanging(&start(row), &describe(change));
         }
+        if group[0].deleted && (group.len() > 1 || group[0].count > 1) {
+            out += &undo_hint(group, history, args);
+        }
+    }
+    if args.source.from.is_none() && history.changes.iter().any(|change| change.time.is_none()) {
+        out += "\nThis member does not know some of the times. Another endpoint may know them.\n";
     }
     out
 }
@@ -141,15 +153,34 @@ fn describe(change: &Change) -> String {
     }
 }
 
-fn undo_hint(delete: &Change, history: &History, args: &Args) -> String {
-    let (target, mut source) = (delete.revision - 1, args.source.clone());
+/// The revert for the deletes of one revision; empty if no command can do it.
+fn undo_hint(deletes: &[Change], history: &History, args: &Args) -> String {
+    let prefix = deletes.iter().fold(&deletes[0].key[..], |prefix, delete| {
+        &prefix[..prefix
+            .iter()
+            .zip(delete.key.iter())
+            .take_while(|(a, b)| a == b)
+            .count()]
+    });
+    // An argument ends at a NUL, so the command would select a wider prefix.
+    if prefix.contains(&0) {
+        return String::new();
+    }
+    let (target, mut source) = (deletes[0].revision - 1, args.source.clone());
     if target < history.compacted_revision {
         if source.from.is_some() {
             return String::new();
         }
         source.from = Some("BACKUP".to_owned());
     }
-    CommandLine::new(&delete.key, target, &source, &args.client).format("  undo: ") + UNDO_LIMITS
+    let scope = if prefix.is_empty() {
+        "ALL keys"
+    } else {
+        "the prefix"
+    };
+    // The history does not tell the end of a lease from other deletes.
+    let limits = format!("    (also undoes later changes to {scope}; skips keys whose lease has gone)\n");
+    CommandLine::new(prefix, target, &source, &args.client).format("  undo: ") + &limits
 }
 
 fn footer(history: &History, args: &Args) -> String {

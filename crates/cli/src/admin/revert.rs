@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use quorate_admin::Blob;
-use quorate_admin::history::{Preview, PreviewRequest, RevertRequest, Reverted};
+use quorate_admin::history::{KeysRequest, Preview, PreviewRequest, RevertRequest, Reverted};
 use quorate_replica::revert::{PREVIEW_COMPACTED, Refusal, TARGET_COMPACTED};
 use quorate_server::backup::archive::Moment;
 
@@ -103,6 +103,10 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     if !writes {
         if json {
             super::print_json(&serde_json::json!({ "preview": preview, "result": null }));
+        } else if preview.creates + preview.updates + preview.lease_gone.count == 0
+            && is_empty(&cluster, &prefix, preview.preview_revision).await?
+        {
+            output::print(b"No key has this prefix, now or at that revision.\n");
         }
         return Ok(());
     }
@@ -137,14 +141,34 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
             &serde_json::json!({ "preview": preview, "result": result, "continued": is_continued }),
         );
     } else {
-        output::print(report::result(&result, is_continued).as_bytes());
+        output::print(report::result(&result, is_continued, args.resume.is_some()).as_bytes());
     }
     match result.conflicts.count {
         0 => Ok(()),
+        count if result.transactions == 0 && !is_continued => Err(Failure::refused(format!(
+            "nothing was reverted: {} changed after the preview",
+            counted(count, "key", "keys")
+        ))),
         count => Err(Failure::refused(format!(
             "the revert is incomplete: {} changed after the preview",
             counted(count, "key", "keys")
         ))),
+    }
+}
+
+/// Whether no key has the prefix at a revision.
+async fn is_empty(cluster: &Cluster, prefix: &Blob, revision: i64) -> Result<bool, Failure> {
+    let mut request = KeysRequest {
+        prefix: prefix.clone(),
+        preview_revision: Some(revision),
+        start: None,
+    };
+    loop {
+        let page = super::call(cluster, &request).await?;
+        if !page.keys.is_empty() || page.next.is_none() {
+            return Ok(page.keys.is_empty());
+        }
+        request.start = page.next;
     }
 }
 
@@ -174,7 +198,10 @@ async fn preview_live(cluster: &Cluster, prefix: &Blob, args: &Args) -> Result<P
     // A refusal decides the exit code, because trying again will not help.
     failures.sort_by_key(Failure::is_unreachable);
     let combined = failures.into_iter().reduce(|mut all, failure| {
-        all.message += &format!("\n{}", failure.message);
+        // The members give the same advice, which is shown once.
+        let is_new = |line: &&str| failure.message.lines().all(|other| other != *line);
+        let lines = all.message.lines().filter(is_new).chain(failure.message.lines());
+        all.message = lines.collect::<Vec<_>>().join("\n");
         all
     });
     Err(combined.expect("a cluster has an endpoint"))

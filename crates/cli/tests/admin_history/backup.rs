@@ -64,7 +64,15 @@ async fn a_backup_has_the_history_and_the_keys_that_were_compacted() {
         (2, &Value::Null)
     );
 
-    let result = ok_json(&server, &format!("{revert} --from {archive} --yes"))["result"].take();
+    let mut output = ok_json(&server, &format!("{revert} --from {archive} --yes"));
+    let changes = ok_json(&server, &format!("history --prefix /app/k --from {archive}"))["changes"].take();
+    let target = changes
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|it| it["revision"] == full);
+    assert_eq!(output["preview"]["to_time"], target.unwrap()["time"]);
+    let result = output["result"].take();
     let counts = ["created", "updated", "deleted"].map(|field| result[field].clone());
     assert_eq!(counts, [151, 1, 6]);
     assert!(state(&server).await == expected);

@@ -3,11 +3,12 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quorate_admin::history::{Action, Check};
+use quorate_admin::history::{Action, Check, Skipped};
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
+use super::engine::skip;
 use super::{Backend, Content, Pair, Refusal};
 use crate::history::MASS_DELETE;
 
@@ -84,6 +85,12 @@ pub(super) fn transaction(writes: &[Write]) -> TxnRequest {
     }
 }
 
+/// Whether restoring a key would take it from its lease. That would release a lock behind its holder's back.
+fn has_new_lease(pair: &Pair) -> bool {
+    let lease = pair.previewed.as_ref().map_or(0, |(_, content)| content.lease);
+    lease != 0 && pair.earlier.as_ref().is_none_or(|earlier| earlier.lease != lease)
+}
+
 /// The writes of a revert in key order, a transaction's worth at a time.
 pub(super) struct Batches {
     max_keys: usize,
@@ -96,6 +103,8 @@ pub(super) struct Batches {
     is_first: bool,
     /// The number of keys compared so far.
     pub compared: u64,
+    /// The keys so far that get no write, because they belong to a running client.
+    pub leased: Skipped,
 }
 
 impl Batches {
@@ -109,6 +118,7 @@ impl Batches {
             is_read: false,
             is_first: true,
             compared: 0,
+            leased: Skipped::default(),
         }
     }
 
@@ -135,7 +145,9 @@ impl Batches {
             self.compared += pairs.len() as u64;
             on_page(self.compared);
             for pair in pairs {
-                if pair.earlier.as_ref() != pair.previewed.as_ref().map(|(_, content)| content) {
+                if has_new_lease(&pair) {
+                    skip(&mut self.leased, pair.key);
+                } else if pair.earlier.as_ref() != pair.previewed.as_ref().map(|(_, content)| content) {
                     inspect(&pair);
                     self.push(pair)?;
                 }

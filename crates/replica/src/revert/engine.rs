@@ -73,6 +73,7 @@ pub async fn preview<B: Backend>(backend: &B, revert: &RevertRequest) -> Result<
         }
     }
     preview.atomic = count == 1;
+    preview.leased = batches.leased;
     Ok(preview)
 }
 
@@ -102,6 +103,7 @@ pub async fn apply<B: Backend>(backend: &B, revert: &RevertRequest) -> Result<Re
         handled += writes.len() as u64;
         run.write(writes).await?;
         if batches.is_empty() {
+            run.result.leased = batches.leased;
             return Ok(run.result);
         }
         backend.progress("reverting keys", handled);
@@ -243,7 +245,7 @@ fn has_room<'a>(listed: impl ExactSizeIterator<Item = &'a Blob>) -> bool {
     listed.len() < MAX_LISTED && listed.map(|key| key.len()).sum::<usize>() < MAX_LISTED_BYTES
 }
 
-fn skip(skipped: &mut Skipped, key: Bytes) {
+pub(super) fn skip(skipped: &mut Skipped, key: Bytes) {
     skipped.count += 1;
     if has_room(skipped.keys.iter()) {
         skipped.keys.push(Bytes::copy_from_slice(&key).into());

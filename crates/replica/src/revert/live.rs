@@ -188,9 +188,8 @@ impl Replica {
         }
         self.journal.revision_at(time).ok_or_else(|| {
             let message = format!(
-                "member {} does not know the revision at that time: it was not running or lagged then, or its \
-                 journal does not reach back that far. Give a revision from 'quorate history', ask another \
-                 member, or use --from BACKUP",
+                "member {} does not know the revision at that time\n\
+                 Give a revision from 'quorate history', or use --from BACKUP",
                 self.name()
             );
             refused(Code::FailedPrecondition, message)

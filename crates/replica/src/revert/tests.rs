@@ -231,9 +231,16 @@ fn a_revert_restores_everything_but_later_changes() {
             let previewed = store.content(&key, model.revert.preview_revision);
             let earlier = store.content(&key, to_revision);
             let listed = |keys: &[quorate_admin::Blob]| keys.iter().any(|listed| listed.0 == key);
+            let lease = |content: &Option<Content>| content.as_ref().map_or(0, |it| it.lease);
+            let is_leased = lease(&previewed) != 0 && lease(&previewed) != lease(&earlier);
+            assert_eq!(
+                [listed(&shown.leased.keys), listed(&result.leased.keys)],
+                [is_leased; 2],
+                "seed {seed}"
+            );
             let expected = match store.foreign.get(&key) {
                 Some(foreign) => foreign.clone(),
-                None if is_aborted || listed(&result.lease_gone.keys) => previewed,
+                None if is_aborted || is_leased || listed(&result.lease_gone.keys) => previewed,
                 None => earlier.clone(),
             };
             assert_eq!(

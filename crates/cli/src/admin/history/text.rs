@@ -1,23 +1,43 @@
 //! Keeps the output of `history` and `revert` within 80 columns. All text is escaped already.
 
-/// The longest line, in characters.
+use crate::output::elide;
+
+/// The longest line, in columns.
 pub const WIDTH: usize = 80;
 
-/// Shortens text to `width` characters.
+/// The length in bytes of the longest start of `text` that fits into `width` columns.
+fn fitting(text: &str, width: usize) -> usize {
+    let mut end = text.char_indices().nth(width).map_or(text.len(), |(end, _)| end);
+    while elide(&text[..end], width) != text[..end] {
+        end = text[..end].char_indices().next_back().map_or(0, |(last, _)| last);
+    }
+    end
+}
+
+/// Shortens text to `width` columns.
 pub fn cut(text: &str, width: usize) -> String {
-    if text.chars().count() <= width {
+    if fitting(text, width) == text.len() {
         return text.to_owned();
     }
-    text.chars().take(width - 1).chain(['…']).collect()
+    format!("{}…", &text[..fitting(text, width - 1)])
+}
+
+/// The width of a short text in columns.
+pub fn columns(text: &str) -> usize {
+    (0..=WIDTH)
+        .find(|width| elide(text, *width) == text)
+        .unwrap_or(WIDTH)
 }
 
 /// `start` followed by `text`, which continues on lines that are indented as far. It breaks at a space if there
 /// is one.
 pub fn hanging(start: &str, text: &str) -> String {
-    let indent = start.chars().count();
+    let indent = columns(start);
     let width = WIDTH.saturating_sub(indent).max(10);
     let (mut out, mut rest) = (start.to_owned(), text);
-    while let Some((limit, next)) = rest.char_indices().nth(width) {
+    while let limit = fitting(rest, width)
+        && let Some(next) = rest[limit..].chars().next()
+    {
         let space = rest[..limit + next.len_utf8()]
             .rfind(' ')
             .filter(|space| *space > 0);
@@ -39,5 +59,11 @@ mod tests {
         let text = hanging("1  ", &format!("put {key}"));
         assert_eq!(text, format!("1  put\n   {}\n   {}\n", &key[..154], &key[154..]));
         assert_eq!((cut("äbc", 3), cut("äbcd", 3)), ("äbc".into(), "äb…".into()));
+        let wide = "語".repeat(50);
+        assert_eq!(
+            hanging("1  ", &wide),
+            format!("1  {}\n   {}\n", &wide[..114], &wide[114..])
+        );
+        assert_eq!((cut(&wide, 6), columns("語a")), ("語語…".into(), 3));
     }
 }

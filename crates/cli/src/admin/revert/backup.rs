@@ -3,13 +3,15 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use quorate_admin::Blob;
 use quorate_admin::history::{Check, CheckRequest, KeysRequest, Preview, RevertRequest, Reverted};
+use quorate_admin::{Blob, Millis};
 use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_replica::revert::{self, Backend, Content, Pair, Refusal};
-use quorate_server::backup::archive::Moment;
+use quorate_server::backup::archive::{Moment, Observer};
 use tonic::Code;
 
 use crate::admin::call;
@@ -22,8 +24,8 @@ use crate::scratch::Scratch;
 /// Progress is shown from this many keys on.
 const MIN_PROGRESS: u64 = 1000;
 
-/// The state to restore.
-pub struct FromBackup(Opened);
+/// The state to restore, and the time of its revision if that is known.
+pub struct FromBackup(Opened, Option<Millis>);
 
 impl FromBackup {
     /// Restores and verifies the state.
@@ -37,7 +39,13 @@ impl FromBackup {
     ) -> Result<FromBackup, Failure> {
         // A wrong endpoint or a missing permission should show before a long download.
         current_revision(cluster, prefix).await?;
-        let state = Opened::restore(scratch, location, timeline, moment, None).await?;
+        let last_time = Arc::new(AtomicU64::new(0));
+        let seen = last_time.clone();
+        let observer: Observer = Box::new(move |_, _, time| {
+            seen.store(time.unwrap_or(0), Relaxed);
+            Ok(())
+        });
+        let state = Opened::restore(scratch, location, timeline, moment, Some(observer)).await?;
         if let Moment::Time(time) = moment
             && time > state.until
         {
@@ -56,7 +64,10 @@ impl FromBackup {
             )));
         }
         state.warn_if_unproven();
-        Ok(FromBackup(state))
+        Ok(FromBackup(
+            state,
+            Some(last_time.load(Relaxed)).filter(|time| *time > 0),
+        ))
     }
 
     /// The timeline that the state is from.
@@ -80,7 +91,10 @@ impl FromBackup {
             },
             atomic: false,
         };
-        revert::preview(&self.against(cluster, &request), &request).await
+        Ok(Preview {
+            to_time: self.1,
+            ..revert::preview(&self.against(cluster, &request), &request).await?
+        })
     }
 
     /// Writes the difference.

@@ -7,7 +7,7 @@ use quorate_admin::Blob;
 use quorate_admin::history::{Action, Difference, Preview, Reverted, Skipped};
 
 use crate::admin::history::Source;
-use crate::admin::history::text::{WIDTH, cut, hanging};
+use crate::admin::history::text::{WIDTH, columns, cut, hanging};
 use crate::args::ClientArgs;
 use crate::backup::shown_exactly;
 use crate::output::{counted, readable, shell_word};
@@ -22,7 +22,7 @@ const VALUE_WIDTH: usize = WIDTH - "          after: ".len();
 pub struct CommandLine(Vec<String>);
 
 impl CommandLine {
-    /// The command that reverts a prefix in the cluster of `client`. It contains no credentials.
+    /// The command that reverts a prefix in the cluster of `client`. It contains no password or token.
     pub fn new(prefix: &[u8], to: i64, source: &Source, client: &ClientArgs) -> CommandLine {
         // A value that starts with a hyphen would be taken for an option.
         let separator = if prefix.starts_with(b"-") { '=' } else { ' ' };
@@ -34,12 +34,26 @@ impl CommandLine {
             .map(quorate_server::backup::archive::redact_urls);
         options.extend(location.map(|location| format!("--from {}", shell_word(&location))));
         options.extend(source.backup.map(|timeline| format!("--backup {timeline:016x}")));
-        let endpoints = client
-            .servers
-            .endpoints
-            .iter()
-            .filter(|endpoint| !endpoint.is_empty());
-        options.extend(endpoints.map(|endpoint| format!("--endpoints {}", shell_word(endpoint))));
+        let endpoints = client.servers.endpoints.join(",");
+        if !endpoints.is_empty() {
+            options.push(format!("--endpoints {}", shell_word(&endpoints)));
+        }
+        let tls = &client.tls;
+        for (name, file) in [("cacert", &tls.cacert), ("cert", &tls.cert), ("key", &tls.key)] {
+            options.extend(file.iter().map(|file| format!("--{name} {}", shell_word(file))));
+        }
+        if tls.insecure_skip_tls_verify {
+            options.push("--insecure-skip-tls-verify".to_owned());
+        }
+        options.extend(
+            tls.insecure_transport
+                .map(|value| format!("--insecure-transport={value}")),
+        );
+        let user = tls.login.user.as_ref().and_then(|user| user.0.split(':').next());
+        options.extend(
+            user.filter(|user| !user.is_empty())
+                .map(|user| format!("--user {}", shell_word(user))),
+        );
         CommandLine(options)
     }
 
@@ -53,7 +67,7 @@ impl CommandLine {
     pub fn format(&self, start: &str) -> String {
         let (mut out, mut line) = (String::new(), format!("{start}quorate revert"));
         for option in &self.0 {
-            if line.chars().count() + option.chars().count() + "  \\".len() > WIDTH {
+            if columns(&line) + columns(option) + "  \\".len() > WIDTH {
                 out += &format!("{line} \\\n");
                 line = "   ".to_owned();
             }
@@ -71,7 +85,8 @@ pub fn preview(preview: &Preview, prefix: &Blob, from_backup: bool, is_resumed: 
         format!("\"{}\"", readable(prefix))
     };
     let origin = match preview.to_time {
-        _ if from_backup => " of the backup".to_owned(),
+        Some(time) if from_backup => format!(" of the backup ({})", shown_exactly(time)),
+        None if from_backup => " of the backup".to_owned(),
         Some(time) => format!(" ({})", shown_exactly(time)),
         None => String::new(),
     };
@@ -86,7 +101,7 @@ pub fn preview(preview: &Preview, prefix: &Blob, from_backup: bool, is_resumed: 
         out.extend(preview.sample.iter().take(MAX_SHOWN).map(difference));
         out += &more(total, preview.sample.len());
     }
-    out += &lease_gone(&preview.lease_gone);
+    out += &leases(&preview.lease_gone, &preview.leased);
     if total == 0 {
         return out + "\nNothing to revert.\n";
     }
@@ -122,9 +137,12 @@ fn difference(difference: &Difference) -> String {
         .iter()
         .zip(&after)
         .flat_map(|(now, after)| now.chars().zip(after.chars()));
-    let common = common.take_while(|(now, after)| now == after).count();
-    let skipped = if common + CONTEXT > VALUE_WIDTH {
-        common - CONTEXT
+    let common: String = common
+        .take_while(|(now, after)| now == after)
+        .map(|(same, _)| same)
+        .collect();
+    let skipped = if columns(&common) + CONTEXT > VALUE_WIDTH {
+        common.chars().count() - CONTEXT
     } else {
         0
     };
@@ -139,7 +157,7 @@ fn difference(difference: &Difference) -> String {
 }
 
 /// What a revert has done. `is_continued` if there was an earlier attempt, whose writes are not counted.
-pub fn result(result: &Reverted, is_continued: bool) -> String {
+pub fn result(result: &Reverted, is_continued: bool, is_resumed: bool) -> String {
     let Reverted {
         created,
         updated,
@@ -165,22 +183,23 @@ pub fn result(result: &Reverted, is_continued: bool) -> String {
     if is_continued {
         out += "The counts cover only the last attempt. Earlier attempts may have written keys.\n";
     }
-    out += &lease_gone(&result.lease_gone);
+    out += &leases(&result.lease_gone, &result.leased);
     if result.conflicts.count > 0 {
         out += &skipped(
             "Left alone, because they changed after the preview",
             &result.conflicts,
         );
-        out += "To include them, run the command again without --resume for a new preview.\n";
+        let how = if is_resumed { " without --resume" } else { "" };
+        out += &format!("To include them, run the command again{how} for a new preview.\n");
     }
     out
 }
 
-fn lease_gone(keys: &Skipped) -> String {
+fn leases(gone: &Skipped, leased: &Skipped) -> String {
     skipped(
         "Not restored, because their lease has expired or was revoked",
-        keys,
-    )
+        gone,
+    ) + &skipped("Left alone, because a running client holds their lease", leased)
 }
 
 fn skipped(heading: &str, skipped: &Skipped) -> String {
@@ -209,8 +228,11 @@ mod tests {
 
     #[test]
     fn a_continued_revert_does_not_claim_that_nothing_was_written() {
-        assert_eq!(result(&Reverted::default(), false), "\nNothing was written.\n");
-        let text = result(&Reverted::default(), true);
+        assert_eq!(
+            result(&Reverted::default(), false, false),
+            "\nNothing was written.\n"
+        );
+        let text = result(&Reverted::default(), true, false);
         assert!(!text.contains("Nothing was") && text.contains("Earlier attempts may have written"));
     }
 
