@@ -46,7 +46,7 @@ export class Cluster {
         `--backup-to=${join(this.processes.directory, "backup")}`,
         "--bcrypt-cost=4",
         // A busy machine should not cause elections, during which a write in the browser would fail.
-        "--election-timeout=3000",
+        "--election-timeout=5000",
       );
     }
     for (const { url } of this.members) {

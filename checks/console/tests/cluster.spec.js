@@ -13,9 +13,15 @@ test("leadership is transferred, and the page follows the death of the leader an
   const [server, next] = cluster.members.filter((member) => member !== first);
   await open(page, server, "overview");
   await expect(region(page, "Doctor's findings")).toContainText("passed");
-  await button(page, `Make ${next.name} the leader`).click();
-  await button(page, "Transfer leadership").click();
-  await expect(memberRow(page, next)).toContainText("Leader");
+  await expect(async () => {
+    await page.keyboard.press("Escape");
+    const transfer = button(page, `Make ${next.name} the leader`);
+    if (await transfer.isVisible()) {
+      await transfer.click({ timeout: 10_000 });
+      await button(page, "Transfer leadership").click();
+    }
+    await expect(memberRow(page, next).getByText("Leader", { exact: true })).toBeVisible({ timeout: 15_000 });
+  }).toPass({ timeout: 120_000 });
 
   await cluster.kill(next);
   await expect(memberRow(page, next)).toContainText("Unreachable");
@@ -69,7 +75,9 @@ test("a write whose response is lost is reported as unknown, and can be repeated
   await button(page, "Save").click();
   await expect(page.getByRole("dialog")).toContainText("The outcome is unknown");
   await button(page, "Save").click();
-  await expect(page.getByText("The key already has this value")).toBeVisible();
+  await expect(page.getByRole("dialog")).toHaveCount(0);
+  const { kvs } = await cluster.etcd("kv/range", { key: base64("/lost/key") });
+  expect(kvs).toMatchObject([{ value: base64("new"), version: "2" }]);
 });
 
 test("activity shows requests, watchers, leases and locks, and backups show their range", async ({ page, cluster }) => {

@@ -13,8 +13,12 @@ test("an isolated leader's entries are shown in conflict and then repaired", asy
     .getByRole("group", { name: /^Log of/ })
     .filter({ has: page.getByText("Leader", { exact: true }) });
   await expect(leaders).toHaveCount(1);
-  await button(page, "Start write load").click();
-  await expect(button(page, "Stop write load")).toBeVisible();
+  // The load's first write fails if it meets an election.
+  await expect(async () => {
+    const start = button(page, "Start write load");
+    if (await start.isVisible()) await start.click({ timeout: 5000 });
+    await expect(button(page, "Stop write load")).toBeVisible({ timeout: 10_000 });
+  }).toPass({ timeout: 120_000 });
 
   // On a busy machine, the leader may change or get no write before it steps down. Then the next one is isolated.
   let name;

@@ -62,6 +62,11 @@ test("an edit does not overwrite a concurrent change unasked, and history restor
   await button(page, "Restore the value before…").click();
   await button(editor, "Save").click();
   await expect.poll(() => cluster.text("/edit/key")).toBe("first");
+
+  await cluster.put(["/edit/key", `${"é".repeat(5000)}old`]);
+  const last = await cluster.put(["/edit/key", `${"é".repeat(5000)}new`]);
+  await button(page, `Compare revision ${last}`).click();
+  await expect(page.getByLabel("Difference")).toContainText(/−é+old\+é+new$/);
 });
 
 test("a delete and a revert do only what their previews showed", async ({ page, cluster }) => {
@@ -153,8 +158,7 @@ test("changes do not repeat scans, and a hidden tab cancels its long poll", asyn
     if (/\/(du|history)$/.test(request.url())) scans.push(request.url());
     if (request.url().endsWith("/keys/wait")) waits.add(request);
   });
-  page.on("requestfinished", (request) => waits.delete(request));
-  const cancelled = page.waitForEvent("requestfailed", { predicate: (request) => waits.has(request), timeout: 0 });
+  for (const end of ["requestfinished", "requestfailed"]) page.on(end, (request) => waits.delete(request));
   const setHidden = (value) =>
     page.evaluate((value) => {
       Object.defineProperty(document, "hidden", { value, configurable: true });
@@ -167,9 +171,15 @@ test("changes do not repeat scans, and a hidden tab cancels its long poll", asyn
   scans.length = 0;
   await cluster.put(["/quiet/a", ""]);
   await expect(rows(page)).toHaveText(["a"]);
-  await expect.poll(() => waits.size).toBe(1);
-  await setHidden(true);
-  await cancelled;
+  // A wait also ends by itself, which is not a failure.
+  await expect(async () => {
+    await setHidden(false);
+    await expect.poll(() => waits.size).toBe(1);
+    const [wait] = waits;
+    await setHidden(true);
+    await expect.poll(() => waits.size).toBe(0);
+    expect(wait.failure()).not.toBeNull();
+  }).toPass({ timeout: 120_000 });
   await cluster.put(["/quiet/b", ""]);
   await setHidden(false);
   await expect(rows(page)).toHaveText(["a", "b"]);

@@ -17,8 +17,10 @@ const FIGURE_7 = {
 async function showLogs(page, logs, adjust = () => {}) {
   const names = Object.keys(logs);
   await page.route("**/admin/v1/cluster", async (route) => {
-    const cluster = await (await route.fetch()).json();
-    const model = cluster.members.find(({ report }) => report);
+    const response = await route.fetch();
+    const cluster = await response.json();
+    const model = cluster.members?.find(({ report }) => report);
+    if (!model) return route.fulfill({ response });
     const members = names.map((name) => {
       const entries = Array.from(logs[name], (term, index) => ({ first_index: index + 1, term: Number(term) }));
       const raft = {
@@ -47,6 +49,20 @@ test("figure 7 of the paper is drawn with its conflicting entries", async ({ pag
     await expect(log(page, name).locator(".cell text")).toHaveText([...terms]);
     await expect(log(page, name).locator(".cell.conflict text")).toHaveText([...conflicts[name]]);
   }
+});
+
+test("a repair is reported even if no leader was known in between", async ({ page, cluster }) => {
+  const logs = { leader: "1118", f: "11122" };
+  let hasLeader = true;
+  await showLogs(page, logs, (raft) => hasLeader || (raft.role = "follower"));
+  await open(page, cluster.members[0], "raft");
+  await expect(log(page, "f")).toContainText("will overwrite 2");
+  hasLeader = false;
+  await expect(log(page, "leader")).toContainText("Follower");
+  [logs.f, hasLeader] = ["1118", true];
+  await expect(region(page, "Replicated log")).toContainText(
+    "f discarded 2 uncommitted entries of term 2, from index 4",
+  );
 });
 
 test("joint consensus and a snapshot transfer are shown", async ({ page, cluster }) => {

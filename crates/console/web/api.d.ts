@@ -179,6 +179,7 @@ export interface Preview {
   updates: number;
   deletes: number;
   lease_gone: Skipped;
+  leased: Skipped;
   atomic: boolean;
   sample: Difference[];
 }
@@ -202,6 +203,7 @@ export interface Reverted {
   transactions: number;
   conflicts: Skipped;
   lease_gone: Skipped;
+  leased: Skipped;
   already_restored: number;
   atomic: boolean;
 }

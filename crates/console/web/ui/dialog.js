@@ -71,7 +71,7 @@ function wrapFocus(container, event) {
 }
 
 /**
- * Reports the outcome of an action for a few seconds.
+ * Reports the outcome of an action. A failure, or a toast that offers an action, stays until it is dismissed or replaced.
  * @param {Child} message
  * @param {{ action?: HTMLElement, failed?: boolean }} [options]
  */
@@ -83,5 +83,5 @@ export function toast(message, { action, failed = false } = {}) {
   const element = h("div", `toast ${tone}`, content);
   action?.addEventListener("click", remove);
   document.getElementById("toasts")?.replaceChildren(element);
-  setTimeout(remove, action ? 3 * TOAST_MS : TOAST_MS);
+  if (!action && !failed) setTimeout(remove, TOAST_MS);
 }

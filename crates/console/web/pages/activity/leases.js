@@ -15,6 +15,13 @@ import { originText } from "./top.js";
 
 const KEYS_SHOWN = 3;
 
+/**
+ * Listing leases or locks is a scan, which should keep the server busy for a tenth of the time at most.
+ * @param {unknown} _
+ * @param {number} tookMs
+ */
+const scanInterval = (_, tookMs) => Math.max(2000, 10 * tookMs);
+
 /** @param {number | null} seconds */
 const remaining = (seconds) => (seconds === null ? unknown() : duration(seconds));
 
@@ -37,7 +44,11 @@ export function leasesTab(signal, { params }) {
       h("footer", "pager", h("span", "muted", counted(total, "lease")), h("div", "actions", links)),
     ];
   }
-  live(body, signal, { load: (options) => call("leases", { from, limit: 50 }, options), interval: () => 2000, render });
+  live(body, signal, {
+    load: (options) => call("leases", { from, limit: 50 }, options),
+    interval: scanInterval,
+    render,
+  });
   return card("Leases", body);
 }
 
@@ -96,8 +107,7 @@ export function locksTab(signal, { params }) {
   }
   live(body, signal, {
     load: (options) => call("locks", { prefix: encode(prefix) }, options),
-    // Finding locks is a scan, which should keep the server busy for a tenth of the time at most.
-    interval: (_, tookMs) => Math.max(2000, 10 * tookMs),
+    interval: scanInterval,
     render,
   });
   return h("div", "page", h("form", { class: "card search", role: "search", onsubmit }, icon("search"), input), body);

@@ -31,10 +31,10 @@ export function requestsTab(signal) {
   return topView(signal, 10, (top) => {
     const { total } = top;
     const totals = stats([
-      ["Writes per second", rounded(total.writes), `${size(total.written_bytes)}/s`],
-      ["Reads per second", rounded(total.reads), `${size(total.read_bytes)}/s`],
+      ["Writes/s", rounded(total.writes), `${size(total.written_bytes)}/s`],
+      ["Reads/s", rounded(total.reads), `${size(total.read_bytes)}/s`],
       ["Watchers", count(top.watcher_count)],
-      ["Window", duration(top.window_seconds), "rates are estimates"],
+      ["Window", duration(top.window_seconds), "sampled"],
     ]);
     return [
       h("div", "card", totals),

@@ -12,7 +12,10 @@ import { hexDump } from "./value.js";
 /** The unchanged lines that are shown around a change. */
 const CONTEXT = 3;
 const MAX_LINES = 500;
-const MAX_LINE_BYTES = 4096;
+/** A long line is compared in pieces of whole characters, so that a difference near its end is shown too. */
+const PIECE = /[^]{1,512}[\x80-\xbf]{0,3}/g;
+/** Ends every piece of a line but the last. No line contains it. */
+const CONTINUED = "\n";
 const SIGNS = { same: " ", removed: "−", added: "+" };
 
 /**
@@ -34,10 +37,9 @@ export function difference(before, after) {
     }
     if (hidden > 0) rows.push(h("div", "omitted", counted(hidden, "unchanged line")));
     hidden = 0;
-    const text = [
-      visible(line.slice(0, MAX_LINE_BYTES), "\t"),
-      line.length > MAX_LINE_BYTES && h("span", "escape", "…"),
-    ];
+    const text = line.endsWith(CONTINUED)
+      ? [visible(line.slice(0, -1), "\t"), h("span", "escape", "…")]
+      : visible(line, "\t");
     rows.push(h("div", kind, h("span", "sign", SIGNS[kind]), h("span", null, text)));
   }
   if (index < lines.length) rows.push(h("div", "omitted", `${counted(lines.length - index, "more line")} not shown`));
@@ -51,5 +53,10 @@ function toLines(values) {
   const indented = values.map((value) => value && formatJson(value)?.reduce((text, { bytes }) => text + bytes, ""));
   // Indenting would hide a change of white space alone.
   const isJson = !indented.includes(undefined) && indented[0] !== indented[1];
-  return (isJson ? indented : values).map((value) => value?.split("\n") ?? []);
+  return (isJson ? indented : values).map((value) => value?.split("\n").flatMap(pieces) ?? []);
+}
+
+/** @param {Bytes} line */
+function pieces(line) {
+  return (line.match(PIECE) ?? [""]).map((piece, index, all) => (index < all.length - 1 ? piece + CONTINUED : piece));
 }

@@ -60,11 +60,11 @@ export function folderPanel(prefix, signal, onUsage, onWrite) {
   }
 
   /** @param {Change} change */
-  function undo({ revision, key }) {
-    // The narrowest prefix that covers the change. The dialog lets the user widen it.
-    const target = decode(key);
+  function undo({ revision, key, count: keys }) {
+    // As a prefix, the key /users/1 would also cover /users/10.
+    if (keys === 1) return h("a", { class: "button small", href: href("keys", { key: decode(key) }) }, "Versions");
     const attributes = { class: "small", "aria-label": `Revert to before revision ${revision}` };
-    return button("Revert…", () => revertPrefix(target, revision - 1, onWrite), attributes);
+    return button("Revert…", () => revertPrefix(decode(key), revision - 1, onWrite), attributes);
   }
 
   const remove = prefix !== "" && button("Delete…", () => deleteKeys(prefix, true, onWrite), { class: "small danger" });

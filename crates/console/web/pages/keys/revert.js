@@ -93,7 +93,7 @@ export function revertPrefix(prefix, revision, onWrite) {
       applyButton.disabled = false;
       applyButton.textContent = "Continue";
       showWriteFailure(progress, result, "Continuing is safe: it writes only what is still missing.");
-    } else if (result.conflicts.count + result.lease_gone.count > 0) {
+    } else if (result.conflicts.count + result.lease_gone.count + result.leased.count > 0) {
       invalidate();
       patch(body, outcome(result));
     } else {
@@ -148,6 +148,14 @@ function skippedKeys(skipped, reason) {
   return skipped.count > 0 && [notice("warning", `${reason}: ${counted(skipped.count, "key")}.`), keyList(skipped)];
 }
 
+/** @param {Preview | Reverted} result */
+function skippedForLeases(result) {
+  return [
+    skippedKeys(result.lease_gone, "Not restored, because the lease has expired or was revoked"),
+    skippedKeys(result.leased, "Left alone, because a running client holds the lease"),
+  ];
+}
+
 /**
  * @param {Preview} preview
  * @param {number} total
@@ -155,7 +163,7 @@ function skippedKeys(skipped, reason) {
 function previewView(preview, total) {
   const when = preview.to_time === null ? "" : ` (${dateTime(preview.to_time)})`;
   const target = `revision ${count(preview.to_revision)}${when}`;
-  const leases = skippedKeys(preview.lease_gone, "Not restored, because the lease has expired or was revoked");
+  const leases = skippedForLeases(preview);
   if (total === 0) return [leases, state("ok", "Nothing to revert", `There is nothing to write for ${target}.`)];
   const atomicity = preview.atomic
     ? `The state of ${target} is written in one transaction.`
@@ -197,6 +205,6 @@ function outcome(reverted) {
       ? notice("ok", `Reverted ${counted(total, "key")}.`)
       : notice("warning", "Nothing was written. Preview again to see the current difference."),
     skippedKeys(reverted.conflicts, "Changed after the preview, and left alone"),
-    skippedKeys(reverted.lease_gone, "Not restored, because the lease has expired or was revoked"),
+    skippedForLeases(reverted),
   ];
 }

@@ -61,6 +61,11 @@ export function observer() {
   let before = [];
   /** @type {Repair[]} */
   let repairs = [];
+  /**
+   * Each member's conflict when a leader was last known, with the term of its first entry.
+   * @type {Map<Id, Span & { term: number } | null>}
+   */
+  const conflicts = new Map();
 
   /**
    * @param {Cluster} cluster
@@ -82,13 +87,16 @@ export function observer() {
     const leader = leaders.sort((a, b) => b.raft.term - a.raft.term)[0] ?? null;
 
     for (const peer of peers) {
-      const [raft, was] = [peer.report?.raft, before.find(({ id }) => id === peer.id)];
+      const raft = peer.report?.raft;
       peer.progress = leader?.raft.followers.find(({ id }) => id === peer.id) ?? null;
-      peer.conflict = raft && leader ? conflictOf(raft, leader.raft) : null;
-      const term = was?.conflict && was.report && termAt(was.report.raft, was.conflict.from);
-      if (raft && leader && was?.conflict && term && termAt(raft, was.conflict.from) !== term) {
-        const repair = { ...was.conflict, id: peer.id, name: peer.name, time: Date.now(), term, leader: leader.name };
-        repairs = [repair, ...repairs].slice(0, MAX_REPAIRS);
+      if (raft && leader) {
+        const was = conflicts.get(peer.id);
+        if (was && termAt(raft, was.from) !== was.term) {
+          const repair = { ...was, id: peer.id, name: peer.name, time: Date.now(), leader: leader.name };
+          repairs = [repair, ...repairs].slice(0, MAX_REPAIRS);
+        }
+        peer.conflict = conflictOf(raft, leader.raft);
+        conflicts.set(peer.id, peer.conflict && { ...peer.conflict, term: termAt(raft, peer.conflict.from) ?? 0 });
       }
       peer.repaired = repairs.find(({ id, time }) => id === peer.id && Date.now() - time < REPAIR_MS) ?? null;
     }
