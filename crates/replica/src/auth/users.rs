@@ -88,6 +88,33 @@ impl Replica {
     pub async fn login(&self, caller: &Caller, name: String, password: &str) -> Result<Reply<String>, Error> {
         self.admit(caller).await?;
         self.sync().await?;
+        self.issue_token(caller, name, password, true).await
+    }
+
+    /// Like [`login`](Replica::login), but also on a learner and without a leader, so that an operator can look at a
+    /// cluster that is down. Without a leader, the password is checked against this member's copy of the users. The
+    /// token is then valid only here, and only [for reading](crate::Credentials::accepts_local_token).
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn login_operator(
+        &self,
+        caller: &Caller,
+        name: String,
+        password: &str,
+    ) -> Result<String, Error> {
+        self.ready().await?;
+        let replicate = self.sync_if_led().await?;
+        Ok(self.issue_token(caller, name, password, replicate).await?.value)
+    }
+
+    async fn issue_token(
+        &self,
+        caller: &Caller,
+        name: String,
+        password: &str,
+        replicate: bool,
+    ) -> Result<Reply<String>, Error> {
         loop {
             let auth = self.auth.state();
             if !auth.is_enabled() {
@@ -103,7 +130,7 @@ impl Replica {
             {
                 return Err(AuthError::Failed.into());
             }
-            if let Some(jwt) = &self.auth.jwt {
+            if let Some(jwt) = self.auth.jwt.as_ref().filter(|_| replicate) {
                 let who = Requester {
                     user: name,
                     revision: auth.revision(),
@@ -114,11 +141,19 @@ impl Replica {
                 });
             }
             let secret = tokens::new_secret();
-            let login = Command::Auth(AuthChange(Change::Login(Login {
+            let login = Login {
                 user: name.clone(),
                 token_hash: tokens::hash(&secret),
                 revision: auth.revision(),
-            })));
+            };
+            if !replicate {
+                self.auth.tokens.add(&auth, &login, tokens::LOCAL_INDEX);
+                return Ok(Reply {
+                    revision: self.revision(),
+                    value: tokens::join(&secret, tokens::LOCAL_INDEX),
+                });
+            }
+            let login = Command::Auth(AuthChange(Change::Login(login)));
             let applied = match self.propose_own(&login).await {
                 // Users or roles have changed since the password was checked.
                 Err(Error::Store(quorate_kv::Error::Auth(AuthError::OldRevision))) => continue,
