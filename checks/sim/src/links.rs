@@ -11,7 +11,7 @@ use quorate_node::wire;
 use crate::coverage::Kind;
 use crate::failure::{Failure, catch};
 use crate::identity::over_the_wire;
-use crate::net::Pair;
+use crate::net::{Mishap, Pair};
 use crate::params::{MS, SEC, US};
 use crate::trace::Number;
 use crate::world::{Happening, World};
@@ -52,6 +52,12 @@ impl World {
         let mishap = self.take_message_fault(pair.1);
         let Some(message) = self.through_bytes(pair, message, mishap == Some(Kind::Garbled)) else {
             return;
+        };
+        let mishap = match mishap {
+            Some(Kind::Drop) => Some(Mishap::Drop),
+            Some(Kind::Duplicate) => Some(Mishap::Duplicate),
+            Some(Kind::Delay) => Some(Mishap::Delay),
+            _ => None,
         };
         let fate = self.net.send(self.now, pair, mishap);
         for (happened, kind) in [

@@ -19,26 +19,7 @@ pub const MS: Nanos = 1_000_000;
 /// A second.
 pub const SEC: Nanos = 1_000_000_000;
 
-/// The quality of the network.
-#[derive(Clone, Debug)]
-pub struct NetParams {
-    /// Links keep order, and lose nothing while they are up, as TCP does. Otherwise messages are independent.
-    pub stream: bool,
-    /// Fastest delivery.
-    pub min_delay: Nanos,
-    /// Slowest usual delivery.
-    pub max_delay: Nanos,
-    /// The share of messages that take up to twenty times as long, per million.
-    pub slow: u32,
-    /// The share of lost messages, per million. Streams lose none.
-    pub drop: u32,
-    /// The share of messages that arrive twice, per million. Streams duplicate none.
-    pub duplicate: u32,
-    /// Messages are encoded and decoded as on the wire.
-    pub bytes: bool,
-    /// The share of frames that arrive garbled, per million. It needs `bytes`.
-    pub garble: u32,
-}
+pub use crate::net::NetParams;
 
 /// Everything a seed decides in advance.
 #[derive(Clone, Debug)]

@@ -24,6 +24,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &["quorate-base", "quorate-raft", "quorate-wal", "quorate-node"],
     ),
     ("quorate-conformance", &["quorate-base", "quorate-wal", "quorate"]),
+    (
+        "quorate-test-cluster",
+        &["quorate-base", "quorate-raft", "quorate-wal", "quorate-node"],
+    ),
     ("quorate-testkit", &["quorate-base", "quorate-raft", "quorate-kv"]),
     ("quorate-compare", &["quorate-proto", "quorate-testkit"]),
     (
@@ -94,6 +98,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-node",
             "quorate-kv",
             "quorate-archive",
+            "quorate-test-cluster",
             "quorate-testkit",
         ],
     ),

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use quorate_base::Disk;
 
-use crate::rng::Rng;
+use crate::parts::rng::Rng;
 use file::{Contents, Keep};
 use medium::Medium;
 use mounted::Mounted;

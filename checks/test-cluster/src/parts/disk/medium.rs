@@ -6,7 +6,7 @@ use std::io;
 
 use super::file::{Contents, Keep, SECTOR, Tally};
 use super::{Blow, CrashReport, IO_ERROR, LOG};
-use crate::rng::Rng;
+use crate::parts::rng::Rng;
 
 pub(super) type FileId = u64;
 

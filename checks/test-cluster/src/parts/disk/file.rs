@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::disk::image::Image;
-use crate::rng::Rng;
+use crate::parts::disk::image::Image;
+use crate::parts::rng::Rng;
 
 /// The unit of writes to the medium. A crash keeps a sector or loses it.
 pub const SECTOR: usize = 512;

@@ -9,10 +9,40 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::NodeId;
 
-use crate::coverage::Kind;
-use crate::params::{MS, NetParams};
-use crate::rng::Rng;
-use crate::trace::Nanos;
+use super::rng::Rng;
+use super::{MS, Nanos};
+
+/// The quality of the network.
+#[derive(Clone, Debug)]
+pub struct NetParams {
+    /// Links keep order, and lose nothing while they are up, as TCP does. Otherwise messages are independent.
+    pub stream: bool,
+    /// Fastest delivery.
+    pub min_delay: Nanos,
+    /// Slowest usual delivery.
+    pub max_delay: Nanos,
+    /// The share of messages that take up to twenty times as long, per million.
+    pub slow: u32,
+    /// The share of lost messages, per million. Streams lose none.
+    pub drop: u32,
+    /// The share of messages that arrive twice, per million. Streams duplicate none.
+    pub duplicate: u32,
+    /// Messages are encoded and decoded as on the wire.
+    pub bytes: bool,
+    /// The share of frames that arrive garbled, per million. It needs `bytes`.
+    pub garble: u32,
+}
+
+/// A fault that strikes one message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mishap {
+    /// The message is lost.
+    Drop,
+    /// The message arrives twice.
+    Duplicate,
+    /// The message takes unusually long.
+    Delay,
+}
 
 /// A link: from, to.
 pub type Pair = (NodeId, NodeId);
@@ -104,20 +134,19 @@ impl Network {
         self.links.get_mut(&pair).expect("a link between two nodes")
     }
 
-    /// Draws the arrival of a message on a link that is up. `mishap` is a fault that strikes this message, if
-    /// it is one of the network's.
-    pub fn send(&mut self, now: Nanos, pair: Pair, mishap: Option<Kind>) -> Fate {
+    /// Draws the arrival of a message on a link that is up. `mishap` is a fault that strikes this message.
+    pub fn send(&mut self, now: Nanos, pair: Pair, mishap: Option<Mishap>) -> Fate {
         let params = self.params.clone();
         let mut fate = Fate::default();
-        if self.rng.chance(params.drop) || mishap == Some(Kind::Drop) {
+        if self.rng.chance(params.drop) || mishap == Some(Mishap::Drop) {
             fate.dropped = true;
             return fate;
         }
-        let doubled = self.rng.chance(params.duplicate) || mishap == Some(Kind::Duplicate);
+        let doubled = self.rng.chance(params.duplicate) || mishap == Some(Mishap::Duplicate);
         let copies = if doubled { 2 } else { 1 };
         for _ in 0..copies {
             let mut delay = self.rng.within(params.min_delay..params.max_delay + 1);
-            if self.rng.chance(params.slow) || mishap == Some(Kind::Delay) {
+            if self.rng.chance(params.slow) || mishap == Some(Mishap::Delay) {
                 delay = self.rng.within(params.max_delay..params.max_delay * 20 + 20 * MS);
                 fate.delayed = true;
             }

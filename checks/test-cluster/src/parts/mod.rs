@@ -1,0 +1,12 @@
+//! The simulated disk, network and random numbers. Quorate's own simulator shares them with the test cluster.
+//! They are not a stable API.
+
+pub mod disk;
+pub mod net;
+pub mod rng;
+
+/// Simulated time, in nanoseconds.
+pub type Nanos = u64;
+
+/// One millisecond.
+pub const MS: Nanos = 1_000_000;
