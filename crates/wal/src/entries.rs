@@ -2,6 +2,7 @@
 //! share the rules here on what a record may do.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use quorate_base::Index;
 use quorate_marks::reached;
@@ -56,7 +57,7 @@ pub(crate) struct EntryPlace {
     pub segment: u64,
     /// Offset of the record's header in the segment.
     pub offset: u32,
-    /// Length of the body.
+    /// Length of the caller's body.
     pub length: u32,
 }
 
@@ -68,6 +69,8 @@ pub(crate) struct Entries {
     /// comes from a file, so nothing is allocated for them.
     unseen: u64,
     places: VecDeque<EntryPlace>,
+    /// The sum of the lengths in `places`.
+    body_bytes: u64,
 }
 
 impl Entries {
@@ -77,6 +80,7 @@ impl Entries {
             start: extent.start,
             unseen: extent.last.0.saturating_sub(extent.start.0),
             places: VecDeque::new(),
+            body_bytes: 0,
         }
     }
 
@@ -97,17 +101,38 @@ impl Entries {
                 offset,
                 length: body.len() as u32,
             });
+            self.body_bytes += body.len() as u64;
+            return Ok(());
+        }
+        if let Record::State(_) = record {
             return Ok(());
         }
         let (forgotten, kept) = (extent.start.0 - self.start.0, extent.last.0 - extent.start.0);
         let forgotten_places = forgotten
             .saturating_sub(self.unseen)
             .min(self.places.len() as u64);
-        self.places.drain(..forgotten_places as usize);
+        self.forget(0..forgotten_places as usize);
         self.start = extent.start;
         self.unseen = self.unseen.saturating_sub(forgotten).min(kept);
-        self.places.truncate((kept - self.unseen) as usize);
+        self.forget((kept - self.unseen) as usize..self.places.len());
         Ok(())
+    }
+
+    fn forget(&mut self, range: Range<usize>) {
+        let forgotten = self.places.drain(range);
+        self.body_bytes -= forgotten.map(|place| u64::from(place.length)).sum::<u64>();
+    }
+
+    /// Returns memory that a much longer log needed.
+    pub(crate) fn shrink(&mut self) {
+        if self.places.capacity() > 4 * self.places.len() {
+            self.places.shrink_to(2 * self.places.len());
+        }
+    }
+
+    /// Bytes of the entries' records, if each has `header` bytes before its body.
+    pub(crate) fn stored_bytes(&self, header: usize) -> u64 {
+        self.body_bytes + (header * self.places.len()) as u64
     }
 
     pub(crate) fn get(&self, index: Index) -> Option<EntryPlace> {

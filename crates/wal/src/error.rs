@@ -90,11 +90,10 @@ pub enum OpenError {
         /// The version that this program reads.
         supported: u32,
     },
-    /// The log also holds records of a group that this program does not have. The program would remove them
-    /// with old segments.
+    /// The log holds a record of a group that only a later release understands.
     #[error(
-        "the log cannot be opened: {file} contains records of group {:016x} (at offset {offset}), but this \
-         release supports only group 0: use the release that wrote them", .group.0
+        "the log cannot be opened: {file} contains a record of group {:016x} (at offset {offset}) that this \
+         release does not support: use the release that wrote it", .group.0
     )]
     Group {
         /// The file.

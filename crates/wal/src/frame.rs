@@ -4,6 +4,8 @@
 use std::io::IoSlice;
 use std::ops::Range;
 
+use quorate_base::GroupId;
+
 use crate::format::{self, FRAME_HEADER, Position, SECTOR, SUMS, SegmentId, Shape, ZEROS};
 use crate::record::Parts;
 
@@ -68,6 +70,17 @@ impl<'a> FrameWriter<'a> {
     pub(crate) fn push(&mut self, record: &Parts<'a>) {
         let header = record.header(self.segment_id, self.offset());
         self.copy(&header);
+        self.push_body(record);
+    }
+
+    /// Appends a record of a group other than 0.
+    pub(crate) fn push_of(&mut self, group: GroupId, record: &Parts<'a>) {
+        self.copy(&record.header_of(group, self.segment_id, self.offset()));
+        self.push_body(record);
+    }
+
+    #[inline(always)]
+    fn push_body(&mut self, record: &Parts<'a>) {
         if record.body.len() < COPY_BELOW || self.pieces.len() >= MAX_BORROWING {
             self.copy(record.body);
         } else {
@@ -81,6 +94,13 @@ impl<'a> FrameWriter<'a> {
     pub(crate) fn push_copied(&mut self, record: &Parts<'_>) {
         let header = record.header(self.segment_id, self.offset());
         self.copy(&header);
+        self.copy(record.body);
+        self.records += 1;
+    }
+
+    /// Like [`push_copied`](FrameWriter::push_copied), for a group other than 0.
+    pub(crate) fn push_copied_of(&mut self, group: GroupId, record: &Parts<'_>) {
+        self.copy(&record.header_of(group, self.segment_id, self.offset()));
         self.copy(record.body);
         self.records += 1;
     }

@@ -5,7 +5,7 @@ use quorate_base::{Disk, GroupId, Index};
 
 use crate::error::{Damage, DiskError, OpenError};
 use crate::format::SECTOR;
-use crate::record::{Record, Stored};
+use crate::record::{FLOOR_GROUP, Record, SharedRecord, Stored};
 use crate::recover::{self, Replay};
 use crate::scan::{self, Found};
 use crate::segment::{self, Segment};
@@ -52,7 +52,8 @@ pub enum Item {
     },
     /// One of the caller's records.
     Record(Record),
-    /// A record of a group that this program does not have.
+    /// A record of a group other than 0, or a floor record, which has the id `u64::MAX`. [`inspect_groups`]
+    /// shows its content.
     OfGroup(GroupId),
     /// The remains of a frame that a crash tore. Opening the log cuts them off.
     Torn,
@@ -69,11 +70,19 @@ pub enum Item {
 /// changes nothing. The inner result is what [`Wal::open`](crate::Wal::open) would say: nothing, or why it
 /// would refuse. The outer error means that the disk cannot be read.
 pub fn inspect(disk: &dyn Disk, visit: &mut dyn FnMut(Located)) -> Result<Result<(), OpenError>, DiskError> {
+    inspect_groups(disk, &mut |located, _| visit(located))
+}
+
+/// Like [`inspect`]. With each [`Item::OfGroup`], `visit` also gets the record, unless its kind is unknown.
+pub fn inspect_groups(
+    disk: &dyn Disk,
+    visit: &mut dyn FnMut(Located, Option<SharedRecord>),
+) -> Result<Result<(), OpenError>, DiskError> {
     for number in segment::list(disk)? {
         match Segment::open(disk, number, None) {
             Ok(segment) => show_segment(&segment, visit)?,
             Err(OpenError::Disk(error)) => return Err(error),
-            Err(OpenError::Damaged(damage)) => show_damage(visit, damage),
+            Err(OpenError::Damaged(damage)) => show_damage(&mut |located| visit(located, None), damage),
             Err(other) => return Ok(Err(other)),
         }
     }
@@ -116,16 +125,16 @@ fn show_damage(visit: &mut dyn FnMut(Located), damage: Damage) {
     });
 }
 
-fn show_segment(segment: &Segment, visit: &mut dyn FnMut(Located)) -> Result<(), DiskError> {
+fn show_segment(
+    segment: &Segment,
+    visit: &mut dyn FnMut(Located, Option<SharedRecord>),
+) -> Result<(), DiskError> {
     let image = segment.image()?;
     let segment_id = segment.id;
     let file = segment.name();
-    let mut show = |offset: u32, item: Item| {
-        visit(Located {
-            file: file.clone(),
-            offset: u64::from(offset),
-            item,
-        });
+    let mut show = |offset: u32, item: Item, shared: Option<SharedRecord>| {
+        let (file, offset) = (file.clone(), u64::from(offset));
+        visit(Located { file, offset, item }, shared);
     };
     let damage = |offset: u32, why: &str| {
         Item::Damage(Damage {
@@ -142,21 +151,22 @@ fn show_segment(segment: &Segment, visit: &mut dyn FnMut(Located)) -> Result<(),
             number: segment_id.segment,
             length: u64::from(segment.length),
         },
+        None,
     );
     let mut at = SECTOR as u32;
     loop {
         match scan::classify(segment_id, &image, at) {
             Found::Nothing => {
                 let length = u64::from(segment.length - at);
-                show(at, Item::Unused { length });
+                show(at, Item::Unused { length }, None);
                 return Ok(());
             }
             Found::Torn { .. } => {
-                show(at, Item::Torn);
+                show(at, Item::Torn, None);
                 return Ok(());
             }
             Found::Damaged { offset, why } => {
-                show(offset, damage(offset, why));
+                show(offset, damage(offset, why), None);
                 let Some(next) = scan::next_frame(segment_id, &image, at + SECTOR as u32) else {
                     return Ok(());
                 };
@@ -168,13 +178,17 @@ fn show_segment(segment: &Segment, visit: &mut dyn FnMut(Located)) -> Result<(),
                     length: u64::from(end - at),
                     records,
                 };
-                show(at, item);
+                show(at, item, None);
                 let shown = scan::records(segment_id, &image, at, &shape, records, &mut |offset, stored| {
-                    show(offset, stored.into());
+                    let shared = match &stored {
+                        Stored::Shared(record) => Some(record.clone()),
+                        _ => None,
+                    };
+                    show(offset, stored.into(), shared);
                     Ok(())
                 });
                 if let Err((offset, why)) = shown {
-                    show(offset, damage(offset, why));
+                    show(offset, damage(offset, why), None);
                 }
                 at = end;
             }
@@ -187,6 +201,7 @@ impl From<Stored> for Item {
         match stored {
             Stored::Record(record) => Item::Record(record),
             Stored::Base { start, last } => Item::Base { start, last },
+            Stored::Shared(record) => Item::OfGroup(record.group().unwrap_or(FLOOR_GROUP)),
             Stored::OfGroup(group) => Item::OfGroup(group),
         }
     }

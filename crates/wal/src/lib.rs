@@ -8,24 +8,35 @@
 //! drops nothing in silence. [`inspect()`] shows a log without opening it. `docs/internals/wal.md` describes the format
 //! byte by byte.
 //!
+//! Many groups can share one log, and each write and sync: see [`Wal::append_groups`]. The methods that name no
+//! group serve group 0. [`Wal::set_budget`] keeps a quiet group from holding old segments forever.
+//!
 //! The modules: `format` (bytes of segments and frames), `record`, `frame` (writing), `scan` (classifies the
 //! bytes at one offset), `recover` (replays the whole log), `entries` (what is in the log), `segment`
-//! (files), `log`, `upkeep`, `read`, `inspect`.
+//! (files), `log`, `upkeep`, `read`, `visit`, `inspect`. For many groups: `groups` (their index), `shared`
+//! (appending), `recover_groups`, `clean` (what to rewrite, and when) and `rewrite`.
 
+mod clean;
 mod entries;
 mod error;
 mod format;
 mod frame;
+mod groups;
 mod inspect;
 mod log;
 mod read;
 mod record;
 mod recover;
+mod recover_groups;
+mod rewrite;
 mod scan;
 mod segment;
+mod shared;
 mod upkeep;
+mod visit;
 
 pub use error::{Damage, DiskError, OpenError, ReadError, WriteError};
-pub use inspect::{Item, Located, inspect, is_written};
+pub use inspect::{Item, Located, inspect, inspect_groups, is_written};
 pub use log::{Options, Space, Wal};
-pub use record::Record;
+pub use record::{Record, SharedRecord};
+pub use shared::GroupOp;

@@ -8,13 +8,16 @@ use bytes::Bytes;
 use quorate_base::{Disk, Index};
 use quorate_marks::reached;
 
+use crate::clean::Cleaner;
 use crate::entries::{Entries, Extent};
-use crate::error::{DiskError, OpenError, ReadError, WriteError};
+use crate::error::{DiskError, OpenError, WriteError};
 use crate::format::{FRAME_HEADER, Position, SECTOR, SegmentHeader, SegmentId};
 use crate::frame::{self, FrameWriter};
-use crate::record::{self, Parts, Record};
+use crate::groups::Groups;
+use crate::record::{self, FLOOR_GROUP, GROUP_HEADER, Parts, Record};
 use crate::recover::{self, Replay};
 use crate::segment::{Preparation, Segment};
+use crate::shared::GROUP_0;
 
 /// The settings of a log. Values with only one safe choice are not here.
 #[derive(Clone, Debug)]
@@ -53,10 +56,46 @@ pub enum Space {
 }
 
 /// The most bytes that one batch may take. Segments and frames store their lengths in 32 bits.
-const MAX_BATCH: u64 = 1 << 30;
+pub(crate) const MAX_BATCH: u64 = 1 << 30;
 
-/// How many bytes [`Wal::open`] reads at a time for its visitor.
-const VISIT_BYTES: usize = 1 << 20;
+/// Bytes of a frame with only a floor record. In a shared log, every other frame leaves this much of its
+/// segment unused, so that old segments can be removed even if the disk has no space for a new one.
+pub(crate) const FLOOR_FRAME: u32 = 2 * SECTOR as u32;
+
+/// Records that are written atomically.
+pub(crate) trait Batch {
+    fn is_empty(&self) -> bool;
+
+    /// Bytes of the records in a segment.
+    fn size(&self) -> u64;
+
+    fn push_to<'a>(&'a self, writer: &mut FrameWriter<'a>);
+
+    /// Updates the index with the records, which are durable at `offset` of the active segment, and advances
+    /// `offset` past them.
+    fn apply_to(&self, wal: &mut Wal, offset: &mut u32);
+}
+
+/// A batch of group 0.
+impl Batch for Vec<Record> {
+    fn is_empty(&self) -> bool {
+        self[..].is_empty()
+    }
+
+    fn size(&self) -> u64 {
+        size_of_batch(self)
+    }
+
+    fn push_to<'a>(&'a self, writer: &mut FrameWriter<'a>) {
+        for record in self {
+            writer.push(&record.parts());
+        }
+    }
+
+    fn apply_to(&self, wal: &mut Wal, offset: &mut u32) {
+        wal.apply_batch(self, offset);
+    }
+}
 
 /// A durable log on a [`Disk`], owned by one thread.
 #[derive(Debug)]
@@ -66,6 +105,8 @@ pub struct Wal {
     pub(crate) segment_bytes: u32,
     /// The full segments before the active one, oldest first.
     pub(crate) sealed: VecDeque<Segment>,
+    /// The sum of their lengths.
+    pub(crate) sealed_bytes: u64,
     /// The segment that is written to.
     pub(crate) active: Segment,
     /// The complete next segment, if there is one.
@@ -82,9 +123,17 @@ pub struct Wal {
     pub(crate) closed: Option<String>,
     /// The end of the last frame.
     pub(crate) end: Position,
+    /// The entries of group 0.
     pub(crate) entries: Entries,
+    pub(crate) groups: Groups,
+    /// The newest durable floor record: no segment from this one on may be removed. It is `None` until a group
+    /// other than 0 is created, which makes this a *shared* log, and 0 until the first record is durable.
+    pub(crate) floor: Option<u64>,
+    pub(crate) cleaner: Cleaner,
+    /// Bytes of all frames that this process wrote.
+    pub(crate) written: u64,
     /// Where the next frame begins in the active segment.
-    at: u32,
+    pub(crate) at: u32,
     sequence: u64,
     /// The offset and the sequence number of the first frame that this process writes to the active segment.
     first_here: (u32, u64),
@@ -120,7 +169,7 @@ impl Wal {
         let replay = Replay::of(&segments)?;
         recover::repair(&disk, &segments, &replay)?;
         let wal = Wal::assemble(disk, options.identity, segment_bytes, segments, replay);
-        wal.visit_all(visit)?;
+        wal.visit_group(GROUP_0, visit)?;
         Ok(wal)
     }
 
@@ -152,6 +201,7 @@ impl Wal {
             disk,
             segment_id: SegmentId { identity, segment: 0 },
             segment_bytes,
+            sealed_bytes: sealed.iter().map(|segment| u64::from(segment.length)).sum(),
             sealed,
             spare,
             preparation: None,
@@ -163,6 +213,10 @@ impl Wal {
             active,
             end: replay.end,
             entries: replay.entries,
+            groups: replay.shared.groups,
+            floor: replay.shared.floor,
+            cleaner: Cleaner::default(),
+            written: 0,
             sequence,
             first_here: (replay.end.offset, sequence),
             has_long_frames: false,
@@ -172,29 +226,13 @@ impl Wal {
         }
     }
 
-    fn visit_all(&self, visit: &mut dyn FnMut(Record)) -> Result<(), OpenError> {
-        if let Some((index, body)) = self.mark.clone() {
-            visit(Record::Mark { index, body });
-        }
-        if let Some(body) = self.state.clone() {
-            visit(Record::State(body));
-        }
-        let mut index = self.first_index();
-        while index <= self.last_index() {
-            let bodies = match self.read(index, self.last_index(), VISIT_BYTES) {
-                Ok(bodies) => bodies,
-                Err(ReadError::Disk(error)) => return Err(error.into()),
-                Err(ReadError::Damaged(damage)) => return Err(damage.into()),
-                Err(ReadError::Compacted { .. } | ReadError::Absent { .. }) => {
-                    unreachable!("only indexes of the log are asked for")
-                }
-            };
-            for body in bodies {
-                visit(Record::Entry { index, body });
-                index = index.next();
-            }
-        }
-        Ok(())
+    /// The newest mark and state of group 0, in that order.
+    pub(crate) fn mark_and_state(&self) -> impl Iterator<Item = Record> {
+        let mark = self
+            .mark
+            .clone()
+            .map(|(index, body)| Record::Mark { index, body });
+        mark.into_iter().chain(self.state.clone().map(Record::State))
     }
 
     /// Appends the batches and makes them durable, normally with one write and one sync for all of them.
@@ -208,6 +246,10 @@ impl Wal {
     pub fn append(&mut self, batches: &[Vec<Record>]) -> Result<(), WriteError> {
         self.check_open()?;
         self.check_batches(batches);
+        self.append_checked(batches)
+    }
+
+    pub(crate) fn append_checked(&mut self, batches: &[impl Batch]) -> Result<(), WriteError> {
         let done = self.append_frames(batches);
         self.close_on_error(done)
     }
@@ -224,7 +266,7 @@ impl Wal {
         }
     }
 
-    fn append_frames(&mut self, mut batches: &[Vec<Record>]) -> Result<(), DiskError> {
+    pub(crate) fn append_frames(&mut self, mut batches: &[impl Batch]) -> Result<(), DiskError> {
         while let Some((first, rest)) = batches.split_first() {
             if first.is_empty() {
                 // An empty batch must not begin a new segment: every segment but the last holds a frame.
@@ -233,7 +275,7 @@ impl Wal {
                 continue;
             }
             match self.fitting(batches) {
-                0 => self.switch_segment(frame::size(self.first_frame_overhead() + size_of_batch(first)))?,
+                0 => self.switch_segment(self.first_frame_size(first.size()))?,
                 count => {
                     reached!("wal.append.split_over_segments", count < batches.len());
                     let (now, later) = batches.split_at(count);
@@ -246,40 +288,71 @@ impl Wal {
     }
 
     /// How many of the batches fit into one frame in the active segment.
-    fn fitting(&self, batches: &[Vec<Record>]) -> usize {
-        let room = u64::from(self.active.length - self.at);
-        let mut payload = if self.at as usize == SECTOR {
-            self.first_frame_overhead()
-        } else {
-            FRAME_HEADER as u64
+    fn fitting(&self, batches: &[impl Batch]) -> usize {
+        let (room, mut payload) = (self.room(), self.frame_overhead());
+        let limit = MAX_BATCH + self.first_frame_overhead();
+        let fits = |size: &u64| {
+            payload += size;
+            payload <= limit && frame::size(payload) <= room
         };
-        let fits = |batch: &&Vec<Record>| {
-            payload += size_of_batch(batch);
-            payload <= MAX_BATCH + self.first_frame_overhead() && frame::size(payload) <= room
-        };
-        batches.iter().take_while(fits).count()
+        batches.iter().map(Batch::size).take_while(fits).count()
     }
 
-    /// Bytes of a segment's first frame before its first batch: header, extent, newest mark and state.
+    /// Whether a frame with `bytes` of records fits the active segment.
+    pub(crate) fn fits(&self, bytes: u64) -> bool {
+        frame::size(self.frame_overhead() + bytes) <= self.room()
+    }
+
+    /// Bytes of the active segment that the next frame with batches may take.
+    fn room(&self) -> u64 {
+        u64::from((self.active.length - self.at).saturating_sub(self.floor_room()))
+    }
+
+    fn floor_room(&self) -> u32 {
+        self.floor.map_or(0, |_| FLOOR_FRAME)
+    }
+
+    /// Bytes of a new segment that a first frame with `bytes` of records needs.
+    pub(crate) fn first_frame_size(&self, bytes: u64) -> u64 {
+        frame::size(self.first_frame_overhead() + bytes) + u64::from(self.floor_room())
+    }
+
+    /// The most bytes of the next frame before its first batch.
+    pub(crate) fn frame_overhead(&self) -> u64 {
+        if self.at as usize == SECTOR {
+            self.first_frame_overhead()
+        } else {
+            (FRAME_HEADER + self.floor.map_or(0, |_| GROUP_HEADER)) as u64
+        }
+    }
+
+    /// Bytes of a segment's first frame before its first batch: header, extent, newest mark, state and floor.
     fn first_frame_overhead(&self) -> u64 {
+        let floor = self.floor.map_or(0, |_| GROUP_HEADER);
         let mark = self
             .mark
             .as_ref()
             .map_or(0, |(_, body)| record::HEADER + body.len());
         let state = self.state.as_ref().map_or(0, |body| record::HEADER + body.len());
-        (FRAME_HEADER + record::HEADER + 8 + mark + state) as u64
+        (FRAME_HEADER + record::HEADER + 8 + mark + state + floor) as u64
     }
 
     /// Writes the batches as one frame and makes it durable. The frame fits the active segment.
-    fn write_frame(&mut self, batches: &[Vec<Record>]) -> Result<(), DiskError> {
+    pub(crate) fn write_frame(&mut self, batches: &[impl Batch]) -> Result<(), DiskError> {
         let start = self.at;
         let mut writer = FrameWriter::new(self.active.id, start, std::mem::take(&mut self.scratch));
         if start as usize == SECTOR {
             self.repeat_newest(&mut writer);
         }
+        let floor = self.floor.map(|_| self.oldest_needed());
+        if let Some(segment) = floor
+            && (floor > self.floor || start as usize == SECTOR)
+        {
+            writer.push_copied_of(FLOOR_GROUP, &Parts::floor(segment));
+        }
         let mut offset = writer.offset();
-        for record in batches.iter().flatten() {
-            writer.push(&record.parts());
+        for batch in batches {
+            batch.push_to(&mut writer);
         }
         let frame = writer.finish(self.sequence, self.end);
         self.active
@@ -290,14 +363,15 @@ impl Wal {
 
         self.at = start + frame.size;
         self.sequence += 1;
+        self.written += u64::from(frame.size);
+        self.floor = floor;
         self.end = Position {
             segment: self.active.number(),
             offset: self.at,
         };
         self.scratch = frame.into_scratch();
-        for record in batches.iter().flatten() {
-            self.apply(record, offset);
-            offset += record.size() as u32;
+        for batch in batches {
+            batch.apply_to(self, &mut offset);
         }
         Ok(())
     }
@@ -306,11 +380,16 @@ impl Wal {
     fn repeat_newest(&self, writer: &mut FrameWriter<'_>) {
         let Extent { start, last } = self.entries.extent();
         writer.push_copied(&Parts::base(last, &record::base_body(start)));
-        if let Some((index, body)) = self.mark.clone() {
-            writer.push_copied(&Record::Mark { index, body }.parts());
+        for record in self.mark_and_state() {
+            writer.push_copied(&record.parts());
         }
-        if let Some(body) = self.state.clone() {
-            writer.push_copied(&Record::State(body).parts());
+    }
+
+    /// [`Batch::apply_to`] for group 0.
+    pub(crate) fn apply_batch(&mut self, records: &[Record], offset: &mut u32) {
+        for record in records {
+            self.apply(record, *offset);
+            *offset += record.size() as u32;
         }
     }
 
@@ -318,6 +397,7 @@ impl Wal {
     fn apply(&mut self, record: &Record, offset: u32) {
         let applied = self.entries.apply(record, self.active.number(), offset);
         applied.expect("all records were checked before they were written");
+        self.cleaner.note(record);
         match record {
             Record::Mark { index, body } => self.mark = Some((*index, body.clone())),
             Record::State(body) => self.state = Some(body.clone()),
@@ -337,6 +417,7 @@ impl Wal {
             self.active.number() + 1,
             "segments are used in order"
         );
+        self.sealed_bytes += u64::from(self.active.length);
         self.sealed.push_back(std::mem::replace(&mut self.active, next));
         self.at = SECTOR as u32;
         self.remove_some()

@@ -1,7 +1,7 @@
 //! Records, the content of the log, and their bytes. `format` and `frame` group them into frames and protect
 //! them with sector checksums.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use quorate_base::{GroupId, Index};
 use quorate_marks::reached;
 
@@ -34,14 +34,68 @@ pub enum Record {
     },
 }
 
+/// A record that only a log with groups other than 0 contains.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SharedRecord {
+    /// One of the caller's records, or a copy that cleaning made.
+    Record {
+        /// The group, which is not 0.
+        group: GroupId,
+        /// The record.
+        record: Record,
+    },
+    /// Creates a group, or repeats what cleaning would otherwise remove. The group's entries are those after
+    /// `start`, up to `last`. Its newest mark and state follow.
+    Base {
+        /// The group, which is not 0.
+        group: GroupId,
+        /// The last forgotten index.
+        start: Index,
+        /// The last index.
+        last: Index,
+        /// The label that the group was created with.
+        label: Bytes,
+    },
+    /// Deletes a group's log.
+    Remove {
+        /// The group, which is not 0.
+        group: GroupId,
+    },
+    /// Allows the removal of the segments before `segment`.
+    Floor {
+        /// The oldest segment that must exist.
+        segment: u64,
+    },
+}
+
+impl SharedRecord {
+    /// The group of this record. A floor record belongs to none.
+    pub fn group(&self) -> Option<GroupId> {
+        match *self {
+            Self::Record { group, .. } | Self::Base { group, .. } | Self::Remove { group } => Some(group),
+            Self::Floor { .. } => None,
+        }
+    }
+}
+
 /// Bytes of a record's header. The body follows it.
 pub(crate) const HEADER: usize = 20;
+
+/// Bytes of the header and the group id, in a record of a group other than 0.
+pub(crate) const GROUP_HEADER: usize = HEADER + 8;
+
+/// The group id in a floor record. It is not 0, so releases with one group report the log as a later
+/// release's rather than as corrupt.
+pub(crate) const FLOOR_GROUP: GroupId = GroupId(u64::MAX);
 
 const ENTRY: u8 = 1;
 const STATE: u8 = 2;
 const TRUNCATE: u8 = 3;
 const MARK: u8 = 4;
 const BASE: u8 = 5;
+const REMOVE: u8 = 6;
+const FLOOR: u8 = 7;
 /// This bit in the kind marks a record of a group other than 0. The body then begins with the group's id.
 const GROUP: u8 = 0x80;
 
@@ -53,7 +107,9 @@ pub(crate) enum Stored {
     /// The extent of the log when the segment was begun: entries `start + 1` to `last` are in earlier
     /// segments.
     Base { start: Index, last: Index },
-    /// A record of another group than group 0. This program writes none.
+    /// A record of a group other than 0, or a floor record.
+    Shared(SharedRecord),
+    /// A record of such a group whose kind this program does not know.
     OfGroup(GroupId),
 }
 
@@ -94,6 +150,35 @@ impl<'a> Parts<'a> {
             index: last.0,
             body,
         }
+    }
+
+    /// The base record of a group other than 0. `body` is [`base_body`] followed by the label.
+    pub(crate) fn group_base(last: Index, body: &'a [u8]) -> Parts<'a> {
+        let (kind, index) = (BASE, last.0);
+        Parts { kind, index, body }
+    }
+
+    pub(crate) fn remove() -> Parts<'a> {
+        let (kind, index, body) = (REMOVE, 0, &[]);
+        Parts { kind, index, body }
+    }
+
+    pub(crate) fn floor(segment: u64) -> Parts<'a> {
+        let (kind, index, body) = (FLOOR, segment, &[]);
+        Parts { kind, index, body }
+    }
+
+    /// Like [`header`](Parts::header), for a record of `group`. The group's id follows the header.
+    pub(crate) fn header_of(&self, group: GroupId, segment_id: SegmentId, offset: u32) -> [u8; GROUP_HEADER] {
+        let mut header = [0; GROUP_HEADER];
+        let length = u32::try_from(8 + self.body.len()).expect("batches are checked first");
+        header[4..8].copy_from_slice(&length.to_le_bytes());
+        header[8..16].copy_from_slice(&self.index.to_le_bytes());
+        header[16] = self.kind | GROUP;
+        header[HEADER..].copy_from_slice(&group.0.to_le_bytes());
+        let crc = crc32c::crc32c_append(segment_id.checksum(offset, &header[4..]), self.body);
+        header[..4].copy_from_slice(&crc.to_le_bytes());
+        header
     }
 
     /// The header of this record at `offset`: checksum, body length, index, kind, three zeros.
@@ -147,7 +232,7 @@ pub(crate) fn decode(
             return Ok((Stored::Base { start, last: index }, end));
         }
         _ if kind & GROUP > 0 && body.len() >= 8 && get_u64(&body, 0) > 0 => {
-            return Ok((Stored::OfGroup(GroupId(get_u64(&body, 0))), end));
+            return Ok((decode_shared(kind & !GROUP, index, body)?, end));
         }
         _ => {
             reached!("wal.record.unknown_kind");
@@ -155,6 +240,31 @@ pub(crate) fn decode(
         }
     };
     Ok((Stored::Record(record), end))
+}
+
+/// Decodes a record whose body begins with a group id.
+fn decode_shared(kind: u8, index: Index, mut body: Bytes) -> Result<Stored, &'static str> {
+    let group = GroupId(body.get_u64_le());
+    let of_group = |record| SharedRecord::Record { group, record };
+    let record = match kind {
+        ENTRY => of_group(Record::Entry { index, body }),
+        STATE => of_group(Record::State(body)),
+        TRUNCATE if body.is_empty() => of_group(Record::Truncate { after: index }),
+        MARK => of_group(Record::Mark { index, body }),
+        BASE if body.len() >= 8 => SharedRecord::Base {
+            group,
+            start: Index(body.get_u64_le()),
+            last: index,
+            label: body,
+        },
+        REMOVE if body.is_empty() => SharedRecord::Remove { group },
+        FLOOR if body.is_empty() && group == FLOOR_GROUP && index.0 > 0 => {
+            SharedRecord::Floor { segment: index.0 }
+        }
+        0..=FLOOR => return Err("unknown record type"),
+        _ => return Ok(Stored::OfGroup(group)),
+    };
+    Ok(Stored::Shared(record))
 }
 
 #[cfg(test)]
@@ -181,6 +291,10 @@ mod tests {
             (6, b""),
             (ENTRY | GROUP, b"1234567"),
             (ENTRY | GROUP, &[0; 8]),
+            (TRUNCATE | GROUP, b"12345678x"),
+            (BASE | GROUP, b"123456781234567"),
+            (REMOVE | GROUP, b"12345678x"),
+            (FLOOR | GROUP, b"12345678"),
         ] {
             assert_eq!(decoded(kind, body), Err("unknown record type"), "{kind} {body:?}");
         }
@@ -193,7 +307,7 @@ mod tests {
         ] {
             assert!(decoded(kind, body).is_ok(), "{kind} {body:?}");
         }
-        let (of_group, _) = decoded(ENTRY | GROUP, b"\x17\0\0\0\0\0\0\0body").unwrap();
+        let (of_group, _) = decoded(8 | GROUP, b"\x17\0\0\0\0\0\0\0body").unwrap();
         assert_eq!(of_group, Stored::OfGroup(GroupId(0x17)));
     }
 

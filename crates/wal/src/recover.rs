@@ -12,6 +12,7 @@ use crate::entries::{Entries, Extent, INDEX_OUT_OF_RANGE};
 use crate::error::{Damage, DiskError, OpenError};
 use crate::format::{Position, SECTOR, Shape, ZEROS};
 use crate::record::{Record, Stored};
+use crate::recover_groups::GroupReplay;
 use crate::scan::{self, Found};
 use crate::segment::{self, Segment};
 
@@ -21,6 +22,8 @@ pub(crate) struct Replay {
     pub entries: Entries,
     pub mark: Option<(Index, Bytes)>,
     pub state: Option<Bytes>,
+    /// The groups other than 0.
+    pub shared: GroupReplay,
     /// The sequence number that the next frame must have. `None` before the first frame of a log whose
     /// beginning was removed.
     sequence: Option<u64>,
@@ -62,6 +65,7 @@ impl Replay {
             entries: Entries::unseen(nothing),
             mark: None,
             state: None,
+            shared: GroupReplay::new(first),
             sequence: (first == 1).then_some(1),
             end: Position {
                 segment: first,
@@ -178,10 +182,11 @@ impl Replay {
                 self.base(Extent { start, last }, very_first)
             }
             Stored::Record(record) if !expect_base => self.record(record, segment.number(), offset),
+            Stored::Shared(record) if !expect_base => self.shared.apply(record, segment.number(), offset),
             Stored::OfGroup(group) => {
                 reached!("wal.open.other_group");
                 of_group = Some(group);
-                Err("a record of another group")
+                Err("a record of a later release")
             }
             _ => {
                 reached!("wal.damage.extent_misplaced");
@@ -220,9 +225,10 @@ impl Replay {
 
     fn record(&mut self, record: Record, segment: u64, offset: u32) -> Result<(), &'static str> {
         self.entries.apply(&record, segment, offset)?;
+        // A slice would keep the whole image of its segment in memory.
         match record {
-            Record::Mark { index, body } => self.mark = Some((index, body)),
-            Record::State(body) => self.state = Some(body),
+            Record::Mark { index, body } => self.mark = Some((index, Bytes::copy_from_slice(&body))),
+            Record::State(body) => self.state = Some(Bytes::copy_from_slice(&body)),
             Record::Entry { .. } | Record::Truncate { .. } => {}
         }
         Ok(())
@@ -243,7 +249,7 @@ impl Replay {
             reached!("wal.damage.empty_segment_between");
             return Err(self.damage(lost, "an empty segment is followed by another segment"));
         }
-        if self.entries.has_unseen() {
+        if self.entries.has_unseen() || self.shared.lacks_segment() {
             reached!("wal.damage.oldest_segment_missing");
             let file = segment::file_name(first - 1);
             return Err(OpenError::MissingSegment { file });
@@ -352,7 +358,7 @@ mod tests {
     enum Written {
         Base(u64, u64),
         Record(Record),
-        /// An entry of group 5, as a later release may write it.
+        /// A record of group 5 with a kind that only a later release may write.
         OfGroup5,
     }
 
@@ -399,7 +405,7 @@ mod tests {
                         }
                         Written::Record(record) => writer.push_copied(&record.parts()),
                         Written::OfGroup5 => writer.push_copied(&Parts {
-                            kind: 0x81,
+                            kind: 0x88,
                             index: 1,
                             body: b"\x05\0\0\0\0\0\0\0body",
                         }),
@@ -517,9 +523,8 @@ mod tests {
         }
     }
 
-    /// Removing old segments would remove those records, too.
     #[test]
-    fn a_log_with_records_of_another_group_is_refused_and_the_group_named() {
+    fn an_unknown_record_of_another_group_is_refused_and_the_group_named() {
         let log = Log::default().segment(1, &[&[Base(0, 0), entry(1)], &[Written::OfGroup5, entry(2)]]);
         let refused = Replay::of(&log.segments).unwrap_err();
         let second = (SECTOR + 2 * SECTOR + FRAME_HEADER) as u64;

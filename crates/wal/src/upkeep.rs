@@ -5,14 +5,19 @@ use quorate_marks::reached;
 
 use crate::error::{DiskError, WriteError};
 use crate::format::{SECTOR, SegmentHeader, SegmentId};
-use crate::log::{Space, Wal};
+use crate::log::{FLOOR_FRAME, Space, Wal};
+use crate::record::Record;
 use crate::segment::{self, Preparation, Segment};
 
 impl Wal {
     /// Whether [`maintain`](Wal::maintain) has something to do. It is also true while the log [is
     /// stuck](Wal::is_stuck), so call `maintain` seldom then.
     pub fn needs_maintenance(&self) -> bool {
-        self.closed.is_none() && (self.lacks_spare() || self.has_removable())
+        self.closed.is_none() && (self.lacks_spare() || self.can_free_space())
+    }
+
+    fn can_free_space(&self) -> bool {
+        self.has_removable() || self.lacks_floor() || self.can_clean()
     }
 
     fn lacks_spare(&self) -> bool {
@@ -30,12 +35,19 @@ impl Wal {
         self.close_on_error(done)
     }
 
-    /// Does one short step of upkeep in an idle moment: removes an old segment, or fills a piece of the next
-    /// one. A full disk is [`Space::Low`] here, not an error, and the step can be tried again.
+    /// Does one short step of upkeep in an idle moment: removes an old segment, fills a piece of the next one,
+    /// or [cleans](Wal::set_budget). A full disk is [`Space::Low`] here, not an error, and the step can be
+    /// tried again. If cleaning finds corruption, the source of the disk error is a [`Damage`](crate::Damage).
     pub fn maintain(&mut self) -> Result<Space, WriteError> {
         self.check_open()?;
         let done = if self.has_removable() {
             self.remove_oldest()
+        } else if self.lacks_floor() {
+            reached!("wal.floor.own_frame");
+            self.write_frame(&[] as &[Vec<Record>])
+                .and_then(|()| self.remove_oldest())
+        } else if self.cleans_next() {
+            self.clean()
         } else if self.lacks_spare() {
             match self.prepare_step(self.segment_bytes) {
                 Err(error) if error.is_full() && self.closed.is_none() => {
@@ -66,7 +78,7 @@ impl Wal {
     /// Whether the disk was full at the last attempt to make a segment, and no segment was or can be removed
     /// since.
     pub fn is_stuck(&self) -> bool {
-        self.stuck && !self.has_removable()
+        self.stuck && !self.can_free_space()
     }
 
     /// Whether the disk has space, as far as the log knows.
@@ -97,6 +109,21 @@ impl Wal {
         }
     }
 
+    /// Replaces the spare if it is shorter than `length`. Returns false if the disk is too full for that.
+    pub(crate) fn lengthen_spare(&mut self, length: u32) -> Result<bool, DiskError> {
+        while self.spare.as_ref().is_none_or(|spare| spare.length < length) {
+            reached!("wal.clean.longer_spare");
+            self.has_long_frames = true;
+            match self.prepare_step(length) {
+                Err(error) if error.is_full() && self.closed.is_none() => {
+                    return self.discard_preparation().map(|()| false);
+                }
+                done => done?,
+            }
+        }
+        Ok(true)
+    }
+
     /// Does one step towards a spare segment of at least `length` bytes.
     fn prepare_step(&mut self, length: u32) -> Result<(), DiskError> {
         let usable =
@@ -120,6 +147,8 @@ impl Wal {
         if !preparation.is_filled() {
             return preparation.fill();
         }
+        // The rename replaces an older spare, and may have done so even if it fails.
+        self.spare = None;
         let spare = preparation.publish(&*self.disk)?;
         self.preparation = None;
         if let Err(error) = segment::sync_dir(&*self.disk) {
@@ -129,18 +158,33 @@ impl Wal {
             return Err(error);
         }
         self.spare = Some(spare);
+        self.cleaner.note_spare();
         Ok(())
     }
 
-    /// Whether the oldest segment can go. Later segments must hold all entries of the log and a first frame
+    /// The oldest segment that the log needs. It and the later ones hold all live records, and a first frame
     /// to start from.
-    fn has_removable(&self) -> bool {
+    pub(crate) fn oldest_needed(&self) -> u64 {
         let needed = self
             .entries
             .first_segment()
             .unwrap_or(self.end.segment)
             .min(self.end.segment);
+        needed.min(self.groups.oldest_segment().unwrap_or(needed))
+    }
+
+    /// Whether the oldest segment can go. In a shared log a durable floor record must say so, because nothing
+    /// else tells recovery whether a group vanished with a missing segment.
+    pub(crate) fn has_removable(&self) -> bool {
+        let needed = self.floor.unwrap_or_else(|| self.oldest_needed());
         self.sealed.front().is_some_and(|oldest| oldest.number() < needed)
+    }
+
+    /// Whether a new floor record would make a segment removable.
+    pub(crate) fn lacks_floor(&self) -> bool {
+        self.floor.is_some_and(|floor| floor < self.oldest_needed())
+            && !self.sealed.is_empty()
+            && self.active.length - self.at >= FLOOR_FRAME
     }
 
     /// Removes up to two segments. So the log stays bounded even if upkeep never gets an idle moment.
@@ -159,6 +203,7 @@ impl Wal {
         let oldest = self.sealed.pop_front().expect("asked before");
         reached!("wal.compact.removes_segment");
         self.stuck = false;
+        self.sealed_bytes -= u64::from(oldest.length);
         let name = oldest.name();
         self.disk.remove(&name).map_err(DiskError::new("remove", &name))?;
         segment::sync_dir(&*self.disk)
