@@ -48,6 +48,12 @@ pub trait Disk: Send + Sync + Debug + 'static {
 
     /// Makes creations, renames and removals durable.
     fn sync_dir(&self) -> io::Result<()>;
+
+    /// Whether this is one group's part of a directory that many groups share. The log is then not among its
+    /// files, and a state machine should neither keep files open nor sync when it is opened.
+    fn is_shared(&self) -> bool {
+        false
+    }
 }
 
 /// An open file. Dropping it closes it without a sync.

@@ -54,7 +54,7 @@ number! {
 }
 
 number! {
-    /// A Raft group. A process has only group 0 today. Files and messages that name no group belong to it.
+    /// A Raft group. Files and messages that name no group belong to group 0.
     GroupId
 }
 

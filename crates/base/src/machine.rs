@@ -52,6 +52,20 @@ pub trait StateMachine: Send + 'static {
         self.apply(at, command);
     }
 
+    /// Reports that the machine cannot continue, for example after an error of its own storage. The driver asks
+    /// after each command. If there is an error, it discards that command's output and stops the node. The
+    /// command is applied again after a restart, so the machine must not count it as durable.
+    fn failure(&mut self) -> Option<io::Error> {
+        None
+    }
+
+    /// A hash of the state at [`applied`](StateMachine::applied), if members should compare their states. Equal
+    /// states must have equal hashes, also in different releases of the application. The driver asks about once
+    /// a second while entries are applied, and less often if the answer takes long.
+    fn state_hash(&self) -> Option<u64> {
+        None
+    }
+
     /// Marks the commands that some requests depend on, such as those that grant or revoke one lease. A
     /// confirmation of leadership for some keys waits only for the commands that have one of them, and so is
     /// not delayed by unrelated slow commands. The leader calls this for every command, on the thread that
@@ -95,6 +109,12 @@ pub trait StateMachine: Send + 'static {
     fn job(&mut self, urgent: bool) -> Option<Job> {
         let _ = urgent;
         None
+    }
+
+    /// Whether the driver must ask for a [`job`](StateMachine::job) every second. Return `false` if only
+    /// entries and finished jobs can make one due: an idle group then costs no CPU time.
+    fn needs_polling(&self) -> bool {
+        true
     }
 
     /// If more entries than this are applied and not durable, the next [`job`](StateMachine::job) is urgent.

@@ -21,6 +21,8 @@
 //! | bytes: frames, greetings, entries, other records | `codec`, [`wire`], [`handshake`], [`entry`], [`stored`] |
 //! | what the peers have shown of their data directories, and which are refused | [`known_peers`] |
 //! | client sessions, for the state machines of both drivers | [`session`] |
+//! | comparing the members' states | [`divergence`] |
+//! | many groups on one host | [`groups`] |
 
 pub mod about;
 mod apply;
@@ -29,11 +31,13 @@ mod changes;
 mod codec;
 mod config;
 mod conflicts;
+pub mod divergence;
 pub mod entry;
 pub mod event;
 mod failure;
 mod fill;
 mod full_disk;
+pub mod groups;
 pub mod handshake;
 mod hanging;
 pub mod known_peers;

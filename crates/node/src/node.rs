@@ -1,6 +1,8 @@
 //! The step function: events in, effects out. It connects the parts of a node, each of which has its own
 //! file.
 
+mod sharing;
+
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -62,6 +64,8 @@ pub struct Node {
     /// The state machine keeps everything up to here in a crash.
     machine_durable: Index,
     retention: Option<LogRetention>,
+    /// Until the log begins after this entry, it keeps nothing for followers that are away.
+    compact_through: Index,
     /// The peers whose links have gone down and not come up again.
     disconnected: BTreeSet<NodeId>,
     out: Outbox,
@@ -106,6 +110,7 @@ impl Node {
             outgoing: outgoing::Outgoing::new(&config),
             machine_durable: start.durable,
             retention: None,
+            compact_through: Index::ZERO,
             disconnected: BTreeSet::new(),
             raft,
             config,
@@ -730,7 +735,7 @@ impl Node {
             return;
         }
         // On a full disk the log needs the space more than slow followers need the entries.
-        let (keep_entries, keep_bytes) = match self.full_disk.has_room() {
+        let (keep_entries, keep_bytes) = match self.full_disk.has_room() && base >= self.compact_through {
             true => (self.config.keep_entries, self.config.keep_bytes),
             false => (0, 0),
         };

@@ -108,6 +108,24 @@ impl Tail {
         self.bodies.range(start.min(end)..end).map(|(_, body)| body)
     }
 
+    pub(crate) fn set_limit(&mut self, limit: usize) {
+        self.limit = limit;
+    }
+
+    /// Drops the bodies up to `last`, which must be durable.
+    pub(crate) fn release(&mut self, last: Index) {
+        let count = last.next().0.saturating_sub(self.first.0);
+        let count = count.min(self.bodies.len() as u64);
+        let released = self.bodies.drain(..count as usize);
+        self.bytes -= released.map(|(_, body)| body.len()).sum::<usize>();
+        self.first.0 += count;
+    }
+
+    /// Frees the room that a burst of entries has left.
+    pub(crate) fn shrink(&mut self) {
+        self.bodies.shrink_to(4);
+    }
+
     /// Drops the oldest bodies while the cache is over its limit. Only entries up to `durable` may go.
     pub(crate) fn evict(&mut self, durable: Index) {
         while self.bytes > self.limit && self.first <= durable {

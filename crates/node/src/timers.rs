@@ -12,14 +12,20 @@ use crate::event::Nanos;
 /// short even if election timeouts are long.
 const FAST_ELECTION: (Nanos, Nanos) = (200, 25_000_000);
 
+/// The steps are this many times longer for a replica that shares its host.
+const SHARED_SLOWDOWN: Nanos = 4;
+
 /// When each timer runs out.
 #[derive(Debug)]
 pub(crate) struct Timers {
     due: BTreeMap<Timer, Nanos>,
     heartbeat: Nanos,
     election: Nanos,
+    fast_step: Nanos,
     priority: Priority,
     random: u64,
+    /// No timer runs out, but `due` still says which ones are set.
+    is_suspended: bool,
 }
 
 impl Timers {
@@ -28,8 +34,10 @@ impl Timers {
             due: BTreeMap::new(),
             heartbeat: config.heartbeat,
             election: config.election,
+            fast_step: (config.election / FAST_ELECTION.0).clamp(1, FAST_ELECTION.1),
             priority: config.priority,
             random: config.seed,
+            is_suspended: false,
         }
     }
 
@@ -44,7 +52,7 @@ impl Timers {
                     Timer::Election => self.draw_election(),
                     Timer::Fresh | Timer::Quorum | Timer::Transfer => self.election,
                     Timer::Heartbeat | Timer::Read => self.heartbeat,
-                    Timer::FastElection => (self.election / FAST_ELECTION.0).clamp(1, FAST_ELECTION.1),
+                    Timer::FastElection => self.fast_step,
                 };
                 self.due.insert(timer, now.saturating_add(after));
             }
@@ -53,7 +61,27 @@ impl Timers {
 
     /// When the next timer runs out.
     pub(crate) fn next(&self) -> Option<Nanos> {
-        self.due.values().min().copied()
+        self.due.values().min().copied().filter(|_| !self.is_suspended)
+    }
+
+    pub(crate) fn is_set(&self, timer: Timer) -> bool {
+        self.due.contains_key(&timer)
+    }
+
+    pub(crate) fn suspend(&mut self) {
+        self.is_suspended = true;
+    }
+
+    /// Restarts all timers that are set.
+    pub(crate) fn resume(&mut self, now: Nanos) {
+        self.is_suspended = false;
+        for timer in self.due.keys().copied().collect::<Vec<_>>() {
+            self.arm(now, timer, Arm::Set);
+        }
+    }
+
+    pub(crate) fn slow_down_fast_elections(&mut self) {
+        self.fast_step *= SHARED_SLOWDOWN;
     }
 
     /// Removes and returns the timer that ran out first, if any has by `now`.
@@ -61,7 +89,7 @@ impl Timers {
         let (timer, _) = self
             .due
             .iter()
-            .filter(|(_, due)| **due <= now)
+            .filter(|(_, due)| **due <= now && !self.is_suspended)
             .min_by_key(|(_, due)| **due)?;
         let timer = *timer;
         self.due.remove(&timer);

@@ -83,10 +83,19 @@ mod kind {
 /// If an AppendEntries of the core comes as [`PeerMessage::Raft`], since its entries' bodies are missing.
 pub fn encode(message: &PeerMessage) -> Frame {
     let mut head = Vec::with_capacity(64);
-    head.put_u8(VERSION);
     let mut parts = Vec::new();
+    encode_into(message, &mut head, &mut parts);
+    Frame {
+        head: head.into(),
+        parts,
+    }
+}
+
+/// Appends the message's head to `head`, and sets its `parts`.
+pub(crate) fn encode_into(message: &PeerMessage, head: &mut Vec<u8>, parts: &mut Vec<Bytes>) {
+    head.put_u8(VERSION);
     match message {
-        PeerMessage::Raft(message) => encode_raft(&mut head, message),
+        PeerMessage::Raft(message) => encode_raft(head, message),
         PeerMessage::Append {
             term,
             prev,
@@ -108,17 +117,17 @@ pub fn encode(message: &PeerMessage) -> Frame {
         } => {
             head.put_u8(kind::FORWARD);
             head.put_u64(term.0);
-            put_request(&mut head, request);
+            put_request(head, request);
             parts.push(command.clone());
         }
         PeerMessage::Refuse { request, why } => {
             head.put_u8(kind::REFUSE);
-            put_request(&mut head, request);
+            put_request(head, request);
             head.put_u8(reason_tag(*why));
         }
         PeerMessage::Accept { request, at } => {
             head.put_u8(kind::ACCEPT);
-            put_request(&mut head, request);
+            put_request(head, request);
             head.put_log_id(*at);
         }
         PeerMessage::Reconfigure {
@@ -129,22 +138,18 @@ pub fn encode(message: &PeerMessage) -> Frame {
         } => {
             head.put_u8(kind::RECONFIGURE);
             head.put_u64(term.0);
-            put_request(&mut head, request);
+            put_request(head, request);
             head.put_u8((*force).into());
-            changes::put_changes(&mut head, changes);
+            changes::put_changes(head, changes);
         }
         PeerMessage::Reconfigured { request, end } => {
             head.put_u8(kind::RECONFIGURED);
-            put_request(&mut head, request);
-            changes::put_end(&mut head, *end);
+            put_request(head, request);
+            changes::put_end(head, *end);
         }
         PeerMessage::SnapshotBegin { .. }
         | PeerMessage::SnapshotChunk { .. }
-        | PeerMessage::SnapshotAck { .. } => encode_snapshot(&mut head, &mut parts, message),
-    }
-    Frame {
-        head: head.into(),
-        parts,
+        | PeerMessage::SnapshotAck { .. } => encode_snapshot(head, parts, message),
     }
 }
 

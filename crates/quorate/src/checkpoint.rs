@@ -61,6 +61,16 @@ pub trait State: Send + 'static {
         Box::new(move || saved)
     }
 
+    /// See [`StateMachine::failure`].
+    fn failure(&mut self) -> Option<io::Error> {
+        None
+    }
+
+    /// See [`StateMachine::state_hash`].
+    fn state_hash(&self) -> Option<u64> {
+        None
+    }
+
     /// Called when every member supports this feature level. From then on, commands may be proposed in the
     /// formats that it has introduced, see [`StateMachine::level`]. `apply` must not depend on the level.
     fn level(&mut self, level: u32) {
@@ -106,7 +116,8 @@ pub struct Checkpointed<S> {
 
 impl<S: State> Checkpointed<S> {
     /// Opens the state on `disk`: that of the last checkpoint, or `initial` on a new disk. It saves `initial`
-    /// there, so a later program with another one continues with the first.
+    /// there, so a later program with another one continues with the first. One of
+    /// [many groups](crate::Groups) saves nothing before its first checkpoint.
     ///
     /// `initial` must be the same on all nodes and in all releases: a member that joins later may begin with
     /// its own `initial` and get every command since the first. To change the state, propose a command.
@@ -133,7 +144,9 @@ impl<S: State> Checkpointed<S> {
         };
         let saved = file::read(&*machine.disk)?;
         let has_commands = saved.as_ref().is_some_and(|(at, _)| *at != LogId::ZERO);
-        if !has_commands && !quorate_wal::is_written(&*machine.disk).map_err(io::Error::other)? {
+        // Creating thousands of groups must not take thousands of syncs.
+        let saves_initial = !has_commands && !machine.disk.is_shared();
+        if saves_initial && !quorate_wal::is_written(&*machine.disk).map_err(io::Error::other)? {
             // Otherwise a restart with another program would apply the log to the `initial` of that program.
             file::write(&*machine.disk, LogId::ZERO, &machine.state.save())?;
         } else if let Some((at, body)) = saved {
@@ -209,6 +222,18 @@ impl<S: State> StateMachine for Checkpointed<S> {
 
     fn skip(&mut self, at: LogId) {
         self.advance(at, 0);
+    }
+
+    fn failure(&mut self) -> Option<io::Error> {
+        self.state.failure()
+    }
+
+    fn state_hash(&self) -> Option<u64> {
+        self.state.state_hash()
+    }
+
+    fn needs_polling(&self) -> bool {
+        false
     }
 
     /// A large number of entries never makes a checkpoint urgent. A checkpoint writes the whole state, so it

@@ -1,0 +1,103 @@
+//! Compares the hashes that members have computed of their states after the same entry. A difference means that
+//! the state machine is not deterministic, or that a member began with another state.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use quorate_base::{Index, NodeId};
+use quorate_raft::{Membership, quorum};
+
+/// How many hashes of each member wait for their counterpart.
+const MAX_SAMPLES: usize = 16;
+
+/// The recent hashes of this member and its peers.
+#[derive(Debug, Default)]
+pub struct StateHashes {
+    own: VecDeque<(Index, u64)>,
+    /// Hashes for entries that this member has not reached.
+    ahead: BTreeMap<NodeId, VecDeque<(Index, u64)>>,
+    /// The peers whose latest comparison failed, each with the first entry at which one did.
+    differing: BTreeMap<NodeId, Index>,
+}
+
+impl StateHashes {
+    /// Records this member's hash. Returns the peers that have begun to differ.
+    pub fn record(&mut self, index: Index, hash: u64) -> Vec<NodeId> {
+        push(&mut self.own, (index, hash));
+        let mut theirs = Vec::new();
+        self.ahead.retain(|peer, samples| {
+            let same = samples.iter().find(|sample| sample.0 == index);
+            theirs.extend(same.map(|sample| (*peer, sample.1)));
+            samples.retain(|sample| sample.0 > index);
+            !samples.is_empty()
+        });
+        theirs.retain(|(peer, hash)| self.compare(*peer, index, *hash));
+        theirs.into_iter().map(|(peer, _)| peer).collect()
+    }
+
+    /// Compares a peer's hash now or later. Returns whether the peer has begun to differ.
+    pub fn compare(&mut self, peer: NodeId, index: Index, hash: u64) -> bool {
+        match self.own(index) {
+            Some(own) if own == hash => drop(self.differing.remove(&peer)),
+            Some(_) if self.differing.contains_key(&peer) => {}
+            Some(_) => return self.differing.insert(peer, index).is_none(),
+            None if self.own.back().is_none_or(|latest| latest.0 < index) => {
+                push(self.ahead.entry(peer).or_default(), (index, hash));
+            }
+            None => {}
+        }
+        false
+    }
+
+    /// This member's hash after this entry, if it is recent.
+    pub fn own(&self, index: Index) -> Option<u64> {
+        let sample = self.own.iter().find(|sample| sample.0 == index);
+        sample.map(|sample| sample.1)
+    }
+
+    /// The peers that differ from this member, if the rest are no quorum. This member's state is then not the
+    /// cluster's, or the cluster has none.
+    pub fn outvoted_by(&self, config: &Membership) -> Option<&BTreeMap<NodeId, Index>> {
+        let agrees = |id| !self.differing.contains_key(&id);
+        let is_outvoted = !self.differing.is_empty() && !quorum::has_quorum(config, agrees);
+        is_outvoted.then_some(&self.differing)
+    }
+}
+
+fn push(samples: &mut VecDeque<(Index, u64)>, sample: (Index, u64)) {
+    if samples.len() == MAX_SAMPLES {
+        samples.pop_front();
+    }
+    samples.push_back(sample);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PEERS: [NodeId; 2] = [NodeId(2), NodeId(3)];
+
+    #[test]
+    fn a_member_is_outvoted_only_when_the_rest_are_no_quorum() {
+        let config = Membership::of([1, 2, 3].map(NodeId));
+        let mut hashes = StateHashes::default();
+        assert!(
+            !hashes.compare(PEERS[0], Index(8), 2),
+            "this member is not there yet"
+        );
+        assert_eq!(hashes.record(Index(4), 1), []);
+        assert_eq!(hashes.record(Index(8), 1), [PEERS[0]]);
+        assert!(!hashes.compare(PEERS[0], Index(8), 2), "reported once");
+        assert!(!hashes.compare(PEERS[1], Index(6), 2), "no own hash there");
+        assert_eq!(hashes.outvoted_by(&config), None);
+        assert!(hashes.compare(PEERS[1], Index(8), 2));
+        let both = BTreeMap::from(PEERS.map(|peer| (peer, Index(8))));
+        assert_eq!(hashes.outvoted_by(&config), Some(&both));
+
+        hashes.record(Index(16), 5);
+        assert!(
+            !hashes.compare(PEERS[1], Index(16), 5),
+            "a snapshot has repaired it"
+        );
+        assert_eq!(hashes.outvoted_by(&config), None);
+    }
+}

@@ -1,0 +1,108 @@
+//! The bytes of the catalog and of its commands. `docs/internals/groups.md` has the layouts.
+
+use bytes::Bytes;
+use quorate_base::{GroupId, NodeId};
+
+use super::{Catalog, Command};
+use crate::codec::{DecodeError, Put, Reader, length};
+use crate::groups::placement::{Placement, put_hosts, read_hosts};
+
+const VERSION: u8 = 1;
+
+const CREATE: u8 = 1;
+const MOVE: u8 = 2;
+const SETTLE: u8 = 3;
+const REMOVE: u8 = 4;
+const DRAIN: u8 = 5;
+const TICK: u8 = 6;
+
+fn versioned(bytes: Bytes) -> Result<Reader, DecodeError> {
+    let mut reader = Reader::new(bytes);
+    match reader.u8()? {
+        VERSION => Ok(reader),
+        other => Err(DecodeError::Version(other)),
+    }
+}
+
+impl Command {
+    /// The bytes to propose.
+    pub fn encode(&self) -> Bytes {
+        let mut bytes = vec![VERSION];
+        let mut put = |kind, numbers: &[u64]| {
+            bytes.put_u8(kind);
+            numbers.iter().for_each(|number| bytes.put_u64(*number));
+        };
+        match self {
+            Command::Create { group, hosts } => {
+                put(CREATE, &[group.0]);
+                put_hosts(&mut bytes, hosts);
+            }
+            Command::Move { group, from, to } => put(MOVE, &[group.0, from.0, to.0]),
+            Command::Settle { group, version } => put(SETTLE, &[group.0, *version]),
+            Command::Remove(group) => put(REMOVE, &[group.0]),
+            Command::Drain(host, drained) => {
+                put(DRAIN, &[host.0]);
+                bytes.put_u8((*drained).into());
+            }
+            Command::Tick => put(TICK, &[]),
+        }
+        bytes.into()
+    }
+
+    /// The inverse of [`encode`](Command::encode).
+    pub fn decode(bytes: Bytes) -> Result<Command, DecodeError> {
+        let mut reader = versioned(bytes)?;
+        let command = match reader.u8()? {
+            CREATE => Command::Create {
+                group: GroupId(reader.u64()?),
+                hosts: read_hosts(&mut reader)?,
+            },
+            MOVE => Command::Move {
+                group: GroupId(reader.u64()?),
+                from: NodeId(reader.u64()?),
+                to: NodeId(reader.u64()?),
+            },
+            SETTLE => Command::Settle {
+                group: GroupId(reader.u64()?),
+                version: reader.u64()?,
+            },
+            REMOVE => Command::Remove(GroupId(reader.u64()?)),
+            DRAIN => Command::Drain(NodeId(reader.u64()?), reader.bool()?),
+            TICK => Command::Tick,
+            other => return Err(DecodeError::Tag(other, "a command of the catalog")),
+        };
+        reader.end()?;
+        Ok(command)
+    }
+}
+
+impl Catalog {
+    /// The whole state, for checkpoints and snapshots.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = vec![VERSION];
+        bytes.put_u32(length(self.groups.len()));
+        for (group, placement) in &self.groups {
+            bytes.put_u64(group.0);
+            placement.encode(&mut bytes);
+        }
+        bytes.put_u32(length(self.removed.len()));
+        self.removed.iter().for_each(|group| bytes.put_u64(group.0));
+        put_hosts(&mut bytes, &self.drained.iter().copied().collect::<Vec<_>>());
+        bytes
+    }
+
+    /// The inverse of [`encode`](Catalog::encode).
+    pub fn decode(bytes: Bytes) -> Result<Catalog, DecodeError> {
+        let mut reader = versioned(bytes)?;
+        let mut catalog = Catalog::default();
+        for _ in 0..reader.count(8)? {
+            catalog.put(GroupId(reader.u64()?), Placement::decode(&mut reader)?);
+        }
+        for _ in 0..reader.count(8)? {
+            catalog.removed.insert(GroupId(reader.u64()?));
+        }
+        catalog.drained.extend(read_hosts(&mut reader)?);
+        reader.end()?;
+        Ok(catalog)
+    }
+}

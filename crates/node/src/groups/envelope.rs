@@ -1,0 +1,153 @@
+//! The frames that name a group, a sender and a receiver: all traffic of groups other than 0, and what hosts
+//! tell each other beside group 0's Raft messages. Releases that do not know them skip them.
+
+use bytes::Bytes;
+use quorate_base::{GroupId, Index, NodeId, Term};
+
+use super::presence::Beat;
+use crate::codec::{DecodeError, Put, Reader};
+use crate::message::PeerMessage;
+use crate::wire::{self, Frame};
+
+/// The group of envelopes for a host itself and for its group 0. Earlier releases would close the connection on
+/// an unknown frame of group 0.
+pub const HOST: GroupId = GroupId(u64::MAX);
+
+const MESSAGE: u8 = 1;
+const SLEEP: u8 = 2;
+const WAKE: u8 = 3;
+const STOPPED: u8 = 4;
+const BEAT: u8 = 5;
+const TRANSFER: u8 = 6;
+const STATE_HASH: u8 = 7;
+
+/// A frame from one member of a group to another.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Envelope {
+    /// The group, or [`HOST`].
+    pub group: GroupId,
+    /// The sender's ID in the group.
+    pub from: NodeId,
+    /// The receiver's ID in the group. A host drops envelopes for a replica that it does not have.
+    pub to: NodeId,
+    /// What it says.
+    pub content: Content,
+}
+
+/// What an [`Envelope`] carries.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Content {
+    /// A message for the receiver's node.
+    Message(PeerMessage),
+    /// The leader stops sending heartbeats. The receiver's log equals its own.
+    Sleep {
+        /// The leader's term.
+        term: Term,
+        /// Its last entry, which is committed.
+        last: Index,
+    },
+    /// A follower has restarted its election timer, and needs a heartbeat or another `Sleep`.
+    Wake,
+    /// The sender has stopped, although its host runs.
+    Stopped,
+    /// The sending host is alive.
+    Beat(Beat),
+    /// A follower asks the leader to transfer leadership.
+    Transfer {
+        /// The term of that leader.
+        term: Term,
+        /// The successor, or `None` for the best one.
+        to: Option<NodeId>,
+    },
+    /// The hash of the sender's state after an entry.
+    StateHash {
+        /// The entry.
+        index: Index,
+        /// The hash.
+        hash: u64,
+        /// Whether the sender wants the receiver's hash for that entry.
+        asks: bool,
+    },
+    /// Content of a later release, which is ignored.
+    Unknown,
+}
+
+impl Envelope {
+    /// An envelope with these fields.
+    pub fn new(group: GroupId, from: NodeId, to: NodeId, content: Content) -> Envelope {
+        Envelope {
+            group,
+            from,
+            to,
+            content,
+        }
+    }
+
+    /// The bytes, beginning with the group's ID.
+    pub fn encode(&self) -> Frame {
+        let mut head = Vec::with_capacity(96);
+        let mut parts = Vec::new();
+        for number in [self.group.0, self.from.0, self.to.0] {
+            head.put_u64(number);
+        }
+        let mut put = |kind, numbers: &[u64]| {
+            head.put_u8(kind);
+            numbers.iter().for_each(|number| head.put_u64(*number));
+        };
+        match &self.content {
+            Content::Message(message) => {
+                put(MESSAGE, &[]);
+                wire::encode_into(message, &mut head, &mut parts);
+            }
+            Content::Sleep { term, last } => put(SLEEP, &[term.0, last.0]),
+            Content::Wake => put(WAKE, &[]),
+            Content::Stopped => put(STOPPED, &[]),
+            Content::Beat(beat) => {
+                put(BEAT, &[beat.epoch, beat.leaders]);
+                head.put_u8(beat.is_healthy.into());
+            }
+            Content::Transfer { term, to } => put(TRANSFER, &[term.0, to.map_or(0, |to| to.0)]),
+            Content::StateHash { index, hash, asks } => {
+                put(STATE_HASH, &[index.0, *hash]);
+                head.put_u8((*asks).into());
+            }
+            Content::Unknown => put(0, &[]),
+        }
+        let head = head.into();
+        Frame { head, parts }
+    }
+
+    /// The inverse of [`encode`](Envelope::encode). Fields that a later release has appended are ignored.
+    pub fn decode(bytes: Bytes) -> Result<Envelope, DecodeError> {
+        let mut reader = Reader::new(bytes);
+        let group = GroupId(reader.u64()?);
+        let (from, to) = (NodeId(reader.u64()?), NodeId(reader.u64()?));
+        let content = match reader.u8()? {
+            MESSAGE => Content::Message(wire::decode(reader.rest())?),
+            SLEEP => Content::Sleep {
+                term: reader.term()?,
+                last: reader.index()?,
+            },
+            WAKE => Content::Wake,
+            STOPPED => Content::Stopped,
+            BEAT => Content::Beat(Beat {
+                epoch: reader.u64()?,
+                leaders: reader.u64()?,
+                is_healthy: reader.bool()?,
+            }),
+            TRANSFER => Content::Transfer {
+                term: reader.term()?,
+                to: Some(NodeId(reader.u64()?)).filter(|to| *to != NodeId::ZERO),
+            },
+            STATE_HASH => Content::StateHash {
+                index: reader.index()?,
+                hash: reader.u64()?,
+                asks: reader.bool()?,
+            },
+            _ => Content::Unknown,
+        };
+        Ok(Envelope::new(group, from, to, content))
+    }
+}

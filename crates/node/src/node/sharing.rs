@@ -1,0 +1,63 @@
+//! What a node offers so that many can share a host: timers that can be suspended, and memory and log space
+//! that it gives up on request.
+
+use quorate_base::Index;
+use quorate_raft::Timer;
+
+use super::Node;
+use crate::config::NodeConfig;
+use crate::event::Nanos;
+
+impl Node {
+    /// Drops the log up to the entries that are applied now, as soon as the state machine has made them durable.
+    /// Followers that are away will need a snapshot.
+    pub fn compact_applied(&mut self) {
+        self.compact_through = self.applier.applied();
+        if self.started {
+            self.compact();
+        }
+    }
+
+    /// Replaces [`NodeConfig::cache_bytes`].
+    pub fn set_cache_bytes(&mut self, bytes: usize) {
+        self.tail.set_limit(bytes);
+    }
+
+    pub(crate) fn config(&self) -> &NodeConfig {
+        &self.config
+    }
+
+    /// Thousands of groups may hold elections at once, so each takes longer than it would alone.
+    pub(crate) fn share_host(&mut self) {
+        self.timers.slow_down_fast_elections();
+    }
+
+    /// Whether a proposal, a read or a membership change of this node's clients has not ended.
+    pub(crate) fn has_requests(&self) -> bool {
+        self.proposals.next_deadline().is_some()
+            || self.reads.next_deadline().is_some()
+            || self.changes.next_deadline().is_some()
+    }
+
+    /// Whether the node ignores candidates until a timer runs out.
+    pub(crate) fn withholds_vote(&self) -> bool {
+        self.timers.is_set(Timer::Fresh)
+    }
+
+    /// Stops the core's timers. The deadlines of requests, writes and snapshots continue.
+    pub(crate) fn suspend_timers(&mut self) {
+        self.timers.suspend();
+        self.tail.shrink();
+    }
+
+    /// Restarts the core's timers from their beginning.
+    pub(crate) fn resume_timers(&mut self, now: Nanos) {
+        self.timers.resume(self.now.max(now));
+    }
+
+    /// Drops the cached entries up to `replicated` that are applied.
+    pub(crate) fn release_entries(&mut self, replicated: Index) {
+        let unneeded = replicated.min(self.applier.handed()).min(self.raft.durable());
+        self.tail.release(unneeded);
+    }
+}
