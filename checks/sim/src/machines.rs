@@ -10,7 +10,7 @@ use quorate_raft::Membership;
 
 use crate::clock::Clock;
 use crate::coverage::Kind;
-use crate::disk::{Blow, SimDisk};
+use crate::disk::SimDisk;
 use crate::failure::{Failure, catch};
 use crate::history::Outcome;
 use crate::host::{Host, Process, StartFailure};
@@ -338,7 +338,7 @@ impl World {
     pub(crate) fn end(&mut self, id: NodeId, power: bool, down: Nanos) {
         // An I/O error that ends the process is counted here. Otherwise the run would report the fault as
         // missing.
-        if let Some(kind) = self.hosts[&id].disk.failed().and_then(Blow::reported_as) {
+        if let Some(kind) = self.hosts[&id].disk.failed().and_then(crate::media::reported_as) {
             self.struck(kind, &[id]);
         }
         let run = self.hosts[&id].run;

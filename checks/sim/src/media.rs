@@ -148,7 +148,7 @@ impl World {
     /// error, and the process may go on.
     pub(crate) fn check_reported_error(&mut self, id: NodeId) -> Result<(), Failure> {
         let failed = self.hosts[&id].disk.take_failed();
-        let Some((blow, kind)) = failed.and_then(|blow| Some((blow, blow.reported_as()?))) else {
+        let Some((blow, kind)) = failed.and_then(|blow| Some((blow, reported_as(blow)?))) else {
             return Ok(());
         };
         if blow != Blow::ReadError {
@@ -422,16 +422,14 @@ impl Fault {
     }
 }
 
-impl Blow {
-    /// The kind of fault to count once a process got the error; `None` for faults without an error.
-    pub(crate) fn reported_as(self) -> Option<Kind> {
-        Some(match self {
-            Blow::SyncError => Kind::SyncError,
-            Blow::WriteError => Kind::WriteError,
-            Blow::ShortWrite => Kind::ShortWrite,
-            Blow::DirSyncError => Kind::DirSyncError,
-            Blow::ReadError => Kind::ReadError,
-            Blow::PowerLoss | Blow::Lose { .. } | Blow::Misdirect { .. } => return None,
-        })
-    }
+/// The kind of fault to count once a process got the error; `None` for faults without an error.
+pub(crate) fn reported_as(blow: Blow) -> Option<Kind> {
+    Some(match blow {
+        Blow::SyncError => Kind::SyncError,
+        Blow::WriteError => Kind::WriteError,
+        Blow::ShortWrite => Kind::ShortWrite,
+        Blow::DirSyncError => Kind::DirSyncError,
+        Blow::ReadError => Kind::ReadError,
+        Blow::PowerLoss | Blow::Lose { .. } | Blow::Misdirect { .. } => return None,
+    })
 }
