@@ -12,7 +12,7 @@ use quorate_marks::reached;
 use crate::error::DiskError;
 use crate::format::SECTOR;
 use crate::frame;
-use crate::log::{MAX_BATCH, Wal};
+use crate::log::{FLOOR_FRAME, MAX_BATCH, Wal};
 use crate::record::{self, Record};
 use crate::rewrite::Rewrite;
 use crate::shared::GROUP_0;
@@ -53,7 +53,7 @@ struct Pass {
     /// [`Wal::written`] and the live bytes at the beginning.
     written: u64,
     live: u64,
-    /// Bytes of this pass's own frames.
+    /// Bytes of the frames that upkeep has written since.
     rewritten: u64,
 }
 
@@ -66,6 +66,10 @@ struct Situation {
 }
 
 impl Cleaner {
+    pub(crate) fn is_on(&self) -> bool {
+        self.budget.is_some()
+    }
+
     /// Takes note of a durable record.
     pub(crate) fn note(&mut self, record: &Record) {
         if let Record::Mark { .. } | Record::Truncate { .. } = record {
@@ -256,12 +260,17 @@ impl Wal {
         }
         let before = self.written;
         self.rewrite(&step)?;
-        self.cleaner.pass.rewritten += self.written - before;
-        if short {
-            reached!("wal.clean.on_full_disk");
-            self.cleaner.spent += self.written - before;
-        }
+        reached!("wal.clean.on_full_disk", short);
+        self.note_own_frame(self.written - before);
         Ok(())
+    }
+
+    /// Takes note of a frame that upkeep wrote, as opposed to the caller.
+    pub(crate) fn note_own_frame(&mut self, bytes: u64) {
+        self.cleaner.pass.rewritten += bytes;
+        if self.spare.is_none() {
+            self.cleaner.spent += bytes;
+        }
     }
 
     /// The holders to rewrite next; at least one.
@@ -290,7 +299,7 @@ impl Wal {
         let mut payload = self.frame_overhead();
         self.holders(victim).all(|rewrite| {
             payload += rewrite.bytes;
-            frame::size(payload) <= limit
+            frame::size(payload) + u64::from(FLOOR_FRAME) <= limit
         })
     }
 

@@ -150,3 +150,30 @@ impl Entries {
         self.unseen > 0
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    #[test]
+    fn compaction_returns_the_memory_of_the_index() {
+        let (start, last) = (Index::ZERO, Index::ZERO);
+        let mut entries = Entries::unseen(Extent { start, last });
+        let body = || Bytes::from_static(b"body");
+        for index in (1..=1000).map(Index) {
+            entries
+                .apply(&Record::Entry { index, body: body() }, 1, 0)
+                .unwrap();
+        }
+        for (index, left) in [(Index(990), 10), (Index(1000), 0)] {
+            entries
+                .apply(&Record::Mark { index, body: body() }, 1, 0)
+                .unwrap();
+            entries.shrink();
+            assert!(entries.places.capacity() <= 2 * left);
+            assert_eq!(entries.stored_bytes(20), 24 * left as u64);
+        }
+    }
+}

@@ -1,7 +1,7 @@
 //! The in-memory index of the groups other than 0: what each group's log holds, and which segments it needs.
 //! `shared` updates it after an append, and `recover_groups` builds it from the segments.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_base::{GroupId, Index};
@@ -85,8 +85,8 @@ fn store(slot: &mut Option<Box<[u8]>>, body: &[u8]) {
 /// All groups other than 0.
 #[derive(Debug, Default)]
 pub(crate) struct Groups {
-    /// Boxed, because the nodes of a map are often only half full.
-    logs: BTreeMap<GroupId, Box<Group>>,
+    /// Sorted by id. Every write searches it, which is cheaper here than in a tree, and creations are rare.
+    logs: Vec<(GroupId, Box<Group>)>,
     /// One item per group: its [oldest segment](Group::oldest_segment) and its id.
     by_age: BTreeSet<(u64, GroupId)>,
     /// The sum of [`Group::live_bytes`].
@@ -94,8 +94,12 @@ pub(crate) struct Groups {
 }
 
 impl Groups {
+    fn find(&self, id: GroupId) -> Result<usize, usize> {
+        self.logs.binary_search_by_key(&id.0, |(id, _)| id.0)
+    }
+
     pub(crate) fn get(&self, id: GroupId) -> Option<&Group> {
-        self.logs.get(&id).map(Box::as_ref)
+        self.find(id).ok().map(|at| &*self.logs[at].1)
     }
 
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (GroupId, &Group)> {
@@ -119,12 +123,13 @@ impl Groups {
     pub(crate) fn insert(&mut self, id: GroupId, group: Group) {
         self.by_age.insert((group.oldest_segment(), id));
         self.live_bytes += group.live_bytes();
-        let replaced = self.logs.insert(id, Box::new(group));
-        assert!(replaced.is_none(), "a group has one log");
+        let at = self.find(id).expect_err("a group has one log");
+        self.logs.insert(at, (id, Box::new(group)));
     }
 
     pub(crate) fn remove(&mut self, id: GroupId) {
-        if let Some(group) = self.logs.remove(&id) {
+        if let Ok(at) = self.find(id) {
+            let (_, group) = self.logs.remove(at);
             self.by_age.remove(&(group.oldest_segment(), id));
             self.live_bytes -= group.live_bytes();
         }
@@ -132,7 +137,8 @@ impl Groups {
 
     /// Changes a group. Returns `None` if it has no log.
     pub(crate) fn update<T>(&mut self, id: GroupId, change: impl FnOnce(&mut Group) -> T) -> Option<T> {
-        let group = self.logs.get_mut(&id)?;
+        let at = self.find(id).ok()?;
+        let group = &mut self.logs[at].1;
         let (oldest, live) = (group.oldest_segment(), group.live_bytes());
         let result = change(group);
         self.live_bytes = self.live_bytes - live + group.live_bytes();

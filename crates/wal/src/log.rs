@@ -142,7 +142,7 @@ pub struct Wal {
     mark: Option<(Index, Bytes)>,
     state: Option<Bytes>,
     /// A buffer for frames, kept for reuse.
-    scratch: Vec<u8>,
+    pub(crate) scratch: Vec<u8>,
 }
 
 impl Wal {
@@ -289,11 +289,11 @@ impl Wal {
 
     /// How many of the batches fit into one frame in the active segment.
     fn fitting(&self, batches: &[impl Batch]) -> usize {
-        let (room, mut payload) = (self.room(), self.frame_overhead());
-        let limit = MAX_BATCH + self.first_frame_overhead();
+        let (room, overhead) = (self.room(), self.frame_overhead());
+        let mut bytes = 0;
         let fits = |size: &u64| {
-            payload += size;
-            payload <= limit && frame::size(payload) <= room
+            bytes += size;
+            bytes <= MAX_BATCH && frame::size(overhead + bytes) <= room
         };
         batches.iter().map(Batch::size).take_while(fits).count()
     }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use quorate_base::{GroupId, Index};
 use quorate_marks::reached;
 
@@ -13,6 +14,8 @@ use crate::entries::{Entries, Extent, INDEX_OUT_OF_RANGE};
 use crate::groups::{Group, Groups};
 use crate::record::{Record, SharedRecord};
 
+const FLOOR_OUT_OF_RANGE: &str = "a floor record that is out of range";
+const NO_FLOOR: &str = "a record of a group precedes the first floor record";
 const NO_LOG: &str = "a record of a group that has no log";
 const MISMATCH: &str = "a group's base record does not match its preceding records";
 
@@ -58,12 +61,12 @@ impl GroupReplay {
         match record {
             SharedRecord::Floor { segment: floor } => {
                 if floor > segment || Some(floor) < self.floor {
-                    return Err("a floor record that is out of range");
+                    return Err(FLOOR_OUT_OF_RANGE);
                 }
                 self.floor = Some(floor);
                 Ok(())
             }
-            _ if self.floor.is_none() => Err("a record of a group precedes the first floor record"),
+            _ if self.floor.is_none() => Err(NO_FLOOR),
             SharedRecord::Base {
                 group,
                 start,
@@ -135,7 +138,7 @@ impl GroupReplay {
         let entries = match self.partial.remove(&id) {
             Some(Partial::Tail(mut entries)) => {
                 reached!("wal.groups.partial_completed");
-                let (index, body) = (extent.start, bytes::Bytes::new());
+                let (index, body) = (extent.start, Bytes::new());
                 let last = entries.extent().last;
                 if last != extent.last || entries.apply(&Record::Mark { index, body }, 0, 0).is_err() {
                     return Err(MISMATCH);
@@ -157,5 +160,93 @@ impl GroupReplay {
         below_floor
             || self.partial.values().any(unfinished)
             || self.groups.iter().any(|(_, group)| group.entries.has_unseen())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Sequences of records that no log writes. Their checksums would be valid.
+
+    use super::*;
+
+    const GROUP: GroupId = GroupId(5);
+
+    fn floor(segment: u64) -> SharedRecord {
+        SharedRecord::Floor { segment }
+    }
+
+    fn base(start: u64, last: u64, label: &'static str) -> SharedRecord {
+        let (group, start, last, label) = (GROUP, Index(start), Index(last), label.into());
+        SharedRecord::Base {
+            group,
+            start,
+            last,
+            label,
+        }
+    }
+
+    fn entry(index: u64) -> SharedRecord {
+        let (index, body) = (Index(index), Bytes::new());
+        let (group, record) = (GROUP, Record::Entry { index, body });
+        SharedRecord::Record { group, record }
+    }
+
+    fn mark(index: u64) -> SharedRecord {
+        let (index, body) = (Index(index), Bytes::new());
+        let (group, record) = (GROUP, Record::Mark { index, body });
+        SharedRecord::Record { group, record }
+    }
+
+    fn remove() -> SharedRecord {
+        SharedRecord::Remove { group: GROUP }
+    }
+
+    /// Replays a floor record and `records` in `segment`, the oldest one. Returns whether a segment is missing.
+    fn replay(segment: u64, records: Vec<SharedRecord>) -> Result<bool, &'static str> {
+        let mut replay = GroupReplay::new(segment);
+        for record in std::iter::once(floor(segment)).chain(records) {
+            replay.apply(record, segment, 0)?;
+        }
+        Ok(replay.lacks_segment())
+    }
+
+    #[test]
+    fn records_that_do_not_follow_are_refused() {
+        let cases = [
+            (1, vec![entry(1)], NO_LOG),
+            (1, vec![remove()], NO_LOG),
+            (1, vec![base(3, 3, "")], NO_LOG),
+            (2, vec![remove(), entry(1)], NO_LOG),
+            (2, vec![remove(), base(3, 3, "")], NO_LOG),
+            (1, vec![base(0, 0, "a"), base(0, 0, "b")], MISMATCH),
+            (1, vec![base(0, 0, ""), entry(1), base(0, 0, "")], MISMATCH),
+            (2, vec![entry(7), base(6, 8, "")], MISMATCH),
+            (2, vec![entry(7), mark(7), base(6, 7, "")], MISMATCH),
+            (2, vec![entry(0)], INDEX_OUT_OF_RANGE),
+            (2, vec![entry(u64::MAX)], INDEX_OUT_OF_RANGE),
+            (2, vec![base(4, 3, "")], INDEX_OUT_OF_RANGE),
+            (2, vec![base(0, u64::MAX, "")], INDEX_OUT_OF_RANGE),
+            (2, vec![floor(1)], FLOOR_OUT_OF_RANGE),
+            (2, vec![floor(3)], FLOOR_OUT_OF_RANGE),
+        ];
+        for (segment, records, why) in cases {
+            assert_eq!(replay(segment, records.clone()), Err(why), "{records:?}");
+        }
+        assert_eq!(GroupReplay::new(1).apply(base(0, 0, ""), 1, 0), Err(NO_FLOOR));
+    }
+
+    #[test]
+    fn an_incomplete_group_means_a_missing_segment_whatever_the_floor_says() {
+        let cases = [
+            (vec![mark(3)], true),
+            (vec![entry(7)], true),
+            (vec![entry(7), base(5, 7, "")], true),
+            (vec![entry(7), base(6, 7, "")], false),
+            (vec![base(5, 7, ""), mark(7)], false),
+            (vec![entry(7), remove()], false),
+        ];
+        for (records, missing) in cases {
+            assert_eq!(replay(2, records.clone()), Ok(missing), "{records:?}");
+        }
     }
 }

@@ -15,6 +15,9 @@ use crate::log::Wal;
 use crate::record::Record;
 use crate::shared::{Change, Head, header_of};
 
+/// The frame buffer keeps at most this capacity after a rewrite, which may have been very large.
+const KEPT_SCRATCH: usize = 4 << 20;
+
 /// The planned rewrite of one group.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rewrite {
@@ -77,7 +80,10 @@ impl Wal {
             });
             changes.push(Change::new(*group, head, records));
         }
-        self.append_frames(&changes)
+        self.append_frames(&changes)?;
+        self.scratch.clear();
+        self.scratch.shrink_to(KEPT_SCRATCH);
+        Ok(())
     }
 }
 

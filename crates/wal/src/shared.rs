@@ -1,8 +1,6 @@
 //! Appending to a log that many groups share: the operations, their checks, and their records. `log` packs
 //! them into frames.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use quorate_base::{GroupId, Index};
 
@@ -41,7 +39,7 @@ pub enum GroupOp {
     },
 }
 
-/// A checked batch of one group, from the caller or from cleaning.
+/// A batch of one group, from the caller or from cleaning.
 pub(crate) struct Change<'a> {
     group: GroupId,
     head: Head<'a>,
@@ -77,6 +75,45 @@ impl<'a> Change<'a> {
             head,
             records,
             size,
+        }
+    }
+
+    fn of(op: &'a GroupOp) -> Change<'a> {
+        match op {
+            GroupOp::Create { group, label } => {
+                let (start, last) = (Index::ZERO, Index::ZERO);
+                let extent = Extent { start, last };
+                Change::new(*group, Head::Base { extent, label }, &[])
+            }
+            GroupOp::Write { group, records } => Change::new(*group, Head::None, records),
+            GroupOp::Remove { group } => Change::new(*group, Head::Remove, &[]),
+        }
+    }
+
+    /// Applies a caller's operation to `log`. The removal of a group without a log becomes an empty batch.
+    fn check(&mut self, log: &mut Option<Extent>) {
+        let group = self.group;
+        match self.head {
+            Head::Base { extent, .. } => {
+                assert!(log.is_none(), "the log's owner creates group {group} twice");
+                *log = Some(extent);
+            }
+            Head::None => {
+                let Some(extent) = log else {
+                    panic!("the log's owner writes to group {group}, which has no log");
+                };
+                for record in self.records {
+                    if let Err(why) = extent.apply(record) {
+                        panic!("the log's owner appends {why}: {record:?} to {extent:?} of group {group}");
+                    }
+                }
+            }
+            Head::Remove => {
+                assert!(group != GROUP_0, "the log's owner removes group 0");
+                if log.take().is_none() {
+                    *self = Change::new(group, Head::None, &[]);
+                }
+            }
         }
     }
 }
@@ -169,43 +206,19 @@ impl Wal {
         self.append_checked(&changes)
     }
 
+    /// Checks that each operation continues its group's log. Returns those that change something, in order.
     fn check_ops<'a>(&self, ops: &'a [GroupOp]) -> Vec<Change<'a>> {
-        // The extent of each group after the operations so far, or `None` if it has no log then.
-        let mut extents: BTreeMap<GroupId, Option<Extent>> = BTreeMap::new();
-        let mut changes = Vec::with_capacity(ops.len());
-        for op in ops {
-            let (GroupOp::Create { group, .. } | GroupOp::Write { group, .. } | GroupOp::Remove { group }) =
-                *op;
-            let current = || self.entries_of(group).map(Entries::extent);
-            let slot = extents.entry(group).or_insert_with(current);
-            match op {
-                GroupOp::Create { label, .. } => {
-                    assert!(slot.is_none(), "the log's owner creates group {group} twice");
-                    let (start, last) = (Index::ZERO, Index::ZERO);
-                    let extent = *slot.insert(Extent { start, last });
-                    changes.push(Change::new(group, Head::Base { extent, label }, &[]));
-                }
-                GroupOp::Write { records, .. } => {
-                    let Some(extent) = slot else {
-                        panic!("the log's owner writes to group {group}, which has no log");
-                    };
-                    for record in records {
-                        if let Err(why) = extent.apply(record) {
-                            panic!(
-                                "the log's owner appends {why}: {record:?} to {extent:?} of group {group}"
-                            );
-                        }
-                    }
-                    changes.push(Change::new(group, Head::None, records));
-                }
-                GroupOp::Remove { .. } => {
-                    assert!(group != GROUP_0, "the log's owner removes group 0");
-                    if slot.take().is_some() {
-                        changes.push(Change::new(group, Head::Remove, &[]));
-                    }
-                }
+        let mut changes: Vec<Change<'a>> = ops.iter().map(Change::of).collect();
+        let mut by_group: Vec<(u64, usize)> = changes.iter().map(|change| change.group.0).zip(0..).collect();
+        by_group.sort_unstable();
+        for run in by_group.chunk_by(|a, b| a.0 == b.0) {
+            // The group's extent after its operations so far, or `None` if it has no log then.
+            let mut extent = self.entries_of(GroupId(run[0].0)).map(Entries::extent);
+            for (_, at) in run {
+                changes[*at].check(&mut extent);
             }
         }
+        changes.retain(|change| !change.is_empty());
         changes
     }
 

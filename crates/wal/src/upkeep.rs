@@ -17,7 +17,7 @@ impl Wal {
     }
 
     fn can_free_space(&self) -> bool {
-        self.has_removable() || self.lacks_floor() || self.can_clean()
+        self.has_removable() || self.lacks_floor() || self.cleaner.is_on() && self.can_clean()
     }
 
     fn lacks_spare(&self) -> bool {
@@ -43,9 +43,7 @@ impl Wal {
         let done = if self.has_removable() {
             self.remove_oldest()
         } else if self.lacks_floor() {
-            reached!("wal.floor.own_frame");
-            self.write_frame(&[] as &[Vec<Record>])
-                .and_then(|()| self.remove_oldest())
+            self.raise_floor()
         } else if self.cleans_next() {
             self.clean()
         } else if self.lacks_spare() {
@@ -176,8 +174,10 @@ impl Wal {
     /// Whether the oldest segment can go. In a shared log a durable floor record must say so, because nothing
     /// else tells recovery whether a group vanished with a missing segment.
     pub(crate) fn has_removable(&self) -> bool {
-        let needed = self.floor.unwrap_or_else(|| self.oldest_needed());
-        self.sealed.front().is_some_and(|oldest| oldest.number() < needed)
+        let needed = || self.floor.unwrap_or_else(|| self.oldest_needed());
+        self.sealed
+            .front()
+            .is_some_and(|oldest| oldest.number() < needed())
     }
 
     /// Whether a new floor record would make a segment removable.
@@ -185,6 +185,15 @@ impl Wal {
         self.floor.is_some_and(|floor| floor < self.oldest_needed())
             && !self.sealed.is_empty()
             && self.active.length - self.at >= FLOOR_FRAME
+    }
+
+    /// Writes a frame with only a floor record, and then removes the oldest segment.
+    fn raise_floor(&mut self) -> Result<(), DiskError> {
+        reached!("wal.floor.own_frame");
+        let before = self.written;
+        self.write_frame(&[] as &[Vec<Record>])?;
+        self.note_own_frame(self.written - before);
+        self.remove_oldest()
     }
 
     /// Removes up to two segments. So the log stays bounded even if upkeep never gets an idle moment.

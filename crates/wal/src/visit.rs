@@ -10,7 +10,6 @@ use crate::error::{OpenError, ReadError};
 use crate::log::Wal;
 use crate::read::{self, GROUP_GAP};
 use crate::record::Record;
-use crate::shared::GROUP_0;
 
 /// How many bytes are read at a time for a visitor.
 const VISIT_BYTES: usize = 1 << 20;
@@ -110,12 +109,7 @@ impl Wal {
                 let record =
                     bytes.slice((entry.offset - first.offset) as usize..(entry.end - first.offset) as usize);
                 let body = read::entry_body(segment, entry.offset, &record, group, index)?;
-                // Cleaning drops group 0's entries at once, but a caller may keep the others for long.
-                let body = if group == GROUP_0 {
-                    body
-                } else {
-                    Bytes::copy_from_slice(&body)
-                };
+                let body = Bytes::copy_from_slice(&body);
                 visit(group, Record::Entry { index, body });
             }
             wanted = rest;

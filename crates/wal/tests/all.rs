@@ -7,5 +7,6 @@ mod crash;
 mod damage;
 mod faults;
 mod format;
+mod groups;
 mod model;
 mod short_writes;

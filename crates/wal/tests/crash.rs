@@ -11,7 +11,7 @@ use quorate_wal::OpenError;
 /// try all subsets of up to 12 choices instead of 7. That takes minutes.
 const THOROUGH: &str = "QUORATE_CRASH_POINTS";
 
-fn thoroughness() -> u64 {
+pub fn thoroughness() -> u64 {
     std::env::var_os(THOROUGH).map_or(1, |_| 20)
 }
 
@@ -21,7 +21,7 @@ fn all_subsets_of(choices: u32) -> u32 {
 
 /// Calls `check` with all combinations of what may survive a crash if they are few, and with samples
 /// otherwise.
-fn for_each_crash(disk: &MemDisk, seed: u64, samples: u64, check: &mut dyn FnMut(&MemDisk)) {
+pub fn for_each_crash(disk: &MemDisk, seed: u64, samples: u64, check: &mut dyn FnMut(&MemDisk)) {
     let mut choices = 0_u32;
     check(&disk.after_crash(&mut || {
         choices += 1;
