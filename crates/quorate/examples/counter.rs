@@ -1,88 +1,42 @@
-//! A durable, replicated counter. Three nodes run in this process, each with its own directory and port, like
-//! three machines.
-//!
-//! ```console
-//! $ cargo run -p quorate --example counter      # run it again: it continues
-//! $ cargo run -p quorate --example counter -- DIRECTORY PORT
-//! ```
+//! A durable counter, replicated on three nodes in this process. Each run continues where the last one ended:
+//! `cargo run -p quorate --example counter -- [DIRECTORY [PORT]]`
 
-use std::{error::Error, io, path::Path};
+use std::{error::Error, path::Path};
 
-use bytes::Bytes;
-use quorate::{Builder, Checkpointed, Handle, LogId, NodeId, Running, Session, Sessions, StartError, State};
+use quorate::typed::{self, TypedState};
+use quorate::{Builder, LogId, NodeId};
+use serde::{Deserialize, Serialize};
 
-/// The replicated state. Commands are numbers as text. Each is added, and the answer is the sum.
-#[derive(Default)]
-struct Counter {
-    sum: u64,
+#[derive(Default, Serialize, Deserialize)]
+struct Counter(u64);
+
+#[derive(Serialize, Deserialize)]
+enum Command {
+    Add(u64),
 }
 
-impl State for Counter {
-    type Output = Bytes;
+impl TypedState for Counter {
+    type Command = Command;
+    type Reply = u64;
 
-    fn apply(&mut self, _at: LogId, command: &Bytes) -> Bytes {
-        let number: Option<u64> = std::str::from_utf8(command)
-            .ok()
-            .and_then(|text| text.parse().ok());
-        self.sum = self.sum.wrapping_add(number.unwrap_or(0));
-        self.sum.to_string().into()
-    }
-
-    fn save(&self) -> Vec<u8> {
-        self.sum.to_le_bytes().to_vec()
-    }
-
-    fn load(&mut self, saved: &[u8]) -> io::Result<()> {
-        self.sum = u64::from_le_bytes(saved.try_into().map_err(io::Error::other)?);
-        Ok(())
+    fn apply(&mut self, _at: LogId, Command::Add(n): Command) -> u64 {
+        self.0 = self.0.saturating_add(n);
+        self.0
     }
 }
 
-/// The state is in memory, with checkpoints on disk. Its sessions make sure that no number is added twice,
-/// however often it has to be sent.
-type Machine = Checkpointed<Sessions<Counter>>;
-
-async fn start(id: u64, dir: &Path, port: u16) -> Result<(Handle<Machine>, Running), StartError> {
-    let address = |id: u64| format!("127.0.0.1:{}", u64::from(port) + id - 1);
-    let mut node = Builder::new(NodeId(id), 0xc0ffee, dir.join(format!("n{id}")));
-    for member in 1..=3 {
-        node = node.member(NodeId(member), address(member));
-    }
-    node.listen(address(id).parse().expect("an address"))
-        .start(|disk| Checkpointed::open(disk, Sessions::new(Counter::default())))
-        .await
-}
-
-/// Counts to ten, with one node stopped in between. Returns the sum.
+/// Adds ten and returns the sum.
 pub async fn run(dir: &Path, port: u16) -> Result<u64, Box<dyn Error>> {
+    let address = |id: u64| format!("127.0.0.1:{}", u64::from(port) + id - 1);
     let mut nodes = Vec::new();
     for id in 1..=3 {
-        nodes.push(start(id, dir, port).await?);
+        let node = Builder::new(NodeId(id), 0xc0ffee, dir.join(format!("n{id}")));
+        let node = (1..=3).fold(node, |node, peer| node.member(NodeId(peer), address(peer)));
+        let node = node.listen(address(id).parse()?);
+        nodes.push(node.start(typed::open::<Counter>).await?);
     }
-    // Any node takes commands. A follower forwards them to the leader.
-    let mut session = Session::open(nodes[0].0.clone()).await?;
-    for n in 1..=10 {
-        let sum = session.propose("1").await?;
-        println!("one more: {}", String::from_utf8_lossy(&sum));
-        if n == 5 {
-            // Two of three nodes are a majority. If the stopped one led, another takes over.
-            let (third, running) = nodes.remove(2);
-            println!("stopping node 3; {:?} leads", third.status().leader);
-            third.shutdown().await;
-            running.await?;
-        }
-    }
-    // The node is back and gets what it missed. A read sees every command that was answered before it. Reads
-    // can be repeated safely.
-    let (third, running) = start(3, dir, port).await?;
-    let sum = loop {
-        third.wait_for(|status| status.leader.is_some()).await;
-        if let Ok(sum) = third.read(|machine| machine.sum).await {
-            break sum;
-        }
-    };
-    nodes.push((third, running));
-    println!("node 3 has {sum}");
+    // Any node accepts commands. A session executes each one exactly once, even across a change of leader.
+    let sum = nodes[0].0.session().await?.execute(Command::Add(10)).await?;
     for (node, running) in nodes {
         node.shutdown().await;
         running.await?;
@@ -92,8 +46,8 @@ pub async fn run(dir: &Path, port: u16) -> Result<u64, Box<dyn Error>> {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let mut args = std::env::args().skip(1);
-    let dir = args.next().unwrap_or_else(|| "counter.data".into());
-    let port = args.next().map_or(Ok(7101), |port| port.parse())?;
-    run(Path::new(&dir), port).await.map(drop)
+    let dir = std::env::args().nth(1).unwrap_or("typed-counter.data".into());
+    let port = std::env::args().nth(2).map_or(Ok(7101), |port| port.parse())?;
+    println!("the counter is {}", run(Path::new(&dir), port).await?);
+    Ok(())
 }

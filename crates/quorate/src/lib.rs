@@ -46,13 +46,15 @@
 //! | what | where |
 //! | --- | --- |
 //! | a state in memory, saved to disk | [`State`], [`Checkpointed`] |
+//! | typed commands, with the `serde` feature | `typed` |
 //! | a state machine with its own storage | [`StateMachine`], [`Disk`] |
 //! | your own connections | [`Transport`] |
 //! | starting a node | [`Builder`], or [`Config`] and [`start`]; [`join`] a running cluster |
 //! | proposing, reading, handing leadership over, stopping | [`Handle`] |
 //! | errors that distinguish "not done" from "unknown" | [`ProposeError`], [`ChangeError`] |
 //! | executing exactly once | [`Session`], [`Sessions`], [`SessionTable`] |
-//! | a new cluster that begins with a backup | [`found`] |
+//! | following committed entries | [`Handle::committed_entries`] |
+//! | a new cluster that begins with a backup | [`backup`], [`found`] |
 //! | who belongs to the cluster | [`Handle::change_membership`], [`Membership`] |
 //! | who leads, and what is connected | [`Handle::subscribe`], [`Status`] |
 //! | why the leader changed; the log and the followers in detail | [`Handle::events`]; [`Handle::raft_state`] |
@@ -64,6 +66,7 @@
 //! thread* writes the log, with one sync for all waiting writes, and the *flusher* runs the state machine's
 //! jobs. With TLS, a further thread does the handshakes of accepted connections.
 
+pub mod backup;
 mod builder;
 mod checkpoint;
 mod config;
@@ -80,6 +83,8 @@ pub mod recover;
 mod start;
 #[cfg(test)]
 mod testing;
+#[cfg(feature = "serde")]
+pub mod typed;
 
 pub use builder::Builder;
 pub use checkpoint::{Checkpointed, Frozen, State};
@@ -139,6 +144,10 @@ mod guide {
     struct Requests;
     #[doc = include_str!("../../../docs/library/sessions.md")]
     struct Sessions;
+    #[doc = include_str!("../../../docs/library/typed.md")]
+    struct Typed;
+    #[doc = include_str!("../../../docs/library/backup.md")]
+    struct Backup;
     #[doc = include_str!("../../../docs/library/membership.md")]
     struct Membership;
     #[doc = include_str!("../../../docs/library/tls.md")]

@@ -84,6 +84,14 @@ impl<S: State<Output = Bytes>> State for Sessions<S> {
         Box::new(move || join(&table, &state()))
     }
 
+    fn failure(&mut self) -> Option<io::Error> {
+        self.state.failure()
+    }
+
+    fn state_hash(&self) -> Option<u64> {
+        self.state.state_hash()
+    }
+
     fn level(&mut self, level: u32) {
         self.state.level(level);
     }

@@ -1,0 +1,218 @@
+//! The encoding of typed commands, replies and states: one format byte, then one MessagePack value in which
+//! fields and variants appear by name.
+//!
+//! Decoding rejects unknown fields, which serde would ignore. A member that ignored a field of a newer release
+//! would execute a different command than the other members, or drop a part of a snapshot.
+
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+const FORMAT: u8 = 1;
+
+/// The deepest nesting of a command. Decoding is recursive, and a command that overflowed the stack would do so
+/// on every member and at every restart.
+const MAX_COMMAND_DEPTH: usize = 64;
+
+/// Why a value could not be encoded or decoded.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum CodecError {
+    /// The value's `Serialize` implementation failed.
+    #[error("serialization failed: {0}")]
+    Serialize(String),
+    /// The bytes are not a value of this type. For example, they name an unknown variant.
+    #[error("deserialization failed: {0}")]
+    Deserialize(String),
+    /// The bytes contain a field that this type does not have. The value is the field's path.
+    #[error("unknown field `{0}`")]
+    UnknownField(String),
+    /// The bytes begin with an unknown format version.
+    #[error("unknown format version {0}")]
+    UnknownFormat(u8),
+    /// The command has too many levels of nesting.
+    #[error("more than {MAX_COMMAND_DEPTH} levels of nesting")]
+    TooDeep,
+}
+
+pub(super) fn encode<V: Serialize + ?Sized>(value: &V) -> Result<Vec<u8>, CodecError> {
+    let mut bytes = vec![FORMAT];
+    rmp_serde::encode::write_named(&mut bytes, value)
+        .map_err(|error| CodecError::Serialize(error.to_string()))?;
+    Ok(bytes)
+}
+
+pub(super) fn decode<V: DeserializeOwned>(bytes: &[u8]) -> Result<V, CodecError> {
+    let mut rest = match bytes {
+        [FORMAT, rest @ ..] => rest,
+        [other, ..] => return Err(CodecError::UnknownFormat(*other)),
+        [] => return Err(CodecError::Deserialize("the input is empty".into())),
+    };
+    let mut unknown = None;
+    let value = serde_ignored::deserialize(&mut rmp_serde::Deserializer::new(&mut rest), |path| {
+        unknown.get_or_insert_with(|| path.to_string());
+    });
+    // A renamed field is both unknown and missing. The unknown name says more.
+    if let Some(path) = unknown {
+        return Err(CodecError::UnknownField(path));
+    }
+    let value = value.map_err(|error| CodecError::Deserialize(error.to_string()))?;
+    if !rest.is_empty() {
+        return Err(CodecError::Deserialize("trailing bytes after the value".into()));
+    }
+    Ok(value)
+}
+
+/// Encodes a value for storage, after checking that this program can read it back.
+pub(super) fn encode_checked<V: Serialize + DeserializeOwned>(value: &V) -> Result<Vec<u8>, CodecError> {
+    let bytes = encode(value)?;
+    decode::<V>(&bytes)?;
+    Ok(bytes)
+}
+
+/// Like [`encode_checked`], and also limits the nesting.
+pub(super) fn encode_for_log<V: Serialize + DeserializeOwned>(value: &V) -> Result<Vec<u8>, CodecError> {
+    let bytes = encode(value)?;
+    // This needs a pass of its own: typed decoding does not count enum variants towards the limit.
+    let mut structure = rmp_serde::Deserializer::from_read_ref(&bytes[1..]);
+    structure.set_max_depth(MAX_COMMAND_DEPTH + 1);
+    if let Err(rmp_serde::decode::Error::DepthLimitExceeded) = IgnoredAny::deserialize(&mut structure) {
+        return Err(CodecError::TooDeep);
+    }
+    decode::<V>(&bytes)?;
+    Ok(bytes)
+}
+
+/// A checksum of a value's encoding, for [`TypedState::state_hash`](super::TypedState::state_hash). It is the
+/// same on all platforms and in all releases of Quorate. `None` if the value cannot be serialized.
+///
+/// Equal values must serialize in the same order, so the value must not contain a `HashMap` or `HashSet`.
+pub fn hash<V: Serialize + ?Sized>(value: &V) -> Option<u64> {
+    let bytes = encode(value).ok()?;
+    Some((bytes.len() as u64) << 32 | u64::from(crc32c::crc32c(&bytes)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    enum Old {
+        Clear,
+        Put { key: u32 },
+        Batch(Vec<Old>),
+    }
+
+    /// Variants are reordered and added, and `Put` has a wider integer and a new field.
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    enum New {
+        Touch,
+        Batch(Vec<New>),
+        Put {
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            ttl: Option<u64>,
+            key: u64,
+        },
+        Clear,
+    }
+
+    fn convert<V: DeserializeOwned>(value: &impl Serialize) -> Result<V, CodecError> {
+        decode(&encode(value).unwrap())
+    }
+
+    /// Logs and checkpoints contain these bytes, and members of different releases compare the hash.
+    #[test]
+    fn format_1_and_its_hash_are_stable() {
+        let bytes = b"\x01\x81\xa5Batch\x92\xa5Clear\x81\xa3Put\x81\xa3key\x07";
+        let value = Old::Batch(vec![Old::Clear, Old::Put { key: 7 }]);
+        assert_eq!(encode(&value).unwrap(), bytes);
+        assert_eq!(hash(&value), Some(26 << 32 | u64::from(crc32c::crc32c(bytes))));
+        assert_eq!(decode(bytes), Ok(value));
+    }
+
+    #[test]
+    fn compatible_changes_work_in_both_directions() {
+        let old = Old::Batch(vec![Old::Clear, Old::Put { key: 7 }]);
+        let new = New::Batch(vec![New::Clear, New::Put { ttl: None, key: 7 }]);
+        assert_eq!(hash(&old), hash(&new));
+        assert_eq!(convert::<Old>(&new).as_ref(), Ok(&old));
+        assert_eq!(convert::<New>(&old), Ok(new));
+    }
+
+    #[test]
+    fn an_old_type_rejects_everything_that_it_cannot_represent() {
+        let nested = New::Batch(vec![New::Put { ttl: Some(1), key: 7 }]);
+        let error = convert::<Old>(&nested).unwrap_err();
+        assert!(
+            matches!(&error, CodecError::UnknownField(path) if path.ends_with("ttl")),
+            "{error}"
+        );
+        let error = convert::<Old>(&New::Touch).unwrap_err();
+        assert!(error.to_string().contains("unknown variant `Touch`"), "{error}");
+        let (ttl, key) = (None, 1 << 32);
+        convert::<Old>(&New::Put { ttl, key }).unwrap_err();
+        convert::<(u8, u8)>(&(1, 2, 3)).unwrap_err();
+    }
+
+    #[test]
+    fn a_renamed_field_is_read_through_its_alias() {
+        #[derive(Debug, PartialEq, Deserialize)]
+        enum Renamed {
+            #[serde(alias = "Put")]
+            Insert {
+                #[serde(alias = "key")]
+                id: u32,
+            },
+        }
+        assert_eq!(convert(&Old::Put { key: 7 }), Ok(Renamed::Insert { id: 7 }));
+    }
+
+    #[test]
+    fn map_keys_can_have_any_type() {
+        let map = BTreeMap::from([((1_u8, vec![2_u8]), u128::MAX)]);
+        assert_eq!(convert(&map), Ok(map));
+    }
+
+    /// The guide warns of this.
+    #[test]
+    fn nested_options_collapse() {
+        assert_eq!(convert::<Option<Option<u8>>>(&Some(None::<u8>)), Ok(None));
+    }
+
+    #[test]
+    fn the_framing_is_checked() {
+        assert_eq!(decode::<u8>(&[1, 7]), Ok(7));
+        assert_eq!(decode::<u8>(&[2, 7]), Err(CodecError::UnknownFormat(2)));
+        for bytes in [&[][..], &[1], &[1, 7, 7]] {
+            assert!(matches!(decode::<u8>(bytes), Err(CodecError::Deserialize(_))));
+        }
+    }
+
+    #[test]
+    fn the_nesting_of_commands_is_limited() {
+        #[derive(Serialize, Deserialize)]
+        enum Chain {
+            End,
+            Link(Box<Chain>),
+        }
+        let chain = |depth| (0..depth).fold(Chain::End, |rest, _| Chain::Link(Box::new(rest)));
+        encode_for_log(&chain(MAX_COMMAND_DEPTH)).unwrap();
+        assert_eq!(
+            encode_for_log(&chain(MAX_COMMAND_DEPTH + 1)),
+            Err(CodecError::TooDeep)
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn a_damaged_command_never_causes_a_panic(at in 0..26_usize, byte: u8, len in 0..=26_usize) {
+            let mut bytes = encode(&Old::Batch(vec![Old::Clear, Old::Put { key: 7 }])).unwrap();
+            bytes[at] = byte;
+            let _ = decode::<Old>(&bytes[..len]);
+        }
+    }
+}
