@@ -1,4 +1,4 @@
-//! A builder for [`Config`] and [`start_with`].
+//! Configures a node or a host with many groups, and starts it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -6,20 +6,32 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quorate_base::{Disk, NodeId, StateMachine};
+use quorate_base::{Disk, GroupId, NodeId, StateMachine};
+use tokio::runtime::{Handle as Runtime, RuntimeFlavor};
+use tracing::Instrument;
 
 use crate::config::Config;
 use crate::data_dir::identity::Identity;
+use crate::data_dir::kind::Kind;
 use crate::error::StartError;
 use crate::group::handle::Handle;
 use crate::group::membership::Member;
+use crate::groups::{self, Groups};
 #[cfg(feature = "tls")]
 use crate::host::tls::TlsOptions;
 use crate::host::transport::Transport;
 use crate::join::Joined;
-#[cfg(feature = "tls")]
-use crate::start::start_secure;
-use crate::start::{Resources, Running, identity_in, start_with};
+use crate::opened::Opened;
+use crate::start::{Connections, Extension, Resources, Running, Site, identity_in, plain};
+
+/// The settings that [`Config`] lacks.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Tuning {
+    /// Entries and bytes.
+    pub retention: Option<(u64, u64)>,
+    pub memory: usize,
+    pub log_budget: u64,
+}
 
 /// Configures and starts a node.
 ///
@@ -41,21 +53,38 @@ use crate::start::{Resources, Running, identity_in, start_with};
 pub struct Builder {
     config: Config,
     resources: Resources,
+    tuning: Tuning,
     #[cfg(feature = "tls")]
     tls: Option<TlsOptions>,
 }
 
+impl From<Config> for Builder {
+    fn from(config: Config) -> Builder {
+        Builder::with(config, Resources::default())
+    }
+}
+
 impl Builder {
+    pub(crate) fn with(config: Config, resources: Resources) -> Builder {
+        let tuning = Tuning {
+            retention: None,
+            memory: 256 << 20,
+            log_budget: 256 << 20,
+        };
+        Builder {
+            config,
+            resources,
+            tuning,
+            #[cfg(feature = "tls")]
+            tls: None,
+        }
+    }
+
     /// The member `id` of the cluster `cluster`, with its data in `data_dir`. See [`Config::new`] for the
     /// defaults.
     pub fn new(id: NodeId, cluster: u64, data_dir: impl Into<PathBuf>) -> Builder {
         let name = format!("n{id}");
-        Builder {
-            config: Config::new(id, cluster, name, BTreeMap::<_, Member>::new(), data_dir),
-            resources: Resources::default(),
-            #[cfg(feature = "tls")]
-            tls: None,
-        }
+        Config::new(id, cluster, name, BTreeMap::<_, Member>::new(), data_dir).into()
     }
 
     /// A member that was [added](crate::MemberChange::AddLearner) to a running cluster, with an empty
@@ -150,6 +179,30 @@ impl Builder {
         self
     }
 
+    /// How much of the log is kept for slow followers after the state machine has made it durable: at most this
+    /// many entries, and at most this many bytes. A follower that misses more needs a snapshot. The default is
+    /// 50,000 entries and 16 MiB, and 1,000 entries and 256 KiB for each of [many groups](Builder::start_groups).
+    pub fn log_retention(mut self, entries: u64, bytes: u64) -> Builder {
+        self.tuning.retention = Some((entries, bytes));
+        self
+    }
+
+    /// For [`start_groups`](Builder::start_groups): the memory that all groups together may use for requests and
+    /// for entries on their way to the disk, the followers and the state machines. Requests beyond it fail with
+    /// [`Reason::Busy`](crate::Reason::Busy). The groups' states and their fixed cost are not included. The default
+    /// is 256 MiB.
+    pub fn memory(mut self, bytes: usize) -> Builder {
+        self.tuning.memory = bytes;
+        self
+    }
+
+    /// For [`start_groups`](Builder::start_groups): the size above which the shared log is cleaned. Groups with
+    /// much in its oldest part then write a checkpoint. The default is 256 MiB, and the minimum 64 MiB.
+    pub fn log_budget(mut self, bytes: u64) -> Builder {
+        self.tuning.log_budget = bytes;
+        self
+    }
+
     /// Starts the node, as [`start`](crate::start) does.
     ///
     /// # Errors
@@ -158,10 +211,74 @@ impl Builder {
         self,
         open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
     ) -> Result<(Handle<S>, Running), StartError> {
-        #[cfg(feature = "tls")]
-        if let Some(options) = self.tls {
-            return start_secure(options, self.config, self.resources, open).await;
-        }
-        start_with(self.config, self.resources, open).await
+        let start = async {
+            let mut site = self.prepare().await?;
+            let opened = site
+                .open(Kind::OneGroup, |disk| std::future::ready(open(disk)))
+                .await?;
+            launch(site, *opened)
+        };
+        start.instrument(node_span()).await
     }
+
+    /// Like [`start`](Builder::start), but `open` runs on the blocking pool too. Use this if opening the state
+    /// machine is slow and the runtime has other work.
+    ///
+    /// # Errors
+    /// As [`start`](Builder::start).
+    pub async fn start_in_background<S: StateMachine>(
+        self,
+        open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S> + Send + 'static,
+    ) -> Result<(Handle<S>, Running), StartError> {
+        let start = async {
+            let mut site = self.prepare().await?;
+            let opened = site.open(Kind::OneGroup, site.in_background(open)).await?;
+            launch(site, *opened)
+        };
+        start.instrument(node_span()).await
+    }
+
+    /// Starts a *host* for many groups, which share its log, threads and connections. The members are the hosts,
+    /// and all of them must be started this way. Returns when the replicas in the data directory run.
+    ///
+    /// `open` opens the state machine of a group, on a background thread: now for each replica in the directory,
+    /// and later for each that is created or moved here. The disk shows only that replica's files. If `open`
+    /// fails, only that replica [fails](Groups::failure).
+    ///
+    /// # Errors
+    /// As [`start`](Builder::start), and if the directory was created by that function.
+    pub async fn start_groups<S: StateMachine>(
+        self,
+        open: impl Fn(GroupId, Arc<dyn Disk>) -> io::Result<S> + Send + Sync + 'static,
+    ) -> Result<(Groups<S>, Running), StartError> {
+        let start = async { groups::start::start(self.prepare().await?, Box::new(open)).await };
+        start.instrument(node_span()).await
+    }
+
+    async fn prepare(self) -> Result<Site, StartError> {
+        let connections: Connections = Box::new(plain);
+        #[cfg(feature = "tls")]
+        let connections = match self.tls {
+            Some(options) => crate::start::secure(options, &self.config)?,
+            None => connections,
+        };
+        Site::prepare(self.config, self.tuning, self.resources, connections).await
+    }
+}
+
+fn launch<S: StateMachine>(site: Site, opened: Opened<S>) -> Result<(Handle<S>, Running), StartError> {
+    let (shared, links) = site.share(&opened);
+    let launched = site.launch(opened, (shared.clone(), links), Extension::default())?;
+    let (handle, runtime) = (Handle::new(shared), Runtime::current());
+    let handle = match runtime.runtime_flavor() {
+        RuntimeFlavor::CurrentThread => handle.for_thread(&runtime),
+        _ => handle,
+    };
+    Ok((handle, launched.running))
+}
+
+/// The span of a node's log messages. It has the highest level, so that no filter hides it from one of them. The ID
+/// comes from the data directory.
+fn node_span() -> tracing::Span {
+    tracing::error_span!("node", id = tracing::field::Empty)
 }

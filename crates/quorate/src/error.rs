@@ -6,7 +6,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use quorate_base::NodeId;
+use quorate_base::{Index, NodeId};
 pub use quorate_node::event::{ChangeError, ChangeRefusal, Reason};
 use thiserror::Error;
 
@@ -193,10 +193,23 @@ impl ProposeError {
 #[error("read failed: {0}")]
 pub struct ReadError(pub Reason);
 
+/// Why [`Handle::checkpoint`](crate::Handle::checkpoint) failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]
+#[non_exhaustive]
+pub enum CheckpointError {
+    /// The state machine offers no [job](crate::StateMachine::job) that would make it durable, for example
+    /// because the disk is full.
+    #[error("the state machine did not write a checkpoint: it is durable only up to entry {0}")]
+    NotDurable(Index),
+    /// The node has stopped.
+    #[error("the node has stopped")]
+    Stopped,
+}
+
 /// Why leadership was not transferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]
 pub enum TransferError {
-    /// This node does not lead. The value is the leader, if known.
+    /// This node does not lead and cannot ask the leader. The value is the leader, if known.
     #[error("not the leader")]
     NotLeader(Option<NodeId>),
     /// There is no such voter, or no other voter at all.

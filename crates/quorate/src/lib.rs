@@ -52,6 +52,7 @@
 //! | starting a node | [`Builder`], or [`Config`] and [`start`]; [`join`] a running cluster |
 //! | proposing, reading, handing leadership over, stopping | [`Handle`] |
 //! | errors that distinguish "not done" from "unknown" | [`ProposeError`], [`ChangeError`] |
+//! | thousands of groups in one process | [`Builder::start_groups`], [`Groups`] |
 //! | executing exactly once | [`Session`], [`Sessions`], [`SessionTable`] |
 //! | following committed entries | [`Handle::committed_entries`] |
 //! | a new cluster that begins with a backup | [`backup`], [`found`] |
@@ -74,6 +75,7 @@ mod data_dir;
 mod error;
 mod found;
 mod group;
+mod groups;
 mod host;
 mod join;
 mod metrics;
@@ -91,8 +93,8 @@ pub use checkpoint::{Checkpointed, Frozen, State};
 pub use config::Config;
 pub use data_dir::foreign::foreign;
 pub use error::{
-    ChangeError, ChangeRefusal, Fatal, PeerRequestError, ProposeError, ReadError, Reason, StartError,
-    TransferError,
+    ChangeError, ChangeRefusal, CheckpointError, Fatal, PeerRequestError, ProposeError, ReadError, Reason,
+    StartError, TransferError,
 };
 pub use found::{found, is_unfinished};
 pub use group::events::{ElectionCause, Event, EventKind, Events, StepDownCause, TransferReason};
@@ -104,6 +106,9 @@ pub use group::session::{
     Answer, NotACommand, Session, SessionCommand, SessionError, SessionId, SessionTable, Sessions,
 };
 pub use group::status::{PeerStatus, Role, Space, Status};
+pub use groups::Groups;
+pub use groups::error::{CatalogError, GroupError};
+pub use groups::events::{GroupEvent, GroupEvents, GroupStats};
 pub use host::disk::DirDisk;
 pub use host::executor::Executor;
 pub use host::peer::requests::PeerRequest;
@@ -118,7 +123,7 @@ pub use join::{JoinError, Joined, join, join_over};
 pub use metrics::{BUCKETS, Counter, Gauge, Histogram, HistogramReading, Metrics, PeerMetrics};
 pub use prometheus::MetricsText;
 pub use quorate_base::{
-    Disk, DiskFile, Index, Job, LogId, LogRetention, NodeId, SnapshotReader, StateMachine, Term,
+    Disk, DiskFile, GroupId, Index, Job, LogId, LogRetention, NodeId, SnapshotReader, StateMachine, Term,
 };
 pub use quorate_raft::{Priority, Promote};
 pub use start::{Owner, Resources, Running, awaits_founding, owner, rename_owner, start, start_with};

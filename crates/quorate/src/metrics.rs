@@ -33,6 +33,11 @@ impl Gauge {
         self.0.load(Relaxed)
     }
 
+    /// Replaces one contribution to a sum.
+    pub(crate) fn replace_part(&self, before: u64, after: u64) {
+        self.0.fetch_add(after.wrapping_sub(before), Relaxed);
+    }
+
     pub(crate) fn set(&self, n: u64) {
         self.0.store(n, Relaxed);
     }
@@ -169,7 +174,8 @@ pub struct Metrics {
     /// Connections on the peer port that were refused for good: a member came back with other or older data,
     /// or was founded with other members.
     pub impostors_refused: Counter,
-    /// Frames of members that were skipped, since this process does not have their Raft group.
+    /// Frames of members that were skipped, since this process does not have their Raft group, or since too
+    /// many entries of its groups wait for the disk.
     pub frames_skipped: Counter,
     peers: Mutex<BTreeMap<NodeId, Arc<PeerMetrics>>>,
 }

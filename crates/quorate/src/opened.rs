@@ -15,8 +15,10 @@ use quorate_node::known_peers::KnownPeers;
 use quorate_node::{Boot, BootError, MEMBERSHIP_LEVEL, Node, NodeConfig};
 use quorate_wal::{Options, Wal};
 
+use crate::builder::Tuning;
 use crate::config::Config;
 use crate::data_dir::identity::{Claim, Identity};
+use crate::data_dir::kind::Kind;
 use crate::data_dir::refused;
 use crate::error::StartError;
 use crate::found::check_complete;
@@ -37,28 +39,43 @@ pub(crate) struct Opened<S> {
     pub known_addresses: BTreeMap<NodeId, Vec<String>>,
 }
 
-/// Opens everything on the disk, and sets cluster and id in `config` to those of the directory. `listens`
-/// says whether other members can connect over TCP.
-pub(crate) fn open_state<S: StateMachine>(
+/// The node's own files, before its state machine is opened.
+pub(crate) struct Stored {
+    identity: Identity,
+    known_peers: KnownPeers,
+    wal: Wal,
+    log: Boot,
+    seed: u64,
+    nonce: u64,
+}
+
+/// Opens the node's own files, and sets cluster and id in `config` to those of the directory. `listens` says
+/// whether other members can connect over TCP.
+pub(crate) fn open_stored(
     config: &mut Config,
     disk: &Arc<dyn Disk>,
+    kind: Kind,
     listens: bool,
-    open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
-) -> Result<Opened<S>, StartError> {
+) -> Result<Stored, StartError> {
     let dir = config.data_dir.clone();
     let drawn = || StartError::io("generate a random number");
     let asked = (config.cluster, config.id);
-    let mut identity = claim_directory(config, &**disk, listens)?;
+    let mut identity = claim_directory(config, &**disk, kind, listens)?;
     list_under_own_id(config);
-    let mut known_peers =
+    let known_peers =
         KnownPeers::load(&**disk, config.cluster, config.id).map_err(|source| StartError::Roster {
             dir: dir.clone(),
             source,
         })?;
     let (seed, nonce) = (random().map_err(drawn())?, random().map_err(drawn())?);
     let (wal, log) = open_log(&mut identity, disk, &dir)?;
-    let refounds = log.is_fresh() && !identity.joins();
-    if refounds && asked != (config.cluster, config.id) {
+    if kind == Kind::OneGroup
+        && let Some((group, _)) = wal.groups().next()
+    {
+        let why = format!("it has records of group {group}, and only `start_groups` opens such a log");
+        return Err(StartError::Boot { dir, why });
+    }
+    if log.is_fresh() && !identity.joins() && asked != (config.cluster, config.id) {
         return Err(StartError::Boot {
             dir,
             why: "it is empty, and this member was first started with a different initial member list: \
@@ -68,16 +85,53 @@ pub(crate) fn open_state<S: StateMachine>(
                 .into(),
         });
     }
-    let machine = open(disk.clone()).map_err(StartError::Machine)?;
-    let node = NodeConfig {
+    Ok(Stored {
+        identity,
+        known_peers,
+        wal,
+        log,
+        seed,
+        nonce,
+    })
+}
+
+/// `defaults` with the settings of the application.
+pub(crate) fn node_config(config: &Config, tuning: Tuning, defaults: NodeConfig) -> NodeConfig {
+    let kept = tuning
+        .retention
+        .unwrap_or((defaults.keep_entries, defaults.keep_bytes));
+    NodeConfig {
         heartbeat: nanos(config.heartbeat),
         election: nanos(config.election),
         priority: config.priority,
         leases: config.leases,
         features: config.features,
         max_proposal: config.max_proposal,
-        ..NodeConfig::new(config.id, nonce, seed)
-    };
+        keep_entries: kept.0,
+        keep_bytes: kept.1,
+        ..defaults
+    }
+}
+
+/// Checks the state machine against the log, and records this start.
+pub(crate) fn open_node<S: StateMachine>(
+    config: &Config,
+    tuning: Tuning,
+    disk: &Arc<dyn Disk>,
+    stored: Stored,
+    machine: S,
+) -> Result<Opened<S>, StartError> {
+    let Stored {
+        mut identity,
+        mut known_peers,
+        wal,
+        log,
+        seed,
+        nonce,
+    } = stored;
+    let dir = config.data_dir.clone();
+    let refounds = log.is_fresh() && !identity.joins();
+    let node = node_config(config, tuning, NodeConfig::new(config.id, nonce, seed));
     let initial = (!identity.joins()).then(|| founding(config));
     let (node, first) = log
         .finish(node, initial, machine.applied(), machine.durable())
@@ -169,10 +223,16 @@ pub(crate) fn unusable(dir: &Path) -> impl FnOnce(BootError) -> StartError {
 }
 
 /// Reads the directory's identity, or claims the directory for this node.
-fn claim_directory(config: &mut Config, disk: &dyn Disk, listens: bool) -> Result<Identity, StartError> {
+fn claim_directory(
+    config: &mut Config,
+    disk: &dyn Disk,
+    kind: Kind,
+    listens: bool,
+) -> Result<Identity, StartError> {
     let dir = &config.data_dir;
     check_complete(disk, dir)?;
     let known = Identity::read(disk, dir)?;
+    let is_new = known.is_none();
     if known.is_none_or(|known| !known.founded())
         && let Some(problem) = config
             .founding_problem()
@@ -180,6 +240,7 @@ fn claim_directory(config: &mut Config, disk: &dyn Disk, listens: bool) -> Resul
     {
         return Err(StartError::Config(problem));
     }
+    kind.claim(disk, dir, is_new)?;
     let claim = Claim {
         cluster: config.cluster,
         member: config.id,

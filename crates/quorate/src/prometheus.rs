@@ -8,6 +8,7 @@ use quorate_raft::Promote;
 
 use crate::group::membership::Membership;
 use crate::group::status::{Role, Status};
+use crate::groups::events::GroupStats;
 use crate::metrics::{Histogram, Metrics, PeerMetrics};
 
 /// Metrics in Prometheus' text format; `to_string` gives the text.
@@ -37,6 +38,33 @@ impl MetricsText {
         text.etcd_disk_and_network(metrics, status);
         text.quorate(metrics, status);
         text
+    }
+
+    /// Adds the counts of a host with many groups.
+    pub(crate) fn with_groups(mut self, stats: &GroupStats) -> MetricsText {
+        for (name, help, value) in [
+            ("replicas", "Replicas that run on this host.", stats.replicas),
+            ("leaders", "Groups that this host leads.", stats.leaders),
+            ("asleep", "Replicas whose group is idle.", stats.asleep),
+            (
+                "leaderless",
+                "Replicas without a reachable leader.",
+                stats.leaderless,
+            ),
+            (
+                "failed",
+                "Replicas that have stopped after an error.",
+                stats.failed,
+            ),
+            (
+                "request_bytes",
+                "Memory held by unanswered requests.",
+                stats.request_bytes,
+            ),
+        ] {
+            self.gauge(&format!("quorate_groups_{name}"), help, value);
+        }
+        self
     }
 
     /// Begins a metric of this `kind`: `gauge` or `counter`. Add its samples next.

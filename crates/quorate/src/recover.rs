@@ -31,6 +31,7 @@ use quorate_node::{NodeConfig, Survey};
 use thiserror::Error;
 
 use crate::data_dir::identity::Identity;
+use crate::data_dir::kind::Kind;
 use crate::error::StartError;
 use crate::group::membership::Membership;
 use crate::opened::{open_log, random, unusable};
@@ -248,6 +249,7 @@ fn examine<S: StateMachine>(
     let mut identity = Identity::read(&**disk, dir)?
         .filter(Identity::founded)
         .ok_or(RecoverError::Nothing)?;
+    Kind::OneGroup.claim(&**disk, dir, false)?;
     let id = identity.member();
     let (_wal, boot) = open_log(&mut identity, disk, dir)?;
     let survey = boot.survey().map_err(unusable(dir))?;

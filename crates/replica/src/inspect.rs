@@ -209,6 +209,10 @@ impl Replica {
     /// # Errors
     /// If this member is not the leader, or the target does not take over.
     pub async fn transfer_to(&self, _root: &Root, target: NodeId) -> Result<(), Error> {
+        let now = self.handle.status();
+        if !now.is_leader() && !now.stopping {
+            return Err(quorate::TransferError::NotLeader(now.leader).into());
+        }
         self.handle.transfer(Some(target)).await?;
         if self.leader().is_some_and(|leader| leader != target) {
             return Err(Error::Refused {

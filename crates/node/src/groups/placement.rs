@@ -30,8 +30,8 @@ impl Replica {
         about.encode()
     }
 
-    /// The inverse of [`about`](Replica::about).
-    pub(super) fn described(id: NodeId, about: &[u8]) -> Option<Replica> {
+    /// The replica with this ID and this description in its group's configuration.
+    pub fn described(id: NodeId, about: &[u8]) -> Option<Replica> {
         let host = About::decode(about).ok()?.extra[..].try_into().ok()?;
         let host = NodeId(u64::from_le_bytes(host));
         Some(Replica { id, host })

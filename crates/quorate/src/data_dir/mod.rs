@@ -4,5 +4,6 @@
 pub(crate) mod boots;
 pub(crate) mod foreign;
 pub(crate) mod identity;
+pub(crate) mod kind;
 pub(crate) mod lock;
 pub(crate) mod refused;

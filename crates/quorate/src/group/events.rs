@@ -4,11 +4,13 @@
 use std::collections::VecDeque;
 use std::time::{Duration, SystemTime};
 
-use quorate_base::{LogId, NodeId, Term};
+use quorate_base::{Index, LogId, NodeId, Term};
 use tokio::sync::watch;
 
 /// The number of events that a node retains for its subscribers.
 const MAX_EVENTS: usize = 256;
+/// The same for a group that shares its host with thousands.
+const MAX_SHARED_EVENTS: usize = 8;
 
 /// Something that happened at this node. See [`Handle::events`](crate::Handle::events).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,6 +67,61 @@ pub enum EventKind {
     SnapshotFailed(NodeId),
     /// The state machine was replaced by a snapshot that ends with this entry.
     SnapshotInstalled(LogId),
+    /// Another member's [state hash](crate::StateMachine::state_hash) differs from this node's. A node stops when
+    /// so many differ that the rest are no majority.
+    #[non_exhaustive]
+    Diverged {
+        /// The other member.
+        member: NodeId,
+        /// The entry after which the states were compared.
+        index: Index,
+    },
+}
+
+impl EventKind {
+    /// Replaces the IDs that come from the Raft core. Those of membership events do not.
+    pub(crate) fn translate(mut self, public: impl Fn(NodeId) -> NodeId) -> EventKind {
+        let id = match &mut self {
+            EventKind::LeaderLost(cause) | EventKind::Elected(cause) => cause.member(),
+            EventKind::SteppedDown(cause) => cause.member(),
+            EventKind::TransferStarted { to: id, .. }
+            | EventKind::TransferFailed(id)
+            | EventKind::SnapshotSent { to: id, .. }
+            | EventKind::SnapshotFailed(id)
+            | EventKind::Diverged { member: id, .. } => Some(id),
+            EventKind::MemberAdded(_)
+            | EventKind::MemberPromoted(_)
+            | EventKind::MemberRemoved(_)
+            | EventKind::MemberMoved(_)
+            | EventKind::SnapshotInstalled(_) => None,
+        };
+        if let Some(id) = id {
+            *id = public(*id);
+        }
+        self
+    }
+}
+
+impl ElectionCause {
+    fn member(&mut self) -> Option<&mut NodeId> {
+        match self {
+            ElectionCause::Startup => None,
+            ElectionCause::Transfer(id)
+            | ElectionCause::LeaderExited(id)
+            | ElectionCause::LeaderResigned(id)
+            | ElectionCause::Timeout { leader: id, .. } => Some(id),
+            ElectionCause::SteppedDown(cause) => cause.member(),
+        }
+    }
+}
+
+impl StepDownCause {
+    fn member(&mut self) -> Option<&mut NodeId> {
+        match self {
+            StepDownCause::Transfer { to: id, .. } | StepDownCause::HigherTerm(id) => Some(id),
+            StepDownCause::QuorumLost | StepDownCause::StalledDisk | StepDownCause::Removed => None,
+        }
+    }
 }
 
 /// Why a node started an election.
@@ -142,6 +199,7 @@ struct Buffer {
     /// The number of earlier events, which is the sequence number of the first in `events`.
     dropped: u64,
     closed: bool,
+    is_small: bool,
 }
 
 /// The driver's end of the buffer.
@@ -149,9 +207,21 @@ struct Buffer {
 pub(crate) struct Publisher(watch::Sender<Buffer>);
 
 impl Publisher {
+    pub(crate) fn new(is_small: bool) -> Publisher {
+        Publisher(watch::Sender::new(Buffer {
+            is_small,
+            ..Buffer::default()
+        }))
+    }
+
     pub(crate) fn publish(&self, event: Event) {
         self.0.send_modify(|buffer| {
-            if buffer.events.len() == MAX_EVENTS {
+            let limit = if buffer.is_small {
+                MAX_SHARED_EVENTS
+            } else {
+                MAX_EVENTS
+            };
+            if buffer.events.len() == limit {
                 buffer.events.pop_front();
                 buffer.dropped += 1;
             }
@@ -171,8 +241,8 @@ impl Publisher {
     }
 }
 
-/// A subscription to a node's events. The node retains the latest 256, and a subscriber that falls further
-/// behind skips the older ones.
+/// A subscription to a node's events. The node retains the latest 256, or 8 if it is one of many groups. A
+/// subscriber that falls further behind skips the older ones.
 #[derive(Debug)]
 pub struct Events {
     buffer: watch::Receiver<Buffer>,

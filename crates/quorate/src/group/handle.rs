@@ -6,19 +6,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_base::{NodeId, StateMachine, Term};
+use quorate_base::{Index, NodeId, StateMachine, Term};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
-use crate::error::{ChangeError, PeerRequestError, ProposeError, ReadError, Reason, TransferError};
+use crate::config::Config;
+use crate::error::{
+    ChangeError, CheckpointError, PeerRequestError, ProposeError, ReadError, Reason, TransferError,
+};
 use crate::group::events::{Events, Publisher};
-use crate::group::inbox::{Inbox, Request};
+use crate::group::inbox::{Done, Inbox, Request};
 use crate::group::log_reader::{LogAccess, LogReader};
 use crate::group::mailbox::{Mailbox, OpenMailbox, Reply, deliver};
 use crate::group::membership::{MemberChange, Membership};
 use crate::group::raft_state::RaftState;
 use crate::group::status::{PeerStatus, Role, Status};
+use crate::groups::budget::{Reservation, Share};
 use crate::host::peer::requests::{PeerRequest, PeerRequests};
+use crate::host::work::Reports;
 use crate::metrics::Metrics;
 use crate::prometheus::MetricsText;
 
@@ -32,12 +37,58 @@ pub(crate) struct Shared<S: StateMachine> {
     pub metrics: Arc<Metrics>,
     pub requests: Arc<PeerRequests>,
     pub election: Duration,
+    max_proposal: usize,
     /// Those of other threads, see [`Handle::for_thread`].
     pub mailboxes: Mutex<Vec<Arc<Mailbox<S>>>>,
     pub log: Arc<LogAccess>,
+    /// The group's share of its host's memory. `None` for group 0.
+    pub share: Option<Arc<Share>>,
+}
+
+/// Wakes the callers of [`Handle::shutdown`] however the node ends, even if its runtime shuts down.
+pub(crate) struct Ending<S: StateMachine>(pub Arc<Shared<S>>);
+
+impl<S: StateMachine> Drop for Ending<S> {
+    fn drop(&mut self) {
+        self.0.ended.send_replace(true);
+    }
 }
 
 impl<S: StateMachine> Shared<S> {
+    /// The driver publishes the first status when it is made.
+    pub(crate) fn new(
+        config: &Config,
+        metrics: Arc<Metrics>,
+        requests: Arc<PeerRequests>,
+        share: Option<Arc<Share>>,
+    ) -> Arc<Shared<S>> {
+        Arc::new(Shared {
+            inbox: Inbox::new(),
+            status: watch::Sender::default(),
+            events: Publisher::new(share.is_some()),
+            ended: watch::Sender::default(),
+            metrics,
+            requests,
+            election: config.election,
+            max_proposal: config.max_proposal,
+            mailboxes: Mutex::default(),
+            log: Arc::default(),
+            share,
+        })
+    }
+
+    /// Passes reports to the driver.
+    pub(crate) fn reports(self: &Arc<Self>) -> Reports {
+        let shared = self.clone();
+        Arc::new(move |report| shared.inbox.done(Done::Report(report)))
+    }
+
+    /// Takes memory for a request from the host's budget, if there is one.
+    fn reserve(&self, payload: usize) -> Result<Option<Reservation>, Reason> {
+        let reserve = |share: &Arc<Share>| share.reserve(payload).ok_or(Reason::Busy);
+        self.share.as_ref().map(reserve).transpose()
+    }
+
     fn mailboxes(&self) -> MutexGuard<'_, Vec<Arc<Mailbox<S>>>> {
         self.mailboxes.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -51,7 +102,9 @@ impl<S: StateMachine> Shared<S> {
     pub(crate) fn close(&self) {
         self.inbox.close();
         self.mailboxes().iter().for_each(|mailbox| mailbox.close());
-        self.requests.close();
+        if self.share.is_none() {
+            self.requests.close();
+        }
         self.events.close();
         self.log.stopped.send_replace(true);
         self.status.send_modify(|status| {
@@ -63,6 +116,7 @@ impl<S: StateMachine> Shared<S> {
                 .values_mut()
                 .for_each(|peer| *peer = PeerStatus::default());
         });
+        self.log.progress.notify_waiters();
     }
 }
 
@@ -105,6 +159,10 @@ impl<S: StateMachine> Handle<S> {
         }
     }
 
+    pub(crate) fn shared(&self) -> &Arc<Shared<S>> {
+        &self.shared
+    }
+
     /// Returns a handle for the tasks of another runtime with one thread. The node wakes that thread once for
     /// all answers of a turn, and not for each answer, which saves system calls. Clones of the handle share
     /// the wake-up.
@@ -138,11 +196,16 @@ impl<S: StateMachine> Handle<S> {
         let metrics = &self.shared.metrics;
         metrics.proposals.add(1);
         let (reply, answer) = oneshot::channel();
-        self.shared.inbox.request(Request::Propose {
-            command,
-            arrived: Instant::now(),
-            reply: Reply::new(reply, self.mailbox().cloned()),
-        });
+        let reply = Reply::new(reply, self.mailbox().cloned());
+        // A command that is too long must not look like one that may fit later.
+        match self.shared.reserve(command.len().min(self.shared.max_proposal)) {
+            Ok(memory) => self.shared.inbox.request(Request::Propose {
+                command,
+                arrived: Instant::now(),
+                reply: reply.holding(memory),
+            }),
+            Err(why) => reply.send_now(Err(ProposeError::NotDone(why))),
+        }
         // The driver ends without an answer only when the whole node ends.
         let result = answer
             .await
@@ -225,7 +288,9 @@ impl<S: StateMachine> Handle<S> {
     ) -> Result<R, ReadError> {
         let (reply, answer) = oneshot::channel();
         let mailbox = self.mailbox().cloned();
+        let memory = self.shared.reserve(0).map_err(ReadError)?;
         let read = move |state: Result<&S, ReadError>| {
+            drop(memory);
             let is_turn = state.is_ok();
             // A read cannot leave the state half changed, so a panic only concerns the caller.
             let result = catch_unwind(AssertUnwindSafe(|| state.map(read)));
@@ -249,7 +314,7 @@ impl<S: StateMachine> Handle<S> {
     }
 
     /// Waits until the node's status meets a condition, or the node stops ([`Status::stopping`]). Returns
-    /// that status. Conditions on indexes may be noticed late: [`Status`] says which changes wake the caller.
+    /// that status. The condition is checked after every change, including those of indexes.
     ///
     /// ```no_run
     /// # async fn wait<S: quorate::StateMachine>(node: quorate::Handle<S>) {
@@ -258,9 +323,14 @@ impl<S: StateMachine> Handle<S> {
     /// # }
     /// ```
     pub async fn wait_for(&self, mut condition: impl FnMut(&Status) -> bool) -> Status {
-        let mut status = self.subscribe();
-        let met = status.wait_for(|now| now.stopping || condition(now)).await;
-        met.expect("`shared` has the sender").clone()
+        loop {
+            let changed = self.shared.log.progress.notified();
+            let now = self.status();
+            if now.stopping || condition(&now) {
+                return now;
+            }
+            changed.await;
+        }
     }
 
     /// A receiver of the node's status. [`Status`] says which changes wake it.
@@ -296,6 +366,9 @@ impl<S: StateMachine> Handle<S> {
     /// learners that have not caught up. While another change is in progress this one waits, up to
     /// [`Config::timeout`](crate::Config::timeout).
     ///
+    /// One of [many groups](crate::Groups) refuses all changes with
+    /// [`ChangeRefusal::Level`](crate::ChangeRefusal::Level): use [`Groups::relocate`](crate::Groups::relocate).
+    ///
     /// # Errors
     /// [`ChangeError::NotDone`] if the membership is certainly unchanged. [`ChangeError::Unknown`] if it may
     /// have changed or may still change: check [`Status::membership`] then.
@@ -330,39 +403,44 @@ impl<S: StateMachine> Handle<S> {
         self.shared.inbox.request(Request::AllowLag(follower, lasts));
     }
 
-    /// Transfers leadership to `to`, or to the voter that is best prepared (thesis §3.10). Returns when this
-    /// node follows another leader.
+    /// Transfers leadership to `to`, or to the voter that is best prepared (thesis §3.10). A follower asks the
+    /// leader to do that. Returns when this node knows of another leader.
     ///
     /// # Errors
-    /// If this node does not lead, `to` is no voter, or nobody took over within two election timeouts.
+    /// If no leader is known, `to` is no voter, or nobody took over within two election timeouts. A leader of
+    /// release 0.1.1 or earlier ignores a follower's request.
     pub async fn transfer(&self, to: Option<NodeId>) -> Result<(), TransferError> {
-        let mut status = self.subscribe();
-        {
-            let now = status.borrow_and_update();
-            if now.stopping {
-                return Err(TransferError::Stopped);
-            }
-            if !now.is_leader() {
-                return Err(TransferError::NotLeader(now.leader));
-            }
-            match to {
-                Some(to) if to == now.id => return Ok(()),
-                Some(to) if !now.membership.voters.contains(&to) => return Err(TransferError::NotMember),
-                None if now.membership.voters.iter().all(|id| *id == now.id) => {
-                    return Err(TransferError::NotMember);
-                }
-                _ => {}
-            }
+        let before = self.status();
+        if before.stopping {
+            return Err(TransferError::Stopped);
+        }
+        let leader = before.leader.ok_or(TransferError::NotLeader(None))?;
+        let voters = &before.membership.voters;
+        match to {
+            Some(to) if to == leader => return Ok(()),
+            Some(to) if !voters.contains(&to) => return Err(TransferError::NotMember),
+            None if voters.iter().all(|id| *id == leader) => return Err(TransferError::NotMember),
+            _ => {}
         }
         self.shared.inbox.request(Request::Transfer(to));
-        let taken_over =
-            status.wait_for(|now| now.stopping || now.leader.is_some_and(|leader| leader != now.id));
-        match tokio::time::timeout(self.shared.election * 2, taken_over).await {
+        let has_changed = |now: &Status| now.leader.is_some_and(|other| other != leader);
+        match tokio::time::timeout(self.shared.election * 2, self.wait_for(has_changed)).await {
             Err(_) => Err(TransferError::Timeout),
-            Ok(Err(_)) => Err(TransferError::Stopped),
-            Ok(Ok(now)) if now.leader.is_some_and(|leader| leader != now.id) => Ok(()),
-            Ok(Ok(_)) => Err(TransferError::Stopped),
+            Ok(now) if has_changed(&now) => Ok(()),
+            Ok(_) => Err(TransferError::Stopped),
         }
+    }
+
+    /// Makes this node's state machine durable up to the entries that it has applied, by asking it for an urgent
+    /// [job](StateMachine::job). Returns the last durable entry. A restart then has less to apply, and the log can
+    /// drop what exceeds its [retention](crate::Builder::log_retention).
+    ///
+    /// # Errors
+    /// If the node stops, or the state machine has no job that makes it durable.
+    pub async fn checkpoint(&self) -> Result<Index, CheckpointError> {
+        let (reply, answer) = oneshot::channel();
+        self.shared.inbox.request(Request::Checkpoint(reply));
+        answer.await.unwrap_or(Err(CheckpointError::Stopped))
     }
 
     /// Asks a majority, in a round that begins after this call, whether this node still leads. Returns its
@@ -431,10 +509,16 @@ impl<S: StateMachine> Handle<S> {
     /// Stops the node in order. It refuses new proposals, transfers leadership if another voter is connected,
     /// flushes the state machine and closes everything. Returns when the data directory is free again, or
     /// when the disk has not answered for too long ([`Fatal::DiskHangs`](crate::Fatal::DiskHangs)).
+    ///
+    /// For one of [many groups](crate::Groups), this stops only its replica, until the host starts again.
     pub async fn shutdown(&self) {
-        self.shared.inbox.request(Request::Shutdown);
+        self.begin_shutdown();
         let mut ended = self.shared.ended.subscribe();
         // The sender lives in `shared`, so this cannot fail.
         let _ = ended.wait_for(|ended| *ended).await;
+    }
+
+    pub(crate) fn begin_shutdown(&self) {
+        self.shared.inbox.request(Request::Shutdown);
     }
 }

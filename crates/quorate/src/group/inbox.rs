@@ -6,12 +6,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_base::{NodeId, SnapshotReader, StateMachine, Term};
+use quorate_base::{Index, NodeId, SnapshotReader, StateMachine, Term};
 use quorate_node::event::{Nanos, StreamId};
 use quorate_raft::Change;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 
-use crate::error::{ChangeError, ChangeRefusal, ProposeError, ReadError, Reason};
+use crate::error::{ChangeError, ChangeRefusal, CheckpointError, ProposeError, ReadError, Reason};
 use crate::group::driver::Slice;
 use crate::group::mailbox::Reply;
 use crate::group::membership::Membership;
@@ -29,6 +29,9 @@ pub(crate) type ReadFn<S> = Box<dyn FnOnce(Result<&S, ReadError>) + Send>;
 
 /// Takes the result of a membership change: the new membership.
 pub(crate) type ChangeReply = oneshot::Sender<Result<Membership, ChangeError>>;
+
+/// Takes the result of a requested checkpoint.
+pub(crate) type CheckpointReply = oneshot::Sender<Result<Index, CheckpointError>>;
 
 /// A request of a handle.
 pub(crate) enum Request<S: StateMachine> {
@@ -49,6 +52,7 @@ pub(crate) enum Request<S: StateMachine> {
         reply: ChangeReply,
     },
     RaftState(oneshot::Sender<Result<RaftState, ReadError>>),
+    Checkpoint(CheckpointReply),
     Transfer(Option<NodeId>),
     AvoidLeading(bool),
     AllowLag(NodeId, Duration),
@@ -66,6 +70,7 @@ impl<S: StateMachine> Request<S> {
             | Request::Confirm(..)
             | Request::RaftState(_) => true,
             Request::Reconfigure { .. }
+            | Request::Checkpoint(_)
             | Request::Transfer(_)
             | Request::AvoidLeading(_)
             | Request::AllowLag(..)
@@ -92,6 +97,7 @@ impl<S: StateMachine> Request<S> {
             Request::Reconfigure { reply, .. } => {
                 let _ = reply.send(Err(ChangeError::NotDone(ChangeRefusal::Request(why))));
             }
+            Request::Checkpoint(reply) => drop(reply.send(Err(CheckpointError::Stopped))),
             Request::Transfer(_) | Request::AvoidLeading(_) | Request::AllowLag(..) | Request::Shutdown => {}
         }
     }
@@ -105,6 +111,8 @@ pub(crate) enum Done<S: StateMachine> {
     Slice(Box<Slice<S>>),
     /// By the flusher.
     Flushed(Flushed<S>),
+    /// The host allows this outgoing snapshot to begin.
+    Permit(StreamId, OwnedSemaphorePermit),
     /// A snapshot reader returns with its next chunk.
     Chunk {
         stream: StreamId,

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate_base::{Index, LogId};
 use quorate_node::entry::{Content, Entry};
 use thiserror::Error;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::host::disk_thread::LogSource;
 
@@ -53,6 +53,8 @@ pub(crate) struct LogAccess {
     pub source: OnceLock<LogSource>,
     pub applied: AtomicU64,
     pub retained_bytes: AtomicU64,
+    /// Signalled after every change of the node's status.
+    pub progress: Notify,
     /// Each reader has a receiver.
     pub stopped: watch::Sender<bool>,
 }
@@ -91,6 +93,18 @@ impl LogReader {
     /// The last entry that the node has applied.
     pub fn applied(&self) -> Index {
         Index(self.access.applied.load(Ordering::Acquire))
+    }
+
+    /// Waits until the node has applied this entry. Returns `false` if the node stops before. Cancel-safe.
+    pub async fn wait_for_applied(&self, index: Index) -> bool {
+        loop {
+            let changed = self.access.progress.notified();
+            let has_stopped = *self.stopped.borrow();
+            if self.applied() >= index || has_stopped {
+                return self.applied() >= index;
+            }
+            changed.await;
+        }
     }
 
     /// The size of the applied entries that the log keeps for the state machine's retention.

@@ -10,6 +10,7 @@ use tokio::sync::{Notify, oneshot};
 use crate::error::{ProposeError, ReadError, Reason};
 use crate::group::handle::Shared;
 use crate::group::inbox::Request;
+use crate::groups::budget::Reservation;
 
 /// The result of a proposal.
 pub(crate) type Outcome<S> = Result<<S as StateMachine>::Output, ProposeError>;
@@ -22,11 +23,21 @@ pub(crate) struct Reply<S: StateMachine> {
     caller: oneshot::Sender<Outcome<S>>,
     /// `None` wakes the caller at once.
     mailbox: Option<Arc<Mailbox<S>>>,
+    /// The command takes memory until it has ended, even if the caller has given up.
+    _memory: Option<Reservation>,
 }
 
 impl<S: StateMachine> Reply<S> {
     pub(crate) fn new(caller: oneshot::Sender<Outcome<S>>, mailbox: Option<Arc<Mailbox<S>>>) -> Reply<S> {
-        Reply { caller, mailbox }
+        Reply {
+            caller,
+            mailbox,
+            _memory: None,
+        }
+    }
+
+    pub(crate) fn holding(self, _memory: Option<Reservation>) -> Reply<S> {
+        Reply { _memory, ..self }
     }
 
     /// Whether the caller is gone.

@@ -47,7 +47,7 @@ pub struct PeerStatus {
 ///
 /// Receivers of [`Handle::subscribe`](crate::Handle::subscribe) are woken when the term, leader, role, space,
 /// membership or a connection changes, when a restore begins or ends, and when the node begins to stop. New
-/// indexes alone wake nobody.
+/// indexes alone wake only [`Handle::wait_for`](crate::Handle::wait_for).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     /// This member.
@@ -85,65 +85,5 @@ impl Status {
     /// Whether this node leads.
     pub fn is_leader(&self) -> bool {
         self.role == Role::Leader
-    }
-
-    /// Whether the change from `self` to `other` wakes the receivers.
-    pub(crate) fn wakes_receivers(&self, other: &Status) -> bool {
-        self.term != other.term
-            || self.leader != other.leader
-            || self.role != other.role
-            || self.space != other.space
-            || self.restoring != other.restoring
-            || self.stopping != other.stopping
-            || self.membership != other.membership
-            || self.peers.len() != other.peers.len()
-            || self
-                .peers
-                .iter()
-                .zip(&other.peers)
-                .any(|(a, b)| a.0 != b.0 || a.1.connected != b.1.connected)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_indexes_change_without_waking_receivers() {
-        let before = Status::default();
-        let moved = Status {
-            commit: Index(5),
-            applied: Index(5),
-            ..Status::default()
-        };
-        assert!(!before.wakes_receivers(&moved));
-        let led = Status {
-            leader: Some(NodeId(1)),
-            ..Status::default()
-        };
-        assert!(before.wakes_receivers(&led));
-        let membership = Membership {
-            learners: [(NodeId(2), quorate_raft::Promote::Never)].into(),
-            ..Membership::default()
-        };
-        let grown = Status {
-            membership: Arc::new(membership),
-            ..Status::default()
-        };
-        assert!(before.wakes_receivers(&grown));
-        let peers = BTreeMap::from([(
-            NodeId(2),
-            PeerStatus {
-                connected: true,
-                matched: None,
-            },
-        )]);
-        let joined = Status {
-            peers,
-            ..Status::default()
-        };
-        assert!(before.wakes_receivers(&joined));
-        assert!(!joined.wakes_receivers(&joined.clone()));
     }
 }

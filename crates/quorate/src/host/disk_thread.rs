@@ -5,17 +5,17 @@
 //! On a fast disk, waking this thread and then the driver costs more than a small write. So while the thread is
 //! idle and syncs are quick, the executor does such writes inline.
 
-use std::panic::AssertUnwindSafe;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+mod groups;
+
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_base::{Disk, Index};
+use quorate_base::{Disk, GroupId, Index};
 use quorate_node::event::{Event, LogOp, StageOp};
-use quorate_wal::{ReadError, Record, Wal};
-use tokio::sync::oneshot;
+use quorate_wal::{GroupOp, ReadError, Record, Wal};
+use tokio::sync::{Notify, oneshot};
 
 use crate::data_dir::lock::DirLock;
 use crate::error::Fatal;
@@ -23,8 +23,10 @@ use crate::group::log_reader::LogReadError;
 use crate::group::status::Space;
 use crate::host::executor::{Placement, Spawner};
 use crate::host::staging::Staging;
-use crate::host::work::{Loan, Report, Reports, Work, WorkQueue, panic_text};
+use crate::host::work::{Loan, Report, Reports, Work, WorkQueue, catch_panic, spawn_thread};
 use crate::metrics::Metrics;
+use groups::{Client, Gathered, GroupWork};
+pub(crate) use groups::{GroupLog, HostLog};
 
 /// The first and the longest pause before a full disk is tried again. Each attempt may write a whole segment,
 /// so the pauses grow.
@@ -49,6 +51,10 @@ pub(crate) enum DiskOp {
     /// Whether the log must leave the free space to the state machine.
     LeaveRoom(bool),
     Fetch(Fetch),
+    /// For a group other than 0.
+    Group(Arc<Client>, GroupWork),
+    /// Removes such a group, and answers when that is durable.
+    Remove(GroupId, oneshot::Sender<()>),
     /// Only wakes the thread, since an inline write has left it something to maintain.
     Wake,
 }
@@ -62,7 +68,11 @@ pub(crate) struct Fetch {
 }
 
 /// The readers' end of the queue. It does not keep the queue alive, so reads fail once the thread has ended.
-pub(crate) struct LogSource(Weak<WorkQueue<DiskOp>>);
+pub(crate) struct LogSource {
+    queue: Weak<WorkQueue<DiskOp>>,
+    /// `None` for group 0.
+    client: Option<Weak<Client>>,
+}
 
 impl LogSource {
     /// Reads the bodies of entries.
@@ -79,10 +89,14 @@ impl LogSource {
             max_bytes,
             reply,
         };
-        self.0
-            .upgrade()
-            .ok_or(LogReadError::Stopped)?
-            .put([DiskOp::Fetch(fetch)]);
+        let op = match &self.client {
+            None => DiskOp::Fetch(fetch),
+            Some(client) => DiskOp::Group(
+                client.upgrade().ok_or(LogReadError::Stopped)?,
+                GroupWork::Fetch(fetch),
+            ),
+        };
+        self.queue.upgrade().ok_or(LogReadError::Stopped)?.put([op]);
         answer.await.unwrap_or(Err(LogReadError::Stopped))
     }
 }
@@ -101,6 +115,14 @@ struct SharedLog {
     /// How many quick writes are still needed before one is done inline.
     probation: Arc<AtomicU32>,
     reports: Reports,
+    /// Counts up before and after each use of the worker.
+    phase: AtomicU64,
+    /// Signalled when a group other than 0 has queued an operation without waking the thread.
+    submitted: Notify,
+    /// The bytes of those groups' entries that are not written yet.
+    backlog: Arc<AtomicUsize>,
+    /// The number of writes that had entries of theirs.
+    group_writes: AtomicU64,
 }
 
 impl SharedLog {
@@ -113,10 +135,12 @@ impl SharedLog {
     fn with<T>(&self, work: impl FnOnce(&mut Worker) -> Result<T, Fatal>) -> Option<T> {
         let mut guard = self.lock();
         let worker = guard.as_mut()?;
-        let fatal = match std::panic::catch_unwind(AssertUnwindSafe(|| work(worker))) {
-            Ok(Ok(result)) => return Some(result),
-            Ok(Err(fatal)) => fatal,
-            Err(panic) => Fatal::Panic(panic_text(&*panic)),
+        self.phase.fetch_add(1, Relaxed);
+        let result = catch_panic(|| work(worker));
+        self.phase.fetch_add(1, Relaxed);
+        let fatal = match result {
+            Ok(result) => return Some(result),
+            Err(fatal) => fatal,
         };
         *guard = None;
         (self.reports)(Report::Failed(fatal));
@@ -132,7 +156,7 @@ impl SharedLog {
                 Work::Idle => Vec::new(),
                 Work::Closed => return Some(()),
             };
-            maintenance_delay = self.with(|worker| worker.turn(ops))?;
+            maintenance_delay = self.with(|worker| worker.turn(ops, self))?;
         }
     }
 
@@ -140,6 +164,7 @@ impl SharedLog {
     fn run_inline(&self, loan: &Loan<DiskOp>, queue: &WorkQueue<DiskOp>) -> Vec<Event> {
         let written = self.with(|worker| {
             let (events, fetches) = worker.carry_out(loan.take())?;
+            worker.finish_groups(self)?;
             let wake = worker.wal.needs_maintenance() || worker.space() != worker.space;
             queue.put(
                 fetches
@@ -175,27 +200,32 @@ impl DiskThread {
             maintained: Instant::now(),
             probation: probation.clone(),
             reports: reports.clone(),
+            gathered: Gathered::default(),
         };
         let log = Arc::new(SharedLog {
             worker: Mutex::new(Some(worker)),
             probation,
             reports,
+            phase: AtomicU64::new(0),
+            submitted: Notify::new(),
+            backlog: Arc::default(),
+            group_writes: AtomicU64::new(0),
         });
         let (own_log, own_queue) = (log.clone(), queue.clone());
-        thread::Builder::new()
-            .name("quorate-disk".into())
-            .spawn(move || {
-                own_log.run(&own_queue);
-                drop(own_log.lock().take());
-                drop(lock);
-                drop(ended);
-            })?;
+        spawn_thread("quorate-disk", move || {
+            own_log.run(&own_queue);
+            drop(own_log.lock().take());
+            drop(lock);
+            drop(ended);
+        })?;
         Ok((DiskThread { queue, log, executor }, gone))
     }
 
     /// Queues the node's operations on the log. Small writes may be done inline.
     pub(crate) fn write(&self, ops: Vec<LogOp>) {
-        let is_quick = self.log.probation.load(Relaxed) == 0 && is_small(&ops);
+        // Other groups' operations would join an inline write, and may be large.
+        let is_alone = self.log.group_writes.load(Relaxed) == 0;
+        let is_quick = is_alone && self.log.probation.load(Relaxed) == 0 && is_small(&ops);
         let ops = ops.into_iter().map(DiskOp::Log);
         if !is_quick {
             return self.queue.put(ops);
@@ -213,7 +243,10 @@ impl DiskThread {
     }
 
     pub(crate) fn source(&self) -> LogSource {
-        LogSource(Arc::downgrade(&self.queue))
+        LogSource {
+            queue: Arc::downgrade(&self.queue),
+            client: None,
+        }
     }
 
     /// Queues the operations, in order.
@@ -230,14 +263,22 @@ impl Drop for DiskThread {
 
 /// Whether these operations are one write that may be done inline.
 fn is_small(ops: &[LogOp]) -> bool {
-    let [LogOp::Write { records, .. }] = ops else {
+    let [op @ LogOp::Write { records, .. }] = ops else {
         return false;
+    };
+    records.len() <= MAX_INLINE.0 && entry_bytes(op) <= MAX_INLINE.1
+}
+
+/// The bytes of the entries that an operation writes.
+fn entry_bytes(op: &LogOp) -> usize {
+    let LogOp::Write { records, .. } = op else {
+        return 0;
     };
     let bytes = records.iter().map(|record| match record {
         Record::Entry { body, .. } => body.len(),
         _ => 0,
     });
-    records.len() <= MAX_INLINE.0 && bytes.sum::<usize>() <= MAX_INLINE.1
+    bytes.sum()
 }
 
 struct Worker {
@@ -251,18 +292,24 @@ struct Worker {
     maintained: Instant,
     probation: Arc<AtomicU32>,
     reports: Reports,
+    gathered: Gathered,
 }
 
 impl Worker {
     /// Carries out `ops`, or maintains the log if there are none. Returns how long to wait for more.
-    fn turn(&mut self, ops: Vec<DiskOp>) -> Result<Option<Duration>, Fatal> {
+    fn turn(&mut self, ops: Vec<DiskOp>, shared: &SharedLog) -> Result<Option<Duration>, Fatal> {
         let idle = ops.is_empty();
         let (events, fetches) = self.carry_out(ops)?;
         if !events.is_empty() {
             (self.reports)(Report::Events(events));
         }
         // These come after the report, so that they do not delay this batch's acknowledgements.
-        fetches.into_iter().try_for_each(|fetch| self.fetch(fetch))?;
+        let written = self.gathered_bytes();
+        self.finish_groups(shared)?;
+        fetches
+            .into_iter()
+            .try_for_each(|fetch| self.fetch(GroupId::ZERO, fetch))?;
+        self.clean(written)?;
         if idle || self.maintenance_is_due(self.maintained) {
             self.maintain()?;
             // Under load one step a round would come too late: without a spare segment a full disk ends the
@@ -319,6 +366,8 @@ impl Worker {
                     reads.push((id, first, last, max_bytes));
                 }
                 DiskOp::Fetch(fetch) => fetches.push(fetch),
+                DiskOp::Group(client, work) => self.gathered.add(client, work),
+                DiskOp::Remove(group, done) => self.gathered.remove(group, done),
                 DiskOp::Wake => {}
                 DiskOp::LeaveRoom(leave) => {
                     let left = self.wal.leave_room(leave);
@@ -332,20 +381,34 @@ impl Worker {
         }
         self.write(&mut batches, last.take(), &mut events)?;
         for (id, first, last, max_bytes) in reads {
-            let bodies = match self.wal.read(first, last, max_bytes) {
-                Ok(bodies) => Ok(bodies),
-                Err(error @ (ReadError::Compacted { .. } | ReadError::Absent { .. })) => {
-                    Err(error.to_string())
-                }
-                Err(error) => return Err(Fatal::Log(error.to_string())),
-            };
+            let bodies = self.read(GroupId::ZERO, first, last, max_bytes)?;
             events.push(Event::LogRead { id, bodies });
         }
         Ok((events, fetches))
     }
 
-    fn fetch(&self, fetch: Fetch) -> Result<(), Fatal> {
-        let bodies = match self.wal.read(fetch.first, fetch.last, fetch.max_bytes) {
+    /// Reads entries for a node, which copes with those that are gone.
+    fn read(
+        &self,
+        group: GroupId,
+        first: Index,
+        last: Index,
+        max_bytes: usize,
+    ) -> Result<Result<Vec<Bytes>, String>, Fatal> {
+        match self.wal.read_group(group, first, last, max_bytes) {
+            Ok(bodies) => Ok(Ok(bodies)),
+            Err(error @ (ReadError::Compacted { .. } | ReadError::Absent { .. })) => {
+                Ok(Err(error.to_string()))
+            }
+            Err(error) => Err(Fatal::Log(error.to_string())),
+        }
+    }
+
+    fn fetch(&self, group: GroupId, fetch: Fetch) -> Result<(), Fatal> {
+        let bodies = match self
+            .wal
+            .read_group(group, fetch.first, fetch.last, fetch.max_bytes)
+        {
             Ok(bodies) => Ok(bodies),
             Err(ReadError::Compacted { first, .. }) => Err(LogReadError::Compacted { first }),
             Err(error) => return Err(Fatal::Log(error.to_string())),
@@ -361,11 +424,20 @@ impl Worker {
         last: Option<u64>,
         events: &mut Vec<Event>,
     ) -> Result<(), Fatal> {
-        let Some(last) = last else { return Ok(()) };
+        let mut ops = std::mem::take(&mut self.gathered.ops);
+        let count = batches.len() + ops.len();
+        if count == 0 {
+            return Ok(());
+        }
         let began = Instant::now();
-        self.wal
-            .append(batches)
-            .map_err(|error| Fatal::Log(error.to_string()))?;
+        let appended = if ops.is_empty() {
+            self.wal.append(batches)
+        } else {
+            let group = GroupId::ZERO;
+            ops.extend(batches.drain(..).map(|records| GroupOp::Write { group, records }));
+            self.wal.append_groups(&ops)
+        };
+        appended.map_err(|error| Fatal::Log(error.to_string()))?;
         let took = began.elapsed();
         let probation = if took < QUICK_WRITE {
             self.probation.load(Relaxed).saturating_sub(1)
@@ -375,9 +447,9 @@ impl Worker {
         self.probation.store(probation, Relaxed);
         self.metrics.fsync_duration.observe(took);
         self.metrics.log_writes.add(1);
-        self.metrics.log_batches.add(batches.len() as u64);
+        self.metrics.log_batches.add(count as u64);
         batches.clear();
-        events.push(Event::Written(last));
+        events.extend(last.map(Event::Written));
         Ok(())
     }
 

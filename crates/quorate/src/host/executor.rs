@@ -47,8 +47,8 @@ thread_local! {
 ///
 /// A node normally creates its own. A node that is started from a task on [`runtime`](Executor::runtime) uses
 /// that executor instead, and answers the application's tasks there without waking another thread. In return,
-/// those tasks must never block or compute for long, because heartbeats wait for them. Starting a node
-/// blocks while it reads its log and opens its state machine, and so delays the nodes that already run here.
+/// those tasks must never block or compute for long, because heartbeats wait for them. For the same reason,
+/// start further nodes here with [`Builder::start_in_background`](crate::Builder::start_in_background).
 ///
 /// Dropping the executor drops its tasks, which ends its nodes without a clean shutdown.
 #[derive(Debug)]
@@ -118,12 +118,9 @@ impl Executor {
     /// If the system refuses a thread or a file descriptor.
     pub fn start() -> io::Result<Executor> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let dispatch = tracing::dispatcher::get_default(|current| {
-            (!current.is::<tracing::subscriber::NoSubscriber>()).then(|| current.clone())
-        });
         let shared = Arc::new(Shared {
             handle: runtime.handle().clone(),
-            dispatch,
+            dispatch: super::work::current_dispatch(),
             state: Mutex::new(State {
                 parked: None,
                 inline: VecDeque::new(),

@@ -1,9 +1,7 @@
-//! The flusher: a thread that runs the state machine's jobs, one at a time. It also restores snapshots. For
+//! The flusher runs a state machine's jobs on another thread, one at a time. It also restores snapshots. For
 //! that it takes the whole machine, and the node runs without it meanwhile.
 
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use quorate_base::{Disk, Job, LogId, StateMachine};
@@ -11,8 +9,9 @@ use tokio::sync::oneshot;
 
 use crate::data_dir::lock::DirLock;
 use crate::error::Fatal;
+use crate::host::pool::{Lane, Pool};
 use crate::host::staging;
-use crate::host::work::{Work, WorkQueue, panic_text};
+use crate::host::work::catch_panic;
 
 /// An operation for the flusher.
 pub(crate) enum FlushOp<S> {
@@ -35,52 +34,48 @@ pub(crate) enum Flushed<S> {
     Failed(Fatal),
 }
 
-/// The driver's end of the queue. After it is dropped, the thread finishes what is queued and ends.
+/// The driver's end of the queue. What is queued is carried out even after it is dropped.
 pub(crate) struct Flusher<S> {
-    queue: Arc<WorkQueue<FlushOp<S>>>,
+    lane: Lane,
+    disk: Arc<dyn Disk>,
+    report: Arc<dyn Fn(Flushed<S>) + Send + Sync>,
+    /// Last, since the disk may have open files, which must be closed before the pool releases its lock.
+    own_pool: Option<Pool>,
 }
 
 impl<S: StateMachine> Flusher<S> {
-    /// Starts the thread. It holds `lock` until it ends. The receiver then resolves.
+    /// Starts a thread for this flusher alone. It holds `lock` until it ends. The receiver then resolves.
     pub(crate) fn spawn(
         disk: Arc<dyn Disk>,
         lock: Option<Arc<DirLock>>,
-        report: impl Fn(Flushed<S>) + Send + 'static,
+        report: impl Fn(Flushed<S>) + Send + Sync + 'static,
     ) -> std::io::Result<(Flusher<S>, oneshot::Receiver<()>)> {
-        let queue = Arc::new(WorkQueue::new());
-        let (ended, gone) = oneshot::channel::<()>();
-        let taken = queue.clone();
-        thread::Builder::new()
-            .name("quorate-flush".into())
-            .spawn(move || {
-                // Nobody waits for a job. But what is not written yet takes memory, so the flusher still
-                // gets a good part of a busy core.
-                super::priority::lower_thread_priority();
-                while let Work::Items(ops) = taken.wait(None) {
-                    for op in ops {
-                        let flushed = std::panic::catch_unwind(AssertUnwindSafe(|| carry_out(op, &*disk)));
-                        report(
-                            flushed
-                                .unwrap_or_else(|panic| Flushed::Failed(Fatal::Panic(panic_text(&*panic)))),
-                        );
-                    }
-                }
-                // The disk may have open files, so it is dropped before the lock.
-                drop(disk);
-                drop(lock);
-                drop(ended);
-            })?;
-        Ok((Flusher { queue }, gone))
+        let (pool, gone) = Pool::spawn(1, lock)?;
+        let mut flusher = Flusher::on(pool.lane(), disk, report);
+        flusher.own_pool = Some(pool);
+        Ok((flusher, gone))
+    }
+
+    /// A flusher on shared threads.
+    pub(crate) fn on(
+        lane: Lane,
+        disk: Arc<dyn Disk>,
+        report: impl Fn(Flushed<S>) + Send + Sync + 'static,
+    ) -> Flusher<S> {
+        Flusher {
+            lane,
+            disk,
+            report: Arc::new(report),
+            own_pool: None,
+        }
     }
 
     pub(crate) fn put(&self, op: FlushOp<S>) {
-        self.queue.put([op]);
-    }
-}
-
-impl<S> Drop for Flusher<S> {
-    fn drop(&mut self) {
-        self.queue.close();
+        let (disk, report) = (self.disk.clone(), self.report.clone());
+        self.lane.put(move || {
+            let flushed = catch_panic(|| Ok(carry_out(op, &*disk)));
+            report(flushed.unwrap_or_else(Flushed::Failed));
+        });
     }
 }
 

@@ -3,8 +3,8 @@
 //!
 //! | what | where |
 //! | --- | --- |
-//! | the threads that run Raft and apply commands | [`executor`] |
-//! | the thread of the log, the thread of the store | [`disk_thread`], [`flusher`]; [`work`] queues for them |
+//! | the threads that run Raft and apply commands | [`executor`]; [`slices`] for many groups |
+//! | the thread of the log, the threads of the stores | [`disk_thread`], [`flusher`] on a [`pool`]; [`work`] queues |
 //! | the disk that they write to | [`disk`], [`staging`] of an incoming snapshot |
 //! | connections to the other members | [`peer`], over a [`transport`]; TLS is in `tls` |
 //! | a Unix domain socket | [`unix_socket`] |
@@ -17,7 +17,9 @@ pub(crate) mod executor;
 pub(crate) mod flusher;
 pub(crate) mod peer;
 pub(crate) mod pending_connections;
+pub(crate) mod pool;
 pub(crate) mod priority;
+pub(crate) mod slices;
 pub(crate) mod staging;
 #[cfg(feature = "tls")]
 pub mod tls;

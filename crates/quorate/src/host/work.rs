@@ -3,9 +3,13 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
 use std::time::Duration;
+use std::{io, thread};
 
+use quorate_base::{GroupId, NodeId};
 use quorate_node::event::Event;
+use quorate_node::groups::{Envelope, Placement};
 
 use crate::error::Fatal;
 use crate::group::status::Space;
@@ -14,6 +18,18 @@ use crate::group::status::Space;
 pub(crate) enum Report {
     /// Events for the node.
     Events(Vec<Event>),
+    /// The writes of a group other than 0 are durable up to this one.
+    Written(u64),
+    /// What a connection has read from this host in one go.
+    Envelopes(NodeId, Vec<Envelope>),
+    /// One of these, for its group.
+    Envelope(NodeId, Envelope),
+    /// Reports for other groups than 0.
+    Batch(Vec<(Reports, Report)>),
+    /// The shared log needs this group to write a checkpoint and to compact its part.
+    Compact(GroupId),
+    /// The catalog's entry for the group.
+    Placement(Placement),
     /// The disk space for the log has changed.
     Space(Space),
     /// The node cannot go on.
@@ -97,6 +113,15 @@ impl<T> WorkQueue<T> {
         self.wake(state);
     }
 
+    /// Queues `items` without waking the thread. Returns whether the caller must see to a later
+    /// [`put`](WorkQueue::put), which does.
+    pub(crate) fn put_quietly(&self, items: impl IntoIterator<Item = T>) -> bool {
+        let mut state = self.lock();
+        let was_empty = state.items.is_empty();
+        state.items.extend(items);
+        was_empty && state.asleep
+    }
+
     /// Wakes the thread if it sleeps and has something to do.
     fn wake(&self, mut state: MutexGuard<'_, State<T>>) {
         if state.asleep && state.has_work() {
@@ -157,6 +182,53 @@ impl<T> WorkQueue<T> {
 pub(crate) fn explain_panic<T>(run: impl FnOnce() -> T, explain: impl FnOnce(String) -> String) -> T {
     catch_unwind(AssertUnwindSafe(run))
         .unwrap_or_else(|panic| resume_unwind(Box::new(explain(panic_text(&*panic)))))
+}
+
+/// Runs code that may panic.
+pub(crate) fn catch_panic<T>(run: impl FnOnce() -> Result<T, Fatal>) -> Result<T, Fatal> {
+    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| Err(Fatal::Panic(panic_text(&*panic))))
+}
+
+/// Runs a future that may panic.
+pub(crate) fn catch_task_panic(
+    run: impl Future<Output = Result<(), Fatal>>,
+) -> impl Future<Output = Result<(), Fatal>> {
+    let mut run = Box::pin(run);
+    std::future::poll_fn(move |context| {
+        catch_panic(|| Ok(run.as_mut().poll(context))).unwrap_or_else(|panic| Poll::Ready(Err(panic)))
+    })
+}
+
+/// Lets `work` log as the caller does, on another thread.
+fn with_current_logging<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
+    let (dispatch, span) = (current_dispatch(), tracing::Span::current());
+    move || {
+        let _logging = dispatch.as_ref().map(tracing::dispatcher::set_default);
+        span.in_scope(work)
+    }
+}
+
+/// This thread's subscriber, if it has one.
+pub(crate) fn current_dispatch() -> Option<tracing::Dispatch> {
+    tracing::dispatcher::get_default(|current| {
+        (!current.is::<tracing::subscriber::NoSubscriber>()).then(|| current.clone())
+    })
+}
+
+/// Starts a thread that logs in the caller's span.
+pub(crate) fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    let builder = thread::Builder::new().name(name.to_owned());
+    builder.spawn(with_current_logging(work)).map(drop)
+}
+
+/// Runs `work` on the current runtime's blocking pool, in the caller's span. A panic reaches the caller.
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(with_current_logging(work)).await {
+        Ok(result) => result,
+        Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+        // The runtime is shutting down, and drops the caller next.
+        Err(_) => std::future::pending().await,
+    }
 }
 
 /// The text of a panic's payload.

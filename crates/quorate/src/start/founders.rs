@@ -43,7 +43,7 @@ impl Founders {
         match report {
             Report::Events(events) => events.iter().for_each(|event| gathering.note(event)),
             Report::Failed(_) => self.decided.notify_one(),
-            Report::Space(_) => {}
+            _ => {}
         }
         if gathering.is_complete() {
             self.decided.notify_one();

@@ -3,14 +3,13 @@
 //! wait in order while it is away, and the driver never waits for it.
 
 use std::collections::VecDeque;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_base::{Index, LogId, LogRetention, StateMachine};
 use quorate_node::event::{Event, MachineOp, Nanos, SnapshotOp, StreamId};
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::nanos;
 use super::outgoing::OutgoingSnapshots;
@@ -18,15 +17,17 @@ use super::pace::{Lag, Pace};
 use super::read_queue::ReadQueue;
 use super::replies::Replies;
 use super::slice::{Context, MachineState, Slice};
+use super::state_check::{self, Sample};
 use crate::config::Config;
-use crate::data_dir::lock::DirLock;
-use crate::error::{Fatal, Reason};
+use crate::error::{CheckpointError, Reason};
 use crate::group::handle::Shared;
-use crate::group::inbox::{Done, ReadFn};
+use crate::group::inbox::{CheckpointReply, Done, ReadFn};
 use crate::group::status::Space;
 use crate::host::executor::{Placement, Spawner};
 use crate::host::flusher::{FlushOp, Flusher};
-use crate::host::work::{Report, panic_text};
+use crate::host::pool::Lane;
+use crate::host::slices::Slices;
+use crate::host::work::{Report, catch_panic};
 
 /// A slice applies entries for this fraction of a heartbeat interval, and runs reads for as long.
 const SLICES_PER_HEARTBEAT: u32 = 10;
@@ -46,21 +47,32 @@ pub(crate) struct Machine<S> {
     /// The runtime that started the node.
     pub runtime: tokio::runtime::Handle,
     pub guard: DirectoryGuard,
+    /// `None` for group 0.
+    pub sharing: Option<Sharing>,
+}
+
+/// What a machine shares with those of the other groups on its host.
+pub(crate) struct Sharing {
+    pub slices: Arc<Slices>,
+    /// One permit for each outgoing snapshot.
+    pub snapshots: Arc<Semaphore>,
+    /// Where their chunks are read.
+    pub lane: Lane,
 }
 
 /// Keeps the data directory locked while a slice, which may outlive the driver, has the machine.
 pub(crate) struct DirectoryGuard {
-    _lock: Option<Arc<DirLock>>,
+    _lock: Box<dyn Send + Sync>,
     _released: oneshot::Sender<()>,
 }
 
 impl DirectoryGuard {
     /// The receiver resolves when the guard has been dropped.
-    pub(crate) fn new(lock: Option<Arc<DirLock>>) -> (DirectoryGuard, oneshot::Receiver<()>) {
+    pub(crate) fn new(lock: impl Send + Sync + 'static) -> (DirectoryGuard, oneshot::Receiver<()>) {
         let (_released, gone) = oneshot::channel();
         (
             DirectoryGuard {
-                _lock: lock,
+                _lock: Box::new(lock),
                 _released,
             },
             gone,
@@ -92,8 +104,16 @@ pub(crate) struct MachineHost<S: StateMachine> {
     job_runs: bool,
     /// The node stops: every job makes everything durable.
     stopping: bool,
-    /// While the node stops: the machine was asked for a job and had none.
+    /// Jobs are also urgent until the machine is durable up to here.
+    checkpoint_upto: Index,
+    /// The callers that wait for that, each with the entry that it needs.
+    checkpoints: Vec<(Index, CheckpointReply)>,
+    /// The machine was asked for an urgent job and had none.
     out_of_jobs: bool,
+    /// When the next slice must consider hashing the state.
+    check_at: Option<Nanos>,
+    /// `None` for group 0, which has the executor to itself.
+    slices: Option<Arc<Slices>>,
     log_space: Space,
     pub(crate) snapshots: OutgoingSnapshots<S>,
     flusher: Flusher<S>,
@@ -108,6 +128,11 @@ impl<S: StateMachine> MachineHost<S> {
         let applied = parts.machine.applied().index;
         shared.log.applied.store(applied.0, Ordering::Release);
         let slice = Slice::new(Box::new(parts.machine), applied);
+        let poll_at = if slice.output.state.needs_polling {
+            JOB_POLL
+        } else {
+            Nanos::MAX
+        };
         MachineHost {
             state: slice.output.state,
             place: Place::Here(Box::new(slice)),
@@ -118,15 +143,20 @@ impl<S: StateMachine> MachineHost<S> {
                 log: shared.log.clone(),
                 length: config.heartbeat / SLICES_PER_HEARTBEAT,
                 runtime: parts.runtime,
+                span: tracing::Span::current(),
             }),
             placement: Placement::Inline,
-            poll_at: JOB_POLL,
+            poll_at,
             pace: Pace::new(nanos(config.election / 2)),
             job_runs: false,
             stopping: false,
+            checkpoint_upto: Index::ZERO,
+            checkpoints: Vec::new(),
             out_of_jobs: false,
+            check_at: None,
+            slices: parts.sharing.as_ref().map(|sharing| sharing.slices.clone()),
             log_space: Space::Ok,
-            snapshots: OutgoingSnapshots::new(shared.clone()),
+            snapshots: OutgoingSnapshots::new(shared.clone(), parts.sharing),
             flusher: parts.flusher,
             executor: parts.executor,
             shared,
@@ -195,15 +225,56 @@ impl<S: StateMachine> MachineHost<S> {
     /// Carries out an operation on an outgoing snapshot.
     pub(crate) fn snapshot(&mut self, op: SnapshotOp, events: &mut Vec<Event>) {
         match op {
-            SnapshotOp::Open { stream } => self.opens.push(stream),
+            SnapshotOp::Open { stream } => self.opens.extend(self.snapshots.admit(stream).then_some(stream)),
             SnapshotOp::Read { stream, max } => self.snapshots.read(stream, max, events),
             SnapshotOp::Close { stream } => self.snapshots.close(stream),
         }
     }
 
+    /// The host allows an outgoing snapshot that had to wait.
+    pub(crate) fn permitted(&mut self, stream: StreamId, permit: OwnedSemaphorePermit) {
+        self.opens
+            .extend(self.snapshots.permitted(stream, permit).then_some(stream));
+    }
+
     /// The node stops. From now on every job makes everything durable.
     pub(crate) fn make_urgent(&mut self) {
-        (self.stopping, self.poll_at) = (true, 0);
+        (self.stopping, self.out_of_jobs, self.poll_at) = (true, false, 0);
+    }
+
+    /// Makes everything durable that is applied now, and then answers.
+    pub(crate) fn checkpoint(&mut self, reply: Option<CheckpointReply>) {
+        (self.checkpoint_upto, self.poll_at) = (self.state.applied, 0);
+        self.checkpoints
+            .extend(reply.map(|reply| (self.state.applied, reply)));
+    }
+
+    /// Answers the callers whose checkpoint is durable, or all if there will be no further one.
+    fn settle_checkpoints(&mut self, is_final: bool) {
+        let durable = self.state.durable;
+        for (upto, reply) in self
+            .checkpoints
+            .extract_if(.., |(upto, _)| is_final || *upto <= durable)
+        {
+            let _ = reply.send(
+                (upto <= durable)
+                    .then_some(durable)
+                    .ok_or(CheckpointError::NotDurable(durable)),
+            );
+        }
+        if is_final {
+            self.checkpoint_upto = Index::ZERO;
+        }
+    }
+
+    /// Frees the room that a burst of entries has left.
+    pub(crate) fn shrink(&mut self) {
+        self.ops.shrink_to_fit();
+        if let Place::Here(slice) = &mut self.place {
+            slice.input.ops.shrink_to_fit();
+            slice.input.entries.shrink_to_fit();
+            slice.output.answers.shrink_to_fit();
+        }
     }
 
     /// Sets how much disk space the log has. If it is low, the machine makes everything durable, so that the
@@ -259,7 +330,8 @@ impl<S: StateMachine> MachineHost<S> {
             let delay = if self.state.backlog { BACKLOG_POLL } else { 0 };
             self.poll_at = self.poll_at.min(now + delay);
         }
-        if now < self.poll_at && self.opens.is_empty() && self.context.reads.is_empty() {
+        let checks_state = self.check_at.take_if(|at| *at <= now).is_some();
+        if now < self.poll_at && !checks_state && self.opens.is_empty() && self.context.reads.is_empty() {
             return;
         }
         let Place::Here(mut slice) = std::mem::replace(&mut self.place, Place::Working { applies }) else {
@@ -267,40 +339,46 @@ impl<S: StateMachine> MachineHost<S> {
         };
         slice.input.opens.append(&mut self.opens);
         slice.input.job_runs = self.job_runs;
-        slice.input.stopping = self.stopping;
+        slice.input.is_urgent = self.stopping || self.state.durable < self.checkpoint_upto;
+        slice.input.checks_state = checks_state;
         slice.input.log_space = self.log_space;
         slice.input.wants_job = now >= self.poll_at;
         if slice.input.wants_job {
-            self.poll_at = now + JOB_POLL;
+            self.poll_at = if self.state.needs_polling {
+                now + JOB_POLL
+            } else {
+                Nanos::MAX
+            };
         }
         let (context, shared, guard) = (self.context.clone(), self.shared.clone(), self.guard.clone());
         // The fields of a tuple are dropped in order, also if the work never runs.
         let held = (slice, guard);
         let work = move || {
             let (mut slice, guard) = { held };
-            let ran = catch_unwind(AssertUnwindSafe(|| slice.run(&context)));
-            let done = match ran {
+            let done = match catch_panic(|| slice.run(&context)) {
                 Ok(()) => Done::Slice(slice),
-                Err(panic) => {
+                Err(fatal) => {
                     drop(slice);
-                    Done::Report(Report::Failed(Fatal::Panic(panic_text(&*panic))))
+                    Done::Report(Report::Failed(fatal))
                 }
             };
             (done, guard)
         };
-        self.executor.run(self.placement, work, move |(done, _guard)| {
-            shared.inbox.done(done)
-        });
+        let done = move |(done, _guard)| shared.inbox.done(done);
+        match &self.slices {
+            Some(slices) => slices.run(self.placement, work, done),
+            None => self.executor.run(self.placement, work, done),
+        }
     }
 
-    /// A slice has ended. Its results for the node go to `events`.
+    /// A slice has ended. Its results for the node go to `events`. Returns the hashes that it has computed.
     pub(crate) fn slice_done(
         &mut self,
         now: Nanos,
         mut slice: Box<Slice<S>>,
         replies: &mut Replies<S>,
         events: &mut Vec<Event>,
-    ) {
+    ) -> Vec<Sample> {
         let output = &mut slice.output;
         let before = std::mem::replace(&mut self.state, output.state);
         for (token, answer) in output.answers.drain(..) {
@@ -317,7 +395,16 @@ impl<S: StateMachine> MachineHost<S> {
             events.push(Event::MachineDurable(self.state.durable));
         }
         if slice.input.wants_job {
-            self.out_of_jobs = slice.input.stopping && !slice.input.job_runs && output.job.is_none();
+            // A request that arrived during the slice has not been put to the machine yet.
+            let was_asked = slice.input.is_urgent && !slice.input.job_runs && self.poll_at > 0;
+            self.out_of_jobs = was_asked && output.job.is_none();
+            self.settle_checkpoints(self.out_of_jobs);
+        }
+        if self.state.needs_polling {
+            self.poll_at = self.poll_at.min(now + JOB_POLL);
+        }
+        if self.check_at.is_none() && slice.sampler.needs_check(self.state.applied) {
+            self.check_at = Some(now + nanos(state_check::INTERVAL));
         }
         if let Some(job) = output.job.take() {
             self.job_runs = true;
@@ -329,7 +416,9 @@ impl<S: StateMachine> MachineHost<S> {
         } else {
             Placement::Inline
         };
+        let samples = std::mem::take(&mut slice.sampler.samples);
         self.place = Place::Here(slice);
+        samples
     }
 
     /// Ends a turn. Returns how slow applying is, once for each run of entries that has delayed others for
@@ -344,7 +433,8 @@ impl<S: StateMachine> MachineHost<S> {
 
     /// When the driver must take its next turn.
     pub(crate) fn next_deadline(&self) -> Option<Nanos> {
-        let poll = matches!(self.place, Place::Here(_)).then_some(self.poll_at);
+        let poll = self.poll_at.min(self.check_at.unwrap_or(Nanos::MAX));
+        let poll = Some(poll).filter(|at| matches!(self.place, Place::Here(_)) && *at < Nanos::MAX);
         let deadlines = [
             poll,
             self.context.reads.next_deadline(),

@@ -13,8 +13,9 @@ use quorate_node::event::{Event, Nanos};
 use quorate_raft::{self as raft, Change, Raft};
 use tokio::sync::oneshot;
 
-use super::Driver;
+use super::{Attachment, Driver};
 use crate::group::membership::{Member, Membership};
+use crate::host::peer::Links;
 
 /// The members, and the addresses at which this node dials them.
 pub(crate) struct Members {
@@ -43,12 +44,12 @@ impl Members {
     pub(crate) fn new(
         known_addresses: BTreeMap<NodeId, Vec<String>>,
         configured: BTreeMap<NodeId, Member>,
-        config: &raft::Membership,
+        membership: Membership,
     ) -> Members {
         Members {
             known_addresses,
             configured,
-            membership: Arc::new(Membership::of(config)),
+            membership: Arc::new(membership),
             sent_to_links: None,
             describe_at: 0,
             removal_deadline: None,
@@ -58,8 +59,8 @@ impl Members {
     }
 
     /// Follows a new configuration.
-    pub(crate) fn replace(&mut self, config: &raft::Membership) {
-        self.membership = Arc::new(Membership::of(config));
+    pub(crate) fn replace(&mut self, membership: Membership) {
+        self.membership = Arc::new(membership);
         self.sent_to_links = None;
         for (id, member) in &self.membership.members {
             // An address stays known after the removal, since the leader still has to tell the member that it
@@ -125,16 +126,20 @@ impl Members {
 impl<S: StateMachine> Driver<S> {
     /// Updates the links to the other members, if the members have changed.
     pub(super) fn update_links(&mut self) {
+        let Attachment::Root(root) = &self.attachment else {
+            return;
+        };
         let raft = self.node.raft();
         let committed = raft.log().config_index() <= raft.commit();
         let now = Some((committed, raft.peers().count(), raft.leader()));
         if self.members.sent_to_links != now {
             self.members.sent_to_links = now;
-            self.update_own_address();
+            let links = root.links.clone();
+            self.update_own_address(&links);
             let raft = self.node.raft();
             let removed = raft.log().config_at(raft.commit()).removed.clone();
             let members = self.members.peer_addresses(raft);
-            self.links.set_members(members, raft.config().clone(), removed);
+            links.set_members(members, raft.config().clone(), removed);
         }
     }
 
@@ -167,20 +172,22 @@ impl<S: StateMachine> Driver<S> {
     }
 
     /// Records what the leader knows its followers to have. A follower that comes back with less is refused.
-    pub(super) fn note_peers(&self) {
+    pub(super) fn note_peers(&self, links: &Links) {
         let raft = self.node.raft();
-        self.links.check_answers(raft.peers().map(|(id, _)| id));
+        links.check_answers(raft.peers().map(|(id, _)| id));
         for (id, peer) in raft.peers() {
             // Zero means that the peer has not answered in this term.
             if peer.matched > Index::ZERO {
-                self.links.note(id, raft.term(), peer.matched.min(raft.commit()));
+                links.note(id, raft.term(), peer.matched.min(raft.commit()));
             }
         }
     }
 
     /// Handles the removal of this node.
     pub(super) fn removed(&mut self, now: Nanos) {
-        tracing::warn!("this member has been removed from the cluster");
+        if self.attachment.seat().is_none() {
+            tracing::warn!("this member has been removed from the cluster");
+        }
         self.local.stopping = true;
         self.members.removal_deadline = Some(now + self.election);
         self.members.was_leader = self.node_leads();
@@ -198,10 +205,13 @@ impl<S: StateMachine> Driver<S> {
     /// election timeout. If it disconnected first, members that wait for its answers would take them for
     /// lost.
     pub(super) async fn close_connections(&mut self) {
-        self.links.drain().await;
+        let Attachment::Root(root) = &self.attachment else {
+            return;
+        };
+        root.links.drain().await;
         if self.members.was_leader {
             let limit = Duration::from_nanos(self.election);
-            let _ = tokio::time::timeout(limit, self.network.disconnected()).await;
+            let _ = tokio::time::timeout(limit, root.network.disconnected()).await;
         }
     }
 }
@@ -217,14 +227,14 @@ mod tests {
     #[test]
     fn addresses_in_the_log_replace_older_ones_and_stay_known_after_a_removal() {
         let known_addresses = BTreeMap::from([(NodeId(2), vec!["old:2".to_owned()])]);
-        let mut members = Members::new(known_addresses, BTreeMap::new(), &three());
+        let mut members = Members::new(known_addresses, BTreeMap::new(), Membership::of(&three()));
         let mut config = three();
         config
             .about
             .insert(NodeId(2), Member::new("two", "new:2").encode());
-        members.replace(&config);
+        members.replace(Membership::of(&config));
         assert_eq!(members.known_addresses[&NodeId(2)], ["new:2"]);
-        members.replace(&raft::Membership::of([NodeId(1), NodeId(3)]));
+        members.replace(Membership::of(&raft::Membership::of([NodeId(1), NodeId(3)])));
         assert_eq!(members.known_addresses[&NodeId(2)], ["new:2"]);
     }
 
@@ -239,12 +249,12 @@ mod tests {
             (9, about("two", "d:1")),
         ];
         let configured = configured.map(|(id, member)| (NodeId(id), member));
-        let mut members = Members::new(BTreeMap::new(), configured.into(), &three());
+        let mut members = Members::new(BTreeMap::new(), configured.into(), Membership::of(&three()));
         let mut config = three();
         for (id, name) in [(1, "one"), (2, "two"), (3, "three")] {
             config.about.insert(NodeId(id), about(name, "old:1").encode());
         }
-        members.replace(&config);
+        members.replace(Membership::of(&config));
         let at = [1, 2, 3].map(|id| members.configured_addresses(NodeId(id)).join(" "));
         assert_eq!(at, ["a:1", "d:1", "b:1"]);
     }
@@ -255,7 +265,7 @@ mod tests {
         let members = Members::new(
             BTreeMap::new(),
             BTreeMap::from([member(1), member(2), member(9)]),
-            &three(),
+            Membership::of(&three()),
         );
         let mut config = three();
         config

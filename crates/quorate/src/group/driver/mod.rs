@@ -8,6 +8,7 @@
 //! another thread. A turn never waits for it.
 
 mod batching;
+mod envelopes;
 mod machine;
 mod members;
 mod observer;
@@ -16,7 +17,10 @@ mod pace;
 mod read_queue;
 mod replies;
 mod requests;
+mod root;
+mod seat;
 mod slice;
+mod state_check;
 mod status;
 mod stop;
 mod watchdog;
@@ -27,10 +31,11 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quorate_base::{NodeId, StateMachine};
+use quorate_node::Node;
+use quorate_node::divergence::StateHashes;
 use quorate_node::event::{Effects, Event, MachineOp, Nanos};
-use quorate_node::{Node, PeerMessage};
+use quorate_node::groups::Hosted;
 use quorate_raft::RoleKind;
-use tokio::sync::mpsc;
 
 use crate::config::Config;
 use crate::error::{Fatal, ReadError, Reason};
@@ -38,17 +43,17 @@ use crate::group::events::EventKind;
 use crate::group::handle::Shared;
 use crate::group::inbox::{Batch, Done};
 use crate::group::membership::Membership;
-use crate::host::disk_thread::{DiskOp, DiskThread};
+use crate::host::disk_thread::DiskThread;
 use crate::host::flusher::Flushed;
-use crate::host::peer::{Inbound, Links, Network, is_commit};
 use crate::host::work::Report;
-use batching::{Batching, Leading};
 use machine::MachineHost;
-pub(crate) use machine::{DirectoryGuard, Machine};
+pub(crate) use machine::{DirectoryGuard, Machine, Sharing};
 use members::Members;
 use observer::{Observer, Trigger};
 use pace::Lag;
 use replies::{Readers, Replies};
+pub(crate) use root::Root;
+pub(crate) use seat::Seat;
 pub(crate) use slice::Slice;
 use status::LocalState;
 use stop::Stop;
@@ -57,24 +62,23 @@ use watchdog::Watchdog;
 /// The most rounds of effects in one turn. A peer that refuses everything at once must not keep the driver
 /// from the others.
 const MAX_ROUNDS: usize = 64;
-/// After a pause of the process, the driver polls the network at most the first number of times. It stops
-/// when the second number of polls in a row find nothing.
-const DRAIN_POLLS: (usize, usize) = (64, 3);
 
-/// How often the leader records what its followers have.
-const MAINTENANCE_INTERVAL: Nanos = 1_000_000_000;
+/// How a group reaches the log and its peers.
+pub(crate) enum Attachment {
+    /// Group 0 owns them.
+    Root(Box<Root>),
+    /// Any other group shares them.
+    Hosted(Seat),
+}
 
 /// The parts of a driver.
-pub(crate) struct Parts<S: StateMachine> {
-    pub config: Config,
+pub(crate) struct Parts<'a, S: StateMachine> {
+    pub config: &'a Config,
     pub node: Node,
     pub machine: Machine<S>,
-    pub log: DiskThread,
-    pub links: Links,
+    pub attachment: Attachment,
     /// The members' addresses from other sources than the log.
     pub known_addresses: BTreeMap<NodeId, Vec<String>>,
-    pub network: Network,
-    pub frames: mpsc::Receiver<Inbound>,
     pub shared: Arc<Shared<S>>,
     pub began: Instant,
 }
@@ -85,12 +89,7 @@ pub(crate) struct Driver<S: StateMachine> {
     node: Node,
     machine: MachineHost<S>,
     replies: Replies<S>,
-    log: DiskThread,
-    links: Links,
-    batching: Batching,
-    frames: mpsc::Receiver<Inbound>,
-    /// Dropping it ends all connections.
-    network: Network,
+    attachment: Attachment,
     began: Instant,
     heartbeat: Nanos,
     election: Nanos,
@@ -102,15 +101,9 @@ pub(crate) struct Driver<S: StateMachine> {
     observer: Observer,
     stop: Stop,
     watchdog: Watchdog,
-    /// The log leaves the free disk space to the state machine.
-    log_leaves_room: bool,
-    next_maintenance: Nanos,
+    hashes: StateHashes,
     /// The last turn left effects for the next one.
     again: bool,
-    /// The last turn told a peer the commit index.
-    told_commit: bool,
-    /// That message waits for the next turn.
-    commit_deferred: bool,
     _closing: Closing<S>,
 }
 
@@ -128,36 +121,38 @@ pub(crate) fn nanos(duration: Duration) -> Nanos {
 }
 
 impl<S: StateMachine> Driver<S> {
-    pub(crate) fn new(parts: Parts<S>) -> Driver<S> {
+    pub(crate) fn new(parts: Parts<'_, S>) -> Box<Driver<S>> {
         let Parts {
             config,
             mut node,
             machine,
-            log,
-            links,
+            attachment,
             known_addresses,
-            network,
-            frames,
             shared,
             began,
         } = parts;
-        shared.log.source.get_or_init(|| log.source());
+        shared.log.source.get_or_init(|| match &attachment {
+            Attachment::Root(root) => root.log.source(),
+            Attachment::Hosted(seat) => seat.log.source(),
+        });
         node.set_conflict_key(S::conflict_key);
-        let members = Members::new(known_addresses, config.members.clone(), node.raft().config());
-        Driver {
-            machine: MachineHost::new(machine, &config, shared.clone()),
+        let raft = node.raft();
+        let members = Members::new(
+            known_addresses,
+            config.members.clone(),
+            attachment.membership(raft.config()),
+        );
+        let committed = attachment.membership(raft.log().config_at(raft.commit()));
+        let driver = Box::new(Driver {
+            machine: MachineHost::new(machine, config, shared.clone()),
             replies: Replies::new(shared.metrics.clone()),
-            batching: Batching::new(nanos(config.heartbeat)),
-            local: LocalState::new(&config),
+            local: LocalState::new(config),
             members,
-            observer: Observer::new(&config, node.raft()),
+            observer: Observer::new(config, committed),
             _closing: Closing(shared.clone()),
             shared,
             node,
-            log,
-            links,
-            frames,
-            network,
+            attachment,
             began,
             heartbeat: nanos(config.heartbeat),
             election: nanos(config.election),
@@ -165,24 +160,24 @@ impl<S: StateMachine> Driver<S> {
             flush_timeout: nanos(config.shutdown_timeout()),
             stop: Stop::No,
             watchdog: Watchdog::new(nanos(config.election) / 2),
-            log_leaves_room: false,
-            next_maintenance: MAINTENANCE_INTERVAL,
+            hashes: StateHashes::default(),
             again: false,
-            told_commit: false,
-            commit_deferred: false,
-        }
+        });
+        driver.shared.status.send_replace(driver.status());
+        driver
     }
 
     /// Runs the node until it stops or fails. `first` is carried out before everything else.
-    pub(crate) async fn run(self, first: Vec<MachineOp>) -> Result<(), Fatal> {
+    pub(crate) async fn run(self: Box<Self>, first: Vec<MachineOp>) -> Result<(), Fatal> {
         let access = self.shared.log.clone();
-        let _log = self.run_turns(first).await?;
-        access.linger().await;
+        if let Some(_log) = self.run_turns(first).await? {
+            access.linger().await;
+        }
         Ok(())
     }
 
-    /// After a clean shutdown, returns the log. Everything else is closed by then.
-    async fn run_turns(mut self, first: Vec<MachineOp>) -> Result<DiskThread, Fatal> {
+    /// After a clean shutdown of group 0, returns the log. Everything else is closed by then.
+    async fn run_turns(mut self: Box<Self>, first: Vec<MachineOp>) -> Result<Option<DiskThread>, Fatal> {
         self.node.set_log_retention(self.machine.retention());
         for op in first {
             self.machine.carry_out(op, &mut self.replies);
@@ -196,7 +191,10 @@ impl<S: StateMachine> Driver<S> {
                 return Err(Fatal::Removed);
             }
             if matches!(self.stop, Stop::Done) {
-                return Ok(self.log);
+                return Ok(match self.attachment {
+                    Attachment::Root(root) => Some(root.log),
+                    Attachment::Hosted(_) => None,
+                });
             }
             self.wait().await;
         }
@@ -208,13 +206,8 @@ impl<S: StateMachine> Driver<S> {
 
     /// Waits until there is something to do.
     async fn wait(&mut self) {
-        // The answers to this member's clients need one more turn if their commands are about to be applied.
-        self.commit_deferred = self.told_commit && !self.commit_deferred && self.machine.applies_inline();
-        if !self.commit_deferred && std::mem::take(&mut self.told_commit) {
-            // The answers to this member's clients go first. Clients of the followers wait for the commit
-            // index, so it follows at once.
-            tokio::task::yield_now().await;
-            self.links.send_commits();
+        if let Attachment::Root(root) = &mut self.attachment {
+            root.send_commits(self.machine.applies_inline()).await;
         }
         if std::mem::take(&mut self.again) {
             tokio::task::yield_now().await;
@@ -231,20 +224,28 @@ impl<S: StateMachine> Driver<S> {
             self.members.removal_deadline,
             self.machine.next_deadline(),
             self.replies.next_deadline(),
-            self.batching.next_deadline(),
+            match &self.attachment {
+                Attachment::Root(root) => Some(root.next_deadline()),
+                Attachment::Hosted(seat) => seat.hosted.next_deadline(),
+            },
         ];
-        let deadline = deadlines
-            .into_iter()
-            .flatten()
-            .fold(self.next_maintenance, Nanos::min);
-        let until = self.began + Duration::from_nanos(deadline);
-        let inbound = tokio::select! {
-            biased;
-            inbound = self.frames.recv() => inbound,
-            () = self.shared.inbox.ready() => None,
-            // The held commit index and the answers of finished reads must not wait for a long command.
-            () = self.machine.taken_over(), if self.machine.applies_inline() => None,
-            () = tokio::time::sleep_until(until.into()) => None,
+        let Some(deadline) = deadlines.into_iter().flatten().min() else {
+            return self.shared.inbox.ready().await;
+        };
+        let until = (self.began + Duration::from_nanos(deadline)).into();
+        let inbound = match &mut self.attachment {
+            Attachment::Root(root) => tokio::select! {
+                biased;
+                inbound = root.frames.recv() => inbound,
+                () = self.shared.inbox.ready() => None,
+                // The held commit index and the answers of finished reads must not wait for a long command.
+                () = self.machine.taken_over(), if self.machine.applies_inline() => None,
+                () = tokio::time::sleep_until(until) => None,
+            },
+            Attachment::Hosted(_) => {
+                let _ = tokio::time::timeout_at(until, self.shared.inbox.ready()).await;
+                None
+            }
         };
         let now = self.now();
         if let Some(inbound) = inbound {
@@ -255,33 +256,14 @@ impl<S: StateMachine> Driver<S> {
         }
     }
 
-    /// Takes the peers' messages after a pause of the whole process, before any timer fires. Otherwise a
-    /// follower would campaign against a leader that never stopped sending.
-    async fn drain_network(&mut self) {
-        let (polls, quiet_enough) = DRAIN_POLLS;
-        let mut quiet = 0;
-        for _ in 0..polls {
-            // This lets the tasks run that read the sockets.
-            self.network.runtimes.poll_sockets().await;
-            quiet += 1;
-            while let Ok(inbound) = self.frames.try_recv() {
-                self.take_frames(inbound);
-                quiet = 0;
-            }
-            if quiet == quiet_enough {
-                return;
-            }
-        }
-    }
-
     fn turn(&mut self) -> Result<(), Fatal> {
-        while let Ok(inbound) = self.frames.try_recv() {
-            self.take_frames(inbound);
-        }
+        self.take_waiting_frames();
         let Batch { requests, done, now } = self.shared.inbox.take(|| self.now());
+        self.observe_host(now);
         for done in done {
             self.take_done(now, done)?;
         }
+        self.check_agreement()?;
         let local = self.take_requests(now, requests);
         if let Some(deadline) = self.node.next_deadline().filter(|deadline| *deadline <= now) {
             let raft = self.node.raft();
@@ -291,14 +273,13 @@ impl<S: StateMachine> Driver<S> {
             }
             self.node.step(now, Event::Wake);
         }
-        self.watch_disk(now);
-        self.describe_members(now);
         self.maintain(now);
         self.machine.expire(now);
         self.replies.expire(now);
         self.machine.read(local, now.saturating_add(self.timeout));
         self.carry_out_all(now)?;
         self.send_held(now);
+        self.end_hosted_turn(now);
         self.continue_stopping(now);
         self.machine.begin_restore();
         self.leave_room();
@@ -330,21 +311,6 @@ impl<S: StateMachine> Driver<S> {
         }
     }
 
-    /// Steps a peer's messages, at the time when they leave the queue. An earlier time would be wrong. The
-    /// thread may have been delayed since, and a voter promises the leader to grant no other vote for a while
-    /// (§6.4.1). Counted from before the leader's heartbeat, that promise would end before the leader's
-    /// lease.
-    fn take_frames(&mut self, inbound: Inbound) {
-        let now = self.now();
-        let Inbound { from, messages } = inbound;
-        for message in messages {
-            self.batching.received(from, &message);
-            self.observe_message(now, from, &message);
-            self.node.step(now, Event::Peer { from, message });
-        }
-        self.take_notes(now, Trigger::Messages);
-    }
-
     fn step_all(&mut self, now: Nanos, events: Vec<Event>) {
         for event in events {
             self.node.step(now, event);
@@ -361,14 +327,34 @@ impl<S: StateMachine> Driver<S> {
                 self.watchdog.answered(now, &reported);
                 events = reported;
             }
+            Done::Report(Report::Written(id)) => self.node.step(now, Event::Written(id)),
+            Done::Report(Report::Envelope(host, envelope)) => self.take_envelope(now, host, envelope),
+            Done::Report(Report::Envelopes(host, envelopes)) => {
+                envelopes
+                    .into_iter()
+                    .for_each(|envelope| self.take_envelope(now, host, envelope));
+            }
+            Done::Report(Report::Batch(_)) => unreachable!("the router takes the reports for other groups"),
+            Done::Report(Report::Compact(_)) => {
+                self.machine.checkpoint(None);
+                self.node.compact_applied();
+            }
+            Done::Report(Report::Placement(placement)) => {
+                if let Some(seat) = self.attachment.seat_mut() {
+                    seat.hosted.set_placement(placement);
+                }
+            }
+            Done::Permit(stream, permit) => self.machine.permitted(stream, permit),
             Done::Report(Report::Space(space)) => {
                 self.local.set_space(space);
                 events.push(Event::Space(space));
                 self.machine.set_log_space(space);
             }
             Done::Slice(slice) => {
-                self.machine
+                let samples = self
+                    .machine
                     .slice_done(now, slice, &mut self.replies, &mut events);
+                self.take_samples(samples);
                 // This comes before the events, which may let the node compact its log.
                 self.node.set_log_retention(self.machine.retention());
             }
@@ -407,29 +393,6 @@ impl<S: StateMachine> Driver<S> {
         self.shared.log.retained_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Tells the log whether the state machine needs the free disk space.
-    fn leave_room(&mut self) {
-        let leave = self.machine.waits_for_room();
-        if std::mem::replace(&mut self.log_leaves_room, leave) != leave {
-            self.log.put([DiskOp::LeaveRoom(leave)]);
-        }
-    }
-
-    /// Logs and counts that the disk does not answer. The node notices that by itself, too.
-    fn watch_disk(&mut self, now: Nanos) {
-        if self.watchdog.reports_stall(now) {
-            self.shared.metrics.disk_stalls.add(1);
-            tracing::warn!("the disk is stalled: no write has completed for half an election timeout");
-        }
-    }
-
-    fn maintain(&mut self, now: Nanos) {
-        if now >= self.next_maintenance {
-            self.next_maintenance = now + MAINTENANCE_INTERVAL;
-            self.note_peers();
-        }
-    }
-
     /// Carries out effects until there are none.
     fn carry_out_all(&mut self, now: Nanos) -> Result<(), Fatal> {
         for _ in 0..MAX_ROUNDS {
@@ -463,16 +426,17 @@ impl<S: StateMachine> Driver<S> {
         let mut events = Vec::new();
         // This comes first: the messages below may be the first ones to new members.
         if let Some(config) = membership {
-            self.members.replace(&config);
+            self.members.replace(self.attachment.membership(&config));
             self.update_links();
         }
         self.send(now, send, &mut events);
-        self.watchdog.submitted(now, &log);
-        if !stage.is_empty() {
-            let log = log.into_iter().map(DiskOp::Log);
-            self.log.put(log.chain(stage.into_iter().map(DiskOp::Stage)));
-        } else if !log.is_empty() {
-            self.log.write(log);
+        match &self.attachment {
+            _ if log.is_empty() && stage.is_empty() => {}
+            Attachment::Root(root) => {
+                self.watchdog.submitted(now, &log);
+                root.submit(log, stage);
+            }
+            Attachment::Hosted(seat) => seat.log.submit(log, stage),
         }
         for op in machine {
             self.machine.carry_out(op, &mut self.replies);
@@ -487,6 +451,10 @@ impl<S: StateMachine> Driver<S> {
             self.answer_readers(token, result);
         }
         for (token, end) in changed {
+            if let Some(seat) = self.attachment.seat_mut().filter(|_| token == Hosted::TOKEN) {
+                seat.hosted.change_ended(now, end.is_ok());
+                continue;
+            }
             let log = self.node.raft().log();
             let made = end.map(|index| match index < log.base().last.index {
                 // The entry was applied, made durable and compacted away in this turn.
@@ -500,35 +468,6 @@ impl<S: StateMachine> Driver<S> {
         }
         self.step_all(now, events);
         Ok(())
-    }
-
-    /// Sends these messages, or holds them back for a while. Those that find no room go to `events`.
-    fn send(&mut self, now: Nanos, mut messages: Vec<(NodeId, PeerMessage)>, events: &mut Vec<Event>) {
-        let raft = self.node.raft();
-        let is_steady = raft.config_is_settled() && !raft.is_handing_over() && !self.local.stopping;
-        let leading = (raft.role() == RoleKind::Leader && is_steady).then(|| Leading {
-            id: raft.id(),
-            config: raft.config(),
-            commit: raft.commit(),
-        });
-        self.batching.filter(now, leading, &mut messages);
-        for (to, message) in messages {
-            self.told_commit |= is_commit(&message);
-            if let Err(message) = self.links.send(to, message) {
-                self.shared.metrics.peer(to).dropped.add(1);
-                events.push(Event::Dropped { to, message });
-            }
-        }
-    }
-
-    /// Sends the held messages that are due.
-    fn send_held(&mut self, now: Nanos) {
-        if self.batching.next_deadline().is_some() {
-            let mut dropped = Vec::new();
-            self.send(now, Vec::new(), &mut dropped);
-            self.again |= !dropped.is_empty();
-            self.step_all(now, dropped);
-        }
     }
 
     fn answer_readers(&mut self, token: u64, result: Result<(), quorate_node::event::Failure>) {

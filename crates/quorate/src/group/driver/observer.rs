@@ -10,7 +10,7 @@ use std::time::SystemTime;
 use quorate_base::{Index, NodeId, StateMachine, Term};
 use quorate_node::event::{Event as NodeEvent, Nanos};
 use quorate_node::{PeerMessage, SnapshotOutcome};
-use quorate_raft::{self as raft, Body, Note, NoteKind, Raft};
+use quorate_raft::{self as raft, Body, Note, NoteKind};
 
 use super::Driver;
 use crate::config::Config;
@@ -37,11 +37,11 @@ pub(super) struct Observer {
 }
 
 impl Observer {
-    pub(super) fn new(config: &Config, raft: &Raft) -> Observer {
+    pub(super) fn new(config: &Config, committed: Membership) -> Observer {
         Observer {
             causes: Causes::default(),
             names: Names::new(config),
-            committed: Membership::of(raft.log().config_at(raft.commit())),
+            committed,
             compared: None,
             snapshots: BTreeMap::new(),
             avoids_leading: false,
@@ -147,7 +147,7 @@ impl<S: StateMachine> Driver<S> {
         if config.is_joint() {
             return;
         }
-        let after = Membership::of(config);
+        let after = self.attachment.membership(config);
         if after == self.observer.committed {
             return;
         }
@@ -159,9 +159,13 @@ impl<S: StateMachine> Driver<S> {
     }
 
     pub(super) fn publish(&self, term: Term, kind: EventKind) {
+        let kind = kind.translate(|id| self.attachment.public_id(id));
         let memberships = [&self.observer.committed, &*self.members.membership];
         let message = self.observer.names.describe(memberships, term, kind);
         match kind {
+            EventKind::Diverged { .. } => tracing::error!(term = term.0, "{message}"),
+            // The loss of a host would log thousands of these.
+            _ if self.attachment.seat().is_some() => tracing::debug!(term = term.0, "{message}"),
             EventKind::LeaderLost(_)
             | EventKind::Elected(_)
             | EventKind::SteppedDown(_)
@@ -195,11 +199,11 @@ impl<S: StateMachine> Driver<S> {
                 next: peer.next,
                 replication,
             };
-            (id, progress)
+            (self.attachment.public_id(id), progress)
         };
         RaftState {
             status: self.status(),
-            voted_for: raft.vote(),
+            voted_for: raft.vote().map(|id| self.attachment.public_id(id)),
             first_index: raft.log().first(),
             terms: term_starts(raft.log()),
             config_index: raft.log().config_index(),

@@ -1,5 +1,5 @@
 //! The views of the state machine that are being sent as snapshots. Their chunks are read on blocking
-//! threads.
+//! threads. A host with many groups sends only a few at once, and the others wait for a permit.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -8,7 +8,10 @@ use std::sync::Arc;
 
 use quorate_base::{SnapshotReader, StateMachine};
 use quorate_node::event::{Event, StreamId};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::JoinSet;
 
+use super::machine::Sharing;
 use super::slice::OpenedSnapshot;
 use crate::error::Fatal;
 use crate::group::handle::Shared;
@@ -25,14 +28,52 @@ struct OpenSnapshot {
 pub(crate) struct OutgoingSnapshots<S: StateMachine> {
     snapshots: BTreeMap<StreamId, OpenSnapshot>,
     shared: Arc<Shared<S>>,
+    sharing: Option<Sharing>,
+    permits: BTreeMap<StreamId, Permit>,
+}
+
+enum Permit {
+    /// Dropping the task leaves the queue.
+    Awaited {
+        _task: JoinSet<()>,
+    },
+    Held {
+        _permit: OwnedSemaphorePermit,
+    },
 }
 
 impl<S: StateMachine> OutgoingSnapshots<S> {
-    pub(crate) fn new(shared: Arc<Shared<S>>) -> OutgoingSnapshots<S> {
+    pub(crate) fn new(shared: Arc<Shared<S>>, sharing: Option<Sharing>) -> OutgoingSnapshots<S> {
         OutgoingSnapshots {
             snapshots: BTreeMap::new(),
             shared,
+            sharing,
+            permits: BTreeMap::new(),
         }
+    }
+
+    /// Whether a view may be opened now. If not, [`Done::Permit`] follows.
+    pub(crate) fn admit(&mut self, stream: StreamId) -> bool {
+        let Some(sharing) = &self.sharing else { return true };
+        let (snapshots, shared) = (sharing.snapshots.clone(), self.shared.clone());
+        let mut _task = JoinSet::new();
+        _task.spawn(async move {
+            let permit = snapshots
+                .acquire_owned()
+                .await
+                .expect("nobody closes the semaphore");
+            shared.inbox.done(Done::Permit(stream, permit));
+        });
+        self.permits.insert(stream, Permit::Awaited { _task });
+        false
+    }
+
+    /// Returns whether the view is still wanted.
+    pub(crate) fn permitted(&mut self, stream: StreamId, _permit: OwnedSemaphorePermit) -> bool {
+        let awaited = self.permits.get_mut(&stream);
+        awaited
+            .map(|awaited| *awaited = Permit::Held { _permit })
+            .is_some()
     }
 
     /// The state machine has opened a view, or failed to. Returns the event for the node.
@@ -64,6 +105,7 @@ impl<S: StateMachine> OutgoingSnapshots<S> {
 
     pub(crate) fn close(&mut self, stream: StreamId) {
         self.snapshots.remove(&stream);
+        self.permits.remove(&stream);
     }
 
     /// Reads the next requested chunk on a blocking thread, if the reader is here.
@@ -78,7 +120,7 @@ impl<S: StateMachine> OutgoingSnapshots<S> {
             return;
         };
         let shared = self.shared.clone();
-        tokio::task::spawn_blocking(move || {
+        let read = move || {
             let read = std::panic::catch_unwind(AssertUnwindSafe(|| reader.read_chunk(max)));
             shared.inbox.done(match read {
                 Ok(chunk) => Done::Chunk {
@@ -88,7 +130,11 @@ impl<S: StateMachine> OutgoingSnapshots<S> {
                 },
                 Err(panic) => Done::Report(Report::Failed(Fatal::Panic(panic_text(&*panic)))),
             });
-        });
+        };
+        match &self.sharing {
+            Some(sharing) => sharing.lane.put(read),
+            None => drop(tokio::task::spawn_blocking(read)),
+        }
     }
 
     /// A blocking thread has read a chunk.

@@ -65,6 +65,8 @@ pub(crate) struct Replies<S: StateMachine> {
     confirmed: Vec<(Confirmation, Result<Term, ReadError>)>,
     changed: Vec<(ChangeReply, Result<Membership, ChangeError>)>,
     metrics: Arc<Metrics>,
+    /// This group's part of the gauge of pending proposals.
+    published: u64,
 }
 
 impl<S: StateMachine> Replies<S> {
@@ -80,6 +82,7 @@ impl<S: StateMachine> Replies<S> {
             confirmed: Vec::new(),
             changed: Vec::new(),
             metrics,
+            published: 0,
         }
     }
 
@@ -205,6 +208,20 @@ impl<S: StateMachine> Replies<S> {
         self.reads.remove(&token).expect("a read is answered once")
     }
 
+    pub(crate) fn publish_pending(&mut self) {
+        let pending = self.waiting() as u64;
+        let before = std::mem::replace(&mut self.published, pending);
+        if before != pending {
+            self.metrics.proposals_pending.replace_part(before, pending);
+        }
+    }
+
+    /// Frees the room that a burst of proposals has left.
+    pub(crate) fn shrink(&mut self) {
+        self.proposals.shrink_to_fit();
+        self.outcomes.shrink_to_fit();
+    }
+
     /// The number of proposals that wait for their answer.
     pub(crate) fn waiting(&self) -> usize {
         self.proposals.len() - self.expired
@@ -215,5 +232,6 @@ impl<S: StateMachine> Drop for Replies<S> {
     /// A fatal error ends the driver in the middle of a turn.
     fn drop(&mut self) {
         self.send();
+        self.metrics.proposals_pending.replace_part(self.published, 0);
     }
 }

@@ -6,7 +6,7 @@ use quorate_node::event::{Event, Nanos};
 use quorate_raft::Change;
 
 use super::replies::Readers;
-use super::{Driver, nanos};
+use super::{Attachment, Driver, nanos};
 use crate::error::{ChangeError, ChangeRefusal, ProposeError, Reason};
 use crate::group::events::TransferReason;
 use crate::group::inbox::{ChangeReply, ReadFn, Request};
@@ -53,16 +53,17 @@ impl<S: StateMachine> Driver<S> {
                     reply,
                 } => self.reconfigure(now, changes, force, reply),
                 Request::RaftState(reply) => drop(reply.send(Ok(self.raft_state()))),
-                Request::Transfer(to) => {
-                    self.step_transfer(now, Event::Transfer(to), TransferReason::Requested);
-                }
+                Request::Checkpoint(reply) => self.machine.checkpoint(Some(reply)),
+                Request::Transfer(to) => self.request_transfer(now, to),
                 Request::AvoidLeading(avoid) => {
                     self.observer.avoids_leading = avoid;
                     self.step_transfer(now, Event::AvoidLeading(avoid), TransferReason::Corrupt);
                 }
                 Request::AllowLag(peer, lasts) => {
-                    self.batching
-                        .allow_lag(now, peer, now.saturating_add(nanos(lasts)))
+                    if let Attachment::Root(root) = &mut self.attachment {
+                        root.batching
+                            .allow_lag(now, peer, now.saturating_add(nanos(lasts)));
+                    }
                 }
                 Request::Shutdown => self.begin_stopping(now),
             }
@@ -112,6 +113,11 @@ impl<S: StateMachine> Driver<S> {
         if self.local.stopping {
             let why = ChangeRefusal::Request(Reason::Stopped);
             let _ = reply.send(Err(ChangeError::NotDone(why)));
+            return;
+        }
+        if self.attachment.seat().is_some() {
+            tracing::warn!("the membership of one of many groups is changed with `Groups::relocate`");
+            let _ = reply.send(Err(ChangeError::NotDone(ChangeRefusal::Level)));
             return;
         }
         let token = self.replies.add_change(reply);

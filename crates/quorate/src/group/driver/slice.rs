@@ -12,6 +12,8 @@ use quorate_base::{Index, Job, LogId, LogRetention, SnapshotReader, StateMachine
 use quorate_node::event::{MachineOp, StreamId, ToApply, Token};
 
 use super::read_queue::ReadQueue;
+use super::state_check::Sampler;
+use crate::error::Fatal;
 use crate::group::log_reader::LogAccess;
 use crate::group::status::Space;
 use crate::host::work::explain_panic;
@@ -22,6 +24,7 @@ pub(crate) struct Slice<S: StateMachine> {
     pub machine: Box<S>,
     pub input: Input,
     pub output: Output<S>,
+    pub sampler: Sampler,
 }
 
 /// What the driver asks of a slice.
@@ -36,8 +39,9 @@ pub(crate) struct Input {
     /// Whether to ask for a job. A machine may count on a pause between two requests, so reads alone cause none.
     pub wants_job: bool,
     pub job_runs: bool,
-    /// The node stops, so the next job must make everything durable.
-    pub stopping: bool,
+    /// The next job must make everything durable: the node stops, or a checkpoint was requested.
+    pub is_urgent: bool,
+    pub checks_state: bool,
     pub log_space: Space,
 }
 
@@ -65,6 +69,7 @@ pub(crate) struct MachineState {
     pub waits_for_room: bool,
     /// The machine takes no entries until its job has made progress.
     pub backlog: bool,
+    pub needs_polling: bool,
 }
 
 /// What a slice shares with the driver.
@@ -76,6 +81,7 @@ pub(crate) struct Context<S> {
     pub length: Duration,
     /// The runtime that started the node, for a machine that spawns tasks.
     pub runtime: tokio::runtime::Handle,
+    pub span: tracing::Span,
 }
 
 impl MachineState {
@@ -86,6 +92,7 @@ impl MachineState {
             retention: machine.log_retention(),
             waits_for_room: machine.waits_for_room(),
             backlog: job_runs && machine.backlog(),
+            needs_polling: machine.needs_polling(),
         }
     }
 }
@@ -110,12 +117,13 @@ impl<S: StateMachine> Slice<S> {
                 state: MachineState::of(&*machine, applied, false),
             },
             machine,
+            sampler: Sampler::new(),
         }
     }
 
     /// Runs the slice. It blocks for as long as the machine does.
-    pub(crate) fn run(&mut self, context: &Context<S>) {
-        let _runtime = context.runtime.enter();
+    pub(crate) fn run(&mut self, context: &Context<S>) -> Result<(), Fatal> {
+        let (_runtime, _span) = (context.runtime.enter(), context.span.enter());
         let began = Instant::now();
         self.take_levels();
         // Reads come first, so that they see no entry that the node's status does not show yet.
@@ -132,13 +140,17 @@ impl<S: StateMachine> Slice<S> {
                 .map(|reader| (self.machine.applied(), reader));
             self.output.opened.push((stream, opened));
         }
-        self.apply(context);
+        self.apply(context)?;
+        if self.input.checks_state {
+            self.sampler.check(&*self.machine, self.output.state.applied);
+        }
         if self.input.wants_job {
             self.ask_for_job();
         }
         let job_runs = self.input.job_runs || self.output.job.is_some();
         self.output.state = MachineState::of(&*self.machine, self.output.state.applied, job_runs);
         self.output.took = began.elapsed();
+        Ok(())
     }
 
     fn take_levels(&mut self) {
@@ -168,10 +180,10 @@ impl<S: StateMachine> Slice<S> {
         self.input.entries.pop_front()
     }
 
-    fn apply(&mut self, context: &Context<S>) {
+    fn apply(&mut self, context: &Context<S>) -> Result<(), Fatal> {
         self.output.applied = (0, Duration::ZERO);
         if !self.input.has_ops() {
-            return;
+            return Ok(());
         }
         let began = Instant::now();
         let mut count = 0;
@@ -183,7 +195,12 @@ impl<S: StateMachine> Slice<S> {
                 self.input.entries.push_front(entry);
                 break;
             }
+            let index = entry.at.index;
             self.apply_entry(entry);
+            if let Some(error) = self.machine.failure() {
+                return Err(Fatal::Machine(format!("applying entry {index}: {error}")));
+            }
+            self.sampler.applied(&*self.machine, index);
             count += 1;
             if began.elapsed() >= context.length {
                 break;
@@ -195,6 +212,7 @@ impl<S: StateMachine> Slice<S> {
             self.machine.batch_applied();
             self.output.applied = (count, began.elapsed());
         }
+        Ok(())
     }
 
     fn apply_entry(&mut self, entry: ToApply) {
@@ -226,9 +244,9 @@ impl<S: StateMachine> Slice<S> {
             .0
             .saturating_sub(self.machine.durable().0);
         let Input {
-            stopping, log_space, ..
+            is_urgent, log_space, ..
         } = self.input;
-        let urgent = stopping || log_space != Space::Ok || unflushed > self.machine.hurry_after();
+        let urgent = is_urgent || log_space != Space::Ok || unflushed > self.machine.hurry_after();
         self.machine.log_is_out_of_room(log_space == Space::Out);
         if !self.input.job_runs {
             self.output.job = self.machine.job(urgent);

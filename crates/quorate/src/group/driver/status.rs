@@ -12,7 +12,7 @@ use crate::group::status::{PeerStatus, Role, Space, Status};
 
 /// The parts of the status that the node does not know.
 pub(crate) struct LocalState {
-    id: NodeId,
+    pub(super) id: NodeId,
     cluster: u64,
     /// Whether each peer that was ever connected is connected now.
     connected: BTreeMap<NodeId, bool>,
@@ -40,10 +40,6 @@ impl LocalState {
                 _ => {}
             }
         }
-    }
-
-    fn is_connected(&self, id: NodeId) -> bool {
-        self.connected.get(&id).copied().unwrap_or(false)
     }
 
     pub(crate) fn set_space(&mut self, space: Space) {
@@ -80,7 +76,15 @@ impl<S: StateMachine> Driver<S> {
 
     /// Whether this member could take over the leadership: another voter that is connected.
     pub(super) fn can_succeed(&self, id: NodeId) -> bool {
-        id != self.local.id && self.members.membership.voters.contains(&id) && self.local.is_connected(id)
+        id != self.local.id && self.members.membership.voters.contains(&id) && self.is_connected(id)
+    }
+
+    fn is_connected(&self, id: NodeId) -> bool {
+        let Some(seat) = self.attachment.seat() else {
+            return self.local.connected.get(&id).copied().unwrap_or(false);
+        };
+        let replica = self.attachment.member_id(self.node.raft().config(), id);
+        replica.is_some_and(|replica| seat.hosted.is_present(replica))
     }
 
     /// The term in which this node leads, if it does.
@@ -93,53 +97,87 @@ impl<S: StateMachine> Driver<S> {
         let raft = self.node.raft();
         let others = self.members.membership.members.keys().copied();
         let unmatched = |id| PeerStatus {
-            connected: self.local.is_connected(id),
+            connected: self.is_connected(id),
             matched: None,
         };
-        let mut peers: BTreeMap<NodeId, PeerStatus> = others
-            .filter(|id| *id != self.local.id)
-            .map(|id| (id, unmatched(id)))
-            .collect();
-        for (id, progress) in raft.peers() {
-            if let Some(peer) = peers.get_mut(&id) {
-                peer.matched = Some(progress.matched);
-            }
-        }
-        Status {
+        let others = others.filter(|id| *id != self.local.id);
+        let mut status = Status {
             id: self.local.id,
             cluster: self.local.cluster,
             term: raft.term(),
-            leader: raft.leader(),
+            leader: self.public_leader(),
             role: role(raft.role()),
-            commit: raft.commit(),
-            applied: self.machine.applied(),
-            durable: self.machine.durable(),
-            last_log: raft.last(),
             space: self.local.space,
             restoring: self.machine.is_restoring(),
             stopping: self.local.stopping,
             membership: self.members.membership.clone(),
-            peers,
-        }
+            peers: others.map(|id| (id, unmatched(id))).collect(),
+            ..Status::default()
+        };
+        self.update_indexes(&mut status);
+        status
     }
 
-    /// Publishes the status if it has changed.
+    fn public_leader(&self) -> Option<NodeId> {
+        self.node.raft().leader().map(|id| self.attachment.public_id(id))
+    }
+
+    /// Whether at most the indexes of `status` are out of date.
+    fn is_current(&self, status: &Status) -> bool {
+        let raft = self.node.raft();
+        (status.term, status.leader, status.role) == (raft.term(), self.public_leader(), role(raft.role()))
+            && (status.space, status.stopping) == (self.local.space, self.local.stopping)
+            && status.restoring == self.machine.is_restoring()
+            && status.membership == self.members.membership
+            && status
+                .peers
+                .iter()
+                .all(|(id, peer)| peer.connected == self.is_connected(*id))
+    }
+
+    /// Returns whether any index has changed.
+    fn update_indexes(&self, status: &mut Status) -> bool {
+        let raft = self.node.raft();
+        let own = (
+            raft.commit(),
+            self.machine.applied(),
+            self.machine.durable(),
+            raft.last(),
+        );
+        let mut changed = own != (status.commit, status.applied, status.durable, status.last_log);
+        (status.commit, status.applied, status.durable, status.last_log) = own;
+        for (id, progress) in raft.peers().filter(|(id, _)| raft.config().is_member(*id)) {
+            if let Some(peer) = status.peers.get_mut(&self.attachment.public_id(id)) {
+                changed |= peer.matched.replace(progress.matched) != peer.matched;
+            }
+        }
+        changed
+    }
+
+    /// Publishes the status. New indexes alone are frequent, and do not wake its receivers.
     pub(super) fn publish_status(&mut self) {
-        let metrics = &self.shared.metrics;
-        metrics.proposals_pending.set(self.replies.waiting() as u64);
-        let now = self.status();
+        self.replies.publish_pending();
+        let mut changed = true;
         self.shared.status.send_if_modified(|before| {
-            if *before == now {
+            if self.is_current(before) {
+                changed = self.update_indexes(before);
                 return false;
             }
+            let now = self.status();
             if now.leader.is_some() && before.leader != now.leader {
-                metrics.leader_changes.add(1);
+                self.shared.metrics.leader_changes.add(1);
             }
-            log_changes(before, &now);
-            let notify = before.wakes_receivers(&now);
+            match self.attachment.seat() {
+                None => log_changes(before, &now),
+                Some(seat) if before.leader != now.leader => seat.announce_leader(now.leader),
+                Some(_) => {}
+            }
             *before = now;
-            notify
+            true
         });
+        if changed {
+            self.shared.log.progress.notify_waiters();
+        }
     }
 }
 

@@ -36,7 +36,9 @@ impl<S: StateMachine> Driver<S> {
         if self.stop != Stop::No {
             return;
         }
-        tracing::info!("stopping");
+        if self.attachment.seat().is_none() {
+            tracing::info!("stopping");
+        }
         self.local.stopping = true;
         self.stop = Stop::HandOver {
             until: now + self.election,
@@ -50,7 +52,11 @@ impl<S: StateMachine> Driver<S> {
         if let Stop::HandOver { until } = self.stop {
             // Without a connected successor there is nobody to hand over to.
             let handed_over = !self.node_leads() || !self.successor_is_connected();
-            if (handed_over && self.replies.waiting() == 0) || now >= until {
+            let is_over = (handed_over && self.replies.waiting() == 0) || now >= until;
+            if is_over && self.attachment.seat().is_some() {
+                // Thousands of checkpoints would take longer than applying the shared log again.
+                self.stop = Stop::Done;
+            } else if is_over {
                 self.stop = Stop::Flush {
                     upto: self.machine.applied(),
                     until: now.saturating_add(self.flush_timeout),

@@ -253,7 +253,8 @@ impl Dialer {
                 to: self.peer,
                 message,
             }),
-            Item::Request(_) => None,
+            // The other groups learn that the link is down, and snapshots have timers.
+            Item::Request(_) | Item::Envelope(_) => None,
         });
         let lost: Vec<Event> = lost.collect();
         self.metrics.dropped.add(lost.len() as u64);

@@ -5,15 +5,14 @@
 //! offset  bytes  field
 //!      0      4  length of what follows the checksum
 //!      4      4  CRC32C of what follows
-//!      8      1  kind: 0 message, 1 request, 2 answer, 3 refused request; 128 more if a group follows
+//!      8      1  kind: 0 message, 1 request, 2 answer, 3 refused request, 4 envelope; 128 more if a
+//!                group follows, as it always does for an envelope
 //!             8  the Raft group to which the frame belongs; left out for group 0
 //!             …  content; of requests and answers first the request's number (8)
 //! ```
 //!
-//! **Groups.** Frames of several groups can share a connection. This program has group 0 only. It counts a
-//! frame of another group, names the group in the log, and skips the frame unread: a group may have left this
-//! process while its frames were on their way, and group 0 must not lose its connection for that. Raft sends
-//! again what matters, and requests have a time limit.
+//! **Groups.** All traffic of groups other than 0 is in envelopes (`quorate_node::groups`). Any other frame that
+//! names such a group is counted and skipped unread, as earlier releases do with envelopes.
 //!
 //! The checksum does not cover the length. So after a loss of bytes a connection can promise a frame that
 //! takes in all later ones and never ends. Therefore a frame that has begun must make progress, and a
@@ -28,6 +27,7 @@ use std::io;
 
 use bytes::{Buf, Bytes};
 use quorate_base::GroupId;
+use quorate_node::groups::Envelope;
 use quorate_node::message::PeerMessage;
 use quorate_node::{DecodeError, wire};
 use thiserror::Error;
@@ -43,6 +43,7 @@ const MESSAGE: u8 = 0;
 const REQUEST: u8 = 1;
 const ANSWER: u8 = 2;
 const REFUSED: u8 = 3;
+const ENVELOPE: u8 = 4 | GROUP;
 /// Added to the kind if the frame names its group.
 const GROUP: u8 = 0x80;
 
@@ -66,7 +67,8 @@ pub(crate) enum FrameError {
 pub(crate) enum Arrived {
     Message(PeerMessage),
     Request(RequestFrame),
-    /// A frame of a group that this process does not have.
+    Envelope(Envelope),
+    /// Another frame that names a group other than 0.
     OfGroup(GroupId),
 }
 
@@ -74,6 +76,10 @@ pub(crate) enum Arrived {
 fn wire_error(beginning: &[u8]) -> Option<String> {
     match beginning[0] {
         MESSAGE => match wire::decode(Bytes::copy_from_slice(&beginning[1..])) {
+            Ok(_) | Err(DecodeError::Short) => None,
+            Err(error) => Some(error.to_string()),
+        },
+        ENVELOPE => match Envelope::decode(Bytes::copy_from_slice(&beginning[1..])) {
             Ok(_) | Err(DecodeError::Short) => None,
             Err(error) => Some(error.to_string()),
         },
@@ -88,6 +94,10 @@ fn wire_error(beginning: &[u8]) -> Option<String> {
 fn decode(mut body: Bytes) -> Result<Arrived, FrameError> {
     let short = || FrameError::Content("the frame is too short".into());
     let mut kind = body.try_get_u8().map_err(|_| short())?;
+    if kind == ENVELOPE {
+        let envelope = Envelope::decode(body).map_err(|error| FrameError::Content(error.to_string()))?;
+        return Ok(Arrived::Envelope(envelope));
+    }
     if kind & GROUP > 0 {
         let group = GroupId(body.try_get_u64_le().map_err(|_| short())?);
         if group != GroupId::ZERO {

@@ -11,11 +11,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_base::{Index, NodeId, Term};
 use quorate_node::About;
+use quorate_node::groups::Envelope;
 use quorate_node::handshake::{Certificate, Hello, Local, NodeInfo, Refusal, Welcome};
 use quorate_node::message::PeerMessage;
 use quorate_raft::Membership;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tracing::Instrument;
 
 use super::inquire::inquire;
 use super::known_peers::KnownPeersFile;
@@ -174,7 +176,7 @@ impl Links {
 
     /// Runs this task as long as there are connections.
     pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        self.lock().helpers.spawn(work);
+        self.lock().helpers.spawn(work.in_current_span());
     }
 
     /// Sets this node's addresses in its own configuration.
@@ -337,21 +339,33 @@ impl Links {
         reason = "what does not fit is given back, and rarely"
     )]
     pub(crate) fn send(&self, to: NodeId, message: PeerMessage) -> Result<(), PeerMessage> {
-        let lane = match message {
+        self.push(to, Item::Message(message)).map_err(|item| match item {
+            Item::Message(message) => message,
+            _ => unreachable!("a message went in"),
+        })
+    }
+
+    /// Queues an envelope, or gives it back.
+    #[expect(clippy::result_large_err, reason = "as for `send`")]
+    pub(crate) fn send_envelope(&self, to: NodeId, envelope: Envelope) -> Result<(), Envelope> {
+        self.push(to, Item::Envelope(envelope))
+            .map_err(|item| match item {
+                Item::Envelope(envelope) => envelope,
+                _ => unreachable!("an envelope went in"),
+            })
+    }
+
+    #[expect(clippy::result_large_err, reason = "as for `send`")]
+    fn push(&self, to: NodeId, item: Item) -> Result<(), Item> {
+        let lane = match item.message() {
             // On the same connection, so that the beginning arrives before the pieces.
-            PeerMessage::SnapshotBegin { .. } | PeerMessage::SnapshotChunk { .. } => Lane::Bulk,
+            Some(PeerMessage::SnapshotBegin { .. } | PeerMessage::SnapshotChunk { .. }) => Lane::Bulk,
             _ => Lane::Control,
         };
-        let state = self.lock();
-        let Some(link) = state.peers.get(&to) else {
-            return Err(message);
-        };
-        link.lanes[lane as usize]
-            .push(Item::Message(message))
-            .map_err(|item| match item {
-                Item::Message(message) => message,
-                Item::Request(_) => unreachable!("a message went in"),
-            })
+        match self.lock().peers.get(&to) {
+            Some(link) => link.lanes[lane as usize].push(item),
+            None => Err(item),
+        }
     }
 
     /// Wakes the writers for the commit indexes that [`Links::send`] has queued without waking them.

@@ -18,6 +18,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
+use tracing::Instrument;
 
 use super::frame::{Arrived, FrameError, Pace, ReadBuffer};
 use super::inquire::why_gone;
@@ -92,11 +93,11 @@ impl Listener {
                 Ok(Accepted { stream, from }) => {
                     let (listener, place) = (self.clone(), self.pending_connections.enter(&from));
                     let (own, handle) = tokio::sync::oneshot::channel();
-                    let connection = connections.spawn(async move {
+                    let receive = async move {
                         let Ok(handle) = handle.await else { return };
                         listener.receive(stream, &from, place, number, handle).await;
-                    });
-                    let _ = own.send(connection);
+                    };
+                    let _ = own.send(connections.spawn(receive.in_current_span()));
                 }
                 // The process has run out of file descriptors, most likely. The pause lets others be closed.
                 Err(error) => {
@@ -289,13 +290,17 @@ impl Listener {
                 Ok(count) => metrics.received_bytes.add(count as u64),
                 Err(error) => return Err(error.to_string()),
             }
-            let mut messages = Vec::new();
+            let (mut messages, mut envelopes) = (Vec::new(), Vec::new());
             while let Some(frame) = buffer.next().map_err(|error| error.to_string())? {
                 match frame {
                     Arrived::Message(message) => messages.push(message),
                     Arrived::Request(request) => self.requests.arrived(from, request),
+                    Arrived::Envelope(envelope) => envelopes.push(envelope),
                     Arrived::OfGroup(group) => self.skip(from, group),
                 }
+            }
+            if !envelopes.is_empty() {
+                (self.reports)(Report::Envelopes(from, envelopes));
             }
             if messages.iter().any(answers_a_leader) {
                 self.links.answered(from);

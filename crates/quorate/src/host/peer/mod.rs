@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tracing::Instrument;
 
 use crate::config::{Config, MAX_PROPOSAL};
 use crate::error::Fatal;
@@ -95,7 +96,7 @@ impl Runtimes {
         part: impl Future<Output = ()> + Send + 'static,
         reports: Reports,
     ) {
-        let peers = self.peers.clone();
+        let (peers, part) = (self.peers.clone(), part.in_current_span());
         let watched = async move {
             // Dropping the set ends its task.
             let mut task = JoinSet::new();

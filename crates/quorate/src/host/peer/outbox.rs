@@ -1,8 +1,12 @@
 //! The frames that wait to be written to one peer on one connection. The queue is bounded. What does not fit
 //! goes back to the sender: Raft can do without a message, but has to know that it was not sent.
+//!
+//! Group 0 has limits of its own, so the other groups cannot crowd it out. Among those, only frames with a payload
+//! are limited by their bytes, so a busy group cannot crowd out another's votes and heartbeats.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use quorate_node::groups::{Content, Envelope, HOST};
 use quorate_node::message::PeerMessage;
 use quorate_raft::message::Body;
 use tokio::sync::Notify;
@@ -13,12 +17,17 @@ use super::requests::{RequestFrame, RequestQueue};
 const MAX_ITEMS: usize = 8192;
 /// The most bytes that may wait. A longer frame still passes if nothing else waits.
 const MAX_BYTES: usize = 32 << 20;
+/// The most frames of other groups than 0 that may wait.
+const MAX_ENVELOPES: usize = 1 << 16;
+/// The bytes of a frame besides its payload, roughly.
+const OVERHEAD: usize = 64;
 
 /// A frame before it is encoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Item {
     Message(PeerMessage),
     Request(RequestFrame),
+    Envelope(Envelope),
 }
 
 /// Whether the message only tells the commit index. The next entries bring it as well, so the answers to
@@ -28,31 +37,54 @@ pub(crate) fn is_commit(message: &PeerMessage) -> bool {
 }
 
 impl Item {
+    /// The message for a node, if it has one.
+    pub(crate) fn message(&self) -> Option<&PeerMessage> {
+        match self {
+            Item::Message(message) => Some(message),
+            Item::Envelope(envelope) => match &envelope.content {
+                Content::Message(message) => Some(message),
+                _ => None,
+            },
+            Item::Request(_) => None,
+        }
+    }
+
     /// About how many bytes of memory it holds.
     fn weight(&self) -> usize {
-        let payload = match self {
-            Item::Message(PeerMessage::Append { entries, .. }) => {
+        let payload = match (self.message(), self) {
+            (Some(PeerMessage::Append { entries, .. }), _) => {
                 entries.iter().map(|entry| entry.len() + 8).sum()
             }
-            Item::Message(PeerMessage::Forward { command, .. }) => command.len(),
-            Item::Message(PeerMessage::SnapshotChunk { bytes, .. }) => bytes.len(),
-            Item::Message(_) | Item::Request(RequestFrame::Answer { answer: None, .. }) => 0,
-            Item::Request(
-                RequestFrame::Request { request: bytes, .. }
-                | RequestFrame::Answer {
-                    answer: Some(bytes), ..
-                },
+            (Some(PeerMessage::Forward { command, .. }), _) => command.len(),
+            (Some(PeerMessage::SnapshotChunk { bytes, .. }), _) => bytes.len(),
+            (
+                _,
+                Item::Request(
+                    RequestFrame::Request { request: bytes, .. }
+                    | RequestFrame::Answer {
+                        answer: Some(bytes), ..
+                    },
+                ),
             ) => bytes.len(),
+            _ => 0,
         };
-        payload + 64
+        payload + OVERHEAD
     }
+}
+
+/// What waits of group 0, or of all other groups.
+#[derive(Clone, Copy, Default)]
+struct Usage {
+    items: usize,
+    bytes: usize,
 }
 
 #[derive(Default)]
 struct State {
     open: bool,
     items: Vec<Item>,
-    bytes: usize,
+    root: Usage,
+    groups: Usage,
     /// The writer was not woken for the items that wait: see [`Outbox::wake`].
     asleep: bool,
     /// All bytes that were ever taken.
@@ -84,14 +116,22 @@ impl Outbox {
     pub(crate) fn push(&self, item: Item) -> Result<(), Item> {
         let weight = item.weight();
         let mut state = self.lock();
-        let full = state.items.len() >= MAX_ITEMS || (state.bytes > 0 && state.bytes + weight > MAX_BYTES);
-        if !state.open || full {
+        let is_open = state.open;
+        let (usage, max_items, is_exempt) = match &item {
+            Item::Envelope(envelope) if envelope.group != HOST => {
+                (&mut state.groups, MAX_ENVELOPES, weight == OVERHEAD)
+            }
+            _ => (&mut state.root, MAX_ITEMS, false),
+        };
+        let is_too_long = !is_exempt && usage.bytes > 0 && usage.bytes + weight > MAX_BYTES;
+        if !is_open || usage.items >= max_items || is_too_long {
             return Err(item);
         }
+        usage.items += 1;
+        usage.bytes += weight;
         let unnoticed = state.items.is_empty() || state.asleep;
         state.asleep = unnoticed && matches!(&item, Item::Message(message) if is_commit(message));
         let wake = unnoticed && !state.asleep;
-        state.bytes += weight;
         state.items.push(item);
         drop(state);
         if wake {
@@ -121,7 +161,8 @@ impl Outbox {
     /// Takes the items that wait, perhaps none.
     pub(crate) fn take(&self) -> Vec<Item> {
         let mut state = self.lock();
-        state.taken += std::mem::take(&mut state.bytes) as u64;
+        state.taken +=
+            (std::mem::take(&mut state.root).bytes + std::mem::take(&mut state.groups).bytes) as u64;
         state.asleep = false;
         std::mem::take(&mut state.items)
     }

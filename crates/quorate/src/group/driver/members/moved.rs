@@ -22,7 +22,7 @@ const RECHECK_WITHIN: Duration = Duration::from_secs(10);
 
 impl<S: StateMachine> Driver<S> {
     /// Starts the task that corrects the addresses, once the membership lists this node.
-    pub(super) fn update_own_address(&mut self) {
+    pub(super) fn update_own_address(&mut self, links: &Links) {
         let id = self.node.raft().id();
         let Some(listed) = self.members.membership.members.get(&id) else {
             return;
@@ -39,12 +39,12 @@ impl<S: StateMachine> Driver<S> {
             (found, _) => found.to_vec(),
         };
         let listed = listed.addresses.clone();
-        self.links.set_own_addresses(configured.clone());
+        links.set_own_addresses(configured.clone());
         if configured.is_empty() || listed.is_empty() {
             return;
         }
-        let (handle, links) = (Handle::new(self.shared.clone()), self.links.clone());
-        self.links.spawn(async move {
+        let (handle, links) = (Handle::new(self.shared.clone()), links.clone());
+        links.clone().spawn(async move {
             match links.record_addresses(configured, listed).await {
                 None => {}
                 Some(Ok(own_addresses)) => correct(handle, links, own_addresses).await,

@@ -99,6 +99,12 @@ impl Describer<'_> {
             EventKind::SnapshotInstalled(last) => {
                 format!("{this} installed a snapshot up to index {}", last.index.0)
             }
+            EventKind::Diverged { member, index } => {
+                format!(
+                    "the states of {this} and {} differ after entry {index}",
+                    self.name(member)
+                )
+            }
         }
     }
 

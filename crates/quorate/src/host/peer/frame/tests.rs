@@ -62,6 +62,7 @@ async fn frames_survive_pipes_of_any_width() {
                 arrived.push(match frame {
                     Arrived::Message(message) => Item::Message(message),
                     Arrived::Request(request) => Item::Request(request),
+                    Arrived::Envelope(envelope) => Item::Envelope(envelope),
                     Arrived::OfGroup(group) => panic!("nobody named group {group}"),
                 });
             }

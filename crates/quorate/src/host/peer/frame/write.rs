@@ -9,7 +9,7 @@ use quorate_node::wire;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::{ANSWER, MESSAGE, REFUSED, REQUEST};
+use super::{ANSWER, ENVELOPE, MESSAGE, REFUSED, REQUEST};
 use crate::host::peer::outbox::Item;
 use crate::host::peer::requests::RequestFrame;
 
@@ -39,12 +39,16 @@ impl Default for WriteBuffer {
 }
 
 impl WriteBuffer {
-    /// Adds a frame of group 0.
+    /// Adds a frame.
     pub(crate) fn push(&mut self, item: &Item) {
         match item {
             Item::Message(message) => {
                 let frame = wire::encode(message);
                 self.push_parts(MESSAGE, &frame.head, &frame.parts);
+            }
+            Item::Envelope(envelope) => {
+                let frame = envelope.encode();
+                self.push_parts(ENVELOPE, &frame.head, &frame.parts);
             }
             Item::Request(RequestFrame::Request { id, request }) => {
                 self.push_parts(REQUEST, &id.to_le_bytes(), std::slice::from_ref(request));

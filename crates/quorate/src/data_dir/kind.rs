@@ -1,0 +1,46 @@
+//! Whether a data directory holds one group or many. In the second kind, group 0's log has the catalog's commands
+//! in place of the application's, so neither may be opened as the other.
+
+use std::io;
+use std::path::Path;
+
+use quorate_base::Disk;
+
+use crate::error::StartError;
+
+/// This empty file marks a directory with many groups. It is created before `identity`.
+const MARKER: &str = "quorate-groups";
+
+/// See the module.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    OneGroup,
+    ManyGroups,
+}
+
+impl Kind {
+    /// Checks that the directory is of this kind, or makes it so if it `is_new`.
+    pub(crate) fn claim(self, disk: &dyn Disk, dir: &Path, is_new: bool) -> Result<(), StartError> {
+        let failed = || StartError::io(format!("open {}", dir.join(MARKER).display()));
+        let is_marked = match disk.open(MARKER, false) {
+            Ok(_) => true,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+            Err(error) => return Err(failed()(error)),
+        };
+        let why = match (self, is_marked) {
+            (Kind::OneGroup, false) | (Kind::ManyGroups, true) => return Ok(()),
+            (Kind::ManyGroups, false) if is_new => {
+                let created = disk.open(MARKER, true).and_then(|file| file.sync());
+                return created.and_then(|()| disk.sync_dir()).map_err(failed());
+            }
+            (Kind::ManyGroups, false) => "it belongs to a single group, and `start_groups` cannot open it",
+            (Kind::OneGroup, true) => {
+                "it belongs to a host with many groups, and only `start_groups` opens it"
+            }
+        };
+        Err(StartError::Boot {
+            dir: dir.to_owned(),
+            why: why.to_owned(),
+        })
+    }
+}

@@ -1,0 +1,69 @@
+//! Sends and receives envelopes. A group on a shared host gets all its messages that way. Group 0 uses them for
+//! what earlier releases do not know and skip: forwarded transfers and state hashes.
+
+use quorate_base::{NodeId, StateMachine};
+use quorate_node::event::{Event, Nanos};
+use quorate_node::groups::{Content, Envelope, HOST};
+
+use super::observer::Trigger;
+use super::{Attachment, Driver};
+use crate::group::events::TransferReason;
+
+impl<S: StateMachine> Driver<S> {
+    pub(super) fn take_envelope(&mut self, now: Nanos, host: NodeId, envelope: Envelope) {
+        let (from, content) = match &mut self.attachment {
+            Attachment::Root(_) if envelope.group == HOST => (host, envelope.content),
+            Attachment::Root(_) => return self.shared.metrics.frames_skipped.add(1),
+            Attachment::Hosted(seat) => match seat.hosted.receive(now, &mut self.node, host, envelope) {
+                Some(received) => received,
+                None => return,
+            },
+        };
+        match content {
+            Content::Message(message) if self.attachment.seat().is_some() => {
+                self.observe_message(now, from, &message);
+                self.node.step(now, Event::Peer { from, message });
+                self.take_notes(now, Trigger::Messages);
+            }
+            Content::Transfer { term, to } if self.leading_term() == Some(term) => {
+                self.step_transfer(now, Event::Transfer(to), TransferReason::Requested);
+            }
+            Content::StateHash { index, hash, asks } => self.take_state_hash(from, (index, hash), asks),
+            _ => {}
+        }
+    }
+
+    /// Sends something that may be lost.
+    pub(super) fn send_content(&self, to: NodeId, content: Content) {
+        match &self.attachment {
+            Attachment::Root(root) => {
+                let envelope = Envelope::new(HOST, self.node.raft().id(), to, content);
+                let _ = root.links.send_envelope(to, envelope);
+            }
+            Attachment::Hosted(seat) => {
+                if let Some(host) = seat.hosted.host_of(to) {
+                    let _ = seat.router.send(host, seat.hosted.envelope(to, content));
+                }
+            }
+        }
+    }
+
+    /// Transfers leadership, or asks the leader to. The caller watches the status for the result.
+    pub(super) fn request_transfer(&mut self, now: Nanos, to: Option<NodeId>) {
+        let raft = self.node.raft();
+        let to = match to.map(|to| self.attachment.member_id(raft.config(), to)) {
+            Some(None) => return,
+            to => to.flatten(),
+        };
+        match raft.leader().filter(|leader| *leader != raft.id()) {
+            Some(leader) => self.send_content(
+                leader,
+                Content::Transfer {
+                    term: raft.term(),
+                    to,
+                },
+            ),
+            None => self.step_transfer(now, Event::Transfer(to), TransferReason::Requested),
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! The driver's side of being one of many groups on a host. [`Hosted`] makes the decisions. This file connects it
+//! to the router, and translates between replica IDs, which the node uses, and host IDs, which the application
+//! sees.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use quorate_base::{GroupId, NodeId, StateMachine};
+use quorate_node::event::{Event, Nanos};
+use quorate_node::groups::{Activity, Content, Hosted, Replica};
+use quorate_node::{Node, PeerMessage};
+use quorate_raft as raft;
+
+use super::{Attachment, Driver};
+use crate::group::membership::{Member, Membership};
+use crate::groups::events::{GroupEvent, Standing};
+use crate::groups::router::Router;
+use crate::host::disk_thread::GroupLog;
+
+/// A replica's place on its host. Dropping it tells the other replicas.
+pub(crate) struct Seat {
+    pub(super) hosted: Hosted,
+    pub(super) router: Arc<Router>,
+    pub(super) log: GroupLog,
+    group: GroupId,
+    /// The version of the router's conditions that the node knows.
+    version: u64,
+    standing: Standing,
+}
+
+impl Seat {
+    pub(crate) fn new(group: GroupId, node: &mut Node, router: Arc<Router>, log: GroupLog) -> Seat {
+        let standing = Standing {
+            runs: true,
+            is_leaderless: true,
+            ..Standing::default()
+        };
+        router.census.replace(Standing::default(), standing);
+        Seat {
+            hosted: Hosted::new(group, router.id, node, Arc::default()),
+            router,
+            log,
+            group,
+            version: 0,
+            standing,
+        }
+    }
+
+    /// Sends the node's messages. Those that find no room go to `events`.
+    pub(super) fn send(
+        &mut self,
+        node: &Node,
+        messages: Vec<(NodeId, PeerMessage)>,
+        events: &mut Vec<Event>,
+    ) {
+        for (to, message) in messages {
+            let unsent = match self.hosted.address(node, to, message) {
+                Ok((host, envelope)) => self
+                    .router
+                    .send(host, envelope)
+                    .err()
+                    .map(|unsent| unsent.content),
+                Err(message) => Some(Content::Message(message)),
+            };
+            if let Some(Content::Message(message)) = unsent {
+                events.push(Event::Dropped { to, message });
+            }
+        }
+    }
+
+    pub(super) fn announce_leader(&self, leader: Option<NodeId>) {
+        self.router
+            .events
+            .announce(GroupEvent::Leader(self.group, leader));
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        self.router.census.replace(self.standing, Standing::default());
+        for (host, envelope) in self.hosted.farewells() {
+            self.router.send_farewell(host, envelope);
+        }
+    }
+}
+
+impl Attachment {
+    pub(super) fn seat(&self) -> Option<&Seat> {
+        match self {
+            Attachment::Root(_) => None,
+            Attachment::Hosted(seat) => Some(seat),
+        }
+    }
+
+    pub(super) fn seat_mut(&mut self) -> Option<&mut Seat> {
+        match self {
+            Attachment::Root(_) => None,
+            Attachment::Hosted(seat) => Some(seat),
+        }
+    }
+
+    /// The ID by which the application knows a member of the node's group. It is 0 for a replica that was removed
+    /// long ago.
+    pub(super) fn public_id(&self, id: NodeId) -> NodeId {
+        self.seat()
+            .map_or(id, |seat| seat.hosted.host_of(id).unwrap_or(NodeId::ZERO))
+    }
+
+    /// The inverse of [`public_id`](Attachment::public_id), among the members of `config`.
+    pub(super) fn member_id(&self, config: &raft::Membership, public: NodeId) -> Option<NodeId> {
+        let members = config
+            .voters
+            .iter()
+            .chain(&config.outgoing)
+            .chain(config.learners.keys());
+        members.copied().find(|id| self.public_id(*id) == public)
+    }
+
+    /// A configuration as the application sees it.
+    pub(super) fn membership(&self, config: &raft::Membership) -> Membership {
+        if self.seat().is_none() {
+            return Membership::of(config);
+        }
+        let host = |id: &NodeId| Some(Replica::described(*id, config.about.get(id)?)?.host);
+        let learners = config.learners.iter();
+        Membership {
+            voters: config.voters.iter().filter_map(host).collect(),
+            outgoing: config.outgoing.iter().filter_map(host).collect(),
+            learners: learners
+                .filter_map(|(id, promote)| Some((host(id)?, *promote)))
+                .collect(),
+            // A group may return to a host that it has left.
+            removed: Default::default(),
+            members: config
+                .members()
+                .iter()
+                .filter_map(host)
+                .map(|id| (id, Member::default()))
+                .collect(),
+            level: config.level,
+        }
+    }
+}
+
+impl<S: StateMachine> Driver<S> {
+    /// Tells the node what has changed on the host since the last turn.
+    pub(super) fn observe_host(&mut self, now: Nanos) {
+        let Some(seat) = self.attachment.seat_mut() else {
+            return;
+        };
+        let Some((view, space)) = seat.router.news(&mut seat.version) else {
+            return;
+        };
+        seat.hosted.observe(now, &mut self.node, &view);
+        // The machine is not told. Thousands of checkpoints would take more space than they free, so the log
+        // chooses the groups that should write one.
+        if std::mem::replace(&mut self.local.space, space) != space {
+            self.node.step(now, Event::Space(space));
+        }
+    }
+
+    /// Lets the group sleep, move or hand over, once the node has no effects left.
+    pub(super) fn end_hosted_turn(&mut self, now: Nanos) {
+        let Some(seat) = self.attachment.seat_mut().filter(|_| !self.again) else {
+            return;
+        };
+        self.again = seat.hosted.end_turn(now, &mut self.node);
+        for (host, envelope) in seat.hosted.take_notices() {
+            // Raft's timers make up for a lost notice.
+            let _ = seat.router.send(host, envelope);
+        }
+        if let Some(command) = seat.hosted.take_command() {
+            // The receiver is gone when the host stops.
+            let _ = seat.router.commands.send(command);
+        }
+        let (raft, activity) = (self.node.raft(), seat.hosted.activity());
+        let standing = Standing {
+            runs: true,
+            leads: raft.role() == raft::RoleKind::Leader,
+            is_awake: activity == Activity::Awake,
+            is_asleep: activity == Activity::Asleep,
+            is_leaderless: !raft.leader().is_some_and(|leader| seat.hosted.is_present(leader)),
+        };
+        let census = &seat.router.census;
+        if standing != seat.standing {
+            if standing.is_asleep {
+                self.replies.shrink();
+                self.machine.shrink();
+            }
+            census.replace(std::mem::replace(&mut seat.standing, standing), standing);
+        }
+        self.node
+            .set_cache_bytes(seat.router.budget.cache_bytes(census.awake.load(Relaxed)));
+    }
+}

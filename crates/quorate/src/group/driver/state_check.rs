@@ -1,0 +1,155 @@
+//! Decides when to hash the state, and exchanges the hashes with the other members.
+//!
+//! Members must hash after the same entries, without agreeing on them first. So each hashes at the multiples of a
+//! power of two, which it adapts to its own pace: any two members then share the multiples of the larger power.
+//! When no more entries come, all hash after the last one.
+
+use std::time::{Duration, Instant};
+
+use quorate_base::{Index, NodeId, StateMachine};
+use quorate_node::groups::Content;
+
+use super::Driver;
+use crate::error::Fatal;
+use crate::group::events::EventKind;
+
+/// The intended time between two hashes, unless hashing is slow.
+pub(super) const INTERVAL: Duration = Duration::from_secs(1);
+/// Hashing takes at most about this fraction of the machine's time.
+const TIME_FRACTION: u32 = 50;
+
+/// A hash of the state after an entry.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sample {
+    index: Index,
+    hash: u64,
+    /// No entries have followed, so a peer that has already sent its hash must send it again.
+    is_final: bool,
+}
+
+/// When to hash. It lives with the machine.
+#[derive(Debug)]
+pub(crate) struct Sampler {
+    /// The state is hashed after the entries whose index has none of these bits.
+    mask: u64,
+    interval: Duration,
+    hashed_at: Option<Instant>,
+    /// The applied index at the last check.
+    checked: Option<Index>,
+    /// The entry after which the state was last hashed as final.
+    concluded: Option<Index>,
+    /// The machine had no hash when it was last asked.
+    is_unsupported: bool,
+    pub samples: Vec<Sample>,
+}
+
+impl Sampler {
+    pub(super) fn new() -> Sampler {
+        Sampler {
+            mask: 0,
+            interval: INTERVAL,
+            hashed_at: None,
+            checked: None,
+            concluded: None,
+            is_unsupported: false,
+            samples: Vec::new(),
+        }
+    }
+
+    /// Called after each entry.
+    pub(super) fn applied(&mut self, machine: &impl StateMachine, index: Index) {
+        if index.0 & self.mask != 0 {
+            return;
+        }
+        let since = self.hashed_at.map(|at| at.elapsed());
+        if since.is_none_or(|since| since < self.interval) {
+            self.mask = self.mask << 1 | 1;
+        } else {
+            self.mask >>= 1;
+        }
+        self.sample(machine, index, false);
+    }
+
+    /// Whether [`check`](Sampler::check) must be called, once per [`INTERVAL`].
+    pub(super) fn needs_check(&self, applied: Index) -> bool {
+        !self.is_unsupported && self.concluded != Some(applied)
+    }
+
+    pub(super) fn check(&mut self, machine: &impl StateMachine, applied: Index) {
+        let is_idle = self.checked.replace(applied) == Some(applied);
+        if self.hashed_at.is_some_and(|at| at.elapsed() < self.interval) {
+            return;
+        }
+        self.mask >>= 1;
+        if is_idle {
+            self.concluded = Some(applied);
+            self.sample(machine, applied, true);
+        }
+    }
+
+    fn sample(&mut self, machine: &impl StateMachine, index: Index, is_final: bool) {
+        let began = Instant::now();
+        let hash = machine.state_hash();
+        self.interval = INTERVAL.max(began.elapsed() * TIME_FRACTION);
+        (self.hashed_at, self.is_unsupported) = (Some(began), hash.is_none());
+        self.samples.extend(hash.map(|hash| Sample {
+            index,
+            hash,
+            is_final,
+        }));
+    }
+}
+
+impl<S: StateMachine> Driver<S> {
+    /// Compares and sends this member's new hashes.
+    pub(super) fn take_samples(&mut self, samples: Vec<Sample>) {
+        for Sample {
+            index,
+            hash,
+            is_final,
+        } in samples
+        {
+            let (raft, asks) = (self.node.raft(), is_final);
+            for peer in raft.config().members().into_iter().filter(|id| *id != raft.id()) {
+                self.send_content(peer, Content::StateHash { index, hash, asks });
+            }
+            for peer in self.hashes.record(index, hash) {
+                self.report_divergence(peer, index);
+            }
+        }
+    }
+
+    pub(super) fn take_state_hash(&mut self, peer: NodeId, (index, hash): (Index, u64), asks: bool) {
+        if let Some(hash) = self.hashes.own(index).filter(|_| asks) {
+            let asks = false;
+            self.send_content(peer, Content::StateHash { index, hash, asks });
+        }
+        if self.node.raft().config().is_member(peer) && self.hashes.compare(peer, index, hash) {
+            self.report_divergence(peer, index);
+        }
+    }
+
+    fn report_divergence(&self, member: NodeId, index: Index) {
+        self.publish(self.node.raft().term(), EventKind::Diverged { member, index });
+    }
+
+    /// Fails if this member's state cannot be that of a majority.
+    pub(super) fn check_agreement(&self) -> Result<(), Fatal> {
+        let Some(differing) = self.hashes.outvoted_by(self.node.raft().config()) else {
+            return Ok(());
+        };
+        let describe = |(id, index): (&NodeId, &Index)| {
+            format!(
+                "member {:x} after entry {index}",
+                self.attachment.public_id(*id).0
+            )
+        };
+        let others: Vec<String> = differing.iter().map(describe).collect();
+        Err(Fatal::Machine(format!(
+            "the state of member {:x} has diverged: its hash differs from that of {}. Either `apply` is not \
+             deterministic, or the members began with different states",
+            self.local.id.0,
+            others.join(" and ")
+        )))
+    }
+}

@@ -1,0 +1,131 @@
+//! Each replica's part of the host's directory: the files whose names begin with its group and replica ID. A
+//! replica that returns to a host has a new ID, so it never finds its predecessor's files.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorate_base::{Disk, DiskFile, GroupId, NodeId};
+
+/// The files of all replicas.
+#[derive(Debug)]
+pub(super) struct Files {
+    disk: Arc<dyn Disk>,
+    /// Their names. Listing the directory for each replica would take quadratic time.
+    names: Mutex<BTreeSet<String>>,
+}
+
+/// The files of one replica.
+#[derive(Debug)]
+pub(super) struct ReplicaDisk {
+    files: Arc<Files>,
+    owner: (GroupId, NodeId),
+}
+
+fn prefix((group, replica): (GroupId, NodeId)) -> String {
+    format!("group-{}.{}-", group.0, replica.0)
+}
+
+fn owner_of(name: &str) -> Option<(GroupId, NodeId)> {
+    let (group, replica) = name.strip_prefix("group-")?.split_once('-')?.0.split_once('.')?;
+    let owner = (GroupId(group.parse().ok()?), NodeId(replica.parse().ok()?));
+    name.starts_with(&prefix(owner)).then_some(owner)
+}
+
+impl Files {
+    /// Removes the files of replicas that are not in the log. A crash during a creation or a deletion leaves such
+    /// files.
+    pub(super) fn open(
+        disk: Arc<dyn Disk>,
+        is_in_log: impl Fn(GroupId, NodeId) -> bool,
+    ) -> io::Result<Arc<Files>> {
+        let mut names = BTreeSet::new();
+        let mut has_removed = false;
+        for name in disk.list()? {
+            match owner_of(&name) {
+                Some((group, replica)) if is_in_log(group, replica) => drop(names.insert(name)),
+                Some(_) => {
+                    disk.remove(&name)?;
+                    has_removed = true;
+                }
+                None => {}
+            }
+        }
+        if has_removed {
+            disk.sync_dir()?;
+        }
+        let names = Mutex::new(names);
+        Ok(Arc::new(Files { disk, names }))
+    }
+
+    pub(super) fn of(self: &Arc<Self>, group: GroupId, replica: NodeId) -> Arc<ReplicaDisk> {
+        let (files, owner) = (self.clone(), (group, replica));
+        Arc::new(ReplicaDisk { files, owner })
+    }
+
+    fn names(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ReplicaDisk {
+    /// Removes all files. That need not be durable, since the next start would remove them again.
+    pub(super) fn clear(&self) -> io::Result<()> {
+        self.list()?.iter().try_for_each(|name| self.remove(name))
+    }
+
+    fn full(&self, name: &str) -> String {
+        prefix(self.owner) + name
+    }
+
+    fn existing(&self, name: &str) -> io::Result<String> {
+        let full = self.full(name);
+        let exists = self.files.names().contains(&full);
+        exists.then_some(full).ok_or(io::ErrorKind::NotFound.into())
+    }
+}
+
+impl Disk for ReplicaDisk {
+    fn open(&self, name: &str, create: bool) -> io::Result<Arc<dyn DiskFile>> {
+        let full = if create {
+            self.full(name)
+        } else {
+            self.existing(name)?
+        };
+        let file = self.files.disk.open(&full, create)?;
+        self.files.names().insert(full);
+        Ok(file)
+    }
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        let (prefix, names) = (prefix(self.owner), self.files.names());
+        let own = names
+            .range(prefix.clone()..)
+            .map_while(|name| name.strip_prefix(&prefix));
+        Ok(own.map(str::to_owned).collect())
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        let (from, to) = (self.existing(from)?, self.full(to));
+        self.files.disk.rename(&from, &to)?;
+        let mut names = self.files.names();
+        names.remove(&from);
+        names.insert(to);
+        Ok(())
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        let full = self.existing(name)?;
+        self.files.disk.remove(&full)?;
+        self.files.names().remove(&full);
+        Ok(())
+    }
+
+    fn sync_dir(&self) -> io::Result<()> {
+        self.files.disk.sync_dir()
+    }
+
+    fn is_shared(&self) -> bool {
+        true
+    }
+}

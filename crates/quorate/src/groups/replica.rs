@@ -1,0 +1,261 @@
+//! The life of one replica, as one task: open its state machine, run its driver, and delete it when the catalog
+//! no longer needs it. A failure at any step concerns only this replica.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+
+use quorate_base::{Disk, GroupId, NodeId, StateMachine};
+use quorate_node::event::MachineOp;
+use quorate_node::groups::{Hosted, Label};
+use quorate_node::{Boot, Node};
+use tokio::sync::{Semaphore, mpsc, oneshot};
+
+use super::catalog::SharedCatalog;
+use super::events::GroupEvent;
+use super::files::{Files, ReplicaDisk};
+use super::router::{Route, Router};
+use super::slots::{Slot, Slots};
+use crate::builder::Tuning;
+use crate::config::Config;
+use crate::error::Fatal;
+use crate::group::driver::{Attachment, DirectoryGuard, Driver, Machine, Parts, Seat, Sharing};
+use crate::group::handle::{Ending, Handle, Shared};
+use crate::group::inbox::Done;
+use crate::host::disk_thread::{GroupLog, HostLog};
+use crate::host::executor::Spawner;
+use crate::host::flusher::Flusher;
+use crate::host::peer::requests::PeerRequests;
+use crate::host::pool::{Lane, Pool};
+use crate::host::slices::Slices;
+use crate::host::staging::Staging;
+use crate::host::work::{Report, Reports, catch_panic, catch_task_panic};
+use crate::metrics::Metrics;
+use crate::opened::node_config;
+
+/// Opens the state machine of a group.
+pub(super) type Open<S> = Box<dyn Fn(GroupId, Arc<dyn Disk>) -> io::Result<S> + Send + Sync>;
+
+/// What the replicas of a host share.
+pub(super) struct Host<S: StateMachine> {
+    /// Without the list of members, of which each replica would keep a copy.
+    pub config: Arc<Config>,
+    pub tuning: Tuning,
+    pub open: Open<S>,
+    pub router: Arc<Router>,
+    pub slots: Arc<Slots<S>>,
+    pub catalog: Arc<SharedCatalog>,
+    pub log: HostLog,
+    pub files: Arc<Files>,
+    pub pool: Pool,
+    pub slices: Arc<Slices>,
+    pub snapshots: Arc<Semaphore>,
+    pub executor: Spawner,
+    pub runtime: tokio::runtime::Handle,
+    pub metrics: Arc<Metrics>,
+    pub requests: Arc<PeerRequests>,
+    pub guard: Arc<DirectoryGuard>,
+}
+
+/// A replica before it runs.
+pub(super) struct Plan {
+    pub group: GroupId,
+    pub label: Label,
+    /// Its records, or `None` if it is not in the log yet.
+    pub stored: Option<Box<Boot>>,
+    /// Differs between all replicas and runs.
+    pub nonce: u64,
+    /// Dropped when the replica runs or has failed.
+    pub starting: Option<mpsc::Sender<()>>,
+}
+
+struct Opened<S> {
+    node: Node,
+    machine: S,
+    first: Vec<MachineOp>,
+}
+
+/// What remains of a replica after its driver has ended.
+struct Remains {
+    log: GroupLog,
+    machine_gone: oneshot::Receiver<()>,
+}
+
+impl<S: StateMachine> Host<S> {
+    /// Runs a replica until `obsolete` resolves, and deletes it. Returns its group.
+    pub(super) async fn live(self: Arc<Self>, plan: Plan, obsolete: oneshot::Receiver<()>) -> GroupId {
+        let (group, id) = (plan.group, plan.label.id());
+        let (disk, lane) = (self.files.of(group, id), self.pool.lane());
+        let mut obsolete = std::pin::pin!(async {
+            // A host that stops drops the sender, and must delete nothing.
+            if obsolete.await.is_err() {
+                std::future::pending().await
+            }
+        });
+        let mut remains = None;
+        let ended = tokio::select! {
+            biased;
+            () = &mut obsolete => None,
+            ended = catch_task_panic(self.run(plan, &disk, &lane, &mut remains)) => Some(ended),
+        };
+        match ended {
+            None => {}
+            Some(Ok(()) | Err(Fatal::Removed)) => {
+                self.withdraw(group);
+                obsolete.await;
+            }
+            Some(Err(fatal)) => {
+                self.fail(group, id, fatal);
+                obsolete.await;
+                self.router.census.failed.fetch_sub(1, Relaxed);
+            }
+        }
+        self.withdraw(group);
+        self.delete(group, disk, lane, remains).await;
+        group
+    }
+
+    fn withdraw(&self, group: GroupId) {
+        self.router.set_route(group, None);
+        self.slots.set(group, Some(Slot::Idle));
+    }
+
+    fn fail(&self, group: GroupId, id: NodeId, fatal: Fatal) {
+        tracing::error!(%fatal, "a group has failed on this host");
+        let fatal = Arc::new(fatal);
+        self.router.census.failed.fetch_add(1, Relaxed);
+        self.router.set_route(group, Some(Route::Failed(id)));
+        self.slots.set(group, Some(Slot::Failed(fatal.clone())));
+        self.router.events.announce(GroupEvent::Failed(group, fatal));
+    }
+
+    async fn run(
+        self: &Arc<Self>,
+        plan: Plan,
+        disk: &Arc<ReplicaDisk>,
+        lane: &Lane,
+        remains: &mut Option<Remains>,
+    ) -> Result<(), Fatal> {
+        let Plan {
+            group,
+            label,
+            stored,
+            nonce,
+            starting,
+        } = plan;
+        let new_label = stored.is_none().then(|| label.encode());
+        let (host, own_disk) = (self.clone(), disk.clone());
+        let open = move || host.open(group, &label, stored.unwrap_or_default(), nonce, own_disk);
+        let Some(opened) = lane.run(|| catch_panic(open)).await else {
+            return Ok(());
+        };
+        let (driver, first, shared) = self.assemble(group, opened?, (disk, lane), remains);
+        if let (Some(label), Some(remains)) = (new_label, remains) {
+            remains.log.create(label);
+        }
+        let _ending = Ending(shared.clone());
+        self.router.set_route(group, Some(Route::To(shared.reports())));
+        self.send_placement(group);
+        self.slots.set(group, Some(Slot::Running(Handle::new(shared))));
+        self.router.events.announce(GroupEvent::Started(group));
+        drop(starting);
+        driver.run(first).await
+    }
+
+    /// Tells a running replica its placement.
+    pub(super) fn send_placement(&self, group: GroupId) {
+        let placement = self.catalog.lock().placement(group).cloned();
+        if let Ok(placement) = placement {
+            self.router.report(group, Report::Placement(placement));
+        }
+    }
+
+    fn open(
+        &self,
+        group: GroupId,
+        label: &Label,
+        boot: Box<Boot>,
+        nonce: u64,
+        disk: Arc<ReplicaDisk>,
+    ) -> Result<Box<Opened<S>>, Fatal> {
+        let _runtime = self.runtime.enter();
+        let machine = (self.open)(group, disk);
+        let machine = machine.map_err(|error| Fatal::Machine(format!("cannot open it: {error}")))?;
+        let defaults = Hosted::node_config(label.id(), nonce, nonce);
+        let config = node_config(&self.config, self.tuning, defaults);
+        let booted = boot.finish(config, label.initial(), machine.applied(), machine.durable());
+        let (node, first) = booted.map_err(|error| Fatal::Node(error.to_string()))?;
+        Ok(Box::new(Opened { node, machine, first }))
+    }
+
+    #[expect(
+        clippy::boxed_local,
+        reason = "unboxed, it would enlarge the task of every replica"
+    )]
+    fn assemble(
+        &self,
+        group: GroupId,
+        opened: Box<Opened<S>>,
+        (disk, lane): (&Arc<ReplicaDisk>, &Lane),
+        remains: &mut Option<Remains>,
+    ) -> (Box<Driver<S>>, Vec<MachineOp>, Arc<Shared<S>>) {
+        let Opened {
+            mut node,
+            machine,
+            first,
+        } = *opened;
+        let share = Some(self.router.budget.share());
+        let shared = Shared::new(&self.config, self.metrics.clone(), self.requests.clone(), share);
+        let (reports, flushed): (Reports, _) = (shared.reports(), shared.clone());
+        let log = self
+            .log
+            .group(group, reports, lane.clone(), Staging::new(disk.clone()));
+        let (guard, machine_gone) = DirectoryGuard::new(self.guard.clone());
+        let seat = Seat::new(group, &mut node, self.router.clone(), log.clone());
+        *remains = Some(Remains { log, machine_gone });
+        let sharing = Sharing {
+            slices: self.slices.clone(),
+            snapshots: self.snapshots.clone(),
+            lane: lane.clone(),
+        };
+        let report = move |done| flushed.inbox.done(Done::Flushed(done));
+        let machine = Machine {
+            machine,
+            flusher: Flusher::on(lane.clone(), disk.clone(), report),
+            executor: self.executor.clone(),
+            runtime: self.runtime.clone(),
+            guard,
+            sharing: Some(sharing),
+        };
+        let parts = Parts {
+            config: &self.config,
+            node,
+            machine,
+            attachment: Attachment::Hosted(seat),
+            known_addresses: Default::default(),
+            shared: shared.clone(),
+            began: Instant::now(),
+        };
+        (Driver::new(parts), first, shared)
+    }
+
+    /// The records go before the files. Files without records are removed at the next start, but records without
+    /// their files would look like corruption.
+    async fn delete(&self, group: GroupId, disk: Arc<ReplicaDisk>, lane: Lane, remains: Option<Remains>) {
+        let mut log = None;
+        if let Some(remains) = remains {
+            let _ = remains.machine_gone.await;
+            log = Some(remains.log);
+        }
+        if !self.log.remove(group, log).await {
+            // The log has failed, and the host is stopping.
+            return std::future::pending().await;
+        }
+        if let Some(Err(error)) = lane.run(move || disk.clear()).await {
+            tracing::warn!(%error, "cannot remove the files of a deleted group: the next start tries again");
+        }
+        self.slots.set(group, None);
+        self.router.events.announce(GroupEvent::Deleted(group));
+    }
+}

@@ -1,0 +1,271 @@
+//! The switchboard of a host. It passes envelopes and the disk thread's reports to the replicas, and keeps what
+//! all of them read in each turn: which hosts are up, and whether the disk has room. It never waits for a
+//! replica, so no group can stop a shared connection.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use quorate_base::{GroupId, NodeId};
+use quorate_node::PeerMessage;
+use quorate_node::event::Event;
+use quorate_node::groups::{Beat, Command, Content, Envelope, HOST, Presence, View};
+use tokio::sync::{Notify, mpsc};
+
+use super::budget::Budget;
+use super::events::{Announcer, Census};
+use crate::group::status::Space;
+use crate::host::peer::Links;
+use crate::host::work::{Report, Reports};
+use crate::metrics::Metrics;
+
+/// Reports for many replicas, from another thread.
+pub(super) type Batch = Vec<(Reports, Report)>;
+
+/// Where a group's envelopes go.
+pub(super) enum Route {
+    To(Reports),
+    /// This replica has failed, and the host answers for it.
+    Failed(NodeId),
+}
+
+/// See the module.
+pub(crate) struct Router {
+    pub id: NodeId,
+    pub budget: Arc<Budget>,
+    pub census: Census,
+    pub events: Announcer,
+    /// Takes the replicas' commands for the catalog.
+    pub commands: mpsc::UnboundedSender<Command>,
+    /// The bytes that wait for the disk.
+    pub(super) backlog: OnceLock<Arc<AtomicUsize>>,
+    /// Signalled with each new `version`.
+    pub(super) changed: Notify,
+    links: Links,
+    metrics: Arc<Metrics>,
+    batches: mpsc::UnboundedSender<Batch>,
+    routes: Mutex<HashMap<GroupId, Route>>,
+    conditions: Mutex<Conditions>,
+    /// Counts the changes of the conditions. It is 0 until the host's replicas have started.
+    version: AtomicU64,
+}
+
+struct Conditions {
+    presence: Presence,
+    space: Space,
+}
+
+/// The other ends of a router's channels.
+pub(super) struct Receivers {
+    pub commands: mpsc::UnboundedReceiver<Command>,
+    pub batches: mpsc::UnboundedReceiver<Batch>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // No code runs under these locks that could leave the state half changed.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Router {
+    pub(super) fn new(
+        id: NodeId,
+        presence: Presence,
+        budget: Arc<Budget>,
+        links: Links,
+        metrics: Arc<Metrics>,
+    ) -> (Arc<Router>, Receivers) {
+        let (commands, batches) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+        let space = Space::Ok;
+        let router = Router {
+            id,
+            budget,
+            census: Census::default(),
+            events: Announcer::default(),
+            commands: commands.0,
+            backlog: OnceLock::new(),
+            changed: Notify::new(),
+            links,
+            metrics,
+            batches: batches.0,
+            routes: Mutex::default(),
+            conditions: Mutex::new(Conditions { presence, space }),
+            version: AtomicU64::new(0),
+        };
+        let (commands, batches) = (commands.1, batches.1);
+        (Arc::new(router), Receivers { commands, batches })
+    }
+
+    /// Wraps group 0's `reports`, and takes from them what concerns the other groups.
+    pub(super) fn intercept(self: &Arc<Self>, root: Reports) -> Reports {
+        let router = self.clone();
+        Arc::new(move |report| match report {
+            Report::Envelopes(from, envelopes) => router.receive(from, envelopes, &root),
+            // The receiver is gone when the host stops.
+            Report::Batch(batch) => drop(router.batches.send(batch)),
+            Report::Compact(group) if group != GroupId::ZERO => router.report(group, report),
+            Report::Events(ref events) => {
+                events.iter().for_each(|event| router.note_link(event));
+                root(report);
+            }
+            Report::Space(space) => {
+                router.change(|conditions| conditions.space = space);
+                root(report);
+            }
+            _ => root(report),
+        })
+    }
+
+    /// The view and the disk's space, unless they are unchanged since `version`, which is then updated.
+    pub(crate) fn news(&self, version: &mut u64) -> Option<(Arc<View>, Space)> {
+        let current = self.version.load(Ordering::Acquire);
+        (std::mem::replace(version, current) != current).then(|| {
+            let conditions = lock(&self.conditions);
+            (conditions.presence.view().clone(), conditions.space)
+        })
+    }
+
+    /// Queues an envelope, or gives it back.
+    #[expect(
+        clippy::result_large_err,
+        reason = "what does not fit is given back, and rarely"
+    )]
+    pub(crate) fn send(&self, host: NodeId, envelope: Envelope) -> Result<(), Envelope> {
+        let sent = self.links.send_envelope(host, envelope);
+        sent.inspect_err(|_| self.metrics.peer(host).dropped.add(1))
+    }
+
+    /// Sends the notice that a replica has stopped. Its followers may sleep and depend on it.
+    pub(crate) fn send_farewell(&self, host: NodeId, envelope: Envelope) {
+        if self.send(host, envelope).is_err() {
+            self.change(|conditions| conditions.presence.notice_lost(host));
+        }
+    }
+
+    /// From now on the other hosts and the replicas learn of each other.
+    pub(super) fn open(&self) {
+        self.version.fetch_add(1, Ordering::Release);
+        self.changed.notify_one();
+    }
+
+    /// Drops the routes, which refer to the replicas, which refer to this router.
+    pub(super) fn close(&self) {
+        let routes = std::mem::take(&mut *lock(&self.routes));
+        drop(routes);
+        self.events.close();
+    }
+
+    pub(super) fn set_route(&self, group: GroupId, route: Option<Route>) {
+        let mut routes = lock(&self.routes);
+        match route {
+            Some(route) => routes.insert(group, route),
+            None => routes.remove(&group),
+        };
+    }
+
+    /// The groups with a route, in the same order on all hosts.
+    pub(super) fn groups(&self) -> Vec<GroupId> {
+        let mut groups: Vec<GroupId> = lock(&self.routes).keys().copied().collect();
+        groups.sort_unstable();
+        groups
+    }
+
+    pub(super) fn report(&self, group: GroupId, report: Report) {
+        if let Some(Route::To(reports)) = lock(&self.routes).get(&group) {
+            reports(report);
+        }
+    }
+
+    pub(super) fn set_drained(&self, drained: &BTreeSet<NodeId>) {
+        self.change(|conditions| conditions.presence.set_drained(drained));
+    }
+
+    /// The number of groups that a host leads, if it is up.
+    pub(super) fn leaders_on(&self, host: NodeId) -> Option<u64> {
+        if host == self.id {
+            return Some(self.census.leaders.load(Ordering::Relaxed) as u64);
+        }
+        lock(&self.conditions).presence.leaders_on(host)
+    }
+
+    /// A heartbeat interval has passed.
+    pub(super) fn tick(&self, is_healthy: bool) {
+        let leaders = self.census.leaders.load(Ordering::Relaxed) as u64;
+        for (host, beat) in self.change(|conditions| conditions.presence.tick(is_healthy, leaders)) {
+            self.send_beat(host, beat);
+        }
+    }
+
+    fn send_beat(&self, host: NodeId, beat: Beat) {
+        if self.version.load(Ordering::Acquire) > 0 {
+            // The next beat replaces a lost one.
+            let _ = self.send(host, Envelope::new(HOST, self.id, host, Content::Beat(beat)));
+        }
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut Conditions) -> T) -> T {
+        let mut conditions = lock(&self.conditions);
+        let (view, space) = (conditions.presence.view().clone(), conditions.space);
+        let result = change(&mut conditions);
+        let is_same = Arc::ptr_eq(&view, conditions.presence.view()) && space == conditions.space;
+        if !is_same && self.version.load(Ordering::Acquire) > 0 {
+            self.open();
+        }
+        result
+    }
+
+    fn note_link(&self, event: &Event) {
+        match *event {
+            Event::LinkUp(host) => {
+                let beat = self.change(|conditions| conditions.presence.link_up(host));
+                self.send_beat(host, beat);
+            }
+            Event::LinkDown(host) => self.change(|conditions| conditions.presence.link_down(host)),
+            Event::Gone(host) => self.change(|conditions| conditions.presence.gone(host)),
+            _ => {}
+        }
+    }
+
+    fn receive(&self, host: NodeId, envelopes: Vec<Envelope>, root: &Reports) {
+        let beat = envelopes
+            .iter()
+            .rev()
+            .find_map(|envelope| match envelope.content {
+                Content::Beat(beat) => Some(beat),
+                _ => None,
+            });
+        self.change(|conditions| conditions.presence.heard(host, beat));
+        let backlog = self
+            .backlog
+            .get()
+            .map_or(0, |bytes| bytes.load(Ordering::Relaxed));
+        let is_congested = backlog > self.budget.max_backlog();
+        let mut farewells = Vec::new();
+        let routes = lock(&self.routes);
+        for envelope in envelopes {
+            match (routes.get(&envelope.group), &envelope.content) {
+                (_, Content::Beat(_)) => {}
+                (_, Content::Message(PeerMessage::Append { entries, .. }))
+                    if is_congested && !entries.is_empty() =>
+                {
+                    self.metrics.frames_skipped.add(1);
+                }
+                (Some(Route::To(reports)), _) => reports(Report::Envelope(host, envelope)),
+                (Some(Route::Failed(id)), content) if *id == envelope.to && *content != Content::Stopped => {
+                    farewells.push(Envelope::new(
+                        envelope.group,
+                        *id,
+                        envelope.from,
+                        Content::Stopped,
+                    ));
+                }
+                (None, _) if envelope.group == HOST => root(Report::Envelope(host, envelope)),
+                _ => self.metrics.frames_skipped.add(1),
+            }
+        }
+        drop(routes);
+        for farewell in farewells {
+            // The sender is awake, and will ask again.
+            let _ = self.send(host, farewell);
+        }
+    }
+}

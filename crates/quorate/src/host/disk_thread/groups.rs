@@ -1,0 +1,244 @@
+//! The disk thread's service to groups other than 0. Their writes join group 0's in one write and one sync.
+//! Their staging files are written on their own lanes, so that a snapshot does not delay the shared log.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use quorate_base::GroupId;
+use quorate_node::event::{Event, LogOp, StageOp};
+use quorate_wal::GroupOp;
+use tokio::sync::oneshot;
+
+use super::{DiskOp, DiskThread, Fetch, LogSource, SharedLog, Worker, entry_bytes};
+use crate::error::Fatal;
+use crate::host::pool::Lane;
+use crate::host::staging::Staging;
+use crate::host::work::{Report, Reports, WorkQueue, catch_panic};
+
+/// The host's access to the log. It does not keep the disk thread running.
+#[derive(Clone)]
+pub(crate) struct HostLog {
+    queue: Arc<WorkQueue<DiskOp>>,
+    log: Arc<SharedLog>,
+}
+
+/// One replica's access to the log.
+#[derive(Clone)]
+pub(crate) struct GroupLog {
+    host: HostLog,
+    client: Arc<Client>,
+}
+
+/// What the disk thread knows of a replica.
+pub(crate) struct Client {
+    group: GroupId,
+    reports: Reports,
+    lane: Lane,
+    staging: Mutex<Staging>,
+    /// The group's ID may belong to a later replica by now.
+    is_removed: AtomicBool,
+}
+
+/// An operation for a replica.
+pub(crate) enum GroupWork {
+    Create(Bytes),
+    Log(LogOp),
+    Stage(StageOp),
+    Fetch(Fetch),
+}
+
+/// The groups' operations of one turn of the disk thread.
+#[derive(Default)]
+pub(super) struct Gathered {
+    pub ops: Vec<GroupOp>,
+    bytes: usize,
+    reports: Vec<(Reports, Report)>,
+    removals: Vec<oneshot::Sender<()>>,
+    /// Those that follow the write.
+    later: Vec<(Arc<Client>, GroupWork)>,
+}
+
+impl DiskThread {
+    pub(crate) fn for_host(&self) -> HostLog {
+        HostLog {
+            queue: self.queue.clone(),
+            log: self.log.clone(),
+        }
+    }
+}
+
+impl HostLog {
+    pub(crate) fn group(&self, group: GroupId, reports: Reports, lane: Lane, staging: Staging) -> GroupLog {
+        let client = Arc::new(Client {
+            group,
+            reports,
+            lane,
+            staging: Mutex::new(staging),
+            is_removed: AtomicBool::new(false),
+        });
+        let host = self.clone();
+        GroupLog { host, client }
+    }
+
+    /// Removes a group's records, after the operations queued before. Returns whether that is durable.
+    pub(crate) async fn remove(&self, group: GroupId, replica: Option<GroupLog>) -> bool {
+        if let Some(replica) = replica {
+            replica.client.is_removed.store(true, Relaxed);
+        }
+        let (done, durable) = oneshot::channel();
+        self.queue.put([DiskOp::Remove(group, done)]);
+        durable.await.is_ok()
+    }
+
+    /// Wakes the disk thread for the groups' operations. This task runs after the groups that were ready at the
+    /// same time, so their writes share a sync.
+    pub(crate) async fn submit_regularly(self) {
+        loop {
+            self.log.submitted.notified().await;
+            self.queue.put([]);
+        }
+    }
+
+    /// The bytes of the groups' entries that wait to be written.
+    pub(crate) fn backlog(&self) -> Arc<AtomicUsize> {
+        self.log.backlog.clone()
+    }
+
+    /// How often groups other than 0 have written.
+    pub(crate) fn group_writes(&self) -> u64 {
+        self.log.group_writes.load(Relaxed)
+    }
+
+    /// A number for the operation on the disk that is in progress, if any is.
+    pub(crate) fn current_operation(&self) -> Option<u64> {
+        Some(self.log.phase.load(Relaxed)).filter(|phase| phase % 2 == 1)
+    }
+}
+
+impl GroupLog {
+    /// Begins the replica's log. The node's first write makes it durable.
+    pub(crate) fn create(&self, label: Bytes) {
+        self.put([GroupWork::Create(label)]);
+    }
+
+    pub(crate) fn submit(&self, log: Vec<LogOp>, stage: Vec<StageOp>) {
+        self.host
+            .log
+            .backlog
+            .fetch_add(log.iter().map(entry_bytes).sum(), Relaxed);
+        let stage = stage.into_iter().map(GroupWork::Stage);
+        self.put(log.into_iter().map(GroupWork::Log).chain(stage));
+    }
+
+    pub(crate) fn source(&self) -> LogSource {
+        LogSource {
+            queue: Arc::downgrade(&self.host.queue),
+            client: Some(Arc::downgrade(&self.client)),
+        }
+    }
+
+    fn put(&self, work: impl IntoIterator<Item = GroupWork>) {
+        let ops = work
+            .into_iter()
+            .map(|work| DiskOp::Group(self.client.clone(), work));
+        if self.host.queue.put_quietly(ops) {
+            self.host.log.submitted.notify_one();
+        }
+    }
+}
+
+impl Gathered {
+    pub(super) fn add(&mut self, client: Arc<Client>, work: GroupWork) {
+        let group = client.group;
+        if let GroupWork::Log(op) = &work {
+            self.bytes += entry_bytes(op);
+        }
+        match work {
+            GroupWork::Create(label) => self.ops.push(GroupOp::Create { group, label }),
+            GroupWork::Log(LogOp::Write { id, records }) => {
+                self.ops.push(GroupOp::Write { group, records });
+                self.reports.push((client.reports.clone(), Report::Written(id)));
+            }
+            work => self.later.push((client, work)),
+        }
+    }
+
+    pub(super) fn remove(&mut self, group: GroupId, done: oneshot::Sender<()>) {
+        self.ops.push(GroupOp::Remove { group });
+        self.removals.push(done);
+    }
+}
+
+impl Worker {
+    /// Reports what has been written, then carries out the rest.
+    pub(super) fn finish_groups(&mut self, shared: &SharedLog) -> Result<(), Fatal> {
+        let gathered = std::mem::take(&mut self.gathered);
+        assert!(
+            gathered.ops.is_empty(),
+            "nothing is reported before it is written"
+        );
+        if !gathered.reports.is_empty() {
+            shared.backlog.fetch_sub(gathered.bytes, Relaxed);
+            shared.group_writes.fetch_add(1, Relaxed);
+            (self.reports)(Report::Batch(gathered.reports));
+        }
+        for removal in gathered.removals {
+            let _ = removal.send(());
+        }
+        let mut reads = Vec::new();
+        for (client, work) in gathered.later {
+            if client.is_removed.load(Relaxed) {
+                continue;
+            }
+            match work {
+                GroupWork::Log(LogOp::Read {
+                    id,
+                    first,
+                    last,
+                    max_bytes,
+                }) => {
+                    let bodies = self.read(client.group, first, last, max_bytes)?;
+                    let report = Report::Events(vec![Event::LogRead { id, bodies }]);
+                    reads.push((client.reports.clone(), report));
+                }
+                GroupWork::Fetch(fetch) => self.fetch(client.group, fetch)?,
+                GroupWork::Stage(op) => client.lane.clone().put(move || client.stage(op)),
+                GroupWork::Create(_) | GroupWork::Log(LogOp::Write { .. }) => unreachable!("it was written"),
+            }
+        }
+        if !reads.is_empty() {
+            (self.reports)(Report::Batch(reads));
+        }
+        Ok(())
+    }
+
+    /// Cleans the log in proportion to what was written, and asks groups to compact their part of it.
+    pub(super) fn clean(&mut self, written: usize) -> Result<(), Fatal> {
+        // A step rewrites up to 1 MiB, and the oldest segments may be half alive.
+        for _ in 0..=written >> 19 {
+            if self.wal.needs_cleaning() {
+                self.maintain()?;
+            }
+        }
+        for group in self.wal.take_compaction_requests() {
+            (self.reports)(Report::Compact(group));
+        }
+        Ok(())
+    }
+
+    pub(super) fn gathered_bytes(&self) -> usize {
+        self.gathered.bytes
+    }
+}
+
+impl Client {
+    fn stage(&self, op: StageOp) {
+        let mut staging = self.staging.lock().unwrap_or_else(PoisonError::into_inner);
+        match catch_panic(|| staging.carry_out(op).map_err(Fatal::Stage)) {
+            Ok(None) => {}
+            Ok(Some(event)) => (self.reports)(Report::Events(vec![event])),
+            Err(fatal) => (self.reports)(Report::Failed(fatal)),
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! A fixed set of low-priority threads for slow work on files. Work is queued on a [`Lane`], which runs its
+//! tasks one at a time and in order. Each group has a lane, so a slow task delays only its own group, as long as
+//! another thread is free.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::oneshot;
+
+use crate::data_dir::lock::DirLock;
+use crate::host::work::spawn_thread;
+
+/// It must not panic.
+type Task = Box<dyn FnOnce() + Send>;
+
+/// The threads. After it is dropped, they finish what is queued and end.
+pub(crate) struct Pool(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    /// The lanes that have tasks and no thread.
+    ready: VecDeque<Lane>,
+    is_closed: bool,
+}
+
+/// A sequence of tasks. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Lane(Arc<LaneInner>);
+
+struct LaneInner {
+    pool: Arc<Shared>,
+    /// `Some` while the lane is ready or running. Locked only under the pool's lock.
+    tasks: Mutex<Option<VecDeque<Task>>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // No task runs under these locks.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Pool {
+    /// Starts the threads. They hold `lock` until the last has ended. The receiver then resolves.
+    pub(crate) fn spawn(
+        threads: usize,
+        lock: Option<Arc<DirLock>>,
+    ) -> io::Result<(Pool, oneshot::Receiver<()>)> {
+        let pool = Pool(Arc::default());
+        let (ended, gone) = oneshot::channel::<()>();
+        let held = Arc::new((lock, ended));
+        for _ in 0..threads {
+            let (shared, held) = (pool.0.clone(), held.clone());
+            spawn_thread("quorate-flush", move || {
+                // Nobody waits for a job. But what is not written yet takes memory, so these threads still get a
+                // good part of a busy core.
+                super::priority::lower_thread_priority();
+                shared.work();
+                drop(held);
+            })?;
+        }
+        Ok((pool, gone))
+    }
+
+    pub(crate) fn lane(&self) -> Lane {
+        Lane(Arc::new(LaneInner {
+            pool: self.0.clone(),
+            tasks: Mutex::default(),
+        }))
+    }
+}
+
+impl Drop for Pool {
+    fn drop(&mut self) {
+        lock(&self.0.state).is_closed = true;
+        self.0.changed.notify_all();
+    }
+}
+
+impl Shared {
+    fn work(&self) {
+        let mut state = lock(&self.state);
+        loop {
+            let is_idle = |state: &mut State| state.ready.is_empty() && !state.is_closed;
+            let woken = self.changed.wait_while(state, is_idle);
+            state = woken.unwrap_or_else(PoisonError::into_inner);
+            let Some(lane) = state.ready.pop_front() else {
+                return;
+            };
+            let task = lock(&lane.0.tasks).as_mut().and_then(VecDeque::pop_front);
+            drop(state);
+            task.expect("a ready lane has a task")();
+            state = lock(&self.state);
+            if lock(&lane.0.tasks).take_if(|tasks| tasks.is_empty()).is_none() {
+                state.ready.push_back(lane);
+            }
+        }
+    }
+}
+
+impl Lane {
+    /// Queues a task, which must not panic. After the pool was dropped, the task is dropped instead.
+    pub(crate) fn put(&self, task: impl FnOnce() + Send + 'static) {
+        let pool = &self.0.pool;
+        let mut state = lock(&pool.state);
+        if state.is_closed {
+            return drop(state);
+        }
+        let mut tasks = lock(&self.0.tasks);
+        if tasks.is_none() {
+            state.ready.push_back(self.clone());
+            pool.changed.notify_one();
+        }
+        tasks.get_or_insert_default().push_back(Box::new(task));
+    }
+
+    /// Runs a task and returns its result, or `None` if the pool was dropped.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        task: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let (result, answer) = oneshot::channel();
+        self.put(move || drop(result.send(task())));
+        answer.await.ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+
+    #[test]
+    fn a_blocked_lane_keeps_its_order_and_delays_no_other() {
+        let (pool, gone) = Pool::spawn(2, None).unwrap();
+        let (blocked, other) = (pool.lane(), pool.lane());
+        let (release, released) = mpsc::channel::<()>();
+        let (report, reports) = mpsc::channel();
+        blocked.put(move || released.recv().unwrap());
+        for (lane, name) in [(&blocked, "first"), (&blocked, "second"), (&other, "other")] {
+            let report = report.clone();
+            lane.put(move || report.send(name).unwrap());
+        }
+        assert_eq!(reports.recv(), Ok("other"));
+        drop((pool, report));
+        release.send(()).unwrap();
+        assert_eq!(reports.iter().collect::<Vec<_>>(), ["first", "second"]);
+        gone.blocking_recv().unwrap_err();
+    }
+}

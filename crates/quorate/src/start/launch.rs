@@ -1,0 +1,249 @@
+//! The second half of a start: connections, threads and the driver of group 0. It also ends them all, in order,
+//! when that driver has ended.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use quorate_base::StateMachine;
+use quorate_node::Node;
+use quorate_node::event::MachineOp;
+use quorate_node::handshake::Gathering;
+use tokio::runtime::Handle as Runtime;
+use tokio::sync::oneshot;
+use tokio::task::{JoinError, JoinSet};
+use tracing::Instrument;
+
+use super::founders::{Founders, note_service};
+use super::{Running, Site};
+use crate::config::Config;
+use crate::data_dir::refused;
+use crate::error::{Fatal, StartError};
+use crate::group::driver::{Attachment, DirectoryGuard, Driver, Machine, Parts, Root};
+use crate::group::handle::{Ending, Shared};
+use crate::group::inbox::Done;
+use crate::host::disk_thread::{DiskThread, HostLog};
+use crate::host::flusher::Flusher;
+use crate::host::peer::{KnownPeersFile, Links, Network, Runtimes, Setup};
+use crate::host::work::{Reports, panic_text};
+use crate::opened::Opened;
+
+/// What the other groups of a host add to group 0.
+#[derive(Default)]
+pub(crate) struct Extension {
+    /// Takes the reports of the connections and of the disk thread, in place of group 0.
+    pub intercept: Option<Reports>,
+    /// The directory is free when all of these have resolved.
+    pub released: Vec<oneshot::Receiver<()>>,
+}
+
+/// A node that runs.
+pub(crate) struct Launched {
+    pub running: Running,
+    pub log: HostLog,
+}
+
+/// A node ready to run.
+struct Assembled<S: StateMachine> {
+    driver: Box<Driver<S>>,
+    /// The state machine's first operations.
+    first: Vec<MachineOp>,
+    log: HostLog,
+    /// Each resolves when its thread has released everything.
+    threads: [oneshot::Receiver<()>; 3],
+    /// The caller closes it at the end.
+    known_peers: Arc<KnownPeersFile>,
+    /// The caller waits for them before it runs the driver.
+    founders: Arc<Founders>,
+}
+
+impl Site {
+    pub(crate) fn launch<S: StateMachine>(
+        self,
+        opened: Opened<S>,
+        (shared, links): (Arc<Shared<S>>, Links),
+        extension: Extension,
+    ) -> Result<Launched, StartError> {
+        let incarnation = opened.myself.info.incarnation;
+        let reports = extension.intercept.unwrap_or_else(|| shared.reports());
+        let Assembled {
+            driver,
+            first,
+            log,
+            threads,
+            known_peers,
+            founders,
+        } = self.assemble(opened, (shared.clone(), links), reports)?;
+        let Site {
+            config,
+            disk: refusal_disk,
+            lock,
+            executor,
+            own_executor,
+            ..
+        } = self;
+        let shutdown_timeout = config.shutdown_timeout();
+        // Requests wait for the driver meanwhile, and need an answer in time.
+        let gathering = config.election.min(config.timeout / 2);
+        // Dropping the set ends the driver, so the node ends with the current runtime.
+        let mut task = JoinSet::new();
+        let run = async move {
+            founders.gather(gathering).await;
+            driver.run(first).await
+        };
+        task.spawn_on(run.in_current_span(), executor.runtime());
+        let (sender, ended) = oneshot::channel();
+        let ending = Ending(shared);
+        let end = async move {
+            // This logs the result at once, since the rest may take long.
+            let mut result = driver_result(task.join_next().await.expect("the driver was spawned"));
+            let released = async {
+                // The driver's end has closed the threads' queues. The threads finish their work and release the
+                // directory.
+                for gone in threads.into_iter().chain(extension.released) {
+                    let _ = gone.await;
+                }
+                known_peers.close().await;
+            };
+            if tokio::time::timeout(shutdown_timeout, released).await.is_err() {
+                tracing::error!(
+                    "the disk or the state machine is stalled: the data directory stays locked until this process exits"
+                );
+                result = result.and(Err(Fatal::DiskHangs));
+            } else if let Err(Fatal::Refused(why)) = &result
+            // The node ends either way. Without the record it may start again, and is refused again. Only
+            // after very many such starts do the peers no longer recognise it.
+            && let Err(error) = refused::note(&*refusal_disk, incarnation, why)
+            {
+                tracing::error!(%error, "cannot record that this data directory was rejected");
+            }
+            drop(own_executor);
+            drop(refusal_disk);
+            drop(lock);
+            drop(ending);
+            let _ = sender.send(result);
+        };
+        tokio::spawn(end.in_current_span());
+        Ok(Launched {
+            running: Running { ended },
+            log,
+        })
+    }
+
+    /// Starts connections and threads, and makes the driver.
+    fn assemble<S: StateMachine>(
+        &self,
+        opened: Opened<S>,
+        (shared, links): (Arc<Shared<S>>, Links),
+        reports: Reports,
+    ) -> Result<Assembled<S>, StartError> {
+        let Site {
+            config,
+            disk,
+            lock,
+            executor,
+            ..
+        } = self;
+        let runtime = Runtime::current();
+        let _entered = executor.runtime().enter();
+        let began = Instant::now();
+        let known_peers = Arc::new(KnownPeersFile::new(
+            opened.known_peers,
+            disk.clone(),
+            lock.clone(),
+            reports.clone(),
+        ));
+        let served = opened.myself.info.served.clone();
+        let founders = Founders::new(Gathering::of(opened.node.raft()));
+        let setup = Setup {
+            myself: Arc::new(opened.myself),
+            links: links.clone(),
+            known_peers: known_peers.clone(),
+            requests: shared.requests.clone(),
+            metrics: shared.metrics.clone(),
+            reports: founders.clone().watching(reports.clone()),
+            transport: self.transport.clone(),
+            runtimes: Runtimes {
+                node: Runtime::current(),
+                peers: config.peer_runtime.clone().unwrap_or_else(Runtime::current),
+            },
+        };
+        let (network, frames) = Network::start(setup);
+        tokio::spawn(note_service(served, shared.status.subscribe()));
+        let spawned = |what| StartError::io(format!("start the {what} thread"));
+        let (log, log_gone) = DiskThread::spawn(
+            opened.wal,
+            disk.clone(),
+            lock.clone(),
+            shared.metrics.clone(),
+            reports,
+            executor.clone(),
+        )
+        .map_err(spawned("disk"))?;
+        let flushed = shared.clone();
+        let (flusher, flusher_gone) = Flusher::spawn(disk.clone(), lock.clone(), move |done| {
+            flushed.inbox.done(Done::Flushed(done))
+        })
+        .map_err(spawned("flusher"))?;
+        announce(config, &opened.node);
+        let Opened {
+            node,
+            machine,
+            first,
+            known_addresses,
+            ..
+        } = opened;
+        let (guard, machine_gone) = DirectoryGuard::new(lock.clone());
+        let machine = Machine {
+            machine,
+            flusher,
+            executor: executor.clone(),
+            runtime,
+            guard,
+            sharing: None,
+        };
+        let host_log = log.for_host();
+        let attachment = Attachment::Root(Root::new(config, log, links, network, frames));
+        let parts = Parts {
+            config,
+            node,
+            machine,
+            attachment,
+            known_addresses,
+            shared,
+            began,
+        };
+        Ok(Assembled {
+            driver: Driver::new(parts),
+            first,
+            log: host_log,
+            threads: [log_gone, flusher_gone, machine_gone],
+            known_peers,
+            founders,
+        })
+    }
+}
+
+fn announce(config: &Config, node: &Node) {
+    tracing::info!(
+        member = %format_args!("{:x}", config.id.0),
+        cluster = %format_args!("{:x}", config.cluster),
+        name = %config.name,
+        last_log = %node.raft().last(),
+        "started"
+    );
+}
+
+fn driver_result(driver: Result<Result<(), Fatal>, JoinError>) -> Result<(), Fatal> {
+    let result = match driver {
+        Ok(result) => result,
+        Err(error) => Err(Fatal::Panic(match error.try_into_panic() {
+            Ok(panic) => panic_text(&*panic),
+            Err(_) => "the runtime was shut down".to_owned(),
+        })),
+    };
+    match &result {
+        Ok(()) => tracing::info!("stopped"),
+        Err(fatal) => tracing::error!(%fatal, "stopped"),
+    }
+    result
+}
