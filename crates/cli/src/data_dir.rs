@@ -6,6 +6,7 @@ mod foreign;
 mod layout;
 mod nest;
 mod owner;
+mod permissions;
 mod steps;
 
 use std::fs::File;
@@ -25,6 +26,7 @@ use crate::settings::Settings;
 
 pub use layout::Layout;
 pub use owner::reconcile;
+pub use permissions::restrict_permissions;
 
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]

@@ -364,6 +364,7 @@ async fn serve(
 ) -> Result<(), Failure> {
     let failed = |error: std::io::Error| Failure::refused(format!("cannot handle signals: {error}"));
     let signals = Signals::new().map_err(failed)?;
+    data_dir::restrict_permissions(&config.data_dir);
     let mut server = match quorate_server::start_with(config, options).await {
         Ok(server) => server,
         Err(ServeError::Node(error @ StartError::Refused { .. })) => {

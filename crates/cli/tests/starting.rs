@@ -172,7 +172,8 @@ async fn what_a_member_writes_is_for_its_owner_alone() {
     quorate_ok(&["restore", "--from", &made[1], "--data-dir", &made[2]]);
     made.iter().for_each(|made| check(made));
 
-    // Earlier releases left their files open.
+    // Earlier releases left their files open. The server has no reason to read this one.
+    fs::write(server.data_dir.join("identity.new"), "").expect("a file");
     for path in everything_in(&server.data_dir) {
         fs::set_permissions(path, fs::Permissions::from_mode(0o644)).expect("open");
     }
