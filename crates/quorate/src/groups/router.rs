@@ -264,8 +264,7 @@ impl Router {
         }
         drop(routes);
         for farewell in farewells {
-            // The sender is awake, and will ask again.
-            let _ = self.send(host, farewell);
+            self.send_farewell(host, farewell);
         }
     }
 }

@@ -26,7 +26,7 @@ impl<S: StateMachine> Driver<S> {
                 self.take_notes(now, Trigger::Messages);
             }
             Content::Transfer { term, to } if self.leading_term() == Some(term) => {
-                self.step_transfer(now, Event::Transfer(to), TransferReason::Requested);
+                self.transfer(now, to);
             }
             Content::StateHash { index, hash, asks } => self.take_state_hash(from, (index, hash), asks),
             _ => {}
@@ -63,7 +63,16 @@ impl<S: StateMachine> Driver<S> {
                     to,
                 },
             ),
-            None => self.step_transfer(now, Event::Transfer(to), TransferReason::Requested),
+            None => self.transfer(now, to),
         }
+    }
+
+    fn transfer(&mut self, now: Nanos, to: Option<NodeId>) {
+        self.take_notes(now, Trigger::Other);
+        match self.attachment.seat_mut() {
+            Some(seat) => seat.hosted.transfer(now, &mut self.node, to),
+            None => self.node.step(now, Event::Transfer(to)),
+        }
+        self.take_notes(now, Trigger::Driver(TransferReason::Requested));
     }
 }
