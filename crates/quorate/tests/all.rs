@@ -1,6 +1,7 @@
 //! The library as its users call it: real sockets, disks and clocks. One program for all of them, since each
 //! would be linked with everything below it.
 
+mod backup;
 mod bounded;
 mod certificate_forms;
 mod checkpoint;
@@ -20,6 +21,7 @@ mod session_table;
 mod sessions;
 mod single;
 mod slow_apply;
+mod subscription;
 mod tls;
 mod transport;
 mod typed;

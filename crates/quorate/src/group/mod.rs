@@ -11,3 +11,4 @@ pub(crate) mod membership;
 pub(crate) mod raft_state;
 pub(crate) mod session;
 pub(crate) mod status;
+pub(crate) mod subscription;

@@ -1,0 +1,102 @@
+//! A subscription to committed entries. It keeps a position in the log and pulls entries through a
+//! [`LogReader`], so a slow consumer neither delays the node nor makes it buffer entries.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use quorate_base::{Index, StateMachine};
+
+use crate::group::handle::Handle;
+use crate::group::log_reader::{CommittedEntry, LogReadError, LogReader};
+
+/// The size of one read. Log writes wait while it runs.
+const READ_BYTES: usize = 1 << 20;
+
+/// A read that owns the reader, and returns it unless the subscription has ended.
+type Fetch = Pin<Box<dyn Future<Output = Result<(LogReader, Vec<CommittedEntry>), LogReadError>> + Send>>;
+
+impl<S: StateMachine> Handle<S> {
+    /// Subscribes to the committed entries from the index `from` on, as this node applies them. The first entry
+    /// of a log has the index 1, and 0 means the same.
+    pub fn committed_entries(&self, from: Index) -> CommittedEntries {
+        let next = from.max(Index(1));
+        CommittedEntries {
+            next,
+            buffer: VecDeque::new(),
+            fetch: Ok(Box::pin(fetch(self.log_reader(), next))),
+        }
+    }
+}
+
+/// The committed entries in log order, without gaps or duplicates. [`Handle::committed_entries`] returns it.
+///
+/// A subscription does not prevent compaction;
+/// [`StateMachine::log_retention`](crate::StateMachine::log_retention) does. A clean shutdown waits up to five
+/// seconds for each subscription to reach its end or be dropped.
+pub struct CommittedEntries {
+    next: Index,
+    buffer: VecDeque<CommittedEntry>,
+    /// The read of the entries after the buffer, or why there are none. It is stored here so that a cancelled
+    /// `recv` loses no progress.
+    fetch: Result<Fetch, LogReadError>,
+}
+
+impl fmt::Debug for CommittedEntries {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CommittedEntries")
+            .field("next", &self.next)
+            .finish_non_exhaustive()
+    }
+}
+
+impl CommittedEntries {
+    /// Waits for the next entry. This is cancel-safe: dropping the future loses no entry.
+    ///
+    /// # Errors
+    /// An error ends the subscription, and later calls return it again.
+    ///
+    /// - [`LogReadError::Compacted`]: the next entry was compacted, or this node received a snapshot in its
+    ///   place. Continue from a [snapshot](Handle::snapshot), or on a member that still has the entry.
+    /// - [`LogReadError::Stopped`]: the node has stopped. In a clean shutdown, a subscription that keeps
+    ///   receiving gets all applied entries first.
+    pub async fn recv(&mut self) -> Result<CommittedEntry, LogReadError> {
+        poll_fn(|context| self.poll_recv(context)).await
+    }
+
+    /// The polling form of [`recv`](CommittedEntries::recv), for implementing a `Stream`.
+    pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Result<CommittedEntry, LogReadError>> {
+        loop {
+            if let Some(entry) = self.buffer.pop_front() {
+                self.next = entry.at.index.next();
+                return Poll::Ready(Ok(entry));
+            }
+            let pending = self.fetch.as_mut().map_err(|error| *error)?;
+            self.fetch = match ready!(pending.as_mut().poll(context)) {
+                Ok((reader, entries)) => {
+                    let after = Index(self.next.0 + entries.len() as u64);
+                    self.buffer = entries.into();
+                    Ok(Box::pin(fetch(reader, after)))
+                }
+                Err(error) => Err(error),
+            };
+        }
+    }
+
+    /// The index of the entry that [`recv`](CommittedEntries::recv) returns next. A subscription on any member
+    /// can continue from it.
+    pub fn next_index(&self) -> Index {
+        self.next
+    }
+}
+
+/// An error drops the reader, so a shutdown does not wait for a subscription that has ended.
+async fn fetch(reader: LogReader, first: Index) -> Result<(LogReader, Vec<CommittedEntry>), LogReadError> {
+    if !reader.wait_for_applied(first).await {
+        return Err(LogReadError::Stopped);
+    }
+    let entries = reader.read(first, Index(u64::MAX), READ_BYTES).await?;
+    Ok((reader, entries))
+}
