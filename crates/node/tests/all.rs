@@ -3,6 +3,7 @@
 
 mod common;
 mod full_disks;
+mod groups;
 mod membership;
 mod replication;
 mod requests;

@@ -20,6 +20,7 @@ const STOPPED: u8 = 4;
 const BEAT: u8 = 5;
 const TRANSFER: u8 = 6;
 const STATE_HASH: u8 = 7;
+const PIN: u8 = 8;
 
 /// A frame from one member of a group to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +61,11 @@ pub enum Content {
         term: Term,
         /// The successor, or `None` for the best one.
         to: Option<NodeId>,
+    },
+    /// The leader transfers leadership on request, so its successor does not hand over to the preferred replica.
+    Pin {
+        /// The successor's term.
+        term: Term,
     },
     /// The hash of the sender's state after an entry.
     StateHash {
@@ -103,6 +109,7 @@ impl Envelope {
             }
             Content::Sleep { term, last } => put(SLEEP, &[term.0, last.0]),
             Content::Wake => put(WAKE, &[]),
+            Content::Pin { term } => put(PIN, &[term.0]),
             Content::Stopped => put(STOPPED, &[]),
             Content::Beat(beat) => {
                 put(BEAT, &[beat.epoch, beat.leaders]);
@@ -131,6 +138,7 @@ impl Envelope {
                 last: reader.index()?,
             },
             WAKE => Content::Wake,
+            PIN => Content::Pin { term: reader.term()? },
             STOPPED => Content::Stopped,
             BEAT => Content::Beat(Beat {
                 epoch: reader.u64()?,

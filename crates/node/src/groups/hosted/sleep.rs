@@ -8,7 +8,7 @@
 //! restarts each timer in full, which only lengthens a follower's promise not to vote, and a leader's lease runs
 //! out on the real clock. So sleeping affects availability at most.
 
-use quorate_base::{Index, NodeId, Term};
+use quorate_base::{Index, LogId, NodeId, Term};
 use quorate_marks::reached;
 use quorate_raft::{Body, Message, RoleKind, quorum};
 
@@ -85,6 +85,7 @@ impl Hosted {
             Content::Sleep { term, last } => self.follow_into_sleep(now, node, from, term, last),
             Content::Wake if node.raft().role() == RoleKind::Leader => self.wake(now, node),
             Content::Wake => {}
+            Content::Pin { term } => self.steering.pin(term),
             Content::Message(ref message) if !is_acknowledgement(message) => {
                 let is_from_leader = node.raft().leader() == Some(from);
                 self.sleep.must_tell_leader |= self.sleep.activity == Activity::Asleep && !is_from_leader;
@@ -123,7 +124,8 @@ impl Hosted {
         let must_wake = match self.sleep.activity {
             Activity::Awake => leads && (has_grown || node.has_requests()),
             Activity::Asleep => {
-                has_grown || has_sent || under != self.sleep.under || (leads && !self.can_sleep(node))
+                let has_changed = has_grown || has_sent || under != self.sleep.under;
+                has_changed || node.has_requests() || (leads && !self.can_sleep(node))
             }
             Activity::Dormant => !self.is_stranded(node),
         };
@@ -188,6 +190,18 @@ impl Hosted {
         let body = Body::Commit { index: last };
         let message = PeerMessage::Raft(Message { term, body });
         node.step(now, Event::Peer { from, message });
+        // After a restart, a follower no longer knows that its log equals the leader's. The leader's last entry is
+        // of its own term, so an empty AppendEntries after that entry shows it.
+        if node.raft().commit() < last && node.raft().term() == term {
+            reached!("node.sleep.verifies_log");
+            let message = PeerMessage::Append {
+                term,
+                prev: LogId { term, index: last },
+                entries: Vec::new(),
+                commit: last,
+            };
+            node.step(now, Event::Peer { from, message });
+        }
         let raft = node.raft();
         if (raft.term(), raft.leader()) == (term, Some(from)) && self.is_present(from) {
             self.sleep.last = raft.last().index;

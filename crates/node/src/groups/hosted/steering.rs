@@ -2,47 +2,41 @@
 //! and takes the next step, so a move survives a crash at any point and needs no state of its own: add the new
 //! replicas as learners, swap the voters, then tell the catalog, which lets the old replicas be deleted.
 //!
-//! The leader also hands over to the most preferred replica that is present. It does so after the hosts or the
-//! placement have changed and after an election, but not otherwise, so that a requested transfer lasts.
+//! The leader also hands over to the most preferred replica that is present, unless it leads by request. Such a
+//! leader is *pinned* until the hosts or the placement change.
 
-use quorate_base::NodeId;
+use quorate_base::{NodeId, Term};
 use quorate_marks::reached;
 use quorate_raft::{Change, Membership, Promote, Raft, RoleKind};
 
 use super::Hosted;
 use crate::event::{Event, Nanos};
 use crate::groups::catalog::Command;
+use crate::groups::envelope::Content;
 use crate::groups::placement::{Placement, Replica};
 use crate::node::Node;
 
-/// How often a leader offers leadership to a preferred replica. Proposals wait during each attempt.
-const TRANSFER_ATTEMPTS: u8 = 2;
+/// The election timeouts between two transfers of one replica, and how often that pause doubles. Proposals wait
+/// during each attempt, and two replicas whose catalogs differ may prefer each other.
+const TRANSFER_PAUSE: u64 = 5;
+const MAX_DOUBLINGS: u8 = 4;
 /// Leadership is not offered to a replica that lacks more bytes of the log.
 const MAX_LAG: u64 = 256 << 10;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Steering {
     placement: Option<Placement>,
     is_changing: bool,
     /// No membership step is taken before this time.
     change_at: Option<Nanos>,
-    /// No transfer begins before this time.
+    /// When the last transfer began, and how many have begun since the hosts or the placement changed.
+    last_transfer: Option<Nanos>,
+    transfers: u8,
+    /// The end of the pause for which a transfer waits.
     transfer_at: Option<Nanos>,
-    transfers_left: u8,
+    /// The term whose leader was chosen by request.
+    pinned: Option<Term>,
     command: Option<Command>,
-}
-
-impl Default for Steering {
-    fn default() -> Steering {
-        Steering {
-            placement: None,
-            is_changing: false,
-            change_at: None,
-            transfer_at: None,
-            transfers_left: TRANSFER_ATTEMPTS,
-            command: None,
-        }
-    }
 }
 
 impl Steering {
@@ -54,7 +48,11 @@ impl Steering {
     }
 
     pub(super) fn rebalance(&mut self) {
-        self.transfers_left = TRANSFER_ATTEMPTS;
+        (self.transfers, self.pinned) = (0, None);
+    }
+
+    pub(super) fn pin(&mut self, term: Term) {
+        self.pinned = Some(term);
     }
 
     pub(super) fn change_ended(&mut self, retry_at: Nanos) {
@@ -71,18 +69,30 @@ impl Steering {
 }
 
 impl Hosted {
+    /// Transfers leadership on request, to this replica or to the most suitable one. The driver calls this
+    /// instead of stepping the node with [`Event::Transfer`], whose result the next leader would undo.
+    pub fn transfer(&mut self, now: Nanos, node: &mut Node, to: Option<NodeId>) {
+        node.step(now, Event::Transfer(to));
+        let (raft, term) = (node.raft(), node.raft().term().next());
+        if raft.is_handing_over() {
+            reached!("node.balance.pins");
+            raft.peers()
+                .for_each(|(id, _)| self.notify(id, Content::Pin { term }));
+        } else if raft.role() == RoleKind::Leader && to == Some(self.me.id) {
+            self.steering.pin(raft.term());
+        }
+    }
+
     /// Takes the next step, if any is due. Returns whether it has stepped the node.
     pub(super) fn steer(&mut self, now: Nanos, node: &mut Node) -> bool {
         let raft = node.raft();
         let leads = raft.role() == RoleKind::Leader;
         let is_pending = |at: &Nanos| leads && now < *at;
         self.steering.change_at = self.steering.change_at.filter(is_pending);
-        self.steering.transfer_at = self.steering.transfer_at.filter(is_pending);
+        self.steering.transfer_at = None;
         match raft.role() {
             RoleKind::PreCandidate => self.steering.rebalance(),
-            RoleKind::Follower if raft.leader().is_some_and(|leader| self.is_present(leader)) => {
-                self.steering.transfers_left = 0;
-            }
+            RoleKind::Follower if self.steering.transfers == 0 => self.steering.last_transfer = None,
             _ => {}
         }
         if !leads || self.steering.is_changing || !raft.config_is_settled() || raft.is_handing_over() {
@@ -133,7 +143,7 @@ impl Hosted {
 
     fn next_transfer(&mut self, now: Nanos, raft: &Raft) -> Option<Event> {
         let is_drained = self.view.is_drained(self.me.host);
-        if self.steering.transfer_at.is_some() || (self.steering.transfers_left == 0 && !is_drained) {
+        if self.steering.pinned == Some(raft.term()) && !is_drained {
             return None;
         }
         let is_eligible = |replica: &&Replica| {
@@ -145,16 +155,23 @@ impl Hosted {
                 && is_stable
         };
         let preferred = self.steering.placement.as_ref()?.target.iter().find(is_eligible);
-        let Some(to) = preferred.map(|replica| replica.id).filter(|id| *id != self.me.id) else {
-            self.steering.transfers_left = 0;
+        let to = preferred?.id;
+        if to == self.me.id || !self.is_ready(raft, to) {
             return None;
-        };
-        if !self.is_ready(raft, to) {
+        }
+        let steering = &mut self.steering;
+        let pause =
+            (TRANSFER_PAUSE * self.election) << steering.transfers.saturating_sub(1).min(MAX_DOUBLINGS);
+        steering.transfer_at = steering
+            .last_transfer
+            .map(|last| last + pause)
+            .filter(|at| now < *at);
+        if steering.transfer_at.is_some() {
+            reached!("node.balance.pauses");
             return None;
         }
         reached!("node.balance.transfers");
-        self.steering.transfers_left = self.steering.transfers_left.saturating_sub(1);
-        self.steering.transfer_at = Some(now + 5 * self.election);
+        (steering.last_transfer, steering.transfers) = (Some(now), steering.transfers.saturating_add(1));
         Some(Event::Transfer(Some(to)))
     }
 
