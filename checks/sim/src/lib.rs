@@ -26,6 +26,7 @@
 //! | many seeds and their sum; how many events a run takes | [`campaign`], [`speed`] |
 //! | clusters whose faults a test chooses | [`scenario`] |
 //! | the backup archive, on clusters that fork | [`backups`] |
+//! | hosts with many groups | [`groups`] |
 //! | failures and how to see them | [`failure`], [`trace`], [`picture`], `observe` |
 //!
 //! The simulator stands in for the production driver. The driver's threads become events at random moments,
@@ -39,6 +40,7 @@ pub mod clock;
 pub mod coverage;
 pub mod failure;
 pub mod fault_matrix;
+pub mod groups;
 pub mod history;
 pub mod params;
 pub mod picture;

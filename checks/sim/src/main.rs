@@ -4,6 +4,7 @@
 mod program {
     pub mod args;
     pub mod cpu;
+    pub mod groups;
     pub mod seeds;
     pub mod summary;
 }
@@ -11,7 +12,7 @@ mod program {
 use std::process::ExitCode;
 
 use program::args::{self, HELP, Wanted};
-use program::seeds;
+use program::{groups, seeds};
 
 fn main() -> ExitCode {
     match args::parse(std::env::args().skip(1)) {
@@ -19,6 +20,7 @@ fn main() -> ExitCode {
             print!("{HELP}");
             ExitCode::SUCCESS
         }
+        Ok(Wanted::Seeds(options)) if options.groups => groups::run(&options),
         Ok(Wanted::Seeds(options)) => seeds::run(&options),
         Err(wrong) => {
             eprintln!("quorate-sim: {wrong}\n\n{HELP}");

@@ -11,7 +11,9 @@ Simulates whole clusters under faults, one seed after the other, and checks ever
 usage: quorate-sim [--seeds N] [--seed S] [--operations N] [--threads T] [--twice] [--json FILE]
                    [--matrix LEAST]
        quorate-sim --seed S --trace [FILE.html [--events N]] [--lying-disks]
+       quorate-sim --groups [--seeds N] [--seed S] [--threads T] [--twice | --trace]
 
+  --groups        simulate hosts with many groups, instead of a server with one
   --seeds N       run N seeds (default 100, or 1 with --seed)
   --seed S        begin with seed S (default 0)
   --operations N  run seeds until clients have done N operations
@@ -45,6 +47,8 @@ pub enum Show {
 pub struct Options {
     /// The seeds, and how to run them.
     pub campaign: Campaign,
+    /// They simulate hosts with many groups.
+    pub groups: bool,
     /// How they are shown.
     pub show: Show,
     /// The disks of the one shown seed lie about syncs.
@@ -71,6 +75,7 @@ struct Given {
     operations: Option<u64>,
     threads: Option<u64>,
     events: Option<u64>,
+    groups: bool,
     twice: bool,
     lying_disks: bool,
     matrix: Option<u64>,
@@ -94,6 +99,7 @@ pub fn parse(args: impl Iterator<Item = String>) -> Result<Wanted, String> {
             "--events" => given.events = Some(number(&arg, &value()?)?),
             "--json" => given.json = Some(value()?.into()),
             "--lying-disks" => given.lying_disks = true,
+            "--groups" => given.groups = true,
             "--twice" => given.twice = true,
             "--trace" => given.trace = Some(args.next_if(|next| !next.starts_with('-')).map(PathBuf::from)),
             other => return Err(format!("unknown argument {other:?}")),
@@ -125,6 +131,10 @@ impl Given {
         if self.lying_disks && self.trace.is_none() {
             return Err("--lying-disks is for one seed that --trace shows".to_owned());
         }
+        let has_report = self.json.is_some() || self.matrix.is_some() || matches!(self.trace, Some(Some(_)));
+        if self.groups && (has_report || self.operations.is_some() || self.lying_disks) {
+            return Err("--groups takes only --seeds, --seed, --threads, --twice and --trace".to_owned());
+        }
         let cores = std::thread::available_parallelism().map_or(1, |n| n.get());
         let campaign = Campaign {
             first: self.first.unwrap_or(0),
@@ -140,6 +150,7 @@ impl Given {
         };
         Ok(Options {
             campaign,
+            groups: self.groups,
             show,
             lying_disks: self.lying_disks,
             matrix: self.matrix,
@@ -166,6 +177,7 @@ mod tests {
         assert_eq!((one.campaign.first, one.campaign.seeds), (7, 1));
         assert_eq!(one.show, Show::Picture("out.html".into(), 60_000));
         assert_eq!(options("--seed 7 --trace").unwrap().show, Show::Lines);
+        assert!(options("--groups --seed 7 --trace").unwrap().groups && !one.groups);
         let many = options("--operations 5000 --seed 3 --twice --json sum.json").unwrap();
         assert_eq!(
             (many.campaign.seeds, many.campaign.operations),
@@ -183,6 +195,8 @@ mod tests {
             "--seeds 3 --trace a.html",
             "--seed 1 --events 5",
             "--seed 1 --lying-disks",
+            "--groups --operations 5",
+            "--groups --seed 1 --trace a.html",
             "-x",
         ] {
             assert!(options(wrong).is_err(), "{wrong}");

@@ -72,7 +72,8 @@ fn describe(seed: u64, failure: &Failure) -> String {
     format!("{}\n  replay: {}", failed(seed, failure), replay(seed))
 }
 
-fn failed(seed: u64, failure: &Failure) -> String {
+/// The line that reports a failed seed.
+pub fn failed(seed: u64, failure: &Failure) -> String {
     format!("seed {seed} FAILED ({}), {failure}", failure.exit_code())
 }
 
