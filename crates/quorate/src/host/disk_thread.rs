@@ -123,6 +123,7 @@ struct SharedLog {
     backlog: Arc<AtomicUsize>,
     /// The number of writes that had entries of theirs.
     group_writes: AtomicU64,
+    span: tracing::Span,
 }
 
 impl SharedLog {
@@ -162,6 +163,7 @@ impl SharedLog {
 
     /// Does the queued work in place of the thread, and returns the events to report.
     fn run_inline(&self, loan: &Loan<DiskOp>, queue: &WorkQueue<DiskOp>) -> Vec<Event> {
+        let _span = self.span.enter();
         let written = self.with(|worker| {
             let (events, fetches) = worker.carry_out(loan.take())?;
             worker.finish_groups(self)?;
@@ -210,6 +212,7 @@ impl DiskThread {
             submitted: Notify::new(),
             backlog: Arc::default(),
             group_writes: AtomicU64::new(0),
+            span: tracing::Span::current(),
         });
         let (own_log, own_queue) = (log.clone(), queue.clone());
         spawn_thread("quorate-disk", move || {

@@ -10,6 +10,7 @@ use std::{io, thread};
 use quorate_base::{GroupId, NodeId};
 use quorate_node::event::Event;
 use quorate_node::groups::{Envelope, Placement};
+use tokio::task::JoinHandle;
 
 use crate::error::Fatal;
 use crate::group::status::Space;
@@ -221,9 +222,14 @@ pub(crate) fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) -> 
     builder.spawn(with_current_logging(work)).map(drop)
 }
 
-/// Runs `work` on the current runtime's blocking pool, in the caller's span. A panic reaches the caller.
+/// Starts `work` on the current runtime's blocking pool, in the caller's span.
+pub(crate) fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    tokio::task::spawn_blocking(with_current_logging(work))
+}
+
+/// Runs `work` as [`spawn_blocking`] does. A panic reaches the caller.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(with_current_logging(work)).await {
+    match spawn_blocking(work).await {
         Ok(result) => result,
         Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
         // The runtime is shutting down, and drops the caller next.

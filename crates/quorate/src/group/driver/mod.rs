@@ -186,6 +186,11 @@ impl<S: StateMachine> Driver<S> {
         self.node.step(self.now(), Event::Wake);
         loop {
             self.turn()?;
+            if let Err(fatal) = self.check_agreement() {
+                // The others must still get this member's hash.
+                self.close_connections().await;
+                return Err(fatal);
+            }
             if self.has_left(self.now()) {
                 self.close_connections().await;
                 return Err(Fatal::Removed);
@@ -263,7 +268,6 @@ impl<S: StateMachine> Driver<S> {
         for done in done {
             self.take_done(now, done)?;
         }
-        self.check_agreement()?;
         let local = self.take_requests(now, requests);
         if let Some(deadline) = self.node.next_deadline().filter(|deadline| *deadline <= now) {
             let raft = self.node.raft();
@@ -324,6 +328,7 @@ impl<S: StateMachine> Driver<S> {
             Done::Report(Report::Events(reported)) => {
                 self.local.note_links(&reported);
                 self.observe_links(&reported);
+                self.resend_state_hash(&reported);
                 self.watchdog.answered(now, &reported);
                 events = reported;
             }

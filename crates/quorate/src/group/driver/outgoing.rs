@@ -16,7 +16,7 @@ use super::slice::OpenedSnapshot;
 use crate::error::Fatal;
 use crate::group::handle::Shared;
 use crate::group::inbox::Done;
-use crate::host::work::{Report, panic_text};
+use crate::host::work::{Report, panic_text, spawn_blocking};
 
 /// An outgoing snapshot. It has no reader while another thread reads a chunk.
 struct OpenSnapshot {
@@ -133,7 +133,7 @@ impl<S: StateMachine> OutgoingSnapshots<S> {
         };
         match &self.sharing {
             Some(sharing) => sharing.lane.put(read),
-            None => drop(tokio::task::spawn_blocking(read)),
+            None => drop(spawn_blocking(read)),
         }
     }
 

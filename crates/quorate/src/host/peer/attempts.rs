@@ -7,6 +7,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
+use tracing::Instrument;
 
 /// The next address is tried, too, when an attempt has taken this long.
 const HEAD_START: Duration = Duration::from_millis(250);
@@ -34,7 +35,7 @@ where
 
     fn begin(&mut self) {
         if let Some(address) = self.waiting.pop_front() {
-            self.running.spawn((self.attempt)(address));
+            self.running.spawn((self.attempt)(address).in_current_span());
         }
     }
 

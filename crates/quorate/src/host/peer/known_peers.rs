@@ -22,7 +22,7 @@ use super::own_addresses::OwnAddresses;
 use crate::data_dir::identity::Identity;
 use crate::data_dir::lock::DirLock;
 use crate::error::Fatal;
-use crate::host::work::{Report, Reports, panic_text};
+use crate::host::work::{spawn_blocking, Report, Reports, panic_text};
 
 /// How often the file is saved if a term has changed. New log positions alone come all the time: they are
 /// saved every tenth time.
@@ -152,7 +152,7 @@ impl KnownPeersFile {
         // Under the same lock as a save, so that it ends before the directory is released.
         let one = self.saving.clone().lock_owned().await;
         let file = self.file.clone();
-        let recorded = tokio::task::spawn_blocking(move || {
+        let recorded = spawn_blocking(move || {
             let recorded = file.record_addresses(me, &configured, &listed);
             drop(one);
             recorded
@@ -171,7 +171,7 @@ impl KnownPeersFile {
         }
         let one = self.saving.clone().lock_owned().await;
         let file = self.file.clone();
-        let saved = tokio::task::spawn_blocking(move || {
+        let saved = spawn_blocking(move || {
             let saved = file.save(wait_for);
             drop(one);
             saved

@@ -233,7 +233,7 @@ impl Links {
         state.questions += 1;
         let member = others[state.questions % others.len()].clone();
         let (links, dialing) = (self.clone(), dialing.clone());
-        state.asking.spawn(async move {
+        let ask = async move {
             let features = dialing.myself.features;
             let Ok(answer) = inquire(&*dialing.transport, &member, features, Vec::new()).await else {
                 return;
@@ -244,7 +244,8 @@ impl Links {
             {
                 links.learn_addresses(peer, about.addresses);
             }
-        });
+        };
+        state.asking.spawn(ask.in_current_span());
     }
 
     /// A peer has answered this leader.

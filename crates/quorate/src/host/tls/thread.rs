@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
+use tracing::Instrument;
 
 /// The longest time that a connection waits for its turn.
 const MAX_WAIT: Duration = Duration::from_secs(10);
@@ -61,7 +62,7 @@ impl Thread {
                     Ok(_) => Box::pin(handshake()).await,
                     Err(_) => Err(io::Error::other("too many TLS handshakes are queued")),
                 }
-            },
+            }.in_current_span(),
             runtime.handle(),
         );
         self.waiting.lock().push(begin);
