@@ -32,6 +32,7 @@
 mod client;
 mod codec;
 mod state;
+mod strict;
 
 pub use client::{Error, TypedSession, decode_reply, encode_command};
 pub use codec::{CodecError, hash};

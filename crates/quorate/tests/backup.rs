@@ -132,8 +132,9 @@ async fn a_prefix_of_the_entries_restores_an_earlier_state() {
 #[tokio::test]
 async fn a_faulty_backup_is_rejected_and_the_restore_can_be_repeated() {
     let good = Backup::take().await;
-    let faults: [(fn(&mut Backup), &str); 5] = [
-        (|backup| drop(backup.entries.remove(0)), "not consecutive"),
+    type Fault = fn(&mut Backup);
+    let faults: [(Fault, &str); 5] = [
+        (|backup| _ = backup.entries.remove(0), "not consecutive"),
         (
             |backup| backup.entries.push(backup.entries[1].clone()),
             "not consecutive",

@@ -6,11 +6,12 @@ use std::path::Path;
 
 use quorate::typed::{self, CodecError, Error, Machine, Typed, TypedSession, TypedState};
 use quorate::{
-    Fatal, Handle, LogId, NodeId, Resources, Running, Session, Sessions, StartError, State, start_with,
+    Builder, Fatal, GroupId, Handle, LogId, NodeId, Resources, Running, Session, Sessions, StartError, State,
+    start_with,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::common::{TempDir, alone, config, fate, stop, within};
+use crate::common::{TempDir, alone, config, fate, stop, until, within};
 
 type Node<T> = (Handle<Machine<T>>, Running);
 
@@ -343,4 +344,36 @@ async fn an_old_member_stops_at_a_new_command_and_continues_after_its_upgrade() 
     for node in [first, second, third] {
         stop(node).await;
     }
+}
+
+#[tokio::test]
+async fn each_of_many_groups_has_its_own_commands_entries_and_failure() {
+    let dir = TempDir::new();
+    let builder = Builder::new(NodeId(1), 7, dir.path()).member(NodeId(1), "127.0.0.1:0");
+    let started = builder.start_groups(|_, disk| typed::open::<v1::Bank>(disk));
+    let (groups, running) = within(started).await.unwrap();
+    let mut sessions = Vec::new();
+    for n in 1..=2 {
+        within(groups.create(GroupId(n), [NodeId(1)])).await.unwrap();
+        let group = within(groups.wait_for(GroupId(n))).await.unwrap();
+        let mut session = within(group.session()).await.unwrap();
+        let snapshot = within(group.snapshot()).await.unwrap();
+        let mut entries = group.committed_entries(snapshot.at().index.next());
+        assert_eq!(within(group.execute(v1::deposit(n))).await, Ok(Ok(n)));
+        let expected = typed::encode_command::<v1::Bank>(&v1::deposit(n)).unwrap();
+        assert_eq!(within(entries.recv()).await.unwrap().command, Some(expected));
+        assert_eq!(within(session.execute(v1::deposit(n))).await, Ok(Ok(2 * n)));
+        sessions.push(session);
+    }
+
+    let unknown = typed::encode_command::<v2::Bank>(&v2::Command::Close(1)).unwrap();
+    within(groups.get(GroupId(1)).unwrap().propose(unknown))
+        .await
+        .unwrap_err();
+    until(|| groups.failure(GroupId(1)).is_some()).await;
+    let failure = groups.failure(GroupId(1)).unwrap();
+    assert!(matches!(*failure, Fatal::Machine(_)), "{failure}");
+    assert_eq!(within(sessions[1].execute(v1::deposit(1))).await, Ok(Ok(5)));
+    within(groups.shutdown()).await;
+    within(running).await.unwrap();
 }

@@ -33,9 +33,9 @@ impl<S: StateMachine> Handle<S> {
 
 /// The committed entries in log order, without gaps or duplicates. [`Handle::committed_entries`] returns it.
 ///
-/// A subscription does not prevent compaction;
-/// [`StateMachine::log_retention`](crate::StateMachine::log_retention) does. A clean shutdown waits up to five
-/// seconds for each subscription to reach its end or be dropped.
+/// A subscription does not prevent compaction. To keep more entries, use
+/// [`Builder::log_retention`](crate::Builder::log_retention) or [`StateMachine::log_retention`]. A clean shutdown
+/// waits up to five seconds for each subscription to reach its end or be dropped.
 pub struct CommittedEntries {
     next: Index,
     buffer: VecDeque<CommittedEntry>,

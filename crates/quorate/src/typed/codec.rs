@@ -4,9 +4,12 @@
 //! Decoding rejects unknown fields, which serde would ignore. A member that ignored a field of a newer release
 //! would execute a different command than the other members, or drop a part of a snapshot.
 
+use rmp_serde::decode::{Deserializer, Error as DecodeError};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
+
+use super::strict::Fields;
 
 const FORMAT: u8 = 1;
 
@@ -24,7 +27,7 @@ pub enum CodecError {
     /// The bytes are not a value of this type. For example, they name an unknown variant.
     #[error("deserialization failed: {0}")]
     Deserialize(String),
-    /// The bytes contain a field that this type does not have. The value is the field's path.
+    /// The bytes contain a field that this type does not have. The value is the field's name.
     #[error("unknown field `{0}`")]
     UnknownField(String),
     /// The bytes begin with an unknown format version.
@@ -43,24 +46,22 @@ pub(super) fn encode<V: Serialize + ?Sized>(value: &V) -> Result<Vec<u8>, CodecE
 }
 
 pub(super) fn decode<V: DeserializeOwned>(bytes: &[u8]) -> Result<V, CodecError> {
-    let mut rest = match bytes {
-        [FORMAT, rest @ ..] => rest,
+    let mut input = match bytes {
+        [FORMAT, rest @ ..] => Deserializer::from_read_ref(rest),
         [other, ..] => return Err(CodecError::UnknownFormat(*other)),
         [] => return Err(CodecError::Deserialize("the input is empty".into())),
     };
-    let mut unknown = None;
-    let value = serde_ignored::deserialize(&mut rmp_serde::Deserializer::new(&mut rest), |path| {
-        unknown.get_or_insert_with(|| path.to_string());
-    });
-    // A renamed field is both unknown and missing. The unknown name says more.
-    if let Some(path) = unknown {
-        return Err(CodecError::UnknownField(path));
+    let fields = Fields::default();
+    let value = V::deserialize(fields.strict(&mut input));
+    if let Some(name) = fields.unknown.get() {
+        return Err(CodecError::UnknownField(name.to_owned()));
     }
     let value = value.map_err(|error| CodecError::Deserialize(error.to_string()))?;
-    if !rest.is_empty() {
-        return Err(CodecError::Deserialize("trailing bytes after the value".into()));
+    // The deserializer does not reveal its position. At the end, it cannot read the first byte of another value.
+    match bool::deserialize(&mut input) {
+        Err(DecodeError::InvalidMarkerRead(_)) => Ok(value),
+        _ => Err(CodecError::Deserialize("trailing bytes after the value".into())),
     }
-    Ok(value)
 }
 
 /// Encodes a value for storage, after checking that this program can read it back.
@@ -74,9 +75,9 @@ pub(super) fn encode_checked<V: Serialize + DeserializeOwned>(value: &V) -> Resu
 pub(super) fn encode_for_log<V: Serialize + DeserializeOwned>(value: &V) -> Result<Vec<u8>, CodecError> {
     let bytes = encode(value)?;
     // This needs a pass of its own: typed decoding does not count enum variants towards the limit.
-    let mut structure = rmp_serde::Deserializer::from_read_ref(&bytes[1..]);
+    let mut structure = Deserializer::from_read_ref(&bytes[1..]);
     structure.set_max_depth(MAX_COMMAND_DEPTH + 1);
-    if let Err(rmp_serde::decode::Error::DepthLimitExceeded) = IgnoredAny::deserialize(&mut structure) {
+    if let Err(DecodeError::DepthLimitExceeded) = IgnoredAny::deserialize(&mut structure) {
         return Err(CodecError::TooDeep);
     }
     decode::<V>(&bytes)?;
@@ -146,10 +147,9 @@ mod tests {
     #[test]
     fn an_old_type_rejects_everything_that_it_cannot_represent() {
         let nested = New::Batch(vec![New::Put { ttl: Some(1), key: 7 }]);
-        let error = convert::<Old>(&nested).unwrap_err();
-        assert!(
-            matches!(&error, CodecError::UnknownField(path) if path.ends_with("ttl")),
-            "{error}"
+        assert_eq!(
+            convert::<Old>(&nested),
+            Err(CodecError::UnknownField("ttl".into()))
         );
         let error = convert::<Old>(&New::Touch).unwrap_err();
         assert!(error.to_string().contains("unknown variant `Touch`"), "{error}");
@@ -177,6 +177,51 @@ mod tests {
         assert_eq!(convert(&map), Ok(map));
     }
 
+    #[test]
+    fn unknown_fields_are_found_in_every_kind_of_container() {
+        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        struct Item {
+            id: u8,
+        }
+        #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+        struct Extended {
+            id: u8,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            extra: Option<u8>,
+        }
+        #[derive(Debug, Serialize, Deserialize)]
+        struct Newtype<T>(T);
+        #[derive(Debug, Serialize, Deserialize)]
+        enum Place<T: Ord> {
+            Key(BTreeMap<T, u8>),
+            Value(BTreeMap<u8, T>),
+            Tuple(u8, Option<T>),
+            Struct { field: (Newtype<T>, u8) },
+        }
+        for extra in [None, Some(2)] {
+            let item = || Extended { id: 1, extra };
+            let field = (Newtype(item()), 0);
+            for place in [
+                Place::Key([(item(), 0)].into()),
+                Place::Value([(0, item())].into()),
+                Place::Tuple(0, Some(item())),
+                Place::Struct { field },
+            ] {
+                let expected = extra.map(|_| CodecError::UnknownField("extra".into()));
+                assert_eq!(convert::<Place<Item>>(&place).err(), expected);
+            }
+        }
+    }
+
+    #[test]
+    fn standard_types_are_preserved() {
+        let address = std::net::SocketAddr::from(([127, 0, 0, 1], 80));
+        let scalars = (true, 'é', -1_i8, i64::MIN, i128::MIN, 0.5_f32, 0.1_f64, ());
+        let text = (String::from("text"), std::ffi::CString::from(c"bytes"));
+        let value = (scalars, text, address, std::time::Duration::MAX, Ok::<(), u8>(()));
+        assert_eq!(convert(&value), Ok(value));
+    }
+
     /// The guide warns of this.
     #[test]
     fn nested_options_collapse() {
@@ -187,7 +232,7 @@ mod tests {
     fn the_framing_is_checked() {
         assert_eq!(decode::<u8>(&[1, 7]), Ok(7));
         assert_eq!(decode::<u8>(&[2, 7]), Err(CodecError::UnknownFormat(2)));
-        for bytes in [&[][..], &[1], &[1, 7, 7]] {
+        for bytes in [&[][..], &[1], &[1, 7, 7], &[1, 7, 0xc3], &[1, 7, 0x91]] {
             assert!(matches!(decode::<u8>(bytes), Err(CodecError::Deserialize(_))));
         }
     }
