@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use quorate_base::{Disk, GroupId, NodeId, StateMachine};
 use tokio::runtime::{Handle as Runtime, RuntimeFlavor};
-use tracing::Instrument;
+use tracing::{Instrument, Span};
 
 use crate::config::Config;
 use crate::data_dir::identity::Identity;
@@ -211,14 +211,15 @@ impl Builder {
         self,
         open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
     ) -> Result<(Handle<S>, Running), StartError> {
+        let span = self.span();
         let start = async {
-            let mut site = self.prepare().await?;
+            let mut site = self.prepare(span.clone()).await?;
             let opened = site
                 .open(Kind::OneGroup, |disk| std::future::ready(open(disk)))
                 .await?;
             launch(site, *opened)
         };
-        start.instrument(node_span()).await
+        start.instrument(span.clone()).await
     }
 
     /// Like [`start`](Builder::start), but `open` runs on the blocking pool too. Use this if opening the state
@@ -230,12 +231,13 @@ impl Builder {
         self,
         open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S> + Send + 'static,
     ) -> Result<(Handle<S>, Running), StartError> {
+        let span = self.span();
         let start = async {
-            let mut site = self.prepare().await?;
+            let mut site = self.prepare(span.clone()).await?;
             let opened = site.open(Kind::OneGroup, site.in_background(open)).await?;
             launch(site, *opened)
         };
-        start.instrument(node_span()).await
+        start.instrument(span.clone()).await
     }
 
     /// Starts a *host* for many groups, which share its log, threads and connections. The members are the hosts,
@@ -251,18 +253,25 @@ impl Builder {
         self,
         open: impl Fn(GroupId, Arc<dyn Disk>) -> io::Result<S> + Send + Sync + 'static,
     ) -> Result<(Groups<S>, Running), StartError> {
-        let start = async { groups::start::start(self.prepare().await?, Box::new(open)).await };
-        start.instrument(node_span()).await
+        let span = self.span();
+        let start = async { groups::start::start(self.prepare(span.clone()).await?, Box::new(open)).await };
+        start.instrument(span.clone()).await
     }
 
-    async fn prepare(self) -> Result<Site, StartError> {
+    /// The span of the node's log messages. It has the highest level, so that no level filter hides it from one
+    /// of them.
+    fn span(&self) -> Span {
+        tracing::error_span!("node", id = format_args!("{:x}", self.config.id.0))
+    }
+
+    async fn prepare(self, span: Span) -> Result<Site, StartError> {
         let connections: Connections = Box::new(plain);
         #[cfg(feature = "tls")]
         let connections = match self.tls {
-            Some(options) => crate::start::secure(options, &self.config)?,
+            Some(options) => crate::start::secure(options, &self.config).await?,
             None => connections,
         };
-        Site::prepare(self.config, self.tuning, self.resources, connections).await
+        Site::prepare(self.config, self.tuning, self.resources, connections, span).await
     }
 }
 
@@ -275,10 +284,4 @@ fn launch<S: StateMachine>(site: Site, opened: Opened<S>) -> Result<(Handle<S>, 
         _ => handle,
     };
     Ok((handle, launched.running))
-}
-
-/// The span of a node's log messages. It has the highest level, so that no filter hides it from one of them. The ID
-/// comes from the data directory.
-fn node_span() -> tracing::Span {
-    tracing::error_span!("node", id = tracing::field::Empty)
 }

@@ -88,7 +88,7 @@ struct Progress {
     durable: AtomicU64,
     /// Bytes of the last checkpoint.
     size: AtomicU64,
-    /// Whether the last checkpoint failed on a full disk.
+    /// A checkpoint has failed on a full disk, and urgent requests are refused.
     no_room: AtomicBool,
 }
 
@@ -98,9 +98,9 @@ struct Progress {
 /// It makes a checkpoint after 16 MiB of commands ([`every`](Checkpointed::every)), or after as many bytes of
 /// commands as the last checkpoint had, whichever is more. So checkpoints at most double the bytes written to
 /// disk, and a restart applies at most that many bytes of commands again. It also makes one at an orderly
-/// shutdown, and on a full disk, so that the log can drop old entries. A new checkpoint is written beside the
-/// old one, synced, and renamed. State and applied index have one checksum. So a crash leaves either the old
-/// checkpoint or the new one, and never a part.
+/// shutdown, [on request](crate::Handle::checkpoint), and on a full disk, so that the log can drop old entries.
+/// A new checkpoint is written beside the old one, synced, and renamed. State and applied index have one
+/// checksum. So a crash leaves either the old checkpoint or the new one, and never a part.
 ///
 /// It dereferences to the state, so a read is `handle.read(|machine| machine.total)`.
 #[derive(Debug)]
@@ -111,6 +111,8 @@ pub struct Checkpointed<S> {
     /// The bytes of commands applied since the last checkpoint began.
     since: u64,
     every: u64,
+    /// The applied entry when an urgent job was last refused because of a full disk.
+    refused_at: Option<Index>,
     progress: Arc<Progress>,
 }
 
@@ -140,6 +142,7 @@ impl<S: State> Checkpointed<S> {
             applied: LogId::ZERO,
             since: 0,
             every: EVERY,
+            refused_at: None,
             progress: Arc::default(),
         };
         let saved = file::read(&*machine.disk)?;
@@ -182,13 +185,24 @@ impl<S: State> Checkpointed<S> {
         self.since += bytes as u64 + ENTRY_COST;
     }
 
-    /// Whether a checkpoint is due. After one that failed on a full disk, an urgent one has to wait for as
-    /// many commands as any other. The log still has everything, and a failed attempt costs as much as a
-    /// successful one.
-    fn is_due(&self, urgent: bool) -> bool {
+    fn is_due(&mut self, urgent: bool) -> bool {
         let size = self.progress.size.load(Ordering::SeqCst);
-        let urgent = urgent && !self.progress.no_room.load(Ordering::SeqCst);
+        let urgent = self.accepts_urgency(urgent);
         self.applied.index > self.durable() && (urgent || self.since >= self.every.max(size))
+    }
+
+    /// While the disk is full, the request after every batch is urgent, and a failed attempt costs as much as a
+    /// successful one. So after a failure, urgency counts again only once it has lapsed, or if the request is
+    /// repeated without a new entry, as for an explicit checkpoint or a shutdown.
+    fn accepts_urgency(&mut self, urgent: bool) -> bool {
+        let is_repeated = self.refused_at.take() == Some(self.applied.index);
+        if !urgent || is_repeated {
+            self.progress.no_room.store(false, Ordering::SeqCst);
+        } else if self.progress.no_room.load(Ordering::SeqCst) {
+            self.refused_at = Some(self.applied.index);
+            return false;
+        }
+        urgent
     }
 }
 

@@ -440,7 +440,10 @@ impl<S: StateMachine> Handle<S> {
     pub async fn checkpoint(&self) -> Result<Index, CheckpointError> {
         let (reply, answer) = oneshot::channel();
         self.shared.inbox.request(Request::Checkpoint(reply));
-        answer.await.unwrap_or(Err(CheckpointError::Stopped))
+        let durable = answer.await.unwrap_or(Err(CheckpointError::Stopped))?;
+        // The driver answers before it publishes the status.
+        self.wait_for(|now| now.durable >= durable).await;
+        Ok(durable)
     }
 
     /// Asks a majority, in a round that begins after this call, whether this node still leads. Returns its

@@ -7,8 +7,9 @@ use crate::config::Config;
 use crate::error::StartError;
 use crate::host::tls::{Tls, TlsOptions, TlsTransport};
 use crate::host::transport::Transport;
+use crate::host::work::blocking;
 
-pub(crate) fn secure(options: TlsOptions, config: &Config) -> Result<Connections, StartError> {
+pub(crate) async fn secure(options: TlsOptions, config: &Config) -> Result<Connections, StartError> {
     let missing = if config.transport.is_some() {
         Some("a custom transport does its own encryption: set either the transport or `tls`, not both")
     } else if options.identity.is_none() {
@@ -21,7 +22,8 @@ pub(crate) fn secure(options: TlsOptions, config: &Config) -> Result<Connections
     if let Some(why) = missing {
         return Err(StartError::Config(why.to_owned()));
     }
-    let tls = Tls::new(options).map_err(|error| StartError::Config(error.to_string()))?;
+    let tls = blocking(|| Tls::new(options)).await;
+    let tls = tls.map_err(|error| StartError::Config(error.to_string()))?;
     Ok(Box::new(|listeners, dead_after| {
         let transport = TlsTransport::secure(listeners, tls, dead_after);
         let transport = transport.map_err(StartError::io("listen for peers"))?;

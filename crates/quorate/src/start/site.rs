@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use quorate_base::{Disk, StateMachine};
 use quorate_node::handshake::Gathering;
+use tracing::Span;
 
 use super::{Resources, open_directory};
 use crate::builder::Tuning;
@@ -38,6 +39,7 @@ pub(crate) struct Site {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) own_executor: Option<Executor>,
     listens: bool,
+    span: Span,
 }
 
 impl Site {
@@ -47,6 +49,7 @@ impl Site {
         tuning: Tuning,
         resources: Resources,
         connections: Connections,
+        span: Span,
     ) -> Result<Site, StartError> {
         if let Some(problem) = config.problem() {
             return Err(StartError::Config(problem));
@@ -90,6 +93,7 @@ impl Site {
             transport,
             own_executor,
             listens,
+            span,
         })
     }
 
@@ -105,8 +109,10 @@ impl Site {
         let stored = blocking(move || (open_stored(&mut config, &disk, kind, listens), config, lock));
         let (stored, config, lock) = stored.await;
         let stored = stored?;
+        if config.id != self.config.id {
+            self.span.record("id", format_args!("{:x}", config.id.0));
+        }
         self.config = config.clone();
-        tracing::Span::current().record("id", format_args!("{:x}", config.id.0));
         let machine = open(self.disk.clone()).await.map_err(StartError::Machine)?;
         let (disk, tuning) = (self.disk.clone(), self.tuning);
         let opened = blocking(move || {

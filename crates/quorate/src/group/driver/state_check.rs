@@ -7,6 +7,7 @@
 use std::time::{Duration, Instant};
 
 use quorate_base::{Index, NodeId, StateMachine};
+use quorate_node::event::Event;
 use quorate_node::groups::Content;
 
 use super::Driver;
@@ -126,6 +127,19 @@ impl<S: StateMachine> Driver<S> {
         }
         if self.node.raft().config().is_member(peer) && self.hashes.compare(peer, index, hash) {
             self.report_divergence(peer, index);
+        }
+    }
+
+    /// Sends the hash of an idle state to the peers that have just been connected, since they may have missed it.
+    pub(super) fn resend_state_hash(&self, events: &[Event]) {
+        for event in events {
+            let index = self.machine.applied();
+            if let Event::LinkUp(peer) = event
+                && let Some(hash) = self.hashes.own(index)
+            {
+                let asks = true;
+                self.send_content(*peer, Content::StateHash { index, hash, asks });
+            }
         }
     }
 
