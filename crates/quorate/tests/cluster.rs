@@ -84,6 +84,8 @@ async fn requests_at_a_killed_member_have_an_unknown_outcome() {
     // Without a majority nothing commits.
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     others.iter().for_each(|id| cluster.kill(*id));
+    // A killed member runs for a moment longer.
+    cluster.connected().await;
     let handle = cluster.handle(leader).clone();
     let proposal = tokio::spawn({
         let handle = handle.clone();
@@ -131,8 +133,6 @@ async fn leadership_is_transferred_to_the_given_member() {
     cluster.connected().await;
     reach(cluster.handle(leader), add(1), 1).await;
     let other = leader % 3 + 1;
-    let elsewhere = within(cluster.handle(other).transfer(None)).await;
-    assert_eq!(elsewhere, Err(TransferError::NotLeader(Some(NodeId(leader)))));
     let nobody = within(cluster.handle(leader).transfer(Some(NodeId(99)))).await;
     assert_eq!(nobody, Err(TransferError::NotMember));
     assert_eq!(
@@ -141,6 +141,60 @@ async fn leadership_is_transferred_to_the_given_member() {
     );
     assert_eq!(cluster.handle(leader).status().leader, Some(NodeId(other)));
     reach(cluster.handle(leader), add(1), 2).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_follower_asks_the_leader_to_transfer_leadership() {
+    let cluster = Cluster::start_patient().await;
+    cluster.connected().await;
+    let first = cluster.leader().await;
+    let (second, third) = (first % 3 + 1, (first + 1) % 3 + 1);
+    reach(cluster.handle(first), add(1), 1).await;
+    let transfer = async |at, to: Option<u64>| within(cluster.handle(at).transfer(to.map(NodeId))).await;
+    assert_eq!(transfer(second, Some(99)).await, Err(TransferError::NotMember));
+    for (at, to) in [(second, first), (second, second), (first, third)] {
+        assert_eq!(transfer(at, Some(to)).await, Ok(()));
+        assert_eq!(cluster.handle(at).status().leader, Some(NodeId(to)));
+        assert_eq!(cluster.leader().await, to);
+    }
+    assert_eq!(transfer(first, None).await, Ok(()));
+    assert_ne!(cluster.leader().await, third);
+    reach(cluster.handle(first), add(1), 2).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_transfer_fails_without_a_leader() {
+    let mut cluster = Cluster::prepare(3);
+    cluster.start_member(1).await;
+    for to in [None, Some(NodeId(1)), Some(NodeId(2))] {
+        let refused = within(cluster.handle(1).transfer(to)).await;
+        assert_eq!(refused, Err(TransferError::NotLeader(None)));
+    }
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn waiting_for_an_index_ends_although_nothing_else_changes() {
+    let cluster = Cluster::start_patient().await;
+    cluster.connected().await;
+    let leader = cluster.leader().await;
+    let follower = NodeId(leader % 3 + 1);
+    let (leader, other) = (cluster.handle(leader), cluster.handle(follower.0));
+    reach(leader, add(1), 1).await;
+    let next = leader.status().last_log.index.next();
+    let (applied, durable, matched, ()) = within(async {
+        tokio::join!(
+            biased;
+            other.wait_for(|now| now.applied >= next),
+            leader.wait_for(|now| now.durable >= next),
+            leader.wait_for(|now| now.peers[&follower].matched >= Some(next)),
+            reach(leader, add(1), 2),
+        )
+    })
+    .await;
+    assert!(!applied.stopping && !durable.stopping && !matched.stopping);
     cluster.stop_all().await;
 }
 

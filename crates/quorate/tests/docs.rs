@@ -1,4 +1,4 @@
-//! The code in the guides is compiled: this crate's doctests include every page with Rust code.
+//! The code in the guides is compiled: every page with Rust code is a doctest of this crate or of the test cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,10 @@ fn pages(dir: &Path, found: &mut Vec<PathBuf>) {
 #[test]
 fn all_pages_with_rust_code_are_doctests() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let included = include_str!("../src/lib.rs");
+    let included = concat!(
+        include_str!("../src/lib.rs"),
+        include_str!("../../../checks/test-cluster/src/lib.rs")
+    );
     let mut all = Vec::new();
     pages(&root.join("docs"), &mut all);
     for page in ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"] {

@@ -6,6 +6,7 @@ mod asking;
 pub mod certs;
 mod count;
 mod lines;
+mod nodes;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,6 +20,7 @@ pub use asking::*;
 use bytes::Bytes;
 pub use count::Count;
 pub use lines::Lines;
+pub use nodes::{Nodes, commit, compact_past};
 use quorate::{
     Config, Disk, Fatal, Handle, Index, Job, LogId, NodeId, ReadError, Resources, Running, SnapshotReader,
     StartError, StateMachine, Status, start_with,
@@ -49,6 +51,10 @@ pub struct Sum {
     /// Whether the running job has written enough, so that more can be applied.
     pub has_room: Arc<AtomicBool>,
     pub views: Views,
+    pub needs_polling: bool,
+    /// How often it was asked for a job without a new entry.
+    pub idle_polls: u64,
+    polled_at: LogId,
 }
 
 /// The snapshots taken of a [`Sum`].
@@ -125,6 +131,9 @@ impl Sum {
             hold: None,
             has_room: Arc::default(),
             views: Views::default(),
+            needs_polling: true,
+            idle_polls: 0,
+            polled_at: LogId::ZERO,
         })
     }
 
@@ -179,7 +188,12 @@ impl StateMachine for Sum {
         Index(self.durable.load(Ordering::SeqCst))
     }
 
+    fn needs_polling(&self) -> bool {
+        self.needs_polling
+    }
+
     fn job(&mut self, urgent: bool) -> Option<Job> {
+        self.idle_polls += u64::from(std::mem::replace(&mut self.polled_at, self.applied) == self.applied);
         if self.durable() == self.applied.index || !(urgent || self.eager) {
             return None;
         }
