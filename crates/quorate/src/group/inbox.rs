@@ -1,5 +1,5 @@
-//! The driver's queue for requests of handles and for completions of the threads. The first item in an empty
-//! queue wakes the driver, which takes everything at once. Peers' frames have their own channel, since they
+//! The driver's queue for requests of handles and for completions of the threads. The first item that
+//! cannot wait wakes the driver, which takes everything at once. Peers' frames have their own channel, since they
 //! need back-pressure.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -7,8 +7,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_base::{Index, NodeId, SnapshotReader, StateMachine, Term};
+use quorate_node::PeerMessage;
 use quorate_node::event::{Nanos, StreamId};
-use quorate_raft::Change;
+use quorate_node::groups::Content;
+use quorate_raft::{Body, Change, Message};
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 
 use crate::error::{ChangeError, ChangeRefusal, CheckpointError, ProposeError, ReadError, Reason};
@@ -129,11 +131,40 @@ pub(crate) struct Batch<S: StateMachine> {
     pub now: Nanos,
 }
 
+/// The completions that wait for the driver's next turn instead of causing one.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Deferrable {
+    /// Writes of the log.
+    pub writes: bool,
+    /// Followers' acknowledgements of exactly this entry, in this term.
+    pub acknowledgements_of: Option<(Term, Index)>,
+    /// Slices of the state machine.
+    pub slices: bool,
+}
+
+impl Deferrable {
+    fn includes<S: StateMachine>(&self, done: &Done<S>) -> bool {
+        match done {
+            Done::Slice(_) => self.slices,
+            Done::Report(Report::Written(_)) => self.writes,
+            Done::Report(Report::Envelope(_, envelope)) => matches!(
+                envelope.content,
+                Content::Message(PeerMessage::Raft(Message { term, body: Body::Appended { upto } }))
+                    if self.acknowledgements_of == Some((term, upto))
+            ),
+            _ => false,
+        }
+    }
+}
+
 struct Queue<S: StateMachine> {
     requests: Vec<Request<S>>,
     done: Vec<Done<S>>,
     bytes: usize,
     closed: bool,
+    /// The driver has been woken for the items.
+    is_announced: bool,
+    deferrable: Deferrable,
 }
 
 /// See the module.
@@ -149,6 +180,8 @@ impl<S: StateMachine> Inbox<S> {
             done: Vec::new(),
             bytes: 0,
             closed: false,
+            is_announced: false,
+            deferrable: Deferrable::default(),
         };
         Inbox {
             queue: Mutex::new(queue),
@@ -170,7 +203,7 @@ impl<S: StateMachine> Inbox<S> {
         } else if full && request.is_bounded() {
             Reason::Busy
         } else {
-            let wake = queue.requests.is_empty() && queue.done.is_empty();
+            let wake = !std::mem::replace(&mut queue.is_announced, true);
             queue.bytes += request.bytes();
             queue.requests.push(request);
             drop(queue);
@@ -189,12 +222,17 @@ impl<S: StateMachine> Inbox<S> {
         if queue.closed {
             return;
         }
-        let wake = queue.requests.is_empty() && queue.done.is_empty();
+        let wake = !queue.deferrable.includes(&done) && !std::mem::replace(&mut queue.is_announced, true);
         queue.done.push(done);
         drop(queue);
         if wake {
             self.ready.notify_one();
         }
+    }
+
+    /// Sets what may wait, until the driver next takes the items.
+    pub(crate) fn defer(&self, deferrable: Deferrable) {
+        self.lock().deferrable = deferrable;
     }
 
     /// Waits until the queue may have items.
@@ -207,6 +245,7 @@ impl<S: StateMachine> Inbox<S> {
     pub(crate) fn take(&self, clock: impl FnOnce() -> Nanos) -> Batch<S> {
         let (requests, done) = {
             let mut queue = self.lock();
+            (queue.is_announced, queue.deferrable) = (false, Deferrable::default());
             queue.bytes = 0;
             (
                 std::mem::take(&mut queue.requests),

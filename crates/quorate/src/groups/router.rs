@@ -5,6 +5,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 
 use quorate_base::{GroupId, NodeId};
 use quorate_node::PeerMessage;
@@ -18,6 +19,9 @@ use crate::group::status::Space;
 use crate::host::peer::Links;
 use crate::host::work::{Report, Reports};
 use crate::metrics::Metrics;
+
+/// The pause between two warnings that every group might log.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Reports for many replicas, from another thread.
 pub(super) type Batch = Vec<(Reports, Report)>;
@@ -48,6 +52,7 @@ pub(crate) struct Router {
     conditions: Mutex<Conditions>,
     /// Counts the changes of the conditions. It is 0 until the host's replicas have started.
     version: AtomicU64,
+    warned_at: Mutex<Option<Instant>>,
 }
 
 struct Conditions {
@@ -90,6 +95,7 @@ impl Router {
             routes: Mutex::default(),
             conditions: Mutex::new(Conditions { presence, space }),
             version: AtomicU64::new(0),
+            warned_at: Mutex::default(),
         };
         let (commands, batches) = (commands.1, batches.1);
         (Arc::new(router), Receivers { commands, batches })
@@ -139,6 +145,16 @@ impl Router {
         if self.send(host, envelope).is_err() {
             self.change(|conditions| conditions.presence.notice_lost(host));
         }
+    }
+
+    /// Whether a replica may log a warning that thousands of others might log too.
+    pub(crate) fn may_warn(&self) -> bool {
+        let mut warned_at = lock(&self.warned_at);
+        let is_due = warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
+        if is_due {
+            *warned_at = Some(Instant::now());
+        }
+        is_due
     }
 
     /// From now on the other hosts and the replicas learn of each other.

@@ -184,6 +184,11 @@ impl<S: StateMachine> MachineHost<S> {
         self.state.waits_for_room
     }
 
+    /// Whether reads wait for the machine.
+    pub(crate) fn has_reads(&self) -> bool {
+        !self.context.reads.is_empty()
+    }
+
     /// Whether the flusher is restoring the machine.
     pub(crate) fn is_restoring(&self) -> bool {
         matches!(self.place, Place::Restoring)

@@ -8,6 +8,7 @@
 //! another thread. A turn never waits for it.
 
 mod batching;
+mod commits;
 mod envelopes;
 mod machine;
 mod members;
@@ -298,6 +299,9 @@ impl<S: StateMachine> Driver<S> {
         }
         self.watch_applying(now);
         self.shared.wake_callers();
+        if self.attachment.seat().is_some() {
+            self.shared.inbox.defer(self.deferrable());
+        }
         Ok(())
     }
 
@@ -305,6 +309,10 @@ impl<S: StateMachine> Driver<S> {
     fn watch_applying(&mut self, now: Nanos) {
         if let Some(Lag { lasts, applied }) = self.machine.end_turn(now) {
             self.shared.metrics.apply_stalls.add(1);
+            // On an overloaded host, every group's machine seems slow.
+            if self.attachment.seat().is_some_and(|seat| !seat.router.may_warn()) {
+                return;
+            }
             let waiting = self.unapplied();
             tracing::warn!(
                 took = ?lasts,

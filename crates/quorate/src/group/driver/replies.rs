@@ -216,6 +216,11 @@ impl<S: StateMachine> Replies<S> {
         }
     }
 
+    /// Whether no proposal and no read waits.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.proposals.is_empty() && self.reads.is_empty()
+    }
+
     /// Frees the room that a burst of proposals has left.
     pub(crate) fn shrink(&mut self) {
         self.proposals.shrink_to_fit();

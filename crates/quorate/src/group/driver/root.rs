@@ -171,7 +171,7 @@ impl<S: StateMachine> Driver<S> {
     ) {
         let root = match &mut self.attachment {
             Attachment::Root(root) => root,
-            Attachment::Hosted(seat) => return seat.send(&self.node, messages, events),
+            Attachment::Hosted(seat) => return seat.send(now, &self.node, messages, events),
         };
         let raft = self.node.raft();
         let is_steady = raft.config_is_settled() && !raft.is_handing_over() && !self.local.stopping;

@@ -11,7 +11,9 @@ use quorate_node::groups::{Activity, Content, Hosted, Replica};
 use quorate_node::{Node, PeerMessage};
 use quorate_raft as raft;
 
+use super::commits::Commits;
 use super::{Attachment, Driver};
+use crate::group::inbox::Deferrable;
 use crate::group::membership::{Member, Membership};
 use crate::groups::events::{GroupEvent, Standing};
 use crate::groups::router::Router;
@@ -26,6 +28,7 @@ pub(crate) struct Seat {
     /// The version of the router's conditions that the node knows.
     version: u64,
     standing: Standing,
+    commits: Commits,
 }
 
 impl Seat {
@@ -43,27 +46,37 @@ impl Seat {
             group,
             version: 0,
             standing,
+            commits: Commits::default(),
         }
     }
 
     /// Sends the node's messages. Those that find no room go to `events`.
     pub(super) fn send(
         &mut self,
+        now: Nanos,
         node: &Node,
         messages: Vec<(NodeId, PeerMessage)>,
         events: &mut Vec<Event>,
     ) {
         for (to, message) in messages {
-            let unsent = match self.hosted.address(node, to, message) {
-                Ok((host, envelope)) => self
-                    .router
-                    .send(host, envelope)
-                    .err()
-                    .map(|unsent| unsent.content),
-                Err(message) => Some(Content::Message(message)),
+            // A removed replica gets nothing else that would tell it so.
+            let messages = if node.raft().config().is_member(to) {
+                self.commits.filter(now, to, message)
+            } else {
+                [None, Some(message)]
             };
-            if let Some(Content::Message(message)) = unsent {
-                events.push(Event::Dropped { to, message });
+            for message in messages.into_iter().flatten() {
+                let unsent = match self.hosted.address(node, to, message) {
+                    Ok((host, envelope)) => self
+                        .router
+                        .send(host, envelope)
+                        .err()
+                        .map(|unsent| unsent.content),
+                    Err(message) => Some(Content::Message(message)),
+                };
+                if let Some(Content::Message(message)) = unsent {
+                    events.push(Event::Dropped { to, message });
+                }
             }
         }
     }
@@ -184,6 +197,7 @@ impl<S: StateMachine> Driver<S> {
         let census = &seat.router.census;
         if standing != seat.standing {
             if standing.is_asleep {
+                seat.commits.clear();
                 self.replies.shrink();
                 self.machine.shrink();
             }
@@ -191,5 +205,38 @@ impl<S: StateMachine> Driver<S> {
         }
         self.node
             .set_cache_bytes(seat.router.budget.cache_bytes(census.awake.load(Relaxed)));
+    }
+
+    /// The completions that need no turn of their own, because something else will cause one soon. With thousands
+    /// of groups, a turn's cost is mostly that of loading the group into the processor's cache.
+    pub(super) fn deferrable(&self) -> Deferrable {
+        let raft = self.node.raft();
+        let (commit, last) = (raft.commit(), raft.last().index);
+        if raft.role() != raft::RoleKind::Leader {
+            let slices = raft.durable() < last && self.replies.is_empty() && !self.machine.has_reads();
+            return Deferrable {
+                slices,
+                ..Deferrable::default()
+            };
+        }
+        let is_steady = raft.config_is_settled()
+            && !raft.is_handing_over()
+            && raft.config().voters.len() > 1
+            && raft.config().learners.is_empty()
+            && self.attachment.seat().is_some_and(|seat| seat.standing.is_awake);
+        if !is_steady {
+            return Deferrable::default();
+        }
+        // At the latest, the next heartbeat causes a turn.
+        Deferrable {
+            writes: commit < last
+                && raft.durable() >= commit
+                && raft.peers().all(|(_, peer)| peer.matched <= commit),
+            acknowledgements_of: raft
+                .peers()
+                .all(|(_, peer)| peer.pace == "replicate")
+                .then_some((raft.term(), commit)),
+            slices: false,
+        }
     }
 }
