@@ -9,6 +9,9 @@ mod journal;
 #[allow(dead_code, reason = "its main is not called")]
 #[path = "../examples/lock.rs"]
 mod lock;
+#[allow(dead_code, reason = "its main is not called")]
+#[path = "../examples/shards.rs"]
+mod shards;
 
 use crate::common;
 #[path = "../../cli/tests/common/ports.rs"]
@@ -49,6 +52,27 @@ async fn the_journal_continues_after_a_restart() {
     for (line, expected) in [("one", "one\n"), ("two", "one\ntwo\n")] {
         let written = tokio::time::timeout(LIMIT, journal::run(dir.path(), line));
         assert_eq!(written.await.expect("it ends").expect("it succeeds"), expected);
+    }
+}
+
+#[tokio::test]
+async fn the_shards_keep_their_values_through_an_outage_and_a_move() {
+    let dir = TempDir::new();
+    let ran = tokio::time::timeout(LIMIT, shards::run(dir.path(), 30));
+    ran.await.expect("it ends").expect("it succeeds");
+}
+
+#[test]
+fn the_shards_example_rejects_invalid_arguments() {
+    assert_eq!(shards::parse(&["--groups", "10000"]).unwrap(), 10_000);
+    for (arguments, error) in [
+        (&["--groups"][..], "--groups needs a number"),
+        (&["--groups", "0"], r#"invalid number of groups: "0""#),
+        (&["--groups", "many"], r#"invalid number of groups: "many""#),
+        (&["--groups", "5", "6"], r#"unexpected argument: "6""#),
+        (&["--hosts"], r#"unexpected argument: "--hosts""#),
+    ] {
+        assert_eq!(shards::parse(arguments).unwrap_err().to_string(), error);
     }
 }
 
