@@ -156,6 +156,8 @@ mod guide {
     struct Backup;
     #[doc = include_str!("../../../docs/library/membership.md")]
     struct Membership;
+    #[doc = include_str!("../../../docs/library/groups.md")]
+    struct Groups;
     #[doc = include_str!("../../../docs/library/tls.md")]
     struct Tls;
     #[doc = include_str!("../../../docs/library/monitoring.md")]
