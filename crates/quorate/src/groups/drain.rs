@@ -52,8 +52,19 @@ impl<S: StateMachine> Groups<S> {
     ///
     /// # Errors
     /// [`GroupError::NoDestination`] if some group has nowhere to go. No move has begun then, but the host is
-    /// drained.
+    /// drained. [`GroupError::UnknownHost`] if it is not a host of the cluster and has no replicas.
     pub async fn evacuate(&self, host: NodeId) -> Result<(), GroupError> {
+        let has_replicas = || {
+            let catalog = self.catalog.lock();
+            catalog
+                .groups()
+                .any(|(_, placement)| placement.replica_on(host).is_some())
+        };
+        match self.check_hosts(&[host]).await {
+            // It was removed before its replicas were moved.
+            Err(GroupError::UnknownHost(_)) if has_replicas() => {}
+            checked => checked?,
+        }
         self.submit(Command::Drain(host, true)).await?;
         let mut moves = JoinSet::new();
         let mut planned = self.plan_evacuation(host)?.into_iter();
@@ -61,10 +72,13 @@ impl<S: StateMachine> Groups<S> {
             for (group, to) in planned.by_ref().take(MAX_MOVES - moves.len()) {
                 let groups = self.clone();
                 moves.spawn(async move {
-                    match to {
-                        Some(to) => groups.relocate(group, host, to).await,
-                        None => groups.settled(group).await,
+                    if let Some(to) = to {
+                        match groups.relocate(group, host, to).await {
+                            Err(GroupError::Redirected(_)) => {}
+                            moved => return moved,
+                        }
                     }
+                    groups.settled(group).await
                 });
             }
             match moves.join_next().await {

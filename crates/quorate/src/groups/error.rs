@@ -24,6 +24,9 @@ pub enum GroupError {
     /// The group's replica on this host has stopped after an error.
     #[error("the replica of group {0} on this host has failed: {1}")]
     Failed(GroupId, #[source] Arc<Fatal>),
+    /// Another request has moved the group's new replica to a different host.
+    #[error("the move of group {0} was redirected to another host")]
+    Redirected(GroupId),
     /// Every other host that is up and not drained has a replica of this group already.
     #[error("no other host can take a replica of group {0}")]
     NoDestination(GroupId),

@@ -17,7 +17,7 @@ const MAX_EVENTS: usize = 1 << 15;
 pub enum GroupEvent {
     /// The replica runs, and [`Groups::get`](super::Groups::get) returns it.
     Started(GroupId),
-    /// The replica has learned that this host leads its group, or knows no leader any more.
+    /// The replica has learned that the given host leads its group, or knows no leader any more.
     Leader(GroupId, Option<NodeId>),
     /// The replica has stopped after an error. The other groups continue.
     Failed(GroupId, Arc<Fatal>),
@@ -123,7 +123,6 @@ pub(crate) struct Census {
     pub leaderless: AtomicUsize,
     /// Those that are awake and leaderless.
     pub electing: AtomicUsize,
-    pub failed: AtomicUsize,
 }
 
 impl Census {
@@ -143,13 +142,13 @@ impl Census {
         });
     }
 
-    pub(super) fn stats(&self, request_bytes: usize) -> GroupStats {
+    pub(super) fn stats(&self, failed: usize, request_bytes: usize) -> GroupStats {
         GroupStats {
             replicas: self.replicas.load(Relaxed),
             leaders: self.leaders.load(Relaxed),
             asleep: self.asleep.load(Relaxed),
             leaderless: self.leaderless.load(Relaxed),
-            failed: self.failed.load(Relaxed),
+            failed,
             request_bytes,
         }
     }

@@ -26,14 +26,18 @@ mod upkeep;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quorate_base::{GroupId, NodeId, StateMachine};
 use quorate_node::groups::{CatalogError, Command};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use crate::config::Config;
-use crate::error::{ChangeError, Fatal, ProposeError};
+use crate::error::{ChangeError, Fatal, PeerRequestError, ProposeError, Reason};
 use crate::group::handle::Handle;
 use crate::group::membership::{MemberChange, Membership};
 use crate::group::status::Status;
+use crate::host::peer::requests::PeerRequest;
 use crate::metrics::Metrics;
 use crate::prometheus::MetricsText;
 use catalog::{Root, SharedCatalog};
@@ -48,8 +52,8 @@ const SHUTDOWN_WAVE: usize = 512;
 /// A running host and its groups, from [`Builder::start_groups`](crate::Builder::start_groups). Cloning is cheap.
 ///
 /// The hosts of a cluster replicate a *catalog* that says where each group is. Changes of it can be requested on
-/// any host, need a majority of the voting hosts, and can be repeated after any error or crash. Existing groups
-/// work without the catalog.
+/// any host, and need a majority of the voting hosts. They are retried for [`Config::timeout`], and can be
+/// repeated after any error or crash. Existing groups work without the catalog.
 pub struct Groups<S: StateMachine> {
     config: Arc<Config>,
     root: Root,
@@ -82,7 +86,7 @@ impl<S: StateMachine> std::fmt::Debug for Groups<S> {
 
 impl<S: StateMachine> Groups<S> {
     /// Creates a group with one replica on each of `hosts`. Returns when that is committed and this host's
-    /// replica, if it has one, runs. Concurrent calls share their syncs.
+    /// replica, if it has one, has started. Concurrent calls share their syncs.
     ///
     /// # Errors
     /// If the ID is 0, `u64::MAX`, or belongs to a group that was removed or was created on other hosts; if a host
@@ -93,16 +97,19 @@ impl<S: StateMachine> Groups<S> {
         hosts: impl IntoIterator<Item = NodeId>,
     ) -> Result<(), GroupError> {
         let hosts: Vec<NodeId> = hosts.into_iter().collect();
-        self.check_hosts(&hosts).await?;
+        match self.check_hosts(&hosts).await {
+            // A repetition may name a host that has left since.
+            Err(GroupError::UnknownHost(_)) if self.hosts(group).is_some() => {}
+            checked => checked?,
+        }
         self.submit(Command::Create { group, hosts }).await?;
         let is_here = || {
             self.hosts(group)
                 .is_some_and(|hosts| hosts.contains(&self.config.id))
         };
-        let is_done = || {
-            self.replica(group)
-                .map(|replica| replica.map(drop))
-                .or((!is_here()).then_some(Ok(())))
+        let is_done = || match self.replica(group) {
+            Some(replica) => Some(replica.map(drop)),
+            None => (!is_here() || self.slots.has_stopped(group)).then_some(Ok(())),
         };
         self.slots.wait(group, is_done).await
     }
@@ -115,7 +122,7 @@ impl<S: StateMachine> Groups<S> {
     pub async fn remove(&self, group: GroupId) -> Result<(), GroupError> {
         self.submit(Command::Remove(group)).await?;
         self.slots
-            .wait(group, || (!self.slots.contains(group)).then_some(Ok(())))
+            .wait(group, || self.slots.is_vacant(group).then_some(Ok(())))
             .await
     }
 
@@ -125,12 +132,27 @@ impl<S: StateMachine> Groups<S> {
     /// There is no time limit. Once begun, the move continues after a crash or if this future is dropped. A move
     /// to a host that never returns can be redirected: relocate from that host to a third one.
     ///
+    /// If `to` has a replica and `from` has none, the call counts as a repetition and only waits for the move.
+    ///
     /// # Errors
-    /// If `from` has no replica, if `to` has one or is unknown or drained, or if the group is removed meanwhile.
+    /// If both hosts have a replica or neither has, if `to` is unknown or drained, or if the group is removed or
+    /// the move redirected meanwhile.
     pub async fn relocate(&self, group: GroupId, from: NodeId, to: NodeId) -> Result<(), GroupError> {
         self.check_hosts(&[to]).await?;
         self.submit(Command::Move { group, from, to }).await?;
-        self.settled(group).await
+        let check = || match self.catalog.lock().placement(group) {
+            Ok(placement) if placement.hosts().all(|host| host != to) => {
+                Some(Err(GroupError::Redirected(group)))
+            }
+            Ok(placement) => (!placement.is_moving()).then_some(Ok(())),
+            Err(error) => Some(Err(error.into())),
+        };
+        self.slots.wait(group, check).await
+    }
+
+    /// The ID of this host.
+    pub fn id(&self) -> NodeId {
+        self.config.id
     }
 
     /// This host's replica of a group, if it has one that runs. All IDs that the handle shows or takes are those
@@ -163,6 +185,15 @@ impl<S: StateMachine> Groups<S> {
         Some(self.catalog.lock().placement(group).ok()?.hosts().collect())
     }
 
+    /// Whether a [move](Groups::relocate) of the group has not completed yet, according to the local copy of the
+    /// catalog.
+    pub fn is_moving(&self, group: GroupId) -> bool {
+        let catalog = self.catalog.lock();
+        catalog
+            .placement(group)
+            .is_ok_and(|placement| placement.is_moving())
+    }
+
     /// All groups of the cluster. The local copy of the catalog may lag, especially after a start: call
     /// [`catch_up`](Groups::catch_up) first if that matters.
     pub fn ids(&self) -> Vec<GroupId> {
@@ -185,7 +216,8 @@ impl<S: StateMachine> Groups<S> {
 
     /// Counts of this host's replicas.
     pub fn stats(&self) -> GroupStats {
-        self.router.census.stats(self.router.budget.request_bytes())
+        let request_bytes = self.router.budget.request_bytes();
+        self.router.census.stats(self.slots.failed(), request_bytes)
     }
 
     /// Subscribes to the changes of this host's replicas.
@@ -209,6 +241,21 @@ impl<S: StateMachine> Groups<S> {
         force: bool,
     ) -> Result<Membership, ChangeError> {
         self.root.change_membership(changes, force).await
+    }
+
+    /// Sends a request of the application to a host, for example one for a group that has no replica here. See
+    /// [`Handle::ask`].
+    ///
+    /// # Errors
+    /// As [`Handle::ask`].
+    pub async fn ask(&self, host: NodeId, request: Bytes) -> Result<Bytes, PeerRequestError> {
+        self.root.ask(host, request).await
+    }
+
+    /// Receives the requests that hosts [send](Groups::ask) to this one. The host has one receiver for all its
+    /// groups: the latest caller of this function or of a replica's [`Handle::peer_requests`].
+    pub fn peer_requests(&self) -> mpsc::Receiver<PeerRequest> {
+        self.root.peer_requests()
     }
 
     /// The counters and histograms, summed over all groups of this host.
@@ -243,8 +290,20 @@ impl<S: StateMachine> Groups<S> {
         )
     }
 
+    /// All commands are idempotent, so one whose outcome is unknown is proposed again too.
     async fn submit(&self, command: Command) -> Result<(), GroupError> {
-        Ok(self.root.propose(command.encode()).await??)
+        let (command, began) = (command.encode(), Instant::now());
+        loop {
+            let error = match self.root.propose(command.clone()).await {
+                Ok(applied) => return Ok(applied?),
+                Err(error) => error,
+            };
+            let is_final = matches!(error.reason(), Reason::Stopped | Reason::TooLarge);
+            if is_final || began.elapsed() >= self.config.timeout {
+                return Err(error.into());
+            }
+            tokio::time::sleep(self.config.heartbeat).await;
+        }
     }
 
     /// Waits until the group is not moving.

@@ -3,7 +3,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use quorate_base::{Disk, GroupId, NodeId, StateMachine};
@@ -84,7 +83,7 @@ struct Remains {
 
 impl<S: StateMachine> Host<S> {
     /// Runs a replica until `obsolete` resolves, and deletes it. Returns its group.
-    pub(super) async fn live(self: Arc<Self>, plan: Plan, obsolete: oneshot::Receiver<()>) -> GroupId {
+    pub(super) async fn live(self: Arc<Self>, mut plan: Plan, obsolete: oneshot::Receiver<()>) -> GroupId {
         let (group, id) = (plan.group, plan.label.id());
         let (disk, lane) = (self.files.of(group, id), self.pool.lane());
         let mut obsolete = std::pin::pin!(async {
@@ -93,39 +92,34 @@ impl<S: StateMachine> Host<S> {
                 std::future::pending().await
             }
         });
-        let mut remains = None;
+        let (mut remains, mut starting) = (None, plan.starting.take());
         let ended = tokio::select! {
             biased;
             () = &mut obsolete => None,
-            ended = catch_task_panic(self.run(plan, &disk, &lane, &mut remains)) => Some(ended),
+            ended = catch_task_panic(self.run(plan, (&disk, &lane), &mut remains, &mut starting)) => Some(ended),
         };
-        match ended {
-            None => {}
-            Some(Ok(()) | Err(Fatal::Removed)) => {
-                self.withdraw(group);
-                obsolete.await;
-            }
-            Some(Err(fatal)) => {
-                self.fail(group, id, fatal);
-                obsolete.await;
-                self.router.census.failed.fetch_sub(1, Relaxed);
-            }
+        let is_obsolete = ended.is_none();
+        if let Some(result) = ended {
+            self.record_end(group, id, result);
         }
-        self.withdraw(group);
+        drop(starting);
+        if !is_obsolete {
+            obsolete.await;
+        }
+        self.router.set_route(group, None);
+        self.slots.set(group, Some(Slot::Idle));
         self.delete(group, disk, lane, remains).await;
         group
     }
 
-    fn withdraw(&self, group: GroupId) {
-        self.router.set_route(group, None);
-        self.slots.set(group, Some(Slot::Idle));
-    }
-
-    fn fail(&self, group: GroupId, id: NodeId, fatal: Fatal) {
-        tracing::error!(%fatal, "a group has failed on this host");
-        let fatal = Arc::new(fatal);
-        self.router.census.failed.fetch_add(1, Relaxed);
+    fn record_end(&self, group: GroupId, id: NodeId, result: Result<(), Fatal>) {
+        // Also after a clean stop: a peer that restarts has missed the farewell, and would never sleep.
         self.router.set_route(group, Some(Route::Failed(id)));
+        let fatal = match result {
+            Ok(()) | Err(Fatal::Removed) => return self.slots.set(group, Some(Slot::Stopped)),
+            Err(fatal) => Arc::new(fatal),
+        };
+        tracing::error!(%fatal, "a group has failed on this host");
         self.slots.set(group, Some(Slot::Failed(fatal.clone())));
         self.router.events.announce(GroupEvent::Failed(group, fatal));
     }
@@ -133,16 +127,16 @@ impl<S: StateMachine> Host<S> {
     async fn run(
         self: &Arc<Self>,
         plan: Plan,
-        disk: &Arc<ReplicaDisk>,
-        lane: &Lane,
+        (disk, lane): (&Arc<ReplicaDisk>, &Lane),
         remains: &mut Option<Remains>,
+        starting: &mut Option<mpsc::Sender<()>>,
     ) -> Result<(), Fatal> {
         let Plan {
             group,
             label,
             stored,
             nonce,
-            starting,
+            ..
         } = plan;
         let new_label = stored.is_none().then(|| label.encode());
         let (host, own_disk) = (self.clone(), disk.clone());
@@ -159,7 +153,7 @@ impl<S: StateMachine> Host<S> {
         self.send_placement(group);
         self.slots.set(group, Some(Slot::Running(Handle::new(shared))));
         self.router.events.announce(GroupEvent::Started(group));
-        drop(starting);
+        *starting = None;
         driver.run(first).await
     }
 

@@ -1,5 +1,6 @@
 //! The replicas on this host as the application finds them, and the callers that wait for one to change.
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -12,9 +13,11 @@ use crate::group::handle::Handle;
 
 /// The state of a replica.
 pub(super) enum Slot<S: StateMachine> {
-    /// It is being opened, or has stopped without an error.
+    /// It is being opened or deleted.
     Idle,
     Running(Handle<S>),
+    /// It was shut down, or its group has removed it.
+    Stopped,
     Failed(Arc<Fatal>),
 }
 
@@ -24,6 +27,8 @@ pub(super) struct Slots<S: StateMachine>(Mutex<State<S>>);
 struct State<S: StateMachine> {
     slots: BTreeMap<GroupId, Slot<S>>,
     waiters: HashMap<GroupId, Vec<oneshot::Sender<()>>>,
+    /// The number of slots that are [`Slot::Failed`].
+    failed: usize,
     is_closed: bool,
 }
 
@@ -32,6 +37,7 @@ impl<S: StateMachine> Slots<S> {
         Slots(Mutex::new(State {
             slots: BTreeMap::new(),
             waiters: HashMap::new(),
+            failed: 0,
             is_closed: false,
         }))
     }
@@ -40,17 +46,27 @@ impl<S: StateMachine> Slots<S> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The running replica, or why it has failed. `None` if it is idle or absent.
+    /// The running replica, or why it has failed. `None` otherwise.
     pub(super) fn get(&self, group: GroupId) -> Option<Result<Handle<S>, Arc<Fatal>>> {
         match self.lock().slots.get(&group)? {
-            Slot::Idle => None,
+            Slot::Idle | Slot::Stopped => None,
             Slot::Running(handle) => Some(Ok(handle.clone())),
             Slot::Failed(fatal) => Some(Err(fatal.clone())),
         }
     }
 
-    pub(super) fn contains(&self, group: GroupId) -> bool {
-        self.lock().slots.contains_key(&group)
+    pub(super) fn has_stopped(&self, group: GroupId) -> bool {
+        matches!(self.lock().slots.get(&group), Some(Slot::Stopped))
+    }
+
+    /// Whether the host has no replica of the group. After [`close`](Slots::close) that is unknown.
+    pub(super) fn is_vacant(&self, group: GroupId) -> bool {
+        let state = self.lock();
+        !state.is_closed && !state.slots.contains_key(&group)
+    }
+
+    pub(super) fn failed(&self) -> usize {
+        self.lock().failed
     }
 
     pub(super) fn running(&self) -> Vec<(GroupId, Handle<S>)> {
@@ -63,10 +79,14 @@ impl<S: StateMachine> Slots<S> {
 
     pub(super) fn set(&self, group: GroupId, slot: Option<Slot<S>>) {
         let mut state = self.lock();
-        match slot {
-            Some(slot) if !state.is_closed => state.slots.insert(group, slot),
-            _ => state.slots.remove(&group),
+        let slot = slot.filter(|_| !state.is_closed);
+        let is_failed = |slot: &Option<Slot<S>>| usize::from(matches!(slot, Some(Slot::Failed(_))));
+        state.failed += is_failed(&slot);
+        let before = match slot {
+            Some(slot) => state.slots.insert(group, slot),
+            None => state.slots.remove(&group),
         };
+        state.failed -= is_failed(&before);
         state.waiters.remove(&group);
     }
 
@@ -83,6 +103,7 @@ impl<S: StateMachine> Slots<S> {
     pub(super) fn close(&self) {
         let mut state = self.lock();
         state.is_closed = true;
+        state.failed = 0;
         state.slots.clear();
         state.waiters.clear();
     }
@@ -93,16 +114,20 @@ impl<S: StateMachine> Slots<S> {
         group: GroupId,
         mut check: impl FnMut() -> Option<Result<T, GroupError>>,
     ) -> Result<T, GroupError> {
-        let mut changed: Option<oneshot::Receiver<()>> = None;
+        let mut waiter = Waiter {
+            slots: self,
+            group,
+            changed: None,
+        };
         loop {
             if let Some(result) = check() {
                 return result;
             }
             // A change between the check and the registration must not be missed, so each registration is
             // followed by another check.
-            match changed.take() {
+            match waiter.changed.take() {
                 Some(changed) => drop(changed.await),
-                None => changed = Some(self.register(group)?),
+                None => waiter.changed = Some(self.register(group)?),
             }
         }
     }
@@ -113,9 +138,44 @@ impl<S: StateMachine> Slots<S> {
             return Err(GroupError::Stopped);
         }
         let (sender, receiver) = oneshot::channel();
-        let waiters = state.waiters.entry(group).or_default();
-        waiters.retain(|waiter| !waiter.is_closed());
-        waiters.push(sender);
+        state.waiters.entry(group).or_default().push(sender);
         Ok(receiver)
+    }
+}
+
+/// Withdraws its registration when it is dropped. A caller may give up on a group that never changes.
+struct Waiter<'a, S: StateMachine> {
+    slots: &'a Slots<S>,
+    group: GroupId,
+    changed: Option<oneshot::Receiver<()>>,
+}
+
+impl<S: StateMachine> Drop for Waiter<'_, S> {
+    fn drop(&mut self) {
+        self.changed = None;
+        if let Entry::Occupied(mut waiters) = self.slots.lock().waiters.entry(self.group) {
+            waiters.get_mut().retain(|waiter| !waiter.is_closed());
+            if waiters.get().is_empty() {
+                waiters.remove();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Context, Waker};
+
+    use super::*;
+    use crate::testing::Idle;
+
+    #[test]
+    fn a_caller_that_gives_up_leaves_nothing_behind() {
+        let slots = Slots::<Idle>::new();
+        let mut wait = Box::pin(slots.wait::<()>(GroupId(1), || None));
+        let polled = wait.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        assert!(polled.is_pending() && slots.lock().waiters.len() == 1);
+        drop(wait);
+        assert!(slots.lock().waiters.is_empty());
     }
 }
