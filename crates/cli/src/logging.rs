@@ -14,6 +14,7 @@ use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 use crate::flags::{Program, Values};
@@ -53,8 +54,15 @@ pub fn start(values: &Values) -> Result<(), String> {
         format,
         out: Mutex::new(outputs.drain(..).map(|(out, _)| out).collect()),
     };
-    let subscriber = tracing_subscriber::registry().with(lines.with_filter(level));
-    tracing::subscriber::set_global_default(subscriber).map_err(|error| error.to_string())
+    tracing::subscriber::set_global_default(subscriber(lines, level)).map_err(|error| error.to_string())
+}
+
+/// Spans are disabled. Lines do not show them, and entering one costs time on the path of every request.
+fn subscriber(lines: Lines, level: LevelFilter) -> impl Subscriber + Send + Sync {
+    let filter = filter_fn(move |metadata| !metadata.is_span() && *metadata.level() <= level);
+    tracing_subscriber::registry()
+        .with(lines)
+        .with(filter.with_max_level_hint(level))
 }
 
 /// Something to write to, and whether it is a terminal.
@@ -265,6 +273,25 @@ mod tests {
             line(Format::JsonWithCaller, Duration::ZERO, Level::INFO, &at, fields),
             "{\"level\":\"info\",\"ts\":\"1970-01-01T00:00:00.000000Z\",\"caller\":\"http/mod.rs:7\",\"msg\":\"x\"}\n"
         );
+    }
+
+    #[test]
+    fn spans_are_disabled_and_events_are_filtered_by_level() {
+        let (mut written, out) = io::pipe().unwrap();
+        let lines = Lines {
+            format: Format::Console,
+            out: Mutex::new(vec![Box::new(out)]),
+        };
+        tracing::subscriber::with_default(subscriber(lines, LevelFilter::INFO), || {
+            let span = tracing::error_span!("node", id = 1);
+            assert!(span.is_disabled());
+            let _entered = span.enter();
+            tracing::debug!("hidden");
+            tracing::info!(term = 2, "shown");
+        });
+        let mut line = String::new();
+        io::BufRead::read_line(&mut io::BufReader::new(&mut written), &mut line).unwrap();
+        assert!(line.ends_with("\tinfo\tshown\tterm=2\n"), "{line}");
     }
 
     #[test]
