@@ -355,6 +355,10 @@ impl Disk for Mounted {
     fn sync_dir(&self) -> io::Result<()> {
         powered(&self.disk, self.run)?.sync_dir()
     }
+
+    fn is_shared(&self) -> bool {
+        self.disk.state().inner.is_shared()
+    }
 }
 
 #[derive(Debug)]

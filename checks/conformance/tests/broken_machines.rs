@@ -29,6 +29,8 @@ enum Flaw {
     RemovesBeforeItRestores,
     HasNoSnapshots,
     AlwaysHasJobs,
+    ReportsAFailure,
+    HashesItsDurableIndex,
 }
 
 use Flaw::*;
@@ -114,6 +116,17 @@ impl StateMachine for Machine {
         match self.flaw {
             AnswersAtRandom => CHANCE.fetch_add(1, Ordering::Relaxed),
             _ => self.sum,
+        }
+    }
+
+    fn failure(&mut self) -> Option<io::Error> {
+        (self.flaw == ReportsAFailure && self.sum > 20).then(|| io::Error::other("out of order"))
+    }
+
+    fn state_hash(&self) -> Option<u64> {
+        match self.flaw {
+            HashesItsDurableIndex => Some(self.sum ^ self.durable().0),
+            _ => Some(self.sum),
         }
     }
 
@@ -241,6 +254,7 @@ fn each_check_can_fail() {
         (CountsItsJobs, same),
         (ActsOnTheLevelAtOnce, restart),
         (IgnoresSkips, same),
+        (ReportsAFailure, same),
         (ReportsDurableTooEarly, same),
         (LosesStateAtRestart, restart),
         (AlwaysHasJobs, restart),
@@ -249,6 +263,7 @@ fn each_check_can_fail() {
         (HasNoSnapshots, snapshot),
         (AddsToTheRestoredState, restore),
         (RestoresInMemoryOnly, restore),
+        (HashesItsDurableIndex, "equal states have equal hashes"),
         (ReportsDurableWhenAsked, crash),
         (SavesWithoutSync, crash),
         (SavesIndexAndStateSeparately, crash),

@@ -66,6 +66,9 @@ impl Disk for Hooked<dyn Disk> {
         (self.2)("", Call::SyncDir)?;
         self.0.sync_dir()
     }
+    fn is_shared(&self) -> bool {
+        self.0.is_shared()
+    }
 }
 
 impl DiskFile for Hooked<dyn DiskFile> {

@@ -60,6 +60,9 @@ where
                     String::new()
                 }
             };
+            if let Some(error) = self.machine.failure() {
+                return Err(format!("the state machine failed at entry {}: {error}", entry.at));
+            }
             self.answers.push(answer);
             let applied = self.machine.applied();
             ensure!(

@@ -1,8 +1,9 @@
 //! Checks of a [`StateMachine`]. The same log must give the same answers and the same state, whatever else
 //! happens meanwhile. What it reports as durable must survive. A snapshot must have the state of the moment
-//! when it was taken, and restoring it must give that state. `life` drives the machines, `snapshots` has the
-//! checks of snapshots.
+//! when it was taken, and restoring it must give that state. `life` drives the machines. `snapshots` and
+//! `hashes` have the checks of snapshots and state hashes.
 
+mod hashes;
 mod life;
 mod snapshots;
 
@@ -127,6 +128,7 @@ where
             self.isolated_snapshots(),
         )?;
         run("restoring a snapshot gives its state, durably", self.restores())?;
+        run("equal states have equal hashes", self.hashes())?;
         let mut crashes = 0;
         run(
             "a crash loses nothing that was reported durable",
