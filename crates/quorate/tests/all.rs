@@ -14,6 +14,7 @@ mod examples;
 mod faults;
 mod founding;
 mod group_kills;
+mod groups;
 mod identity;
 mod log_reader;
 mod membership;
