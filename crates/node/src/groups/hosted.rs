@@ -31,6 +31,8 @@ struct Peer {
     replica: Replica,
     /// It has said that it has stopped, and nothing since.
     has_stopped: bool,
+    /// It has asked this leader for a read index, and has not been answered.
+    awaits_read: bool,
 }
 
 /// See the module.
@@ -170,7 +172,7 @@ impl Hosted {
         message: PeerMessage,
     ) -> Result<(NodeId, Envelope), PeerMessage> {
         self.learn_routes(node);
-        self.sleep.sends(&message);
+        self.note_sent(to, &message);
         match self.host_of(to) {
             Some(host) => Ok((host, self.envelope(to, Content::Message(message)))),
             None => Err(message),
@@ -248,8 +250,11 @@ impl Hosted {
         let known = self.peers.iter().position(|peer| peer.replica.id == replica.id);
         let position = known.unwrap_or_else(|| {
             self.peers.reserve_exact(1);
-            let has_stopped = false;
-            self.peers.push(Peer { replica, has_stopped });
+            self.peers.push(Peer {
+                replica,
+                has_stopped: false,
+                awaits_read: false,
+            });
             self.peers.len() - 1
         });
         &mut self.peers[position]

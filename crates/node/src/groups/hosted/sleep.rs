@@ -47,10 +47,6 @@ pub(super) struct Sleep {
 }
 
 impl Sleep {
-    pub(super) fn sends(&mut self, message: &PeerMessage) {
-        self.has_sent |= self.activity == Activity::Asleep && !is_acknowledgement(message);
-    }
-
     pub(super) fn next_deadline(&self) -> Option<Nanos> {
         self.idle_at
     }
@@ -74,6 +70,24 @@ impl Hosted {
         self.sleep.activity
     }
 
+    pub(super) fn note_sent(&mut self, to: NodeId, message: &PeerMessage) {
+        self.sleep.has_sent |= self.sleep.activity == Activity::Asleep && !is_acknowledgement(message);
+        if let PeerMessage::Raft(Message {
+            body: Body::ReadIndexResponse { .. },
+            ..
+        }) = message
+        {
+            self.set_awaits_read(to, false);
+        }
+    }
+
+    /// A leader stays awake for a follower's read, since only its heartbeat timer repeats a lost confirmation round.
+    fn set_awaits_read(&mut self, id: NodeId, awaits_read: bool) {
+        if let Some(peer) = self.peers.iter_mut().find(|peer| peer.replica.id == id) {
+            peer.awaits_read = awaits_read;
+        }
+    }
+
     pub(super) fn receive_content(
         &mut self,
         now: Nanos,
@@ -90,6 +104,14 @@ impl Hosted {
                 let is_from_leader = node.raft().leader() == Some(from);
                 self.sleep.must_tell_leader |= self.sleep.activity == Activity::Asleep && !is_from_leader;
                 self.wake(now, node);
+                if let PeerMessage::Raft(Message {
+                    term,
+                    body: Body::ReadIndex { .. },
+                }) = message
+                    && *term == node.raft().term()
+                {
+                    self.set_awaits_read(from, true);
+                }
                 return Some(content);
             }
             content => return Some(content),
@@ -121,6 +143,7 @@ impl Hosted {
         let (leads, under) = (raft.role() == RoleKind::Leader, (raft.term(), raft.leader()));
         let has_grown = std::mem::replace(&mut self.sleep.last, raft.last().index) != raft.last().index;
         let has_sent = std::mem::take(&mut self.sleep.has_sent);
+        self.peers.iter_mut().for_each(|peer| peer.awaits_read &= leads);
         let must_wake = match self.sleep.activity {
             Activity::Awake => leads && (has_grown || node.has_requests()),
             Activity::Asleep => {
@@ -157,6 +180,7 @@ impl Hosted {
         let mut present = raft.peers().filter(|(id, _)| self.is_present(*id));
         [raft.commit(), raft.durable(), node.applied()] == [last; 3]
             && !node.has_requests()
+            && !self.peers.iter().any(|peer| peer.awaits_read)
             && !raft.is_handing_over()
             && raft.config_is_settled()
             && present.all(|(_, peer)| peer.matched == last && peer.pace == "replicate")
@@ -203,7 +227,8 @@ impl Hosted {
             node.step(now, Event::Peer { from, message });
         }
         let raft = node.raft();
-        if (raft.term(), raft.leader()) == (term, Some(from)) && self.is_present(from) {
+        if (raft.term(), raft.leader()) == (term, Some(from)) && self.is_present(from) && !node.has_requests()
+        {
             self.sleep.last = raft.last().index;
             self.suspend(node, Activity::Asleep);
         } else {
