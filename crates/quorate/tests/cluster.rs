@@ -338,35 +338,33 @@ async fn members_send_requests_to_each_other() {
 
 #[tokio::test]
 async fn a_follower_does_not_campaign_after_a_pause_of_its_process() {
-    let cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::prepare(3);
+    for id in [1, 2] {
+        cluster.start_member(id).await;
+    }
     let leader = cluster.leader().await;
-    cluster.connected().await;
-    reach(cluster.handle(leader), add(1), 1).await;
-    let follower = leader % 3 + 1;
-    let before = (
-        cluster.handle(follower).status().term,
-        changes(&cluster, follower),
-    );
+    // A node that is started on an executor runs there.
+    let executor = Executor::start().unwrap();
+    let resources = Resources {
+        listeners: vec![cluster.take_listener(3)],
+        disk: None,
+    };
+    let started = start_with(cluster.config(3), resources, Sum::open);
+    let (follower, running) = within(executor.runtime().spawn(started)).await.unwrap().unwrap();
+    reach(&follower, add(1), 1).await;
+    let seen = || (follower.status().term, follower.metrics().leader_changes.get());
+    let before = seen();
 
-    // This is the pause: the runtime's only thread is blocked for longer than any election timeout.
-    let pause = cluster.config(follower).election * 5 / 2;
-    let paused = cluster.members[&follower]
-        .runtime
-        .spawn(async move { std::thread::sleep(pause) });
+    // This is the pause: the driver's thread is blocked for longer than any election timeout.
+    let pause = cluster.config(3).election * 5 / 2;
+    let paused = executor.runtime().spawn(async move { std::thread::sleep(pause) });
     within(paused).await.unwrap();
 
     reach(cluster.handle(leader), add(1), 2).await;
-    assert_eq!(sum_at(cluster.handle(follower)).await, 2);
-    let after = (
-        cluster.handle(follower).status().term,
-        changes(&cluster, follower),
-    );
-    assert_eq!(before, after, "term and leader are as they were");
+    assert_eq!(sum_at(&follower).await, 2);
+    assert_eq!(before, seen(), "term and leader are as they were");
+    stop((follower, running)).await;
     cluster.stop_all().await;
-}
-
-fn changes(cluster: &Cluster, id: u64) -> u64 {
-    cluster.handle(id).metrics().leader_changes.get()
 }
 
 #[tokio::test]

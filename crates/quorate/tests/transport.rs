@@ -145,13 +145,11 @@ async fn a_leader_that_was_paused_and_is_cut_off_reads_nothing_stale() {
     let mut nodes = Vec::new();
     for id in 1..=3 {
         let builder = builder(&network, &dir, id, 3).configure(|config| config.leases = true);
-        let mut threads = tokio::runtime::Builder::new_multi_thread();
-        let runtime = threads.worker_threads(1).enable_all().build().unwrap();
-        let started = within(runtime.spawn(builder.start(Sum::open))).await;
+        // A node that is started on an executor runs there.
+        let executor = Executor::start().unwrap();
+        let started = within(executor.runtime().spawn(builder.start(Sum::open))).await;
         let (node, _running) = started.unwrap().unwrap();
-        nodes.push((node, runtime.handle().clone()));
-        // A runtime cannot be dropped within another one, so it ends with the process.
-        std::mem::forget(runtime);
+        nodes.push((node, executor));
     }
     let node = |id: u64| &nodes[id as usize - 1].0;
     propose(node(1), 5).await;
@@ -160,10 +158,10 @@ async fn a_leader_that_was_paused_and_is_cut_off_reads_nothing_stale() {
     drop(known);
     let before = read(node(old)).await;
 
-    // Its only thread does nothing else.
+    // A task that blocks pauses the driver and the connections.
     let (wake, woken) = std::sync::mpsc::channel::<()>();
     let (pause, paused) = tokio::sync::oneshot::channel();
-    nodes[old as usize - 1].1.spawn(async move {
+    nodes[old as usize - 1].1.runtime().spawn(async move {
         pause.send(()).unwrap();
         let _ = woken.recv();
     });
