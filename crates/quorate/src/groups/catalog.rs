@@ -15,6 +15,15 @@ use crate::group::handle::Handle;
 /// The handle of group 0.
 pub(super) type Root = Handle<Checkpointed<CatalogState>>;
 
+/// Begins each command. A member that was started with `start` by mistake can commit other commands in group 0,
+/// and those must not stop the hosts.
+const PREFIX: &[u8] = b"QCAT";
+
+/// A command as group 0's log has it.
+pub(super) fn proposal(command: &Command) -> Bytes {
+    [PREFIX, &command.encode()].concat().into()
+}
+
 /// This host's copy of the catalog.
 #[derive(Debug, Default)]
 pub(super) struct SharedCatalog {
@@ -66,8 +75,16 @@ impl CatalogState {
 impl State for CatalogState {
     type Output = Result<(), CatalogError>;
 
-    fn apply(&mut self, _: LogId, command: &Bytes) -> Self::Output {
-        match Command::decode(command.clone()) {
+    fn apply(&mut self, at: LogId, command: &Bytes) -> Self::Output {
+        if !command.starts_with(PREFIX) {
+            tracing::error!(
+                entry = %at,
+                "skipping a command that is not for the catalog of groups: a member was started without \
+                 `start_groups`"
+            );
+            return Ok(());
+        }
+        match Command::decode(command.slice(PREFIX.len()..)) {
             Ok(command) => {
                 self.shared.lock().apply(&command)?;
                 self.shared.changes().groups.extend(command.group());
@@ -75,7 +92,7 @@ impl State for CatalogState {
             Err(error) => {
                 let why = format!(
                     "cannot decode a command of the catalog of groups ({error}): another host runs a newer \
-                     release, or was started without `start_groups`"
+                     release"
                 );
                 self.failure = Some(io::Error::new(io::ErrorKind::InvalidData, why));
             }

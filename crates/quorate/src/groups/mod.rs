@@ -292,7 +292,7 @@ impl<S: StateMachine> Groups<S> {
 
     /// All commands are idempotent, so one whose outcome is unknown is proposed again too.
     async fn submit(&self, command: Command) -> Result<(), GroupError> {
-        let (command, began) = (command.encode(), Instant::now());
+        let (command, began) = (catalog::proposal(&command), Instant::now());
         loop {
             let error = match self.root.propose(command.clone()).await {
                 Ok(applied) => return Ok(applied?),

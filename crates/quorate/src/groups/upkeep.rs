@@ -9,10 +9,11 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::catalog::Root;
+use super::catalog::{Root, proposal};
 use super::router::{Batch, Router};
 use crate::config::Config;
 use crate::host::disk_thread::HostLog;
+use crate::host::pool::Pool;
 use crate::host::slices::Slices;
 use crate::host::work::Report;
 
@@ -81,7 +82,7 @@ pub(super) async fn propose(root: Root, mut commands: UnboundedReceiver<Command>
     while let Some(command) = commands.recv().await {
         while proposals.try_join_next().is_some() {}
         let root = root.clone();
-        proposals.spawn(async move { root.propose(command.encode()).await });
+        proposals.spawn(async move { root.propose(proposal(&command)).await });
     }
 }
 
@@ -91,8 +92,16 @@ pub(super) async fn tick(root: Root, log: HostLog) {
     loop {
         sleep(TICK_INTERVAL).await;
         let writes = log.group_writes();
-        if writes != recorded && root.propose(Command::Tick.encode()).await.is_ok() {
+        if writes != recorded && root.propose(proposal(&Command::Tick)).await.is_ok() {
             recorded = writes;
         }
+    }
+}
+
+/// Replaces threads of the pool that have been stuck for as long as a stalled disk would be.
+pub(super) async fn relieve(pool: Arc<Pool>, config: Arc<Config>) {
+    loop {
+        sleep(config.election * STALLED_AFTER).await;
+        pool.relieve();
     }
 }

@@ -304,3 +304,41 @@ async fn an_operation_is_retried_when_the_leader_of_the_catalog_is_lost() {
     };
     eventually(needs_retry).await;
 }
+
+#[tokio::test]
+async fn the_catalog_skips_foreign_commands_and_stops_at_its_own_unknown_ones() {
+    let (mut hosts, dir) = (Hosts::prepare(&THREE), TempDir::new());
+    hosts.restart(A).await;
+    hosts.restart(B).await;
+    let builder = timed(hosts.founder(C, dir.path())).transport(hosts.network.transport(C));
+    let starting = builder.start(|disk| Checkpointed::open(disk, crate::common::Count::default()));
+    let (mistaken, _running) = within(starting).await.unwrap();
+    for command in ["", "QC", "an application's command"] {
+        repeat(|| mistaken.propose(command.into()), |_| true)
+            .await
+            .unwrap();
+    }
+    hosts.create(1, &[A, B]).await;
+    hosts.write(B, G1, 1).await;
+
+    // The leader may stop before it answers.
+    let has_stopped = || {
+        [A, B]
+            .into_iter()
+            .find(|host| hosts.on(*host).host_status().stopping)
+    };
+    let propose = async {
+        let _ = repeat(|| mistaken.propose("QCAT?".into()), |_| true).await;
+        std::future::pending().await
+    };
+    let stopped = tokio::select! {
+        stopped = found(has_stopped) => stopped,
+        never = propose => never,
+    };
+    let end = hosts.end(stopped).await;
+    assert!(
+        matches!(&end, Err(Fatal::Machine(why)) if why.contains("newer release")),
+        "{end:?}"
+    );
+    within(mistaken.shutdown()).await;
+}

@@ -7,6 +7,7 @@ mod shard;
 
 use std::collections::BTreeMap;
 use std::panic::Location;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -80,23 +81,32 @@ impl Hosts {
     }
 
     pub async fn start_with(founders: &[NodeId], adjust: fn(Builder) -> Builder) -> Hosts {
-        let mut hosts = Hosts {
-            network: Network::default(),
-            sites: BTreeMap::new(),
-            founders: founders.to_vec(),
-            adjust,
-        };
+        let mut hosts = Hosts::prepare(founders);
+        hosts.adjust = adjust;
         for host in founders {
             hosts.restart(*host).await;
         }
         hosts
     }
 
+    /// A cluster of which no host runs yet.
+    pub fn prepare(founders: &[NodeId]) -> Hosts {
+        Hosts {
+            network: Network::default(),
+            sites: BTreeMap::new(),
+            founders: founders.to_vec(),
+            adjust: |builder| builder,
+        }
+    }
+
+    pub fn founder(&self, host: NodeId, dir: impl Into<PathBuf>) -> Builder {
+        let add = |builder: Builder, id: &NodeId| builder.member(*id, address(*id));
+        self.founders.iter().fold(Builder::new(host, CLUSTER, dir), add)
+    }
+
     /// Starts a host with its data, or a founder without any.
     pub async fn restart(&mut self, host: NodeId) {
-        let add = |builder: Builder, id: &NodeId| builder.member(*id, address(*id));
-        let builder = Builder::new(host, CLUSTER, "unused");
-        self.launch(host, self.founders.iter().fold(builder, add)).await;
+        self.launch(host, self.founder(host, "unused")).await;
     }
 
     pub async fn launch(&mut self, host: NodeId, builder: Builder) {
