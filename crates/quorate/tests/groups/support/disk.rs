@@ -13,7 +13,9 @@ static ZEROS: [u8; PAGE] = [0; PAGE];
 
 /// Clones are the same disk.
 #[derive(Clone, Debug, Default)]
-pub struct SparseDisk(Arc<Mutex<Synced<BTreeMap<String, Arc<File>>>>>);
+pub struct SparseDisk(Arc<Mutex<Synced<Names>>>);
+
+type Names = BTreeMap<String, Arc<File>>;
 
 #[derive(Debug, Default)]
 struct File(Mutex<Synced<Content>>);
