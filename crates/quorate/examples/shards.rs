@@ -109,7 +109,7 @@ impl Store {
         let (host, running) = builder
             .start_groups(|_id, disk| typed::open::<Shard>(disk))
             .await?;
-        self.hosts.insert(host.host_status().id, host);
+        self.hosts.insert(host.id(), host);
         Ok(running)
     }
 

@@ -91,6 +91,7 @@ fn acknowledged_writes_and_changes_survive_kills() {
         spawn(scope, workload, &mut random, CLIENTS, Workload::serve);
         spawn(scope, workload, &mut random, ADMINISTRATORS, Workload::reorganize);
         inject_faults(workload, &mut random, rounds);
+        await_reorganization(workload);
         workload.is_ending.store(true, Relaxed);
     });
     // The first check shows that running hosts delete files, and the second that everything is on disk.
@@ -144,17 +145,10 @@ fn inject_faults(workload: &Workload, random: &mut Random, rounds: usize) {
     };
     let (mut faults, mut after_cleaning) = (Vec::new(), 0);
     for round in 0.. {
-        let model = workload.model();
-        let has_reorganized = model.counts.moved > 0 && model.counts.removed_with_files > 0;
-        drop(model);
-        if round >= rounds.max(FAULTS.len()) && after_cleaning >= 3 && has_reorganized {
+        if round >= rounds.max(FAULTS.len()) && after_cleaning >= 3 {
             return;
         }
         assert!(round < 40 || after_cleaning > 0, "the log is never cleaned");
-        assert!(
-            round < 40 || has_reorganized,
-            "no group is moved, or none removed"
-        );
         await_writes(workload, ROUND_BYTES / 2 + random.below(ROUND_BYTES));
         if faults.is_empty() {
             faults = FAULTS.to_vec();
@@ -163,6 +157,16 @@ fn inject_faults(workload: &Workload, random: &mut Random, rounds: usize) {
         after_cleaning += usize::from(is_cleaned());
         inject(workload, random, fault);
     }
+}
+
+/// A start removes leftover files, so only later moves and removals show that a running host does it.
+fn await_reorganization(workload: &Workload) {
+    let progress = || {
+        let counts = &workload.model().counts;
+        counts.moved.min(counts.removed_with_files)
+    };
+    let goal = progress() + 2 * ADMINISTRATORS;
+    workload.until("moves and removals", || (progress() >= goal).then_some(()));
 }
 
 fn await_writes(workload: &Workload, bytes: u64) {
