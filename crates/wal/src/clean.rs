@@ -37,8 +37,11 @@ pub(crate) struct Cleaner {
     releases: u64,
     /// Bytes of reserved space that cleaning has used since the log last had a spare segment.
     spent: u64,
-    /// The situation in which a step last found too little space. It is not tried again until that changes.
+    /// The situation in which a step last found too little reserved space. It is not tried again until that
+    /// changes.
     refused: Option<Situation>,
+    /// The last rewrite for which the disk could not hold a longer spare.
+    postponed: Option<Postponed>,
     /// The victim and the active segment at the last search for groups that should compact.
     searched: (u64, u64),
     /// The groups that were asked to compact while that segment was active.
@@ -63,6 +66,16 @@ struct Situation {
     active: u64,
     releases: u64,
     has_spare: bool,
+}
+
+/// An attempt to make a longer spare may write zeros until the disk is full. So it is repeated only for another
+/// victim, in another active segment, or for a shorter rewrite.
+#[derive(Clone, Copy, Debug)]
+struct Postponed {
+    victim: u64,
+    active: u64,
+    /// Bytes of the rewrite of the victim's first holder.
+    bytes: u64,
 }
 
 impl Cleaner {
@@ -143,6 +156,32 @@ impl Wal {
         groups
     }
 
+    /// Lets [`take_compaction_requests`](Wal::take_compaction_requests) name the same groups again. Call this
+    /// if a request could not be delivered, because an idle log never begins the segment that would repeat it.
+    /// The next call may examine every group.
+    pub fn repeat_compaction_requests(&mut self) {
+        self.cleaner.asked.clear();
+        self.cleaner.searched = Default::default();
+    }
+
+    /// The group that cleaning waits for while the log is over its budget or the disk is full: it holds the
+    /// oldest segment and is too large to rewrite now. Its compaction or removal lets cleaning continue. On a full
+    /// disk this examines all holders of that segment, and names the largest.
+    pub fn cleaning_blocked_by(&self) -> Option<GroupId> {
+        let (budget, victim) = (self.cleaner.budget?, self.victim()?);
+        let mut holders = self.holders(victim);
+        let blocker = if self.is_short() {
+            let largest = holders.max_by_key(|rewrite| rewrite.bytes);
+            largest.filter(|_| self.is_refused(victim))
+        } else {
+            let waits = |first: &Rewrite| !self.may_rewrite(first) || self.is_postponed(victim, first);
+            holders
+                .next()
+                .filter(|first| self.size() > budget && waits(first))
+        };
+        blocker.map(|rewrite| rewrite.group)
+    }
+
     /// Whether the log lives on its reserved space.
     fn is_short(&self) -> bool {
         self.spare.is_none() && (self.stuck || self.leaves_room)
@@ -184,6 +223,16 @@ impl Wal {
         }
     }
 
+    fn is_refused(&self, victim: u64) -> bool {
+        self.cleaner.refused == Some(self.situation(victim))
+    }
+
+    fn is_postponed(&self, victim: u64, first: &Rewrite) -> bool {
+        self.cleaner.postponed.is_some_and(|last| {
+            (last.victim, last.active) == (victim, self.active.number()) && first.bytes >= last.bytes
+        })
+    }
+
     /// Whether [`clean`](Wal::clean) is due. It looks at one group at most.
     pub(crate) fn can_clean(&self) -> bool {
         let Some(budget) = self.cleaner.budget else {
@@ -192,17 +241,16 @@ impl Wal {
         let Some(victim) = self.victim() else {
             return false;
         };
-        if self.cleaner.refused == Some(self.situation(victim)) {
-            return false;
+        if self.is_short() {
+            return !self.is_refused(victim);
         }
-        self.is_short()
-            || self.size() > budget
-                && self.gains_space()
-                && (victim < self.cleaner.pass.horizon || self.may_begin_pass())
-                && self
-                    .holders(victim)
-                    .next()
-                    .is_some_and(|first| self.may_rewrite(&first))
+        self.size() > budget
+            && self.gains_space()
+            && (victim < self.cleaner.pass.horizon || self.may_begin_pass())
+            && self
+                .holders(victim)
+                .next()
+                .is_some_and(|first| self.may_rewrite(&first) && !self.is_postponed(victim, &first))
     }
 
     /// Whether cleaning is the next step. It waits for a spare segment unless the disk has no space for one.
@@ -247,7 +295,16 @@ impl Wal {
         };
         if !has_space {
             reached!("wal.clean.no_space");
-            self.cleaner.refused = Some(self.situation(victim));
+            if short {
+                self.cleaner.refused = Some(self.situation(victim));
+            } else {
+                let (active, bytes) = (self.active.number(), step[0].bytes);
+                self.cleaner.postponed = Some(Postponed {
+                    victim,
+                    active,
+                    bytes,
+                });
+            }
             return Ok(());
         }
         if victim >= self.cleaner.pass.horizon {

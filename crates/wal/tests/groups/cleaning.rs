@@ -132,6 +132,32 @@ fn a_large_group_is_asked_to_compact_before_the_budget_is_reached() {
 }
 
 #[test]
+fn an_idle_log_names_the_group_that_blocks_it_and_repeats_a_lost_request() {
+    for group in [GroupId(0), GroupId(7)] {
+        let mut rig = rig();
+        rig.append(&[create(7)]);
+        rig.fill(group.0, 50, 1000);
+        churn(&mut rig, 2, &mut |_| ());
+        assert_eq!(
+            rig.wal.cleaning_blocked_by(),
+            None,
+            "the log is within its budget"
+        );
+        churn(&mut rig, 7, &mut |_| ());
+        assert_eq!(rig.wal.cleaning_blocked_by(), Some(group));
+        for _ in 0..2 {
+            assert_eq!(rig.wal.take_compaction_requests(), [group]);
+            assert_eq!(rig.wal.take_compaction_requests(), []);
+            rig.wal.repeat_compaction_requests();
+        }
+        rig.compact(group.0);
+        assert_eq!(rig.wal.cleaning_blocked_by(), None);
+        rig.settle();
+        assert!(rig.wal.size() <= BUDGET);
+    }
+}
+
+#[test]
 fn a_large_group_that_does_not_compact_is_rewritten_at_twice_the_budget() {
     for group in [0, 7] {
         let mut rig = rig();

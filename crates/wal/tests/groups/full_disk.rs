@@ -4,7 +4,7 @@ use quorate_base::GroupId;
 use quorate_wal::Space;
 
 use super::{Rig, create, quiet_groups, remove, segments, write};
-use crate::common::{Random, state};
+use crate::common::{Random, mark, state};
 
 const SEGMENT: u32 = 64 << 10;
 
@@ -44,18 +44,21 @@ fn cleaning_that_cannot_finish_leaves_the_reserve_to_appends() {
     rig.settle();
     assert!(rig.wal.is_stuck() && rig.wal.space() == Space::Low);
     assert_eq!(rig.wal.reserved(), reserved, "cleaning used the reserve");
+    let blocker = rig.wal.cleaning_blocked_by();
+    assert!(matches!(blocker, Some(GroupId(10..22))), "{blocker:?}");
     rig.check();
 
     // With fewer live records it is affordable.
     rig.append(&(10..20).map(remove).collect::<Vec<_>>());
     assert!(!rig.wal.is_stuck() && rig.wal.needs_cleaning());
+    assert_eq!(rig.wal.cleaning_blocked_by(), None);
     rig.settle();
     assert_eq!(rig.wal.space(), Space::Ok);
     rig.check();
 }
 
-#[test]
-fn a_rewrite_that_needs_a_longer_segment_waits_for_space() {
+/// Group 7 is overdue, and the disk has no space for the longer spare that its rewrite needs.
+fn rig_with_postponed_rewrite() -> Rig {
     let mut rig = rig(11, 2 * u64::from(SEGMENT));
     rig.append(&[create(7)]);
     (0..3).for_each(|_| rig.fill(7, 50, 1000));
@@ -63,6 +66,34 @@ fn a_rewrite_that_needs_a_longer_segment_waits_for_space() {
         rig.churn(0);
     }
     rig.settle();
+    rig
+}
+
+#[test]
+fn a_postponed_rewrite_is_not_retried_until_it_is_shorter() {
+    let mut rig = rig_with_postponed_rewrite();
+    for _ in 0..3 {
+        rig.compact(0);
+        assert!(!rig.wal.needs_maintenance(), "another group's mark frees nothing");
+        rig.fill(7, 1, 10);
+        assert!(
+            !rig.wal.needs_maintenance(),
+            "a longer rewrite does not fit either"
+        );
+    }
+    assert_eq!(rig.wal.cleaning_blocked_by(), Some(GroupId(7)));
+    // The group still needs the oldest segment.
+    rig.append(&[write(7, vec![mark(40, b"checkpoint")])]);
+    assert!(rig.wal.needs_cleaning());
+    rig.disk.set_capacity(None);
+    rig.settle();
+    assert!(segments(&rig.disk)[0] > 1);
+    rig.check();
+}
+
+#[test]
+fn a_rewrite_that_needs_a_longer_segment_waits_for_space() {
+    let mut rig = rig_with_postponed_rewrite();
     assert_eq!(segments(&rig.disk)[0], 1);
     assert!(
         rig.wal.reserved() >= u64::from(SEGMENT) - 512,
@@ -70,8 +101,9 @@ fn a_rewrite_that_needs_a_longer_segment_waits_for_space() {
     );
     assert_eq!(rig.wal.take_compaction_requests(), [GroupId(7)]);
 
+    // The next attempt comes with the next segment.
     rig.disk.set_capacity(None);
-    rig.churn(0);
+    (0..8).for_each(|_| rig.churn(0));
     rig.settle();
     assert!(segments(&rig.disk)[0] >= 9);
     rig.check();
