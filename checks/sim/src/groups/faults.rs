@@ -1,4 +1,4 @@
-//! The faults: random ones while clients are active, and the two that each run ends with.
+//! The faults: random ones while clients are active, and the three that each run ends with.
 
 use std::collections::BTreeSet;
 
@@ -132,6 +132,11 @@ impl World {
         self.after(lasts, Happening::Mend(name));
     }
 
+    pub fn fill_queues_briefly(&mut self) {
+        let host = self.random_host();
+        self.congest(host, 20 * MS, ALWAYS);
+    }
+
     fn congest(&mut self, host: NodeId, lasts: Nanos, share: u32) {
         let until = self.now + lasts;
         for peer in self.host_ids() {
@@ -190,6 +195,14 @@ impl World {
         for group in leaders.map(|(group, _)| *group).collect::<Vec<_>>() {
             self.fail_replica(host, group);
         }
+    }
+
+    /// One host pauses until it is [resumed](World::resume).
+    pub fn pause_host(&mut self) -> NodeId {
+        let host = self.random_host();
+        self.trace(host, format_args!("FAULT it pauses"));
+        self.process(host).paused = Some(Vec::new());
+        host
     }
 
     /// One host ends, and does not start again before [`heal`](World::heal).

@@ -169,15 +169,15 @@ impl World {
         self.hang_up(id);
     }
 
-    pub fn resume(&mut self, id: NodeId) -> Result<(), Failure> {
+    /// Ends a pause. With `reads`, each replica gets a read before it hears of any new leader.
+    pub fn resume(&mut self, id: NodeId, reads: bool) -> Result<(), Failure> {
         let host = self.host(id);
         let run = host.run;
         let Some(waiting) = host.process.as_mut().and_then(|process| process.paused.take()) else {
             return Ok(());
         };
         self.trace(id, format_args!("resumes"));
-        // These reads reach leaders that have not heard of their successors yet.
-        if self.now < self.active_until && self.rng.coin() {
+        if reads {
             for group in self.process(id).slots.keys().copied().collect::<Vec<_>>() {
                 self.read(id, group);
                 self.take_turn(id, group)?;

@@ -35,10 +35,12 @@ macro_rules! require {
 }
 
 impl World {
-    /// The running replicas of a group, with their hosts.
+    /// The running replicas of a group, with their hosts. Paused ones are left out.
     pub fn replicas_of(&self, group: GroupId) -> impl Iterator<Item = (NodeId, &Replica)> {
-        let hosts = self.hosts.iter();
-        hosts.filter_map(move |(id, host)| Some((*id, &**host.process.as_ref()?.replicas.get(&group)?)))
+        self.hosts.iter().filter_map(move |(id, host)| {
+            let process = host.process.as_ref().filter(|process| process.paused.is_none())?;
+            Some((*id, &**process.replicas.get(&group)?))
+        })
     }
 
     /// With all hosts and replicas running, the cluster reaches the state that the catalog describes, and rests.
@@ -63,13 +65,15 @@ impl World {
         self.wait_for(CONVERGENCE, when, World::check_rest)
     }
 
-    /// Every group with a majority serves a write and then a read, each at the first attempt.
+    /// Every group with a majority serves a write and then a read, each at the first attempt, although some of
+    /// their first messages are lost.
     pub fn expect_service(&mut self, when: &str) -> Result<(), Failure> {
         let groups: Vec<GroupId> = self.groups_with_majority().map(|(group, _)| group).collect();
         for (kind, send) in [
             ("write", World::write as fn(&mut World, _, _) -> _),
             ("read", World::read),
         ] {
+            self.fill_queues_briefly();
             let mut requests = Vec::new();
             for group in &groups {
                 let host = self.random_host_of(*group).expect("a majority runs");

@@ -98,6 +98,12 @@ fn script(world: &mut World) -> Result<(), Failure> {
     world.expect_service("without one host")?;
     world.heal();
     world.expect_convergence("after the host returned")?;
+    // Leaders that sleep through a pause must not serve reads as if they still led.
+    let paused = world.pause_host();
+    world.expect_leaders("after a host paused")?;
+    world.expect_service("while a host is paused")?;
+    world.resume(paused, true)?;
+    world.expect_convergence("after the host resumed")?;
     world.expect_service("at the end")?;
     world.expect_transfers()
 }

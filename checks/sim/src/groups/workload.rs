@@ -71,7 +71,7 @@ impl World {
         self.after(delay, Happening::Request);
     }
 
-    /// A host that runs a replica of the group. It may be paused.
+    /// A host that runs a replica of the group.
     pub fn random_host_of(&mut self, group: GroupId) -> Option<NodeId> {
         let hosts: Vec<NodeId> = self.replicas_of(group).map(|(host, _)| host).collect();
         (!hosts.is_empty()).then(|| self.rng.pick(&hosts))

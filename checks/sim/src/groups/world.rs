@@ -154,7 +154,10 @@ impl World {
         match happening {
             Happening::Local(host, run, local) => return self.deliver(host, run, local),
             Happening::Start(host) => return self.start(host),
-            Happening::Resume(host) => return self.resume(host),
+            Happening::Resume(host) => {
+                let reads = self.now < self.active_until && self.rng.coin();
+                return self.resume(host, reads);
+            }
             Happening::Mend(name) => self.net.mend(name),
             Happening::Fault => self.inject_fault(),
             Happening::Request => self.send_request(),
