@@ -5,27 +5,35 @@
 use std::fmt;
 use std::io::{self, Read};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_base::{Disk, LogId, SnapshotReader, StateMachine};
 use thiserror::Error;
 
 use crate::config::Config;
-use crate::error::{ReadError, StartError};
+use crate::error::{Fatal, ReadError, StartError};
 use crate::found::found;
 use crate::group::handle::Handle;
+use crate::host::work::catch_panic;
 
 /// Replay lets the state machine flush after this many entries, which bounds its memory.
 const BATCH_ENTRIES: u64 = 1024;
 
-/// How often a restore asks the state machine for an urgent job before it gives up.
-const MAX_FLUSHES: usize = 16;
+/// A restore asks for at least this many urgent jobs before it gives up, however long they take.
+const MIN_FLUSHES: usize = 16;
+
+/// The longest pause between two of these requests.
+const MAX_PAUSE: Duration = Duration::from_millis(100);
 
 /// A consistent view of the state, in the format that [`StateMachine::restore`] takes. Reading it may block, so
 /// do that outside of asynchronous tasks. The node continues meanwhile.
+///
+/// If the state machine panics while it produces the bytes, that read and all later ones return an error.
 pub struct Snapshot {
     at: LogId,
-    reader: Box<dyn SnapshotReader>,
+    /// After a panic the reader's position is unknown, so the panic replaces it.
+    reader: Result<Box<dyn SnapshotReader>, Fatal>,
 }
 
 impl Snapshot {
@@ -48,7 +56,16 @@ impl Read for Snapshot {
         if buffer.is_empty() {
             return Ok(0);
         }
-        let chunk = self.reader.read_chunk(buffer.len())?;
+        let failed = |panic: &Fatal| io::Error::other(format!("cannot read the snapshot: {panic}"));
+        let reader = self.reader.as_mut().map_err(|panic| failed(panic))?;
+        let chunk = match catch_panic(|| Ok(reader.read_chunk(buffer.len()))) {
+            Ok(chunk) => chunk?,
+            Err(panic) => {
+                let error = failed(&panic);
+                self.reader = Err(panic);
+                return Err(error);
+            }
+        };
         buffer[..chunk.len()].copy_from_slice(&chunk);
         Ok(chunk.len())
     }
@@ -75,7 +92,7 @@ impl<S: StateMachine> Handle<S> {
     pub async fn snapshot(&self) -> Result<Snapshot, SnapshotError> {
         let opened = self.read(|machine| (machine.applied(), machine.snapshot()));
         let (at, reader) = opened.await?;
-        let reader = reader.map_err(SnapshotError::Machine)?;
+        let reader = Ok(reader.map_err(SnapshotError::Machine)?);
         Ok(Snapshot { at, reader })
     }
 }
@@ -89,7 +106,9 @@ impl<S: StateMachine> Handle<S> {
 ///
 /// # Errors
 /// As [`found`]. [`StartError::Machine`] if the backup cannot be read, an entry is missing, or the state machine
-/// fails. No node starts on the directory then, and the call can be repeated.
+/// fails or makes nothing durable for four times [`Config::timeout`]. No node starts on the directory then, and
+/// the call can be repeated. If the state machine has its own files, empty the directory first: a machine that
+/// opens with applied entries is refused.
 pub fn restore<S: StateMachine>(
     config: Config,
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
@@ -97,11 +116,21 @@ pub fn restore<S: StateMachine>(
     snapshot: impl Read,
     entries: impl IntoIterator<Item = io::Result<(LogId, Option<Bytes>)>>,
 ) -> Result<u64, StartError> {
+    let (dir, patience) = (config.data_dir.clone(), config.shutdown_timeout());
     found(config, |disk, first| {
         if at.index < first.index || at.term < first.term {
             return Err(invalid(format!("{at} is not the position of a snapshot")));
         }
         let mut machine = open(disk)?;
+        if machine.applied() != LogId::ZERO {
+            let why = format!(
+                "the state machine has already applied entry {}, probably in an earlier restore: empty the \
+                 directory {} and run the restore again",
+                machine.applied().index,
+                dir.display()
+            );
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
+        }
         let mut snapshot = crc32c::Crc32cReader::new(snapshot);
         machine.restore(at, &mut snapshot)?;
         machine.batch_applied();
@@ -111,7 +140,7 @@ pub fn restore<S: StateMachine>(
             replay(&mut machine, at, command.as_ref())?;
             checksum = crc32c::crc32c_append(checksum, command.as_deref().unwrap_or_default());
         }
-        flush(&mut machine)?;
+        flush(&mut machine, patience)?;
         let last = machine.applied();
         Ok((last, last.index.0 << 32 | u64::from(checksum)))
     })
@@ -141,19 +170,31 @@ fn replay(machine: &mut impl StateMachine, at: LogId, command: Option<&Bytes>) -
 }
 
 /// The new log begins after the last entry, so the state machine must not need any entry again.
-fn flush(machine: &mut impl StateMachine) -> io::Result<()> {
+/// A machine may also flush in the background, so this polls until `patience` passes without progress.
+fn flush(machine: &mut impl StateMachine, patience: Duration) -> io::Result<()> {
     machine.batch_applied();
-    for _ in 0..MAX_FLUSHES {
+    let (mut durable, mut progressed) = (machine.durable(), Instant::now());
+    let (mut attempts, mut pause) = (0, Duration::from_millis(1));
+    loop {
         if let Some(job) = machine.job(true) {
             job()?;
         }
-        if machine.durable() >= machine.applied().index {
+        attempts += 1;
+        let reached = machine.durable();
+        if reached >= machine.applied().index {
             return Ok(());
         }
+        if reached > durable {
+            (durable, progressed) = (reached, Instant::now());
+        } else if attempts >= MIN_FLUSHES && progressed.elapsed() >= patience {
+            return Err(io::Error::other(format!(
+                "the restored state did not become durable, and made no progress for {patience:?}; the disk \
+                 may be full"
+            )));
+        }
+        std::thread::sleep(pause);
+        pause = MAX_PAUSE.min(2 * pause);
     }
-    Err(io::Error::other(
-        "the restored state did not become durable; the disk may be full",
-    ))
 }
 
 fn invalid(why: String) -> io::Error {

@@ -58,6 +58,8 @@ pub(crate) fn check_complete(disk: &dyn Disk, dir: &Path) -> Result<(), StartErr
 /// cluster's id, so that members with different states refuse each other.
 ///
 /// After a crash the directory is incomplete, and no node starts on it. Calling this once more begins again.
+/// That removes only the files of the node and of the built-in state machines, so `fill` may find other files of
+/// the earlier attempt.
 ///
 /// # Errors
 /// If the directory is in use or not empty, or cannot be written.

@@ -106,7 +106,7 @@ pub use group::session::{
     Answer, NotACommand, Session, SessionCommand, SessionError, SessionId, SessionTable, Sessions,
 };
 pub use group::status::{PeerStatus, Role, Space, Status};
-pub use group::subscription::CommittedEntries;
+pub use group::subscription::{CommittedEntries, SubscriptionError};
 pub use groups::Groups;
 pub use groups::error::{CatalogError, GroupError};
 pub use groups::events::{GroupEvent, GroupEvents, GroupStats};

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::net::TcpListener;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate::typed::{self, TypedSession, TypedState};
 use quorate::{
-    Builder, Config, LogId, NodeId, Session, SessionCommand, SessionId, StartError, backup, start,
+    Builder, Config, Index, LogId, NodeId, Session, SessionCommand, SessionId, SnapshotReader, StartError,
+    StateMachine, backup, start,
 };
 use serde::{Deserialize, Serialize};
 
@@ -74,6 +76,15 @@ impl Backup {
 
 fn with_token(mut config: Config) -> Config {
     config.token = Some("restored".into());
+    config
+}
+
+/// A restore gives up after a second without progress.
+fn impatient(dir: &Path) -> Config {
+    let mut config = alone(dir);
+    config.heartbeat = Duration::from_millis(10);
+    config.election = Duration::from_millis(100);
+    config.timeout = Duration::from_millis(250);
     config
 }
 
@@ -189,15 +200,76 @@ async fn a_machine_with_its_own_storage_is_restored_durably_or_not_at_all() {
             machine.reluctance = reluctance;
             Ok(machine)
         };
-        backup::restore(alone(dir), open, at, snapshot, (1..=3000).map(entry))
+        backup::restore(impatient(dir), open, at, snapshot, (1..=3000).map(entry))
     };
     let target = TempDir::new();
     let error = restore(target.path(), u32::MAX).await.unwrap_err();
     assert!(error.to_string().contains("did not become durable"), "{error}");
+    // The failed attempt has left the machine's own file.
+    let error = restore(target.path(), 4).await.unwrap_err();
+    assert!(error.to_string().contains("empty the directory"), "{error}");
+    for file in std::fs::read_dir(target.path()).unwrap() {
+        std::fs::remove_file(file.unwrap().path()).unwrap();
+    }
     restore(target.path(), 4).await.unwrap();
     stop(node).await;
 
     let node = start(alone(target.path()), Sum::open).await.unwrap();
     assert_eq!(sum(&node.0).await, Ok(1505));
     stop(node).await;
+}
+
+/// A machine without jobs, whose storage makes one more entry durable every 100 ms.
+#[derive(Default)]
+struct Background {
+    applied: LogId,
+    restored: Option<Instant>,
+}
+
+impl StateMachine for Background {
+    type Output = ();
+
+    fn apply(&mut self, at: LogId, _: &Bytes) {
+        self.applied = at;
+    }
+
+    fn skip(&mut self, at: LogId) {
+        self.applied = at;
+    }
+
+    fn applied(&self) -> LogId {
+        self.applied
+    }
+
+    fn durable(&self) -> Index {
+        let flushed = self
+            .restored
+            .map_or(0, |at| 1 + at.elapsed().as_millis() as u64 / 100);
+        self.applied.index.min(Index(flushed))
+    }
+
+    fn snapshot(&self) -> io::Result<Box<dyn SnapshotReader>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn restore(&mut self, at: LogId, _: &mut dyn Read) -> io::Result<()> {
+        (self.applied, self.restored) = (at, Some(Instant::now()));
+        Ok(())
+    }
+}
+
+#[test]
+fn a_restore_waits_as_long_as_a_background_flush_makes_progress() {
+    let dir = TempDir::new();
+    let entries = (2..=25).map(|index| Ok((LogId::new(1, index), None)));
+    let open = |_| Ok(Background::default());
+    backup::restore(
+        impatient(dir.path()),
+        open,
+        LogId::new(1, 1),
+        io::empty(),
+        entries,
+    )
+    .unwrap();
+    assert!(Builder::resume(dir.path()).unwrap().is_some());
 }

@@ -3,7 +3,7 @@
 use std::task::{Context, Waker};
 
 use bytes::Bytes;
-use quorate::{CommittedEntries, Index, LogReadError, start};
+use quorate::{Builder, CommittedEntries, GroupId, Index, NodeId, SubscriptionError, start};
 
 use crate::common::{Cluster, Sum, TempDir, add, alone, breathe, stop, within};
 
@@ -17,7 +17,7 @@ fn large() -> Bytes {
 }
 
 /// The next command. This checks that the entries up to it are consecutive.
-async fn next_command(entries: &mut CommittedEntries) -> Result<Bytes, LogReadError> {
+async fn next_command(entries: &mut CommittedEntries) -> Result<Bytes, SubscriptionError> {
     loop {
         let expected = entries.next_index();
         let entry = within(entries.recv()).await?;
@@ -57,12 +57,43 @@ async fn a_subscription_delivers_old_and_new_entries_until_the_node_has_stopped(
             assert_eq!(next_command(&mut entries).await, Ok(add(n)));
         }
         for _ in 0..2 {
-            assert_eq!(within(entries.recv()).await, Err(LogReadError::Stopped));
+            assert_eq!(within(entries.recv()).await, Err(SubscriptionError::Stopped));
         }
     };
     tokio::join!(drain, stop(node));
     let mut late = handle.committed_entries(Index(1));
-    assert_eq!(within(late.recv()).await, Err(LogReadError::Stopped));
+    let applied = handle.log_reader().applied();
+    assert_eq!(
+        within(late.recv()).await,
+        Err(SubscriptionError::Interrupted { applied })
+    );
+}
+
+#[tokio::test]
+async fn a_subscription_of_a_hosted_group_reports_unread_entries_after_a_shutdown() {
+    let dir = TempDir::new();
+    let builder = Builder::new(NodeId(1), 7, dir.path()).member(NodeId(1), "127.0.0.1:0");
+    let (groups, running) = within(builder.start_groups(|_, disk| Sum::open(disk)))
+        .await
+        .unwrap();
+    within(groups.create(GroupId(1), [NodeId(1)])).await.unwrap();
+    let group = within(groups.wait_for(GroupId(1))).await.unwrap();
+    let [mut current, mut behind] = [(); 2].map(|()| group.committed_entries(Index(1)));
+    within(group.propose(add(1))).await.unwrap();
+    assert_eq!(next_command(&mut behind).await, Ok(add(1)));
+    within(group.propose(add(2))).await.unwrap();
+    for n in 1..=2 {
+        assert_eq!(next_command(&mut current).await, Ok(add(n)));
+    }
+    within(groups.shutdown()).await;
+    within(running).await.unwrap();
+
+    assert_eq!(within(current.recv()).await, Err(SubscriptionError::Stopped));
+    let applied = behind.next_index();
+    assert_eq!(
+        within(behind.recv()).await,
+        Err(SubscriptionError::Interrupted { applied })
+    );
 }
 
 #[tokio::test]
@@ -73,7 +104,7 @@ async fn a_shutdown_wakes_a_waiting_subscription() {
     let waiting = tokio::spawn(async move { entries.recv().await });
     tokio::task::yield_now().await;
     stop(node).await;
-    assert_eq!(within(waiting).await.unwrap(), Err(LogReadError::Stopped));
+    assert_eq!(within(waiting).await.unwrap(), Err(SubscriptionError::Stopped));
 }
 
 #[tokio::test]
@@ -122,7 +153,7 @@ async fn compaction_and_a_snapshot_from_the_leader_end_a_subscription() {
     .await;
     let error = within(slow.recv()).await.unwrap_err();
     assert!(
-        matches!(error, LogReadError::Compacted { first } if first > missed),
+        matches!(error, SubscriptionError::Compacted { first } if first > missed),
         "{error}"
     );
     assert_eq!((slow.recv().await, slow.next_index()), (Err(error), missed));
@@ -130,7 +161,7 @@ async fn compaction_and_a_snapshot_from_the_leader_end_a_subscription() {
     // Member 1 never receives the missed entries, only a snapshot.
     cluster.start_member(1).await;
     let mut behind = cluster.handle(1).committed_entries(missed);
-    let Err(LogReadError::Compacted { first }) = within(behind.recv()).await else {
+    let Err(SubscriptionError::Compacted { first }) = within(behind.recv()).await else {
         panic!("the entry is not in this member's log");
     };
     let mut resumed = cluster.handle(1).committed_entries(first);

@@ -1,6 +1,7 @@
 //! Typed commands: replies, sessions, restarts, types that do not survive serialization, and a rolling upgrade.
 
 use std::collections::BTreeMap;
+use std::io::Read;
 use std::net::TcpListener;
 use std::path::Path;
 
@@ -246,6 +247,22 @@ async fn an_unreadable_state_never_replaces_the_checkpoint() {
     // The log still has the command, so a corrected release would lose nothing.
     let (node, running) = start_alone::<Careless>(dir.path()).await.unwrap();
     within(node.wait_for(|status| status.leader.is_some())).await;
+    assert_eq!(within(node.read(|state| state.commands)).await, Ok(1));
+    within(node.shutdown()).await;
+    fate(running).await;
+}
+
+#[tokio::test]
+async fn reading_a_snapshot_of_an_unreadable_state_is_an_error() {
+    let dir = TempDir::new();
+    let (node, running) = start_alone::<Careless>(dir.path()).await.unwrap();
+    let mut session = within(node.session()).await.unwrap();
+    within(session.execute(Mistake::UnreadableState)).await.unwrap();
+    let mut snapshot = within(node.snapshot()).await.unwrap();
+    for _ in 0..2 {
+        let error = snapshot.read_to_end(&mut Vec::new()).unwrap_err().to_string();
+        assert!(error.contains("cannot be saved and loaded again"), "{error}");
+    }
     assert_eq!(within(node.read(|state| state.commands)).await, Ok(1));
     within(node.shutdown()).await;
     fate(running).await;

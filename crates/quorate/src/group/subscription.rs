@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use quorate_base::{Index, StateMachine};
+use thiserror::Error;
 
 use crate::group::handle::Handle;
 use crate::group::log_reader::{CommittedEntry, LogReadError, LogReader};
@@ -16,7 +17,31 @@ use crate::group::log_reader::{CommittedEntry, LogReadError, LogReader};
 const READ_BYTES: usize = 1 << 20;
 
 /// A read that owns the reader, and returns it unless the subscription has ended.
-type Fetch = Pin<Box<dyn Future<Output = Result<(LogReader, Vec<CommittedEntry>), LogReadError>> + Send>>;
+type Fetch =
+    Pin<Box<dyn Future<Output = Result<(LogReader, Vec<CommittedEntry>), SubscriptionError>> + Send>>;
+
+/// Why a subscription has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum SubscriptionError {
+    /// The next entry was compacted, or this node received a snapshot in its place. Continue from a
+    /// [snapshot](Handle::snapshot), or on a member that still has the entry.
+    #[error("the entry is compacted: the log starts at entry {first}")]
+    Compacted {
+        /// The first entry in the log.
+        first: Index,
+    },
+    /// The node has stopped, and the subscription has delivered every entry that the node applied.
+    #[error("the node has stopped")]
+    Stopped,
+    /// The log was closed before the subscription had delivered every applied entry. Continue from
+    /// [`next_index`](CommittedEntries::next_index) on another member, or after a restart.
+    #[error("the log was closed with unread entries up to entry {applied}")]
+    Interrupted {
+        /// The last entry that the node had applied when the read failed.
+        applied: Index,
+    },
+}
 
 impl<S: StateMachine> Handle<S> {
     /// Subscribes to the committed entries from the index `from` on, as this node applies them. The first entry
@@ -34,14 +59,17 @@ impl<S: StateMachine> Handle<S> {
 /// The committed entries in log order, without gaps or duplicates. [`Handle::committed_entries`] returns it.
 ///
 /// A subscription does not prevent compaction. To keep more entries, use
-/// [`Builder::log_retention`](crate::Builder::log_retention) or [`StateMachine::log_retention`]. A clean shutdown
-/// waits up to five seconds for each subscription to reach its end or be dropped.
+/// [`Builder::log_retention`](crate::Builder::log_retention) or [`StateMachine::log_retention`]. With
+/// [many groups](crate::Groups), only the latter holds when the shared log asks a group to compact.
+///
+/// A clean shutdown of a single group waits up to five seconds for each subscription to reach its end or be
+/// dropped. A host of many groups does not wait, so let its subscriptions catch up before the shutdown.
 pub struct CommittedEntries {
     next: Index,
     buffer: VecDeque<CommittedEntry>,
     /// The read of the entries after the buffer, or why there are none. It is stored here so that a cancelled
     /// `recv` loses no progress.
-    fetch: Result<Fetch, LogReadError>,
+    fetch: Result<Fetch, SubscriptionError>,
 }
 
 impl fmt::Debug for CommittedEntries {
@@ -56,18 +84,17 @@ impl CommittedEntries {
     /// Waits for the next entry. This is cancel-safe: dropping the future loses no entry.
     ///
     /// # Errors
-    /// An error ends the subscription, and later calls return it again.
-    ///
-    /// - [`LogReadError::Compacted`]: the next entry was compacted, or this node received a snapshot in its
-    ///   place. Continue from a [snapshot](Handle::snapshot), or on a member that still has the entry.
-    /// - [`LogReadError::Stopped`]: the node has stopped. In a clean shutdown, a subscription that keeps
-    ///   receiving gets all applied entries first.
-    pub async fn recv(&mut self) -> Result<CommittedEntry, LogReadError> {
+    /// An error ends the subscription, and later calls return it again. Only [`SubscriptionError::Stopped`] means
+    /// that no applied entry is missing.
+    pub async fn recv(&mut self) -> Result<CommittedEntry, SubscriptionError> {
         poll_fn(|context| self.poll_recv(context)).await
     }
 
     /// The polling form of [`recv`](CommittedEntries::recv), for implementing a `Stream`.
-    pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Result<CommittedEntry, LogReadError>> {
+    pub fn poll_recv(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<CommittedEntry, SubscriptionError>> {
         loop {
             if let Some(entry) = self.buffer.pop_front() {
                 self.next = entry.at.index.next();
@@ -93,10 +120,19 @@ impl CommittedEntries {
 }
 
 /// An error drops the reader, so a shutdown does not wait for a subscription that has ended.
-async fn fetch(reader: LogReader, first: Index) -> Result<(LogReader, Vec<CommittedEntry>), LogReadError> {
+async fn fetch(
+    reader: LogReader,
+    first: Index,
+) -> Result<(LogReader, Vec<CommittedEntry>), SubscriptionError> {
     if !reader.wait_for_applied(first).await {
-        return Err(LogReadError::Stopped);
+        return Err(SubscriptionError::Stopped);
     }
-    let entries = reader.read(first, Index(u64::MAX), READ_BYTES).await?;
-    Ok((reader, entries))
+    match reader.read(first, Index(u64::MAX), READ_BYTES).await {
+        Ok(entries) => Ok((reader, entries)),
+        Err(LogReadError::Compacted { first }) => Err(SubscriptionError::Compacted { first }),
+        Err(LogReadError::Stopped) => Err(SubscriptionError::Interrupted {
+            applied: reader.applied(),
+        }),
+        Err(LogReadError::NotApplied) => unreachable!("the applied index never decreases"),
+    }
 }
