@@ -37,6 +37,8 @@ pub(super) enum Done {
     FilesRemoved,
 }
 
+pub(super) type Results = Vec<(GroupId, NodeId, Done)>;
+
 /// Work and results name the group and the replica.
 #[derive(Default)]
 pub(super) struct DiskThread {
@@ -97,7 +99,7 @@ impl World {
         Ok(())
     }
 
-    pub fn disk_done(&mut self, host: NodeId, results: Vec<(GroupId, NodeId, Done)>) -> Result<(), Failure> {
+    pub fn disk_done(&mut self, host: NodeId, results: Results) -> Result<(), Failure> {
         self.process(host).thread.is_busy = false;
         for (group, id, done) in results {
             match done {
@@ -117,7 +119,7 @@ impl World {
 
 impl Process {
     /// Makes all queued writes to the log in one append, and then does the other work.
-    fn serve_queue(&mut self) -> Result<Vec<(GroupId, NodeId, Done)>, Box<dyn Error>> {
+    fn serve_queue(&mut self) -> Result<Results, Box<dyn Error>> {
         let is_idle = self.thread.queue.is_empty();
         let (mut ops, mut others, mut results) = (Vec::new(), Vec::new(), Vec::new());
         for (group, id, work) in std::mem::take(&mut self.thread.queue) {

@@ -8,7 +8,7 @@ use quorate_base::{GroupId, NodeId};
 
 use super::host::{Host, Process};
 use super::oracle::Oracle;
-use super::storage::Done;
+use super::storage::Results;
 use super::workload::Workload;
 use super::{Counts, Params};
 use crate::failure::Failure;
@@ -45,7 +45,7 @@ pub(super) enum Local {
         connection: u64,
     },
     DiskTurn,
-    DiskDone(Vec<(GroupId, NodeId, Done)>),
+    DiskDone(Results),
 }
 
 pub(super) struct World {
