@@ -30,6 +30,7 @@ impl Node {
     /// Thousands of groups may hold elections at once, so each takes longer than it would alone.
     pub(crate) fn share_host(&mut self) {
         self.timers.slow_down_fast_elections();
+        self.outgoing.takes_turns = true;
     }
 
     /// Whether a proposal, a read or a membership change of this node's clients has not ended.

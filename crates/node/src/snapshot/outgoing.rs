@@ -39,6 +39,8 @@ pub(crate) struct Outgoing {
     window: usize,
     timeout: Nanos,
     hold_bytes: u64,
+    /// Other groups wait to send their snapshots, and views are opened in turn.
+    pub(crate) takes_turns: bool,
 }
 
 /// The pause after failed transfers to a follower.
@@ -106,6 +108,7 @@ impl Outgoing {
             window: config.chunk_window.max(1),
             timeout: config.election,
             hold_bytes: config.hold_bytes,
+            takes_turns: false,
         }
     }
 
@@ -360,8 +363,13 @@ impl Outgoing {
                 stream.open(deadline, id, out);
                 continue;
             }
-            stream.tries += 1;
-            let tries = if stream.down { TRIES_DOWN } else { TRIES };
+            let tries = match (stream.down, self.takes_turns) {
+                (true, true) => 0,
+                (true, false) => TRIES_DOWN,
+                (false, _) => TRIES,
+            };
+            let is_queued = self.takes_turns && stream.meta.is_none() && !stream.down;
+            stream.tries += u32::from(!is_queued);
             reached!("node.send_snapshot.silence", stream.tries <= tries);
             reached!("node.send_snapshot.silent_too_long", stream.tries > tries);
             match stream.tries > tries {

@@ -14,6 +14,7 @@ use crate::config::Config;
 use crate::error::{
     ChangeError, CheckpointError, PeerRequestError, ProposeError, ReadError, Reason, TransferError,
 };
+use crate::group::driver::ENVELOPE_LEVEL;
 use crate::group::events::{Events, Publisher};
 use crate::group::inbox::{Done, Inbox, Request};
 use crate::group::log_reader::{LogAccess, LogReader};
@@ -404,11 +405,11 @@ impl<S: StateMachine> Handle<S> {
     }
 
     /// Transfers leadership to `to`, or to the voter that is best prepared (thesis §3.10). A follower asks the
-    /// leader to do that. Returns when this node knows of another leader.
+    /// leader to do that. Returns when this node knows of another leader, or at once if it takes `to` for the leader.
     ///
     /// # Errors
-    /// If no leader is known, `to` is no voter, or nobody took over within two election timeouts. A leader of
-    /// release 0.1.1 or earlier ignores a follower's request.
+    /// If no leader is known, `to` is no voter, or nobody took over within two election timeouts. A follower cannot
+    /// ask in a cluster of feature level 1, and a leader of release 0.1.1 ignores its request.
     pub async fn transfer(&self, to: Option<NodeId>) -> Result<(), TransferError> {
         let before = self.status();
         if before.stopping {
@@ -417,7 +418,14 @@ impl<S: StateMachine> Handle<S> {
         let leader = before.leader.ok_or(TransferError::NotLeader(None))?;
         let voters = &before.membership.voters;
         match to {
-            Some(to) if to == leader => return Ok(()),
+            _ if !before.is_leader() && before.membership.level < ENVELOPE_LEVEL => {
+                return Err(TransferError::NotLeader(Some(leader)));
+            }
+            Some(id) if id == leader => {
+                // One of many groups would otherwise hand over to its preferred leader.
+                self.shared.inbox.request(Request::Transfer(to));
+                return Ok(());
+            }
             Some(to) if !voters.contains(&to) => return Err(TransferError::NotMember),
             None if voters.iter().all(|id| *id == leader) => return Err(TransferError::NotMember),
             _ => {}

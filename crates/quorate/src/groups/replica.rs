@@ -47,7 +47,7 @@ pub(super) struct Host<S: StateMachine> {
     pub catalog: Arc<SharedCatalog>,
     pub log: HostLog,
     pub files: Arc<Files>,
-    pub pool: Pool,
+    pub pool: Arc<Pool>,
     pub slices: Arc<Slices>,
     pub snapshots: Arc<Semaphore>,
     pub executor: Spawner,

@@ -94,6 +94,7 @@ pub(crate) async fn start<S: StateMachine>(
     let Launched { running, log } = site.launch(*opened, (shared.clone(), links), extension)?;
     router.backlog.get_or_init(|| log.backlog());
     let slices = Slices::new(executor.clone());
+    let pool = Arc::new(pool);
     let slots = Arc::new(Slots::new());
     let host = Host {
         config: config.clone(),
@@ -104,7 +105,7 @@ pub(crate) async fn start<S: StateMachine>(
         catalog: catalog.clone(),
         log: log.clone(),
         files,
-        pool,
+        pool: pool.clone(),
         slices: slices.clone(),
         snapshots: Arc::new(Semaphore::new(MAX_SNAPSHOTS)),
         executor: executor.clone(),
@@ -120,7 +121,8 @@ pub(crate) async fn start<S: StateMachine>(
     supervisor.keep(upkeep::propose(root.clone(), receivers.commands));
     supervisor.keep(upkeep::tick(root.clone(), log.clone()));
     supervisor.keep(upkeep::wake_in_waves(router.clone()));
-    supervisor.keep(upkeep::beat(router.clone(), log, slices, config.clone()));
+    supervisor.keep(upkeep::relieve(pool, config.clone()));
+    supervisor.keep(upkeep::beat(router.clone(), log.clone(), slices, config.clone()));
     let (starting, mut started) = mpsc::channel(1);
     for (group, (label, boot)) in stored {
         supervisor.start(|nonce| Plan {
@@ -143,6 +145,7 @@ pub(crate) async fn start<S: StateMachine>(
     let unfinished = Unfinished(Some(&groups));
     started.recv().await;
     unfinished.finish();
+    log.repeat_compaction_requests();
     Ok((groups, running))
 }
 

@@ -25,7 +25,7 @@ use crate::host::executor::{Placement, Spawner};
 use crate::host::staging::Staging;
 use crate::host::work::{Loan, Report, Reports, Work, WorkQueue, catch_panic, spawn_thread};
 use crate::metrics::Metrics;
-use groups::{Client, Gathered, GroupWork};
+use groups::{Backlog, Client, Gathered, GroupWork};
 pub(crate) use groups::{GroupLog, HostLog};
 
 /// The first and the longest pause before a full disk is tried again. Each attempt may write a whole segment,
@@ -55,6 +55,8 @@ pub(crate) enum DiskOp {
     Group(Arc<Client>, GroupWork),
     /// Removes such a group, and answers when that is durable.
     Remove(GroupId, oneshot::Sender<()>),
+    /// The replicas have started, and missed the requests to compact so far.
+    RepeatCompactionRequests,
     /// Only wakes the thread, since an inline write has left it something to maintain.
     Wake,
 }
@@ -167,7 +169,7 @@ impl SharedLog {
         let written = self.with(|worker| {
             let (events, fetches) = worker.carry_out(loan.take())?;
             worker.finish_groups(self)?;
-            let wake = worker.wal.needs_maintenance() || worker.space() != worker.space;
+            let wake = worker.maintenance_delay().is_some() || worker.space() != worker.space;
             queue.put(
                 fetches
                     .into_iter()
@@ -203,6 +205,7 @@ impl DiskThread {
             probation: probation.clone(),
             reports: reports.clone(),
             gathered: Gathered::default(),
+            backlog: Backlog::default(),
         };
         let log = Arc::new(SharedLog {
             worker: Mutex::new(Some(worker)),
@@ -296,12 +299,13 @@ struct Worker {
     probation: Arc<AtomicU32>,
     reports: Reports,
     gathered: Gathered,
+    backlog: Backlog,
 }
 
 impl Worker {
     /// Carries out `ops`, or maintains the log if there are none. Returns how long to wait for more.
     fn turn(&mut self, ops: Vec<DiskOp>, shared: &SharedLog) -> Result<Option<Duration>, Fatal> {
-        let idle = ops.is_empty();
+        let idle = ops.is_empty() && !self.backlog.has_reads();
         let (events, fetches) = self.carry_out(ops)?;
         if !events.is_empty() {
             (self.reports)(Report::Events(events));
@@ -338,6 +342,7 @@ impl Worker {
     /// How long to wait for work before maintaining the log. `None`: the log needs no maintenance.
     fn maintenance_delay(&self) -> Option<Duration> {
         match (self.wal.needs_maintenance(), self.wal.is_stuck()) {
+            _ if self.backlog.has_reads() => Some(Duration::ZERO),
             (false, _) => None,
             (true, false) => Some(Duration::ZERO),
             (true, true) => Some(self.retry),
@@ -371,6 +376,7 @@ impl Worker {
                 DiskOp::Fetch(fetch) => fetches.push(fetch),
                 DiskOp::Group(client, work) => self.gathered.add(client, work),
                 DiskOp::Remove(group, done) => self.gathered.remove(group, done),
+                DiskOp::RepeatCompactionRequests => self.wal.repeat_compaction_requests(),
                 DiskOp::Wake => {}
                 DiskOp::LeaveRoom(leave) => {
                     let left = self.wal.leave_room(leave);

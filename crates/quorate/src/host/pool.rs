@@ -1,4 +1,4 @@
-//! A fixed set of low-priority threads for slow work on files. Work is queued on a [`Lane`], which runs its
+//! A few low-priority threads for slow work on files. Work is queued on a [`Lane`], which runs its
 //! tasks one at a time and in order. Each group has a lane, so a slow task delays only its own group, as long as
 //! another thread is free.
 
@@ -11,11 +11,18 @@ use tokio::sync::oneshot;
 use crate::data_dir::lock::DirLock;
 use crate::host::work::spawn_thread;
 
+/// The most threads that replace stuck ones.
+const MAX_RELIEF: usize = 16;
+
 /// It must not panic.
 type Task = Box<dyn FnOnce() + Send>;
 
 /// The threads. After it is dropped, they finish what is queued and end.
-pub(crate) struct Pool(Arc<Shared>);
+pub(crate) struct Pool {
+    shared: Arc<Shared>,
+    /// The threads hold it too.
+    held: Arc<(Option<Arc<DirLock>>, oneshot::Sender<()>)>,
+}
 
 #[derive(Default)]
 struct Shared {
@@ -28,6 +35,9 @@ struct State {
     /// The lanes that have tasks and no thread.
     ready: VecDeque<Lane>,
     is_closed: bool,
+    /// Lanes were ready at the last check, and no task has begun since.
+    is_stuck: bool,
+    relief_threads: usize,
 }
 
 /// A sequence of tasks. Clones share it.
@@ -51,25 +61,38 @@ impl Pool {
         threads: usize,
         lock: Option<Arc<DirLock>>,
     ) -> io::Result<(Pool, oneshot::Receiver<()>)> {
-        let pool = Pool(Arc::default());
         let (ended, gone) = oneshot::channel::<()>();
-        let held = Arc::new((lock, ended));
-        for _ in 0..threads {
-            let (shared, held) = (pool.0.clone(), held.clone());
-            spawn_thread("quorate-flush", move || {
-                // Nobody waits for a job. But what is not written yet takes memory, so these threads still get a
-                // good part of a busy core.
-                super::priority::lower_thread_priority();
-                shared.work();
-                drop(held);
-            })?;
-        }
+        let pool = Pool { shared: Arc::default(), held: Arc::new((lock, ended)) };
+        (0..threads).try_for_each(|_| pool.add_thread(false))?;
         Ok((pool, gone))
+    }
+
+    /// Adds a thread for the ready lanes if no task has begun since the last call. It ends when they are done.
+    pub(crate) fn relieve(&self) {
+        let mut state = lock(&self.shared.state);
+        let waits = !state.ready.is_empty();
+        if std::mem::replace(&mut state.is_stuck, waits) && waits && state.relief_threads < MAX_RELIEF {
+            match self.add_thread(true) {
+                Ok(()) => state.relief_threads += 1,
+                Err(error) => tracing::error!(%error, "cannot start a thread: checkpoints and snapshots wait"),
+            }
+        }
+    }
+
+    fn add_thread(&self, is_relief: bool) -> io::Result<()> {
+        let (shared, held) = (self.shared.clone(), self.held.clone());
+        spawn_thread("quorate-flush", move || {
+            // Nobody waits for a job. But what is not written yet takes memory, so these threads still get a good
+            // part of a busy core.
+            super::priority::lower_thread_priority();
+            shared.work(is_relief);
+            drop(held);
+        })
     }
 
     pub(crate) fn lane(&self) -> Lane {
         Lane(Arc::new(LaneInner {
-            pool: self.0.clone(),
+            pool: self.shared.clone(),
             tasks: Mutex::default(),
         }))
     }
@@ -77,21 +100,23 @@ impl Pool {
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        lock(&self.0.state).is_closed = true;
-        self.0.changed.notify_all();
+        lock(&self.shared.state).is_closed = true;
+        self.shared.changed.notify_all();
     }
 }
 
 impl Shared {
-    fn work(&self) {
+    fn work(&self, is_relief: bool) {
         let mut state = lock(&self.state);
         loop {
-            let is_idle = |state: &mut State| state.ready.is_empty() && !state.is_closed;
+            let is_idle = |state: &mut State| state.ready.is_empty() && !state.is_closed && !is_relief;
             let woken = self.changed.wait_while(state, is_idle);
             state = woken.unwrap_or_else(PoisonError::into_inner);
             let Some(lane) = state.ready.pop_front() else {
-                return;
-            };
+state.relief_threads -= usize::from(is_relief);
+return;
+};
+state.is_stuck = false;
             let task = lock(&lane.0.tasks).as_mut().and_then(VecDeque::pop_front);
             drop(state);
             task.expect("a ready lane has a task")();
@@ -135,6 +160,20 @@ mod tests {
     use std::sync::mpsc;
 
     use super::*;
+
+    #[test]
+    fn stuck_threads_are_relieved() {
+        let (pool, _gone) = Pool::spawn(1, None).unwrap();
+        let (report, reports) = mpsc::channel();
+        let (_release, released) = mpsc::channel::<()>();
+        let began = report.clone();
+        pool.lane().put(move || drop((began.send("stuck"), released.recv())));
+        assert_eq!(reports.recv(), Ok("stuck"));
+        pool.lane().put(move || report.send("other").unwrap());
+        pool.relieve();
+        pool.relieve();
+        assert_eq!(reports.recv(), Ok("other"));
+    }
 
     #[test]
     fn a_blocked_lane_keeps_its_order_and_delays_no_other() {

@@ -11,8 +11,10 @@ use super::executor::{Placement, Spawner};
 
 /// A batch begins no further slice after this time.
 const MAX_BATCH: Duration = Duration::from_millis(1);
-/// The threads for slow slices, unless all of them are stuck.
+/// The most threads for slow slices, and for batches in which a slice has turned out to be slow.
 const SLOW_THREADS: usize = 4;
+/// The same if all of these threads are stuck.
+const STUCK_THREADS: usize = 32;
 
 /// A slice. It returns the report of its result, which should run inside the runtime.
 type Work = Box<dyn FnOnce() -> Completion + Send>;
@@ -30,10 +32,22 @@ struct State {
     completions: Vec<Completion>,
     /// The executor has a batch that has not begun.
     is_scheduled: bool,
+    /// The batches that have begun and not ended.
+    batches: usize,
+    /// How many of them do not count towards the usual limit, because they seem to be stuck.
+    stuck_batches: usize,
+    /// Quick slices or their results were waiting at the last check, and no batch has begun since.
+    are_batches_stuck: bool,
     slow: VecDeque<Work>,
     slow_threads: usize,
     /// Slow slices were waiting at the last check, and none has begun since.
     is_stuck: bool,
+}
+
+impl State {
+    fn needs_batch(&self) -> bool {
+        !(self.quick.is_empty() && self.completions.is_empty())
+    }
 }
 
 impl Slices {
@@ -73,13 +87,18 @@ impl Slices {
         }
     }
 
-    /// Adds a thread if no waiting slice has begun since the last call. So machines that block for ever take a
-    /// thread each, and do not stop the others.
+    /// Adds a thread if no waiting slice has begun since the last call. So a few machines that block for ever
+    /// take a thread each, and do not stop the others.
     pub(crate) fn relieve(self: &Arc<Self>) {
         let mut state = self.lock();
         let waits = !state.slow.is_empty();
-        if std::mem::replace(&mut state.is_stuck, waits) && waits {
+        if std::mem::replace(&mut state.is_stuck, waits) && waits && state.slow_threads < STUCK_THREADS {
             self.add_thread(&mut state);
+        }
+        let waits = state.needs_batch();
+        if std::mem::replace(&mut state.are_batches_stuck, waits) && waits {
+            state.stuck_batches = state.batches.min(STUCK_THREADS - SLOW_THREADS);
+            self.schedule(&mut state);
         }
     }
 
@@ -95,8 +114,9 @@ impl Slices {
         drop((quick, slow));
     }
 
+    /// Schedules a batch, unless too many are running. Then the first that ends does.
     fn schedule(self: &Arc<Self>, state: &mut State) {
-        if !std::mem::replace(&mut state.is_scheduled, true) {
+        if state.batches < SLOW_THREADS + state.stuck_batches && !std::mem::replace(&mut state.is_scheduled, true) {
             let slices = self.clone();
             let complete = |slices: Arc<Slices>| {
                 let completions = std::mem::take(&mut slices.lock().completions);
@@ -110,10 +130,11 @@ impl Slices {
     fn run_batch(self: Arc<Self>) -> Arc<Self> {
         let began = Instant::now();
         let mut state = self.lock();
-        state.is_scheduled = false;
+        (state.is_scheduled, state.are_batches_stuck) = (false, false);
+        state.batches += 1;
         while let Some(work) = state.quick.pop_front() {
             // If this slice blocks, the next batch takes over the others and their results.
-            if !(state.quick.is_empty() && state.completions.is_empty()) {
+            if state.needs_batch() {
                 self.schedule(&mut state);
             }
             drop(state);
@@ -123,6 +144,11 @@ impl Slices {
             if began.elapsed() >= MAX_BATCH {
                 break;
             }
+        }
+        state.batches -= 1;
+        state.stuck_batches = state.stuck_batches.min(state.batches);
+        if !state.quick.is_empty() {
+            self.schedule(&mut state);
         }
         drop(state);
         self

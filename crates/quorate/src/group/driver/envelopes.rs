@@ -9,6 +9,9 @@ use super::observer::Trigger;
 use super::{Attachment, Driver};
 use crate::group::events::TransferReason;
 
+/// Below this feature level a peer may run release 0.1.0, which closes the connection on an envelope.
+pub(crate) const ENVELOPE_LEVEL: u32 = 2;
+
 impl<S: StateMachine> Driver<S> {
     pub(super) fn take_envelope(&mut self, now: Nanos, host: NodeId, envelope: Envelope) {
         let (from, content) = match &mut self.attachment {
@@ -26,7 +29,7 @@ impl<S: StateMachine> Driver<S> {
                 self.take_notes(now, Trigger::Messages);
             }
             Content::Transfer { term, to } if self.leading_term() == Some(term) => {
-                self.transfer(now, to);
+                self.transfer(now, to, TransferReason::Requested);
             }
             Content::StateHash { index, hash, asks } => self.take_state_hash(from, (index, hash), asks),
             _ => {}
@@ -36,6 +39,7 @@ impl<S: StateMachine> Driver<S> {
     /// Sends something that may be lost.
     pub(super) fn send_content(&self, to: NodeId, content: Content) {
         match &self.attachment {
+            Attachment::Root(_) if self.node.raft().config().level < ENVELOPE_LEVEL => {}
             Attachment::Root(root) => {
                 let envelope = Envelope::new(HOST, self.node.raft().id(), to, content);
                 let _ = root.links.send_envelope(to, envelope);
@@ -63,16 +67,16 @@ impl<S: StateMachine> Driver<S> {
                     to,
                 },
             ),
-            None => self.transfer(now, to),
+            None => self.transfer(now, to, TransferReason::Requested),
         }
     }
 
-    fn transfer(&mut self, now: Nanos, to: Option<NodeId>) {
+    pub(super) fn transfer(&mut self, now: Nanos, to: Option<NodeId>, reason: TransferReason) {
         self.take_notes(now, Trigger::Other);
         match self.attachment.seat_mut() {
             Some(seat) => seat.hosted.transfer(now, &mut self.node, to),
             None => self.node.step(now, Event::Transfer(to)),
         }
-        self.take_notes(now, Trigger::Driver(TransferReason::Requested));
+        self.take_notes(now, Trigger::Driver(reason));
     }
 }

@@ -47,6 +47,7 @@ use crate::group::membership::Membership;
 use crate::host::disk_thread::DiskThread;
 use crate::host::flusher::Flushed;
 use crate::host::work::Report;
+pub(crate) use envelopes::ENVELOPE_LEVEL;
 use machine::MachineHost;
 pub(crate) use machine::{DirectoryGuard, Machine, Sharing};
 use members::Members;
@@ -282,6 +283,7 @@ impl<S: StateMachine> Driver<S> {
         self.machine.expire(now);
         self.replies.expire(now);
         self.machine.read(local, now.saturating_add(self.timeout));
+        self.yield_leadership(now);
         self.carry_out_all(now)?;
         self.send_held(now);
         self.end_hosted_turn(now);

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use quorate_base::{GroupId, NodeId, StateMachine};
+use quorate_base::{GroupId, NodeId, StateMachine, Term};
 use quorate_node::event::{Event, Nanos};
 use quorate_node::groups::{Activity, Content, Hosted, Replica};
 use quorate_node::{Node, PeerMessage};
@@ -13,6 +13,7 @@ use quorate_raft as raft;
 
 use super::commits::Commits;
 use super::{Attachment, Driver};
+use crate::group::events::TransferReason;
 use crate::group::inbox::Deferrable;
 use crate::group::membership::{Member, Membership};
 use crate::groups::events::{GroupEvent, Standing};
@@ -29,6 +30,8 @@ pub(crate) struct Seat {
     version: u64,
     standing: Standing,
     commits: Commits,
+    /// The last term in which this replica has given up its leadership of its own accord.
+    yielded: Option<Term>,
 }
 
 impl Seat {
@@ -47,6 +50,7 @@ impl Seat {
             version: 0,
             standing,
             commits: Commits::default(),
+            yielded: None,
         }
     }
 
@@ -169,6 +173,31 @@ impl<S: StateMachine> Driver<S> {
         // chooses the groups that should write one.
         if std::mem::replace(&mut self.local.space, space) != space {
             self.node.step(now, Event::Space(space));
+        }
+    }
+
+    /// Hands over if this replica is stopping or avoids leading. Unlike the node's own transfer, this one lasts
+    /// even if the replica is the preferred leader.
+    pub(super) fn yield_leadership(&mut self, now: Nanos) {
+        let reason = match (self.local.stopping, self.observer.avoids_leading) {
+            (true, _) => TransferReason::Shutdown,
+            (false, true) => TransferReason::Corrupt,
+            (false, false) => return,
+        };
+        let term = self.leading_term();
+        let is_due = term.is_some() && self.attachment.seat().is_some_and(|seat| seat.yielded != term);
+        if !is_due {
+            return;
+        }
+        // Sleeping leaders do not notice by themselves that a follower is gone.
+        let raft = self.node.raft();
+        let is_successor = |id| raft.config().voters.contains(&id) && self.can_succeed(self.attachment.public_id(id));
+        let successors = raft.peers().filter(|(id, _)| is_successor(*id));
+        if let Some((to, _)) = successors.max_by_key(|(_, peer)| peer.matched) {
+            self.transfer(now, Some(to), reason);
+            if let Some(seat) = self.attachment.seat_mut() {
+                seat.yielded = term;
+            }
         }
     }
 

@@ -36,13 +36,15 @@ impl<S: StateMachine> Driver<S> {
         if self.stop != Stop::No {
             return;
         }
-        if self.attachment.seat().is_none() {
-            tracing::info!("stopping");
-        }
         self.local.stopping = true;
         self.stop = Stop::HandOver {
             until: now + self.election,
         };
+        // One of many groups hands over in `yield_leadership`.
+        if self.attachment.seat().is_some() {
+            return;
+        }
+        tracing::info!("stopping");
         if self.node_leads() && self.successor_is_connected() {
             self.step_transfer(now, Event::Transfer(None), TransferReason::Shutdown);
         }

@@ -1,8 +1,10 @@
 //! The disk thread's service to groups other than 0. Their writes join group 0's in one write and one sync.
 //! Their staging files are written on their own lanes, so that a snapshot does not delay the shared log.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_base::GroupId;
@@ -15,6 +17,12 @@ use crate::error::Fatal;
 use crate::host::pool::Lane;
 use crate::host::staging::Staging;
 use crate::host::work::{Report, Reports, WorkQueue, catch_panic};
+
+/// The groups' reads in one turn end after this many, or after this many bytes. When a host returns, thousands of
+/// groups read at once, and writes must not wait for them all.
+const MAX_READS: (usize, usize) = (64, 4 << 20);
+/// The interval of the warning that the log cannot be cleaned.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The host's access to the log. It does not keep the disk thread running.
 #[derive(Clone)]
@@ -59,6 +67,20 @@ pub(super) struct Gathered {
     later: Vec<(Arc<Client>, GroupWork)>,
 }
 
+/// What the disk thread carries over from turn to turn.
+#[derive(Default)]
+pub(super) struct Backlog {
+    reads: VecDeque<(Arc<Client>, GroupWork)>,
+    /// The group that holds up cleaning, and since when that has not been logged.
+    blocker: Option<(GroupId, Instant)>,
+}
+
+impl Backlog {
+    pub(super) fn has_reads(&self) -> bool {
+        !self.reads.is_empty()
+    }
+}
+
 impl DiskThread {
     pub(crate) fn for_host(&self) -> HostLog {
         HostLog {
@@ -89,6 +111,11 @@ impl HostLog {
         let (done, durable) = oneshot::channel();
         self.queue.put([DiskOp::Remove(group, done)]);
         durable.await.is_ok()
+    }
+
+    /// Asks again for the compactions that the log needs. Replicas miss requests while they start.
+    pub(crate) fn repeat_compaction_requests(&self) {
+        self.queue.put([DiskOp::RepeatCompactionRequests]);
     }
 
     /// Wakes the disk thread for the groups' operations. This task runs after the groups that were ready at the
@@ -186,8 +213,23 @@ impl Worker {
         for removal in gathered.removals {
             let _ = removal.send(());
         }
-        let mut reads = Vec::new();
         for (client, work) in gathered.later {
+            match work {
+                GroupWork::Stage(op) => client.lane.clone().put(move || client.stage(op)),
+                read => self.backlog.reads.push_back((client, read)),
+            }
+        }
+        if self.backlog.has_reads() {
+            self.read_for_groups()?;
+        }
+        Ok(())
+    }
+
+    fn read_for_groups(&mut self) -> Result<(), Fatal> {
+        let mut reads = Vec::new();
+        let (mut count, mut bytes) = (0, 0);
+        while count < MAX_READS.0 && bytes < MAX_READS.1 && let Some((client, work)) = self.backlog.reads.pop_front() {
+            count += 1;
             if client.is_removed.load(Relaxed) {
                 continue;
             }
@@ -199,12 +241,15 @@ impl Worker {
                     max_bytes,
                 }) => {
                     let bodies = self.read(client.group, first, last, max_bytes)?;
+                    bytes += bodies.iter().flatten().map(Bytes::len).sum::<usize>();
                     let report = Report::Events(vec![Event::LogRead { id, bodies }]);
                     reads.push((client.reports.clone(), report));
                 }
-                GroupWork::Fetch(fetch) => self.fetch(client.group, fetch)?,
-                GroupWork::Stage(op) => client.lane.clone().put(move || client.stage(op)),
-                GroupWork::Create(_) | GroupWork::Log(LogOp::Write { .. }) => unreachable!("it was written"),
+                GroupWork::Fetch(fetch) => {
+                    bytes = bytes.saturating_add(fetch.max_bytes.min(MAX_READS.1));
+                    self.fetch(client.group, fetch)?;
+                }
+                _ => unreachable!("only reads are queued here"),
             }
         }
         if !reads.is_empty() {
@@ -223,6 +268,17 @@ impl Worker {
         }
         for group in self.wal.take_compaction_requests() {
             (self.reports)(Report::Compact(group));
+        }
+        let blocker = self.wal.cleaning_blocked_by();
+        match &mut self.backlog.blocker {
+            Some((group, since)) if blocker == Some(*group) => {
+                if since.elapsed() >= WARNING_INTERVAL {
+                    *since = Instant::now();
+                    let (group, bytes) = (group.0, self.wal.size());
+                    tracing::warn!(group, bytes, "the log is over its budget because a group does not compact its part");
+                }
+            }
+            known => *known = blocker.map(|group| (group, Instant::now())),
         }
         Ok(())
     }
