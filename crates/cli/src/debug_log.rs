@@ -11,7 +11,7 @@ use quorate_base::{Disk, DiskFile};
 use quorate_kv::{Command, types};
 use quorate_node::entry::{Content, Entry};
 use quorate_node::stored;
-use quorate_wal::{Item, Located, Record, inspect};
+use quorate_wal::{Item, Located, Record, SharedRecord, inspect_groups};
 
 use crate::client::Failure;
 use crate::output;
@@ -33,8 +33,8 @@ pub fn run(dir: &Path) -> Result<(), Failure> {
         return Err(failed("no write-ahead log found in this directory".to_owned()));
     }
     let mut text = String::new();
-    let verdict = inspect(&disk, &mut |found| {
-        text += &line(&found);
+    let verdict = inspect_groups(&disk, &mut |found, shared| {
+        text += &line(&found, shared.as_ref());
         if text.len() >= PIECE {
             output::print(std::mem::take(&mut text).as_bytes());
         }
@@ -48,7 +48,7 @@ pub fn run(dir: &Path) -> Result<(), Failure> {
 }
 
 /// A line with file, offset and item. Records are indented below the frame that made them durable.
-fn line(found: &Located) -> String {
+fn line(found: &Located, shared: Option<&SharedRecord>) -> String {
     let what = match &found.item {
         Item::Segment {
             identity,
@@ -72,7 +72,10 @@ fn line(found: &Located) -> String {
             format!("  base      entries after {start} up to {last} are in earlier segments")
         }
         Item::Record(record) => format!("  {}{}", stored::describe(record), command(record)),
-        Item::OfGroup(group) => format!("  record of group {:016x}", group.0),
+        Item::OfGroup(group) => match shared.and_then(describe_shared) {
+            Some(what) => format!("  {what}"),
+            None => format!("  group {}: record of an unknown kind", group.0),
+        },
         Item::Torn => {
             "TORN: incomplete write from a crash; never acknowledged, truncated at startup".to_owned()
         }
@@ -82,6 +85,21 @@ fn line(found: &Located) -> String {
     // Membership records contain names and URLs.
     let what = output::readable(what.as_bytes());
     format!("{}+{:<10} {what}\n", found.file, found.offset)
+}
+
+/// Describes a record of a log with many groups. Their commands belong to the application and are not decoded.
+fn describe_shared(shared: &SharedRecord) -> Option<String> {
+    Some(match shared {
+        SharedRecord::Record { group, record } => format!("group {}: {}", group.0, stored::describe(record)),
+        SharedRecord::Base {
+            group, start, last, ..
+        } => {
+            format!("group {}: base      entries after {start} up to {last}", group.0)
+        }
+        SharedRecord::Remove { group } => format!("group {}: removed", group.0),
+        SharedRecord::Floor { segment } => format!("floor     segments before {segment} may be removed"),
+        _ => return None,
+    })
 }
 
 /// Describes an entry's command, if the key-value store can decode it.
@@ -219,5 +237,25 @@ impl DiskFile for ReadOnlyFile {
 
     fn set_len(&self, _: u64) -> io::Result<()> {
         read_only()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_base::{GroupId, Index};
+
+    use super::*;
+
+    #[test]
+    fn a_record_of_another_group_is_printed_with_its_content() {
+        let group = GroupId(17);
+        let found = Located {
+            file: "wal-1".into(),
+            offset: 512,
+            item: Item::OfGroup(group),
+        };
+        let record = Record::Truncate { after: Index(3) };
+        let text = line(&found, Some(&SharedRecord::Record { group, record }));
+        assert!(text.ends_with("group 17: truncate  after 3\n"), "{text}");
     }
 }
