@@ -15,6 +15,9 @@ const FAST_ELECTION: (Nanos, Nanos) = (200, 25_000_000);
 /// The steps are this many times longer for a replica that shares its host.
 const SHARED_SLOWDOWN: Nanos = 4;
 
+/// A patient replica waits this many times longer for its leader or its followers.
+const PATIENCE: Nanos = 8;
+
 /// When each timer runs out.
 #[derive(Debug)]
 pub(crate) struct Timers {
@@ -26,6 +29,8 @@ pub(crate) struct Timers {
     random: u64,
     /// No timer runs out, but `due` still says which ones are set.
     is_suspended: bool,
+    /// 1 or [`PATIENCE`].
+    stretch: Nanos,
 }
 
 impl Timers {
@@ -38,6 +43,7 @@ impl Timers {
             priority: config.priority,
             random: config.seed,
             is_suspended: false,
+            stretch: 1,
         }
     }
 
@@ -49,8 +55,9 @@ impl Timers {
             }
             Arm::Set => {
                 let after = match timer {
-                    Timer::Election => self.draw_election(),
-                    Timer::Fresh | Timer::Quorum | Timer::Transfer => self.election,
+                    Timer::Election => self.draw_election().saturating_mul(self.stretch),
+                    Timer::Quorum => self.election.saturating_mul(self.stretch),
+                    Timer::Fresh | Timer::Transfer => self.election,
                     Timer::Heartbeat | Timer::Read => self.heartbeat,
                     Timer::FastElection => self.fast_step,
                 };
@@ -77,6 +84,18 @@ impl Timers {
         self.is_suspended = false;
         for timer in self.due.keys().copied().collect::<Vec<_>>() {
             self.arm(now, timer, Arm::Set);
+        }
+    }
+
+    /// Restarts the timers that this concerns, if it is a change.
+    pub(crate) fn set_patient(&mut self, now: Nanos, is_patient: bool) {
+        let stretch = if is_patient { PATIENCE } else { 1 };
+        if std::mem::replace(&mut self.stretch, stretch) != stretch {
+            for timer in [Timer::Election, Timer::Quorum] {
+                if self.is_set(timer) {
+                    self.arm(now, timer, Arm::Set);
+                }
+            }
         }
     }
 
@@ -144,6 +163,19 @@ mod tests {
         );
         drawn.dedup();
         assert!(drawn.len() > 90, "each is drawn anew: {drawn:?}");
+    }
+
+    #[test]
+    fn patience_lengthens_the_running_timeouts_until_it_ends() {
+        let config = NodeConfig::new(NodeId(1), 1, 7);
+        let mut timers = Timers::new(&config);
+        timers.arm(0, Timer::Quorum, Arm::Set);
+        timers.set_patient(0, true);
+        assert_eq!(timers.next(), Some(PATIENCE * config.election));
+        timers.set_patient(5, true);
+        assert_eq!(timers.next(), Some(PATIENCE * config.election));
+        timers.set_patient(5, false);
+        assert_eq!(timers.next(), Some(5 + config.election));
     }
 
     #[test]

@@ -6,6 +6,7 @@
 //! envelope. It sends the node's messages through [`address`](Hosted::address). When the node has no effects
 //! left, it calls [`end_turn`](Hosted::end_turn), and sends [`take_notices`](Hosted::take_notices).
 
+mod patience;
 mod sleep;
 mod steering;
 
@@ -21,6 +22,7 @@ use crate::config::NodeConfig;
 use crate::event::{Event, Nanos, Token};
 use crate::message::PeerMessage;
 use crate::node::Node;
+use patience::Patience;
 pub use sleep::Activity;
 use sleep::Sleep;
 use steering::Steering;
@@ -47,6 +49,7 @@ pub struct Hosted {
     routes_as_of: Option<(u64, Index)>,
     view: Arc<View>,
     sleep: Sleep,
+    patience: Patience,
     steering: Steering,
     notices: Vec<(NodeId, Envelope)>,
 }
@@ -81,6 +84,7 @@ impl Hosted {
             routes_as_of: None,
             view,
             sleep: Sleep::default(),
+            patience: Patience::default(),
             steering: Steering::default(),
             notices: Vec::new(),
         };
@@ -199,6 +203,7 @@ impl Hosted {
     pub fn end_turn(&mut self, now: Nanos, node: &mut Node) -> bool {
         self.learn_routes(node);
         let stepped = self.steer(now, node);
+        self.update_patience(now, node);
         self.update_sleep(now, node);
         let raft = node.raft();
         let present = raft.peers().filter(|(id, _)| self.is_present(*id));

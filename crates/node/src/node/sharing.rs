@@ -33,6 +33,11 @@ impl Node {
         self.outgoing.takes_turns = true;
     }
 
+    /// Lengthens the election timeout and the leader's quorum check, or restores them.
+    pub(crate) fn set_patient(&mut self, now: Nanos, is_patient: bool) {
+        self.timers.set_patient(self.now.max(now), is_patient);
+    }
+
     /// Whether a proposal, a read or a membership change of this node's clients has not ended.
     pub(crate) fn has_requests(&self) -> bool {
         self.proposals.next_deadline().is_some()

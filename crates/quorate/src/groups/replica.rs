@@ -226,7 +226,7 @@ impl<S: StateMachine> Host<S> {
             config: &self.config,
             node,
             machine,
-            attachment: Attachment::Hosted(seat),
+            attachment: Attachment::Hosted(Box::new(seat)),
             known_addresses: Default::default(),
             shared: shared.clone(),
             began: Instant::now(),

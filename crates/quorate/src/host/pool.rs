@@ -167,7 +167,10 @@ mod tests {
         let (report, reports) = mpsc::channel();
         let (_release, released) = mpsc::channel::<()>();
         let began = report.clone();
-        pool.lane().put(move || drop((began.send("stuck"), released.recv())));
+        pool.lane().put(move || {
+began.send("stuck").unwrap();
+released.recv().unwrap_err();
+});
         assert_eq!(reports.recv(), Ok("stuck"));
         pool.lane().put(move || report.send("other").unwrap());
         pool.relieve();

@@ -104,6 +104,7 @@ impl Hosted {
                 let is_from_leader = node.raft().leader() == Some(from);
                 self.sleep.must_tell_leader |= self.sleep.activity == Activity::Asleep && !is_from_leader;
                 self.wake(now, node);
+                self.patience.note_received(node, from, message);
                 if let PeerMessage::Raft(Message {
                     term,
                     body: Body::ReadIndex { .. },
@@ -194,6 +195,7 @@ impl Hosted {
         raft.leader().is_none()
             && !node.has_requests()
             && !node.withholds_vote()
+            && !self.patience.owes_pre_vote(node)
             && (config.voters.is_empty() || !quorum::has_quorum(config, |id| self.is_present(id)))
     }
 

@@ -70,7 +70,7 @@ pub(crate) enum Attachment {
     /// Group 0 owns them.
     Root(Box<Root>),
     /// Any other group shares them.
-    Hosted(Seat),
+    Hosted(Box<Seat>),
 }
 
 /// The parts of a driver.

@@ -1,0 +1,55 @@
+//! Lengthens the timeouts of a group whose hosts are up. On an overloaded host, one pass over thousands of awake
+//! groups can take longer than an election timeout. The elections that this caused would add to the load, and so
+//! cause more.
+//!
+//! A real failure does not depend on these timeouts. The view shows a lost host, a replica that stops says so, and
+//! a leader that has stepped down asks for pre-votes.
+
+use quorate_base::{NodeId, Term};
+use quorate_raft::{Body, Message, RoleKind, quorum};
+
+use super::Hosted;
+use crate::event::Nanos;
+use crate::message::PeerMessage;
+use crate::node::Node;
+
+#[derive(Debug, Default)]
+pub(super) struct Patience {
+    /// The last term in which this replica has led.
+    led: Option<Term>,
+    /// The last term whose leader has asked for pre-votes.
+    vacated: Option<Term>,
+}
+
+impl Patience {
+    pub(super) fn note_received(&mut self, node: &Node, from: NodeId, message: &PeerMessage) {
+        if let PeerMessage::Raft(Message {
+            term,
+            body: Body::PreVote { .. },
+        }) = message
+            && (*term, Some(from)) == (node.raft().term(), node.raft().leader())
+        {
+            self.vacated = Some(*term);
+        }
+    }
+
+    /// Whether this replica has stepped down, and its followers have not heard of that.
+    pub(super) fn owes_pre_vote(&self, node: &Node) -> bool {
+        node.raft().role() == RoleKind::Follower && self.led == Some(node.raft().term())
+    }
+}
+
+impl Hosted {
+    pub(super) fn update_patience(&mut self, now: Nanos, node: &mut Node) {
+        let raft = node.raft();
+        let is_patient = match raft.leader() {
+            Some(leader) if leader == self.me.id => {
+                self.patience.led = Some(raft.term());
+                quorum::has_quorum(raft.config(), |id| self.is_present(id))
+            }
+            Some(leader) => self.is_present(leader) && self.patience.vacated != Some(raft.term()),
+            None => false,
+        };
+        node.set_patient(now, is_patient);
+    }
+}
