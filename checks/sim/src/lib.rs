@@ -26,6 +26,7 @@
 //! | many seeds and their sum; how many events a run takes | [`campaign`], [`speed`] |
 //! | clusters whose faults a test chooses | [`scenario`] |
 //! | the backup archive, on clusters that fork | [`backups`] |
+//! | hosts with many groups | [`groups`] |
 //! | failures and how to see them | [`failure`], [`trace`], [`picture`], `observe` |
 //!
 //! The simulator stands in for the production driver. The driver's threads become events at random moments,
@@ -37,15 +38,13 @@ pub mod campaign;
 pub mod checker;
 pub mod clock;
 pub mod coverage;
-pub mod disk;
 pub mod failure;
 pub mod fault_matrix;
+pub mod groups;
 pub mod history;
-pub mod net;
 pub mod params;
 pub mod picture;
 pub mod plan;
-pub mod rng;
 pub mod scenario;
 pub mod speed;
 pub mod trace;
@@ -82,4 +81,5 @@ mod world;
 
 pub use finish::{Report, Verdict, run, watch};
 pub use healed_core::Excuse;
+pub use quorate_test_cluster::parts::{disk, net, rng};
 pub use quorate_testkit::store as model;

@@ -61,6 +61,16 @@ pub trait State: Send + 'static {
         Box::new(move || saved)
     }
 
+    /// See [`StateMachine::failure`].
+    fn failure(&mut self) -> Option<io::Error> {
+        None
+    }
+
+    /// See [`StateMachine::state_hash`].
+    fn state_hash(&self) -> Option<u64> {
+        None
+    }
+
     /// Called when every member supports this feature level. From then on, commands may be proposed in the
     /// formats that it has introduced, see [`StateMachine::level`]. `apply` must not depend on the level.
     fn level(&mut self, level: u32) {
@@ -78,7 +88,7 @@ struct Progress {
     durable: AtomicU64,
     /// Bytes of the last checkpoint.
     size: AtomicU64,
-    /// Whether the last checkpoint failed on a full disk.
+    /// A checkpoint has failed on a full disk, and urgent requests are refused.
     no_room: AtomicBool,
 }
 
@@ -88,9 +98,9 @@ struct Progress {
 /// It makes a checkpoint after 16 MiB of commands ([`every`](Checkpointed::every)), or after as many bytes of
 /// commands as the last checkpoint had, whichever is more. So checkpoints at most double the bytes written to
 /// disk, and a restart applies at most that many bytes of commands again. It also makes one at an orderly
-/// shutdown, and on a full disk, so that the log can drop old entries. A new checkpoint is written beside the
-/// old one, synced, and renamed. State and applied index have one checksum. So a crash leaves either the old
-/// checkpoint or the new one, and never a part.
+/// shutdown, [on request](crate::Handle::checkpoint), and on a full disk, so that the log can drop old entries.
+/// A new checkpoint is written beside the old one, synced, and renamed. State and applied index have one
+/// checksum. So a crash leaves either the old checkpoint or the new one, and never a part.
 ///
 /// It dereferences to the state, so a read is `handle.read(|machine| machine.total)`.
 #[derive(Debug)]
@@ -101,12 +111,15 @@ pub struct Checkpointed<S> {
     /// The bytes of commands applied since the last checkpoint began.
     since: u64,
     every: u64,
+    /// The applied entry when an urgent job was last refused because of a full disk.
+    refused_at: Option<Index>,
     progress: Arc<Progress>,
 }
 
 impl<S: State> Checkpointed<S> {
     /// Opens the state on `disk`: that of the last checkpoint, or `initial` on a new disk. It saves `initial`
-    /// there, so a later program with another one continues with the first.
+    /// there, so a later program with another one continues with the first. One of
+    /// [many groups](crate::Groups) saves nothing before its first checkpoint.
     ///
     /// `initial` must be the same on all nodes and in all releases: a member that joins later may begin with
     /// its own `initial` and get every command since the first. To change the state, propose a command.
@@ -129,11 +142,14 @@ impl<S: State> Checkpointed<S> {
             applied: LogId::ZERO,
             since: 0,
             every: EVERY,
+            refused_at: None,
             progress: Arc::default(),
         };
         let saved = file::read(&*machine.disk)?;
         let has_commands = saved.as_ref().is_some_and(|(at, _)| *at != LogId::ZERO);
-        if !has_commands && !quorate_wal::is_written(&*machine.disk).map_err(io::Error::other)? {
+        // Creating thousands of groups must not take thousands of syncs.
+        let saves_initial = !has_commands && !machine.disk.is_shared();
+        if saves_initial && !quorate_wal::is_written(&*machine.disk).map_err(io::Error::other)? {
             // Otherwise a restart with another program would apply the log to the `initial` of that program.
             file::write(&*machine.disk, LogId::ZERO, &machine.state.save())?;
         } else if let Some((at, body)) = saved {
@@ -169,13 +185,24 @@ impl<S: State> Checkpointed<S> {
         self.since += bytes as u64 + ENTRY_COST;
     }
 
-    /// Whether a checkpoint is due. After one that failed on a full disk, an urgent one has to wait for as
-    /// many commands as any other. The log still has everything, and a failed attempt costs as much as a
-    /// successful one.
-    fn is_due(&self, urgent: bool) -> bool {
+    fn is_due(&mut self, urgent: bool) -> bool {
         let size = self.progress.size.load(Ordering::SeqCst);
-        let urgent = urgent && !self.progress.no_room.load(Ordering::SeqCst);
+        let urgent = self.accepts_urgency(urgent);
         self.applied.index > self.durable() && (urgent || self.since >= self.every.max(size))
+    }
+
+    /// While the disk is full, the request after every batch is urgent, and a failed attempt costs as much as a
+    /// successful one. So after a failure, urgency counts again only once it has lapsed, or if the request is
+    /// repeated without a new entry, as for an explicit checkpoint or a shutdown.
+    fn accepts_urgency(&mut self, urgent: bool) -> bool {
+        let is_repeated = self.refused_at.take() == Some(self.applied.index);
+        if !urgent || is_repeated {
+            self.progress.no_room.store(false, Ordering::SeqCst);
+        } else if self.progress.no_room.load(Ordering::SeqCst) {
+            self.refused_at = Some(self.applied.index);
+            return false;
+        }
+        urgent
     }
 }
 
@@ -209,6 +236,18 @@ impl<S: State> StateMachine for Checkpointed<S> {
 
     fn skip(&mut self, at: LogId) {
         self.advance(at, 0);
+    }
+
+    fn failure(&mut self) -> Option<io::Error> {
+        self.state.failure()
+    }
+
+    fn state_hash(&self) -> Option<u64> {
+        self.state.state_hash()
+    }
+
+    fn needs_polling(&self) -> bool {
+        false
     }
 
     /// A large number of entries never makes a checkpoint urgent. A checkpoint writes the whole state, so it

@@ -46,13 +46,16 @@
 //! | what | where |
 //! | --- | --- |
 //! | a state in memory, saved to disk | [`State`], [`Checkpointed`] |
+//! | typed commands, with the `serde` feature | `typed` |
 //! | a state machine with its own storage | [`StateMachine`], [`Disk`] |
 //! | your own connections | [`Transport`] |
 //! | starting a node | [`Builder`], or [`Config`] and [`start`]; [`join`] a running cluster |
 //! | proposing, reading, handing leadership over, stopping | [`Handle`] |
 //! | errors that distinguish "not done" from "unknown" | [`ProposeError`], [`ChangeError`] |
+//! | thousands of groups in one process | [`Builder::start_groups`], [`Groups`] |
 //! | executing exactly once | [`Session`], [`Sessions`], [`SessionTable`] |
-//! | a new cluster that begins with a backup | [`found`] |
+//! | following committed entries | [`Handle::committed_entries`] |
+//! | a new cluster that begins with a backup | [`backup`], [`found`] |
 //! | who belongs to the cluster | [`Handle::change_membership`], [`Membership`] |
 //! | who leads, and what is connected | [`Handle::subscribe`], [`Status`] |
 //! | why the leader changed; the log and the followers in detail | [`Handle::events`]; [`Handle::raft_state`] |
@@ -64,6 +67,7 @@
 //! thread* writes the log, with one sync for all waiting writes, and the *flusher* runs the state machine's
 //! jobs. With TLS, a further thread does the handshakes of accepted connections.
 
+pub mod backup;
 mod builder;
 mod checkpoint;
 mod config;
@@ -71,6 +75,7 @@ mod data_dir;
 mod error;
 mod found;
 mod group;
+mod groups;
 mod host;
 mod join;
 mod metrics;
@@ -80,14 +85,16 @@ pub mod recover;
 mod start;
 #[cfg(test)]
 mod testing;
+#[cfg(feature = "serde")]
+pub mod typed;
 
 pub use builder::Builder;
 pub use checkpoint::{Checkpointed, Frozen, State};
 pub use config::Config;
 pub use data_dir::foreign::foreign;
 pub use error::{
-    ChangeError, ChangeRefusal, Fatal, PeerRequestError, ProposeError, ReadError, Reason, StartError,
-    TransferError,
+    ChangeError, ChangeRefusal, CheckpointError, Fatal, PeerRequestError, ProposeError, ReadError, Reason,
+    StartError, TransferError,
 };
 pub use found::{found, is_unfinished};
 pub use group::events::{ElectionCause, Event, EventKind, Events, StepDownCause, TransferReason};
@@ -99,6 +106,10 @@ pub use group::session::{
     Answer, NotACommand, Session, SessionCommand, SessionError, SessionId, SessionTable, Sessions,
 };
 pub use group::status::{PeerStatus, Role, Space, Status};
+pub use group::subscription::{CommittedEntries, SubscriptionError};
+pub use groups::Groups;
+pub use groups::error::{CatalogError, GroupError};
+pub use groups::events::{GroupEvent, GroupEvents, GroupStats};
 pub use host::disk::DirDisk;
 pub use host::executor::Executor;
 pub use host::peer::requests::PeerRequest;
@@ -113,7 +124,7 @@ pub use join::{JoinError, Joined, join, join_over};
 pub use metrics::{BUCKETS, Counter, Gauge, Histogram, HistogramReading, Metrics, PeerMetrics};
 pub use prometheus::MetricsText;
 pub use quorate_base::{
-    Disk, DiskFile, Index, Job, LogId, LogRetention, NodeId, SnapshotReader, StateMachine, Term,
+    Disk, DiskFile, GroupId, Index, Job, LogId, LogRetention, NodeId, SnapshotReader, StateMachine, Term,
 };
 pub use quorate_raft::{Priority, Promote};
 pub use start::{Owner, Resources, Running, awaits_founding, owner, rename_owner, start, start_with};
@@ -139,8 +150,14 @@ mod guide {
     struct Requests;
     #[doc = include_str!("../../../docs/library/sessions.md")]
     struct Sessions;
+    #[doc = include_str!("../../../docs/library/typed.md")]
+    struct Typed;
+    #[doc = include_str!("../../../docs/library/backup.md")]
+    struct Backup;
     #[doc = include_str!("../../../docs/library/membership.md")]
     struct Membership;
+    #[doc = include_str!("../../../docs/library/groups.md")]
+    struct Groups;
     #[doc = include_str!("../../../docs/library/tls.md")]
     struct Tls;
     #[doc = include_str!("../../../docs/library/monitoring.md")]

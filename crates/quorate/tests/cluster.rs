@@ -84,6 +84,8 @@ async fn requests_at_a_killed_member_have_an_unknown_outcome() {
     // Without a majority nothing commits.
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     others.iter().for_each(|id| cluster.kill(*id));
+    // A killed member runs for a moment longer.
+    cluster.connected().await;
     let handle = cluster.handle(leader).clone();
     let proposal = tokio::spawn({
         let handle = handle.clone();
@@ -131,8 +133,6 @@ async fn leadership_is_transferred_to_the_given_member() {
     cluster.connected().await;
     reach(cluster.handle(leader), add(1), 1).await;
     let other = leader % 3 + 1;
-    let elsewhere = within(cluster.handle(other).transfer(None)).await;
-    assert_eq!(elsewhere, Err(TransferError::NotLeader(Some(NodeId(leader)))));
     let nobody = within(cluster.handle(leader).transfer(Some(NodeId(99)))).await;
     assert_eq!(nobody, Err(TransferError::NotMember));
     assert_eq!(
@@ -141,6 +141,60 @@ async fn leadership_is_transferred_to_the_given_member() {
     );
     assert_eq!(cluster.handle(leader).status().leader, Some(NodeId(other)));
     reach(cluster.handle(leader), add(1), 2).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_follower_asks_the_leader_to_transfer_leadership() {
+    let cluster = Cluster::start_patient().await;
+    cluster.connected().await;
+    let first = cluster.leader().await;
+    let (second, third) = (first % 3 + 1, (first + 1) % 3 + 1);
+    reach(cluster.handle(first), add(1), 1).await;
+    let transfer = async |at, to: Option<u64>| within(cluster.handle(at).transfer(to.map(NodeId))).await;
+    assert_eq!(transfer(second, Some(99)).await, Err(TransferError::NotMember));
+    for (at, to) in [(second, first), (second, second), (first, third)] {
+        assert_eq!(transfer(at, Some(to)).await, Ok(()));
+        assert_eq!(cluster.handle(at).status().leader, Some(NodeId(to)));
+        assert_eq!(cluster.leader().await, to);
+    }
+    assert_eq!(transfer(first, None).await, Ok(()));
+    assert_ne!(cluster.leader().await, third);
+    reach(cluster.handle(first), add(1), 2).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_transfer_fails_without_a_leader() {
+    let mut cluster = Cluster::prepare(3);
+    cluster.start_member(1).await;
+    for to in [None, Some(NodeId(1)), Some(NodeId(2))] {
+        let refused = within(cluster.handle(1).transfer(to)).await;
+        assert_eq!(refused, Err(TransferError::NotLeader(None)));
+    }
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn waiting_for_an_index_ends_although_nothing_else_changes() {
+    let cluster = Cluster::start_patient().await;
+    cluster.connected().await;
+    let leader = cluster.leader().await;
+    let follower = NodeId(leader % 3 + 1);
+    let (leader, other) = (cluster.handle(leader), cluster.handle(follower.0));
+    reach(leader, add(1), 1).await;
+    let next = leader.status().last_log.index.next();
+    let (applied, durable, matched, ()) = within(async {
+        tokio::join!(
+            biased;
+            other.wait_for(|now| now.applied >= next),
+            leader.wait_for(|now| now.durable >= next),
+            leader.wait_for(|now| now.peers[&follower].matched >= Some(next)),
+            reach(leader, add(1), 2),
+        )
+    })
+    .await;
+    assert!(!applied.stopping && !durable.stopping && !matched.stopping);
     cluster.stop_all().await;
 }
 
@@ -284,35 +338,33 @@ async fn members_send_requests_to_each_other() {
 
 #[tokio::test]
 async fn a_follower_does_not_campaign_after_a_pause_of_its_process() {
-    let cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::prepare(3);
+    for id in [1, 2] {
+        cluster.start_member(id).await;
+    }
     let leader = cluster.leader().await;
-    cluster.connected().await;
-    reach(cluster.handle(leader), add(1), 1).await;
-    let follower = leader % 3 + 1;
-    let before = (
-        cluster.handle(follower).status().term,
-        changes(&cluster, follower),
-    );
+    // A node that is started on an executor runs there.
+    let executor = Executor::start().unwrap();
+    let resources = Resources {
+        listeners: vec![cluster.take_listener(3)],
+        disk: None,
+    };
+    let started = start_with(cluster.config(3), resources, Sum::open);
+    let (follower, running) = within(executor.runtime().spawn(started)).await.unwrap().unwrap();
+    reach(&follower, add(1), 1).await;
+    let seen = || (follower.status().term, follower.metrics().leader_changes.get());
+    let before = seen();
 
-    // This is the pause: the runtime's only thread is blocked for longer than any election timeout.
-    let pause = cluster.config(follower).election * 5 / 2;
-    let paused = cluster.members[&follower]
-        .runtime
-        .spawn(async move { std::thread::sleep(pause) });
+    // This is the pause: the driver's thread is blocked for longer than any election timeout.
+    let pause = cluster.config(3).election * 5 / 2;
+    let paused = executor.runtime().spawn(async move { std::thread::sleep(pause) });
     within(paused).await.unwrap();
 
     reach(cluster.handle(leader), add(1), 2).await;
-    assert_eq!(sum_at(cluster.handle(follower)).await, 2);
-    let after = (
-        cluster.handle(follower).status().term,
-        changes(&cluster, follower),
-    );
-    assert_eq!(before, after, "term and leader are as they were");
+    assert_eq!(sum_at(&follower).await, 2);
+    assert_eq!(before, seen(), "term and leader are as they were");
+    stop((follower, running)).await;
     cluster.stop_all().await;
-}
-
-fn changes(cluster: &Cluster, id: u64) -> u64 {
-    cluster.handle(id).metrics().leader_changes.get()
 }
 
 #[tokio::test]

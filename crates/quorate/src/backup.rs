@@ -1,0 +1,202 @@
+//! Backup and restore for any [`StateMachine`]. A backup is a [snapshot](Handle::snapshot) and, optionally, the
+//! [committed entries](Handle::committed_entries) after it. [`restore`] bootstraps a new cluster from them. The
+//! application decides where and how to store both; `docs/library/backup.md` has the procedure.
+
+use std::fmt;
+use std::io::{self, Read};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use quorate_base::{Disk, LogId, SnapshotReader, StateMachine};
+use thiserror::Error;
+
+use crate::config::Config;
+use crate::error::{Fatal, ReadError, StartError};
+use crate::found::found;
+use crate::group::handle::Handle;
+use crate::host::work::catch_panic;
+
+/// Replay lets the state machine flush after this many entries, which bounds its memory.
+const BATCH_ENTRIES: u64 = 1024;
+
+/// A restore asks for at least this many urgent jobs before it gives up, however long they take.
+const MIN_FLUSHES: usize = 16;
+
+/// The longest pause between two of these requests.
+const MAX_PAUSE: Duration = Duration::from_millis(100);
+
+/// A consistent view of the state, in the format that [`StateMachine::restore`] takes. Reading it may block, so
+/// do that outside of asynchronous tasks. The node continues meanwhile.
+///
+/// If the state machine panics while it produces the bytes, that read and all later ones return an error.
+pub struct Snapshot {
+    at: LogId,
+    /// After a panic the reader's position is unknown, so the panic replaces it.
+    reader: Result<Box<dyn SnapshotReader>, Fatal>,
+}
+
+impl Snapshot {
+    /// The last entry that the snapshot includes.
+    pub fn at(&self) -> LogId {
+        self.at
+    }
+}
+
+impl fmt::Debug for Snapshot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Snapshot")
+            .field("at", &self.at)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Read for Snapshot {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if buffer.is_empty() {
+            return Ok(0);
+        }
+        let failed = |panic: &Fatal| io::Error::other(format!("cannot read the snapshot: {panic}"));
+        let reader = self.reader.as_mut().map_err(|panic| failed(panic))?;
+        let chunk = match catch_panic(|| Ok(reader.read_chunk(buffer.len()))) {
+            Ok(chunk) => chunk?,
+            Err(panic) => {
+                let error = failed(&panic);
+                self.reader = Err(panic);
+                return Err(error);
+            }
+        };
+        buffer[..chunk.len()].copy_from_slice(&chunk);
+        Ok(chunk.len())
+    }
+}
+
+/// Why [`Handle::snapshot`] failed.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum SnapshotError {
+    /// The linearizable read failed. It is safe to retry.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// [`StateMachine::snapshot`] failed.
+    #[error("the state machine cannot open a snapshot: {0}")]
+    Machine(#[source] io::Error),
+}
+
+impl<S: StateMachine> Handle<S> {
+    /// Takes a snapshot of this node's state. It includes every command that any node has answered before this
+    /// call.
+    ///
+    /// # Errors
+    /// As [`read`](Handle::read), or if the state machine fails.
+    pub async fn snapshot(&self) -> Result<Snapshot, SnapshotError> {
+        let opened = self.read(|machine| (machine.applied(), machine.snapshot()));
+        let (at, reader) = opened.await?;
+        let reader = Ok(reader.map_err(SnapshotError::Machine)?);
+        Ok(Snapshot { at, reader })
+    }
+}
+
+/// Prepares [`Config::data_dir`] for a member of a new cluster, and returns the cluster's ID. This blocks.
+///
+/// The state is that of `snapshot`, taken at the entry `at`, after applying `entries`: the position and command
+/// of each [entry](crate::CommittedEntry) that follows it. Call this for every initial member, with the same
+/// members and the same backup, before any of them starts. The rules of [`found`] apply; with a
+/// [token](Config::token), members that were restored from different backups reject each other.
+///
+/// # Errors
+/// As [`found`]. [`StartError::Machine`] if the backup cannot be read, an entry is missing, or the state machine
+/// fails or makes nothing durable for four times [`Config::timeout`]. No node starts on the directory then, and
+/// the call can be repeated. If the state machine has its own files, empty the directory first: a machine that
+/// opens with applied entries is refused.
+pub fn restore<S: StateMachine>(
+    config: Config,
+    open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+    at: LogId,
+    snapshot: impl Read,
+    entries: impl IntoIterator<Item = io::Result<(LogId, Option<Bytes>)>>,
+) -> Result<u64, StartError> {
+    let (dir, patience) = (config.data_dir.clone(), config.shutdown_timeout());
+    found(config, |disk, first| {
+        if at.index < first.index || at.term < first.term {
+            return Err(invalid(format!("{at} is not the position of a snapshot")));
+        }
+        let mut machine = open(disk)?;
+        if machine.applied() != LogId::ZERO {
+            let why = format!(
+                "the state machine has already applied entry {}, probably in an earlier restore: empty the \
+                 directory {} and run the restore again",
+                machine.applied().index,
+                dir.display()
+            );
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
+        }
+        let mut snapshot = crc32c::Crc32cReader::new(snapshot);
+        machine.restore(at, &mut snapshot)?;
+        machine.batch_applied();
+        let mut checksum = snapshot.crc32c();
+        for entry in entries {
+            let (at, command) = entry?;
+            replay(&mut machine, at, command.as_ref())?;
+            checksum = crc32c::crc32c_append(checksum, command.as_deref().unwrap_or_default());
+        }
+        flush(&mut machine, patience)?;
+        let last = machine.applied();
+        Ok((last, last.index.0 << 32 | u64::from(checksum)))
+    })
+}
+
+fn replay(machine: &mut impl StateMachine, at: LogId, command: Option<&Bytes>) -> io::Result<()> {
+    let last = machine.applied();
+    if at.index.0.checked_sub(1) != Some(last.index.0) || at.term < last.term {
+        return Err(invalid(format!(
+            "the backup's entries are not consecutive: {at} follows {last}"
+        )));
+    }
+    match command {
+        Some(command) => machine.apply_without_output(at, command),
+        None => machine.skip(at),
+    }
+    if let Some(error) = machine.failure() {
+        return Err(error);
+    }
+    if at.index.0.is_multiple_of(BATCH_ENTRIES) {
+        machine.batch_applied();
+        if let Some(job) = machine.job(false) {
+            job()?;
+        }
+    }
+    Ok(())
+}
+
+/// The new log begins after the last entry, so the state machine must not need any entry again.
+/// A machine may also flush in the background, so this polls until `patience` passes without progress.
+fn flush(machine: &mut impl StateMachine, patience: Duration) -> io::Result<()> {
+    machine.batch_applied();
+    let (mut durable, mut progressed) = (machine.durable(), Instant::now());
+    let (mut attempts, mut pause) = (0, Duration::from_millis(1));
+    loop {
+        if let Some(job) = machine.job(true) {
+            job()?;
+        }
+        attempts += 1;
+        let reached = machine.durable();
+        if reached >= machine.applied().index {
+            return Ok(());
+        }
+        if reached > durable {
+            (durable, progressed) = (reached, Instant::now());
+        } else if attempts >= MIN_FLUSHES && progressed.elapsed() >= patience {
+            return Err(io::Error::other(format!(
+                "the restored state did not become durable, and made no progress for {patience:?}; the disk \
+                 may be full"
+            )));
+        }
+        std::thread::sleep(pause);
+        pause = MAX_PAUSE.min(2 * pause);
+    }
+}
+
+fn invalid(why: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why)
+}
