@@ -62,7 +62,10 @@ impl Pool {
         lock: Option<Arc<DirLock>>,
     ) -> io::Result<(Pool, oneshot::Receiver<()>)> {
         let (ended, gone) = oneshot::channel::<()>();
-        let pool = Pool { shared: Arc::default(), held: Arc::new((lock, ended)) };
+        let pool = Pool {
+            shared: Arc::default(),
+            held: Arc::new((lock, ended)),
+        };
         (0..threads).try_for_each(|_| pool.add_thread(false))?;
         Ok((pool, gone))
     }
@@ -74,7 +77,9 @@ impl Pool {
         if std::mem::replace(&mut state.is_stuck, waits) && waits && state.relief_threads < MAX_RELIEF {
             match self.add_thread(true) {
                 Ok(()) => state.relief_threads += 1,
-                Err(error) => tracing::error!(%error, "cannot start a thread: checkpoints and snapshots wait"),
+                Err(error) => {
+                    tracing::error!(%error, "cannot start a thread: checkpoints and snapshots wait")
+                }
             }
         }
     }
@@ -113,10 +118,10 @@ impl Shared {
             let woken = self.changed.wait_while(state, is_idle);
             state = woken.unwrap_or_else(PoisonError::into_inner);
             let Some(lane) = state.ready.pop_front() else {
-state.relief_threads -= usize::from(is_relief);
-return;
-};
-state.is_stuck = false;
+                state.relief_threads -= usize::from(is_relief);
+                return;
+            };
+            state.is_stuck = false;
             let task = lock(&lane.0.tasks).as_mut().and_then(VecDeque::pop_front);
             drop(state);
             task.expect("a ready lane has a task")();
@@ -168,9 +173,9 @@ mod tests {
         let (_release, released) = mpsc::channel::<()>();
         let began = report.clone();
         pool.lane().put(move || {
-began.send("stuck").unwrap();
-released.recv().unwrap_err();
-});
+            began.send("stuck").unwrap();
+            released.recv().unwrap_err();
+        });
         assert_eq!(reports.recv(), Ok("stuck"));
         pool.lane().put(move || report.send("other").unwrap());
         pool.relieve();

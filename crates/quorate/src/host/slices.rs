@@ -116,7 +116,9 @@ impl Slices {
 
     /// Schedules a batch, unless too many are running. Then the first that ends does.
     fn schedule(self: &Arc<Self>, state: &mut State) {
-        if state.batches < SLOW_THREADS + state.stuck_batches && !std::mem::replace(&mut state.is_scheduled, true) {
+        if state.batches < SLOW_THREADS + state.stuck_batches
+            && !std::mem::replace(&mut state.is_scheduled, true)
+        {
             let slices = self.clone();
             let complete = |slices: Arc<Slices>| {
                 let completions = std::mem::take(&mut slices.lock().completions);

@@ -191,7 +191,8 @@ impl<S: StateMachine> Driver<S> {
         }
         // Sleeping leaders do not notice by themselves that a follower is gone.
         let raft = self.node.raft();
-        let is_successor = |id| raft.config().voters.contains(&id) && self.can_succeed(self.attachment.public_id(id));
+        let is_successor =
+            |id| raft.config().voters.contains(&id) && self.can_succeed(self.attachment.public_id(id));
         let successors = raft.peers().filter(|(id, _)| is_successor(*id));
         if let Some((to, _)) = successors.max_by_key(|(_, peer)| peer.matched) {
             self.transfer(now, Some(to), reason);

@@ -228,7 +228,10 @@ impl Worker {
     fn read_for_groups(&mut self) -> Result<(), Fatal> {
         let mut reads = Vec::new();
         let (mut count, mut bytes) = (0, 0);
-        while count < MAX_READS.0 && bytes < MAX_READS.1 && let Some((client, work)) = self.backlog.reads.pop_front() {
+        while count < MAX_READS.0
+            && bytes < MAX_READS.1
+            && let Some((client, work)) = self.backlog.reads.pop_front()
+        {
             count += 1;
             if client.is_removed.load(Relaxed) {
                 continue;
@@ -275,7 +278,11 @@ impl Worker {
                 if since.elapsed() >= WARNING_INTERVAL {
                     *since = Instant::now();
                     let (group, bytes) = (group.0, self.wal.size());
-                    tracing::warn!(group, bytes, "the log is over its budget because a group does not compact its part");
+                    tracing::warn!(
+                        group,
+                        bytes,
+                        "the log is over its budget because a group does not compact its part"
+                    );
                 }
             }
             known => *known = blocker.map(|group| (group, Instant::now())),

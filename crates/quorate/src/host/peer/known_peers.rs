@@ -22,7 +22,7 @@ use super::own_addresses::OwnAddresses;
 use crate::data_dir::identity::Identity;
 use crate::data_dir::lock::DirLock;
 use crate::error::Fatal;
-use crate::host::work::{spawn_blocking, Report, Reports, panic_text};
+use crate::host::work::{Report, Reports, panic_text, spawn_blocking};
 
 /// How often the file is saved if a term has changed. New log positions alone come all the time: they are
 /// saved every tenth time.

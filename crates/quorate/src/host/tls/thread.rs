@@ -62,7 +62,8 @@ impl Thread {
                     Ok(_) => Box::pin(handshake()).await,
                     Err(_) => Err(io::Error::other("too many TLS handshakes are queued")),
                 }
-            }.in_current_span(),
+            }
+            .in_current_span(),
             runtime.handle(),
         );
         self.waiting.lock().push(begin);
