@@ -5,6 +5,7 @@ mod common;
 mod full_disks;
 mod groups;
 mod membership;
+mod patience;
 mod replication;
 mod requests;
 mod snapshots;

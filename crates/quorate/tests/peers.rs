@@ -242,6 +242,12 @@ async fn a_member_works_with_the_first_release_at_feature_level_1() {
     let frame = [&[body.len() as u8, 0, 0, 0][..], &crc, &body].concat();
     incoming.write_all(&frame).await.unwrap();
     status_when(cluster.handle(1), |now| now.term.0 == 7).await;
+    // That release would close the connection on a forwarded transfer.
+    let transferred = cluster.handle(1).transfer(Some(NodeId(1))).await;
+    assert!(
+        matches!(transferred, Err(quorate::TransferError::NotLeader(_))),
+        "{transferred:?}"
+    );
     status_when(cluster.handle(1), |now| now.peers[&NodeId(2)].connected).await;
     cluster.stop_all().await;
 }

@@ -561,4 +561,17 @@ mod tests {
             assert_eq!(failed, !sound, "the core hears of it: {:?}", out.inputs);
         }
     }
+
+    #[test]
+    fn a_transfer_that_takes_turns_waits_for_its_view_but_not_for_its_link() {
+        let (config, to) = (NodeConfig::new(NodeId(1), 1, 1), NodeId(2));
+        let (mut outgoing, mut out) = (Outgoing::new(&config), Outbox::default());
+        outgoing.takes_turns = true;
+        outgoing.start(0, to, Term(1), &mut out);
+        (1..100).for_each(|timeouts| outgoing.expire(timeouts * config.election, &mut out));
+        assert_eq!(out.inputs, []);
+        outgoing.link_down(to);
+        outgoing.expire(100 * config.election, &mut out);
+        assert_eq!(out.inputs, [Input::SnapshotSent { to, last: None }]);
+    }
 }

@@ -49,3 +49,21 @@ async fn draining_reports_the_groups_that_no_other_host_can_lead() {
     assert!(matches!(error, GroupError::StillLeading(2)), "{error}");
     hosts.write(A, G1, 1).await;
 }
+
+#[tokio::test]
+async fn a_preferred_replica_that_avoids_leading_is_not_handed_its_leadership_back() {
+    let hosts = Hosts::start(&THREE).await;
+    hosts.create(1, &THREE).await;
+    hosts.rest(&[1, 0, 0]).await;
+    // Only a host that has been up for two election timeouts gets leaderships back.
+    tokio::time::sleep(ELECTION * 3).await;
+    hosts.replica(A, G1).await.avoid_leading(true);
+    eventually(|| async {
+        tokio::time::sleep(ELECTION).await;
+        let has_left = hosts.on(A).stats().leaders == 0;
+        tokio::time::sleep(ELECTION).await;
+        has_left && hosts.on(A).stats().leaders == 0
+    })
+    .await;
+    hosts.write(A, G1, 1).await;
+}

@@ -201,7 +201,7 @@ async fn threads_and_descriptors_do_not_grow_with_the_groups() {
     // Spare threads linger for seconds, so this is the highest count. A busy machine makes it higher.
     let (threads, descriptors) = (count("task") - threads, count("fd") - descriptors);
     assert!(
-        threads <= 50 && descriptors <= 20,
+        threads <= 32 && descriptors <= 20,
         "{threads} threads, {descriptors} descriptors"
     );
     within(host.shutdown()).await;
