@@ -87,7 +87,10 @@ pub enum ChangeRefusal {
     #[error("the change has no effect")]
     Nothing,
     /// Some member runs a release that does not know membership changes.
-    #[error("some members run a release that does not support membership changes: upgrade all members first")]
+    #[error(
+        "membership changes are not available: upgrade all members first, or use `Groups::relocate` if this is \
+         one of many groups"
+    )]
     Level,
     /// A reason for which any request can fail.
     #[error(transparent)]

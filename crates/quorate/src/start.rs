@@ -53,7 +53,7 @@ impl Future for Running {
 }
 
 /// Starts a node from the current tokio runtime, which needs its I/O and time drivers. The node runs on an
-/// [`Executor`], and ends if the current runtime does. `open` opens the state
+/// [`Executor`](crate::Executor), and ends if the current runtime does. `open` opens the state
 /// machine on the node's disk. The node itself uses the file names `wal-…`, `identity`, `boots`, `peers`,
 /// `whereabouts`, `refused`, `LOCK`, `incoming-snapshot`, `quorate-groups` and `quorate-unfinished` there,
 /// some of them also

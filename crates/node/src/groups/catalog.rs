@@ -75,13 +75,13 @@ pub enum CatalogError {
     #[error("group {0} was removed, and its ID cannot be reused")]
     Removed(GroupId),
     /// The group has no replica on this host.
-    #[error("the group has no replica on host {:x}", .0.0)]
+    #[error("the group has no replica on host {:#x}", .0.0)]
     NoReplica(NodeId),
     /// The group has a replica on this host, possibly one that is moving away.
-    #[error("the group already has a replica on host {:x}", .0.0)]
+    #[error("the group already has a replica on host {:#x}", .0.0)]
     HasReplica(NodeId),
     /// This host is drained.
-    #[error("host {:x} is drained and gets no new replicas", .0.0)]
+    #[error("host {:#x} is drained and gets no new replicas", .0.0)]
     Drained(NodeId),
 }
 

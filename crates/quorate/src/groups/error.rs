@@ -19,7 +19,7 @@ pub enum GroupError {
     #[error("cannot update the catalog of groups: {0}")]
     Unavailable(#[source] ProposeError),
     /// This is not a host of the cluster.
-    #[error("{:x} is not a host of this cluster", .0.0)]
+    #[error("{:#x} is not a host of this cluster", .0.0)]
     UnknownHost(NodeId),
     /// The group's replica on this host has stopped after an error.
     #[error("the replica of group {0} on this host has failed: {1}")]
@@ -28,7 +28,7 @@ pub enum GroupError {
     #[error("the move of group {0} was redirected to another host")]
     Redirected(GroupId),
     /// Every other host that is up and not drained has a replica of this group already.
-    #[error("no other host can take a replica of group {0}")]
+    #[error("no other host can take a replica of group {0}; the host stays drained until `undrain`")]
     NoDestination(GroupId),
     /// The drained host still leads this many groups, since none of their other replicas can take over.
     #[error("the host is drained, but no other replica has taken over {0} of its groups")]

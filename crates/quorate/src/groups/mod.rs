@@ -28,12 +28,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_base::{GroupId, NodeId, StateMachine};
-use quorate_node::groups::{CatalogError, Command};
+use quorate_node::groups::{CatalogError, Command, HOST};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::config::Config;
-use crate::error::{ChangeError, Fatal, PeerRequestError, ProposeError, Reason};
+use crate::error::{ChangeError, ChangeRefusal, Fatal, PeerRequestError, ProposeError, Reason};
 use crate::group::handle::Handle;
 use crate::group::membership::{MemberChange, Membership};
 use crate::group::status::Status;
@@ -164,8 +164,11 @@ impl<S: StateMachine> Groups<S> {
     /// Waits until this host has a running replica of a group, without a time limit.
     ///
     /// # Errors
-    /// If the group was removed, or the replica has failed.
+    /// If the ID is reserved, the group was removed, or the replica has failed.
     pub async fn wait_for(&self, group: GroupId) -> Result<Handle<S>, GroupError> {
+        if group == GroupId::ZERO || group == HOST {
+            return Err(CatalogError::Reserved(group).into());
+        }
         let check = || match self.catalog.lock().placement(group) {
             Err(removed @ CatalogError::Removed(_)) => Some(Err(removed.into())),
             _ => self.replica(group),
@@ -234,12 +237,18 @@ impl<S: StateMachine> Groups<S> {
     /// to run groups. [Evacuate](Groups::evacuate) a host before you remove it: its replicas stop with it.
     ///
     /// # Errors
-    /// As [`Handle::change_membership`].
+    /// As [`Handle::change_membership`]. Without `force`, removing a host that still has replicas fails with
+    /// [`ChangeRefusal::WouldLoseQuorum`].
     pub async fn change_hosts(
         &self,
         changes: Vec<MemberChange>,
         force: bool,
     ) -> Result<Membership, ChangeError> {
+        for change in changes.iter().filter(|_| !force) {
+            if let MemberChange::Remove(host) = change {
+                self.check_removal(*host).await.map_err(ChangeError::NotDone)?;
+            }
+        }
         self.root.change_membership(changes, force).await
     }
 
@@ -313,6 +322,25 @@ impl<S: StateMachine> Groups<S> {
             Err(error) => Some(Err(error.into())),
         };
         self.slots.wait(group, check).await
+    }
+
+    /// A removed host never returns, so a group that needs its replica for a majority would be lost.
+    async fn check_removal(&self, host: NodeId) -> Result<(), ChangeRefusal> {
+        self.root
+            .catch_up()
+            .await
+            .map_err(|error| ChangeRefusal::Request(error.0))?;
+        let catalog = self.catalog.lock();
+        let replicas = catalog
+            .groups()
+            .filter(|(_, placement)| placement.replica_on(host).is_some())
+            .count();
+        if replicas > 0 {
+            let host = format_args!("{:x}", host.0);
+            tracing::warn!(%host, replicas, "not removing a host that has replicas: evacuate it first");
+            return Err(ChangeRefusal::WouldLoseQuorum);
+        }
+        Ok(())
     }
 
     async fn check_hosts(&self, hosts: &[NodeId]) -> Result<(), GroupError> {

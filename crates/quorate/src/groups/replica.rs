@@ -119,7 +119,7 @@ impl<S: StateMachine> Host<S> {
             Ok(()) | Err(Fatal::Removed) => return self.slots.set(group, Some(Slot::Stopped)),
             Err(fatal) => Arc::new(fatal),
         };
-        tracing::error!(%fatal, "a group has failed on this host");
+        tracing::error!(%fatal, "the replica of this group has failed; the other groups continue");
         self.slots.set(group, Some(Slot::Failed(fatal.clone())));
         self.router.events.announce(GroupEvent::Failed(group, fatal));
     }

@@ -53,6 +53,11 @@ async fn status_and_raft_state_show_hosts() {
         .change_membership(vec![MemberChange::Remove(C)], true)
         .await;
     assert_eq!(change, Err(ChangeError::NotDone(ChangeRefusal::Level)));
+    let reserved = within(hosts.on(A).wait_for(GroupId(0))).await;
+    assert!(matches!(
+        reserved,
+        Err(GroupError::Refused(CatalogError::Reserved(_)))
+    ));
     // 2 is the ID of one of the replicas.
     let transfer = repeat(
         || replica.transfer(Some(NodeId(2))),

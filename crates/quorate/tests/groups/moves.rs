@@ -209,7 +209,15 @@ async fn a_host_that_was_removed_too_early_can_still_be_evacuated() {
     hosts.create(1, &THREE).await;
     hosts.write(A, G1, 1).await;
     hosts.crash(A).await;
-    change_hosts(hosts.on(B), MemberChange::Remove(A)).await;
+    let remove = |force| hosts.on(B).change_hosts(vec![MemberChange::Remove(A)], force);
+    let is_temporary = |error: &ChangeError| matches!(error, ChangeError::NotDone(ChangeRefusal::Request(_)));
+    let refused = repeat(|| remove(false), is_temporary).await;
+    assert_eq!(refused, Err(ChangeError::NotDone(ChangeRefusal::WouldLoseQuorum)));
+    eventually(|| async {
+        drop(remove(true).await);
+        !hosts.on(B).host_status().membership.members.contains_key(&A)
+    })
+    .await;
     done(|| hosts.on(B).catch_up()).await.unwrap();
     evacuate(hosts.on(B), A).await;
     assert_placed(&hosts, G1, &[B, C, D], &[1]).await;

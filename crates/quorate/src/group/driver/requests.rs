@@ -116,7 +116,6 @@ impl<S: StateMachine> Driver<S> {
             return;
         }
         if self.attachment.seat().is_some() {
-            tracing::warn!("the membership of one of many groups is changed with `Groups::relocate`");
             let _ = reply.send(Err(ChangeError::NotDone(ChangeRefusal::Level)));
             return;
         }

@@ -356,7 +356,7 @@ impl Dialer {
         };
         tokio::select! {
             why = write => why,
-            () = drain => "it is no longer a member".to_owned(),
+            () = drain => "it is no longer a member, or this node is stopping".to_owned(),
             () = self.reconnect.notified(), if !bulk => "it is not responding".to_owned(),
             // The peer never writes on this connection. Whatever comes ends it.
             read = reading.read(&mut unexpected) => match read {
