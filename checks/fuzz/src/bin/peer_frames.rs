@@ -26,6 +26,7 @@ use libfuzzer_sys::fuzz_target;
 use quorate_base::{Index, LogId, NodeId, Term};
 use quorate_fuzz::{Chunked, block_on, normalize, parts, seed};
 use quorate_node::entry::{self, Content, Entry};
+use quorate_node::groups::{self, Envelope};
 use quorate_node::{PeerMessage, RequestId, wire};
 use quorate_raft::{Change, Membership, Promote, SnapMeta};
 
@@ -52,15 +53,21 @@ async fn check(stream: &[u8], size: usize) {
     assert!(error.is_none() || chunked_error.is_some(), "{error:?}");
 
     for mut frame in frames {
-        if let Arrived::Message(PeerMessage::SnapshotBegin { meta, .. }) = &mut frame {
+        if let Arrived::Message(PeerMessage::SnapshotBegin { meta, .. })
+        | Arrived::Envelope(Envelope {
+            content: groups::Content::Message(PeerMessage::SnapshotBegin { meta, .. }),
+            ..
+        }) = &mut frame
+        {
             normalize(&mut meta.config);
         }
         let item = match &frame {
             Arrived::Message(message) => Item::Message(message.clone()),
             Arrived::Request(request) => Item::Request(request.clone()),
+            Arrived::Envelope(envelope) => Item::Envelope(envelope.clone()),
             Arrived::OfGroup(_) => continue,
         };
-        if let Item::Message(PeerMessage::Append { entries, .. }) = &item {
+        if let Some(PeerMessage::Append { entries, .. }) = item.message() {
             entries.iter().for_each(check_entry);
         }
         let (mut buffer, mut written) = (WriteBuffer::default(), Vec::new());
