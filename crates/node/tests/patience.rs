@@ -11,9 +11,9 @@ const LEADER: NodeId = NodeId(1);
 const ME: NodeId = NodeId(2);
 const ELECTION: u64 = 1_000_000_000;
 
-/// The role of a follower after these messages of its leader, and then silence for this many election timeouts.
+/// The role and the notices of a follower after these messages of its leader, and then silence for this many election timeouts.
 /// Leases turn off fast elections, so only the election timer counts.
-fn role_after(bodies: &[Body], timeouts: u64) -> RoleKind {
+fn after(bodies: &[Body], timeouts: u64) -> (RoleKind, Vec<Content>) {
     let (mut catalog, hosts) = (Catalog::default(), [1, 2, 3].map(NodeId).to_vec());
     catalog.apply(&Command::Create { group: GROUP, hosts }).unwrap();
     let label = catalog.placement(GROUP).unwrap().label_on(ME).unwrap();
@@ -47,8 +47,12 @@ fn role_after(bodies: &[Body], timeouts: u64) -> RoleKind {
         }
         turn(0, &mut node, &mut hosted);
     }
-    turn(timeouts * ELECTION, &mut node, &mut hosted);
-    node.raft().role()
+    (0..2).for_each(|_| turn(timeouts * ELECTION, &mut node, &mut hosted));
+    let notices = hosted
+        .take_notices()
+        .into_iter()
+        .map(|(_, envelope)| envelope.content);
+    (node.raft().role(), notices.collect())
 }
 
 #[test]
@@ -61,13 +65,9 @@ fn a_late_heartbeat_from_a_host_that_is_up_causes_no_election() {
         next: Term(2),
         last: LogId::ZERO,
     };
-    assert_eq!(
-        role_after(std::slice::from_ref(&heartbeat), 7),
-        RoleKind::Follower
-    );
-    assert_eq!(
-        role_after(std::slice::from_ref(&heartbeat), 16),
-        RoleKind::PreCandidate
-    );
-    assert_eq!(role_after(&[heartbeat, pre_vote], 2), RoleKind::PreCandidate);
+    let bodies = [heartbeat, pre_vote];
+    assert_eq!(after(&bodies[..1], 0), (RoleKind::Follower, vec![]));
+    assert_eq!(after(&bodies[..1], 7), (RoleKind::Follower, vec![Content::Wake]));
+    assert_eq!(after(&bodies[..1], 16).0, RoleKind::PreCandidate);
+    assert_eq!(after(&bodies, 2).0, RoleKind::PreCandidate);
 }

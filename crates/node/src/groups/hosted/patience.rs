@@ -3,13 +3,15 @@
 //! cause more.
 //!
 //! A real failure does not depend on these timeouts. The view shows a lost host, a replica that stops says so, and
-//! a leader that has stepped down asks for pre-votes.
+//! a leader that has stepped down asks for pre-votes. A follower that has heard nothing for the usual timeout asks
+//! its leader, which may have gone to sleep without it.
 
 use quorate_base::{NodeId, Term};
 use quorate_raft::{Body, Message, RoleKind, quorum};
 
 use super::Hosted;
 use crate::event::Nanos;
+use crate::groups::envelope::Content;
 use crate::message::PeerMessage;
 use crate::node::Node;
 
@@ -19,6 +21,8 @@ pub(super) struct Patience {
     led: Option<Term>,
     /// The last term whose leader has asked for pre-votes.
     vacated: Option<Term>,
+    /// This follower has asked its leader about the present silence.
+    has_asked: bool,
 }
 
 impl Patience {
@@ -50,6 +54,14 @@ impl Hosted {
             Some(leader) => self.is_present(leader) && self.patience.vacated != Some(raft.term()),
             None => false,
         };
+        let silent_leader = raft
+            .leader()
+            .filter(|id| *id != self.me.id && is_patient && !node.withholds_vote());
+        if !std::mem::replace(&mut self.patience.has_asked, silent_leader.is_some())
+            && let Some(leader) = silent_leader
+        {
+            self.notify(leader, Content::Wake);
+        }
         node.set_patient(now, is_patient);
     }
 }

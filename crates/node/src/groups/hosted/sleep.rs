@@ -2,7 +2,7 @@
 //!
 //! A leader that has been idle for half a heartbeat interval, with everything committed and all present
 //! followers up to date, tells them to sleep. They then rely on the beats of its host. There is no
-//! acknowledgement: a follower that misses the notice times out, and its pre-vote wakes the leader.
+//! acknowledgement: a follower that misses the notice asks for it after an election timeout.
 //!
 //! Any request or message wakes a replica, and one that is awake runs plain Raft and so wakes the others. Waking
 //! restarts each timer in full, which only lengthens a follower's promise not to vote, and a leader's lease runs
