@@ -1,0 +1,277 @@
+"""Servers to check, on free loopback ports: a real ZooKeeper and a Quorate cluster behind one interface, and their Java dependencies."""
+
+import fcntl
+import hashlib
+import json
+import os
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.request
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Self, TypeVar
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "interop"))
+
+from targets import free_ports  # noqa: E402
+
+CACHE = Path(__file__).resolve().parents[2] / "target" / "zookeeper"
+HOST = "127.0.0.1"
+TIMEOUT = 120
+# The server needs the last three at run time, but its POM does not pull them in.
+ZOOKEEPER = (
+    "org.apache.zookeeper:zookeeper:3.9.6",
+    "io.dropwizard.metrics:metrics-core:4.1.12.1",
+    "org.xerial.snappy:snappy-java:1.1.10.5",
+    "commons-cli:commons-cli:1.5.0",
+)
+# Short checks spend most of their CPU time in the JVM's optimizing compiler. Benchmarks must not use these options.
+QUICK_JVM = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx512m")
+
+T = TypeVar("T")
+
+
+def classpath(*coordinates: str) -> str:
+    """The class path of Maven artifacts (`group:artifact:version[:classifier]`) and their dependencies, downloaded on first use."""
+    project = CACHE / "classpaths" / hashlib.sha256(" ".join(coordinates).encode()).hexdigest()[:16]
+    project.mkdir(parents=True, exist_ok=True)
+    result = project / "classpath"
+
+    def cached() -> bool:
+        return result.exists() and all(Path(jar).exists() for jar in result.read_text().split(os.pathsep))
+
+    if not cached():
+        # Maven's local repository does not support concurrent writers.
+        with open(CACHE / "maven.lock", "w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if not cached():
+                resolve(coordinates, project).rename(result)
+    return result.read_text()
+
+
+def resolve(coordinates: Sequence[str], project: Path) -> Path:
+    def element(coordinate: str) -> str:
+        fields = zip(("groupId", "artifactId", "version", "classifier"), coordinate.split(":"))
+        return "".join(f"<{tag}>{value}</{tag}>" for tag, value in fields)
+
+    dependencies = "".join(f"<dependency>{element(coordinate)}</dependency>" for coordinate in coordinates)
+    pom, output = project / "pom.xml", project / "classpath.new"
+    pom.write_text(
+        f"<project><modelVersion>4.0.0</modelVersion>{element('quorate:check:0')}<dependencies>{dependencies}</dependencies></project>"
+    )
+    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:build-classpath"
+    command = ["mvn", "-B", "-q", "-f", str(pom), f"-Dmaven.repo.local={CACHE / 'repository'}", f"-Dmdep.outputFile={output}", goal]
+    run = subprocess.run(command, capture_output=True, text=True, stdin=subprocess.DEVNULL)
+    if run.returncode != 0:
+        raise RuntimeError(f"Maven cannot resolve {', '.join(coordinates)}:\n{run.stdout[-3000:]}{run.stderr[-1000:]}")
+    return output
+
+
+def four_letter_word(address: str, word: str) -> str:
+    host, _, port = address.rpartition(":")
+    with socket.create_connection((host, int(port)), timeout=5) as connection:
+        connection.sendall(word.encode())
+        return connection.makefile("rb").read().decode()
+
+
+class Servers(ABC):
+    """Members that serve ZooKeeper's protocol for the duration of a `with` block. Members are numbered from 0.
+
+    `addresses` ("host:port"), `data_directories` and `logs` have one entry for each member, and do not change on a restart.
+    """
+
+    name: str
+
+    def __init__(self, members: int) -> None:
+        self.members = members
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self.environment = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD", "QUORATE"))}
+
+    @abstractmethod
+    def command(self, i: int) -> list[str]:
+        """Writes the member's configuration, if it has any, and returns its command line."""
+
+    @abstractmethod
+    def role(self, i: int) -> str | None:
+        """Either "leader" or "follower", or None while the member does not serve. May raise OSError instead."""
+
+    def __enter__(self) -> Self:
+        self.directory = Path(tempfile.mkdtemp(prefix=f"check-{self.name}-"))
+        ports = [f"{HOST}:{port}" for port in free_ports(3 * self.members)]
+        self.addresses, self.peer_addresses, self.other_addresses = ports[0::3], ports[1::3], ports[2::3]
+        self.data_directories = [self.directory / f"n{i}" for i in range(self.members)]
+        self.logs = [self.directory / f"n{i}.log" for i in range(self.members)]
+        try:
+            for i in range(self.members):
+                self.start(i, wait=False)
+            for i in range(self.members):
+                self.wait_until_serving(i)
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for i in list(self.processes):
+            self.kill(i)
+        shutil.rmtree(self.directory, ignore_errors=True)
+
+    @property
+    def connect_string(self) -> str:
+        return ",".join(self.addresses)
+
+    @property
+    def pids(self) -> list[int | None]:
+        """The process ID of each member, or None if it has been killed."""
+        return [self.processes[i].pid if i in self.processes else None for i in range(self.members)]
+
+    def start(self, i: int, wait: bool = True) -> None:
+        """Starts a member with the data that it has. Waiting until it serves requires a quorum."""
+        assert i not in self.processes, f"member {i} is already running"
+        with open(self.logs[i], "a") as log:
+            self.processes[i] = subprocess.Popen(self.command(i), stdout=log, stderr=log, stdin=subprocess.DEVNULL, env=self.environment)
+        if wait:
+            self.wait_until_serving(i)
+
+    def kill(self, i: int) -> None:
+        """Sends SIGKILL, and waits for the process to exit."""
+        process = self.processes.pop(i)
+        process.kill()
+        process.wait()
+
+    def leader(self) -> int:
+        """Waits until a running member is the leader. A single member counts as one."""
+        return self.wait_for("a leader", lambda: next((i for i in self.processes if self.current_role(i) == "leader"), None))
+
+    def wait_until_serving(self, i: int) -> None:
+        self.wait_for(f"member {i} to serve", lambda: self.current_role(i))
+
+    def current_role(self, i: int) -> str | None:
+        try:
+            return self.role(i)
+        except OSError:
+            return None
+
+    def wait_for(self, what: str, poll: Callable[[], T | None]) -> T:
+        """Polls until the result is not None. Fails early if a member exits by itself."""
+        deadline = time.monotonic() + TIMEOUT
+        while (result := poll()) is None:
+            for i, process in self.processes.items():
+                if process.poll() is not None:
+                    raise RuntimeError(f"{self.name} member {i} exited with code {process.returncode}:\n{self.log_tail(i)}")
+            if time.monotonic() > deadline:
+                raise RuntimeError(f"{self.name}: timed out waiting for {what}:\n" + "\n".join(map(self.log_tail, self.processes)))
+            time.sleep(0.05)
+        return result
+
+    def log_tail(self, i: int) -> str:
+        return self.logs[i].read_text(errors="replace")[-2000:]
+
+
+class ZooKeeper(Servers):
+    """Apache ZooKeeper 3.9.6: standalone, or an ensemble.
+
+    `jaas` is a JAAS file with a `Server` section, which enables SASL DIGEST-MD5. `settings` are added to zoo.cfg.
+    """
+
+    name = "zookeeper"
+
+    def __init__(
+        self,
+        members: int = 1,
+        jvm_options: Sequence[str] = QUICK_JVM,
+        jaas: Path | None = None,
+        force_sync: bool = True,
+        settings: Mapping[str, str] | None = None,
+    ) -> None:
+        super().__init__(members)
+        self.jvm_options, self.jaas, self.force_sync, self.settings = jvm_options, jaas, force_sync, settings or {}
+
+    def command(self, i: int) -> list[str]:
+        data = self.data_directories[i]
+        data.mkdir(exist_ok=True)
+        settings = {
+            "tickTime": "2000",
+            "initLimit": "30",
+            "syncLimit": "10",
+            "dataDir": str(data),
+            "clientPortAddress": HOST,
+            "clientPort": self.addresses[i].rpartition(":")[2],
+            "maxClientCnxns": "0",
+            "admin.enableServer": "false",
+            "4lw.commands.whitelist": "*",
+            "extendedTypesEnabled": "true",
+            "forceSync": "yes" if self.force_sync else "no",
+        }
+        if self.members > 1:
+            (data / "myid").write_text(f"{i + 1}\n")
+            for k, (peer, election) in enumerate(zip(self.peer_addresses, self.other_addresses)):
+                settings[f"server.{k + 1}"] = f"{peer}:{election.rpartition(':')[2]}"
+        options = ["-Dzookeeper.jmx.log4j.disable=true", "-Djava.net.preferIPv4Stack=true", f"-Dlogback.configurationFile={self.logback()}"]
+        if self.jaas:
+            settings["authProvider.sasl"] = "org.apache.zookeeper.server.auth.SASLAuthenticationProvider"
+            options += [f"-Djava.security.auth.login.config={self.jaas}", "-Dzookeeper.fips-mode=false"]
+        configuration = self.directory / f"n{i}.cfg"
+        configuration.write_text("".join(f"{name}={value}\n" for name, value in {**settings, **self.settings}.items()))
+        main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
+        return ["java", *options, *self.jvm_options, "-cp", classpath(*ZOOKEEPER), main, str(configuration)]
+
+    def logback(self) -> Path:
+        """Without a configuration, every request is logged at debug level."""
+        path = self.directory / "logback.xml"
+        if not path.exists():
+            path.write_text(
+                '<configuration><appender name="out" class="ch.qos.logback.core.ConsoleAppender">'
+                "<encoder><pattern>%d %level %logger{0} %msg%n%ex{3}</pattern></encoder></appender>"
+                '<root level="WARN"><appender-ref ref="out"/></root></configuration>'
+            )
+        return path
+
+    def role(self, i: int) -> str | None:
+        lines = four_letter_word(self.addresses[i], "srvr").splitlines()
+        mode = next((line.removeprefix("Mode: ") for line in lines if line.startswith("Mode: ")), None)
+        return "leader" if mode == "standalone" else mode
+
+
+class Quorate(Servers):
+    """`quorate serve` with the ZooKeeper port. `endpoints` are the members' etcd URLs, which also serve /metrics."""
+
+    name = "quorate"
+
+    def __init__(self, binary: str | Path, members: int = 1, flags: Sequence[str] = ()) -> None:
+        super().__init__(members)
+        self.binary, self.flags = Path(binary).resolve(), flags
+
+    @property
+    def endpoints(self) -> list[str]:
+        return [f"http://{address}" for address in self.other_addresses]
+
+    def command(self, i: int) -> list[str]:
+        peers = [f"http://{address}" for address in self.peer_addresses]
+        return [
+            str(self.binary),
+            "serve",
+            f"--name=n{i}",
+            f"--data-dir={self.data_directories[i]}",
+            f"--listen-client-urls={self.endpoints[i]}",
+            f"--advertise-client-urls={self.endpoints[i]}",
+            f"--listen-peer-urls={peers[i]}",
+            f"--initial-advertise-peer-urls={peers[i]}",
+            f"--initial-cluster={','.join(f'n{k}={url}' for k, url in enumerate(peers))}",
+            f"--listen-zookeeper-urls=tcp://{self.addresses[i]}",
+            *self.flags,
+        ]
+
+    def role(self, i: int) -> str | None:
+        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with direct.open(f"{self.endpoints[i]}/health", timeout=5) as reply:
+            if json.load(reply)["health"] != "true" or four_letter_word(self.addresses[i], "ruok") != "imok":
+                return None
+        with direct.open(f"{self.endpoints[i]}/v3/maintenance/status", data=b"{}", timeout=5) as reply:
+            status = json.load(reply)
+        return "leader" if status.get("leader") == status["header"]["member_id"] else "follower"
