@@ -23,12 +23,13 @@ from targets import free_ports  # noqa: E402
 CACHE = Path(__file__).resolve().parents[2] / "target" / "zookeeper"
 HOST = "127.0.0.1"
 TIMEOUT = 120
-# The server needs the last three at run time, but its POM does not pull them in.
+# The server needs the last four at run time, but its POM does not pull them in.
 ZOOKEEPER = (
     "org.apache.zookeeper:zookeeper:3.9.6",
     "io.dropwizard.metrics:metrics-core:4.1.12.1",
     "org.xerial.snappy:snappy-java:1.1.10.5",
     "commons-cli:commons-cli:1.5.0",
+    "org.slf4j:slf4j-simple:2.0.13",
 )
 # Short checks spend most of their CPU time in the JVM's optimizing compiler. Benchmarks must not use these options.
 QUICK_JVM = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx512m")
@@ -212,7 +213,7 @@ class ZooKeeper(Servers):
             (data / "myid").write_text(f"{i + 1}\n")
             for k, (peer, election) in enumerate(zip(self.peer_addresses, self.other_addresses)):
                 settings[f"server.{k + 1}"] = f"{peer}:{election.rpartition(':')[2]}"
-        options = ["-Dzookeeper.jmx.log4j.disable=true", "-Djava.net.preferIPv4Stack=true", f"-Dlogback.configurationFile={self.logback()}"]
+        options = ["-Dzookeeper.jmx.log4j.disable=true", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"]
         if self.jaas:
             settings["authProvider.sasl"] = "org.apache.zookeeper.server.auth.SASLAuthenticationProvider"
             options += [f"-Djava.security.auth.login.config={self.jaas}", "-Dzookeeper.fips-mode=false"]
@@ -220,17 +221,6 @@ class ZooKeeper(Servers):
         configuration.write_text("".join(f"{name}={value}\n" for name, value in {**settings, **self.settings}.items()))
         main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
         return ["java", *options, *self.jvm_options, "-cp", classpath(*ZOOKEEPER), main, str(configuration)]
-
-    def logback(self) -> Path:
-        """Without a configuration, every request is logged at debug level."""
-        path = self.directory / "logback.xml"
-        if not path.exists():
-            path.write_text(
-                '<configuration><appender name="out" class="ch.qos.logback.core.ConsoleAppender">'
-                "<encoder><pattern>%d %level %logger{0} %msg%n%ex{3}</pattern></encoder></appender>"
-                '<root level="WARN"><appender-ref ref="out"/></root></configuration>'
-            )
-        return path
 
     def role(self, i: int) -> str | None:
         lines = four_letter_word(self.addresses[i], "srvr").splitlines()
