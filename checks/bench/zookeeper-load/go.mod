@@ -1,0 +1,3 @@
+module quorate-bench-zookeeper-load
+
+go 1.26.0
