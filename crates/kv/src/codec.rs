@@ -16,9 +16,10 @@ use crate::types::{
     AlarmAction, AlarmKind, Compare, CompareOp, CompareTarget, DeleteRangeRequest, PutRequest, RangeRequest,
     RequestOp, SortOrder, SortTarget, TxnRequest,
 };
+use crate::zookeeper;
 
 /// The version that this code writes. It reads no other.
-const VERSION: u8 = 1;
+pub(crate) const VERSION: u8 = 1;
 /// Grants and revocations have two forms each. With `NAMED_GRANT` the lease remembers the index of its entry,
 /// and `NAMED_EXPIRY` names that index. `REVOKE` is for revocations by clients, and for expiries that members
 /// of the first release propose.
@@ -30,6 +31,8 @@ const NAMED_EXPIRY: u8 = 9;
 const AUTH: u8 = 10;
 /// Before the tag of any command: the user who sent it. Only while authentication is on.
 const REQUESTER: u8 = 11;
+/// A [`zookeeper::Command`], which has its own encoding.
+pub(crate) const ZOOKEEPER: u8 = 12;
 /// The maximum depth of nested transactions. [`check`](crate::check) allows one level for each operation of
 /// its default budget of 128, and an empty leaf.
 const MAX_DEPTH: u32 = 130;
@@ -87,6 +90,9 @@ impl Command {
     /// that it grants or revokes. Other commands are not decoded.
     pub fn conflict_key(bytes: &Bytes) -> Option<u64> {
         let mut tag = *bytes.get(1)?;
+        if tag == ZOOKEEPER {
+            return zookeeper::Command::lease_of(bytes).map(i64::cast_unsigned);
+        }
         if tag == REQUESTER {
             let mut input = Reader(bytes.slice(2..));
             input.bytes("user").ok()?;
@@ -230,7 +236,7 @@ fn decode(bytes: &Bytes) -> Result<(Option<Requester>, Command), DecodeError> {
     }
 }
 
-fn undefined<T>(what: &'static str, value: u8) -> Result<T, DecodeError> {
+pub(crate) fn undefined<T>(what: &'static str, value: u8) -> Result<T, DecodeError> {
     Err(DecodeError::Undefined {
         what,
         value: u64::from(value),
@@ -385,7 +391,7 @@ impl<B: Buf> Reader<B> {
     }
 
     /// Reads a flags byte. Only its lowest `used` bits may be set.
-    fn flags(&mut self, what: &'static str, used: u32) -> Result<u8, DecodeError> {
+    pub(crate) fn flags(&mut self, what: &'static str, used: u32) -> Result<u8, DecodeError> {
         let flags = self.byte(what)?;
         if u32::from(flags) >> used != 0 {
             return undefined(what, flags);
@@ -415,7 +421,7 @@ impl<B: Buf> Reader<B> {
 
     /// Reads a length, or a count of items. Each takes at least a byte, so one above the remaining bytes is
     /// garbage and must not allocate memory.
-    fn count(&mut self, what: &'static str) -> Result<usize, DecodeError> {
+    pub(crate) fn count(&mut self, what: &'static str) -> Result<usize, DecodeError> {
         let count = self.varint(what)?;
         match usize::try_from(count) {
             Ok(count) if count <= self.0.remaining() => Ok(count),

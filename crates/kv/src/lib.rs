@@ -9,10 +9,12 @@
 //! | `rules/` | [`Kv`], the state machine: commands, reads, and the checks of requests |
 //! | `store/` | the tables in memory and on disk, snapshots, the file |
 //! | [`lease`] | leases on the leader: their expiry and renewal |
+//! | [`zookeeper`], [`reserved`] | ZooKeeper's tree and sessions, in keys that etcd's commands cannot change |
 //! | [`watch`] | the delivery of events to watchers |
 //!
 //! `lease` uses `rules`, `rules` uses `store` and `watch`, and `store` uses `auth`. Nothing depends the other
-//! way round. Nothing here knows Raft, sockets or the time.
+//! way round. `zookeeper` is a second set of rules for the same [`Kv`].
+//! Nothing here knows Raft, sockets or the time.
 
 pub mod auth;
 pub mod codec;
@@ -22,10 +24,12 @@ pub mod error;
 pub mod lease;
 mod options;
 mod ranges;
+pub mod reserved;
 mod rules;
 mod store;
 pub mod types;
 pub mod watch;
+pub mod zookeeper;
 
 pub use auth::{Access, Auth, AuthError, Requester};
 pub use command::{Applied, AuthChange, Command, Expiry, Response};

@@ -184,7 +184,7 @@ impl Auth {
     fn regrant_user(&mut self, name: &str) {
         if let Some(mut user) = self.users.remove(name) {
             let permissions = user.roles.iter().filter_map(|role| self.roles.get(role));
-            user.granted = super::Granted::by(permissions.flatten());
+            user.granted = super::Granted::by(permissions.flatten(), self.reserved_keys);
             self.users.insert(name.to_owned(), user);
         }
     }

@@ -16,6 +16,7 @@ use quorate_proto::quoratepb::AuthState;
 
 use crate::ranges::RangeSet;
 use crate::ranges::interval;
+use crate::reserved;
 
 pub use crate::command::AuthChange;
 pub use error::AuthError;
@@ -35,6 +36,8 @@ pub struct Auth {
     /// Tells the backups of this cluster from those of another one that was founded in the same way. 0 until
     /// backups begin.
     history: u64,
+    /// Whether the [reserved](crate::reserved) keys are in use. The store derives this from its keys.
+    reserved_keys: bool,
 }
 
 /// A user.
@@ -66,6 +69,7 @@ impl Default for Auth {
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
             history: 0,
+            reserved_keys: false,
         }
     }
 }
@@ -84,6 +88,16 @@ impl Auth {
     /// The random id under which the backups of this cluster are stored; 0 until backups begin.
     pub fn history(&self) -> u64 {
         self.history
+    }
+
+    /// Whether the [reserved](crate::reserved) keys and leases are in use. No role allows reading these keys.
+    pub fn has_reserved_keys(&self) -> bool {
+        self.reserved_keys
+    }
+
+    pub(crate) fn set_reserved_keys(&mut self, in_use: bool) {
+        self.reserved_keys = in_use;
+        self.grant_all(|_| true);
     }
 
     /// All users, by name.
@@ -161,6 +175,7 @@ impl Auth {
                 .map(|role| (text(&role.name), role.key_permission))
                 .collect(),
             history: state.history,
+            reserved_keys: false,
         };
         auth.grant_all(|_| true);
         auth
@@ -171,13 +186,13 @@ impl Auth {
         let roles = &self.roles;
         for user in self.users.values_mut().filter(|user| changed(user)) {
             let permissions = user.roles.iter().filter_map(|role| roles.get(role)).flatten();
-            user.granted = Granted::by(permissions);
+            user.granted = Granted::by(permissions, self.reserved_keys);
         }
     }
 }
 
 impl Granted {
-    fn by<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Granted {
+    fn by<'a>(permissions: impl Iterator<Item = &'a Permission>, reserved_keys: bool) -> Granted {
         use authpb::permission::Type;
         let mut granted = Granted::default();
         for permission in permissions {
@@ -188,7 +203,11 @@ impl Granted {
                 Err(_) => continue,
             };
             let end = interval::exclusive_end(&permission.key, &permission.range_end);
-            if read {
+            if read && reserved_keys {
+                for (start, end) in reserved::around(&permission.key, end.clone()) {
+                    granted.read.add(start, end);
+                }
+            } else if read {
                 granted.read.add(permission.key.clone(), end.clone());
             }
             if write {

@@ -113,8 +113,8 @@ impl LeaderLeases {
                     .grant(written.expect("what was just granted stands in memory"), now);
             }
             Response::LeaseRevoke { void: false } => {
-                if let Ok(Command::LeaseRevoke { id, .. }) = Command::decode(command) {
-                    self.lessor.revoke(id);
+                if let Some(id) = Command::conflict_key(command) {
+                    self.lessor.revoke(id.cast_signed());
                 }
             }
             _ => {}

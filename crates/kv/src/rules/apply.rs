@@ -11,6 +11,7 @@ use crate::command::{Applied, AuthChange, Command, Expiry, Response};
 use crate::error::Error;
 use crate::ranges::RangeSet;
 use crate::ranges::interval;
+use crate::reserved;
 use crate::rules::check::MAX_TTL;
 use crate::rules::kv::Kv;
 use crate::rules::list::List;
@@ -45,6 +46,7 @@ impl Kv {
     ) -> Result<Applied, Error> {
         self.check_alarms(command)?;
         self.check_command(who, command)?;
+        self.check_reserved(command)?;
         let response = match command {
             Command::Put(put) => Response::Put(self.apply_put(put, held, output)?),
             Command::DeleteRange(delete) => Response::DeleteRange(self.apply_delete(delete, output)?),
@@ -182,6 +184,10 @@ impl Kv {
         if meant.is_some_and(|grant| grant != granted.grant) {
             return Ok(true);
         }
+        if self.auth().has_reserved_keys() && reserved::is_lease(id) {
+            self.end_session(id);
+            return Ok(false);
+        }
         let keys = fatal(self.attached(id));
         let mut writes = Writes::begin(self, 0);
         for key in keys {
@@ -218,10 +224,10 @@ impl Kv {
 }
 
 /// The writes of one command. They share one revision, which exists only if there are any.
-struct Writes<'a> {
-    kv: &'a mut Kv,
+pub(crate) struct Writes<'a> {
+    pub(super) kv: &'a mut Kv,
     /// The revision of the writes.
-    main: i64,
+    pub(super) main: i64,
     /// The position of the next write in that revision, which is also the number of writes so far.
     sub: u32,
     /// The size of the buffer of which the command's keys and values are slices.
@@ -229,7 +235,7 @@ struct Writes<'a> {
 }
 
 impl<'a> Writes<'a> {
-    fn begin(kv: &'a mut Kv, held: usize) -> Writes<'a> {
+    pub(crate) fn begin(kv: &'a mut Kv, held: usize) -> Writes<'a> {
         let main = kv.meta.revision + 1;
         Writes {
             kv,
@@ -239,7 +245,7 @@ impl<'a> Writes<'a> {
         }
     }
 
-    fn end(self) {
+    pub(crate) fn end(self) {
         self.kv.meta.revision = self.revision();
     }
 
@@ -291,7 +297,7 @@ impl<'a> Writes<'a> {
     }
 
     /// Puts a key. The request was checked against the state.
-    fn put(&mut self, put: &PutRequest, output: &mut Output) -> PutResponse {
+    pub(super) fn put(&mut self, put: &PutRequest, output: &mut Output) -> PutResponse {
         let (key, value) = self.key_and_value(put);
         let latest = self.latest(&key);
         let existing = latest.as_ref().filter(|latest| !latest.is_tombstone());
@@ -348,7 +354,7 @@ impl<'a> Writes<'a> {
     }
 
     /// The latest change of a key, which may be a deletion.
-    fn latest(&self, key: &Bytes) -> Option<Latest> {
+    pub(super) fn latest(&self, key: &Bytes) -> Option<Latest> {
         fatal(self.kv.store.layers().get::<Keys>(key))
     }
 
@@ -362,6 +368,12 @@ impl<'a> Writes<'a> {
             } else {
                 None
             };
+            if self.kv.auth().has_reserved_keys()
+                && let Some(first_reserved) = keys.iter().position(|key| reserved::is_key(key))
+            {
+                keys.truncate(first_reserved);
+                from = (!delete.range_end.is_empty()).then(|| Bytes::from_static(reserved::END));
+            }
             keys.into_iter().for_each(|key| self.delete(key));
         }
         let mut prev_kvs = Vec::new();
@@ -397,7 +409,7 @@ impl<'a> Writes<'a> {
     }
 
     /// Deletes an existing key.
-    fn delete(&mut self, key: Bytes) {
+    pub(crate) fn delete(&mut self, key: Bytes) {
         let latest = self.latest(&key).filter(|latest| !latest.is_tombstone());
         let latest = latest.expect("only keys that were just found are deleted");
         // The key in memory shares a buffer with the value put with it. The copy lets that buffer go.
@@ -420,7 +432,7 @@ impl<'a> Writes<'a> {
     }
 
     /// Writes a change that follows `latest`, and keeps its event for the watchers.
-    fn record(&mut self, key: Bytes, put: Option<Version>, latest: Option<Latest>) {
+    pub(super) fn record(&mut self, key: Bytes, put: Option<Version>, latest: Option<Latest>) {
         let place = (self.main, self.sub);
         self.sub = self.sub.checked_add(1).expect("no command makes 2^32 changes");
         let prev_kv = latest

@@ -71,7 +71,9 @@ impl Kv {
     pub fn complete(&mut self, at: LogId, auth: AuthState) {
         assert!(at > self.meta.applied, "{at} was applied already");
         self.meta.applied = at;
-        self.meta.auth = Arc::new(Auth::from_proto(auth));
+        let mut auth = Auth::from_proto(auth);
+        auth.set_reserved_keys(self.auth().has_reserved_keys());
+        self.meta.auth = Arc::new(auth);
     }
 
     /// Raises the latest revision of a store for a new cluster, after its last entry. With `compacts` no

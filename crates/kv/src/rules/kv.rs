@@ -29,6 +29,7 @@ use crate::store::table::Table;
 use crate::store::view::{Layers, ReadError};
 use crate::types::{Alarm, Event, Lease, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use crate::watch::{EventBatch, History, HistoryWanted, Wanted, event_bytes};
+use crate::zookeeper::{self, Effect, Listings};
 
 /// The number of operations is an option of the member that has proposed the transaction.
 const CHECK_TXN: CheckTxn = |txn| txn.check_with(usize::MAX);
@@ -49,6 +50,9 @@ pub struct Kv {
     pub(crate) meta: Meta,
     pending: Pending,
     paging: Paging,
+    pub(crate) listings: Listings,
+    /// What the last entry did to ZooKeeper's tree.
+    pub(crate) effects: Vec<Effect>,
 }
 
 /// Events not yet taken.
@@ -87,12 +91,16 @@ impl Kv {
         let store = Store::open(disk, options)?;
         let meta = store.flushed().meta.clone();
         let pending = Pending::after(&meta, false, Wanted::default());
-        Ok(Kv {
+        let mut kv = Kv {
             store,
             meta,
             pending,
             paging: Paging::default(),
-        })
+            listings: Listings::default(),
+            effects: Vec::new(),
+        };
+        kv.load_reservation()?;
+        Ok(kv)
     }
 
     /// The store's revision. A new store has revision 1.
@@ -155,6 +163,7 @@ impl Kv {
             frozen: self.store.frozen.clone(),
             view: self.store.view.clone(),
             paging: self.paging.clone(),
+            listings: self.listings.clone(),
         }
     }
 
@@ -176,6 +185,7 @@ impl Kv {
             frozen: self.store.frozen.clone(),
             view: self.store.view.clone(),
             paging: self.paging.clone(),
+            listings: self.listings.clone(),
         })
     }
 
@@ -346,6 +356,17 @@ impl Kv {
         (result, streamed)
     }
 
+    /// Like [`apply_without_keys`](Kv::apply_without_keys), but stops at `revision` if the entry makes several
+    /// revisions, as a batch of ZooKeeper writes does. This is for the last entry of a point-in-time recovery.
+    pub fn apply_until(&mut self, at: LogId, command: &Bytes, revision: i64) -> Result<Applied, Error> {
+        if !zookeeper::Command::is_encoded_in(command) {
+            return self.apply_without_keys(at, command);
+        }
+        self.skip(at);
+        self.store.log_bytes += command.len();
+        self.apply_zookeeper(at, command, revision)
+    }
+
     fn apply_checked(
         &mut self,
         at: LogId,
@@ -356,6 +377,9 @@ impl Kv {
         self.skip(at);
         let held = command.len();
         self.store.log_bytes += held;
+        if zookeeper::Command::is_encoded_in(command) {
+            return self.apply_zookeeper(at, command, i64::MAX);
+        }
         let (who, command) = Command::decode_with_requester(command)?;
         match self.apply_command(at, who.as_ref(), &command, held, check, output) {
             // Other members may have applied what this disk cannot read. Going on would let the members
@@ -411,6 +435,11 @@ impl StateMachine for Kv {
             "entry {at} does not follow {applied}"
         );
         self.meta.applied = at;
+        if !self.effects.is_empty() {
+            // A session with many ephemeral nodes leaves a large buffer.
+            self.effects.clear();
+            self.effects.shrink_to(1024);
+        }
     }
 
     fn applied(&self) -> LogId {
@@ -450,6 +479,7 @@ impl StateMachine for Kv {
         self.store.replace(|file| snapshot::receive(file, at, source))?;
         self.meta = self.store.flushed().meta.clone();
         self.pending = Pending::after(&self.meta, true, self.pending.wanted.clone());
-        Ok(())
+        (self.listings, self.effects) = Default::default();
+        self.load_reservation()
     }
 }

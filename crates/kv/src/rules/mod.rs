@@ -2,7 +2,7 @@
 //! transactions, [`check`] refuses requests without looking at the state, and [`permission`] those that a
 //! user may not make.
 
-mod apply;
+pub(crate) mod apply;
 pub(crate) mod changed;
 pub mod check;
 mod contents;
@@ -15,6 +15,7 @@ mod paging;
 mod permission;
 pub(crate) mod range;
 pub(crate) mod read_view;
+mod reserved;
 mod select;
 pub(crate) mod streamed;
 mod txn;

@@ -21,6 +21,7 @@ use crate::store::table::Table;
 use crate::store::view::{Layers, View};
 use crate::types::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use crate::watch::{HistoryWanted, Laggards, Portion};
+use crate::zookeeper::Listings;
 
 /// The state at one moment, made by [`Kv::read_view`](crate::Kv::read_view).
 #[derive(Debug)]
@@ -30,6 +31,7 @@ pub struct ReadView {
     pub(crate) frozen: Option<Arc<Frozen>>,
     pub(crate) view: Arc<View>,
     pub(crate) paging: Paging,
+    pub(crate) listings: Listings,
 }
 
 impl ReadView {

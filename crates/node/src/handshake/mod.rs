@@ -28,5 +28,6 @@ pub use refusal::{Local, Older, Refusal};
 /// The protocol version that this program speaks.
 pub const PROTOCOL: u32 = 2;
 
-/// The feature level of this program. Level 2 brought membership changes, level 3 users and roles.
-pub const FEATURE_LEVEL: u32 = 3;
+/// The feature level of this program. Level 2 brought membership changes, level 3 users and roles, level 4
+/// ZooKeeper's sessions and nodes.
+pub const FEATURE_LEVEL: u32 = 4;

@@ -1,0 +1,44 @@
+//! The keys and lease IDs that hold the data of other protocols than etcd's.
+//!
+//! Nothing is reserved until the first command of such a protocol writes the marker key. From then on, etcd's
+//! commands cannot change reserved keys or leases, and only `root` reads them. Because all of this state consists
+//! of ordinary keys and leases, it survives every snapshot and backup format.
+
+use std::ops::{Bound, RangeInclusive};
+
+use bytes::Bytes;
+
+/// The prefix of all reserved keys, and the marker's key.
+pub const PREFIX: &[u8] = b"__quorate/";
+
+/// The first key after the reserved ones.
+pub const END: &[u8] = b"__quorate0";
+
+/// The marker's version. No sequence of puts reaches it, so a client cannot forge the marker.
+pub(crate) const MARKER_VERSION: i64 = 1 << 52;
+
+/// The marker's value, for operators who come across it.
+pub(crate) const MARKER_VALUE: &[u8] = b"Keys with this prefix are read-only for etcd clients.";
+
+/// The reserved lease IDs. Randomly assigned IDs are positive.
+pub(crate) const LEASES: RangeInclusive<i64> = (0xe0 << 56)..=((0xe1 << 56) - 1);
+
+/// Whether a key has the reserved prefix.
+pub fn is_key(key: &[u8]) -> bool {
+    key.starts_with(PREFIX)
+}
+
+/// Whether a lease ID is in the reserved range.
+pub fn is_lease(id: i64) -> bool {
+    LEASES.contains(&id)
+}
+
+/// The parts of a range that lie before and after the reserved keys. Either may be empty or reversed.
+pub(crate) fn around(start: &Bytes, end: Bound<Bytes>) -> [(Bytes, Bound<Bytes>); 2] {
+    let before = match &end {
+        Bound::Included(last) | Bound::Excluded(last) if last < PREFIX => end.clone(),
+        _ => Bound::Excluded(Bytes::from_static(PREFIX)),
+    };
+    let after = start.clone().max(Bytes::from_static(END));
+    [(start.clone(), before), (after, end)]
+}

@@ -1,0 +1,127 @@
+//! Activates the [reserved](crate::reserved) keys and leases, and protects them from etcd's commands.
+
+use std::io;
+use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::auth::AuthError;
+use crate::command::Command;
+use crate::error::Error;
+use crate::reserved::{self, END, LEASES, MARKER_VALUE, MARKER_VERSION, PREFIX};
+use crate::rules::apply::Writes;
+use crate::rules::kv::Kv;
+use crate::rules::output::Output;
+use crate::store::row::{Leases, Version};
+use crate::store::view::{ReadError, fatal};
+use crate::types::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+
+impl Kv {
+    /// Derives the reservation from the marker. It is not part of any stored format.
+    pub(crate) fn load_reservation(&mut self) -> io::Result<()> {
+        let marker = self
+            .reader()
+            .latest(&Bytes::from_static(PREFIX))
+            .map_err(|error| match error {
+                ReadError::Damaged(damage) => io::Error::new(io::ErrorKind::InvalidData, damage),
+                other => io::Error::other(other),
+            })?;
+        let is_active = marker.is_some_and(|marker| marker.version == MARKER_VERSION);
+        if is_active != self.meta.auth.has_reserved_keys() {
+            Arc::make_mut(&mut self.meta.auth).set_reserved_keys(is_active);
+        }
+        Ok(())
+    }
+
+    /// Whether etcd clients use keys or lease IDs that would become reserved.
+    pub(crate) fn reserved_space_is_occupied(&self) -> bool {
+        if self.auth().has_reserved_keys() {
+            return false;
+        }
+        let layers = self.store.layers();
+        let keys = (
+            Bound::Included(Bytes::from_static(PREFIX)),
+            Bound::Excluded(Bytes::from_static(END)),
+        );
+        let mut has_key = false;
+        fatal(layers.scan_keys(&keys, |_, row| {
+            has_key = row.version != 0;
+            Ok(if has_key {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            })
+        }));
+        let ids = (Bound::Included(*LEASES.start()), Bound::Included(*LEASES.end()));
+        has_key || fatal(fatal(layers.range::<Leases>(&ids)).next().transpose()).is_some()
+    }
+
+    /// Refuses a command that names a reserved key or lease. Wider deletions skip the reserved keys instead.
+    pub(crate) fn check_reserved(&self, command: &Command) -> Result<(), Error> {
+        if !self.auth().has_reserved_keys() {
+            return Ok(());
+        }
+        let is_refused = match command {
+            Command::Put(put) => puts_reserved(put),
+            Command::DeleteRange(delete) => deletes_only_reserved(delete),
+            Command::Txn(txn) => writes_reserved(txn),
+            Command::LeaseGrant { id, .. } | Command::LeaseRevoke { id, expiry: None } => {
+                reserved::is_lease(*id)
+            }
+            _ => false,
+        };
+        if is_refused {
+            return Err(AuthError::PermissionDenied.into());
+        }
+        Ok(())
+    }
+}
+
+fn puts_reserved(put: &PutRequest) -> bool {
+    reserved::is_key(&put.key) || reserved::is_lease(put.lease)
+}
+
+fn deletes_only_reserved(delete: &DeleteRangeRequest) -> bool {
+    reserved::is_key(&delete.key) && delete.range_end != [0][..] && delete.range_end <= END
+}
+
+fn writes_reserved(txn: &TxnRequest) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match op {
+        RequestOp::Put(put) => puts_reserved(put),
+        RequestOp::DeleteRange(delete) => deletes_only_reserved(delete),
+        RequestOp::Txn(txn) => writes_reserved(txn),
+        RequestOp::Range(_) | RequestOp::Refused(_) => false,
+    })
+}
+
+impl Writes<'_> {
+    /// Writes the marker unless it exists. The space must not be occupied.
+    pub(crate) fn reserve(&mut self) {
+        if self.kv.auth().has_reserved_keys() {
+            return;
+        }
+        let key = Bytes::from_static(PREFIX);
+        let marker = Version {
+            create: self.main,
+            modified: self.main,
+            version: MARKER_VERSION,
+            lease: 0,
+            value: Bytes::from_static(MARKER_VALUE),
+        };
+        let latest = self.latest(&key);
+        self.record(key, Some(marker), latest);
+        Arc::make_mut(&mut self.kv.meta.auth).set_reserved_keys(true);
+    }
+
+    /// Puts a reserved key. The lease, if not 0, must exist.
+    pub(crate) fn put_row(&mut self, key: Bytes, value: Bytes, lease: i64) {
+        let put = PutRequest {
+            key,
+            value,
+            lease,
+            ..PutRequest::default()
+        };
+        self.put(&put, &mut Output::new(None));
+    }
+}

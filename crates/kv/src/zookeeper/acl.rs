@@ -1,0 +1,236 @@
+//! Access control lists: which lists a client may set, and what they allow.
+
+use core::net::IpAddr;
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::ErrorCode;
+use crate::codec::{DecodeError, Reader, put_bytes, put_int};
+
+/// The bits of [`AclEntry::permissions`].
+pub mod permission {
+    /// Read the node's data and list its children.
+    pub const READ: i32 = 1;
+    /// Set its data.
+    pub const WRITE: i32 = 2;
+    /// Create children.
+    pub const CREATE: i32 = 4;
+    /// Delete children.
+    pub const DELETE: i32 = 8;
+    /// Set its ACL.
+    pub const ADMIN: i32 = 16;
+    /// All of these.
+    pub const ALL: i32 = 31;
+}
+
+/// The size of the largest list that a client may set. Each change of a node or its children rewrites the list.
+const MAX_BYTES: usize = 32 << 10;
+
+/// An identity of a client, or a pattern for identities in an ACL.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Id {
+    /// `world`, `digest`, `ip`, `sasl` or `x509`; in a request also `auth`; as an identity also `super`.
+    pub scheme: Bytes,
+    /// Its meaning depends on the scheme.
+    pub id: Bytes,
+}
+
+/// Grants permissions to the identities that match.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AclEntry {
+    /// A set of [`permission`] bits.
+    pub permissions: i32,
+    /// To whom.
+    pub id: Id,
+}
+
+/// The list of a node, encoded. The default list, which allows everything to everyone, takes no bytes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Acl(pub(super) Bytes);
+
+impl Id {
+    /// Creates an identity.
+    pub fn new(scheme: &'static str, id: impl Into<Bytes>) -> Id {
+        Id {
+            scheme: scheme.into(),
+            id: id.into(),
+        }
+    }
+
+    /// The pattern that matches every client.
+    pub fn anyone() -> Id {
+        Id::new("world", "anyone")
+    }
+
+    fn is_anyone(&self) -> bool {
+        self.scheme == "world" && self.id == "anyone"
+    }
+
+    /// Whether the client has proved this identity, so that the scheme `auth` stands for it.
+    fn is_authenticated(&self) -> bool {
+        matches!(&self.scheme[..], b"digest" | b"sasl" | b"x509")
+    }
+
+    fn is_valid_pattern(&self) -> bool {
+        let Ok(id) = str::from_utf8(&self.id) else {
+            return false;
+        };
+        match &self.scheme[..] {
+            b"world" => self.is_anyone(),
+            b"digest" => id.trim_end_matches(':').split(':').count() == 2,
+            b"ip" => network(&self.id).is_some(),
+            b"sasl" => id.matches('@').count() <= 1,
+            b"x509" => {
+                id.is_empty()
+                    || id
+                        .split_once('=')
+                        .is_some_and(|(attribute, _)| !attribute.is_empty())
+            }
+            _ => false,
+        }
+    }
+
+    fn matches(&self, identity: &Id) -> bool {
+        if self.scheme != identity.scheme {
+            return false;
+        }
+        if self.scheme != "ip" {
+            return self.id == identity.id;
+        }
+        let (Some((base, bits)), Some((address, _))) = (network(&self.id), network(&identity.id)) else {
+            return false;
+        };
+        match (base, address) {
+            (IpAddr::V4(base), IpAddr::V4(address)) => {
+                (base.to_bits() ^ address.to_bits()).leading_zeros() >= bits
+            }
+            (IpAddr::V6(base), IpAddr::V6(address)) => {
+                (base.to_bits() ^ address.to_bits()).leading_zeros() >= bits
+            }
+            _ => false,
+        }
+    }
+
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        put_bytes(out, &self.scheme);
+        put_bytes(out, &self.id);
+    }
+
+    pub(super) fn decode(input: &mut Reader) -> Result<Id, DecodeError> {
+        Ok(Id {
+            scheme: input.bytes("scheme")?,
+            id: input.bytes("identity")?,
+        })
+    }
+}
+
+/// Parses `ADDRESS` or `ADDRESS/BITS`.
+fn network(text: &[u8]) -> Option<(IpAddr, u32)> {
+    let text = str::from_utf8(text).ok()?;
+    let (address, bits) = text
+        .split_once('/')
+        .map_or((text, None), |(address, bits)| (address, Some(bits)));
+    let address: IpAddr = address.parse().ok()?;
+    let all = if address.is_ipv4() { 32 } else { 128 };
+    let bits = bits.map_or(Some(all), |bits| bits.parse().ok())?;
+    (bits <= all).then_some((address, bits))
+}
+
+impl AclEntry {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        put_int(out, self.permissions.into());
+        self.id.encode(out);
+    }
+
+    pub(super) fn decode(input: &mut Reader) -> Result<AclEntry, DecodeError> {
+        Ok(AclEntry {
+            permissions: input.int("permissions")? as i32,
+            id: Id::decode(input)?,
+        })
+    }
+
+    fn is_default(&self) -> bool {
+        self.permissions == permission::ALL && self.id.is_anyone()
+    }
+}
+
+impl Acl {
+    /// A list of these entries, unchecked. As in ZooKeeper, an empty list allows everything.
+    pub fn new(entries: &[AclEntry]) -> Acl {
+        let mut out = Vec::new();
+        if !matches!(entries, [only] if only.is_default()) {
+            entries.iter().for_each(|entry| entry.encode(&mut out));
+        }
+        Acl(out.into())
+    }
+
+    /// Checks the list in a request, removes duplicates, and replaces the scheme `auth` by the client's identities.
+    pub(super) fn resolve(requested: &[AclEntry], identities: &[Id]) -> Result<Acl, ErrorCode> {
+        if matches!(requested, [only] if only.is_default()) {
+            return Ok(Acl::default());
+        }
+        let (mut seen, mut entries, mut bytes) = (BTreeSet::new(), Vec::new(), 0);
+        for entry in requested.iter().filter(|entry| seen.insert(*entry)) {
+            let ids: Vec<&Id> = if entry.id.scheme == "auth" {
+                identities.iter().filter(|id| id.is_authenticated()).collect()
+            } else {
+                Vec::from_iter(entry.id.is_valid_pattern().then_some(&entry.id))
+            };
+            bytes += ids
+                .iter()
+                .map(|id| id.scheme.len() + id.id.len() + 3)
+                .sum::<usize>();
+            if ids.is_empty() || bytes > MAX_BYTES {
+                return Err(ErrorCode::InvalidAcl);
+            }
+            entries.extend(ids.into_iter().map(|id| AclEntry {
+                permissions: entry.permissions,
+                id: id.clone(),
+            }));
+        }
+        if entries.is_empty() {
+            return Err(ErrorCode::InvalidAcl);
+        }
+        Ok(Acl::new(&entries))
+    }
+
+    /// Checks the encoding of a stored list.
+    pub(super) fn decode(bytes: Bytes) -> Result<Acl, DecodeError> {
+        let mut input = Reader(bytes.clone());
+        while !input.0.is_empty() {
+            AclEntry::decode(&mut input)?;
+        }
+        Ok(Acl(bytes))
+    }
+
+    /// The entries, in order.
+    pub fn entries(&self) -> impl Iterator<Item = AclEntry> {
+        let default = self.0.is_empty().then(|| AclEntry {
+            permissions: permission::ALL,
+            id: Id::anyone(),
+        });
+        let mut input = Reader(self.0.clone());
+        // The encoding is valid, so decoding fails only at its end.
+        default
+            .into_iter()
+            .chain(std::iter::from_fn(move || AclEntry::decode(&mut input).ok()))
+    }
+
+    /// Whether a client with these identities has any of these permissions.
+    pub fn allows(&self, permissions: i32, identities: &[Id]) -> bool {
+        if self.0.is_empty() || identities.iter().any(|identity| identity.scheme == "super") {
+            return true;
+        }
+        let applies = |id: &Id| id.is_anyone() || identities.iter().any(|identity| id.matches(identity));
+        self.entries()
+            .any(|entry| entry.permissions & permissions != 0 && applies(&entry.id))
+    }
+
+    /// Like [`allows`](Acl::allows), as a result.
+    pub fn check(&self, permissions: i32, identities: &[Id]) -> Result<(), ErrorCode> {
+        self.allows(permissions, identities)
+            .then_some(())
+            .ok_or(ErrorCode::NoAuth)
+    }
+}

@@ -1,0 +1,197 @@
+//! Applies commands: the rules of sessions. `transaction` has those of nodes.
+//!
+//! The [`Response`] of a command only tells the leader's lessor about grants and revocations. Clients are
+//! answered from the [`Effect`]s.
+
+use bytes::Bytes;
+use quorate_base::LogId;
+
+use super::import::built_in_nodes;
+use super::rows::{self, Session, lease_id, lease_seconds};
+use super::transaction::Transaction;
+use super::tree::must_read;
+use super::{Attach, Batch, Command, Effect, Failure, Refusal, Writer, path};
+use crate::command::{Applied, Response};
+use crate::error::Error;
+use crate::rules::apply::Writes;
+use crate::rules::kv::Kv;
+use crate::store::row::{LeaseRow, Leases};
+use crate::store::view::fatal;
+use crate::types::{AlarmKind, TxnResponse};
+
+impl Kv {
+    /// The effects of the last applied command on the tree. They last until the next entry is applied.
+    #[inline]
+    pub fn zookeeper_effects(&self) -> &[Effect] {
+        &self.effects
+    }
+
+    /// Applies a command. Of a batch, only the requests up to the revision `until` are applied.
+    pub(crate) fn apply_zookeeper(&mut self, at: LogId, entry: &Bytes, until: i64) -> Result<Applied, Error> {
+        let command = Command::decode(entry).map_err(|error| Error::Malformed(error.to_string()))?;
+        if self.has_alarm(AlarmKind::Corrupt) {
+            return Err(Error::Corrupt);
+        }
+        let mut lease_response = None;
+        match command {
+            Command::Attach(attach) => lease_response = self.attach_session(at, &attach),
+            Command::Fence(writer) => self.fence(writer),
+            Command::Write(batch) => self.apply_batch(&batch, entry.len(), until),
+            Command::Close(writer) if self.is_current(writer) => {
+                self.end_session(lease_id(writer.session));
+                lease_response = Some(Response::LeaseRevoke { void: false });
+            }
+            Command::Close(_) => {}
+            Command::Sweep { time, paths } => self.sweep(time, &paths),
+        }
+        let revision = self.meta.revision;
+        let response = lease_response.unwrap_or(Response::Txn(TxnResponse {
+            revision,
+            succeeded: true,
+            responses: Vec::new(),
+        }));
+        Ok(Applied { revision, response })
+    }
+
+    fn has_alarm(&self, kind: AlarmKind) -> bool {
+        self.meta.alarms.iter().any(|alarm| alarm.kind == kind)
+    }
+
+    fn session(&self, id: i64) -> Option<Session> {
+        must_read(self.tree().session(lease_id(id))).filter(|session| session.id == id)
+    }
+
+    fn is_current(&self, writer: Writer) -> bool {
+        self.session(writer.session)
+            .is_some_and(|session| (session.connection, session.epoch) == (writer.connection, writer.epoch))
+    }
+
+    fn check_attach(&self, attach: &Attach) -> Result<(), Refusal> {
+        if attach.last_zxid > self.meta.revision {
+            Err(Refusal::FutureZxid)
+        } else if !attach.is_new {
+            let session = self.session(attach.session);
+            let is_valid = session.is_some_and(|session| session.password_hash == attach.password_hash);
+            is_valid.then_some(()).ok_or(Refusal::Expired)
+        } else if self.reserved_space_is_occupied() {
+            Err(Refusal::Occupied)
+        } else if fatal(self.store.layers().get::<Leases>(&lease_id(attach.session))).is_some() {
+            Err(Refusal::IdInUse)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The NOSPACE alarm does not refuse sessions, since a client needs one to delete nodes.
+    fn attach_session(&mut self, at: LogId, attach: &Attach) -> Option<Response> {
+        let Attach {
+            session, connection, ..
+        } = *attach;
+        if let Err(reason) = self.check_attach(attach) {
+            self.effects.push(Effect::Refused { connection, reason });
+            return None;
+        }
+        // The new grant voids an expiry that the leader has proposed for the old one.
+        let (id, ttl) = (lease_id(session), lease_seconds(attach.timeout_ms));
+        self.store
+            .active_mut()
+            .put::<Leases>(id, LeaseRow { ttl, grant: at.index });
+        let has_root = must_read(self.tree().node(path::ROOT)).is_some();
+        let mut writes = Writes::begin(self, 0);
+        writes.reserve();
+        if !has_root {
+            for (path, node) in built_in_nodes() {
+                writes.put_row(rows::stat_key(path), node.encode(), 0);
+                writes.put_row(rows::data_key(path), Bytes::new(), 0);
+            }
+        }
+        let row = Session {
+            id: session,
+            connection,
+            epoch: 0,
+            password_hash: attach.password_hash,
+        };
+        writes.put_row(rows::session_key(id), row.encode(), id);
+        writes.end();
+        self.effects.push(Effect::Attached { session, connection });
+        Some(Response::LeaseGrant { id, ttl })
+    }
+
+    fn fence(&mut self, writer: Writer) {
+        let Writer {
+            connection, epoch, ..
+        } = writer;
+        let session = self.session(writer.session);
+        let Some(session) =
+            session.filter(|session| session.connection == connection && session.epoch < epoch)
+        else {
+            return;
+        };
+        let lease = lease_id(session.id);
+        let mut writes = Writes::begin(self, 0);
+        writes.put_row(
+            rows::session_key(lease),
+            Session { epoch, ..session }.encode(),
+            lease,
+        );
+        writes.end();
+        self.effects.push(Effect::Fenced { connection, epoch });
+    }
+
+    fn apply_batch(&mut self, batch: &Batch, held: usize, until: i64) {
+        if !self.is_current(batch.writer) {
+            return;
+        }
+        let has_space = !self.has_alarm(AlarmKind::NoSpace);
+        for ops in &batch.requests {
+            if self.meta.revision >= until {
+                return;
+            }
+            let mut transaction = Transaction::begin(self);
+            let results = ops.iter().enumerate().map(|(at, op)| {
+                let result = transaction.execute(op, batch, has_space);
+                result.map_err(|code| Failure { at, code })
+            });
+            let result: Result<Vec<_>, _> = results.collect();
+            if result.is_ok() {
+                transaction.commit(held).end();
+            }
+            self.effects.push(Effect::Written {
+                connection: batch.writer.connection,
+                zxid: self.meta.revision,
+                result,
+            });
+        }
+    }
+
+    /// Ends the session that has this lease, and deletes its ephemeral nodes, in one revision.
+    pub(crate) fn end_session(&mut self, lease: i64) {
+        let session = must_read(self.tree().session(lease));
+        let keys = fatal(self.attached(lease));
+        let mut transaction = Transaction::begin(self);
+        for path in keys.iter().filter_map(|key| rows::path_of(key)) {
+            transaction.remove(&path);
+        }
+        let mut writes = transaction.commit(0);
+        if session.is_some() {
+            writes.delete(rows::session_key(lease));
+        }
+        writes.end();
+        self.store.active_mut().delete::<Leases>(lease);
+        let zxid = self.meta.revision;
+        self.effects.extend(session.map(|session| Effect::Ended {
+            session: session.id,
+            zxid,
+        }));
+    }
+
+    fn sweep(&mut self, time: i64, paths: &[Bytes]) {
+        let mut transaction = Transaction::begin(self);
+        for path in paths {
+            if transaction.node(path).is_some_and(|node| node.has_expired(time)) {
+                transaction.remove(path);
+            }
+        }
+        transaction.commit(0).end();
+    }
+}

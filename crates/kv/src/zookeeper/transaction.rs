@@ -1,0 +1,295 @@
+//! The rules of nodes. A [`Transaction`] executes operations on an overlay, so that each sees the earlier ones
+//! and a failure leaves nothing behind. A commit then writes each changed row once. The checks of an operation
+//! come in ZooKeeper's order, which decides the error when several apply.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_base::parts;
+
+use super::permission::{ADMIN, CREATE, DELETE, READ, WRITE};
+use super::rows::{self, lease_id};
+use super::tree::must_read;
+use super::{Acl, AclEntry, Batch, Change, ChangeKind, Effect, ErrorCode, Mode, Node, Op, OpResult, path};
+use crate::rules::apply::Writes;
+use crate::rules::kv::Kv;
+
+/// The changes of one revision.
+pub(super) struct Transaction<'a> {
+    kv: &'a mut Kv,
+    zxid: i64,
+    overlay: BTreeMap<Bytes, Entry>,
+    changes: Vec<Change>,
+}
+
+/// A node that the transaction has read.
+struct Entry {
+    /// Its mode in the store; `None` if it is not there.
+    stored: Option<Mode>,
+    node: Option<Node>,
+    is_changed: bool,
+    /// Its new data, if that has changed. Null data is stored as empty.
+    data: Option<Bytes>,
+}
+
+impl<'a> Transaction<'a> {
+    pub fn begin(kv: &'a mut Kv) -> Transaction<'a> {
+        Transaction {
+            zxid: kv.revision() + 1,
+            kv,
+            overlay: BTreeMap::new(),
+            changes: Vec::new(),
+        }
+    }
+
+    fn entry(&mut self, path: &Bytes) -> &mut Entry {
+        self.overlay.entry(path.clone()).or_insert_with(|| {
+            let node = must_read(self.kv.tree().node(path));
+            Entry {
+                stored: node.as_ref().map(|node| node.mode),
+                node,
+                is_changed: false,
+                data: None,
+            }
+        })
+    }
+
+    pub fn node(&mut self, path: &Bytes) -> Option<&Node> {
+        self.entry(path).node.as_ref()
+    }
+
+    fn existing(&mut self, path: &Bytes) -> Result<&Node, ErrorCode> {
+        self.node(path).ok_or(ErrorCode::NoNode)
+    }
+
+    /// Changes a node that exists.
+    fn update(&mut self, path: &Bytes, change: impl FnOnce(&mut Node)) -> &Node {
+        let entry = self.entry(path);
+        entry.is_changed = true;
+        let node = entry.node.as_mut().expect("the node was found, or has a child");
+        change(node);
+        node
+    }
+
+    fn notify(&mut self, kind: ChangeKind, path: &Bytes, acl: Acl) {
+        let (zxid, path) = (self.zxid, path.clone());
+        self.changes.push(Change {
+            zxid,
+            kind,
+            path,
+            acl,
+        });
+    }
+
+    pub fn execute(&mut self, op: &Op, batch: &Batch, has_space: bool) -> Result<OpResult, ErrorCode> {
+        let check_space = || has_space.then_some(()).ok_or(ErrorCode::QuotaExceeded);
+        match op {
+            Op::Create {
+                path,
+                data,
+                acl,
+                mode,
+                sequential,
+            } => {
+                let (path, acl) = self.check_create(path, acl, *sequential, batch)?;
+                check_space()?;
+                // A client creates ephemeral nodes only for itself.
+                let mode = match mode {
+                    Mode::Ephemeral(_) => Mode::Ephemeral(batch.writer.session),
+                    other => *other,
+                };
+                Ok(self.create(path, data.as_ref(), acl, mode, batch.time))
+            }
+            Op::Delete { path, version } => {
+                let parent = parent_in_request(path).filter(|_| !path::is_built_in(path));
+                let parent = self.existing(&parent.ok_or(ErrorCode::BadArguments)?)?;
+                parent.acl.check(DELETE, &batch.identities)?;
+                let node = self.existing(path)?;
+                check_version(node.version, *version)?;
+                if node.num_children > 0 {
+                    return Err(ErrorCode::NotEmpty);
+                }
+                self.remove(path);
+                Ok(OpResult::Done)
+            }
+            Op::SetData { path, data, version } => {
+                check_path(path)?;
+                let node = self.existing(path)?;
+                node.acl.check(WRITE, &batch.identities)?;
+                check_version(node.version, *version)?;
+                check_space()?;
+                Ok(self.set_data(path, data.as_ref(), batch.time))
+            }
+            Op::SetAcl { path, acl, version } => {
+                check_path(path)?;
+                let acl = Acl::resolve(acl, &batch.identities)?;
+                let node = self.existing(path)?;
+                node.acl.check(ADMIN, &batch.identities)?;
+                check_version(node.aversion, *version)?;
+                check_space()?;
+                let node = self.update(path, |node| {
+                    (node.acl, node.aversion) = (acl, next_version(node.aversion))
+                });
+                Ok(OpResult::Updated(node.stat()))
+            }
+            Op::Check { path, version } => {
+                check_path(path)?;
+                let node = self.existing(path)?;
+                node.acl.check(READ, &batch.identities)?;
+                check_version(node.version, *version)?;
+                Ok(OpResult::Done)
+            }
+            Op::Invalid(code) => Err(*code),
+        }
+    }
+
+    /// Returns the path and the ACL of the new node.
+    fn check_create(
+        &mut self,
+        path: &Bytes,
+        acl: &[AclEntry],
+        sequential: bool,
+        batch: &Batch,
+    ) -> Result<(Bytes, Acl), ErrorCode> {
+        let parent_path = parent_in_request(path).ok_or(ErrorCode::BadArguments)?;
+        let acl = Acl::resolve(acl, &batch.identities)?;
+        let parent = self.existing(&parent_path)?;
+        parent.acl.check(CREATE, &batch.identities)?;
+        let parent_is_ephemeral = parent.owner().is_some();
+        let path = if sequential {
+            [path, format!("{:010}", parent.sequence).as_bytes()]
+                .concat()
+                .into()
+        } else {
+            path.clone()
+        };
+        check_path(&path)?;
+        if self.node(&path).is_some() {
+            Err(ErrorCode::NodeExists)
+        } else if parent_is_ephemeral {
+            Err(ErrorCode::NoChildrenForEphemerals)
+        } else if parent_path == path::QUOTA {
+            Err(ErrorCode::Unimplemented)
+        } else {
+            Ok((path, acl))
+        }
+    }
+
+    fn create(&mut self, path: Bytes, data: Option<&Bytes>, acl: Acl, mode: Mode, time: i64) -> OpResult {
+        let node = Node {
+            czxid: self.zxid,
+            mzxid: self.zxid,
+            pzxid: self.zxid,
+            ctime: time,
+            mtime: time,
+            data_length: data.map(|data| data.len() as i32),
+            mode,
+            acl: acl.clone(),
+            ..Node::default()
+        };
+        let stat = node.stat();
+        let entry = self.entry(&path);
+        (entry.node, entry.is_changed) = (Some(node), true);
+        entry.data = Some(data.cloned().unwrap_or_default());
+        self.notify(ChangeKind::Created, &path, acl);
+        self.update_parent(&path, |parent| {
+            parent.sequence = parent.sequence.wrapping_add(1);
+            parent.num_children += 1;
+        });
+        OpResult::Created(path, stat)
+    }
+
+    fn set_data(&mut self, path: &Bytes, data: Option<&Bytes>, time: i64) -> OpResult {
+        let zxid = self.zxid;
+        let node = self.update(path, |node| {
+            (node.mzxid, node.mtime, node.version) = (zxid, time, next_version(node.version));
+            node.data_length = data.map(|data| data.len() as i32);
+        });
+        let (stat, acl) = (node.stat(), node.acl.clone());
+        self.entry(path).data = Some(data.cloned().unwrap_or_default());
+        self.notify(ChangeKind::Data, path, acl);
+        OpResult::Updated(stat)
+    }
+
+    /// Deletes a node that exists and has no children.
+    pub fn remove(&mut self, path: &Bytes) {
+        let entry = self.entry(path);
+        let node = entry.node.take().expect("only existing nodes are removed");
+        entry.is_changed = true;
+        self.notify(ChangeKind::Deleted, path, node.acl);
+        self.update_parent(path, |parent| parent.num_children -= 1);
+    }
+
+    fn update_parent(&mut self, child: &Bytes, change: impl FnOnce(&mut Node)) {
+        let (path, zxid) = (parent_in_request(child).expect("the path is valid"), self.zxid);
+        let parent = self.update(&path, |parent| {
+            parent.pzxid = zxid;
+            change(parent);
+        });
+        let acl = parent.acl.clone();
+        self.notify(ChangeKind::Children, &path, acl);
+    }
+
+    /// Writes the rows. New data is a slice of a buffer of `held` bytes. The caller ends the revision.
+    pub fn commit(self, held: usize) -> Writes<'a> {
+        self.kv.listings.apply(&self.changes);
+        self.kv
+            .effects
+            .extend(self.changes.into_iter().map(Effect::Changed));
+        let mut writes = Writes::begin(self.kv, 0);
+        for (path, entry) in self.overlay.into_iter().filter(|(_, entry)| entry.is_changed) {
+            let expires = entry.node.as_ref().is_some_and(|node| node.mode.expires());
+            match (entry.stored.is_some_and(Mode::expires), expires) {
+                (false, true) => writes.put_row(rows::expiring_key(&path), Bytes::new(), 0),
+                (true, false) => writes.delete(rows::expiring_key(&path)),
+                _ => {}
+            }
+            match entry.node {
+                Some(node) => {
+                    writes.put_row(
+                        rows::stat_key(&path),
+                        node.encode(),
+                        node.owner().map_or(0, lease_id),
+                    );
+                    if let Some(data) = entry.data {
+                        writes.put_row(rows::data_key(&path), parts::detach(data, held), 0);
+                    }
+                }
+                None if entry.stored.is_some() => {
+                    writes.delete(rows::stat_key(&path));
+                    writes.delete(rows::data_key(&path));
+                }
+                None => {}
+            }
+        }
+        writes
+    }
+}
+
+/// The parent of a path that is not validated yet.
+fn parent_in_request(path: &Bytes) -> Option<Bytes> {
+    let (parent, _) = path::split(path).filter(|_| !path.contains(&0))?;
+    Some(if parent == path::ROOT {
+        Bytes::from_static(path::ROOT)
+    } else {
+        path.slice(..parent.len())
+    })
+}
+
+fn check_path(path: &[u8]) -> Result<(), ErrorCode> {
+    path::is_valid(path).then_some(()).ok_or(ErrorCode::BadArguments)
+}
+
+fn check_version(actual: i32, expected: i32) -> Result<(), ErrorCode> {
+    (expected == -1 || expected == actual)
+        .then_some(())
+        .ok_or(ErrorCode::BadVersion)
+}
+
+/// Versions wrap around, and skip the wildcard.
+fn next_version(version: i32) -> i32 {
+    match version.wrapping_add(1) {
+        -1 => 0,
+        next => next,
+    }
+}
