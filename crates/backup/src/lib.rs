@@ -8,6 +8,7 @@
 //! | `replay` | Applies the requests that follow a snapshot |
 //! | `live`, `hash` | Copy a cluster that still takes writes, and verify the copy |
 //! | [`migrate`] | Migration from a running etcd cluster |
+//! | [`zookeeper`] | Import from ZooKeeper's snapshots and transaction logs |
 
 use std::io;
 use std::ops::Deref;
@@ -22,6 +23,7 @@ mod live;
 mod log;
 pub mod migrate;
 mod replay;
+pub mod zookeeper;
 
 pub use export::{Part, export};
 pub use import::{Bump, Restored, Snapshot, SnapshotError, Summary};
