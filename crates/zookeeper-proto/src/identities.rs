@@ -1,0 +1,97 @@
+//! The identities of a connection, and how a client adds one.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::{BufMut, Bytes};
+use quorate_kv::zookeeper::Id;
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use subtle::ConstantTimeEq;
+
+use crate::jute::put_string;
+
+/// Every write carries the identities into the log.
+const MAX_BYTES: usize = 16 << 10;
+
+/// The secrets with which a member authenticates clients.
+#[derive(Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Credentials {
+    /// The `digest` identity that passes all ACLs, as `user:hash`.
+    pub super_digest: Option<String>,
+    /// The passwords for SASL DIGEST-MD5, by user. The user `super` passes all ACLs.
+    pub sasl_users: BTreeMap<String, String>,
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials")
+            .field("sasl_users", &self.sasl_users.keys())
+            .finish_non_exhaustive()
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Identities(pub Arc<[Id]>);
+
+impl Identities {
+    /// Handles an `auth` request. Returns whether it succeeded. Any password gives a `digest` identity.
+    pub fn authenticate(&mut self, scheme: &[u8], secret: &[u8], credentials: &Credentials) -> bool {
+        match scheme {
+            b"digest" => {
+                let hash = BASE64_STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, secret));
+                let id = [user_of(secret), b":", hash.as_bytes()].concat();
+                let is_super = credentials
+                    .super_digest
+                    .as_ref()
+                    .is_some_and(|known| known.as_bytes().ct_eq(&id).into());
+                self.add(Id::new("digest", id), is_super)
+            }
+            // The transport has supplied these.
+            b"ip" | b"x509" => self.0.iter().any(|id| id.scheme == scheme),
+            _ => false,
+        }
+    }
+
+    /// Returns false if the connection has too many identities.
+    pub fn add(&mut self, id: Id, is_super: bool) -> bool {
+        let mut ids = self.0.to_vec();
+        for id in is_super
+            .then(|| Id::new("super", Bytes::new()))
+            .into_iter()
+            .chain([id])
+        {
+            if !ids.contains(&id) {
+                ids.push(id);
+            }
+        }
+        let fits = ids.iter().map(|id| id.scheme.len() + id.id.len()).sum::<usize>() <= MAX_BYTES;
+        if fits {
+            self.0 = ids.into();
+        }
+        fits
+    }
+
+    /// Appends the reply to `whoAmI`.
+    pub fn put_description(&self, out: &mut Vec<u8>) {
+        out.put_i32(self.0.len() as i32);
+        for id in self.0.iter() {
+            put_string(out, &id.scheme);
+            put_string(
+                out,
+                if id.scheme == "digest" {
+                    user_of(&id.id)
+                } else {
+                    &id.id
+                },
+            );
+        }
+    }
+}
+
+fn user_of(digest: &[u8]) -> &[u8] {
+    digest.split(|byte| *byte == b':').next().unwrap_or_default()
+}

@@ -1,0 +1,356 @@
+//! Executes the requests that read the tree. This needs no access to [`Sessions`](crate::Sessions), so that a
+//! read that waits for the disk does not hold up other connections.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes};
+use quorate_kv::zookeeper::permission::{ADMIN, READ};
+use quorate_kv::zookeeper::{AclEntry, ChangeKind, ErrorCode, Id, Limit, Node, Tree, path};
+use quorate_kv::{Error, ListError};
+
+use crate::jute::{put_acl, put_buffer, put_stat, put_strings};
+use crate::watches::Kinds;
+use crate::wire::{Read, SetWatches, opcode, response};
+
+/// The size of a reply without its data or names.
+const REPLY_BYTES: usize = 96;
+
+/// Consecutive reads of one connection.
+#[derive(Debug)]
+pub struct Reads {
+    pub(crate) client: Client,
+    /// With their xids.
+    pub(crate) requests: VecDeque<(i32, Read)>,
+    /// The revision that was read.
+    pub(crate) zxid: i64,
+    /// The number of requests that `output` answers. The others wait for another job.
+    pub(crate) answered: usize,
+    pub(crate) output: Vec<u8>,
+    pub(crate) watches: Vec<(Bytes, Kinds)>,
+    /// The first request, if it exceeded the limit. Its watches are in `watches`.
+    pub(crate) long: Option<LongRead>,
+}
+
+/// A read that takes too long or too much memory to be done between two entries.
+#[derive(Debug)]
+pub struct LongRead {
+    client: Client,
+    xid: i32,
+    read: Read,
+    zxid: i64,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Client {
+    pub session: i64,
+    pub identities: Arc<[Id]>,
+}
+
+/// Why a read has no result.
+enum Failed {
+    /// The client gets this error.
+    Refused(ErrorCode),
+    Unfinished(ListError),
+}
+
+impl From<ErrorCode> for Failed {
+    fn from(code: ErrorCode) -> Failed {
+        Failed::Refused(code)
+    }
+}
+
+impl From<ListError> for Failed {
+    fn from(error: ListError) -> Failed {
+        Failed::Unfinished(error)
+    }
+}
+
+impl From<Error> for Failed {
+    fn from(error: Error) -> Failed {
+        Failed::Unfinished(ListError::Store(error))
+    }
+}
+
+impl Reads {
+    pub(crate) fn new(client: Client, requests: VecDeque<(i32, Read)>) -> Reads {
+        Reads {
+            client,
+            requests,
+            zxid: 0,
+            answered: 0,
+            output: Vec::new(),
+            watches: Vec::new(),
+            long: None,
+        }
+    }
+
+    /// Whether the first read has exceeded the limit, so that it continues as a [`LongRead`].
+    pub fn is_long(&self) -> bool {
+        self.long.is_some()
+    }
+
+    /// The memory of the replies.
+    pub fn output_bytes(&self) -> usize {
+        self.output.capacity()
+    }
+
+    /// Executes as many reads as `limit` allows, on the latest state. No entry may be applied between this and
+    /// [`Sessions::finish_reads`](crate::Sessions::finish_reads).
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn execute(&mut self, tree: Tree<'_>, limit: Limit) -> Result<(), Error> {
+        self.zxid = tree.zxid();
+        let mut reader = Reader::new(tree, &self.client, limit);
+        while let Some((xid, read)) = self.requests.pop_front() {
+            match reader.answer(xid, &read, &mut self.output) {
+                Ok(()) => self.watches.append(&mut reader.watches),
+                Err(ListError::Store(error)) => return Err(error),
+                Err(_) if self.answered > 0 => break,
+                Err(_) => {
+                    reader.find_watches(&read, &mut self.watches)?;
+                    let (client, zxid) = (self.client.clone(), self.zxid);
+                    self.long = Some(LongRead {
+                        client,
+                        xid,
+                        read,
+                        zxid,
+                    });
+                    break;
+                }
+            }
+            self.answered += 1;
+        }
+        Ok(())
+    }
+}
+
+impl LongRead {
+    /// Returns the reply. `tree` must be the state on which [`Reads::execute`] ran.
+    ///
+    /// # Errors
+    /// If the store cannot be read, or the limit is exceeded. The read may be repeated with a higher limit.
+    pub fn execute(&self, tree: Tree<'_>, limit: Limit) -> Result<Vec<u8>, ListError> {
+        assert_eq!(
+            tree.zxid(),
+            self.zxid,
+            "a read sees the state at which it set its watches"
+        );
+        let mut reply = Vec::new();
+        Reader::new(tree, &self.client, limit).answer(self.xid, &self.read, &mut reply)?;
+        Ok(reply)
+    }
+
+    /// The reply to use if the result does not fit in memory.
+    pub fn refusal(&self) -> Vec<u8> {
+        let mut reply = Vec::new();
+        response::error(&mut reply, self.xid, self.zxid, ErrorCode::MarshallingError);
+        reply
+    }
+}
+
+struct Reader<'a> {
+    tree: Tree<'a>,
+    client: &'a Client,
+    limit: Limit,
+    /// Those of the current request.
+    watches: Vec<(Bytes, Kinds)>,
+}
+
+impl<'a> Reader<'a> {
+    fn new(tree: Tree<'a>, client: &'a Client, limit: Limit) -> Reader<'a> {
+        let watches = Vec::new();
+        Reader {
+            tree,
+            client,
+            limit,
+            watches,
+        }
+    }
+
+    /// Appends the reply, or nothing if it fails.
+    fn answer(&mut self, xid: i32, read: &Read, out: &mut Vec<u8>) -> Result<(), ListError> {
+        if let Read::SetWatches(set) = read {
+            // It never counts as long, because it needs the latest state. The size of a request bounds its work.
+            self.restore_watches(set, out)?;
+        }
+        let (start, zxid) = (out.len(), self.tree.zxid());
+        let Err(failed) = response::reply(out, xid, zxid, |out| self.put_body(read, out)) else {
+            return Ok(());
+        };
+        out.truncate(start);
+        match failed {
+            Failed::Refused(code) => {
+                response::error(out, xid, zxid, code);
+                Ok(())
+            }
+            Failed::Unfinished(error) => Err(error),
+        }
+    }
+
+    fn put_body(&mut self, read: &Read, out: &mut Vec<u8>) -> Result<(), Failed> {
+        if !matches!(read, Read::SetWatches(_)) {
+            self.limit.spend(4, REPLY_BYTES)?;
+        }
+        match read {
+            Read::Exists { path, watch } => {
+                let node = self.readable(path, READ);
+                if matches!(node, Ok(_) | Err(Failed::Refused(ErrorCode::NoNode))) {
+                    self.watch(*watch, path, Kinds::DATA);
+                }
+                put_stat(out, &node?.stat());
+            }
+            Read::Data { path, watch } => {
+                let node = self.readable(path, READ)?;
+                self.limit.spend(0, node.data_length.unwrap_or(0) as usize)?;
+                let data = self.tree.data(path, &node)?;
+                out.reserve(data.as_ref().map_or(0, Bytes::len) + REPLY_BYTES);
+                put_buffer(out, data.as_deref());
+                put_stat(out, &node.stat());
+                self.watch(*watch, path, Kinds::DATA);
+            }
+            Read::Children {
+                path,
+                watch,
+                with_stat,
+            } => {
+                let node = self.readable(path, READ)?;
+                put_strings(out, &self.tree.children(path, &node, &mut self.limit)?);
+                if *with_stat {
+                    put_stat(out, &node.stat());
+                }
+                self.watch(*watch, path, Kinds::CHILDREN);
+            }
+            Read::Acl(path) => {
+                let node = self.readable(path, READ | ADMIN)?;
+                let is_admin = node.acl.allows(ADMIN, &self.client.identities);
+                let entries = node
+                    .acl
+                    .entries()
+                    .map(|entry| if is_admin { entry } else { masked(entry) });
+                let start = out.len();
+                put_acl(out, &entries.collect::<Vec<_>>());
+                self.limit.spend(0, out.len() - start)?;
+                put_stat(out, &node.stat());
+            }
+            Read::Descendants(path) => {
+                self.readable(path, READ)?;
+                let count = self.tree.count_descendants(path, &mut self.limit)?;
+                out.put_i32(i32::try_from(count).unwrap_or(i32::MAX));
+            }
+            Read::Ephemerals(prefix) => {
+                let prefix = if matches!(prefix.trim_ascii(), b"" | b"/") {
+                    path::ROOT
+                } else {
+                    prefix
+                };
+                put_strings(
+                    out,
+                    &self
+                        .tree
+                        .ephemerals(self.client.session, prefix, &mut self.limit)?,
+                );
+            }
+            Read::Multi(reads) => self.put_multi(reads, out)?,
+            Read::SetWatches(_) => {}
+        }
+        Ok(())
+    }
+
+    fn put_multi(&mut self, reads: &[Read], out: &mut Vec<u8>) -> Result<(), Failed> {
+        for read in reads {
+            let start = out.len();
+            let is_data = matches!(read, Read::Data { .. });
+            response::multi_header(
+                out,
+                if is_data {
+                    opcode::GET_DATA
+                } else {
+                    opcode::GET_CHILDREN
+                },
+            );
+            match self.put_body(read, out) {
+                Err(Failed::Refused(code)) => {
+                    out.truncate(start);
+                    response::multi_error(out, code as i32);
+                }
+                other => other?,
+            }
+        }
+        response::multi_end(out);
+        Ok(())
+    }
+
+    fn readable(&self, path: &[u8], permissions: i32) -> Result<Node, Failed> {
+        let node = self.tree.node(path)?.ok_or(ErrorCode::NoNode)?;
+        node.acl.check(permissions, &self.client.identities)?;
+        Ok(node)
+    }
+
+    fn watch(&mut self, is_wanted: bool, path: &Bytes, kinds: Kinds) {
+        if is_wanted {
+            self.watches.push((path.clone(), kinds));
+        }
+    }
+
+    /// Finds the watches that a read sets, without executing it.
+    fn find_watches(&self, read: &Read, watches: &mut Vec<(Bytes, Kinds)>) -> Result<(), Error> {
+        let (path, kinds) = match read {
+            Read::Exists { path, watch: true } | Read::Data { path, watch: true } => (path, Kinds::DATA),
+            Read::Children {
+                path, watch: true, ..
+            } => (path, Kinds::CHILDREN),
+            Read::Multi(reads) => return reads.iter().try_for_each(|read| self.find_watches(read, watches)),
+            _ => return Ok(()),
+        };
+        let is_set = match self.tree.node(path)? {
+            Some(node) => node.acl.allows(READ, &self.client.identities),
+            None => matches!(read, Read::Exists { .. }),
+        };
+        watches.extend(is_set.then(|| (path.clone(), kinds)));
+        Ok(())
+    }
+
+    /// Fires the one-shot watches whose nodes have changed since the client's zxid, and sets the others again.
+    fn restore_watches(&mut self, set: &SetWatches, out: &mut Vec<u8>) -> Result<(), Error> {
+        let mut restore = |paths: &[Bytes], kinds, missed: &dyn Fn(Option<Node>) -> Option<ChangeKind>| {
+            for path in paths {
+                match missed(self.tree.node(path)?) {
+                    // The zxid of the change is not known.
+                    Some(kind) => response::notification(out, -1, kind, path),
+                    None => self.watches.push((path.clone(), kinds)),
+                }
+            }
+            Ok::<(), Error>(())
+        };
+        restore(&set.data, Kinds::DATA, &|node| match node {
+            Some(node) => (node.mzxid > set.zxid).then_some(ChangeKind::Data),
+            None => Some(ChangeKind::Deleted),
+        })?;
+        restore(&set.exists, Kinds::DATA, &|node| {
+            node.map(|_| ChangeKind::Created)
+        })?;
+        restore(&set.children, Kinds::CHILDREN, &|node| match node {
+            Some(node) => (node.pzxid > set.zxid).then_some(ChangeKind::Children),
+            None => Some(ChangeKind::Deleted),
+        })?;
+        for (paths, kinds) in [
+            (&set.persistent, Kinds::PERSISTENT),
+            (&set.recursive, Kinds::RECURSIVE),
+        ] {
+            self.watches
+                .extend(paths.iter().map(|path| (path.clone(), kinds)));
+        }
+        Ok(())
+    }
+}
+
+/// Hides a password's hash.
+fn masked(mut entry: AclEntry) -> AclEntry {
+    if entry.id.scheme == "digest" {
+        let user = entry.id.id.split(|byte| *byte == b':').next().unwrap_or_default();
+        entry.id.id = [user, b":x"].concat().into();
+    }
+    entry
+}

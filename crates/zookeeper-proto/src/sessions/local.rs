@@ -1,0 +1,80 @@
+//! Answers the requests that concern only the connection: pings, authentication, and changes of its watches.
+
+use bytes::BufMut;
+use quorate_kv::zookeeper::{ErrorCode, Id};
+
+use super::Sessions;
+use crate::jute::put_string;
+use crate::wire::{Body, Local, response};
+use crate::{CloseReason, ConnectionId};
+
+/// The error of a request, and whether it also ends the connection.
+type Refusal = (ErrorCode, Option<CloseReason>);
+
+impl Sessions {
+    /// Answers the first request of a connection that is serving.
+    pub(super) fn answer_local(&mut self, id: ConnectionId, now: u64) {
+        let zxid = self.connections[&id].zxid;
+        let request = self
+            .pop_request(id, zxid, now)
+            .expect("the caller saw the request");
+        let (xid, Body::Local(local)) = (request.xid, request.body) else {
+            unreachable!("the caller saw a local request")
+        };
+        let mut body = Vec::new();
+        let result = self.execute_local(id, local, &mut body);
+        if self.serving(id).is_none() {
+            return;
+        }
+        self.write_output(id, 1, |output| match result {
+            Ok(()) => response::reply(output.tail(), xid, zxid, |out| out.put_slice(&body)),
+            Err((code, _)) => response::error(output.tail(), xid, zxid, code),
+        });
+        if let Err((_, Some(reason))) = result {
+            self.close(id, reason);
+        }
+    }
+
+    fn execute_local(&mut self, id: ConnectionId, local: Local, body: &mut Vec<u8>) -> Result<(), Refusal> {
+        let connection = self.connections.get_mut(&id).expect("the connection is serving");
+        let credentials = &self.config.credentials;
+        let authenticated = |is_accepted: bool| {
+            is_accepted
+                .then_some(())
+                .ok_or((ErrorCode::AuthFailed, Some(CloseReason::AuthFailed)))
+        };
+        let found = |has_watch: bool| has_watch.then_some(()).ok_or((ErrorCode::NoWatcher, None));
+        match local {
+            Local::Ping => {}
+            Local::Auth { scheme, secret } => {
+                authenticated(connection.identities.authenticate(&scheme, &secret, credentials))?
+            }
+            Local::Sasl(token) => {
+                let step = connection.sasl.step(&token, &credentials.sasl_users);
+                let (token, user) =
+                    step.map_err(|error| (ErrorCode::AuthFailed, Some(CloseReason::Sasl(error))))?;
+                if let Some(user) = user {
+                    let is_super = user == "super";
+                    authenticated(connection.identities.add(Id::new("sasl", user), is_super))?;
+                }
+                put_string(body, token.as_bytes());
+            }
+            Local::WhoAmI => connection.identities.put_description(body),
+            Local::AddWatch(path, kinds) => {
+                self.add_watch(id, &path, kinds);
+                // The reply has an error code of its own.
+                body.put_i32(0);
+            }
+            Local::CheckWatches(path, kinds) => found(self.watches.contains(id, &path, kinds))?,
+            Local::RemoveWatches(path, kinds) => found(self.watches.remove(id, &path, kinds))?,
+            Local::Refused(code) => return Err((code, None)),
+            Local::Unknown(opcode) => {
+                return Err((
+                    ErrorCode::Unimplemented,
+                    Some(CloseReason::UnknownOperation(opcode)),
+                ));
+            }
+        }
+        Ok(())
+    }
+}
