@@ -22,6 +22,9 @@ pub enum Retention {
 
 const HOUR: Duration = Duration::from_secs(3600);
 
+/// How much history a store with ZooKeeper's data keeps if nothing is configured.
+const DEFAULT_RETENTION: Duration = Duration::from_secs(600);
+
 /// How often the history is cut, with [`Retention::Revisions`].
 const REVISIONS_EVERY: Duration = Duration::from_secs(300);
 
@@ -85,8 +88,17 @@ impl Schedule {
 
 /// Compacts until the server ends.
 pub(crate) async fn run(replica: Arc<Replica>) {
-    let Some(retention) = replica.options.auto_compaction else {
-        return;
+    let retention = match replica.options.auto_compaction {
+        Some(retention) => retention,
+        None => {
+            replica.reserved_keys_in_use().await;
+            tracing::warn!(
+                retention = ?DEFAULT_RETENTION,
+                "ZooKeeper clients never compact: automatic compaction is now on, also for etcd's keys; \
+                 set --auto-compaction-retention to keep more history"
+            );
+            Retention::Time(DEFAULT_RETENTION)
+        }
     };
     let mut schedule = Schedule::new(retention);
     loop {

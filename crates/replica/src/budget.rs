@@ -74,6 +74,14 @@ pub struct Budget {
     stalls: AtomicU64,
 }
 
+fn request_lane(bytes: usize) -> Lane {
+    if bytes <= SMALL_REQUEST {
+        Lane::Small
+    } else {
+        Lane::Large
+    }
+}
+
 impl Budget {
     pub(crate) fn new(limit: MemoryLimit, stall_timeout: Duration) -> Budget {
         // The process, the log's cache, Raft's queues, the store's in-memory tables and the allocator's slack.
@@ -145,11 +153,7 @@ impl Budget {
         buffered: usize,
         bytes: usize,
     ) -> Result<Reservation, MemoryError> {
-        let lane = if bytes <= SMALL_REQUEST {
-            Lane::Small
-        } else {
-            Lane::Large
-        };
+        let lane = request_lane(bytes);
         if let Some(reservation) = self.requests.try_reserve(lane, bytes) {
             return Ok(reservation);
         }
@@ -162,6 +166,22 @@ impl Budget {
             .zip(link.queue(buffered));
         let _queued = queued.ok_or_else(|| self.refuse(MemoryError::Overloaded))?;
         Ok(self.requests.reserve(lane, bytes).await)
+    }
+
+    /// Grows a connection's reservation for requests to `bytes`, if that needs no waiting.
+    pub fn try_admit(&self, held: &mut Option<Reservation>, bytes: usize) -> bool {
+        let missing = bytes.saturating_sub(held.as_ref().map_or(0, Reservation::bytes));
+        if missing == 0 {
+            return true;
+        }
+        let Some(more) = self.requests.try_reserve(request_lane(bytes), missing) else {
+            return false;
+        };
+        match held {
+            Some(held) => held.merge(more),
+            None => *held = Some(more),
+        }
+        true
     }
 
     /// The most memory that one request can get.

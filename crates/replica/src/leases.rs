@@ -248,7 +248,7 @@ fn revoke_expired(replica: &Arc<Replica>) -> usize {
 
 /// Renews leases in one round for all, here or on the leader. Returns the seconds that each has left, or
 /// `None` for a lease that does not exist.
-async fn renew(replica: &Arc<Replica>, ids: &[i64]) -> Result<Vec<Option<i64>>, Error> {
+pub(crate) async fn renew(replica: &Arc<Replica>, ids: &[i64]) -> Result<Vec<Option<i64>>, Error> {
     on_leader(
         replica,
         || renew_as_leader(replica, ids),

@@ -27,6 +27,7 @@
 //! | `caller`, `admission`, `error` | Who sends a request, whether this member serves it, and why not |
 //! | `keys`, `watch`, `leases`, `auth`, `changes`, `maintenance` | The requests |
 //! | [`machine`], `shared_kv`, `list_threads` | The store as the Raft state machine, and reads on other threads |
+//! | `zookeeper` | The requests of the ZooKeeper front end |
 //! | [`budget`] | The memory limit and its pools |
 //! | `hub` | Watch fan-out |
 //! | `ready`, `space`, `auto_compaction`, `consistency`, `members`, [`supervise`] | Background tasks |
@@ -81,6 +82,7 @@ pub mod supervise;
 mod urls;
 mod usage;
 mod watch;
+mod zookeeper;
 
 pub use archiver::Archiver;
 pub use auth::jwt::{Jwt, JwtError, JwtOptions};
@@ -103,3 +105,4 @@ pub use replica::{Replica, Reply};
 pub use start::Running;
 pub use urls::{Member, peer_address, peer_url};
 pub use watch::{Unencoded, WatchControl, WatchSink, WatchStream};
+pub use zookeeper::{LatestTree, TreeObserver, TreeView};

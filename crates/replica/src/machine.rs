@@ -4,8 +4,8 @@
 
 use std::io;
 use std::ops::Deref;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -23,6 +23,7 @@ use crate::keys::{Deferred, Written};
 use crate::leases::Leases;
 use crate::metrics::Operations;
 use crate::shared_kv::SharedKv;
+use crate::zookeeper::TreeObserver;
 
 /// The state of the store, which every task can read at any time.
 #[derive(Debug, Default)]
@@ -82,6 +83,8 @@ pub(crate) struct Observers {
     pub events: mpsc::UnboundedSender<ChargedBatch>,
     /// Present if the server keeps an archive.
     pub backup: Option<Arc<dyn Archiver>>,
+    /// Set if the server listens for ZooKeeper clients.
+    pub tree: Arc<OnceLock<Arc<dyn TreeObserver>>>,
 }
 
 /// The replicated state machine of a server.
@@ -140,6 +143,11 @@ impl KvMachine {
             self.observers.store_status.operations.applied(applied);
             self.observers.leases.applied(&kv, command, applied);
             self.observers.event_log.applied(&kv, &applied.response);
+            if !kv.zookeeper_effects().is_empty()
+                && let Some(tree) = self.observers.tree.get()
+            {
+                tree.applied(kv.zookeeper_effects());
+            }
             if self.recorder.applied(command, applied) {
                 self.recorder.report_deletes(&kv, command);
             }
@@ -238,6 +246,9 @@ impl StateMachine for KvMachine {
             let _ = self.observers.events.send((batch, charge));
         }
         self.kv.publish();
+        if let Some(tree) = self.observers.tree.get() {
+            tree.batch_applied();
+        }
     }
 
     fn applied(&self) -> LogId {
@@ -291,6 +302,9 @@ impl StateMachine for KvMachine {
         let restored = kv.restore(at, source);
         self.kv.put(kv);
         restored?;
+        if let Some(tree) = self.observers.tree.get() {
+            tree.store_replaced();
+        }
         self.observers.event_log.store_opened(&self.kv.read());
         self.note_for_backup(&self.kv.read());
         self.recorder.skip_to(self.kv.read().revision());
@@ -344,6 +358,7 @@ mod tests {
             auth,
             events,
             backup: None,
+            tree: Arc::default(),
         };
         let mut machine = KvMachine::open(disk, Options::default(), observers).expect("a store");
 

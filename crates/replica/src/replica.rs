@@ -3,7 +3,7 @@
 
 use std::fmt;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,7 +30,7 @@ use crate::operator::Questions;
 use crate::options::NodeConfig;
 use crate::scan::ScanLimits;
 use crate::shared_kv::SharedKv;
-use crate::{Caller, Error, MemberInfo, Options};
+use crate::{Caller, Error, MemberInfo, Options, TreeObserver};
 
 /// Without a leader for this many election timeouts, a member counts as cut off: etcd's number.
 const LEADERLESS: u32 = 3;
@@ -68,6 +68,7 @@ pub struct Replica {
     pub(crate) activity: Arc<Activity>,
     pub(crate) events: Arc<EventLog>,
     pub(crate) journal: Arc<Journal>,
+    pub(crate) tree_observer: Arc<OnceLock<Arc<dyn TreeObserver>>>,
 }
 
 impl fmt::Debug for Replica {

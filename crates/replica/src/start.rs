@@ -1,6 +1,6 @@
 //! Starts a replica with its background tasks, and reports when it has ended.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
 use quorate::{Fatal, Handle, StartError};
@@ -58,7 +58,9 @@ impl Replica {
         let budget = Arc::new(Budget::new(limit, options.stall_timeout));
         let deferred = Arc::new(Deferred::default());
         let (journal, event_log) = (Arc::new(Journal::default()), Arc::new(EventLog::default()));
+        let tree_observer = Arc::new(OnceLock::new());
         let observers = Observers {
+            tree: tree_observer.clone(),
             journal: journal.clone(),
             event_log: event_log.clone(),
             budget: budget.clone(),
@@ -127,6 +129,7 @@ impl Replica {
             activity: Arc::new(Activity::default()),
             events: event_log,
             journal,
+            tree_observer,
         });
         let mut tasks = JoinSet::new();
         tasks.spawn(peer_requests::serve(replica.clone(), handle.peer_requests()));
@@ -147,6 +150,11 @@ impl Replica {
         tasks.spawn(optional(&replica, "revision journal", crate::journal::run));
         tasks.spawn(optional(&replica, "auto compaction", auto_compaction::run));
         tasks.spawn(optional(&replica, "consistency checks", consistency::run));
+        tasks.spawn(optional(
+            &replica,
+            "ZooKeeper sweeper",
+            crate::zookeeper::sweeper::run,
+        ));
         tasks.spawn_on(hub_task.run(), &watch_runtime);
         let running = Running {
             handle,

@@ -158,11 +158,14 @@ impl Reservation {
 
     /// Grows in the large lane, if that needs no waiting.
     pub(crate) fn try_grow(&mut self, bytes: usize) -> bool {
-        let Some(mut more) = self.pool.try_reserve(Lane::Large, bytes) else {
-            return false;
-        };
-        self.bytes += std::mem::take(&mut more.bytes);
-        true
+        let more = self.pool.try_reserve(Lane::Large, bytes);
+        more.map(|more| self.merge(more)).is_some()
+    }
+
+    /// Takes over another reservation of the same pool.
+    pub(crate) fn merge(&mut self, mut other: Reservation) {
+        assert!(Arc::ptr_eq(&self.pool, &other.pool), "the pools differ");
+        self.bytes += std::mem::take(&mut other.bytes);
     }
 
     /// Grows by up to `max` bytes that are useful but not needed. It takes only a part of the free memory, and

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_kv::lease::granted_ttl;
-use quorate_kv::{Access, Command, Response};
+use quorate_kv::{Access, AuthError, Command, Response, reserved};
 use ring::rand::{SystemRandom, generate};
 
 use super::Remaining;
@@ -71,6 +71,9 @@ impl Replica {
     ) -> Result<Option<Remaining>, Error> {
         self.admit(caller).await?;
         self.check_user(caller).await?;
+        if self.is_reserved_lease(id) {
+            return Ok(None);
+        }
         let remaining = super::time_to_live(self, id, keys).await?;
         if let Some(remaining) = &remaining {
             let (who, auth) = (self.requester(caller).await?, self.auth.state());
@@ -92,7 +95,13 @@ impl Replica {
         });
         let (view, who) = viewed.await?;
         let listed = blocking_read(move || view.leases_for(who.as_ref())).await?;
-        Ok(listed.into_iter().map(|lease| lease.id).collect())
+        let ids = listed.into_iter().map(|lease| lease.id);
+        Ok(ids.filter(|id| !self.is_reserved_lease(*id)).collect())
+    }
+
+    /// Whether this lease belongs to a session of another protocol. etcd clients neither see nor renew it.
+    fn is_reserved_lease(&self, id: i64) -> bool {
+        reserved::is_lease(id) && self.auth.state().has_reserved_keys()
     }
 
     /// Admits a stream of lease renewals. It should end at the next [`interruption`](Replica::interruption).
@@ -138,7 +147,9 @@ impl LeaseRenewer {
     /// # Errors
     /// See [`Error`]. A renewal is always safe to retry.
     pub async fn renew(&self, ids: &[i64]) -> Result<Renewed, Error> {
-        let refused = self.first_refused(ids).await?;
+        let reserved = ids.iter().position(|id| self.replica.is_reserved_lease(*id));
+        let refused = self.first_refused(&ids[..reserved.unwrap_or(ids.len())]).await?;
+        let refused = refused.or(reserved.map(|at| (at, AuthError::PermissionDenied.into())));
         let allowed = refused.as_ref().map_or(ids.len(), |(at, _)| *at);
         let ttls = super::renew(&self.replica, &ids[..allowed]).await?;
         let client = self

@@ -1,0 +1,138 @@
+//! Carries out the work that [`Sessions`](quorate_zookeeper_proto::Sessions) asks for, and reports the results.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate::Reason;
+use quorate_replica::budget::{MemoryError, Reservation};
+use quorate_replica::{Error, TreeView};
+use quorate_zookeeper_proto::{ConnectionId, Job, LongRead, Outcome, Reads, TICK_MS};
+use tokio::task::JoinSet;
+use tokio::time::MissedTickBehavior;
+
+use crate::Frontend;
+
+/// The pause before a job that was not executed is repeated.
+const RETRY: Duration = Duration::from_millis(20);
+
+/// The result of a job: the memory of its output, or why the connection must be closed.
+pub(crate) type Done = Result<Option<Reservation>, Error>;
+
+/// What is left to do after the reads between two entries.
+enum Rest {
+    Nothing(Option<Reservation>),
+    Long(Box<(LongRead, TreeView)>),
+    /// A long read is needed, and there is no memory for its view.
+    Postponed,
+}
+
+pub(crate) async fn run(frontend: Frontend, id: ConnectionId, job: Job) -> Done {
+    match job {
+        Job::Propose(command) => propose(&frontend, id, command).await,
+        Job::Read(reads) => read(&frontend, id, reads).await,
+        Job::Sync => {
+            match frontend.replica.sync_tree().await {
+                Ok(revision) => frontend
+                    .shared
+                    .lock()
+                    .sessions
+                    .synced(id, revision, frontend.shared.now()),
+                Err(_) => postpone(&frontend, id).await,
+            }
+            Ok(None)
+        }
+    }
+}
+
+async fn postpone(frontend: &Frontend, id: ConnectionId) {
+    tokio::time::sleep(RETRY).await;
+    frontend.shared.lock().sessions.postponed(id);
+}
+
+async fn propose(frontend: &Frontend, id: ConnectionId, command: Bytes) -> Done {
+    let outcome = match frontend.replica.propose_to_tree(command).await {
+        Ok(()) => Outcome::Applied,
+        Err(Error::OutcomeUnknown(_)) => Outcome::Unknown,
+        Err(Error::NotExecuted(
+            Reason::NoLeader | Reason::LeaderChanged | Reason::LinkDown | Reason::Timeout | Reason::Busy,
+        )) => {
+            tokio::time::sleep(RETRY).await;
+            Outcome::NotExecuted
+        }
+        Err(error) => return Err(error),
+    };
+    frontend.shared.lock().sessions.proposed(id, outcome);
+    Ok(None)
+}
+
+async fn read(frontend: &Frontend, id: ConnectionId, mut reads: Reads) -> Done {
+    let shared = frontend.shared.clone();
+    let quick = frontend.replica.read_tree(move |latest| {
+        reads.execute(latest.tree(), latest.limit())?;
+        let view = match reads.is_long().then(|| latest.view()) {
+            Some(None) => return Ok(Rest::Postponed),
+            view => view.flatten(),
+        };
+        let memory = latest.charge(reads.output_bytes());
+        let mut state = shared.lock();
+        let long = state.sessions.finish_reads(id, reads, shared.now());
+        state.wake(Some(id));
+        Ok::<_, Error>(
+            long.zip(view)
+                .map_or(Rest::Nothing(memory), |long| Rest::Long(Box::new(long))),
+        )
+    });
+    let (long, view) = match quick.await?? {
+        Rest::Nothing(memory) => return Ok(memory),
+        Rest::Long(long) => *long,
+        Rest::Postponed => {
+            frontend.replica.wait_for_tree_view().await;
+            postpone(frontend, id).await;
+            return Ok(None);
+        }
+    };
+    let refusal = long.refusal();
+    let (reply, memory) = match frontend
+        .replica
+        .read_tree_view(view, move |tree, limit| long.execute(tree, limit))
+        .await
+    {
+        Ok((reply, memory)) => (reply, Some(memory)),
+        Err(Error::Memory(MemoryError::Response(_))) => (refusal, None),
+        Err(error) => return Err(error),
+    };
+    frontend
+        .shared
+        .lock()
+        .sessions
+        .finish_long_read(id, reply, frontend.shared.now());
+    Ok(memory)
+}
+
+/// Ticks while there are connections. A round that hangs does not delay the ticks.
+pub(crate) async fn renew_sessions(frontend: Frontend) {
+    let mut ticks = tokio::time::interval(Duration::from_millis(TICK_MS));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut rounds = JoinSet::new();
+    loop {
+        if frontend.shared.lock().tasks.is_empty() {
+            frontend.shared.connected.notified().await;
+        }
+        ticks.tick().await;
+        while let Some(ended) = rounds.try_join_next() {
+            ended.expect("a renewal does not panic");
+        }
+        let mut state = frontend.shared.lock();
+        if let Some(renewal) = state.sessions.tick(frontend.shared.now()) {
+            let (replica, shared) = (Arc::clone(&frontend.replica), Arc::clone(&frontend.shared));
+            rounds.spawn(async move {
+                let result = replica.renew_sessions(renewal.leases()).await;
+                let mut state = shared.lock();
+                state.sessions.renewed(renewal, result.as_deref().ok());
+                state.wake(None);
+            });
+        }
+        state.wake(None);
+    }
+}

@@ -1,0 +1,109 @@
+//! The front end for ZooKeeper clients. The protocol's logic is in `quorate-zookeeper-proto` and the rules of the
+//! tree are in `quorate-kv`; this crate connects them to sockets, the clock and a [`Replica`].
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | `shared` | The member's sessions behind one lock, and their link to the state machine |
+//! | `connection`, `input` | The task of one connection; reading frames within the memory budget |
+//! | `jobs` | Proposals, reads, syncs and renewals |
+//! | `words` | The four-letter words |
+
+mod connection;
+mod input;
+mod jobs;
+mod shared;
+mod words;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use quorate_replica::Replica;
+use quorate_zookeeper_proto::Config;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::watch;
+
+use crate::shared::Shared;
+
+pub use quorate_zookeeper_proto::{Credentials, MIN_TIMEOUT_MS};
+
+/// The settings of the front end. Start from the default, which follows ZooKeeper, and set fields.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// The longest session timeout that a client gets.
+    pub max_session_timeout: Duration,
+    /// How clients are authenticated.
+    pub credentials: Credentials,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options {
+            max_session_timeout: Duration::from_millis(Config::default().max_timeout_ms.into()),
+            credentials: Credentials::default(),
+        }
+    }
+}
+
+/// A connection of any transport.
+pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
+
+/// What the transport knows about a client.
+#[derive(Clone, Debug, Default)]
+pub struct Peer {
+    /// Its address, for the scheme `ip`.
+    pub address: Option<SocketAddr>,
+    /// The subject of its verified certificate, for the scheme `x509`.
+    pub subject: Option<Arc<str>>,
+}
+
+/// Serves the ZooKeeper clients of one member.
+#[derive(Clone, Debug)]
+pub struct Frontend {
+    replica: Arc<Replica>,
+    shared: Arc<Shared>,
+}
+
+impl Frontend {
+    /// Creates the front end of a replica. It needs [`run`](Frontend::run).
+    ///
+    /// # Panics
+    /// If the replica has one already.
+    pub fn new(replica: Arc<Replica>, options: Options) -> Frontend {
+        let memory = replica.budget().limit().bytes();
+        let mut config = Config::default();
+        let max_timeout_ms = options.max_session_timeout.as_millis().min(i32::MAX as u128);
+        config.max_timeout_ms = max_timeout_ms as u32;
+        config.credentials = options.credentials;
+        config.max_batch_bytes = config.max_batch_bytes.min(replica.max_request_bytes() / 2);
+        (config.max_watch_bytes, config.max_output_bytes) = (memory / 16, memory / 32);
+        let shared = Arc::new(Shared::new(config));
+        replica.observe_tree(shared.clone());
+        Frontend { replica, shared }
+    }
+
+    /// The same front end, for a thread with its own handle on the replica.
+    pub fn for_thread(&self, replica: Arc<Replica>) -> Frontend {
+        let shared = self.shared.clone();
+        Frontend { replica, shared }
+    }
+
+    /// Renews sessions and enforces their deadlines. It never completes.
+    pub fn run(&self) -> BoxFuture<'static, ()> {
+        Box::pin(jobs::renew_sessions(self.clone()))
+    }
+
+    /// Serves a connection until it ends, or `stop` becomes true.
+    pub fn serve(
+        &self,
+        stream: Box<dyn ByteStream>,
+        peer: Peer,
+        stop: watch::Receiver<bool>,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(connection::serve(self.clone(), stream, peer, stop))
+    }
+}

@@ -1,0 +1,114 @@
+//! [`Shared`]: the member's [`Sessions`] behind one lock. Connection tasks, the state machine and the renewal task
+//! all take it, each only for work in memory.
+
+use std::collections::HashMap;
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::sync::{Mutex, MutexGuard};
+use std::task::Waker;
+use std::time::{Duration, Instant};
+
+use quorate_kv::zookeeper::Effect;
+use quorate_replica::TreeObserver;
+use quorate_zookeeper_proto::{Config, ConnectionId, Sessions};
+use tokio::sync::Notify;
+
+/// Clients reconnect several times a second, so each kind of warning is logged at most this often.
+const WARN_AGAIN: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(crate) struct Shared {
+    state: Mutex<State>,
+    epoch: Instant,
+    /// Notified for each new connection. Without connections, the renewal task sleeps.
+    pub connected: Notify,
+    /// When each warning was last logged.
+    warned: Mutex<HashMap<&'static str, Instant>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct State {
+    pub sessions: Sessions,
+    pub tasks: HashMap<ConnectionId, Task>,
+}
+
+/// The task of a connection.
+#[derive(Debug)]
+pub(crate) struct Task {
+    pub waker: Waker,
+    pub address: Option<SocketAddr>,
+}
+
+impl State {
+    /// Wakes the connections that have something to do, except one that will look anyway.
+    pub fn wake(&mut self, except: Option<ConnectionId>) {
+        for id in self.sessions.take_woken() {
+            if let Some(task) = self.tasks.get(&id).filter(|_| Some(id) != except) {
+                task.waker.wake_by_ref();
+            }
+        }
+    }
+}
+
+impl Shared {
+    pub fn new(config: Config) -> Shared {
+        let state = State {
+            sessions: Sessions::new(config),
+            tasks: HashMap::new(),
+        };
+        Shared {
+            state: Mutex::new(state),
+            epoch: Instant::now(),
+            connected: Notify::new(),
+            warned: Mutex::default(),
+        }
+    }
+
+    /// After a panic the order of replies is in doubt. The panic then spreads to the renewal task, which stops
+    /// the member.
+    pub fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("the sessions are consistent")
+    }
+
+    /// Forgets a connection. This may run during a panic.
+    pub fn remove(&self, id: ConnectionId) {
+        if let Ok(mut state) = self.state.lock() {
+            state.tasks.remove(&id);
+            state.sessions.remove(id);
+        }
+    }
+
+    /// The monotonic time in milliseconds.
+    pub fn now(&self) -> u64 {
+        self.epoch.elapsed().as_millis() as u64
+    }
+
+    /// Logs why a connection was closed, unless a warning of this kind was logged recently.
+    pub fn warn(&self, kind: &'static str, address: Option<SocketAddr>, reason: &dyn Display) {
+        let mut warned = self
+            .warned
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        let client = address.map(tracing::field::display);
+        if warned.get(kind).is_none_or(|at| at.elapsed() >= WARN_AGAIN) {
+            warned.insert(kind, Instant::now());
+            tracing::warn!(client, %reason, "closed a ZooKeeper connection");
+        } else {
+            tracing::debug!(client, %reason, "closed a ZooKeeper connection");
+        }
+    }
+}
+
+impl TreeObserver for Shared {
+    fn applied(&self, effects: &[Effect]) {
+        self.lock().sessions.applied(effects, self.now());
+    }
+
+    fn batch_applied(&self) {
+        self.lock().wake(None);
+    }
+
+    fn store_replaced(&self) {
+        self.lock().sessions.store_replaced();
+    }
+}
