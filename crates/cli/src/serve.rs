@@ -12,7 +12,7 @@ use quorate::tls::{Tls, TlsOptions, TlsTransport};
 use quorate::{Fatal, Handle, JoinError, Joined, Owner, StartError, TcpTransport, Transport, UnixSocket};
 use quorate_server::{
     API_VERSION, Address, KvMachine, Member, Port, ServeError, ServerConfig, ServerOptions, Serves,
-    peer_address, peer_url,
+    ZooKeeperPort, peer_address, peer_url,
 };
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
@@ -134,7 +134,14 @@ fn unavailable_addresses(settings: &Settings) -> impl Iterator<Item = Failure> {
         .iter()
         .chain(&settings.listen_peers.plain);
     let addresses = peers.chain(settings.ports.iter().map(|port| &port.address));
-    addresses.filter_map(|address| bind(std::slice::from_ref(address)).err())
+    let zookeeper = settings
+        .zookeeper_ports
+        .iter()
+        .map(|port| Address::Tcp(port.address));
+    addresses
+        .cloned()
+        .chain(zookeeper)
+        .filter_map(|address| bind(&[address]).err())
 }
 
 /// Runs a server until it ends.
@@ -222,6 +229,8 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
         let mut options = ServerOptions::default();
         options.memory_limit = settings.memory_limit;
         options.console = values.is_true("enable-console");
+        options.zookeeper_ports = settings.zookeeper_ports.clone();
+        options.zookeeper = settings.zookeeper.clone();
         let mut config = server_config(settings, joined);
         config.listeners = listeners;
         (config.client_tls, config.peer_tls) = (client_tls, peer_tls);
@@ -347,12 +356,15 @@ fn announce(settings: &Settings) {
     let plain = settings.listen_peers.plain.iter().map(|at| shown(at, false));
     let tls = settings.listen_peers.tls.iter().map(|at| shown(at, true));
     let peers: Vec<String> = plain.chain(tls).collect();
+    let url = |port: &ZooKeeperPort| format!("{}://{}", if port.tls { "tls" } else { "tcp" }, port.address);
+    let zookeeper: Vec<String> = settings.zookeeper_ports.iter().map(url).collect();
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         name = settings.name,
         data_dir = %settings.data_dir.display(),
         clients = clients.join(","),
         peers = peers.join(","),
+        zookeeper = (!zookeeper.is_empty()).then(|| zookeeper.join(",")),
         "starting"
     );
 }

@@ -8,6 +8,7 @@ mod auth;
 mod consistency;
 mod limits;
 mod members;
+mod zookeeper;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,7 +19,9 @@ use quorate::Priority;
 use quorate::tls::TlsOptions;
 use quorate_base::NodeId;
 use quorate_server::backup::archive::BackupOptions;
-use quorate_server::{AuthOptions, ConsistencyChecks, MemoryLimit, Port, Retention, ids};
+use quorate_server::{
+    AuthOptions, ConsistencyChecks, MemoryLimit, Port, Retention, ZooKeeperOptions, ZooKeeperPort, ids,
+};
 
 pub use addresses::Listen;
 use addresses::{advertised, flag_of, peer_addresses, ports, urls};
@@ -54,6 +57,10 @@ pub struct Settings {
     pub listen_peers: Listen,
     /// Addresses to bind for clients, and what is served at each.
     pub ports: Vec<Port>,
+    /// Addresses to bind for ZooKeeper clients.
+    pub zookeeper_ports: Vec<ZooKeeperPort>,
+    /// The settings of their front end.
+    pub zookeeper: ZooKeeperOptions,
     /// How much history is kept.
     pub auto_compaction: Option<Retention>,
     /// How many bytes the store may take.
@@ -176,6 +183,8 @@ impl Settings {
         let founders = errors.or_nothing(members.map(Some));
         let listen_peers = errors.or_nothing(peer_addresses(values, &listen_peer_urls));
         let ports = errors.or_nothing(ports(values, &listen_client_urls));
+        let zookeeper_ports = errors.or_nothing(zookeeper::ports(values, &ports, &listen_peers));
+        let zookeeper = zookeeper::options(values, &mut errors);
         let data_dir = errors.or_nothing(data_dir(values));
         let (heartbeat, election) = errors.or_nothing(timing(values));
         let max_learners = errors.or_nothing(max_learners(values));
@@ -192,7 +201,12 @@ impl Settings {
             errors.or_nothing(options.map_err(SettingsError::Wrong))
         };
         let peer_tls = tls(Side::Peer, listen_peers.tls.first().map(|_| "listen-peer-urls"));
-        let client_tls = tls(Side::Client, ports.iter().find(|port| port.tls).map(flag_of));
+        let for_etcd = ports.iter().find(|port| port.tls).map(flag_of);
+        let for_zookeeper = zookeeper_ports
+            .iter()
+            .find(|port| port.tls)
+            .map(|_| zookeeper::URLS);
+        let client_tls = tls(Side::Client, for_etcd.or(for_zookeeper));
         let (Some(Founders { id, members }), []) = (founders, &errors.0[..]) else {
             return Err(errors);
         };
@@ -207,6 +221,8 @@ impl Settings {
             data_dir,
             listen_peers,
             ports,
+            zookeeper_ports,
+            zookeeper,
             auto_compaction,
             backup,
             // As in etcd, a negative number means no limit. So does 0, which [`Values::run_as`] has replaced

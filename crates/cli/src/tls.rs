@@ -31,7 +31,7 @@ impl Side {
         }
     }
 
-    /// What the flags say; `None` without any. `needed_by` is a flag with an `https://` URL to listen on.
+    /// What the flags say; `None` without any. `needed_by` is a flag with a listen URL that needs TLS.
     pub fn options(
         self,
         values: &Values,
@@ -62,8 +62,13 @@ impl Side {
             identity = Some(made.map_err(|error| format!("--{auto}: {}: {error}", dir.display()))?);
         }
         if let (Some(urls), None) = (needed_by, &identity) {
+            let scheme = if urls == "listen-zookeeper-urls" {
+                "a tls://"
+            } else {
+                "an https://"
+            };
             return Err(format!(
-                "--{urls} has an https:// URL, which requires --{cert} and --{key} (or --{auto})"
+                "--{urls} has {scheme} URL, which requires --{cert} and --{key} (or --{auto})"
             ));
         }
         let auth = self.flag("client-cert-auth", "peer-client-cert-auth");

@@ -12,6 +12,8 @@ use quorate_backup::archive::BackupOptions;
 use quorate_base::NodeId;
 use quorate_replica::{AuthOptions, ConsistencyChecks, Retention};
 
+use crate::{ZooKeeperOptions, ZooKeeperPort};
+
 pub use quorate_etcd::{API_VERSION, CLUSTER_VERSION};
 pub use quorate_replica::{Member, peer_address, peer_url};
 
@@ -167,6 +169,10 @@ pub struct ServerOptions {
     pub stall_timeout: Duration,
     /// Whether the web console is served under `/ui/`. The admin API is served in any case.
     pub console: bool,
+    /// Where to listen for ZooKeeper clients. Without a port, their front end is not started.
+    pub zookeeper_ports: Vec<ZooKeeperPort>,
+    /// The settings of that front end.
+    pub zookeeper: ZooKeeperOptions,
 }
 
 impl Default for ServerOptions {
@@ -176,6 +182,8 @@ impl Default for ServerOptions {
             memory_limit: replica.memory_limit,
             stall_timeout: replica.stall_timeout,
             console: true,
+            zookeeper_ports: Vec::new(),
+            zookeeper: ZooKeeperOptions::default(),
         }
     }
 }

@@ -47,6 +47,8 @@ pub(crate) struct Context {
     pub options: Arc<ServerOptions>,
     pub replica: Arc<Replica>,
     pub etcd: Frontend,
+    /// `None` without a port for ZooKeeper clients.
+    pub zookeeper: Option<quorate_zookeeper::Frontend>,
     pub backup: Option<Backup>,
     pub round_trips: Arc<RoundTrips>,
     pub health_checks: Arc<HealthChecks>,
@@ -61,6 +63,10 @@ impl Context {
         let replica = self.replica.for_thread(runtime);
         Context {
             etcd: self.etcd.for_thread(replica.clone()),
+            zookeeper: self
+                .zookeeper
+                .as_ref()
+                .map(|zookeeper| zookeeper.for_thread(replica.clone())),
             replica,
             ..self.clone()
         }

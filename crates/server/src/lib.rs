@@ -1,5 +1,5 @@
-//! Assembles a server process: a replica (`quorate-replica`), its etcd front end (`quorate-etcd`) and its backup
-//! (`quorate-backup`), with the listeners, TLS, health checks and metrics around them.
+//! Assembles a server process: a replica (`quorate-replica`), its front ends (`quorate-etcd`, `quorate-zookeeper`)
+//! and its backup (`quorate-backup`), with the listeners, TLS, health checks and metrics around them.
 //!
 //! | Modules | Job |
 //! | --- | --- |
@@ -7,6 +7,7 @@
 //! | `sockets`, `listener`, `tls` | Accept client connections and pass them to a protocol's handler |
 //! | `client_threads`, `open_files` | The threads that serve connections, and the connection limit |
 //! | `http` | The handler for HTTP: gRPC, the JSON gateway, health checks and metrics |
+//! | `zookeeper` | The handler for ZooKeeper's protocol |
 //!
 //! [`backup`], [`ids`], [`machine`] and [`recover`] are re-exports from the other crates.
 
@@ -18,6 +19,7 @@ mod open_files;
 pub mod server;
 mod sockets;
 mod tls;
+mod zookeeper;
 
 pub use config::{
     API_VERSION, Address, CLUSTER_VERSION, Member, Port, ServerConfig, ServerOptions, Serves, peer_address,
@@ -29,4 +31,6 @@ pub use quorate_replica::{
     AuthOptions, ConsistencyChecks, Jwt, JwtError, JwtOptions, KvMachine, MemoryLimit, Retention, ids,
     machine, recover,
 };
+pub use quorate_zookeeper::Options as ZooKeeperOptions;
 pub use server::{EndError, ServeError, Server, serve, start, start_with};
+pub use zookeeper::ZooKeeperPort;

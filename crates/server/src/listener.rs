@@ -15,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
 use crate::config::{Port, ServerConfig};
 use crate::sockets::{Detached, Socket, Stream};
-use crate::tls::{ClientTls, begins_with_tls, refuse_scheme};
+use crate::tls::{ClientTls, SchemeMismatches, begins_with_tls, refuse_scheme};
 
 /// The pause when the process has no descriptors left, so that accepting does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -23,7 +23,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How often the log warns that no slot is free.
 const WARN_AGAIN: Duration = Duration::from_secs(10);
 
-/// How long a client that must use TLS may take to begin.
+/// How long a client may take to begin, unless it may use plain HTTP.
 const FIRST_BYTE: Duration = Duration::from_secs(10);
 
 /// Speaks a protocol on the connections of one socket and one thread.
@@ -42,7 +42,7 @@ pub(crate) struct Connection {
     pub stream: Box<dyn ByteStream>,
     /// `None` on a Unix socket.
     pub address: Option<SocketAddr>,
-    /// The common name of the client's verified certificate.
+    /// The name in the client's verified certificate: the common name for HTTP, the whole subject for ZooKeeper.
     pub certificate_name: Option<Arc<str>>,
     /// The handler keeps this for as long as it uses the stream.
     pub slot: ConnectionSlot,
@@ -89,6 +89,15 @@ pub(crate) struct Listener {
 struct Schemes {
     tls: Option<ClientTls>,
     plain: bool,
+    protocol: Protocol,
+    mismatches: SchemeMismatches,
+}
+
+/// What the clients of a socket speak.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Protocol {
+    Http,
+    ZooKeeper,
 }
 
 impl Listener {
@@ -101,7 +110,23 @@ impl Listener {
             tracing::warn!(%address, "this port accepts clients with and without TLS: those without TLS present no certificate");
         }
         let plain = tls.is_none() || both.is_some();
-        let schemes = Schemes { tls, plain };
+        let schemes = Schemes {
+            tls,
+            plain,
+            protocol: Protocol::Http,
+            mismatches: SchemeMismatches::default(),
+        };
+        Listener { socket, schemes }
+    }
+
+    /// The listener for ZooKeeper clients: either all use TLS, or none.
+    pub fn for_zookeeper(socket: Socket, tls: Option<ClientTls>) -> Listener {
+        let schemes = Schemes {
+            plain: tls.is_none(),
+            tls,
+            protocol: Protocol::ZooKeeper,
+            mismatches: SchemeMismatches::default(),
+        };
         Listener { socket, schemes }
     }
 }
@@ -209,7 +234,8 @@ impl Accepted {
     /// Serves the client with or without TLS, as it begins, if the socket allows that.
     async fn serve(mut self, stream: Stream) {
         // Connections that send nothing must not take the slots of clients that have certificates.
-        let limit = if self.schemes.plain {
+        let protocol = self.schemes.protocol;
+        let limit = if self.schemes.plain && protocol == Protocol::Http {
             Duration::MAX
         } else {
             FIRST_BYTE
@@ -240,7 +266,8 @@ impl Accepted {
                 (Box::new(stream), name.map(Arc::from))
             }
             _ if self.schemes.plain && !is_tls => (stream, None),
-            _ => return refuse_scheme(stream, !is_tls).await,
+            _ if protocol == Protocol::Http => return refuse_scheme(stream, !is_tls).await,
+            _ => return self.schemes.mismatches.refuse(stream, address, !is_tls).await,
         };
         let connection = Connection {
             stream,

@@ -2,7 +2,7 @@
 //! more connections, then stops the node, which lets the backup save the last changes.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -22,10 +22,11 @@ use crate::client_threads::Runtimes;
 use crate::config::{Address, Port, ServerConfig, ServerOptions, Serves};
 use crate::http::metrics::round_trips;
 use crate::http::{Context, HttpHandler};
-use crate::listener::{self, Connections, Listener, Worker};
+use crate::listener::{self, ConnectionHandler, Connections, Listener, Worker};
 use crate::open_files::{max_connections, raise_descriptor_limit};
 use crate::sockets::Socket;
 use crate::tls::ClientTls;
+use crate::zookeeper::ZooKeeperHandler;
 
 /// How long open connections may take to finish their requests when the server stops.
 pub(crate) const GRACE: Duration = Duration::from_secs(2);
@@ -63,6 +64,7 @@ pub struct Server {
     handle: Handle<KvMachine>,
     running: Running,
     addresses: Vec<SocketAddr>,
+    zookeeper_addresses: Vec<SocketAddr>,
     stop: watch::Sender<bool>,
     /// Accept connections.
     tasks: JoinSet<()>,
@@ -139,8 +141,19 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
     // The first thread for clients also accepts their connections and tells watchers what changes.
     let clients_on = runtimes.for_clients().next().unwrap_or_else(Runtime::current);
     // This comes before anything is started: a port in use is found first, and leaves nothing running.
-    let sockets = bind(&ports, tls.is_some(), &config.listeners, &clients_on)?;
-    let addresses = sockets.iter().filter_map(|(_, address)| *address).collect();
+    let wanted = ports.iter().map(|port| (port.address.clone(), port.tls));
+    let sockets = bind(wanted, &config, &clients_on)?;
+    let wanted = extra
+        .zookeeper_ports
+        .iter()
+        .map(|port| (Address::Tcp(port.address), port.tls));
+    let zookeeper_sockets = bind(wanted, &config, &clients_on)?;
+    let [addresses, zookeeper_addresses] = [&sockets, &zookeeper_sockets].map(|sockets| {
+        sockets
+            .iter()
+            .filter_map(|(_, address)| *address)
+            .collect::<Vec<_>>()
+    });
     let max_connections = max_connections(raise_descriptor_limit());
 
     let backup = config.backup.clone().map(Backup::new);
@@ -162,10 +175,16 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
         slow_request: config.slow_request,
         extensive_metrics: config.extensive_metrics,
     };
+    let zookeeper = (!zookeeper_sockets.is_empty())
+        .then(|| quorate_zookeeper::Frontend::new(replica.clone(), extra.zookeeper.clone()));
+    if let Some(zookeeper) = &zookeeper {
+        running.spawn(zookeeper.run());
+    }
     let ctx = Arc::new(Context {
         config: Arc::new(config),
         options: Arc::new(extra),
         etcd: Frontend::new(replica.clone(), etcd),
+        zookeeper,
         replica,
         backup,
         round_trips: Arc::default(),
@@ -185,20 +204,34 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
     let (stop, stopped) = watch::channel(false);
     let (open, connections) = Connections::new(max_connections, ctx.connections.clone());
     let mut tasks = JoinSet::new();
-    for (port, (socket, _)) in ports.iter().zip(sockets) {
-        let listener = Listener::new(socket, port, tls.as_ref(), &ctx.config);
+    let mut accept = |listener, handler: &dyn Fn(&Arc<Context>) -> Arc<dyn ConnectionHandler>| {
         let workers = threads.iter().map(|thread| Worker {
             runtime: thread.runtime.clone(),
-            handler: Arc::new(HttpHandler::new(thread.ctx.clone(), port.serves)),
+            handler: handler(&thread.ctx),
             load: thread.load.clone(),
         });
         let accept = listener::accept(listener, workers.collect(), open.clone(), stopped.clone());
         tasks.spawn_on(accept, &clients_on);
+    };
+    for (port, (socket, _)) in ports.iter().zip(sockets) {
+        let listener = Listener::new(socket, port, tls.as_ref(), &ctx.config);
+        accept(listener, &|ctx| {
+            Arc::new(HttpHandler::new(ctx.clone(), port.serves))
+        });
+    }
+    for (port, (socket, _)) in ctx.options.zookeeper_ports.iter().zip(zookeeper_sockets) {
+        let listener = Listener::for_zookeeper(socket, tls.clone().filter(|_| port.tls));
+        accept(listener, &|ctx| {
+            Arc::new(ZooKeeperHandler(
+                ctx.zookeeper.clone().expect("a port starts the front end"),
+            ))
+        });
     }
     Ok(Server {
         handle: ctx.replica.node().clone(),
         running,
         addresses,
+        zookeeper_addresses,
         stop,
         tasks,
         connections,
@@ -234,6 +267,11 @@ impl Server {
     /// [`ServerConfig::more_ports`].
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
+    }
+
+    /// The bound ports for ZooKeeper clients, in the order of [`ServerOptions::zookeeper_ports`].
+    pub fn zookeeper_addresses(&self) -> &[SocketAddr] {
+        &self.zookeeper_addresses
     }
 
     /// The node.
@@ -273,28 +311,23 @@ impl Server {
     }
 }
 
-/// Binds the ports for this runtime, and returns their addresses.
+/// Binds the ports for this runtime, and returns their addresses. Each comes with whether it needs TLS.
 fn bind(
-    ports: &[Port],
-    has_certificate: bool,
-    open: &[Arc<TcpListener>],
+    ports: impl Iterator<Item = (Address, bool)>,
+    config: &ServerConfig,
     runtime: &Runtime,
 ) -> Result<Vec<(Socket, Option<SocketAddr>)>, ServeError> {
     let _entered = runtime.enter();
-    let bind = |port: &Port| -> io::Result<(Socket, Option<SocketAddr>)> {
-        if port.tls && !has_certificate {
+    let bind = |address: &Address, tls: bool| -> io::Result<(Socket, Option<SocketAddr>)> {
+        if tls && config.client_tls.is_none() {
             return Err(io::Error::other("no TLS certificate is configured"));
         }
-        let socket = Socket::bind(&port.address, open)?;
+        let socket = Socket::bind(address, &config.listeners)?;
         let address = socket.address()?;
         Ok((socket, address))
     };
-    let bound = ports.iter().map(|port| {
-        bind(port).map_err(|source| ServeError::Listen {
-            address: port.address.clone(),
-            source,
-        })
-    });
+    let bound = ports
+        .map(|(address, tls)| bind(&address, tls).map_err(|source| ServeError::Listen { address, source }));
     bound.collect()
 }
 

@@ -1,5 +1,6 @@
 //! TLS on client connections: the handshakes, and the answer for a client that uses the wrong scheme.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -18,14 +19,14 @@ const HANDSHAKE: u8 = 0x16;
 #[derive(Clone, Debug)]
 pub(crate) struct ClientTls {
     tls: Arc<Tls>,
-    warned: Arc<Mutex<Option<Instant>>>,
+    warnings: Throttle,
 }
 
 impl ClientTls {
     pub fn new(tls: Arc<Tls>) -> ClientTls {
         ClientTls {
             tls,
-            warned: Arc::default(),
+            warnings: Throttle::default(),
         }
     }
 
@@ -39,15 +40,21 @@ impl ClientTls {
             Err(error) => error,
         };
         let why = explain(&error).unwrap_or_else(|| error.to_string());
-        match self.may_warn() {
+        match self.warnings.may_warn() {
             true => tracing::warn!(from, "a client's TLS handshake failed: {why}"),
             false => tracing::debug!(from, "a client's TLS handshake failed: {why}"),
         }
         None
     }
+}
 
+/// Limits a kind of warning to one in [`WARN_EVERY`].
+#[derive(Clone, Debug, Default)]
+struct Throttle(Arc<Mutex<Option<Instant>>>);
+
+impl Throttle {
     fn may_warn(&self) -> bool {
-        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warned = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let due = warned.is_none_or(|at| at.elapsed() >= WARN_EVERY);
         if due {
             *warned = Some(Instant::now());
@@ -75,4 +82,31 @@ pub(crate) async fn refuse_scheme(mut stream: impl AsyncRead + AsyncWrite + Unpi
     // A client that is gone needs no response.
     let _ = stream.write_all(response.as_bytes()).await;
     close(stream).await;
+}
+
+/// Refuses ZooKeeper clients that use the wrong scheme. Their protocol has no response for that, so the log says it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SchemeMismatches(Throttle);
+
+impl SchemeMismatches {
+    /// Closes the connection without a response.
+    pub async fn refuse(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        from: Option<SocketAddr>,
+        needs_tls: bool,
+    ) {
+        let reason = if needs_tls {
+            "the client does not use TLS on a tls:// port"
+        } else {
+            "the client uses TLS on a tcp:// port"
+        };
+        let client = from.map(tracing::field::display);
+        if self.0.may_warn() {
+            tracing::warn!(client, reason, "closed a ZooKeeper connection");
+        } else {
+            tracing::debug!(client, reason, "closed a ZooKeeper connection");
+        }
+        close(stream).await;
+    }
 }

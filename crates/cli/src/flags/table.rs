@@ -32,6 +32,7 @@ pub enum Section {
     Consistency,
     Tls,
     Authentication,
+    ZooKeeper,
     Monitoring,
     Ignored,
     Unsupported,
@@ -50,6 +51,7 @@ impl Section {
             Section::Consistency => "Corruption checks",
             Section::Tls => "TLS",
             Section::Authentication => "Authentication",
+            Section::ZooKeeper => "ZooKeeper clients",
             Section::Monitoring => "Logging and metrics",
             Section::Ignored => "Ignored etcd flags",
             Section::Unsupported => "Unsupported etcd flags",
@@ -237,6 +239,9 @@ pub const TABLE: &[Flag] = &[
     as_etcd(Section::Authentication, "auth-token", Text, "simple", "Token type: 'simple', or 'jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m'."),
     as_etcd(Section::Authentication, "auth-token-ttl", Uint, "300", "Seconds after which an unused simple token expires."),
     as_etcd(Section::Authentication, "bcrypt-cost", Uint, "10", "Cost factor for password hashing, from 4 to 31. Each increment doubles the work."),
+    as_etcd(Section::ZooKeeper, "listen-zookeeper-urls", List, "", "URLs to listen on for ZooKeeper clients: tcp://HOST:PORT, or tls://HOST:PORT with --cert-file. etcd's users and roles do not apply to these clients."),
+    as_etcd(Section::ZooKeeper, "zookeeper-max-session-timeout", Duration, "40s", "Longest session timeout granted to a ZooKeeper client. The shortest is 4s."),
+    as_etcd(Section::ZooKeeper, "zookeeper-super-digest", Text, "", "Digest identity that bypasses all ACLs, as USER:HASH. The format is that of ZooKeeper's DigestAuthenticationProvider.superDigest."),
     as_etcd(Section::Monitoring, "log-level", Word(&["debug", "info", "warn", "error", "dpanic", "panic", "fatal"]), "info", "Log level: debug, info, warn or error. dpanic, panic and fatal are treated as error."),
     as_etcd(Section::Monitoring, "log-format", Word(&["json", "console", "text"]), "json", "Log format: json or console (alias: text). If unset, console is used on a terminal and json elsewhere."),
     as_etcd(Section::Monitoring, "log-outputs", List, "default", "Log destination: stderr (aliases: default, systemd/journal), stdout, or the path of one file."),
@@ -381,7 +386,8 @@ mod tests {
                 "backup-to",
                 "backup-retention",
             ]
-            .contains(&flag.name);
+            .contains(&flag.name)
+                || flag.section == Section::ZooKeeper;
             assert!(
                 ours || names.contains(&flag.name),
                 "--{} is not a flag of etcd",
