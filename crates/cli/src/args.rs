@@ -260,7 +260,7 @@ unchanged. Leases are not copied.")]
     },
     /// Restore a continuous backup to a point in time
     Restore(crate::backup::RestoreArgs),
-    /// Import the data directory of a stopped etcd member
+    /// Import the data directory of a stopped etcd or ZooKeeper
     Import(crate::snapshot::args::ImportArgs),
     /// Migrate from a running etcd cluster
     Migrate(crate::migrate::args::MigrateArgs),

@@ -18,6 +18,7 @@ mod etcdctl;
 mod faults;
 mod full_disk;
 mod identity;
+mod import_zookeeper;
 mod leadership;
 mod membership;
 mod memory;

@@ -161,20 +161,30 @@ Examples:
   quorate import --from-etcd /var/lib/etcd --data-dir /var/lib/quorate \\
     --name n1 --initial-cluster n1=http://10.0.0.1:2380
   quorate import --from-etcd old/n1 --from-etcd old/n2 --from-etcd old/n3
+  quorate import --from-zookeeper /var/lib/zookeeper --data-dir quorate.data
 
-Imports keys with their revisions, leases, users and roles. Stop etcd first; its directory is not \
-modified.
+Stop etcd or ZooKeeper first; its directory is not modified.
+
+From etcd, this imports keys with their revisions, leases, users and roles. From ZooKeeper, it imports nodes \
+with their stats, ACLs and sequence counters, and open sessions; quotas are dropped.
 
 If you pass the directories of all members, the one with the most recent log is used. If you pass only \
-one, choose the member with the highest RAFT APPLIED INDEX in 'etcdctl endpoint status'. Further members \
-can then join with empty data directories.")]
+one, choose the member with the highest RAFT APPLIED INDEX in 'etcdctl endpoint status', or ZooKeeper's \
+leader. Further members can then import the same directory, or join with empty data directories.")]
+#[command(group(clap::ArgGroup::new("source").required(true).args(["from_etcd", "from_zookeeper"])))]
 pub struct ImportArgs {
     /// Data directory of an etcd 3.4 to 3.7 member (repeatable)
-    #[arg(long, value_name = "DIR", required = true)]
+    #[arg(long, value_name = "DIR")]
     pub from_etcd: Vec<PathBuf>,
     /// WAL directory of that member [default: inside its data directory]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", conflicts_with = "from_zookeeper")]
     pub wal_dir: Option<PathBuf>,
+    /// dataDir of a ZooKeeper 3.4 to 3.9 server (repeatable)
+    #[arg(long, value_name = "DIR")]
+    pub from_zookeeper: Vec<PathBuf>,
+    /// dataLogDir of that server [default: its dataDir]
+    #[arg(long, value_name = "DIR", conflicts_with = "from_etcd")]
+    pub data_log_dir: Option<PathBuf>,
     #[command(flatten)]
     #[allow(missing_docs)]
     pub member: FounderArgs,

@@ -1,7 +1,8 @@
 //! `quorate snapshot`: saves the state of a running member, looks into snapshots, and makes data directories
-//! from them. `quorate import` makes one from a data directory of etcd.
+//! from them. `quorate import` makes one from a data directory of etcd or ZooKeeper.
 
 pub mod args;
+mod zookeeper;
 
 use std::path::Path;
 
@@ -175,7 +176,11 @@ fn restore(args: RestoreArgs) -> Result<(), Failure> {
 pub fn import(args: ImportArgs) -> Result<(), Failure> {
     let flags = config_of(&args.member).err();
     let directory = data_dir::check_restore(&args.member.data_dir()).err();
-    let source = open_import(&args, flags.into_iter().chain(directory.map(Failure::from)))?;
+    let of_member = flags.into_iter().chain(directory.map(Failure::from));
+    if !args.from_zookeeper.is_empty() {
+        return zookeeper::import(&args, of_member);
+    }
+    let source = open_import(&args, of_member)?;
     let made = make(Ok(source), &args.member, Bump::default())?;
     print_restored(&args.member, made)
 }
@@ -234,14 +239,24 @@ pub fn config_of(args: &FounderArgs) -> Result<ServerConfig, Failure> {
 
 /// Says what was made, and what comes next.
 pub fn print_restored(args: &FounderArgs, made: Restored) -> Result<(), Failure> {
+    print_next_steps(args, made, "...")
+}
+
+/// `more_flags` ends the command line that starts the member.
+fn print_next_steps(args: &FounderArgs, made: Restored, more_flags: &str) -> Result<(), Failure> {
     let (id, name, data_dir) = (config_of(args)?.id.0, &args.name, args.data_dir());
     let (shown, data_dir) = (readable(&data_dir), data_dir.display());
+    let state = format!("{shown} now has revision {}", made.revision);
+    let identity = format!("(member {id:x} of cluster {:x}).", made.cluster);
+    let separator = if state.len() + identity.len() < 80 {
+        ' '
+    } else {
+        '\n'
+    };
     let text = format!(
-        "{shown} now has revision {} (member {id:x} of cluster {:x}).\n\n\
+        "{state}{separator}{identity}\n\n\
          When every member's data directory is ready, start this member with:\n  \
-         quorate serve --name {} --data-dir {} ...\n",
-        made.revision,
-        made.cluster,
+         quorate serve --name {} --data-dir {} {more_flags}\n",
         output::shell_word(name),
         output::shell_word(&data_dir.to_string())
     );
