@@ -2,7 +2,7 @@
 
 A producer writes throughout each scenario, and every acknowledged record is consumed at its end. No running broker may lose its session.
 
-  failover   topics are created and deleted while the leader is killed repeatedly; then the Kafka controller is killed too
+  failover   topics and settings change while the leader is killed repeatedly; then the Kafka controller is killed too
   migration  the brokers start on Apache ZooKeeper, which is then killed and imported into Quorate at the same addresses; the
              same broker processes go through `failover`. With --zookeeper, the ensemble is restarted instead.
 """
@@ -63,16 +63,17 @@ class Brokers:
 class Imported(Quorate):
     """A cluster that takes over the data and the addresses of a stopped ZooKeeper ensemble."""
 
-    def __init__(self, binary: Path, source: Path, addresses: list[str]) -> None:
-        super().__init__(binary, len(addresses))
-        self.source, self.source_addresses = source, addresses
+    def __init__(self, binary: Path, source: Servers) -> None:
+        super().__init__(binary, source.members)
+        self.source = source
 
     def command(self, i: int) -> list[str]:
-        self.addresses = self.source_addresses
+        self.addresses = self.source.addresses
         command = super().command(i)
         if not self.data_directories[i].exists():
             identity = [flag for flag in command if flag.startswith(("--name=", "--data-dir=", "--initial-"))]
-            run_tool([self.binary, "import", f"--from-zookeeper={self.source}", *identity], env=self.environment)
+            sources = [f"--from-zookeeper={path}" for path in self.source.data_directories]
+            run_tool([self.binary, "import", *sources, *identity], env=self.environment)
         return command
 
 
@@ -85,12 +86,10 @@ def run(report: Report, directory: Path, quorate: Path | None, scenario: str, ki
 
         def migrate() -> None:
             nonlocal servers
-            # The leader stops last, so that its log has every committed write.
-            leader = servers.leader()
-            for i in sorted(range(3), key=lambda i: i == leader):
+            for i in range(3):
                 servers.kill(i)
             if quorate:
-                servers = stack.enter_context(running(Imported(quorate, servers.data_directories[leader], servers.addresses), directory))
+                servers = stack.enter_context(running(Imported(quorate, servers), directory))
             else:
                 for i in range(3):
                     servers.start(i, wait=i == 2)

@@ -65,10 +65,10 @@ final class Check {
     }
 
     /**
-     * Runs rounds of work, and replaces the leader during each. A new leader restarts all session timeouts, so the work then goes on
-     * without kills for long enough that a session which is no longer renewed expires.
+     * Replaces the leader during each `round`, but not during `afterRound`. A new leader restarts all session timeouts, so both then go
+     * on without kills for long enough that a session which is no longer renewed expires.
      */
-    static void killLeaders(int kills, Duration sessionTimeout, Body round) throws Exception {
+    static void killLeaders(int kills, Duration sessionTimeout, Body round, Body afterRound) throws Exception {
         Random random = new Random();
         for (int i = 0; i < kills; i++) {
             FutureTask<Void> work = spawn(round);
@@ -76,10 +76,12 @@ final class Check {
             Thread.sleep(random.nextInt(200));
             request("replace-leader");
             join(work);
+            afterRound.run();
         }
         note("the leader was killed " + kills + " times");
         for (long start = System.nanoTime(); System.nanoTime() - start < sessionTimeout.toNanos() * 3 / 2; ) {
             round.run();
+            afterRound.run();
         }
     }
 

@@ -12,14 +12,16 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.FutureTask;
 import java.util.stream.Collectors;
 import org.apache.kafka.clients.admin.Admin;
+import org.apache.kafka.clients.admin.AlterConfigOp;
+import org.apache.kafka.clients.admin.ConfigEntry;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.clients.producer.RecordMetadata;
+import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.errors.RetriableException;
-import org.apache.kafka.common.errors.TopicExistsException;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 import org.apache.zookeeper.KeeperException;
@@ -63,14 +65,15 @@ public final class KafkaScenario {
     }
 
     private void run(boolean migration, int kills) throws Exception {
-        Check.step("create a topic and produce", () -> {
+        Check.step("create topics and produce", () -> {
             createTopic(TOPIC);
+            createTopic("topic" + ++created);
             producer = Check.spawn(this::produce);
             progress();
         });
         if (migration) {
             Check.step("the brokers continue on the new servers, and the tree is unchanged", () -> {
-                changeTopics();
+                changeMetadata();
                 Map<String, String> before = tree("/");
                 Check.request("migrate");
                 Map<String, String> after = tree("/");
@@ -78,20 +81,27 @@ public final class KafkaScenario {
                 before.keySet().removeIf(path -> path.endsWith("/state") || path.startsWith("/isr_change_notification"));
                 before.forEach((path, node) -> Check.equal(path + node, path + after.get(path)));
                 Check.note(before.size() + " nodes have the same data, stat and ACL");
-                changeTopics();
+                changeMetadata();
             });
         }
-        Check.step("topics are created and deleted while the leader is killed; no session is lost", () -> {
+        Check.step("topics and settings change while the leader is killed; no session is lost", () -> {
             long controller = owner("/controller");
+            // Topics are created between kills. If a controller loses its connection while it creates a partition's state, it repeats
+            // the request, treats NodeExists as an error, and leaves the partition without a leader. That happens on ZooKeeper too.
             Check.killLeaders(kills, sessionTimeout, () -> {
-                changeTopics();
+                FutureTask<Void> deletion = Check.spawn(this::deleteTopic);
+                changeSetting();
+                Check.join(deletion);
+                progress();
+            }, () -> {
+                createTopic("topic" + ++created);
                 Check.equal(sessions, registrations());
             });
             Check.equal(controller, owner("/controller"));
         });
         Check.step("controller failover while the leader is killed", this::replaceController);
         Check.step("the brokers' topics match the tree", () -> {
-            changeTopics();
+            changeMetadata();
             Check.await("the topics in the tree", () -> topics.equals(new TreeSet<>(children("/brokers/topics"))));
             Check.await("the brokers' topics", () -> topics.equals(admin.listTopics().names().get()));
         });
@@ -152,14 +162,7 @@ public final class KafkaScenario {
     }
 
     private void createTopic(String name) throws Exception {
-        try {
-            admin.createTopics(List.of(new NewTopic(name, PARTITIONS, (short) 3))).all().get();
-        } catch (ExecutionException error) {
-            // After a connection loss, the controller repeats its write and finds the node that it has created.
-            if (!(error.getCause() instanceof TopicExistsException)) {
-                throw error;
-            }
-        }
+        admin.createTopics(List.of(new NewTopic(name, PARTITIONS, (short) 3))).all().get();
         topics.add(name);
         awaitInSync(name);
     }
@@ -181,14 +184,29 @@ public final class KafkaScenario {
         });
     }
 
-    /** Creates a topic and deletes the previous one. The controller learns of both through watches. */
-    private void changeTopics() throws Exception {
-        String previous = "topic" + created;
-        createTopic("topic" + ++created);
-        if (topics.remove(previous)) {
-            admin.deleteTopics(List.of(previous)).all().get();
-            Check.await("the deletion of " + previous, () -> owner("/brokers/topics/" + previous) == null);
+    private void deleteTopic() throws Exception {
+        String name = "topic" + created;
+        admin.deleteTopics(List.of(name)).all().get();
+        topics.remove(name);
+        Check.await("the deletion of " + name, () -> owner("/brokers/topics/" + name) == null);
+    }
+
+    /** Changes a cluster-wide setting. Each broker learns of it through a watch. */
+    private void changeSetting() throws Exception {
+        ConfigEntry setting = new ConfigEntry("log.retention.ms", String.valueOf(Duration.ofDays(1).toMillis() + created));
+        AlterConfigOp change = new AlterConfigOp(setting, AlterConfigOp.OpType.SET);
+        admin.incrementalAlterConfigs(Map.of(new ConfigResource(ConfigResource.Type.BROKER, ""), List.of(change))).all().get();
+        for (int id : sessions.keySet()) {
+            ConfigResource broker = new ConfigResource(ConfigResource.Type.BROKER, String.valueOf(id));
+            Check.await("the setting on broker " + id, () ->
+                    setting.value().equals(admin.describeConfigs(List.of(broker)).all().get().get(broker).get(setting.name()).value()));
         }
+    }
+
+    private void changeMetadata() throws Exception {
+        deleteTopic();
+        changeSetting();
+        createTopic("topic" + ++created);
         progress();
     }
 

@@ -56,14 +56,13 @@ public final class SolrScenario {
             indexAndQuery();
         });
         Check.check("the ZooKeeper status page is green", this::status);
-        Check.step("index, query and publish properties while the leader is killed", () ->
+        Check.step("index, query and publish properties while the leader is killed; no session is lost", () ->
                 Check.killLeaders(kills, SESSION_TIMEOUT, () -> {
                     publishProperty();
                     indexAndQuery();
-                }));
-        Check.step("no session was lost", () -> Check.equal(sessions, sessions()));
+                }, () -> Check.equal(sessions, sessions())));
         Check.check("the ZooKeeper status page is green after the kills", this::status);
-        Check.step("the Overseer's node stops while the leader is killed, and the other takes over", () -> {
+        Check.step("the Overseer's node stops, the leader is killed, and the other node takes over", () -> {
             int overseer = controller(0).getOverseer().isClosed() || controller(0).getOverseer().getUpdaterThread() == null ? 1 : 0;
             JettySolrRunner stopped = nodes.remove(overseer);
             sessions.remove(overseer);
