@@ -130,6 +130,8 @@ records! {
         pub lease_gone: Skipped,
         /// Keys that are left alone, because they now have a lease that they did not have then, like a held lock.
         pub leased: Skipped,
+        /// Keys that differ and are left alone, because they hold ZooKeeper's tree and sessions.
+        pub reserved: Skipped,
         /// Whether all changes fit into one transaction.
         pub atomic: bool,
         /// The first differences, in key order.
@@ -182,6 +184,8 @@ records! {
         pub lease_gone: Skipped,
         /// Keys that are left alone, because they now have a lease that they did not have then, like a held lock.
         pub leased: Skipped,
+        /// Keys that differ and are left alone, because they hold ZooKeeper's tree and sessions.
+        pub reserved: Skipped,
     }
 
     /// A page of a prefix, of about 1 MiB at most. It may be empty although more follow.
@@ -218,6 +222,8 @@ records! {
         pub max_keys: u64,
         /// The most bytes that its comparisons and operations may have.
         pub max_bytes: u64,
+        /// Whether the keys under `__quorate/` are reserved, so that a transaction must not write them.
+        pub has_reserved_keys: bool,
     }
 
     /// A key that has changed since a preview.

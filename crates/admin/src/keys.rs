@@ -2,7 +2,8 @@
 //! that the caller may read. Reads use the responding member's state if the cluster has no leader, and say so.
 //!
 //! If a prefix does not end with `/`, a `/` that follows it immediately does not end a folder. So the key `/a/b/c` is
-//! in the folder `/a/` under the empty prefix, and in the folder `/a/b/` under both `/a` and `/a/`.
+//! in the folder `/a/` under the empty prefix, and in the folder `/a/b/` under both `/a` and `/a/`. Under `__quorate/`, a
+//! NUL is a separator too.
 
 use crate::{Blob, Id};
 

@@ -180,6 +180,7 @@ export interface Preview {
   deletes: number;
   lease_gone: Skipped;
   leased: Skipped;
+  reserved: Skipped;
   atomic: boolean;
   sample: Difference[];
 }
@@ -204,6 +205,7 @@ export interface Reverted {
   conflicts: Skipped;
   lease_gone: Skipped;
   leased: Skipped;
+  reserved: Skipped;
   already_restored: number;
   atomic: boolean;
 }
@@ -256,6 +258,7 @@ export interface Lease {
   granted_ttl: number;
   remaining_ttl: number | null;
   owner: Owner | null;
+  is_session: boolean;
   key_count: number;
   keys: Base64[];
 }

@@ -5,6 +5,7 @@
 //! | --- | --- |
 //! | `sampler` | Counts all requests, and chooses those that are recorded |
 //! | `requests` | Records a chosen request |
+//! | `tree` | The same for the requests of ZooKeeper clients |
 //! | `prefix` | Groups keys |
 //! | `sketch`, `window` | The heaviest names of the last minute |
 
@@ -12,6 +13,7 @@ mod prefix;
 mod requests;
 mod sampler;
 mod sketch;
+mod tree;
 mod window;
 
 use std::cmp::Reverse;
@@ -31,6 +33,7 @@ pub(crate) use requests::{Meter, Served};
 pub(crate) use sampler::Kind;
 use sampler::Sampler;
 use sketch::Tally;
+pub use tree::TreeClient;
 use window::Window;
 
 /// The most rows in a list. With the limits on names, it keeps a member's report within one peer message.

@@ -10,7 +10,7 @@ mod wait;
 
 use quorate_admin::Id;
 use quorate_admin::keys::{GetRequest, Got, KeyValue};
-use quorate_kv::{Access, AuthError, RangeRequest};
+use quorate_kv::{Access, AuthError, RangeRequest, reserved};
 
 use crate::scan::{Length, Span};
 use crate::{Caller, Code, Error, Replica};
@@ -65,12 +65,13 @@ impl Replica {
         }
         let (who, auth) = (self.requester(caller).await?, self.auth.state());
         let write = auth.check_keys(who.as_ref(), Access::Write, &range.key, &range.range_end);
+        let is_reserved = auth.has_reserved_keys() && reserved::is_key(&range.key);
         let mut found = scan.step(move |view| view.range(&range)).await?;
         Ok(Got {
             revision: scan.revision,
             stale: scan.stale,
             found: found.kvs.pop().map(key_value),
-            writable: write.is_ok(),
+            writable: write.is_ok() && !is_reserved,
         })
     }
 }

@@ -1,5 +1,7 @@
 //! The replica as a front end uses it: no protocol, only its Rust API.
 
+mod zookeeper;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,11 +24,16 @@ struct One {
 
 impl One {
     async fn start(test: &str) -> One {
+        One::start_with(test, |_| {}).await
+    }
+
+    async fn start_with(test: &str, adjust: impl FnOnce(&mut quorate::Config)) -> One {
         let dir = std::env::temp_dir().join(format!("quorate-replica-{}-{test}", std::process::id()));
         let members = BTreeMap::from([(NodeId(1), quorate::Member::new("one", "127.0.0.1:0"))]);
         let mut node = quorate::Config::new(NodeId(1), 1, "one", members, &dir);
         // A busy machine must not make requests time out.
         node.timeout *= 20;
+        adjust(&mut node);
         let mut options = Options::default();
         options.auth.bcrypt_cost = 4;
         let (replica, running) = Replica::start(node, options).await.unwrap();

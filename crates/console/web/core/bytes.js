@@ -147,12 +147,14 @@ export function parseHex(text) {
 }
 
 /**
- * The folder that contains a key or another folder. As in the API, a leading slash is not a folder.
+ * The folder that contains a key or another folder. As in the API, a leading slash is not a folder, and a NUL
+ * ends a folder of the ZooKeeper tree.
  * @param {Bytes} key
  */
 export function parentOf(key) {
-  const slash = key.slice(0, -1).lastIndexOf("/");
-  return slash > 0 ? key.slice(0, slash + 1) : "";
+  const rest = key.slice(0, -1);
+  const separator = Math.max(rest.lastIndexOf("/"), key.startsWith("__quorate/") ? rest.lastIndexOf("\0") : -1);
+  return separator > 0 ? key.slice(0, separator + 1) : "";
 }
 
 /**

@@ -2,7 +2,7 @@
 //! `/registry/pods/` or `session:`, and not a single one.
 
 /// Longer prefixes are cut.
-const MAX_BYTES: usize = 96;
+pub(super) const MAX_BYTES: usize = 96;
 const SEPARATORS: &[u8] = b"/:-_.";
 
 /// The first two directories of a path, without any that looks like an ID. Of other keys, the part before an ID.

@@ -23,10 +23,10 @@ pub(crate) enum Served<'a> {
 
 /// What one operation did.
 #[derive(Clone, Copy)]
-struct Touch<'a> {
-    key: &'a [u8],
-    read: usize,
-    written: usize,
+pub(super) struct Touch<'a> {
+    pub key: &'a [u8],
+    pub read: usize,
+    pub written: usize,
 }
 
 fn size(kvs: &[KeyValue]) -> usize {
@@ -106,17 +106,22 @@ fn visit_txn<'a>(txn: &'a TxnRequest, done: Option<&TxnResponse>, visit: &mut im
 impl Activity {
     /// Adds a request that stands for `weight` requests.
     fn add(&self, client: &Client, kind: Kind, served: Served<'_>, weight: f64) {
+        let mut touches = Vec::new();
+        served.visit(&mut |touch| {
+            let key = prefix::of(touch.key);
+            touches.push(Touch { key, ..touch });
+        });
+        self.add_touches(client, kind, touches, weight);
+    }
+
+    /// Like [`add`](Activity::add), for operations whose keys are cut to their prefixes.
+    pub(super) fn add_touches(&self, client: &Client, kind: Kind, mut touches: Vec<Touch<'_>>, weight: f64) {
         let tally = |touches: &[Touch<'_>]| Tally {
             reads: if kind == Kind::Read { weight } else { 0.0 },
             writes: if kind == Kind::Write { weight } else { 0.0 },
             read_bytes: weight * touches.iter().map(|touch| touch.read).sum::<usize>() as f64,
             written_bytes: weight * touches.iter().map(|touch| touch.written).sum::<usize>() as f64,
         };
-        let mut touches = Vec::new();
-        served.visit(&mut |touch| {
-            let key = prefix::of(touch.key);
-            touches.push(Touch { key, ..touch });
-        });
         touches.sort_unstable_by_key(|touch| touch.key);
         let by_prefix = touches.chunk_by(|a, b| a.key == b.key);
         let prefixes: Vec<_> = by_prefix.map(|group| (group[0].key, tally(group))).collect();

@@ -79,6 +79,12 @@ pub(crate) struct Ticket {
 }
 
 impl Ticket {
+    /// The same draw, for a request that began earlier.
+    pub(super) fn backdated(self, begun: Instant) -> Ticket {
+        let begun = self.begun.map(|_| begun);
+        Ticket { begun, ..self }
+    }
+
     /// How many requests this one stands for if it has this size. `None` if it is not chosen.
     #[inline]
     pub(super) fn weight(&self, bytes: usize) -> Option<f64> {

@@ -7,18 +7,52 @@ use bytes::Bytes;
 use quorate_admin::keys::{self, DeleteRequest, Deleted, Swapped};
 use quorate_kv::{
     Access, Compare, CompareOp, CompareTarget, DeleteRangeRequest, Kv, PutRequest, RangeRequest, RequestOp,
-    ResponseOp, TxnRequest,
+    ResponseOp, TxnRequest, reserved,
 };
 
 use super::{STEP_ROWS, invalid, key_value};
 use crate::scan::{Length, Span};
-use crate::{Caller, Error, Replica};
+use crate::{Caller, Code, Error, Replica};
 
 const SAMPLE_KEYS: usize = 20;
 /// The sample ends early once its keys have this many bytes.
 const MAX_SAMPLE_BYTES: usize = 1 << 20;
 
 impl Replica {
+    /// Refuses a reserved key, or a prefix of only such keys. The store would just deny the permission.
+    fn check_unreserved(&self, key: &[u8]) -> Result<(), Error> {
+        if !(reserved::is_key(key) && self.auth.state().has_reserved_keys()) {
+            return Ok(());
+        }
+        Err(Error::Refused {
+            code: Code::FailedPrecondition,
+            message:
+                "the keys under __quorate/ hold ZooKeeper's tree, which only ZooKeeper clients can change"
+                    .into(),
+        })
+    }
+
+    /// The ranges of keys that a delete removes, with their ends as requests write them. It skips reserved keys, so
+    /// these must neither appear in its preview nor fail its guard.
+    fn deleted_ranges(&self, delete: &DeleteRangeRequest, span: Span) -> Vec<(Span, Bytes)> {
+        let tree = Span::prefix(reserved::PREFIX);
+        if !(span.contains(&tree.start) && self.auth.state().has_reserved_keys()) {
+            return vec![(span, delete.range_end.clone())];
+        }
+        let before = Span {
+            start: span.start,
+            end: Some(tree.start),
+        };
+        let after = Span {
+            start: Bytes::from_static(reserved::END),
+            end: span.end,
+        };
+        let parts = [before, after]
+            .into_iter()
+            .filter(|part| part.contains(&part.start));
+        parts.map(|part| (part.clone(), part.range_end())).collect()
+    }
+
     /// Writes a key if its `mod_revision` is still the given one. An existing key keeps its lease.
     ///
     /// # Errors
@@ -28,6 +62,8 @@ impl Replica {
             return Err(invalid("mod_revision must not be negative"));
         }
         let key = request.key.0;
+        self.check_user(caller).await?;
+        self.check_unreserved(&key)?;
         let txn = TxnRequest {
             compare: vec![Compare {
                 key: key.clone(),
@@ -69,6 +105,8 @@ impl Replica {
         if key.is_empty() {
             return Err(invalid("the key or prefix to delete must not be empty"));
         }
+        self.check_user(caller).await?;
+        self.check_unreserved(&key)?;
         let (span, range_end) = if request.prefix {
             (Span::prefix(&key), Span::prefix(&key).range_end())
         } else {
@@ -81,7 +119,7 @@ impl Replica {
         };
         match request.unchanged_since {
             _ if request.dry_run => self.preview_delete(caller, &delete, span).await,
-            Some(since @ 1..) => self.delete_if_unchanged(caller, delete, since).await,
+            Some(since @ 1..) => self.delete_if_unchanged(caller, delete, span, since).await,
             _ => Err(invalid(
                 "unchanged_since must be the revision that a dry run returned",
             )),
@@ -92,20 +130,25 @@ impl Replica {
         &self,
         caller: &Caller,
         delete: DeleteRangeRequest,
+        span: Span,
         since: i64,
     ) -> Result<Deleted, Error> {
-        self.check_user(caller).await?;
         // A revision in the future would disable the guard.
         if since > self.revision() && since > self.read_unchecked(false, Kv::revision).await? {
             return Err(quorate_kv::Error::FutureRevision.into());
         }
+        let unchanged = |(part, range_end): (Span, Bytes)| Compare {
+            key: part.start,
+            range_end,
+            op: CompareOp::Less,
+            target: CompareTarget::Mod(since.saturating_add(1)),
+        };
         let txn = TxnRequest {
-            compare: vec![Compare {
-                key: delete.key.clone(),
-                range_end: delete.range_end.clone(),
-                op: CompareOp::Less,
-                target: CompareTarget::Mod(since.saturating_add(1)),
-            }],
+            compare: self
+                .deleted_ranges(&delete, span)
+                .into_iter()
+                .map(unchanged)
+                .collect(),
             success: vec![RequestOp::DeleteRange(delete)],
             failure: Vec::new(),
         };
@@ -136,9 +179,11 @@ impl Replica {
         };
         let scan = self.scan(caller, &span, length).await?;
         let (who, auth) = (self.requester(caller).await?, self.auth.state());
-        for access in [Access::Read, Access::Write] {
-            auth.check_keys(who.as_ref(), access, &delete.key, &delete.range_end)?;
+        let parts = self.deleted_ranges(delete, span);
+        for (part, range_end) in &parts {
+            auth.check_keys(who.as_ref(), Access::Read, &part.start, range_end)?;
         }
+        auth.check_keys(who.as_ref(), Access::Write, &delete.key, &delete.range_end)?;
         // The response cannot say that it is stale, and the delete would fail anyway.
         if scan.stale {
             return Err(Error::NO_LEADER);
@@ -148,23 +193,25 @@ impl Replica {
             revision: scan.revision,
             ..Deleted::default()
         };
-        let mut next = Some(span.start);
-        while let Some(start) = next {
-            let end = span.end.clone();
-            let step = scan.step(move |view| {
-                let mut budget = STEP_ROWS;
-                let mut bytes: usize = preview.sample.iter().map(|key| key.len()).sum();
-                let next = view.walk_keys(&start, end.as_ref(), &mut budget, |key| {
-                    preview.count += 1;
-                    if preview.sample.len() < SAMPLE_KEYS && bytes < MAX_SAMPLE_BYTES {
-                        bytes += key.key.len();
-                        preview.sample.push(key.key.to_vec().into());
-                    }
-                    Ok(ControlFlow::Continue(()))
-                })?;
-                Ok((preview, next))
-            });
-            (preview, next) = step.await?;
+        for (span, _) in parts {
+            let mut next = Some(span.start);
+            while let Some(start) = next {
+                let end = span.end.clone();
+                let step = scan.step(move |view| {
+                    let mut budget = STEP_ROWS;
+                    let mut bytes: usize = preview.sample.iter().map(|key| key.len()).sum();
+                    let next = view.walk_keys(&start, end.as_ref(), &mut budget, |key| {
+                        preview.count += 1;
+                        if preview.sample.len() < SAMPLE_KEYS && bytes < MAX_SAMPLE_BYTES {
+                            bytes += key.key.len();
+                            preview.sample.push(key.key.to_vec().into());
+                        }
+                        Ok(ControlFlow::Continue(()))
+                    })?;
+                    Ok((preview, next))
+                });
+                (preview, next) = step.await?;
+            }
         }
         Ok(preview)
     }

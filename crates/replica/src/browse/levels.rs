@@ -1,5 +1,7 @@
 //! How keys divide into folders. Listings and usage reports share this rule, so that their rows match.
 
+use quorate_kv::reserved;
+
 const SEPARATOR: u8 = b'/';
 
 /// The length of the folder directly under `key[..parent]` that contains `key`, including its final separator.
@@ -7,9 +9,13 @@ const SEPARATOR: u8 = b'/';
 ///
 /// If the parent does not end with a separator, one that follows it immediately does not end a folder. Otherwise
 /// the only entry under the empty prefix would usually be `/`, and the only one under `/app` would be `/app/`.
+///
+/// In reserved keys a NUL is a separator too: it stands between the path of a ZooKeeper node and a child's name.
 pub(crate) fn folder_len(key: &[u8], parent: usize) -> Option<usize> {
-    let from = parent + usize::from(key[..parent].last() != Some(&SEPARATOR));
-    let offset = key.get(from..)?.iter().position(|byte| *byte == SEPARATOR)?;
+    let is_reserved = reserved::is_key(key);
+    let is_separator = |byte: &u8| *byte == SEPARATOR || (is_reserved && *byte == 0);
+    let from = parent + usize::from(!key[..parent].last().is_some_and(is_separator));
+    let offset = key.get(from..)?.iter().position(is_separator)?;
     Some(from + offset + 1)
 }
 
@@ -32,6 +38,8 @@ mod tests {
             ("/a", "/ab/c", Some("/ab/")),
             ("/a/", "/a/", None),
             ("/a/", "/a//b", Some("/a//")),
+            ("/", "/a\0b", None),
+            ("__quorate/", "__quorate/a\0b", Some("__quorate/a\0")),
         ] {
             let found = folder_len(key.as_bytes(), parent.len()).map(|len| &key[..len]);
             assert_eq!(found, folder, "{key} under {parent:?}");

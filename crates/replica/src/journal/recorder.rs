@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_admin::cluster::EventKind;
+use quorate_kv::zookeeper::{self, ChangeKind, Effect};
 use quorate_kv::{Applied, Command, Kv, Response, ResponseOp};
 
 use super::Journal;
@@ -81,6 +82,8 @@ impl Recorder {
         self.revision = applied.revision;
         match &applied.response {
             Response::DeleteRange(delete) => delete.deleted >= MASS_DELETE as i64,
+            // The response says nothing about the nodes.
+            Response::Txn(_) if zookeeper::Command::is_encoded_in(command) => true,
             Response::Txn(txn) => deleted_by(&txn.responses) >= MASS_DELETE as i64,
             _ => is_revoke,
         }
@@ -102,20 +105,24 @@ impl Recorder {
         }
     }
 
-    /// Logs the command that was just applied if it was a mass delete, unless the member is replaying its log.
-    #[cold]
+    /// Logs the mass deletes of the command that was just applied, unless the member is replaying its log.
     pub fn report_deletes(&self, kv: &Kv, command: &Bytes) {
-        let mut keys = kv.just_deleted();
-        let Some(first) = keys.next().filter(|_| self.journal.current_at() > 0) else {
-            return;
-        };
-        let narrow = |(count, prefix): (u64, _), key| (count + 1, common_length(&first[..prefix], key));
-        let (count, length) = keys.fold((1, first.len()), narrow);
-        if count < MASS_DELETE {
+        if self.journal.current_at() == 0 {
             return;
         }
-        let (revision, prefix) = (self.revision, escaped(&first[..length]));
-        let user = escaped(&self.user);
+        match kv.zookeeper_effects() {
+            [] => self.report_keys(kv, command),
+            effects if effects.len() as u64 >= MASS_DELETE => self.report_nodes(effects),
+            _ => {}
+        }
+    }
+
+    #[cold]
+    fn report_keys(&self, kv: &Kv, command: &Bytes) {
+        let Some((count, prefix)) = mass_delete(kv.just_deleted()) else {
+            return;
+        };
+        let (revision, user) = (self.revision, escaped(&self.user));
         let lease_expired = is_expiry(command);
         tracing::warn!(revision, count, %prefix, %user, lease_expired, "mass delete");
         let cause = if lease_expired {
@@ -125,11 +132,39 @@ impl Recorder {
         } else {
             format!(" by user {user}")
         };
-        let message =
-            format!("{count} keys with prefix \"{prefix}\" were deleted{cause} at revision {revision}");
+        self.record_event(revision, &format!("{count} keys"), &prefix, &cause);
+    }
+
+    /// Counts nodes and not their rows. An entry may have many revisions, each of which is judged alone.
+    fn report_nodes(&self, effects: &[Effect]) {
+        let deleted = effects.iter().filter_map(|effect| match effect {
+            Effect::Changed(change) if change.kind == ChangeKind::Deleted => Some(change),
+            _ => None,
+        });
+        let session_ended = matches!(effects.last(), Some(Effect::Ended { .. }));
+        for changes in Vec::from_iter(deleted).chunk_by(|a, b| a.zxid == b.zxid) {
+            if let Some((count, prefix)) = mass_delete(changes.iter().map(|change| &change.path[..])) {
+                let revision = changes[0].zxid;
+                tracing::warn!(revision, count, %prefix, session_ended, "mass delete of ZooKeeper nodes");
+                let cause = if session_ended { " with their session" } else { "" };
+                self.record_event(revision, &format!("{count} ZooKeeper nodes"), &prefix, cause);
+            }
+        }
+    }
+
+    fn record_event(&self, revision: i64, what: &str, prefix: &str, cause: &str) {
+        let message = format!("{what} with prefix \"{prefix}\" were deleted{cause} at revision {revision}");
         let key = Some(format!("delete/{revision}"));
         self.event_log.record(EventKind::MassDelete, key, message);
     }
+}
+
+/// The number of these names and their escaped common prefix, if they are enough for a mass delete.
+fn mass_delete<'a>(mut names: impl Iterator<Item = &'a [u8]>) -> Option<(u64, String)> {
+    let first = names.next()?;
+    let narrow = |(count, prefix): (u64, _), name| (count + 1, common_length(&first[..prefix], name));
+    let (count, length) = names.fold((1, first.len()), narrow);
+    (count >= MASS_DELETE).then(|| (count, escaped(&first[..length])))
 }
 
 fn deleted_by(responses: &[ResponseOp]) -> i64 {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use quorate_admin::Id;
 use quorate_admin::activity::{Lease, Leases, LeasesRequest};
+use quorate_kv::reserved;
 
 use crate::activity::row_limit;
 use crate::scan::{Length, Scan, Span};
@@ -34,9 +35,11 @@ impl Replica {
         let mut page = scan.step(move |view| view.leases_from(from, limit + 1)).await?;
         let next = page.get(limit).map(|lease| Id(lease.id.cast_unsigned()));
         page.truncate(limit);
+        let has_sessions = self.auth.state().has_reserved_keys();
         let describe = |lease: &quorate_kv::Lease| Lease {
             id: Id(lease.id.cast_unsigned()),
             granted_ttl: lease.ttl,
+            is_session: has_sessions && reserved::is_lease(lease.id),
             ..Lease::default()
         };
         let mut leases: Vec<Lease> = page.iter().map(describe).collect();

@@ -6,7 +6,7 @@ use std::time::{Instant, SystemTime};
 
 use bytes::Bytes;
 use quorate::{Histogram, MetricsText};
-use quorate_kv::{Applied, AuthChange, Command, Error, Kv, Response};
+use quorate_kv::{Applied, AuthChange, Command, Error, Kv, Response, zookeeper};
 use quorate_proto::quoratepb::auth_command::Change;
 
 const APPLY_SECONDS: [f64; 20] = doubling(0.0001);
@@ -129,6 +129,9 @@ impl Timings {
 
 /// etcd's name for a command. The response tells it in the common cases, which saves decoding the command.
 fn operation(command: &Bytes, response: Option<&Response>) -> &'static str {
+    if zookeeper::Command::is_encoded_in(command) {
+        return "ZooKeeper";
+    }
     match response {
         Some(Response::Put(_)) => return "Put",
         Some(Response::DeleteRange(_)) => return "DeleteRange",
@@ -160,5 +163,26 @@ fn operation(command: &Bytes, response: Option<&Response>) -> &'static str {
             _ => "unknown",
         },
         Err(_) => "unknown",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_kv::TxnResponse;
+
+    use super::*;
+
+    #[test]
+    fn a_zookeeper_command_is_not_named_after_its_response() {
+        let command = zookeeper::Command::Sweep {
+            time: 0,
+            paths: Vec::new(),
+        };
+        for response in [
+            Response::Txn(TxnResponse::default()),
+            Response::LeaseRevoke { void: false },
+        ] {
+            assert_eq!(operation(&command.encode(), Some(&response)), "ZooKeeper");
+        }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quorate_admin::history::{Action, Check, Skipped};
+use quorate_kv::reserved;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
@@ -95,6 +96,7 @@ fn has_new_lease(pair: &Pair) -> bool {
 pub(super) struct Batches {
     max_keys: usize,
     max_bytes: usize,
+    has_reserved_keys: bool,
     /// Writes that were read but not handed out.
     queue: VecDeque<Write>,
     queued_bytes: usize,
@@ -105,6 +107,8 @@ pub(super) struct Batches {
     pub compared: u64,
     /// The keys so far that get no write, because they belong to a running client.
     pub leased: Skipped,
+    /// The keys so far that differ and get no write, because they are reserved.
+    pub reserved: Skipped,
 }
 
 impl Batches {
@@ -112,6 +116,7 @@ impl Batches {
         Batches {
             max_keys: (limits.max_keys as usize).max(1),
             max_bytes: limits.max_bytes as usize,
+            has_reserved_keys: limits.has_reserved_keys,
             queue: VecDeque::new(),
             queued_bytes: 0,
             start: None,
@@ -119,6 +124,7 @@ impl Batches {
             is_first: true,
             compared: 0,
             leased: Skipped::default(),
+            reserved: Skipped::default(),
         }
     }
 
@@ -145,9 +151,14 @@ impl Batches {
             self.compared += pairs.len() as u64;
             on_page(self.compared);
             for pair in pairs {
-                if has_new_lease(&pair) {
+                if pair.earlier.as_ref() == pair.previewed.as_ref().map(|(_, content)| content) {
+                    continue;
+                }
+                if self.has_reserved_keys && reserved::is_key(&pair.key) {
+                    skip(&mut self.reserved, pair.key);
+                } else if has_new_lease(&pair) {
                     skip(&mut self.leased, pair.key);
-                } else if pair.earlier.as_ref() != pair.previewed.as_ref().map(|(_, content)| content) {
+                } else {
                     inspect(&pair);
                     self.push(pair)?;
                 }

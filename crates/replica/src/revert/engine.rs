@@ -73,7 +73,7 @@ pub async fn preview<B: Backend>(backend: &B, revert: &RevertRequest) -> Result<
         }
     }
     preview.atomic = count == 1;
-    preview.leased = batches.leased;
+    (preview.leased, preview.reserved) = (batches.leased, batches.reserved);
     Ok(preview)
 }
 
@@ -103,7 +103,7 @@ pub async fn apply<B: Backend>(backend: &B, revert: &RevertRequest) -> Result<Re
         handled += writes.len() as u64;
         run.write(writes).await?;
         if batches.is_empty() {
-            run.result.leased = batches.leased;
+            (run.result.leased, run.result.reserved) = (batches.leased, batches.reserved);
             return Ok(run.result);
         }
         backend.progress("reverting keys", handled);

@@ -3,7 +3,7 @@
 
 use quorate_admin::history::{Changed, Check, CheckRequest, Keys, KeysRequest, StoredKey};
 use quorate_admin::{Blob, Id};
-use quorate_kv::{Access, KeyValue, Kv, Requester};
+use quorate_kv::{Access, KeyValue, Kv, Requester, reserved};
 
 use super::engine::digest;
 use super::{PREVIEW_COMPACTED, read_keys};
@@ -144,9 +144,13 @@ impl Replica {
         let span = Span::prefix(&prefix);
         let current = self.read_for(caller, true, Rows::InMemory, move |kv, who| {
             check_permissions(kv, who, &span)?;
-            Ok((kv.compacted_revision(), kv.revision()))
+            Ok((
+                kv.compacted_revision(),
+                kv.revision(),
+                kv.auth().has_reserved_keys(),
+            ))
         });
-        let (compacted, revision) = current.await?;
+        let (compacted, revision, has_reserved_keys) = current.await?;
         check_preview(preview_revision, compacted, revision)?;
         let through = through_revision.unwrap_or(revision);
         let (mut keys, mut changed) = (keys.into_iter(), Vec::new());
@@ -171,7 +175,12 @@ impl Replica {
         let missing = self.read_for(caller, true, rows, move |kv, who| {
             let mut missing = Vec::new();
             for lease in leases {
-                match kv.lease(lease.0.cast_signed())? {
+                // For etcd clients, the leases of sessions do not exist.
+                let is_session = |id| has_reserved_keys && reserved::is_lease(id);
+                match kv
+                    .lease(lease.0.cast_signed())?
+                    .filter(|found| !is_session(found.id))
+                {
                     Some(found) => kv.check_lease_keys(who, Access::Write, found.id)?,
                     None => missing.push(lease),
                 }
@@ -187,6 +196,7 @@ impl Replica {
             max_bytes: self
                 .max_request_bytes()
                 .saturating_sub(COMMAND_OVERHEAD + user_bytes) as u64,
+            has_reserved_keys,
         })
     }
 }

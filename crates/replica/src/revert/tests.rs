@@ -152,6 +152,7 @@ impl Backend for Model {
             missing_leases: request.leases.into_iter().filter(is_missing).collect(),
             max_keys: MAX_KEYS as u64,
             max_bytes: 700,
+            has_reserved_keys: false,
         })
     }
 

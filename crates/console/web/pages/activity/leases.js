@@ -64,7 +64,11 @@ function leaseTable(leases) {
     [
       { title: "Lease", cell: ({ id }) => h("span", "id", id) },
       { title: "Keys", cell: keys },
-      { title: "Kept alive by", class: "optional", cell: ({ owner }) => originText(owner) },
+      {
+        title: "Kept alive by",
+        class: "optional",
+        cell: ({ owner, is_session: isSession }) => (isSession ? "A ZooKeeper session" : originText(owner)),
+      },
       { title: "", class: "share optional", cell: (lease) => bar((lease.remaining_ttl ?? 0) / lease.granted_ttl) },
       { title: "Remaining", class: "number", cell: (lease) => remaining(lease.remaining_ttl) },
       { title: "TTL", class: "number optional", cell: (lease) => duration(lease.granted_ttl) },

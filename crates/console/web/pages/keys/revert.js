@@ -93,7 +93,7 @@ export function revertPrefix(prefix, revision, onWrite) {
       applyButton.disabled = false;
       applyButton.textContent = "Continue";
       showWriteFailure(progress, result, "Continuing is safe: it writes only what is still missing.");
-    } else if (result.conflicts.count + result.lease_gone.count + result.leased.count > 0) {
+    } else if (result.conflicts.count + result.lease_gone.count + result.leased.count + result.reserved.count > 0) {
       invalidate();
       patch(body, outcome(result));
     } else {
@@ -149,10 +149,12 @@ function skippedKeys(skipped, reason) {
 }
 
 /** @param {Preview | Reverted} result */
-function skippedForLeases(result) {
+function leftAlone(result) {
+  const reserved = result.reserved.count;
   return [
     skippedKeys(result.lease_gone, "Not restored, because the lease has expired or was revoked"),
     skippedKeys(result.leased, "Left alone, because a running client holds the lease"),
+    reserved > 0 && notice("info", `Left alone: ${counted(reserved, "key")} of the ZooKeeper tree.`),
   ];
 }
 
@@ -163,8 +165,8 @@ function skippedForLeases(result) {
 function previewView(preview, total) {
   const when = preview.to_time === null ? "" : ` (${dateTime(preview.to_time)})`;
   const target = `revision ${count(preview.to_revision)}${when}`;
-  const leases = skippedForLeases(preview);
-  if (total === 0) return [leases, state("ok", "Nothing to revert", `There is nothing to write for ${target}.`)];
+  const skipped = leftAlone(preview);
+  if (total === 0) return [skipped, state("ok", "Nothing to revert", `There is nothing to write for ${target}.`)];
   const atomicity = preview.atomic
     ? `The state of ${target} is written in one transaction.`
     : `The state of ${target} is written in several transactions, so clients can see the steps between.`;
@@ -175,7 +177,7 @@ function previewView(preview, total) {
       ["To delete", count(preview.deletes)],
     ]),
     notice(preview.atomic ? "info" : "warning", atomicity, " A change made after this preview is never overwritten."),
-    leases,
+    skipped,
     h("div", "differences", preview.sample.map(differenceItem)),
     total > preview.sample.length && h("p", "muted", `And ${counted(total - preview.sample.length, "more key")}.`),
   ];
@@ -205,6 +207,6 @@ function outcome(reverted) {
       ? notice("ok", `Reverted ${counted(total, "key")}.`)
       : notice("warning", "Nothing was written. Preview again to see the current difference."),
     skippedKeys(reverted.conflicts, "Changed after the preview, and left alone"),
-    skippedForLeases(reverted),
+    leftAlone(reverted),
   ];
 }

@@ -1,0 +1,308 @@
+//! Only `root` reads the reserved keys, and nobody changes them or the leases of sessions.
+
+use std::fmt::Debug;
+
+use futures_util::StreamExt;
+use quorate_admin::activity::{LeasesRequest, LocksRequest};
+use quorate_admin::history::{CheckRequest, HistoryRequest, KeysRequest, PreviewRequest};
+use quorate_admin::keys::{self, GetRequest, ListRequest, SearchRequest, UsageRequest, WaitRequest};
+use quorate_kv::watch::WatchRequest;
+use quorate_kv::{
+    AuthChange, AuthError, Compare, CompareOp, CompareTarget, DeleteRangeRequest, PutRequest, RequestOp,
+    TxnRequest,
+};
+use quorate_proto::authpb::{Permission, permission::Type};
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::quoratepb::auth_command::Change;
+use quorate_replica::{Error, Reporter, Unencoded};
+
+use super::*;
+use crate::{get, put, watch};
+
+#[track_caller]
+fn assert_denied<T: Debug>(result: Result<T, Error>) {
+    assert_eq!(result.unwrap_err(), AuthError::PermissionDenied.into());
+}
+
+/// Enables authentication. Returns `root`, and a user who may read and write all keys.
+async fn users(one: &One) -> (Caller, Caller) {
+    one.enable_auth().await;
+    let root = one.login("root").await;
+    let changes = [
+        Change::RoleAdd(pb::AuthRoleAddRequest { name: "all".into() }),
+        Change::RoleGrantPermission(pb::AuthRoleGrantPermissionRequest {
+            name: "all".into(),
+            perm: Some(Permission {
+                perm_type: Type::Readwrite.into(),
+                key: "\0".into(),
+                range_end: "\0".into(),
+            }),
+        }),
+        Change::UserGrantRole(pb::AuthUserGrantRoleRequest {
+            user: "guest".into(),
+            role: "all".into(),
+        }),
+    ];
+    for change in changes {
+        one.replica.change_auth(&root, AuthChange(change)).await.unwrap();
+    }
+    (root, one.login("guest").await)
+}
+
+fn deletion(key: &'static [u8], range_end: &'static [u8], prev_kv: bool) -> DeleteRangeRequest {
+    DeleteRangeRequest {
+        key: Bytes::from_static(key),
+        range_end: Bytes::from_static(range_end),
+        prev_kv,
+    }
+}
+
+/// A transaction with this operation in a nested branch that does not run.
+fn nested(op: RequestOp) -> TxnRequest {
+    let inner = TxnRequest {
+        failure: vec![op],
+        ..TxnRequest::default()
+    };
+    TxnRequest {
+        success: vec![RequestOp::Txn(inner.into())],
+        ..TxnRequest::default()
+    }
+}
+
+#[tokio::test]
+async fn a_role_for_all_keys_does_not_read_the_tree_through_etcd_requests() {
+    let one = One::start("etcd-reads").await;
+    let (replica, (root, guest)) = (&one.replica, users(&one).await);
+    let everything = || WatchRequest {
+        range_end: "\0".into(),
+        ..watch("\0")
+    };
+    let (control, mut stream) = replica.watch(guest.clone(), Unencoded).await.unwrap();
+    control.create(everything()).await;
+    let created = stream.next().await.unwrap().unwrap();
+    assert!(created.created && !created.canceled);
+    replica.range(&guest, range(b"\0", b"\0"), false).await.unwrap();
+
+    one.plant_tree().await;
+    let from_start = WatchRequest {
+        start_revision: 1,
+        ..watch(APP)
+    };
+    control.create(everything()).await;
+    control.create(from_start).await;
+    // The first of these ends the watcher from before the tree.
+    for _ in 0..3 {
+        let response = stream.next().await.unwrap().unwrap();
+        assert_eq!(
+            (response.cancel_reason, response.events.iter().count()),
+            ("permission denied", 0)
+        );
+    }
+
+    assert_eq!(
+        replica.range(&root, get(APP), false).await.unwrap().kvs[0].value,
+        "secret"
+    );
+    let count = RangeRequest {
+        count_only: true,
+        ..range(b"_", b"a")
+    };
+    for read in [get(APP), get("__quorate/"), range(b"\0", b"\0"), count] {
+        for serializable in [false, true] {
+            assert_denied(replica.range(&guest, read.clone(), serializable).await);
+        }
+        let compare = Compare {
+            key: read.key.clone(),
+            range_end: read.range_end.clone(),
+            op: CompareOp::Equal,
+            target: CompareTarget::Value("secret".into()),
+        };
+        for success in [Vec::new(), vec![RequestOp::Put(put("key"))]] {
+            let txn = TxnRequest {
+                compare: vec![compare.clone()],
+                success,
+                ..TxnRequest::default()
+            };
+            assert_denied(replica.txn(&guest, txn, false).await);
+        }
+        assert_denied(replica.txn(&guest, nested(RequestOp::Range(read)), false).await);
+    }
+    assert_denied(replica.delete_range(&guest, deletion(b"\0", b"\0", true)).await);
+    assert_denied(replica.snapshot(&guest).await.map(drop));
+    for caller in [&guest, &root] {
+        let lease = replica.lease_time_to_live(caller, session_lease(), true).await;
+        assert!(lease.unwrap().is_none());
+        assert!(replica.list_leases(caller).await.unwrap().is_empty());
+    }
+    for beside in [range(b"\0", reserved::PREFIX), range(reserved::END, b"\0")] {
+        replica.range(&guest, beside, false).await.unwrap();
+    }
+    one.stop().await;
+}
+
+#[tokio::test]
+async fn a_role_for_all_keys_does_not_read_the_tree_through_the_admin_api() {
+    let one = One::start("admin-reads").await;
+    let (replica, (root, guest)) = (&one.replica, users(&one).await);
+    let progress = &Reporter::default();
+    let before = replica.put(&guest, put("key")).await.unwrap().revision;
+    one.plant_tree().await;
+
+    for (caller, sees_tree) in [(&guest, false), (&root, true)] {
+        let history = HistoryRequest {
+            prefix: true,
+            ..HistoryRequest::default()
+        };
+        let history = replica.history(caller, &history, progress).await.unwrap();
+        let listed = replica.list_keys(caller, ListRequest::default()).await.unwrap();
+        let found = replica
+            .search_keys(caller, SearchRequest::default(), progress)
+            .await
+            .unwrap();
+        let usage = replica
+            .usage(caller, UsageRequest::default(), progress)
+            .await
+            .unwrap();
+        // Without the tree, each has `key` alone.
+        let counts = [
+            history.changes.len(),
+            listed.entries.len(),
+            found.entries.len(),
+            usage.total.keys as usize,
+        ];
+        assert!(
+            counts.iter().all(|count| *count > 0 && (*count > 1) == sees_tree),
+            "{counts:?}"
+        );
+        let wait = WaitRequest {
+            after_revision: before,
+            timeout_ms: Some(0),
+            ..WaitRequest::default()
+        };
+        assert_eq!(
+            replica.wait_for_keys(caller, wait).await.unwrap().changed,
+            sees_tree
+        );
+        let locks = replica
+            .list_locks(caller, LocksRequest::default(), progress)
+            .await;
+        assert!(locks.unwrap().locks.is_empty());
+    }
+
+    let get = GetRequest {
+        key: APP.into(),
+        revision: None,
+    };
+    assert_denied(replica.get_key(&guest, get).await);
+    let history = HistoryRequest {
+        key: APP.into(),
+        ..HistoryRequest::default()
+    };
+    assert_denied(replica.history(&guest, &history, progress).await);
+    let preview = PreviewRequest {
+        to_revision: Some(before),
+        ..PreviewRequest::default()
+    };
+    assert_denied(replica.preview_revert(&guest, preview, progress).await);
+    assert_denied(replica.revert_keys(&guest, KeysRequest::default()).await);
+    let check = CheckRequest {
+        preview_revision: before,
+        keys: vec![APP.into()],
+        ..CheckRequest::default()
+    };
+    assert_denied(replica.revert_check(&guest, check).await);
+    let session = quorate_admin::Id(session_lease().cast_unsigned());
+    let check = CheckRequest {
+        prefix: "key".into(),
+        preview_revision: before,
+        leases: vec![session],
+        ..CheckRequest::default()
+    };
+    assert_eq!(
+        replica.revert_check(&guest, check).await.unwrap().missing_leases,
+        [session]
+    );
+    let dry_run = keys::DeleteRequest {
+        key: "_".into(),
+        prefix: true,
+        dry_run: true,
+        unchanged_since: None,
+    };
+    assert_eq!(replica.delete_keys(&guest, dry_run).await.unwrap().count, 0);
+    assert_denied(replica.describe_leases(&guest, LeasesRequest::default()).await);
+    // The events and the activity need this proof.
+    assert_denied(replica.authorize_root(&guest).await.map(drop));
+    one.stop().await;
+}
+
+async fn try_to_change_the_tree(one: &One, caller: &Caller) {
+    let (replica, lease) = (&one.replica, session_lease());
+    let attached = PutRequest { lease, ..put("key") };
+    for put in [put(APP), put("__quorate/"), put("__quorate/new"), attached] {
+        assert_denied(replica.put(caller, put.clone()).await);
+        assert_denied(replica.txn(caller, nested(RequestOp::Put(put)), false).await);
+    }
+    for delete in [
+        deletion(APP.as_bytes(), b"", false),
+        deletion(reserved::PREFIX, reserved::END, false),
+    ] {
+        assert_denied(replica.delete_range(caller, delete.clone()).await);
+        assert_denied(
+            replica
+                .txn(caller, nested(RequestOp::DeleteRange(delete)), false)
+                .await,
+        );
+    }
+    for key in ["A", "z"] {
+        replica.put(caller, put(key)).await.unwrap();
+    }
+    let deleted = replica.delete_range(caller, deletion(b"\0", b"\0", false)).await;
+    assert_eq!(deleted.unwrap().deleted, 2);
+
+    assert_denied(replica.revoke_lease(caller, lease).await);
+    assert_denied(replica.grant_lease(caller, lease + 1, 60).await.map(drop));
+    let renewer = replica.lease_renewer(caller.clone()).await.unwrap();
+    let renewed = renewer.renew(&[lease]).await.unwrap();
+    assert_eq!(
+        (renewed.ttls.len(), renewed.refusal),
+        (0, Some(AuthError::PermissionDenied.into()))
+    );
+
+    let swap = keys::PutRequest {
+        key: APP.into(),
+        ..keys::PutRequest::default()
+    };
+    let mut refusals = vec![replica.swap_key(caller, swap).await.unwrap_err()];
+    for (key, prefix, dry_run) in [
+        (APP, false, true),
+        (APP, false, false),
+        ("__quorate/", true, false),
+    ] {
+        let delete = keys::DeleteRequest {
+            key: key.into(),
+            prefix,
+            dry_run,
+            unchanged_since: Some(1),
+        };
+        refusals.push(replica.delete_keys(caller, delete).await.unwrap_err());
+    }
+    for refusal in refusals {
+        assert!(
+            refusal.to_string().contains("only ZooKeeper clients"),
+            "{refusal}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn nobody_changes_the_tree_or_its_leases() {
+    let (one, anyone) = (One::start("writes").await, Caller::default());
+    one.plant_tree().await;
+    let rows = one.reserved_rows(&anyone).await;
+    try_to_change_the_tree(&one, &anyone).await;
+    let (root, guest) = users(&one).await;
+    try_to_change_the_tree(&one, &root).await;
+    try_to_change_the_tree(&one, &guest).await;
+    assert_eq!(one.reserved_rows(&root).await, rows);
+    one.stop().await;
+}
