@@ -158,6 +158,10 @@ impl Plan {
                 }
             }
         }
+        // If the target is inside the last entry, the state after that entry is never reached.
+        if matches!(self.target, Target::Revision(wanted) if revision > wanted) {
+            index = index.saturating_sub(1);
+        }
         let check = self
             .checks
             .iter()

@@ -1,7 +1,7 @@
 //! Applies archived entries to a restored snapshot, and checks the result against what the cluster recorded.
 
 use quorate_base::{LogId, StateMachine};
-use quorate_kv::Kv;
+use quorate_kv::{Kv, zookeeper};
 
 use crate::Error;
 use crate::choose::Target;
@@ -70,12 +70,17 @@ impl Replay {
             .map_or(Ok(()), |state| self.compare(kv, state))
     }
 
-    /// Applies an entry, unless the target is reached.
+    /// Applies an entry, unless the target is reached. Of a batch of ZooKeeper writes, it applies only those up to
+    /// the target revision.
     ///
     /// # Errors
     /// If the entry does not fit, or leads to another state than it did in the cluster.
     pub fn apply(&mut self, kv: &mut Kv, entry: &Entry) -> Result<(), Error> {
-        if matches!(self.target, Target::Revision(wanted) if kv.revision() >= wanted) {
+        let until = match self.target {
+            Target::Revision(wanted) => wanted,
+            Target::Latest | Target::Time(_) => i64::MAX,
+        };
+        if kv.revision() >= until {
             return Ok(());
         }
         let (before, revision) = (kv.applied(), kv.revision());
@@ -97,10 +102,14 @@ impl Replay {
         let at = LogId::new(entry.term, entry.index);
         if entry.has_command() {
             // A command that is refused changes nothing, as when the cluster applied it.
-            let _ = kv.apply(at, &entry.command);
+            let _ = kv.apply_until(at, &entry.command, until);
             self.proof.later_commands += 1;
         } else {
             kv.skip(at);
+        }
+        // The cluster recorded its revision and its hash after the whole entry.
+        if kv.revision() == until && may_continue_after(entry, until) {
+            return Ok(());
         }
         if entry.revision != 0 && entry.revision != kv.revision() {
             return Err(mixed());
@@ -140,4 +149,9 @@ impl Replay {
         (self.proof.state_hash_at, self.proof.later_commands) = (Some(revision), 0);
         Ok(())
     }
+}
+
+/// Whether an entry that has reached `revision` may have made later ones in the cluster.
+fn may_continue_after(entry: &Entry, revision: i64) -> bool {
+    zookeeper::Command::is_encoded_in(&entry.command) && (entry.revision == 0 || entry.revision > revision)
 }

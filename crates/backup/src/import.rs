@@ -24,7 +24,7 @@ use super::hash::Marker;
 use super::live::LiveCopy;
 use super::log::{self, End, Founding, Rest};
 use super::replay::{self, ClusterVersion, Replay};
-use super::{invalid, unreadable};
+use super::{invalid, tree_check, unreadable};
 use crate::NodeConfigSource;
 use quorate_replica::Member;
 
@@ -81,6 +81,8 @@ pub struct Snapshot {
     /// The last revision marker that was left out of the store.
     marker: Option<Marker>,
     warnings: Vec<String>,
+    /// The operator prefers a doubtful ZooKeeper tree to no restore.
+    accepts_damaged_tree: bool,
 }
 
 /// Gets how many changes of keys are restored, and how many there are.
@@ -169,6 +171,7 @@ impl Snapshot {
             scanned: None,
             marker: None,
             warnings: Vec::new(),
+            accepts_damaged_tree: skip_checksum,
         })
     }
 
@@ -234,6 +237,7 @@ impl Snapshot {
             })?;
         snapshot.newer = Newer::Requests(requests);
         snapshot.unstarted = unstarted;
+        snapshot.accepts_damaged_tree = false;
         Ok((snapshot, end, cluster))
     }
 
@@ -245,7 +249,7 @@ impl Snapshot {
     }
 
     /// After [`restore`](Snapshot::restore), the requests from etcd's log that were applied although etcd may
-    /// have rejected them, one sentence for each.
+    /// have rejected them, one sentence for each. If the checksum was skipped, also an inconsistent ZooKeeper tree.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }
@@ -392,6 +396,13 @@ impl Snapshot {
                     }
                 }
             }
+            // Only Quorate writes archives, and their hashes cover the tree.
+            if !matches!(self.newer, Newer::Archive(_)) {
+                match tree_check::check(&replay.0).map_err(io::Error::from) {
+                    Err(damage) if self.accepts_damaged_tree => self.warnings.push(damage.to_string()),
+                    checked => checked?,
+                }
+            }
             replay.bump(bump);
             revision = replay.revision();
             replay.finish()
@@ -430,6 +441,7 @@ impl Snapshot {
                 .iter_mut()
                 .for_each(|lease| lease.grant = quorate::Index::ZERO);
             let replay = snapshot.create(disk, &options, &contents, summary.changes)?;
+            tree_check::check(&replay.0)?;
             let marker = snapshot.marker.take();
             drop(snapshot);
             let mut copy = LiveCopy::new(replay, auth, marker)?;

@@ -6,6 +6,7 @@
 //! | `export`, `import` | Write a member's state as a snapshot; create a data directory from one |
 //! | `bbolt`, `buckets`, `log` | etcd's database and write-ahead log |
 //! | `replay` | Applies the requests that follow a snapshot |
+//! | `tree_check` | Refuses a ZooKeeper tree that etcd has changed |
 //! | `live`, `hash` | Copy a cluster that still takes writes, and verify the copy |
 //! | [`migrate`] | Migration from a running etcd cluster |
 //! | [`zookeeper`] | Import from ZooKeeper's snapshots and transaction logs |
@@ -23,6 +24,7 @@ mod live;
 mod log;
 pub mod migrate;
 mod replay;
+mod tree_check;
 pub mod zookeeper;
 
 pub use export::{Part, export};

@@ -112,9 +112,9 @@ pub async fn next_saved_revision(
     }
 }
 
-/// Sees the store after each replayed entry that made a revision, with the entry's command and, if it is known,
-/// its time.
-pub type Observer = Box<dyn FnMut(&Kv, &Bytes, Option<u64>) -> Result<(), quorate_kv::Error> + Send>;
+/// Sees the store after each replayed entry that made revisions, with the first of them, the entry's command and,
+/// if it is known, its time.
+pub type Observer = Box<dyn FnMut(&Kv, i64, &Bytes, Option<u64>) -> Result<(), quorate_kv::Error> + Send>;
 
 /// A downloaded state, ready to be restored.
 pub struct Recovery {
@@ -283,7 +283,7 @@ fn apply_all(
         replay.apply(&mut store.0, &entry)?;
         if let Some(observe) = observer.as_mut().filter(|_| store.revision() > before) {
             let time = (!entry.is_replayed).then_some(entry.time);
-            observe(&store.0, &entry.command, time).map_err(Error::io)?;
+            observe(&store.0, before + 1, &entry.command, time).map_err(Error::io)?;
         }
         store.applied().map_err(Error::io)?;
     }

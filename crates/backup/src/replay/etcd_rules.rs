@@ -10,13 +10,15 @@ use std::io;
 use quorate::{LogId, StateMachine};
 use quorate_kv::auth::ROOT;
 use quorate_kv::{
-    Access, AlarmAction, Auth, AuthChange, AuthError, Command, RequestOp, Requester, TxnRequest,
+    Access, AlarmAction, Auth, AuthChange, AuthError, Command, DeleteRangeRequest, PutRequest, RequestOp,
+    Requester, TxnRequest, reserved,
 };
 use quorate_proto::authpb::Permission;
 use quorate_proto::etcdserverpb::AuthRoleGrantPermissionRequest;
 use quorate_proto::quoratepb::auth_command::Change;
 
 use super::Replay;
+use crate::tree_check::TreeDamage;
 
 /// The minor version of an etcd cluster, such as `(3, 5)`. `None` if the database does not record it yet;
 /// that compares as older than any version.
@@ -37,6 +39,10 @@ impl Replay {
         who: Option<&Requester>,
         mut command: Command,
     ) -> io::Result<Option<String>> {
+        if self.0.auth().has_reserved_keys() && changes_reserved(&command) {
+            // The store would refuse or skip what etcd has applied, and later revisions would differ.
+            return Err(TreeDamage::ChangedInLog.into());
+        }
         // While authentication is enabled, this user exists and passes every check.
         let root = Requester {
             user: ROOT.to_owned(),
@@ -112,6 +118,35 @@ impl Replay {
         self.0.complete(LogId { index, ..applied }, auth);
         Ok(())
     }
+}
+
+/// Whether etcd may have changed a reserved key or lease for this command.
+fn changes_reserved(command: &Command) -> bool {
+    match command {
+        Command::Put(put) => puts_reserved(put),
+        Command::DeleteRange(delete) => deletes_reserved(delete),
+        Command::Txn(txn) => writes_reserved(txn),
+        Command::LeaseGrant { id, .. } | Command::LeaseRevoke { id, .. } => reserved::is_lease(*id),
+        _ => false,
+    }
+}
+
+fn puts_reserved(put: &PutRequest) -> bool {
+    reserved::is_key(&put.key) || reserved::is_lease(put.lease)
+}
+
+fn deletes_reserved(DeleteRangeRequest { key, range_end, .. }: &DeleteRangeRequest) -> bool {
+    reserved::is_key(key)
+        || (key < reserved::PREFIX && (range_end > reserved::PREFIX || range_end[..] == [0]))
+}
+
+fn writes_reserved(txn: &TxnRequest) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match op {
+        RequestOp::Put(put) => puts_reserved(put),
+        RequestOp::DeleteRange(delete) => deletes_reserved(delete),
+        RequestOp::Txn(txn) => writes_reserved(txn),
+        RequestOp::Range(_) | RequestOp::Refused(_) => false,
+    })
 }
 
 fn has_valid_range(permission: &Permission) -> bool {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate::DirDisk;
-use quorate_kv::{AlarmKind, Options, PutRequest};
+use quorate_kv::{AlarmKind, Options, zookeeper};
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;
 use quorate_testkit::TempDir;
@@ -151,5 +151,47 @@ fn an_alarm_is_deactivated_only_for_its_own_member() {
     for (member, is_written) in [(0, false), (5, true)] {
         store.apply(ROOT, alarm(AlarmAction::Deactivate, member));
         assert_eq!(store.write(ROOT, Command::Put(put("a", 0, false))).0, is_written);
+    }
+}
+
+#[test]
+fn a_log_that_changes_a_zookeeper_tree_is_refused() {
+    let mut store = Store::of_version(6);
+    let delete = |key: &'static str, range_end: &'static str| {
+        Command::DeleteRange(DeleteRangeRequest {
+            key: key.into(),
+            range_end: range_end.into(),
+            prev_kv: false,
+        })
+    };
+    store.apply(ROOT, delete("__quorate/", ""));
+    let attach = zookeeper::Command::Attach(zookeeper::Attach {
+        session: 5,
+        is_new: true,
+        connection: 6,
+        password_hash: [7; 32],
+        timeout_ms: 4000,
+        last_zxid: 0,
+    });
+    let kv = &mut store.replay.0;
+    kv.apply(LogId::new(1, kv.applied().index.0 + 1), &attach.encode())
+        .unwrap();
+    store.apply(ROOT, delete("A", "__quorate/"));
+    store.apply(ROOT, delete("__quorate0", "\0"));
+    let expiry = Command::LeaseRevoke {
+        id: zookeeper::lease_id(5),
+        expiry: None,
+    };
+    for command in [
+        expiry,
+        delete("__quorate/", ""),
+        delete("A", "a"),
+        delete("\0", "\0"),
+    ] {
+        let error = store
+            .replay
+            .apply_as_etcd(store.version, None, command)
+            .unwrap_err();
+        assert!(error.to_string().contains("etcd's log changes it"), "{error}");
     }
 }

@@ -54,8 +54,8 @@ pub async fn read(
 
 fn observer(query: Query, page: Arc<Mutex<Page>>) -> Observer {
     let (mut progress, mut count) = (Progress::new(), 0_u64);
-    Box::new(move |kv, command, time| {
-        let mut changes = query.read(&kv.read_view(), kv.revision(), kv.revision())?;
+    Box::new(move |kv, first, command, time| {
+        let mut changes = query.read(&kv.read_view(), first, kv.revision())?;
         changes.describe(|_| {
             let user = Some(author(command)).filter(|user| !user.is_empty());
             (time, user.map(|user| String::from_utf8_lossy(user).into_owned()))

@@ -41,7 +41,7 @@ impl FromBackup {
         current_revision(cluster, prefix).await?;
         let last_time = Arc::new(AtomicU64::new(0));
         let seen = last_time.clone();
-        let observer: Observer = Box::new(move |_, _, time| {
+        let observer: Observer = Box::new(move |_, _, _, time| {
             seen.store(time.unwrap_or(0), Relaxed);
             Ok(())
         });
@@ -169,7 +169,10 @@ impl Backend for Remote<'_> {
     }
 
     async fn check(&self, request: CheckRequest) -> Result<Check, Failure> {
-        call(self.cluster, &request).await
+        let mut check = call(self.cluster, &request).await?;
+        // As plain keys, the backup's tree would be unprotected and would keep the cluster from having its own.
+        check.has_reserved_keys |= self.state.kv.auth().has_reserved_keys();
+        Ok(check)
     }
 
     async fn commit(&self, txn: TxnRequest) -> Result<Option<i64>, Failure> {
