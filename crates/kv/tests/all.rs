@@ -13,3 +13,4 @@ mod space;
 mod streamed;
 mod support;
 mod watch;
+mod zookeeper;
