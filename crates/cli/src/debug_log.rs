@@ -1,6 +1,8 @@
 //! `quorate debug log`: prints the log of a data directory without changing a byte. The server may be
 //! running.
 
+mod zookeeper;
+
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -114,8 +116,13 @@ fn command(record: &Record) -> String {
     else {
         return String::new();
     };
-    match Command::decode(&command) {
-        Ok(command) => format!(": {}", describe(&command)),
+    let described = if quorate_kv::zookeeper::Command::is_encoded_in(&command) {
+        zookeeper::describe(&command).map_err(|error| quorate_kv::Error::Malformed(error.to_string()))
+    } else {
+        Command::decode(&command).map(|command| describe(&command))
+    };
+    match described {
+        Ok(text) => format!(": {text}"),
         Err(error) => format!(": unreadable command: {error}"),
     }
 }

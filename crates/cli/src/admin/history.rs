@@ -166,6 +166,10 @@ fn undo_hint(deletes: &[Change], history: &History, args: &Args) -> String {
     if prefix.contains(&0) {
         return String::new();
     }
+    // A revert leaves ZooKeeper's tree alone.
+    if quorate_kv::reserved::is_key(prefix) {
+        return String::new();
+    }
     let (target, mut source) = (deletes[0].revision - 1, args.source.clone());
     if target < history.compacted_revision {
         if source.from.is_some() {

@@ -103,7 +103,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     if !writes {
         if json {
             super::print_json(&serde_json::json!({ "preview": preview, "result": null }));
-        } else if preview.creates + preview.updates + preview.lease_gone.count == 0
+        } else if preview.creates + preview.updates + preview.lease_gone.count + preview.reserved.count == 0
             && is_empty(&cluster, &prefix, preview.preview_revision).await?
         {
             output::print(b"No key has this prefix, now or at that revision.\n");

@@ -102,6 +102,7 @@ pub fn preview(preview: &Preview, prefix: &Blob, from_backup: bool, is_resumed: 
         out += &more(total, preview.sample.len());
     }
     out += &leases(&preview.lease_gone, &preview.leased);
+    out += &reserved(&preview.reserved);
     if total == 0 {
         return out + "\nNothing to revert.\n";
     }
@@ -184,6 +185,7 @@ pub fn result(result: &Reverted, is_continued: bool, is_resumed: bool) -> String
         out += "The counts cover only the last attempt. Earlier attempts may have written keys.\n";
     }
     out += &leases(&result.lease_gone, &result.leased);
+    out += &reserved(&result.reserved);
     if result.conflicts.count > 0 {
         out += &skipped(
             "Left alone, because they changed after the preview",
@@ -200,6 +202,17 @@ fn leases(gone: &Skipped, leased: &Skipped) -> String {
         "Not restored, because their lease has expired or was revoked",
         gone,
     ) + &skipped("Left alone, because a running client holds their lease", leased)
+}
+
+/// These keys are not listed, because there is nothing to do about any one of them.
+fn reserved(reserved: &Skipped) -> String {
+    if reserved.count == 0 {
+        return String::new();
+    }
+    let keys = counted(reserved.count, "key", "keys");
+    format!(
+        "\nLeft alone: {keys} of the ZooKeeper tree under __quorate/.\nOnly 'quorate restore' brings back an earlier tree.\n"
+    )
 }
 
 fn skipped(heading: &str, skipped: &Skipped) -> String {

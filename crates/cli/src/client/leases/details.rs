@@ -52,7 +52,11 @@ fn row(lease: &Lease) -> Vec<String> {
         format!("{:016x}", lease.id.0),
         table::seconds(Some(lease.granted_ttl)),
         table::seconds(lease.remaining_ttl),
-        table::owner(lease.owner.as_ref()),
+        if lease.is_session {
+            "ZooKeeper".to_owned()
+        } else {
+            table::owner(lease.owner.as_ref())
+        },
         lease.owner.as_ref().map_or("-", |owner| &owner.member).to_owned(),
         lease.key_count.to_string(),
         lease
