@@ -14,6 +14,7 @@ use crate::healed_core::Excuse;
 use crate::history::{Action, Call, Outcome};
 use crate::params::Params;
 use crate::trace::Nanos;
+use crate::zookeeper;
 
 /// At most one of this many seeds may be excused from a demand for liveness.
 const EXCUSED_OF: u64 = 1_000;
@@ -31,6 +32,8 @@ pub struct Campaign {
     pub threads: usize,
     /// Each seed runs twice, and both runs must be equal to the last event.
     pub twice: bool,
+    /// The clusters have ZooKeeper clients.
+    pub zookeeper: bool,
 }
 
 /// The kind of a client's request.
@@ -90,6 +93,8 @@ pub struct Tally {
     pub elections: u64,
     /// Virtual time of all runs.
     pub elapsed: Nanos,
+    /// What the ZooKeeper workload did in all runs.
+    pub zookeeper: zookeeper::Counts,
     /// The first seed that has not begun.
     pub next: u64,
 }
@@ -135,6 +140,9 @@ impl Tally {
         for call in &report.calls {
             *self.operations.entry((asked(call), ended(call))).or_default() += 1;
         }
+        for (what, count) in report.zookeeper {
+            *self.zookeeper.entry(what).or_default() += count;
+        }
         let watches = (Asked::Watch, Ended::Ok);
         *self.operations.entry(watches).or_default() += report.watch_requests;
     }
@@ -173,12 +181,22 @@ fn ended(call: &Call) -> Ended {
     }
 }
 
-/// The command that runs a seed again and draws a picture of it.
-pub fn replay(seed: u64) -> String {
-    format!("cargo run --release -p quorate-sim -- --seed {seed} --trace seed-{seed}.html")
-}
-
 impl Campaign {
+    /// The parameters of a seed.
+    pub fn params(&self, seed: u64) -> Params {
+        if self.zookeeper {
+            zookeeper::draw(seed)
+        } else {
+            Params::draw(seed)
+        }
+    }
+
+    /// The command that runs a seed again and draws a picture of it.
+    pub fn replay(&self, seed: u64) -> String {
+        let workload = if self.zookeeper { " --zookeeper" } else { "" };
+        format!("cargo run --release -p quorate-sim --{workload} --seed {seed} --trace seed-{seed}.html")
+    }
+
     /// Runs the campaign. It calls `on_end` after every seed, with the seed, its failure if it failed, and
     /// the sum so far. `judge` may find more faults in a run that passed.
     pub fn run(
@@ -220,7 +238,7 @@ impl Campaign {
 
     fn run_seed(&self, seed: u64, judge: &impl Fn(&Report) -> Result<(), String>) -> Result<Report, Failure> {
         // No panic of the code under test should get here. If one does, only this seed fails.
-        let once = || catch(|| run(Params::draw(seed), false)).map_err(Failure::Crash);
+        let once = || catch(|| run(self.params(seed), false)).map_err(Failure::Crash);
         let result = once()?;
         if self.twice {
             let hash = |result: &Verdict| match result {
@@ -254,6 +272,7 @@ mod tests {
             operations: None,
             threads: 2,
             twice: false,
+            zookeeper: false,
         }
     }
 

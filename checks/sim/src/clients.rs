@@ -21,6 +21,7 @@ use crate::sessions::Session;
 use crate::trace::Nanos;
 use crate::turn::is_disk_error;
 use crate::world::{Happening, Pending, World};
+use crate::zookeeper::{self, Work};
 
 /// One client.
 #[derive(Clone, Debug)]
@@ -429,6 +430,9 @@ impl World {
 
     /// Gives a request its answer.
     pub(crate) fn answer(&mut self, id: NodeId, token: Token, outcome: Outcome) {
+        if token >= zookeeper::FIRST_TOKEN {
+            return self.wake_zookeeper_task(id, self.hosts[&id].run, Work::Proposed(token, outcome));
+        }
         if token >= leases::FIRST_TOKEN {
             return self.expiry_ended(id, token, &outcome);
         }

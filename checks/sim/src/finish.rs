@@ -16,6 +16,7 @@ use crate::params::{MS, Params, SEC};
 use crate::picture::{Picture, Topic};
 use crate::trace::{Nanos, View};
 use crate::world::World;
+use crate::zookeeper;
 
 /// The report of a run that has passed.
 #[derive(Clone, Debug)]
@@ -40,6 +41,8 @@ pub struct Report {
     pub watch_requests: u64,
     /// The number of responses to watchers: events, progress and cancellations.
     pub watch_responses: u64,
+    /// What the ZooKeeper workload did, if there was one.
+    pub zookeeper: zookeeper::Counts,
 }
 
 /// The end of a run: a report, or a failure and the hash of the trace up to it.
@@ -100,6 +103,7 @@ impl World {
         self.await_leader()?;
         self.await_answers()?;
         self.await_lasting_leader()?;
+        self.conclude_zookeeper()?;
         self.await_expiry()?;
         let members = self.members();
         self.last_requests(&members)?;
@@ -121,6 +125,7 @@ impl World {
             params: self.params.clone(),
             watch_requests: self.watch_requests,
             watch_responses: self.watch_responses,
+            zookeeper: self.zookeeper.take().map(|load| load.counts).unwrap_or_default(),
         }
     }
 

@@ -30,6 +30,7 @@ use crate::rng::mix;
 use crate::sessions;
 use crate::trace::Nanos;
 use crate::turn::{is_disk_error, is_full};
+use crate::zookeeper;
 
 /// The cluster that all members belong to.
 pub const CLUSTER: u64 = 7;
@@ -181,6 +182,8 @@ pub struct Process {
     pub last_job: bool,
     /// Present if the cluster keeps a backup.
     pub(crate) backup: Option<BackupProcess>,
+    /// Present if the cluster has ZooKeeper clients.
+    pub(crate) zookeeper: Option<Box<zookeeper::Member>>,
     staging: Staging,
     mounted: Arc<dyn Disk>,
 }
@@ -311,6 +314,7 @@ impl Host {
             met_damage: false,
             last_job: false,
             backup: None,
+            zookeeper: None,
             staging: Staging::new(disk.clone()),
             mounted: disk,
         };

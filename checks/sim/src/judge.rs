@@ -97,6 +97,7 @@ impl World {
         self.scan(true)?;
         for id in self.members() {
             self.check_hash(id)?;
+            self.judge_tree(id)?;
             let all = RangeRequest {
                 key: "a".into(),
                 range_end: "z".into(),

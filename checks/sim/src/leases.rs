@@ -19,6 +19,7 @@ use crate::history::{Action, Outcome};
 use crate::params::{MS, SEC};
 use crate::picture::Topic;
 use crate::world::{Happening, World};
+use crate::zookeeper::{self, Work};
 
 /// Tokens of lease requests begin here, far above those of clients and the operator.
 pub(crate) const FIRST_TOKEN: Token = 1 << 41;
@@ -317,6 +318,10 @@ impl World {
 
     /// The answer to a renewal arrives, or the client gives up.
     pub(crate) fn renewed(&mut self, origin: Origin, outcome: Outcome) -> Result<(), Failure> {
+        if origin.2 >= zookeeper::FIRST_TOKEN {
+            self.wake_zookeeper_task(origin.0, origin.1, Work::Renewed(origin.2, outcome));
+            return Ok(());
+        }
         let Some(pending) = self.pending.get(&origin) else {
             return Ok(());
         };

@@ -18,6 +18,7 @@
 //! | requests; watchers; membership changes | `clients`, `watches`, `operator` |
 //! | the server's parts around a node: watch fan-out, leases | `fanout`, `leases` |
 //! | client sessions, as an embedder would use them | `sessions` |
+//! | ZooKeeper's sessions and their clients | [`zookeeper`] |
 //! | the invariants after every step; full scans | [`checker`], `scanning` |
 //! | what clients may see | [`history`], against [`model`] |
 //! | a run from beginning to end | `finish` ([`run`], [`Report`]) |
@@ -48,6 +49,7 @@ pub mod plan;
 pub mod scenario;
 pub mod speed;
 pub mod trace;
+pub mod zookeeper;
 
 mod clients;
 mod cuts;

@@ -11,6 +11,7 @@ use crate::plan::{Setting, Strike, When, draw_plan};
 use crate::rare_states;
 use crate::rng::Rng;
 use crate::trace::Nanos;
+use crate::zookeeper;
 
 /// A microsecond.
 pub const US: Nanos = 1_000;
@@ -90,6 +91,8 @@ pub struct Params {
     pub max_ttl: u64,
     /// All disks lie about syncs, so the run must fail. Only the simulator's own tests use this.
     pub lying_disks: bool,
+    /// The ZooKeeper workload, which only [`zookeeper::draw`] adds.
+    pub zookeeper: Option<zookeeper::Settings>,
 }
 
 impl Params {
@@ -151,6 +154,7 @@ impl Params {
             hub: draw_hub(&mut rng),
             max_ttl: rng.pick(&[2, 4, 10]),
             lying_disks: false,
+            zookeeper: None,
         };
         rare_states::plan_faults(seed, &setting, &params.net, &mut params.plan);
         params

@@ -20,6 +20,7 @@ use crate::sessions::{Logged, take_in};
 use crate::trace::Nanos;
 use crate::turn::is_disk_error;
 use crate::world::{Happening, World};
+use crate::zookeeper::{self, Work};
 
 /// State hashes are compared at every index that is a multiple of this.
 const HASH_EVERY: u64 = 32;
@@ -98,6 +99,11 @@ impl World {
                     self.checker.check_level(id, applied, level, founder)?;
                 }
                 MachineWork::Op(MachineOp::Restore(meta)) => self.restore_snapshot(id, meta)?,
+                MachineWork::Read(token, result) if token >= zookeeper::FIRST_TOKEN => {
+                    let revision = self.process(id).expect("its machine is at work").kv.revision();
+                    let work = Work::Synced(token, result.ok().map(|()| revision));
+                    self.wake_zookeeper_task(id, self.hosts[&id].run, work);
+                }
                 MachineWork::Read(token, result) if token >= leases::FIRST_TOKEN => {
                     self.lease_read(id, token, result)?;
                 }
@@ -186,6 +192,7 @@ impl World {
         }
         if let (Some(command), Some(Ok(applied))) = (&entry.command, output) {
             self.tell_lease_leader(id, command, applied);
+            self.zookeeper_applied(id)?;
         }
         Ok(())
     }
@@ -222,6 +229,7 @@ impl World {
             let what = format!("S12: n{id} restored {} and is at {}", meta.last, kv.applied());
             return Err(Failure::Correctness(what));
         }
+        self.zookeeper_restored(id)?;
         if !self.check_hash(id)? {
             return Ok(());
         }

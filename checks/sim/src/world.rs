@@ -32,6 +32,7 @@ use crate::rng::Rng;
 use crate::trace::{Nanos, Number, Trace, View};
 use crate::triggers::WaitingFault;
 use crate::watches::WatchClient;
+use crate::zookeeper;
 
 /// A future event. An event with a `run` is void once that process has ended.
 pub(crate) enum Happening {
@@ -111,6 +112,8 @@ pub(crate) enum Happening {
     Flap(Flapping),
     /// A fault ends.
     Restore(Restore),
+    /// An event of the ZooKeeper workload.
+    ZooKeeper(zookeeper::Event),
 }
 
 impl Happening {
@@ -133,6 +136,7 @@ impl Happening {
             | Happening::LeaseTurn { id, run, .. }
             | Happening::Renewal { id, run, .. }
             | Happening::Gathered { id, run }
+            | Happening::ZooKeeper(zookeeper::Event::Member { id, run, .. })
             | Happening::Completion { id, run, .. } => Some((*id, *run)),
             _ => None,
         }
@@ -215,6 +219,8 @@ pub struct World {
     pub(crate) excused: Option<Excuse>,
     /// Set if the cluster keeps a backup.
     pub(crate) backup: Option<BackupSetup>,
+    /// Set if the cluster has ZooKeeper clients.
+    pub(crate) zookeeper: Option<Box<zookeeper::Workload>>,
 }
 
 impl World {
@@ -251,6 +257,7 @@ impl World {
             parked: Vec::new(),
             excused: None,
             backup: None,
+            zookeeper: None,
             steps: 0,
             config_seen: (Index::ZERO, founding.clone()),
             founding,
@@ -297,6 +304,7 @@ impl World {
             let at = world.rng.within(0..100 * MS);
             world.at(at, Happening::Dial { pair });
         }
+        world.start_zookeeper();
         world
     }
 
@@ -443,6 +451,7 @@ impl World {
                 Ok(())
             }
             Happening::CheckWaiting => Ok(()),
+            Happening::ZooKeeper(event) => self.zookeeper_event(event),
             Happening::Flap(flapping) => {
                 self.flap(flapping);
                 Ok(())

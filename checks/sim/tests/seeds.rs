@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_sim::Report;
-use quorate_sim::campaign::{Campaign, replay};
+use quorate_sim::campaign::Campaign;
 use quorate_sim::coverage::Kind;
 use quorate_sim::failure::Failure;
 use quorate_sim::fault_matrix::{Matrix, State, impossible};
@@ -36,6 +36,7 @@ fn campaign(first: u64, seeds: u64) -> Campaign {
         operations: None,
         threads: std::thread::available_parallelism().map_or(2, usize::from),
         twice: false,
+        zookeeper: false,
     }
 }
 
@@ -103,10 +104,10 @@ fn again(seed: u64, why: &Failure) -> String {
             format!(
                 "replay: {}\n  a picture of it: {}",
                 search_again(seed),
-                replay(seed)
+                campaign(seed, 1).replay(seed)
             )
         }
-        _ => format!("replay: {}", replay(seed)),
+        _ => format!("replay: {}", campaign(seed, 1).replay(seed)),
     }
 }
 

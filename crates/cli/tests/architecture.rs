@@ -73,6 +73,16 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-replica",
         ],
     ),
+    ("quorate-zookeeper-proto", &["quorate-kv"]),
+    (
+        "quorate-zookeeper",
+        &[
+            "quorate",
+            "quorate-kv",
+            "quorate-replica",
+            "quorate-zookeeper-proto",
+        ],
+    ),
     (
         "quorate-server",
         &[
@@ -84,6 +94,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-etcd",
             "quorate-kv",
             "quorate-replica",
+            "quorate-zookeeper",
         ],
     ),
     ("quorate-client", &["quorate", "quorate-admin", "quorate-proto"]),
@@ -98,6 +109,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-node",
             "quorate-kv",
             "quorate-archive",
+            "quorate-zookeeper-proto",
             "quorate-test-cluster",
             "quorate-testkit",
         ],
@@ -122,12 +134,13 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-load",
             "quorate-replica",
             "quorate-server",
+            "quorate-zookeeper",
         ],
     ),
 ];
 
 /// Crates that never do I/O, read a clock or start a thread.
-const SANS_IO: &[&str] = &["raft", "wal", "node", "kv", "archive"];
+const SANS_IO: &[&str] = &["raft", "wal", "node", "kv", "archive", "zookeeper-proto"];
 
 /// Words that their code must not contain, and why.
 const ABSENT: &[(&str, &str)] = &[
@@ -241,6 +254,7 @@ fn front_ends_do_not_bypass_authorization() {
     let mut files = Vec::new();
     rust_files(&root().join("crates/etcd/src"), &mut files);
     rust_files(&root().join("crates/console/src"), &mut files);
+    rust_files(&root().join("crates/zookeeper/src"), &mut files);
     assert!(!files.is_empty());
     for file in files {
         let text = std::fs::read_to_string(&file).expect("a source file");

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use quorate_base::{Index, LogId, NodeId};
+use quorate_kv::zookeeper::Command as TreeCommand;
 use quorate_kv::{Applied, Command, Error, RangeRequest, RangeResponse, Response, ResponseOp};
 use quorate_node::entry::{Content, Entry};
 use quorate_node::event::ToApply;
@@ -15,6 +17,7 @@ use crate::coverage::Kind;
 use crate::model::Model;
 use crate::sessions::Logged;
 use crate::trace::Nanos;
+use crate::zookeeper;
 
 /// The answer to an applied command.
 pub type Output = Result<Applied, Error>;
@@ -23,6 +26,8 @@ pub type Output = Result<Applied, Error>;
 #[derive(Clone, Debug, Default)]
 pub struct Machines {
     model: Model,
+    /// ZooKeeper's tree and sessions.
+    pub(crate) zookeeper: zookeeper::Model,
     /// The model's answer at each index; `None` for an entry without a command.
     expected: Vec<Option<Output>>,
     /// The model's revision and compacted revision after each index.
@@ -44,6 +49,29 @@ impl Machines {
     /// The model after the last entry that any node has applied.
     pub fn model(&self) -> &Model {
         &self.model
+    }
+
+    /// Applies a command to the models. Returns the command if it is one of etcd's, and the right answer.
+    fn apply(
+        &mut self,
+        at: LogId,
+        bytes: &Bytes,
+    ) -> Result<(Option<Command>, Output), Box<dyn std::error::Error>> {
+        if TreeCommand::is_encoded_in(bytes) {
+            let applied = self
+                .zookeeper
+                .apply(&mut self.model, at, &TreeCommand::decode(bytes)?);
+            return Ok((None, Ok(applied)));
+        }
+        let command = Command::decode(bytes)?;
+        let mut answer = self.model.apply(at, &command);
+        if let (Command::LeaseRevoke { id, .. }, Ok(applied)) = (&command, &mut answer)
+            && applied.response == (Response::LeaseRevoke { void: false })
+        {
+            self.zookeeper.lease_revoked(&mut self.model, at, *id);
+            applied.revision = self.model.revision();
+        }
+        Ok((Some(command), answer))
     }
 
     /// A node that has applied up to `applied` answers a read. That index alone decides whether the revision
@@ -210,14 +238,11 @@ impl Checker {
             Some(Logged::Session(bytes, answer)) => (Some(bytes), Some(answer)),
         };
         machines.answers.push(session_answer);
-        let command = match bytes.as_ref().map(Command::decode) {
-            None => None,
-            Some(Ok(command)) => Some(command),
+        let (command, answer) = match bytes.map(|bytes| machines.apply(entry.at, &bytes)) {
+            None => (None, None),
+            Some(Ok((command, answer))) => (command, Some(answer)),
             Some(Err(error)) => return Violation::because("S14", format!("entry {}: {error}", entry.at)),
         };
-        let answer = command
-            .as_ref()
-            .map(|command| machines.model.apply(entry.at, command));
         let model = &machines.model;
         machines.revisions.push((model.revision(), model.compacted()));
         compare(id, entry.at, answer.as_ref(), output)?;

@@ -77,7 +77,7 @@ impl Leases {
     }
 
     /// How far the clock of `id` leapt between two moments.
-    fn leaps(&self, id: NodeId, from: Nanos, to: Nanos) -> Nanos {
+    pub(crate) fn leaps(&self, id: NodeId, from: Nanos, to: Nanos) -> Nanos {
         let leaps = self.leaps.get(&id).into_iter().flatten();
         let between = leaps.filter(|(at, _)| (from..=to).contains(at));
         between.map(|(_, by)| by).sum()

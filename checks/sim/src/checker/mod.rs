@@ -13,6 +13,7 @@
 //! | S13 reads | [`Checker::check_read`], and the reader's state in `applying` |
 //! | S16 watches | `watches`, against the model |
 //! | S17 leases; S18 client sessions | `leases`, `sessions` |
+//! | S21 to S23 ZooKeeper's sessions | [`zookeeper`](crate::zookeeper) |
 //! | everything, computed again from bytes | [`Checker::scan`] in `scan` |
 //! | S20 recovery | [`Checker::recovered`], [`Checker::check_image`] |
 //!

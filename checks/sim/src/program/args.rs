@@ -9,11 +9,12 @@ pub const HELP: &str = "\
 Simulates whole clusters under faults, one seed after the other, and checks every step.
 
 usage: quorate-sim [--seeds N] [--seed S] [--operations N] [--threads T] [--twice] [--json FILE]
-                   [--matrix LEAST]
-       quorate-sim --seed S --trace [FILE.html [--events N]] [--lying-disks]
+                   [--matrix LEAST] [--zookeeper]
+       quorate-sim --seed S --trace [FILE.html [--events N]] [--lying-disks] [--zookeeper]
        quorate-sim --groups [--seeds N] [--seed S] [--threads T] [--twice | --trace]
 
   --groups        simulate hosts with many groups, instead of a server with one
+  --zookeeper     replace most etcd clients with ZooKeeper clients
   --seeds N       run N seeds (default 100, or 1 with --seed)
   --seed S        begin with seed S (default 0)
   --operations N  run seeds until clients have done N operations
@@ -76,6 +77,7 @@ struct Given {
     threads: Option<u64>,
     events: Option<u64>,
     groups: bool,
+    zookeeper: bool,
     twice: bool,
     lying_disks: bool,
     matrix: Option<u64>,
@@ -100,6 +102,7 @@ pub fn parse(args: impl Iterator<Item = String>) -> Result<Wanted, String> {
             "--json" => given.json = Some(value()?.into()),
             "--lying-disks" => given.lying_disks = true,
             "--groups" => given.groups = true,
+            "--zookeeper" => given.zookeeper = true,
             "--twice" => given.twice = true,
             "--trace" => given.trace = Some(args.next_if(|next| !next.starts_with('-')).map(PathBuf::from)),
             other => return Err(format!("unknown argument {other:?}")),
@@ -132,7 +135,7 @@ impl Given {
             return Err("--lying-disks is for one seed that --trace shows".to_owned());
         }
         let has_report = self.json.is_some() || self.matrix.is_some() || matches!(self.trace, Some(Some(_)));
-        if self.groups && (has_report || self.operations.is_some() || self.lying_disks) {
+        if self.groups && (has_report || self.operations.is_some() || self.lying_disks || self.zookeeper) {
             return Err("--groups takes only --seeds, --seed, --threads, --twice and --trace".to_owned());
         }
         let cores = std::thread::available_parallelism().map_or(1, |n| n.get());
@@ -142,6 +145,7 @@ impl Given {
             operations: self.operations,
             threads: self.threads.map_or(cores, |threads| threads.max(1) as usize),
             twice: self.twice,
+            zookeeper: self.zookeeper,
         };
         let show = match self.trace {
             None => Show::Sum,
@@ -197,6 +201,7 @@ mod tests {
             "--seed 1 --lying-disks",
             "--groups --operations 5",
             "--groups --seed 1 --trace a.html",
+            "--groups --zookeeper",
             "-x",
         ] {
             assert!(options(wrong).is_err(), "{wrong}");

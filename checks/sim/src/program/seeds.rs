@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use quorate_sim::campaign::{Tally, replay};
+use quorate_sim::campaign::Tally;
 use quorate_sim::failure::Failure;
 use quorate_sim::params::Params;
 use quorate_sim::trace::View;
@@ -22,7 +22,7 @@ const LIVENESS: u8 = 11;
 pub fn run(options: &Options) -> ExitCode {
     let params = Params {
         lying_disks: options.lying_disks,
-        ..Params::draw(options.campaign.first)
+        ..options.campaign.params(options.campaign.first)
     };
     match &options.show {
         Show::Sum => campaign(options),
@@ -39,7 +39,11 @@ fn campaign(options: &Options) -> ExitCode {
         |seed, failure, sum| {
             if let Some(failure) = failure {
                 clear(terminal);
-                println!("{}\n", describe(seed, failure));
+                println!(
+                    "{}\n  replay: {}\n",
+                    failed(seed, failure),
+                    options.campaign.replay(seed)
+                );
             }
             if terminal {
                 progress(sum, options, begun);
@@ -49,6 +53,9 @@ fn campaign(options: &Options) -> ExitCode {
     clear(terminal);
     let spent = (begun.elapsed(), cpu::of_process());
     print!("{}", summary::text(&tally, options.campaign.first, spent));
+    for (what, count) in &tally.zookeeper {
+        println!("{count:>12}  {what}");
+    }
     let mut filled = true;
     if let Some(least) = options.matrix {
         let (text, whole) = summary::matrix(&tally.coverage.matrix, least);
@@ -66,10 +73,6 @@ fn campaign(options: &Options) -> ExitCode {
         0 if !filled => ExitCode::from(LIVENESS),
         code => ExitCode::from(code),
     }
-}
-
-fn describe(seed: u64, failure: &Failure) -> String {
-    format!("{}\n  replay: {}", failed(seed, failure), replay(seed))
 }
 
 /// The line that reports a failed seed.

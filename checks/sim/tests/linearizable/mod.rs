@@ -292,6 +292,7 @@ mod tests {
             excused: None,
             watch_requests: 0,
             watch_responses: 0,
+            zookeeper: Default::default(),
         }
     }
 
