@@ -1,4 +1,4 @@
-//! The checked settings of `quorate serve`: addresses, members, ids, limits. Nothing is opened or bound here.
+//! The checked settings of `quorate serve`: addresses, members, ids, limits. Nothing is bound here.
 //!
 //! The checks and defaults are etcd's, with one exception. etcd makes the operator write the same URL twice.
 //! Here an advertised URL that is not given comes from `--initial-cluster` or from the listening URL.

@@ -16,6 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use crate::config::{Port, ServerConfig};
 use crate::sockets::{Detached, Socket, Stream};
 use crate::tls::{ClientTls, SchemeMismatches, begins_with_tls, refuse_scheme};
+use crate::zookeeper::subject;
 
 /// The pause when the process has no descriptors left, so that accepting does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -262,7 +263,12 @@ impl Accepted {
                     return;
                 };
                 let certificates = stream.get_ref().1.peer_certificates();
-                let name = certificates.and_then(<[_]>::first).and_then(common_name);
+                let name = certificates
+                    .and_then(<[_]>::first)
+                    .and_then(|certificate| match protocol {
+                        Protocol::Http => common_name(certificate),
+                        Protocol::ZooKeeper => subject(certificate),
+                    });
                 (Box::new(stream), name.map(Arc::from))
             }
             _ if self.schemes.plain && !is_tls => (stream, None),

@@ -26,7 +26,7 @@ use crate::listener::{self, ConnectionHandler, Connections, Listener, Worker};
 use crate::open_files::{max_connections, raise_descriptor_limit};
 use crate::sockets::Socket;
 use crate::tls::ClientTls;
-use crate::zookeeper::ZooKeeperHandler;
+use crate::zookeeper::{self, ZooKeeperHandler};
 
 /// How long open connections may take to finish their requests when the server stops.
 pub(crate) const GRACE: Duration = Duration::from_secs(2);
@@ -175,8 +175,7 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
         slow_request: config.slow_request,
         extensive_metrics: config.extensive_metrics,
     };
-    let zookeeper = (!zookeeper_sockets.is_empty())
-        .then(|| quorate_zookeeper::Frontend::new(replica.clone(), extra.zookeeper.clone()));
+    let zookeeper = zookeeper::frontend(&replica, &extra, &zookeeper_addresses);
     if let Some(zookeeper) = &zookeeper {
         running.spawn(zookeeper.run());
     }

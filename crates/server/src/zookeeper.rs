@@ -1,12 +1,17 @@
 //! The ports for ZooKeeper clients: their settings, and the handler that passes connections to the front end.
 
+mod subject;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use quorate_zookeeper::{Frontend, Peer};
+use quorate_replica::Replica;
+use quorate_zookeeper::{Frontend, Member, Peer};
 
+use crate::ServerOptions;
 use crate::listener::{Connection, ConnectionHandler};
+pub(crate) use subject::subject;
 
 /// An address to listen on for ZooKeeper clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +29,26 @@ impl ZooKeeperPort {
     pub fn new(address: SocketAddr, tls: bool) -> ZooKeeperPort {
         ZooKeeperPort { address, tls }
     }
+}
+
+/// The front end, if there is a port for it. `bound` has the address of each port.
+pub(crate) fn frontend(
+    replica: &Arc<Replica>,
+    options: &ServerOptions,
+    bound: &[SocketAddr],
+) -> Option<Frontend> {
+    let first = |tls| {
+        let mut ports = options.zookeeper_ports.iter().zip(bound);
+        ports
+            .find(|(port, _)| port.tls == tls)
+            .map(|(_, address)| address.port())
+    };
+    let member = || Member {
+        plain_port: first(false),
+        tls_port: first(true),
+        status: replica.node().subscribe(),
+    };
+    (!bound.is_empty()).then(|| Frontend::new(replica.clone(), options.zookeeper.clone(), member()))
 }
 
 /// The handler for a port that speaks ZooKeeper's protocol.

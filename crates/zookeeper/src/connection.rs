@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::input::{Input, InputError};
+use crate::metrics::Disconnect;
 use crate::shared::Task;
 use crate::{ByteStream, Frontend, Peer, jobs, words};
 
@@ -55,25 +56,25 @@ impl From<io::Error> for End {
 }
 
 impl End {
-    /// The kind of warning that this deserves; `None` for the normal ends of a connection.
-    fn warning(&self) -> Option<&'static str> {
+    fn kind(&self) -> Disconnect {
         use CloseReason::*;
-        Some(match self {
-            End::Closed(SessionClosed | SessionMoved)
-            | End::Input(InputError::Disconnected(_))
-            | End::Stopping => return None,
-            End::Closed(SessionExpired | Silent) => "expired",
-            End::Closed(AuthFailed | Sasl(_)) => "authentication",
-            End::Closed(FutureZxid) => "future_zxid",
-            End::Closed(Occupied) => "occupied",
+        match self {
+            End::Closed(SessionClosed) | End::Input(InputError::Disconnected(_)) => Disconnect::Client,
+            End::Closed(SessionMoved) => Disconnect::Moved,
+            End::Stopping => Disconnect::Shutdown,
+            End::Closed(SessionExpired) => Disconnect::Expired,
+            End::Closed(Silent) => Disconnect::Silent,
+            End::Closed(AuthFailed | Sasl(_)) => Disconnect::Authentication,
+            End::Closed(FutureZxid) => Disconnect::FutureZxid,
+            End::Closed(Occupied) => Disconnect::Occupied,
             End::Closed(Malformed | UnknownOperation(_))
             | End::Input(InputError::Length(_))
-            | End::Protocol => "protocol",
+            | End::Protocol => Disconnect::Protocol,
             End::Closed(TooManyWatches | SlowWatcher) | End::Input(InputError::Memory(_)) | End::Stalled => {
-                "memory"
+                Disconnect::Memory
             }
-            End::Closed(_) | End::Replica(_) => "unavailable",
-        })
+            End::Closed(_) | End::Replica(_) => Disconnect::Unavailable,
+        }
     }
 }
 
@@ -91,10 +92,7 @@ pub(crate) async fn serve(
         _ = stop.wait_for(|stop| *stop) => Err(End::Stopping),
     };
     if let Err(end) = result {
-        match end.warning() {
-            Some(kind) => frontend.shared.warn(kind, peer.address, &end),
-            None => tracing::debug!(client = ?peer.address, reason = %end, "a ZooKeeper connection ended"),
-        }
+        frontend.shared.disconnected(end.kind(), peer.address, &end);
     }
 }
 
@@ -110,6 +108,9 @@ async fn converse(
         .map_err(|_| End::Closed(CloseReason::Silent))??;
     if first.iter().all(u8::is_ascii_lowercase) {
         let response = words::answer(frontend, str::from_utf8(&first).expect("it is ASCII")).await;
+        let budget = frontend.replica.budget();
+        let _memory =
+            (response.capacity() > UNACCOUNTED_BYTES).then(|| budget.charge_response(response.capacity()));
         finish(stream, response.as_bytes()).await;
         return Ok(());
     }

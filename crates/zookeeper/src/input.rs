@@ -25,7 +25,8 @@ const CHUNK_BYTES: usize = 32 << 10;
 const MAX_QUEUED_BYTES: usize = 512 << 10;
 
 /// A request takes up to this many times its size: decoded, as a command, as a log entry, and as its results.
-const COPIES: usize = 8;
+/// The largest request must fit in the budget of the smallest memory limit.
+const COPIES: usize = 6;
 
 /// Why no more frames are read.
 #[derive(Debug, thiserror::Error)]

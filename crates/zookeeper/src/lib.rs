@@ -6,12 +6,16 @@
 //! | `shared` | The member's sessions behind one lock, and their link to the state machine |
 //! | `connection`, `input` | The task of one connection; reading frames within the memory budget |
 //! | `jobs` | Proposals, reads, syncs and renewals |
-//! | `words` | The four-letter words |
+//! | `words`, `metrics`, `totals` | Monitoring: the four-letter words, Prometheus series, and the size of the tree |
+//! | `jaas` | The file with the SASL users |
 
 mod connection;
 mod input;
+mod jaas;
 mod jobs;
+mod metrics;
 mod shared;
+mod totals;
 mod words;
 
 use std::net::SocketAddr;
@@ -26,6 +30,7 @@ use tokio::sync::watch;
 
 use crate::shared::Shared;
 
+pub use jaas::{JaasError, parse_jaas};
 pub use quorate_zookeeper_proto::{Credentials, MIN_TIMEOUT_MS};
 
 /// The settings of the front end. Start from the default, which follows ZooKeeper, and set fields.
@@ -45,6 +50,17 @@ impl Default for Options {
             credentials: Credentials::default(),
         }
     }
+}
+
+/// What the four-letter words report about the member.
+#[derive(Clone, Debug)]
+pub struct Member {
+    /// Its first port for ZooKeeper clients without TLS.
+    pub plain_port: Option<u16>,
+    /// The first with TLS.
+    pub tls_port: Option<u16>,
+    /// Its role in the cluster.
+    pub status: watch::Receiver<quorate::Status>,
 }
 
 /// A connection of any transport.
@@ -73,7 +89,7 @@ impl Frontend {
     ///
     /// # Panics
     /// If the replica has one already.
-    pub fn new(replica: Arc<Replica>, options: Options) -> Frontend {
+    pub fn new(replica: Arc<Replica>, options: Options, member: Member) -> Frontend {
         let memory = replica.budget().limit().bytes();
         let mut config = Config::default();
         let max_timeout_ms = options.max_session_timeout.as_millis().min(i32::MAX as u128);
@@ -81,7 +97,7 @@ impl Frontend {
         config.credentials = options.credentials;
         config.max_batch_bytes = config.max_batch_bytes.min(replica.max_request_bytes() / 2);
         (config.max_watch_bytes, config.max_output_bytes) = (memory / 16, memory / 32);
-        let shared = Arc::new(Shared::new(config));
+        let shared = Arc::new(Shared::new(config, member));
         replica.observe_tree(shared.clone());
         Frontend { replica, shared }
     }
@@ -92,9 +108,13 @@ impl Frontend {
         Frontend { replica, shared }
     }
 
-    /// Renews sessions and enforces their deadlines. It never completes.
+    /// Renews sessions, enforces their deadlines, and counts nodes for monitoring. It never completes.
     pub fn run(&self) -> BoxFuture<'static, ()> {
-        Box::pin(jobs::renew_sessions(self.clone()))
+        let frontend = self.clone();
+        Box::pin(async move {
+            let totals = frontend.shared.totals.run(|| frontend.replica.tree_totals());
+            tokio::join!(jobs::renew_sessions(frontend.clone()), totals);
+        })
     }
 
     /// Serves a connection until it ends, or `stop` becomes true.

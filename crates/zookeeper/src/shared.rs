@@ -13,6 +13,10 @@ use quorate_replica::TreeObserver;
 use quorate_zookeeper_proto::{Config, ConnectionId, Sessions};
 use tokio::sync::Notify;
 
+use crate::Member;
+use crate::metrics::{Disconnect, Disconnects};
+use crate::totals::TotalsCache;
+
 /// Clients reconnect several times a second, so each kind of warning is logged at most this often.
 const WARN_AGAIN: Duration = Duration::from_secs(10);
 
@@ -23,7 +27,11 @@ pub(crate) struct Shared {
     /// Notified for each new connection. Without connections, the renewal task sleeps.
     pub connected: Notify,
     /// When each warning was last logged.
-    warned: Mutex<HashMap<&'static str, Instant>>,
+    warned: Mutex<HashMap<Disconnect, Instant>>,
+    pub disconnects: Disconnects,
+    pub totals: TotalsCache,
+    pub member: Member,
+    pub max_timeout_ms: u32,
 }
 
 #[derive(Debug)]
@@ -51,7 +59,8 @@ impl State {
 }
 
 impl Shared {
-    pub fn new(config: Config) -> Shared {
+    pub fn new(config: Config, member: Member) -> Shared {
+        let max_timeout_ms = config.max_timeout_ms;
         let state = State {
             sessions: Sessions::new(config),
             tasks: HashMap::new(),
@@ -61,6 +70,10 @@ impl Shared {
             epoch: Instant::now(),
             connected: Notify::new(),
             warned: Mutex::default(),
+            disconnects: Disconnects::default(),
+            totals: TotalsCache::default(),
+            member,
+            max_timeout_ms,
         }
     }
 
@@ -83,14 +96,15 @@ impl Shared {
         self.epoch.elapsed().as_millis() as u64
     }
 
-    /// Logs why a connection was closed, unless a warning of this kind was logged recently.
-    pub fn warn(&self, kind: &'static str, address: Option<SocketAddr>, reason: &dyn Display) {
+    /// Counts and logs the end of a connection. It is a warning unless it is routine, or one of its kind was logged recently.
+    pub fn disconnected(&self, kind: Disconnect, address: Option<SocketAddr>, reason: &dyn Display) {
+        self.disconnects.count(kind);
         let mut warned = self
             .warned
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner);
         let client = address.map(tracing::field::display);
-        if warned.get(kind).is_none_or(|at| at.elapsed() >= WARN_AGAIN) {
+        if !kind.is_routine() && warned.get(&kind).is_none_or(|at| at.elapsed() >= WARN_AGAIN) {
             warned.insert(kind, Instant::now());
             tracing::warn!(client, %reason, "closed a ZooKeeper connection");
         } else {
@@ -106,6 +120,10 @@ impl TreeObserver for Shared {
 
     fn batch_applied(&self) {
         self.lock().wake(None);
+    }
+
+    fn has_clients(&self) -> bool {
+        !self.lock().tasks.is_empty()
     }
 
     fn store_replaced(&self) {

@@ -122,6 +122,9 @@ pub struct DemoArgs {
     /// Generate certificates and use TLS for all connections
     #[arg(long)]
     pub tls: bool,
+    /// Also serve ZooKeeper clients, on each node's client port + 3
+    #[arg(long)]
+    pub zookeeper: bool,
 }
 
 impl DemoArgs {

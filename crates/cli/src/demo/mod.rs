@@ -33,6 +33,9 @@ const POLL_EVERY: Duration = Duration::from_millis(500);
 /// How long the console's gateway waits for a connection to a node.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A node's port for ZooKeeper clients follows those for etcd clients, peers and the console.
+const ZOOKEEPER_OFFSET: u16 = 3;
+
 /// Runs the demo until Ctrl-C.
 pub async fn run(args: DemoArgs) -> Result<(), Failure> {
     let plans = plan(&args)?;
@@ -146,7 +149,12 @@ fn plan(args: &DemoArgs) -> Result<Vec<Plan>, Failure> {
         for (port, whom) in [(client_port(k), "clients"), (client_port(k) + 1, "peers")] {
             check_port(port, &format!("{name} needs it for {whom}"), args)?;
         }
+        let zookeeper_port = args.zookeeper.then(|| client_port(k) + ZOOKEEPER_OFFSET);
+        if let Some(port) = zookeeper_port {
+            check_port(port, &format!("{name} needs it for ZooKeeper clients"), args)?;
+        }
         plans.push(Plan {
+            zookeeper_address: zookeeper_port.map(|port| format!("127.0.0.1:{port}")),
             client_url: url(client_port(k)),
             peer_url: peer_url(k),
             peer_port: client_port(k) + 1,
@@ -165,7 +173,7 @@ fn check_port(port: u16, why: &str, args: &DemoArgs) -> Result<(), Failure> {
     match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
         Ok(_) => Ok(()),
         Err(error) => {
-            let last = 100 * (args.nodes - 1) + 1;
+            let last = 100 * (args.nodes - 1) + if args.zookeeper { ZOOKEEPER_OFFSET } else { 1 };
             let other = if args.base_port == 12_379 { 22_379 } else { 12_379 };
             Err(Failure::refused(format!(
                 "demo: cannot use port {port} ({error}); {why}. The demo uses ports from --base-port \

@@ -38,6 +38,8 @@ pub struct Plan {
     pub peer_url: String,
     /// The port of that URL.
     pub peer_port: u16,
+    /// `host:port` for ZooKeeper clients, if it serves them.
+    pub zookeeper_address: Option<String>,
     /// `--initial-cluster`.
     pub cluster: String,
     /// `--data-dir`.
@@ -295,6 +297,11 @@ pub async fn stop_all(nodes: &mut [Node]) {
 /// it. Its standard input is a pipe, which closes however this process ends.
 fn spawn(plan: &Plan, blocked: &str) -> io::Result<Child> {
     let log = OpenOptions::new().create(true).append(true).open(&plan.log)?;
+    let scheme = if plan.certs.is_some() { "tls" } else { "tcp" };
+    let zookeeper = plan
+        .zookeeper_address
+        .iter()
+        .map(|address| format!("--listen-zookeeper-urls={scheme}://{address}"));
     Command::new(std::env::current_exe()?)
         .arg("serve")
         .arg(format!("--name={}", plan.name))
@@ -304,6 +311,7 @@ fn spawn(plan: &Plan, blocked: &str) -> io::Result<Child> {
         .arg(format!("--initial-cluster={}", plan.cluster))
         .arg("--initial-cluster-token=quorate-demo")
         .args(plan.certs.iter().flat_map(|certs| certs.of_server(&plan.name)))
+        .args(zookeeper)
         .arg("--log-format=console")
         .arg("--exit-with-parent")
         .env_clear()

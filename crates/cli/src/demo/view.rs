@@ -189,16 +189,17 @@ fn introduction(args: &DemoArgs, plans: &[Plan], console: &str) -> String {
         .map(|(name, file)| format!(" \\\n    --{name} {file}"))
         .collect();
     let program = std::env::current_exe().map_or("quorate".to_owned(), |path| output::shell_word(&path));
+    let (zookeeper, zookeeper_example) = zookeeper_lines(plans, args.tls);
     format!(
         "Running a cluster of {}. Data and logs: {}\n\
-         Endpoints: {endpoints}\n\
+         Endpoints: {endpoints}\n{zookeeper}\
          Console:   {console}\n\n\
          Try in another terminal:\n  \
            export ETCDCTL_ENDPOINTS={endpoints}\n{exports}  \
            {program} put greeting hello\n  \
            {program} get greeting\n  \
            {program} member replace n1 --dry-run \\\n    --name new --peer-urls {}://127.0.0.1:{}\n  \
-           etcdctl get greeting\n  \
+           etcdctl get greeting\n{zookeeper_example}  \
            curl -s {}/version{options}\n  \
            kill -9 PID                (any node; it restarts after {} s)\n\n\
          Press Ctrl-C to stop the cluster.\n",
@@ -210,6 +211,26 @@ fn introduction(args: &DemoArgs, plans: &[Plan], console: &str) -> String {
         plans.first().map_or("", |plan| &plan.client_url),
         args.restart_after,
     )
+}
+
+/// The lines with ZooKeeper's connection string and a command to try. Its shell needs Java key stores for TLS, so
+/// there is no command then.
+fn zookeeper_lines(plans: &[Plan], tls: bool) -> (String, String) {
+    let addresses: Vec<&str> = plans
+        .iter()
+        .filter_map(|plan| plan.zookeeper_address.as_deref())
+        .collect();
+    match addresses.first() {
+        None => Default::default(),
+        Some(_) if tls => (
+            format!("ZooKeeper: {} (TLS)\n", addresses.join(",")),
+            String::new(),
+        ),
+        Some(first) => (
+            format!("ZooKeeper: {}\n", addresses.join(",")),
+            format!("  zkCli.sh -server {first} create /greeting hello\n"),
+        ),
+    }
 }
 
 /// A client's files, quoted for a shell, by the name of their option in `quorate`, `etcdctl` and `curl`.

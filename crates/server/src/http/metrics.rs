@@ -1,5 +1,5 @@
 //! `/metrics` in Prometheus' text format, with the names that dashboards and alerts for etcd read. The
-//! library, the replica, the etcd front end and the backup each write their own series. [`round_trips`] has
+//! library, the replica, the front ends and the backup each write their own series. [`round_trips`] has
 //! those of round trips to other members, and [`process`] those of the process.
 
 mod process;
@@ -45,6 +45,9 @@ pub(super) async fn render(ctx: &Context) -> String {
     ctx.health_checks.render(&mut page);
     ctx.replica.render_metrics(&mut page).await;
     ctx.etcd.render_metrics(&mut page);
+    if let Some(zookeeper) = &ctx.zookeeper {
+        zookeeper.render_metrics(&mut page).await;
+    }
     process::render(&mut page, ctx.started);
     page.quorate(metrics, &status);
     page.gauge(
