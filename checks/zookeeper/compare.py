@@ -15,6 +15,7 @@ from typing import Any
 
 import compare_values as values
 from compare_cases import CASES
+from compare_differences import known_differences
 from compare_generator import Generator
 from compare_sides import Difference, Pair, Side
 from servers import QUICK_JVM, Quorate, Servers, ZooKeeper
@@ -104,6 +105,8 @@ def run(reference: Servers, subject: Servers, options: argparse.Namespace) -> in
             goal = operations() + options.operations
             for seed in itertools.takewhile(lambda _: operations() < goal, itertools.count(options.seed)):
                 yield f"seed-{seed}", functools.partial(generated, seed)
+        if options.only in (None, "known_differences"):
+            yield "known_differences", known_differences
 
     passed = failed = 0
     for name, case in cases():
@@ -127,7 +130,7 @@ def main(argv: list[str]) -> int:
     parser.add_argument("--members", type=int, choices=[1, 3], default=1, help="sessions are spread over the members")
     parser.add_argument("--operations", type=int, default=10_000, help="generate rounds until this many requests have been compared")
     parser.add_argument("--seed", type=int, default=1, help="the seed of the first round")
-    parser.add_argument("--only", choices=["generated", *(case.__name__ for case in CASES)])
+    parser.add_argument("--only", choices=["generated", "known_differences", *(case.__name__ for case in CASES)])
     parser.add_argument("--verbose", action="store_true", help="count the replies by operation and error code")
     options = parser.parse_args(argv)
     with tempfile.TemporaryDirectory() as directory:

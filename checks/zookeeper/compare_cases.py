@@ -57,7 +57,9 @@ def close_with_ephemerals(pair: Pair, root: str) -> None:
 def odd_paths(pair: Pair, root: str) -> None:
     for path in [*values.ODD_PATHS, *(root + suffix for suffix in values.ODD_SUFFIXES)]:
         writes = [create(path), create(path, SEQUENTIAL), (Op.SET_DATA, path, b"x", -1), (Op.DELETE, path, -1)]
-        pair.call("a", *((op, path, True) for op in READS), (Op.GET_ACL, path), (Op.GET_ALL_CHILDREN_NUMBER, path), (Op.SYNC, path))
+        pair.call("a", *((op, path, True) for op in READS), (Op.GET_ACL, path), (Op.GET_ALL_CHILDREN_NUMBER, path))
+        if path.isascii():
+            pair.call("a", (Op.SYNC, path))
         pair.call("a", *writes, *((Op.MULTI, write) for write in writes), (Op.MULTI, (Op.CHECK, path, -1)), (Op.SET_ACL, path, OPEN, -1))
 
 
@@ -76,12 +78,15 @@ def system_nodes(pair: Pair, root: str) -> None:
 def identities(pair: Pair, root: str) -> None:
     pair.connect("b")
     pair.sasl("b", "alice", values.SASL_USERS["alice"])
+    pair.connect("s")
+    pair.sasl("s", "super", values.SASL_USERS["super"])
     for credentials in values.CREDENTIALS:
         pair.call("b", login(credentials))
     for k, identity in enumerate([*values.IDENTITIES, *values.ODD_IDENTITIES]):
         path = f"{root}/{k}"
         pair.call("b", create(path, acl=[(ALL, *identity), (READ, "world", "anyone")]), (Op.GET_ACL, path), (Op.SET_DATA, path, b"", -1))
-        pair.call("a", (Op.GET_ACL, path), (Op.SET_DATA, path, b"", -1))
+        for name in "as":
+            pair.call(name, (Op.GET_ACL, path), (Op.SET_DATA, path, b"", -1))
     for name, user, password in [("c", "alice", "wrong"), ("d", "nobody", "one")]:
         pair.connect(name)
         pair.sasl(name, user, password)
@@ -121,7 +126,8 @@ def malformed_requests(pair: Pair, root: str) -> None:
         pair.call("a", (request[0], bytearray(encode_body(request)[:-1])), (Op.PING,))
     pair.call("a", (Op.MULTI, create(f"{root}/a"), (Op.GET_DATA, root, False)), (Op.MULTI, (Op.SET_ACL, root, OPEN, -1)))
     pair.call("a", (Op.MULTI_READ, (Op.EXISTS, root, False)))
-    pair.call("a", (Op.DELETE_CONTAINER, root), until_closed=True)
+    pair.call("a", create(f"{root}/a", acl=None), (Op.SET_ACL, root, None, -1))
+    pair.call("a", (Op.AUTH, bytearray(3)), until_closed=True)
     for frame in [encode("i", [-1]), encode("i", [2**31 - 1]), encode("d", [b"abc"])]:
         pair.disconnect("a")
         pair.connect("a")

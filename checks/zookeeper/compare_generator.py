@@ -131,7 +131,7 @@ class Generator:
 
     def burst(self) -> list[Request]:
         requests = [self.request() for _ in range(self.pick(2, 3, 5, 8, 20))]
-        # See AVOIDED: no write follows a setACL.
+        # No write follows a setACL; see compare_differences.py.
         last = next((k for k, request in enumerate(requests) if request[0] == Op.SET_ACL), len(requests))
         return requests[: last + 1] + [self.read() for _ in requests[last + 1 :]]
 
@@ -203,11 +203,11 @@ class Generator:
             (1.5, lambda: (Op.ADD_WATCH, path, self.pick(2, -1) if self.chance(self.odd_rate) else self.pick(0, 1))),
             (4, lambda: (self.pick(Op.CHECK_WATCHES, Op.REMOVE_WATCHES), self.pick(path, *self.own_watches[-3:]), watcher_type)),
             (0.3, lambda: self.set_watches(self.random.randint(0, self.pair.writes))),
-            (1.5, lambda: self.pick((Op.SYNC, path), (Op.PING,), (Op.WHO_AM_I,))),
+            (1.5, lambda: self.pick((Op.SYNC, self.ordinary_path()), (Op.PING,), (Op.WHO_AM_I,))),
         )
 
     def read_part(self) -> Request:
-        return (self.pick(Op.GET_DATA, Op.GET_CHILDREN), self.path() or "null", self.chance(0.3))
+        return (self.pick(Op.GET_DATA, Op.GET_CHILDREN), self.path(), self.chance(0.3))
 
     def set_watches(self, seen: int) -> Request:
         op, lists = self.pick((Op.SET_WATCHES, 3), (Op.SET_WATCHES2, 5))
@@ -248,7 +248,7 @@ class Generator:
             return OPEN
         if self.chance(self.odd_rate):
             # kazoo sends every empty string as null.
-            return self.pick(None, [], [(ALL, "auth", None)], [(self.pick(0, 32, 63, -1), "world", "anyone")])
+            return self.pick([], [(ALL, "auth", None)], [(self.pick(0, 32, 63, -1), "world", "anyone")])
         entries = []
         for _ in range(self.pick(1, 2, 2, 3, 4)):
             identity = self.pick(*(values.ODD_IDENTITIES if self.chance(self.odd_rate) else values.IDENTITIES))

@@ -19,9 +19,12 @@ from servers import Servers
 from wire import CREATES, MULTIS, TIMEOUT, Connection, Notification, Op, ProtocolError, Reply, Request, Stat
 
 CLOSED = "connection closed"
+MARSHALLING_ERROR = -5
 WRITES = (*CREATES, Op.DELETE, Op.SET_DATA, Op.SET_ACL, Op.CLOSE)
 # ZooKeeper queues these behind earlier requests. It answers the others at once, so they cannot be pipelined.
 QUEUED = set(Op) - {Op.AUTH, Op.SASL, Op.CHECK, Op.DELETE_CONTAINER, Op.ERROR}
+# The replies to other requests may carry an older zxid; see compare_differences.py.
+READ_THE_STORE = QUEUED - {Op.PING, Op.WHO_AM_I, Op.ADD_WATCH, Op.CHECK_WATCHES, Op.REMOVE_WATCHES, Op.RECONFIG}
 CLOCK_SLACK_MS = 1000
 
 
@@ -150,6 +153,8 @@ class Side:
             return message._replace(zxid=self.zxid(message.zxid))
         # Failed writes and handshakes may consume zxids, so a header is compared by the last successful write that it covers.
         zxid = f"#{bisect_right(self.writes, message.zxid)}" if message.zxid > 0 else message.zxid
+        if message.op not in READ_THE_STORE or message.error == MARSHALLING_ERROR:
+            zxid = None
         return message._replace(zxid=zxid, body=self.normalize_body(message.op, message.body))
 
     def normalize_body(self, op: int, body: list[Any]) -> list[Any]:

@@ -22,7 +22,7 @@ const MAX_BYTES: usize = 16 << 10;
 pub struct Credentials {
     /// The `digest` identity that passes all ACLs, as `user:hash`.
     pub super_digest: Option<String>,
-    /// The passwords for SASL DIGEST-MD5, by user. The user `super` passes all ACLs.
+    /// The passwords for SASL DIGEST-MD5, by user.
     pub sasl_users: BTreeMap<String, String>,
 }
 

@@ -101,10 +101,24 @@ impl Reads {
     /// # Errors
     /// If the store cannot be read.
     pub fn execute(&mut self, tree: Tree<'_>, limit: Limit) -> Result<(), Error> {
+        self.execute_with(tree, limit, &mut |_, _| ())
+    }
+
+    /// Like [`execute`](Reads::execute), and shows `observe` the path of each read and the size of its reply. That
+    /// size is 0 for a long read.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn execute_with(&mut self, tree: Tree<'_>, limit: Limit, observe: &mut dyn FnMut(&[u8], usize)) -> Result<(), Error> {
         self.zxid = tree.zxid();
         let mut reader = Reader::new(tree, &self.client, limit);
         while let Some((xid, read)) = self.requests.pop_front() {
-            match reader.answer(xid, &read, &mut self.output) {
+            let start = self.output.len();
+            let answer = reader.answer(xid, &read, &mut self.output);
+            if let Some(path) = first_path(&read).filter(|_| answer.is_ok() || self.answered == 0) {
+                observe(path, self.output.len() - start);
+            }
+            match answer {
                 Ok(()) => self.watches.append(&mut reader.watches),
                 Err(ListError::Store(error)) => return Err(error),
                 Err(_) if self.answered > 0 => break,
@@ -194,6 +208,7 @@ impl<'a> Reader<'a> {
             self.limit.spend(4, REPLY_BYTES)?;
         }
         match read {
+            Read::Exists { path, .. } if path.contains(&0) => return Err(ErrorCode::BadArguments.into()),
             Read::Exists { path, watch } => {
                 let node = self.readable(path, READ);
                 if matches!(node, Ok(_) | Err(Failed::Refused(ErrorCode::NoNode))) {
@@ -301,12 +316,11 @@ impl<'a> Reader<'a> {
             Read::Children {
                 path, watch: true, ..
             } => (path, Kinds::CHILDREN),
-            Read::Multi(reads) => return reads.iter().try_for_each(|read| self.find_watches(read, watches)),
             _ => return Ok(()),
         };
         let is_set = match self.tree.node(path)? {
             Some(node) => node.acl.allows(READ, &self.client.identities),
-            None => matches!(read, Read::Exists { .. }),
+            None => matches!(read, Read::Exists { .. }) && !path.contains(&0),
         };
         watches.extend(is_set.then(|| (path.clone(), kinds)));
         Ok(())
@@ -316,7 +330,11 @@ impl<'a> Reader<'a> {
     fn restore_watches(&mut self, set: &SetWatches, out: &mut Vec<u8>) -> Result<(), Error> {
         let mut restore = |paths: &[Bytes], kinds, missed: &dyn Fn(Option<Node>) -> Option<ChangeKind>| {
             for path in paths {
-                match missed(self.tree.node(path)?) {
+                let node = self.tree.node(path)?;
+                let may_read = node.as_ref().is_none_or(|node| node.acl.allows(READ, &self.client.identities));
+                match missed(node) {
+                    // As with any notification, the watch is used up even if the client may not learn of the change.
+                    Some(_) if !may_read => {}
                     // The zxid of the change is not known.
                     Some(kind) => response::notification(out, -1, kind, path),
                     None => self.watches.push((path.clone(), kinds)),
@@ -346,6 +364,15 @@ impl<'a> Reader<'a> {
     }
 }
 
+fn first_path(read: &Read) -> Option<&[u8]> {
+    match read {
+        Read::Exists { path, .. } | Read::Data { path, .. } | Read::Children { path, .. } => Some(path),
+        Read::Acl(path) | Read::Descendants(path) | Read::Ephemerals(path) => Some(path),
+        Read::Multi(reads) => first_path(reads.first()?),
+        Read::SetWatches(_) => None,
+    }
+}
+
 /// Hides a password's hash.
 fn masked(mut entry: AclEntry) -> AclEntry {
     if entry.id.scheme == "digest" {
@@ -354,3 +381,6 @@ fn masked(mut entry: AclEntry) -> AclEntry {
     }
     entry
 }
+
+#[cfg(test)]
+mod tests;

@@ -58,6 +58,8 @@ pub(crate) struct Watches {
     by_connection: BTreeMap<ConnectionId, Watcher>,
     /// While this is 0, a change need not look at its ancestors.
     recursive: usize,
+    /// The number of distinct paths.
+    paths: usize,
     bytes: usize,
 }
 
@@ -73,6 +75,19 @@ impl Watches {
         self.by_path.len()
     }
 
+    pub fn paths(&self) -> usize {
+        self.paths
+    }
+
+    /// The number of connections that have a watch.
+    pub fn connections(&self) -> usize {
+        self.by_connection.len()
+    }
+
+    fn is_watched(&self, path: &Bytes) -> bool {
+        self.watchers(path.clone(), Kinds::ALL).next().is_some()
+    }
+
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -86,6 +101,7 @@ impl Watches {
     pub fn add(&mut self, id: ConnectionId, path: &[u8], kinds: Kinds) {
         // A slice would keep the whole receive buffer.
         let path = Bytes::copy_from_slice(path);
+        self.paths += usize::from(!self.is_watched(&path));
         let entry = self.by_path.entry((path.clone(), id)).or_default();
         let before = std::mem::replace(entry, *entry | kinds);
         self.recursive +=
@@ -116,10 +132,14 @@ impl Watches {
         self.recursive -= usize::from(removed.intersects(Kinds::RECURSIVE));
         if *entry == Kinds::default() {
             self.by_path.remove(&key);
+            self.paths -= usize::from(!self.is_watched(path));
             self.bytes -= path.len() + WATCH_OVERHEAD;
             if let Some(watcher) = self.by_connection.get_mut(&id) {
                 watcher.paths.remove(path);
                 watcher.bytes -= path.len() + WATCH_OVERHEAD;
+                if watcher.paths.is_empty() {
+                    self.by_connection.remove(&id);
+                }
             }
         }
         removed != Kinds::default()

@@ -80,7 +80,10 @@ impl Id {
             b"world" => self.is_anyone(),
             b"digest" => id.trim_end_matches(':').split(':').count() == 2,
             b"ip" => network(&self.id).is_some(),
-            b"sasl" => id.matches('@').count() <= 1,
+            // A Kerberos principal, `service/host@REALM`, or any name without a realm.
+            b"sasl" => id
+                .split_once('@')
+                .is_none_or(|(name, realm)| name.matches('/').count() <= 1 && !realm.contains(['@', '/'])),
             b"x509" => {
                 id.is_empty()
                     || id
@@ -96,7 +99,8 @@ impl Id {
             return false;
         }
         if self.scheme != "ip" {
-            return self.id == identity.id;
+            // As in ZooKeeper, the SASL user `super` matches every SASL entry.
+            return self.id == identity.id || self.scheme == "sasl" && identity.id == "super";
         }
         let (Some((base, bits)), Some((address, _))) = (network(&self.id), network(&identity.id)) else {
             return false;
@@ -131,7 +135,13 @@ fn network(text: &[u8]) -> Option<(IpAddr, u32)> {
     let (address, bits) = text
         .split_once('/')
         .map_or((text, None), |(address, bits)| (address, Some(bits)));
-    let address: IpAddr = address.parse().ok()?;
+    let address = if address.contains('.') {
+        // Unlike the standard parser, ZooKeeper accepts leading zeros, and no dotted quad within an IPv6 address.
+        let octets: Option<Vec<u8>> = address.split('.').map(|octet| octet.parse().ok()).collect();
+        IpAddr::from(<[u8; 4]>::try_from(octets?).ok()?)
+    } else {
+        address.parse().ok()?
+    };
     let all = if address.is_ipv4() { 32 } else { 128 };
     let bits = bits.map_or(Some(all), |bits| bits.parse().ok())?;
     (bits <= all).then_some((address, bits))
@@ -232,5 +242,38 @@ impl Acl {
         self.allows(permissions, identities)
             .then_some(())
             .ok_or(ErrorCode::NoAuth)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_follow_zookeepers_syntax() {
+        for (scheme, id) in [
+            ("ip", "010.0.0.001/8"),
+            ("ip", "fe80::/10"),
+            ("sasl", "a/b@R"),
+            ("sasl", "a/b/c"),
+        ] {
+            assert!(Id::new(scheme, id).is_valid_pattern(), "{id}");
+        }
+        for (scheme, id) in [
+            ("ip", "::ffff:10.0.0.1"),
+            ("ip", "10.0.0"),
+            ("sasl", "a/b/c@R"),
+            ("sasl", "a@b/c"),
+        ] {
+            assert!(!Id::new(scheme, id).is_valid_pattern(), "{id}");
+        }
+        assert!(Id::new("ip", "010.0.0.001").matches(&Id::new("ip", "10.0.0.1")));
+    }
+
+    #[test]
+    fn the_sasl_user_super_matches_only_sasl_entries() {
+        let user = Id::new("sasl", "super");
+        assert!(Id::new("sasl", "other").matches(&user));
+        assert!(!Id::new("digest", "super:hash").matches(&user));
     }
 }

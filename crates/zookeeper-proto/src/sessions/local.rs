@@ -28,6 +28,7 @@ impl Sessions {
         }
         self.write_output(id, 1, |output| match result {
             Ok(()) => response::reply(output.tail(), xid, zxid, |out| out.put_slice(&body)),
+            Err((_, Some(CloseReason::Sasl(_)))) => response::sasl_failure(output.tail(), xid, zxid),
             Err((code, _)) => response::error(output.tail(), xid, zxid, code),
         });
         if let Err((_, Some(reason))) = result {
@@ -54,8 +55,7 @@ impl Sessions {
                 let (token, user) =
                     step.map_err(|error| (ErrorCode::AuthFailed, Some(CloseReason::Sasl(error))))?;
                 if let Some(user) = user {
-                    let is_super = user == "super";
-                    authenticated(connection.identities.add(Id::new("sasl", user), is_super))?;
+                    authenticated(connection.identities.add(Id::new("sasl", user), false))?;
                 }
                 put_string(body, token.as_bytes());
             }

@@ -32,6 +32,10 @@ pub struct Statistics {
     pub outstanding: usize,
     /// Pairs of a connection and a path that it watches.
     pub watches: usize,
+    /// The distinct connections among them.
+    pub watchers: usize,
+    /// The distinct paths.
+    pub watched_paths: usize,
     /// Their memory.
     pub watch_bytes: usize,
 }
@@ -78,6 +82,8 @@ impl Sessions {
                 .map(|connection| connection.requests.len())
                 .sum(),
             watches: self.watches.len(),
+            watchers: self.watches.connections(),
+            watched_paths: self.watches.paths(),
             watch_bytes: self.watches.bytes(),
             ..self.statistics
         }

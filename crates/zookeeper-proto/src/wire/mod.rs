@@ -2,6 +2,8 @@
 
 mod request;
 pub(crate) mod response;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use request::{Body, Handshake, Local, Read, Request, SetWatches, Shape};
 

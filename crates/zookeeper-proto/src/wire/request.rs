@@ -1,7 +1,7 @@
 //! Decodes the handshake and requests. As in ZooKeeper, bytes after a record are ignored.
 
 use bytes::Bytes;
-use quorate_kv::zookeeper::{ErrorCode, MAX_TTL_MS, Mode, Op};
+use quorate_kv::zookeeper::{AclEntry, ErrorCode, MAX_TTL_MS, Mode, Op};
 
 use super::opcode::*;
 use crate::jute::{Malformed, Reader};
@@ -107,36 +107,38 @@ impl Handshake {
 }
 
 impl Request {
+    /// A malformed body gets an error reply. Only a malformed header or authentication request ends the connection.
     pub fn decode(frame: Bytes) -> Result<Request, Malformed> {
         let input = &mut Reader(frame);
         let (xid, opcode) = (input.int()?, input.int()?);
-        let body = match opcode {
-            CREATE | CREATE2 | CREATE_CONTAINER | CREATE_TTL | DELETE | SET_DATA | SET_ACL | CHECK => {
-                Body::Write(vec![write(opcode, input)?], Shape::Single(opcode))
-            }
-            MULTI => {
-                let ops = multi(input, |opcode, input| match opcode {
-                    SET_ACL => Err(Malformed),
-                    _ => Ok((write(opcode, input)?, opcode)),
-                })?;
-                let (ops, opcodes) = ops.into_iter().unzip();
-                Body::Write(ops, Shape::Multi(opcodes))
-            }
-            EXISTS | GET_DATA | GET_CHILDREN | GET_CHILDREN2 => Body::Read(watchable(opcode, input)?),
-            GET_ACL => Body::Read(Read::Acl(input.string()?)),
-            GET_ALL_CHILDREN_NUMBER => Body::Read(Read::Descendants(input.string()?)),
-            GET_EPHEMERALS => Body::Read(Read::Ephemerals(input.string()?)),
-            MULTI_READ => Body::Read(Read::Multi(multi(input, |opcode, input| match opcode {
-                GET_DATA | GET_CHILDREN => watchable(opcode, input),
-                _ => Err(Malformed),
-            })?)),
-            SET_WATCHES | SET_WATCHES2 => Body::Read(Read::SetWatches(Box::new(set_watches(opcode, input)?))),
-            SYNC => Body::Sync(input.string()?),
-            CLOSE => Body::Close,
-            _ => Body::Local(local(opcode, input)?),
+        let body = match body(opcode, input) {
+            Err(Malformed) if !matches!(opcode, AUTH | SASL) => Body::Local(Local::Refused(ErrorCode::MarshallingError)),
+            other => other?,
         };
         Ok(Request { xid, body })
     }
+}
+
+fn body(opcode: i32, input: &mut Reader) -> Result<Body, Malformed> {
+    Ok(match opcode {
+        CREATE | CREATE2 | CREATE_CONTAINER | CREATE_TTL => {
+            Body::Write(vec![Create::decode(opcode, input)?.into_op()], Shape::Single(opcode))
+        }
+        DELETE | SET_DATA | SET_ACL => Body::Write(vec![write(opcode, input)?], Shape::Single(opcode)),
+        MULTI => {
+            let (ops, opcodes) = multi(input, write_in_multi)?.into_iter().unzip();
+            Body::Write(ops, Shape::Multi(opcodes))
+        }
+        EXISTS | GET_DATA | GET_CHILDREN | GET_CHILDREN2 => Body::Read(watchable(opcode, input.string()?, input.boolean()?)),
+        GET_ACL => Body::Read(Read::Acl(input.string()?)),
+        GET_ALL_CHILDREN_NUMBER => Body::Read(Read::Descendants(input.string()?)),
+        GET_EPHEMERALS => Body::Read(Read::Ephemerals(input.string()?)),
+        MULTI_READ => Body::Read(Read::Multi(multi(input, read_in_multi)?)),
+        SET_WATCHES | SET_WATCHES2 => Body::Read(Read::SetWatches(Box::new(set_watches(opcode, input)?))),
+        SYNC => Body::Sync(input.string()?),
+        CLOSE => Body::Close,
+        _ => Body::Local(local(opcode, input)?),
+    })
 }
 
 fn multi<T>(
@@ -153,23 +155,39 @@ fn multi<T>(
     }
 }
 
+/// Also returns the opcode that decides the form of the result.
+fn write_in_multi(opcode: i32, input: &mut Reader) -> Result<(Op, i32), Malformed> {
+    match opcode {
+        CREATE | CREATE2 | CREATE_CONTAINER | CREATE_TTL => {
+            let mut create = Create::decode(opcode, input)?;
+            // Within a multi, ZooKeeper lets the flags override the opcode.
+            (create.opcode, create.ttl) = match (opcode, create.flags) {
+                (CREATE_TTL, 5 | 6) => (CREATE_TTL, create.ttl),
+                (_, 4) => (CREATE_CONTAINER, -1),
+                (CREATE_TTL, _) => (CREATE, -1),
+                (_, 0..=3) => (opcode, -1),
+                _ => return Err(Malformed),
+            };
+            let opcode = create.opcode;
+            Ok((create.into_op(), opcode))
+        }
+        SET_ACL => Err(Malformed),
+        _ => Ok((write(opcode, input)?, opcode)),
+    }
+}
+
+fn read_in_multi(opcode: i32, input: &mut Reader) -> Result<Read, Malformed> {
+    // ZooKeeper sets no watches here.
+    let (path, _watch) = (input.string()?, input.boolean()?);
+    match opcode {
+        GET_DATA | GET_CHILDREN => Ok(watchable(opcode, path, false)),
+        _ => Err(Malformed),
+    }
+}
+
 fn write(opcode: i32, input: &mut Reader) -> Result<Op, Malformed> {
     let path = input.string()?;
     Ok(match opcode {
-        CREATE | CREATE2 | CREATE_CONTAINER | CREATE_TTL => {
-            let (data, acl, flags) = (input.buffer()?, input.acl()?, input.int()?);
-            let ttl = if opcode == CREATE_TTL { input.long()? } else { -1 };
-            match create_mode(opcode, flags, ttl) {
-                Some((mode, sequential)) => Op::Create {
-                    path,
-                    data,
-                    acl,
-                    mode,
-                    sequential,
-                },
-                None => Op::Invalid(ErrorCode::BadArguments),
-            }
-        }
         DELETE => Op::Delete {
             path,
             version: input.int()?,
@@ -192,36 +210,48 @@ fn write(opcode: i32, input: &mut Reader) -> Result<Op, Malformed> {
     })
 }
 
-/// The mode of a new node, and whether it is sequential. The opcode makes a container or a TTL node; the flags
-/// only have to agree about the TTL.
-fn create_mode(opcode: i32, flags: i32, ttl: i64) -> Option<(Mode, bool)> {
-    let is_valid = match flags {
-        0..=4 => ttl < 0,
-        5 | 6 => (1..=MAX_TTL_MS).contains(&ttl),
-        _ => false,
-    };
-    let mode = match (opcode, flags) {
-        (CREATE_CONTAINER, _) => Mode::Container,
-        (CREATE_TTL, 5 | 6) => Mode::Ttl(ttl),
-        (CREATE_TTL, _) => return None,
-        // The owner is set when the command is applied.
-        (_, 1 | 3) => Mode::Ephemeral(0),
-        _ => Mode::Persistent,
-    };
-    is_valid.then_some((mode, matches!(flags, 2 | 3 | 6)))
+/// The fields of the four requests that create a node.
+struct Create {
+    opcode: i32,
+    path: Bytes,
+    data: Option<Bytes>,
+    acl: Vec<AclEntry>,
+    flags: i32,
+    ttl: i64,
 }
 
-fn watchable(opcode: i32, input: &mut Reader) -> Result<Read, Malformed> {
-    let (path, watch) = (input.string()?, input.boolean()?);
-    Ok(match opcode {
+impl Create {
+    fn decode(opcode: i32, input: &mut Reader) -> Result<Create, Malformed> {
+        Ok(Create {
+            opcode,
+            path: input.string()?,
+            data: input.buffer()?,
+            acl: input.acl()?,
+            flags: input.int()?,
+            ttl: if opcode == CREATE_TTL { input.long()? } else { -1 },
+        })
+    }
+
+    /// The opcode makes a container or a TTL node; the flags only have to agree about the TTL.
+    fn into_op(self) -> Op {
+        let mode = match (self.opcode, self.flags) {
+            (CREATE_TTL, 5 | 6) if (1..=MAX_TTL_MS).contains(&self.ttl) => Mode::Ttl(self.ttl),
+            (CREATE_CONTAINER, 0..=4) => Mode::Container,
+            // The owner is set when the command is applied.
+            (CREATE | CREATE2, 1 | 3) => Mode::Ephemeral(0),
+            (CREATE | CREATE2, 0 | 2 | 4) => Mode::Persistent,
+            _ => return Op::Invalid(ErrorCode::BadArguments),
+        };
+        Op::Create { path: self.path, data: self.data, acl: self.acl, mode, sequential: matches!(self.flags, 2 | 3 | 6) }
+    }
+}
+
+fn watchable(opcode: i32, path: Bytes, watch: bool) -> Read {
+    match opcode {
         EXISTS => Read::Exists { path, watch },
         GET_DATA => Read::Data { path, watch },
-        _ => Read::Children {
-            path,
-            watch,
-            with_stat: opcode == GET_CHILDREN2,
-        },
-    })
+        _ => Read::Children { path, watch, with_stat: opcode == GET_CHILDREN2 },
+    }
 }
 
 fn set_watches(opcode: i32, input: &mut Reader) -> Result<SetWatches, Malformed> {

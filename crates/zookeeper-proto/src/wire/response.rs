@@ -5,7 +5,7 @@ use quorate_kv::zookeeper::{ChangeKind, ErrorCode, Failure, OpResult};
 
 use super::Shape;
 use super::opcode::{CREATE, CREATE2};
-use crate::jute::{put_frame, put_stat, put_string};
+use crate::jute::{put_buffer, put_frame, put_stat, put_string};
 
 const NOTIFICATION_XID: i32 = -1;
 /// The state `SyncConnected`.
@@ -40,6 +40,14 @@ pub(crate) fn reply<R>(out: &mut Vec<u8>, xid: i32, zxid: i64, body: impl FnOnce
 
 pub(crate) fn error(out: &mut Vec<u8>, xid: i32, zxid: i64, code: ErrorCode) {
     put_frame(out, |out| put_header(out, xid, zxid, code as i32));
+}
+
+/// The Java client reads a token even from a failed reply.
+pub(crate) fn sasl_failure(out: &mut Vec<u8>, xid: i32, zxid: i64) {
+    put_frame(out, |out| {
+        put_header(out, xid, zxid, ErrorCode::AuthFailed as i32);
+        put_buffer(out, None);
+    });
 }
 
 fn put_header(out: &mut Vec<u8>, xid: i32, zxid: i64, error: i32) {
