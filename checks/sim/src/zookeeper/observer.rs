@@ -9,7 +9,7 @@ use quorate_zookeeper_proto::jute::{Malformed, Reader, put_stat, put_string, put
 use quorate_zookeeper_proto::opcode;
 
 use super::model::{Execution, Model};
-use super::requests::{Read, Request, opcode_of, put_multi_end, put_multi_header};
+use super::requests::{Read, Request, is_multi, opcode_of, put_multi_end, put_multi_header};
 use super::tree::Tree;
 use super::watches::{Watch, Watches};
 use super::wire::Wire;
@@ -186,7 +186,12 @@ impl Observer {
             Request::Read(read) => return Ok(self.read(model.tree(zxid), read)),
             Request::MultiRead(reads) => {
                 for read in reads {
-                    match self.read(model.tree(zxid), read) {
+                    // As in ZooKeeper, a multiRead sets no watches.
+                    let read = Read {
+                        watch: false,
+                        ..read.clone()
+                    };
+                    match self.read(model.tree(zxid), &read) {
                         (0, result) => {
                             put_multi_header(&mut body, read.opcode, 0);
                             body.extend(result);
@@ -244,7 +249,7 @@ impl Observer {
 }
 
 fn write_reply(execution: &Execution) -> Reply {
-    let (mut body, is_multi) = (Vec::new(), execution.ops.len() > 1);
+    let (mut body, is_multi) = (Vec::new(), is_multi(&execution.ops));
     for (at, op) in execution.ops.iter().enumerate() {
         match &execution.result {
             Err(failure) if !is_multi => return (failure.code as i32, body),

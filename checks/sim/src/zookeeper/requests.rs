@@ -14,7 +14,7 @@ const NODES: [&str; 8] = ["/a", "/b", "/c", "/a/x", "/a/y", "/b/x", "/b/y", "/a/
 
 #[derive(Clone, Debug)]
 pub(super) enum Request {
-    /// A multi, unless it has one operation.
+    /// See [`is_multi`].
     Write(Vec<Op>),
     Read(Read),
     MultiRead(Vec<Read>),
@@ -90,7 +90,7 @@ impl Request {
     /// Returns the opcode.
     fn put_body(&self, out: &mut Vec<u8>) -> i32 {
         match self {
-            Request::Write(ops) if ops.len() == 1 => {
+            Request::Write(ops) if !is_multi(ops) => {
                 put_op(out, &ops[0]);
                 opcode_of(&ops[0])
             }
@@ -186,6 +186,11 @@ fn draw_op(rng: &mut Rng, data: &Bytes) -> Op {
         },
         _ => Op::Check { path, version },
     }
+}
+
+/// A check exists only within a multi.
+pub(super) fn is_multi(ops: &[Op]) -> bool {
+    ops.len() > 1 || matches!(ops[0], Op::Check { .. })
 }
 
 pub(super) fn opcode_of(op: &Op) -> i32 {
