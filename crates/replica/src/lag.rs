@@ -22,7 +22,8 @@ pub(crate) async fn run(replica: Arc<Replica>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let before = std::mem::replace(&mut commit, replica.status.borrow().commit);
-        watched = if replica.hub.streams() > 0 {
+        let has_tree_clients = replica.tree_observer.get().is_some_and(|tree| tree.has_clients());
+        watched = if replica.hub.streams() > 0 || has_tree_clients {
             AFTER_WATCHERS
         } else {
             watched.saturating_sub(1)

@@ -27,6 +27,8 @@ pub trait TreeObserver: Send + Sync {
     fn batch_applied(&self);
     /// A snapshot has replaced the store.
     fn store_replaced(&self);
+    /// Whether clients are connected. Their reads are local, so this member should not lag then.
+    fn has_clients(&self) -> bool;
 }
 
 /// The store between two entries.
@@ -110,6 +112,7 @@ impl Replica {
             "etcd's commands need authorization"
         );
         self.check_level(FEATURE_LEVEL)?;
+        self.flow_control.admit().await;
         self.handle.propose(command).await??;
         Ok(())
     }
