@@ -1,0 +1,219 @@
+//! The memory limits and deadlines of sessions, on one store with a manual clock. The simulator checks ordering.
+
+use bytes::{BufMut, Bytes};
+use quorate_base::{LogId, StateMachine};
+use quorate_kv::zookeeper::Limit;
+use quorate_kv::{Kv, Options};
+use quorate_testkit::disk::MemDisk;
+use quorate_zookeeper_proto::jute::{Reader, put_acl, put_string};
+use quorate_zookeeper_proto::*;
+
+const TIMEOUT_MS: u64 = 6000;
+
+struct Member {
+    kv: Kv,
+    sessions: Sessions,
+    now: u64,
+    connections: u64,
+}
+
+impl Member {
+    fn new(configure: impl FnOnce(&mut Config)) -> Member {
+        let mut config = Config::default();
+        configure(&mut config);
+        Member {
+            kv: Kv::open(MemDisk::default().shared(), Options::default()).unwrap(),
+            sessions: Sessions::new(config),
+            now: 0,
+            connections: 0,
+        }
+    }
+
+    fn open(&mut self) -> ConnectionId {
+        self.connections += 1;
+        let entropy = Entropy {
+            connection: self.connections,
+            session: self.connections << 8,
+            password: [1; 16],
+            nonce: [2; 16],
+        };
+        self.sessions.open(entropy, Vec::new(), self.now)
+    }
+
+    fn connect(&mut self) -> ConnectionId {
+        let id = self.open();
+        let mut handshake = vec![0; 12];
+        handshake.put_u32(TIMEOUT_MS as u32);
+        handshake.put_bytes(0, 12);
+        self.sessions.receive(id, handshake.into(), self.now);
+        self.work(id);
+        assert_eq!(self.frames(id).len(), 1);
+        id
+    }
+
+    fn send(&mut self, id: ConnectionId, opcode: i32, body: impl FnOnce(&mut Vec<u8>)) {
+        let mut frame = Vec::new();
+        frame.put_i32(1);
+        frame.put_i32(opcode);
+        body(&mut frame);
+        self.sessions.receive(id, frame.into(), self.now);
+        self.work(id);
+    }
+
+    fn work(&mut self, id: ConnectionId) {
+        while let Some(job) = self.sessions.next_job(id, self.now, 0) {
+            match job {
+                Job::Propose(command) => {
+                    self.kv
+                        .apply(LogId::new(1, self.kv.applied().index.next().get()), &command)
+                        .unwrap();
+                    self.sessions.applied(self.kv.zookeeper_effects(), self.now);
+                    self.sessions.proposed(id, Outcome::Applied);
+                }
+                Job::Read(mut reads) => {
+                    reads.execute(self.kv.tree(), Limit::NONE).unwrap();
+                    assert!(self.sessions.finish_reads(id, reads, self.now).is_none());
+                }
+                Job::Sync => self.sessions.synced(id, self.kv.revision(), self.now),
+            }
+        }
+    }
+
+    fn frames(&mut self, id: ConnectionId) -> Vec<Bytes> {
+        let mut output = Reader(self.sessions.take_output(id, self.now).into());
+        std::iter::from_fn(|| output.buffer().ok().flatten()).collect()
+    }
+
+    fn closed(&mut self, id: ConnectionId) -> Option<CloseReason> {
+        self.sessions.progress(id).unwrap().closed
+    }
+
+    fn create(&mut self, id: ConnectionId, path: &str, data: &[u8]) {
+        self.send(id, opcode::CREATE, |out| {
+            put_string(out, path.as_bytes());
+            put_string(out, data);
+            put_acl(
+                out,
+                &Vec::from_iter(quorate_kv::zookeeper::Acl::default().entries()),
+            );
+            out.put_i32(0);
+        });
+    }
+
+    fn watch_recursively(&mut self, id: ConnectionId, path: &str) {
+        self.send(id, opcode::ADD_WATCH, |out| {
+            put_string(out, path.as_bytes());
+            out.put_i32(1);
+        });
+    }
+
+    /// Advances the clock by one tick.
+    fn tick(&mut self, renewals_succeed: bool) {
+        self.now += TICK_MS;
+        if let Some(renewal) = self.sessions.tick(self.now) {
+            let remaining = vec![Some(7); renewal.leases().len()];
+            self.sessions
+                .renewed(renewal, renewals_succeed.then_some(&remaining[..]));
+        }
+    }
+}
+
+#[test]
+fn the_client_with_the_most_watches_is_closed_when_they_exceed_their_memory() {
+    let mut member = Member::new(|config| config.max_watch_bytes = 10_000);
+    let (greedy, modest) = (member.connect(), member.connect());
+    member.watch_recursively(greedy, &format!("/{}", "x".repeat(9_700)));
+    assert_eq!(member.closed(greedy), None);
+    member.watch_recursively(modest, "/a");
+    assert_eq!(
+        (member.closed(greedy), member.closed(modest)),
+        (Some(CloseReason::TooManyWatches), None)
+    );
+    member.sessions.remove(modest);
+    let statistics = member.sessions.statistics();
+    let counts = [
+        statistics.watches,
+        statistics.watchers,
+        statistics.watched_paths,
+        statistics.watch_bytes,
+    ];
+    assert_eq!(counts, [0; 4]);
+}
+
+#[test]
+fn a_watcher_that_does_not_read_is_closed_and_one_that_reads_misses_nothing() {
+    let mut member = Member::new(|config| config.max_output_bytes = 20_000);
+    let [writer, stuck, reading] = [(); 3].map(|()| member.connect());
+    for watcher in [stuck, reading] {
+        member.watch_recursively(watcher, "/");
+        member.frames(watcher);
+    }
+    for n in 0..300 {
+        member.create(writer, &format!("/{n:0100}"), b"");
+        assert_eq!(
+            (member.frames(writer).len(), member.frames(reading).len()),
+            (1, 1)
+        );
+    }
+    assert_eq!(member.closed(stuck), Some(CloseReason::SlowWatcher));
+}
+
+#[test]
+fn requests_wait_while_their_client_does_not_read() {
+    let mut member = Member::new(|_| ());
+    let id = member.connect();
+    member.create(id, "/big", &[0; 100_000]);
+    member.frames(id);
+    for _ in 0..3 {
+        member.send(id, opcode::GET_DATA, |out| {
+            put_string(out, b"/big");
+            out.put_u8(0);
+        });
+    }
+    assert_eq!(member.frames(id).len(), 1);
+    member.work(id);
+    assert_eq!(member.frames(id).len(), 2);
+}
+
+#[test]
+fn a_client_that_pings_is_answered_at_once_and_a_silent_one_is_closed_after_its_timeout() {
+    let mut member = Member::new(|_| ());
+    let (pinging, silent, mute) = (member.connect(), member.connect(), member.open());
+    while member.now < 3 * TIMEOUT_MS {
+        member.tick(true);
+        if member.now.is_multiple_of(TIMEOUT_MS / 3) {
+            member.send(pinging, opcode::PING, |_| ());
+            assert_eq!(member.frames(pinging).len(), 1, "at {}", member.now);
+        }
+        assert!(member.now > TIMEOUT_MS || member.closed(silent).is_none());
+    }
+    let closed = [pinging, silent, mute].map(|id| member.closed(id));
+    assert_eq!(
+        closed,
+        [None, Some(CloseReason::Silent), Some(CloseReason::Silent)]
+    );
+}
+
+#[test]
+fn without_renewals_a_client_is_disconnected_in_time_to_move() {
+    let mut member = Member::new(|_| ());
+    let id = member.connect();
+    while member.closed(id).is_none() {
+        member.tick(false);
+        member.send(id, opcode::PING, |_| ());
+    }
+    assert_eq!(member.closed(id), Some(CloseReason::CutOff));
+    assert!(member.now < TIMEOUT_MS / 2, "at {}", member.now);
+}
+
+#[test]
+fn a_paused_member_sends_nothing_until_it_has_renewed_the_session() {
+    let mut member = Member::new(|_| ());
+    let id = member.connect();
+    (0..2).for_each(|_| member.tick(true));
+    member.now += TIMEOUT_MS * 2 / 3;
+    member.send(id, opcode::PING, |_| ());
+    assert_eq!(member.frames(id).len(), 0);
+    member.tick(true);
+    assert_eq!(member.frames(id).len(), 1);
+}
