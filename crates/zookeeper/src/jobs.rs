@@ -1,10 +1,11 @@
 //! Carries out the work that [`Sessions`](quorate_zookeeper_proto::Sessions) asks for, and reports the results.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate::Reason;
+use quorate_replica::activity::TreeClient;
 use quorate_replica::budget::{MemoryError, Reservation};
 use quorate_replica::{Error, TreeView};
 use quorate_zookeeper_proto::{ConnectionId, Job, LongRead, Outcome, Reads, TICK_MS};
@@ -50,9 +51,27 @@ async fn postpone(frontend: &Frontend, id: ConnectionId) {
     frontend.shared.lock().sessions.postponed(id);
 }
 
+/// Identifies the requests of a job that begins now, for the activity view.
+fn client(frontend: &Frontend, id: ConnectionId) -> TreeClient {
+    let address = frontend
+        .shared
+        .lock()
+        .tasks
+        .get(&id)
+        .and_then(|task| task.address);
+    TreeClient {
+        address: address.map(|address| address.ip()),
+        begun: Instant::now(),
+    }
+}
+
 async fn propose(frontend: &Frontend, id: ConnectionId, command: Bytes) -> Done {
-    let outcome = match frontend.replica.propose_to_tree(command).await {
-        Ok(()) => Outcome::Applied,
+    let client = client(frontend, id);
+    let outcome = match frontend.replica.propose_to_tree(command.clone()).await {
+        Ok(()) => {
+            frontend.replica.record_tree_writes(client, &command);
+            Outcome::Applied
+        }
         Err(Error::OutcomeUnknown(_)) => Outcome::Unknown,
         Err(Error::NotExecuted(
             Reason::NoLeader | Reason::LeaderChanged | Reason::LinkDown | Reason::Timeout | Reason::Busy,
@@ -67,9 +86,14 @@ async fn propose(frontend: &Frontend, id: ConnectionId, command: Bytes) -> Done 
 }
 
 async fn read(frontend: &Frontend, id: ConnectionId, mut reads: Reads) -> Done {
-    let shared = frontend.shared.clone();
+    let (shared, replica, client) = (
+        frontend.shared.clone(),
+        frontend.replica.clone(),
+        client(frontend, id),
+    );
     let quick = frontend.replica.read_tree(move |latest| {
-        reads.execute(latest.tree(), latest.limit())?;
+        let mut record = |path: &[u8], bytes| replica.record_tree_read(client, path, bytes);
+        reads.execute_with(latest.tree(), latest.limit(), &mut record)?;
         let view = match reads.is_long().then(|| latest.view()) {
             Some(None) => return Ok(Rest::Postponed),
             view => view.flatten(),
