@@ -125,6 +125,8 @@ pub enum Defect {
     Path,
     #[error("a node does not follow its parent")]
     Parent,
+    #[error("the root node has an owner")]
+    EphemeralRoot,
     #[error("unexpected data after the end")]
     Trailing,
     #[error("the record has no end marker")]

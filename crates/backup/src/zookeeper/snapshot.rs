@@ -98,6 +98,9 @@ impl SnapshotReader {
             return Err(Defect::Parent);
         }
         let root = self.read_node()?;
+        if root.owner != 0 {
+            return Err(Defect::EphemeralRoot);
+        }
         self.ancestors.push(("/".to_owned(), root));
         self.read_upcoming()
     }

@@ -38,7 +38,7 @@ pub struct Summary {
     pub bytes: u64,
     /// The number of open sessions.
     pub sessions: usize,
-    /// Whether the last transaction has a digest of the tree, and the recovered tree matches it.
+    /// Whether ZooKeeper logged a digest of its final tree, and the recovered tree matches it.
     pub matches_digest: bool,
     /// What is left out, or may not work after the import.
     pub warnings: Vec<Warning>,
@@ -163,7 +163,9 @@ fn recover(
             .filter_map(|change| change.path())
             .for_each(|path| tree.touch(path));
         required.remove(&txn.zxid);
-        (transactions, logged_digest) = (transactions + 1, txn.digest);
+        transactions += 1;
+        // A failed request is logged without a digest, and leaves the previous one valid.
+        logged_digest = txn.digest.or(logged_digest.filter(|_| txn.changes.is_empty()));
         Ok(())
     })?;
     if !required.is_empty() {

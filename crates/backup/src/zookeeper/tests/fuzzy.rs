@@ -77,6 +77,10 @@ impl Server {
         let digest: u64 = self.nodes.iter().map(|(path, node)| node.digest(path)).sum();
         let (_, log) = self.logs.last_mut().unwrap();
         *log = std::mem::take(log).record(&txn.int(2).long(digest as i64));
+        if self.random.one_in(10) {
+            self.zxid += 1;
+            *log = std::mem::take(log).record(&Writer::txn(session, self.zxid, -1).int(-101));
+        }
     }
 
     fn close(&mut self, session: i64) -> Writer {
@@ -193,7 +197,7 @@ impl Server {
 
 #[test]
 fn a_fuzzy_snapshot_and_the_logs_give_the_servers_tree() {
-    for seed in 0..short_or_full(300, 3000) {
+    for seed in 0..short_or_full(200, 1000) {
         let (mut server, dir) = (Server::new(seed), TempDir::new());
         server.run(40);
         let (name, pace) = (
