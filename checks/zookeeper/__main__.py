@@ -4,6 +4,7 @@
   clients   runs third-party client libraries and their tests
   kafka     runs Apache Kafka
   solr      runs Apache Solr
+  migration imports the directory of a real ZooKeeper that is killed under load
 
 Each subcommand has a --help, prints "N passed, M failed" last, and exits with code 1 if a check fails.
 Java and Maven are required. Downloads are kept in target/zookeeper.
@@ -14,7 +15,7 @@ import signal
 import sys
 from pathlib import Path
 
-SUBCOMMANDS = ("compare", "clients", "kafka", "solr")
+SUBCOMMANDS = ("compare", "clients", "kafka", "solr", "migration")
 
 if __name__ == "__main__":
     if len(sys.argv) < 2 or sys.argv[1] not in SUBCOMMANDS:
