@@ -27,3 +27,5 @@ mod threads;
 mod timelines;
 mod watch;
 mod websocket;
+mod zookeeper;
+mod zookeeper_store;

@@ -1,0 +1,135 @@
+//! The four-letter words and the metrics.
+
+use std::collections::BTreeMap;
+
+use super::client::*;
+use super::{disconnects, eventually, metric_becomes, options, start_one};
+
+/// The lines of a response, each of which must have a name and a value.
+fn fields<'a>(text: &'a str, separator: &str) -> BTreeMap<&'a str, &'a str> {
+    let field = |line: &'a str| {
+        let field = line
+            .split_once(separator)
+            .filter(|(name, value)| !name.is_empty() && !value.is_empty());
+        field.unwrap_or_else(|| panic!("{line:?} in {text}"))
+    };
+    text.lines().map(field).collect()
+}
+
+#[tokio::test]
+async fn words_and_metrics_report_the_state() {
+    let (one, address) = start_one(options()).await;
+    let (mut writer, mut watcher) = (Client::connect(address).await, Client::connect(address).await);
+    writer.ok(create("/a", "", PERSISTENT)).await;
+    writer.ok(create("/b", "", EPHEMERAL)).await;
+    writer.ok(exists("/b", true)).await;
+    watcher.ok(exists("/a", true)).await;
+    watcher.ok(exists("/b", true)).await;
+    assert_eq!(
+        word(address, "wchs").await,
+        "2 connections watching 2 paths\nTotal watches:3\n"
+    );
+    let zxid = writer.ok(set_data("/a", "1")).await.zxid;
+    watcher.notification().await;
+    assert_eq!(
+        word(address, "wchs").await,
+        "2 connections watching 1 paths\nTotal watches:2\n"
+    );
+
+    // The root, /zookeeper, /zookeeper/config and /zookeeper/quota exist from the start.
+    eventually(async || word(address, "srvr").await.ends_with("Node count: 6\n")).await;
+    let srvr = word(address, "srvr").await;
+    let (head, tail) = srvr.split_once("\nReceived").unwrap();
+    let version = format!("3.9.0-quorate-{}, built on ", env!("CARGO_PKG_VERSION"));
+    assert!(
+        head.starts_with(&format!("Zookeeper version: {version}")),
+        "{head}"
+    );
+    assert_eq!(
+        fields(head, ": ")["Latency min/avg/max"]
+            .split('/')
+            .filter(|n| n.parse::<f64>().is_ok())
+            .count(),
+        3
+    );
+    assert_eq!(
+        tail,
+        format!(
+            ": 8\nSent: 9\nConnections: 2\nOutstanding: 0\nZxid: {zxid:#x}\nMode: standalone\nNode count: 6\n"
+        )
+    );
+
+    let client = format!(
+        " /{}[1](queued=0,recved=3,sent=4",
+        watcher.stream.local_addr().unwrap()
+    );
+    let stat = word(address, "stat").await;
+    assert!(
+        stat.contains("\nClients:\n /")
+            && stat.contains(&format!("{client})\n"))
+            && stat.contains(")\n\nLatency"),
+        "{stat}"
+    );
+    let cons = word(address, "cons").await;
+    assert!(
+        cons.contains(&format!(
+            "{client},sid={:#x},to={LONG_TIMEOUT_MS})\n",
+            watcher.session.id
+        )),
+        "{cons}"
+    );
+
+    let mntr = word(address, "mntr").await;
+    let mntr = fields(&mntr, "\t");
+    for (name, value) in [
+        ("server_state", "standalone"),
+        ("znode_count", "6"),
+        ("ephemerals_count", "1"),
+        ("global_sessions", "2"),
+        ("watch_count", "2"),
+        ("num_alive_connections", "2"),
+    ] {
+        assert_eq!(mntr[&*format!("zk_{name}")], value, "{name}");
+    }
+    let conf = word(address, "conf").await;
+    let conf = fields(&conf, "=");
+    assert_eq!(
+        [
+            "secureClientPort",
+            "minSessionTimeout",
+            "maxSessionTimeout",
+            "serverId"
+        ]
+        .map(|name| conf[name]),
+        ["-1", "4000", "600000", "7"]
+    );
+    assert!(
+        word(address, "envi")
+            .await
+            .starts_with(&format!("Environment:\nzookeeper.version={version}"))
+    );
+    assert_eq!(word(address, "isro").await, "rw");
+    assert_eq!(
+        word(address, "dump").await,
+        "dump is not executed because it is not in the whitelist.\n"
+    );
+
+    for (name, value) in [
+        ("connections", 2),
+        ("sessions", 2),
+        ("nodes", 6),
+        ("ephemeral_nodes", 1),
+        ("watches", 2),
+        ("notifications_total", 1),
+        ("outstanding_requests", 0),
+        ("requests_total{kind=\"read\"}", 3),
+        ("requests_total{kind=\"write\"}", 3),
+        (&disconnects("client"), 0),
+    ] {
+        metric_becomes(&one.server, name, value).await;
+    }
+    drop(watcher);
+    for (name, value) in [("connections", 1), ("watches", 1), (&disconnects("client"), 1)] {
+        metric_becomes(&one.server, name, value).await;
+    }
+}
