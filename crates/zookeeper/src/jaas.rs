@@ -160,6 +160,7 @@ impl<'a> Tokens<'a> {
                 self.advance().map(|()| text)
             }
             Token::Symbol('}') | Token::End => Err(JaasError::Expected(self.previous_line, expected)),
+            Token::Symbol('#') => Err(JaasError::Expected(self.line, "// or /* to begin a comment")),
             Token::Symbol(_) => Err(JaasError::Expected(self.line, expected)),
         }
     }
@@ -367,6 +368,8 @@ mod tests {
                 );
             }
         }
+        let message = parse_jaas(b"# users").unwrap_err().to_string();
+        assert_eq!(message, "line 1: expected // or /* to begin a comment");
         assert_eq!(parse_jaas(b""), Err(JaasError::NoSection));
         assert_eq!(parse_jaas(b"//\n// \xe4\n"), Err(JaasError::Encoding(2)));
     }

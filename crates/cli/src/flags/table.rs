@@ -241,7 +241,7 @@ pub const TABLE: &[Flag] = &[
     as_etcd(Section::Authentication, "bcrypt-cost", Uint, "10", "Cost factor for password hashing, from 4 to 31. Each increment doubles the work."),
     as_etcd(Section::ZooKeeper, "listen-zookeeper-urls", List, "", "URLs to listen on for ZooKeeper clients: tcp://HOST:PORT, or tls://HOST:PORT with --cert-file. etcd's users and roles do not apply to these clients."),
     as_etcd(Section::ZooKeeper, "zookeeper-max-session-timeout", Duration, "40s", "Longest session timeout granted to a ZooKeeper client. The shortest is 4s."),
-    as_etcd(Section::ZooKeeper, "zookeeper-jaas-file", Text, "", "JAAS file with the users for SASL DIGEST-MD5: the user_NAME=\"password\" options in its Server section. Read at startup. The user 'super' bypasses all ACLs."),
+    as_etcd(Section::ZooKeeper, "zookeeper-jaas-file", Text, "", "JAAS file with the users for SASL DIGEST-MD5: the user_NAME=\"password\" options in its Server section. Read at startup."),
     as_etcd(Section::ZooKeeper, "zookeeper-super-digest", Text, "", "Digest identity that bypasses all ACLs, as USER:HASH. The format is that of ZooKeeper's DigestAuthenticationProvider.superDigest."),
     as_etcd(Section::Monitoring, "log-level", Word(&["debug", "info", "warn", "error", "dpanic", "panic", "fatal"]), "info", "Log level: debug, info, warn or error. dpanic, panic and fatal are treated as error."),
     as_etcd(Section::Monitoring, "log-format", Word(&["json", "console", "text"]), "json", "Log format: json or console (alias: text). If unset, console is used on a terminal and json elsewhere."),
