@@ -77,7 +77,8 @@ class Plugin:
         name = report.nodeid.partition("::")[2]
         self.results += report.when == "call"
         if not report.passed:
-            print(f"FAIL {name}: {report.outcome}: {report.longreprtext.splitlines()[-1]}", file=OUTPUT)
+            errors = [line[1:].strip() for line in report.longreprtext.splitlines() if line.startswith("E ")]
+            print(f"FAIL {name}: {report.outcome}: {' '.join(errors) or report.longreprtext.splitlines()[-1]}", file=OUTPUT)
         elif report.when == "call":
             print(f"ok {name}", file=OUTPUT)
 
