@@ -119,6 +119,26 @@ fn is_gone(pid: i32) -> bool {
 }
 
 #[test]
+fn the_printed_connection_string_reaches_a_zookeeper_port() {
+    use std::io::{Read, Write};
+
+    let (dir, base) = (fresh_dir("demo-zookeeper"), free_pairs(1));
+    let mut demo = Demo::start(&dir, base, &["--nodes=1", "--zookeeper"]);
+    let line = demo.line("the connection string", |line| line.starts_with("ZooKeeper: "));
+    let pids = pids(&demo.all_serve(1));
+    let mut stream = std::net::TcpStream::connect(&line["ZooKeeper: ".len()..]).expect("a connection");
+    stream.write_all(b"srvr").expect("sent");
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).expect("an answer");
+    says(
+        &answer,
+        &["Zookeeper version: 3.9.0-quorate-", "Mode: standalone"],
+    );
+    drop(demo);
+    wait_until_gone(&pids);
+}
+
+#[test]
 fn three_nodes_come_up_one_is_killed_and_comes_back_and_ctrl_c_ends_all() {
     let dir = fresh_dir("demo");
     let base = free_pairs(3);

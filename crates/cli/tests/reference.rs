@@ -1,5 +1,5 @@
 //! Generates `docs/reference/metrics.md` from the `/metrics` of a running cluster, and checks that the page is
-//! current. The cluster has peers, TLS and a backup, so that its leader exports every series.
+//! current. The cluster has peers, TLS, a backup and a ZooKeeper port, so that its leader exports every series.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,14 +15,17 @@ lists the `quorate_*` series. The server also exports `etcd_*`, `grpc_*` and `pr
 names. For alerts and dashboards, see [Monitoring](../operations/monitoring.md).
 
 - `quorate_backup_*` series exist only with `--backup-to`.
+- `quorate_zookeeper_*` series exist only with `--listen-zookeeper-urls`. Nodes and sessions are counted by a scan
+  of the tree, whose result is reused for 5 seconds or 50 times its duration, whichever is longer. A scrape does
+  not wait for a slow scan: it gets the previous result, or none before the first.
 - `quorate_tls_expires_seconds` has a sample for each configured certificate: `to` is `client` or `peer`.
 - `member` is a member ID in hexadecimal. `member_name` is its name, or the ID if it has no name yet.
 - A histogram has the usual `_bucket`, `_sum` and `_count` series.
 
 ";
 
-/// The only metric that is not even declared until the leader has written to the backup.
-const LAST_TO_APPEAR: &str = "quorate_backup_seconds_behind";
+/// Metrics that are not even declared until the leader has written to the backup and counted the tree.
+const LAST_TO_APPEAR: [&str; 2] = ["quorate_backup_seconds_behind", "quorate_zookeeper_nodes"];
 
 #[derive(Default)]
 struct Family {
@@ -69,6 +72,7 @@ async fn the_page_of_metrics_is_current() {
                 server.url(),
                 free_port()
             ),
+            "--listen-zookeeper-urls=tcp://127.0.0.1:0".to_owned(),
             format!("--cert-file={}", certs.file("n1.crt")),
             format!("--key-file={}", certs.file("n1.key")),
         ] {
@@ -82,7 +86,8 @@ async fn the_page_of_metrics_is_current() {
             .iter()
             .filter_map(|server| http_get(server.client_port, "/metrics"));
         pages.map(|page| families(&page)).find(|families| {
-            families.contains_key(LAST_TO_APPEAR) && families.values().all(|family| family.labels.is_some())
+            LAST_TO_APPEAR.iter().all(|name| families.contains_key(*name))
+                && families.values().all(|family| family.labels.is_some())
         })
     })
     .await;
