@@ -111,6 +111,8 @@ pub(crate) struct Connection {
     /// A request stays here until it is answered.
     pub requests: VecDeque<Queued>,
     pub request_bytes: usize,
+    /// How many paths of the first request are done, if that is a `setWatches`.
+    pub restored: usize,
     /// Whether the driver has a job of this connection.
     pub is_busy: bool,
     /// How many of the first requests are in a command that may still be applied.
@@ -183,6 +185,7 @@ impl Connection {
             sasl: Sasl::new(entropy.nonce),
             requests: VecDeque::new(),
             request_bytes: 0,
+            restored: 0,
             is_busy: false,
             proposed: 0,
             needs_fence: false,

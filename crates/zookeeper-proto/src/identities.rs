@@ -16,6 +16,9 @@ use crate::jute::put_string;
 /// Every write carries the identities into the log.
 const MAX_BYTES: usize = 16 << 10;
 
+/// A check compares each identity with each entry of an ACL.
+const MAX_IDENTITIES: usize = 32;
+
 /// The secrets with which a member authenticates clients.
 #[derive(Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -68,7 +71,8 @@ impl Identities {
                 ids.push(id);
             }
         }
-        let fits = ids.iter().map(|id| id.scheme.len() + id.id.len()).sum::<usize>() <= MAX_BYTES;
+        let fits = ids.len() <= MAX_IDENTITIES
+            && ids.iter().map(|id| id.scheme.len() + id.id.len()).sum::<usize>() <= MAX_BYTES;
         if fits {
             self.0 = ids.into();
         }

@@ -16,6 +16,12 @@ use crate::wire::{Read, SetWatches, opcode, response};
 /// The size of a reply without its data or names.
 const REPLY_BYTES: usize = 96;
 
+/// The work, in rows, after which a job stops restoring watches. The next job continues.
+const RESTORE_ROWS: usize = 10_000;
+
+/// The rows that a multiRead may visit. Each of its operations can scan the same deleted children again.
+const MULTI_READ_ROWS: usize = 5_000_000;
+
 /// Consecutive reads of one connection.
 #[derive(Debug)]
 pub struct Reads {
@@ -26,6 +32,8 @@ pub struct Reads {
     pub(crate) zxid: i64,
     /// The number of requests that `output` answers. The others wait for another job.
     pub(crate) answered: usize,
+    /// How many paths of the first unanswered request are done, if that is a `setWatches`.
+    pub(crate) restored: usize,
     pub(crate) output: Vec<u8>,
     pub(crate) watches: Vec<(Bytes, Kinds)>,
     /// The first request, if it exceeded the limit. Its watches are in `watches`.
@@ -79,6 +87,7 @@ impl Reads {
             requests,
             zxid: 0,
             answered: 0,
+            restored: 0,
             output: Vec::new(),
             watches: Vec::new(),
             long: None,
@@ -109,10 +118,26 @@ impl Reads {
     ///
     /// # Errors
     /// If the store cannot be read.
-    pub fn execute_with(&mut self, tree: Tree<'_>, limit: Limit, observe: &mut dyn FnMut(&[u8], usize)) -> Result<(), Error> {
+    pub fn execute_with(
+        &mut self,
+        tree: Tree<'_>,
+        limit: Limit,
+        observe: &mut dyn FnMut(&[u8], usize),
+    ) -> Result<(), Error> {
         self.zxid = tree.zxid();
         let mut reader = Reader::new(tree, &self.client, limit);
+        let mut restore_rows = RESTORE_ROWS;
         while let Some((xid, read)) = self.requests.pop_front() {
+            if let Read::SetWatches(set) = &read {
+                // It cannot continue on a view, because its watches must be set on the latest state.
+                let restored =
+                    reader.restore_watches(set, self.restored, &mut restore_rows, &mut self.output)?;
+                self.watches.append(&mut reader.watches);
+                self.restored = restored.unwrap_or(0);
+                if restored.is_some() {
+                    break;
+                }
+            }
             let start = self.output.len();
             let answer = reader.answer(xid, &read, &mut self.output);
             if let Some(path) = first_path(&read).filter(|_| answer.is_ok() || self.answered == 0) {
@@ -151,7 +176,12 @@ impl LongRead {
             self.zxid,
             "a read sees the state at which it set its watches"
         );
-        let mut reply = Vec::new();
+        let rows = if matches!(self.read, Read::Multi(_)) {
+            limit.rows.min(MULTI_READ_ROWS)
+        } else {
+            limit.rows
+        };
+        let (limit, mut reply) = (Limit { rows, ..limit }, Vec::new());
         Reader::new(tree, &self.client, limit).answer(self.xid, &self.read, &mut reply)?;
         Ok(reply)
     }
@@ -185,10 +215,6 @@ impl<'a> Reader<'a> {
 
     /// Appends the reply, or nothing if it fails.
     fn answer(&mut self, xid: i32, read: &Read, out: &mut Vec<u8>) -> Result<(), ListError> {
-        if let Read::SetWatches(set) = read {
-            // It never counts as long, because it needs the latest state. The size of a request bounds its work.
-            self.restore_watches(set, out)?;
-        }
         let (start, zxid) = (out.len(), self.tree.zxid());
         let Err(failed) = response::reply(out, xid, zxid, |out| self.put_body(read, out)) else {
             return Ok(());
@@ -297,8 +323,9 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn readable(&self, path: &[u8], permissions: i32) -> Result<Node, Failed> {
+    fn readable(&mut self, path: &[u8], permissions: i32) -> Result<Node, Failed> {
         let node = self.tree.node(path)?.ok_or(ErrorCode::NoNode)?;
+        self.limit.spend(acl_rows(&node), 0)?;
         node.acl.check(permissions, &self.client.identities)?;
         Ok(node)
     }
@@ -326,42 +353,63 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Fires the one-shot watches whose nodes have changed since the client's zxid, and sets the others again.
-    fn restore_watches(&mut self, set: &SetWatches, out: &mut Vec<u8>) -> Result<(), Error> {
-        let mut restore = |paths: &[Bytes], kinds, missed: &dyn Fn(Option<Node>) -> Option<ChangeKind>| {
-            for path in paths {
-                let node = self.tree.node(path)?;
-                let may_read = node.as_ref().is_none_or(|node| node.acl.allows(READ, &self.client.identities));
-                match missed(node) {
-                    // As with any notification, the watch is used up even if the client may not learn of the change.
-                    Some(_) if !may_read => {}
-                    // The zxid of the change is not known.
-                    Some(kind) => response::notification(out, -1, kind, path),
-                    None => self.watches.push((path.clone(), kinds)),
-                }
-            }
-            Ok::<(), Error>(())
+    /// Fires the one-shot watches whose nodes have changed since the client's zxid, and sets the others again. It
+    /// skips the first `done` paths. If `rows` is used up before the end, it returns how many are done.
+    fn restore_watches(
+        &mut self,
+        set: &SetWatches,
+        done: usize,
+        rows: &mut usize,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<usize>, Error> {
+        // What a watch has missed, given its node and the client's zxid.
+        type Missed = fn(Option<&Node>, i64) -> Option<ChangeKind>;
+        let data: Missed = |node, zxid| {
+            node.map_or(Some(ChangeKind::Deleted), |node| {
+                (node.mzxid > zxid).then_some(ChangeKind::Data)
+            })
         };
-        restore(&set.data, Kinds::DATA, &|node| match node {
-            Some(node) => (node.mzxid > set.zxid).then_some(ChangeKind::Data),
-            None => Some(ChangeKind::Deleted),
-        })?;
-        restore(&set.exists, Kinds::DATA, &|node| {
-            node.map(|_| ChangeKind::Created)
-        })?;
-        restore(&set.children, Kinds::CHILDREN, &|node| match node {
-            Some(node) => (node.pzxid > set.zxid).then_some(ChangeKind::Children),
-            None => Some(ChangeKind::Deleted),
-        })?;
-        for (paths, kinds) in [
-            (&set.persistent, Kinds::PERSISTENT),
-            (&set.recursive, Kinds::RECURSIVE),
-        ] {
-            self.watches
-                .extend(paths.iter().map(|path| (path.clone(), kinds)));
+        let exists: Missed = |node, _| node.map(|_| ChangeKind::Created);
+        let children: Missed = |node, zxid| {
+            node.map_or(Some(ChangeKind::Deleted), |node| {
+                (node.pzxid > zxid).then_some(ChangeKind::Children)
+            })
+        };
+        let lists = [
+            (&set.data, Kinds::DATA, Some(data)),
+            (&set.exists, Kinds::DATA, Some(exists)),
+            (&set.children, Kinds::CHILDREN, Some(children)),
+            (&set.persistent, Kinds::PERSISTENT, None),
+            (&set.recursive, Kinds::RECURSIVE, None),
+        ];
+        let all = lists
+            .into_iter()
+            .flat_map(|(paths, kinds, missed)| paths.iter().map(move |path| (path, kinds, missed)));
+        for (at, (path, kinds, missed)) in all.enumerate().skip(done) {
+            if *rows == 0 {
+                return Ok(Some(at));
+            }
+            let node = if missed.is_some() {
+                self.tree.node(path)?
+            } else {
+                None
+            };
+            *rows = rows.saturating_sub(4 + node.as_ref().map_or(0, acl_rows));
+            match missed.and_then(|missed| missed(node.as_ref(), set.zxid)) {
+                // As with any notification, the watch is used up even if the client may not learn of the change.
+                Some(_) if node.is_some_and(|node| !node.acl.allows(READ, &self.client.identities)) => {}
+                // The zxid of the change is not known.
+                Some(kind) => response::notification(out, -1, kind, path),
+                None => self.watches.push((path.clone(), kinds)),
+            }
         }
-        Ok(())
+        Ok(None)
     }
+}
+
+/// The work of checking a node's ACL, in rows.
+fn acl_rows(node: &Node) -> usize {
+    node.acl.size() / 16
 }
 
 fn first_path(read: &Read) -> Option<&[u8]> {

@@ -100,6 +100,13 @@ impl Member {
         });
     }
 
+    fn get(&mut self, id: ConnectionId, path: &str) {
+        self.send(id, opcode::GET_DATA, |out| {
+            put_string(out, path.as_bytes());
+            out.put_u8(0);
+        });
+    }
+
     fn watch_recursively(&mut self, id: ConnectionId, path: &str) {
         self.send(id, opcode::ADD_WATCH, |out| {
             put_string(out, path.as_bytes());
@@ -164,12 +171,7 @@ fn requests_wait_while_their_client_does_not_read() {
     let id = member.connect();
     member.create(id, "/big", &[0; 100_000]);
     member.frames(id);
-    for _ in 0..3 {
-        member.send(id, opcode::GET_DATA, |out| {
-            put_string(out, b"/big");
-            out.put_u8(0);
-        });
-    }
+    (0..3).for_each(|_| member.get(id, "/big"));
     assert_eq!(member.frames(id).len(), 1);
     member.work(id);
     assert_eq!(member.frames(id).len(), 2);
@@ -216,4 +218,66 @@ fn a_paused_member_sends_nothing_until_it_has_renewed_the_session() {
     assert_eq!(member.frames(id).len(), 0);
     member.tick(true);
     assert_eq!(member.frames(id).len(), 1);
+}
+
+#[test]
+fn the_largest_backlog_is_closed_and_not_the_next_watcher_to_be_notified() {
+    let mut member = Member::new(|config| config.max_output_bytes = 20_000);
+    let [writer, stuck, healthy] = [(); 3].map(|()| member.connect());
+    member.create(writer, "/big", &[0; 30_000]);
+    member.get(stuck, "/big");
+    member.watch_recursively(healthy, "/");
+    member.create(writer, &format!("/{}", "x".repeat(5000)), b"");
+    assert_eq!(
+        [stuck, healthy].map(|id| member.closed(id)),
+        [Some(CloseReason::SlowWatcher), None]
+    );
+    assert_eq!(member.frames(healthy).len(), 2);
+}
+
+#[test]
+fn a_client_keeps_its_session_while_it_drains_a_long_queue() {
+    let mut member = Member::new(|_| ());
+    let id = member.connect();
+    member.create(id, "/big", &[0; 1_000]);
+    let requests = 40_000;
+    (0..requests).for_each(|_| member.get(id, "/big"));
+    let mut replies = 0;
+    while replies <= requests {
+        member.tick(true);
+        replies += member.frames(id).len();
+        member.work(id);
+        assert_eq!(member.closed(id), None, "after {replies} replies");
+    }
+    assert!(member.now > 2 * TIMEOUT_MS);
+}
+
+#[test]
+fn a_large_set_watches_takes_several_jobs_and_misses_no_change_between_them() {
+    let mut member = Member::new(|_| ());
+    let (writer, watcher) = (member.connect(), member.connect());
+    let paths = Vec::from_iter((0..6000).map(|n| Bytes::from(format!("/{n}"))));
+    let mut frame = vec![0xff, 0xff, 0xff, 0xf8];
+    frame.put_i32(opcode::SET_WATCHES);
+    frame.put_i64(member.kv.revision());
+    [&[][..], &paths, &[]]
+        .into_iter()
+        .for_each(|list| jute::put_strings(&mut frame, list));
+    member.sessions.receive(watcher, frame.into(), member.now);
+    let Some(Job::Read(mut reads)) = member.sessions.next_job(watcher, member.now, 0) else {
+        panic!("it reads")
+    };
+    reads.execute(member.kv.tree(), Limit::NONE).unwrap();
+    member.sessions.finish_reads(watcher, reads, member.now);
+    assert_eq!(member.frames(watcher).len(), 0);
+
+    member.create(writer, "/0", b"");
+    member.create(writer, "/5999", b"");
+    member.work(watcher);
+    let xids = member
+        .frames(watcher)
+        .into_iter()
+        .map(|frame| Reader(frame).int().unwrap());
+    assert_eq!(Vec::from_iter(xids), [-1, -1, -8]);
+    assert_eq!(member.sessions.statistics().watches, 5998);
 }

@@ -25,7 +25,7 @@ pub mod permission {
 }
 
 /// The size of the largest list that a client may set. Each change of a node or its children rewrites the list.
-const MAX_BYTES: usize = 32 << 10;
+const MAX_BYTES: usize = 16 << 10;
 
 /// An identity of a client, or a pattern for identities in an ACL.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -212,6 +212,11 @@ impl Acl {
             AclEntry::decode(&mut input)?;
         }
         Ok(Acl(bytes))
+    }
+
+    /// The size of the encoding, which is also a measure for the work of a check.
+    pub fn size(&self) -> usize {
+        self.0.len()
     }
 
     /// The entries, in order.

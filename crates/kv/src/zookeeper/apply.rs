@@ -10,7 +10,7 @@ use super::import::built_in_nodes;
 use super::rows::{self, Session, lease_id, lease_seconds};
 use super::transaction::Transaction;
 use super::tree::must_read;
-use super::{Attach, Batch, Command, Effect, Failure, Refusal, Writer, path};
+use super::{Attach, Batch, Command, Effect, Refusal, Writer, path};
 use crate::command::{Applied, Response};
 use crate::error::Error;
 use crate::rules::apply::Writes;
@@ -148,11 +148,7 @@ impl Kv {
                 return;
             }
             let mut transaction = Transaction::begin(self);
-            let results = ops.iter().enumerate().map(|(at, op)| {
-                let result = transaction.execute(op, batch, has_space);
-                result.map_err(|code| Failure { at, code })
-            });
-            let result: Result<Vec<_>, _> = results.collect();
+            let result = transaction.execute_all(ops, batch, has_space);
             if result.is_ok() {
                 transaction.commit(held).end();
             }

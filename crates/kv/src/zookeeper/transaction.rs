@@ -10,9 +10,16 @@ use quorate_base::parts;
 use super::permission::{ADMIN, CREATE, DELETE, READ, WRITE};
 use super::rows::{self, lease_id};
 use super::tree::must_read;
-use super::{Acl, AclEntry, Batch, Change, ChangeKind, Effect, ErrorCode, Mode, Node, Op, OpResult, path};
+use super::{
+    Acl, AclEntry, Batch, Change, ChangeKind, Effect, ErrorCode, Failure, Mode, Node, Op, OpResult, path,
+};
 use crate::rules::apply::Writes;
 use crate::rules::kv::Kv;
+
+/// A small operation can make apply check, copy and store a large ACL. So a request fails once its operations have
+/// handled more bytes of ACLs than this, plus [`ACL_BYTES_PER_OP`] for each. The first operation always runs.
+const ACL_BYTES: usize = 32 << 10;
+const ACL_BYTES_PER_OP: usize = 1 << 10;
 
 /// The changes of one revision.
 pub(super) struct Transaction<'a> {
@@ -20,6 +27,8 @@ pub(super) struct Transaction<'a> {
     zxid: i64,
     overlay: BTreeMap<Bytes, Entry>,
     changes: Vec<Change>,
+    /// The bytes of ACLs that the operations have handled.
+    acl_bytes: usize,
 }
 
 /// A node that the transaction has read.
@@ -39,6 +48,7 @@ impl<'a> Transaction<'a> {
             kv,
             overlay: BTreeMap::new(),
             changes: Vec::new(),
+            acl_bytes: 0,
         }
     }
 
@@ -59,6 +69,7 @@ impl<'a> Transaction<'a> {
     }
 
     fn existing(&mut self, path: &Bytes) -> Result<&Node, ErrorCode> {
+        self.acl_bytes += self.node(path).map_or(0, |node| node.acl.size());
         self.node(path).ok_or(ErrorCode::NoNode)
     }
 
@@ -81,7 +92,26 @@ impl<'a> Transaction<'a> {
         });
     }
 
-    pub fn execute(&mut self, op: &Op, batch: &Batch, has_space: bool) -> Result<OpResult, ErrorCode> {
+    /// Executes the operations of one request of a batch.
+    pub fn execute_all(
+        &mut self,
+        ops: &[Op],
+        batch: &Batch,
+        has_space: bool,
+    ) -> Result<Vec<OpResult>, Failure> {
+        let max_acl_bytes = ACL_BYTES + ops.len() * ACL_BYTES_PER_OP;
+        let results = ops.iter().enumerate().map(|(at, op)| {
+            let result = if self.acl_bytes > max_acl_bytes {
+                Err(ErrorCode::BadArguments)
+            } else {
+                self.execute(op, batch, has_space)
+            };
+            result.map_err(|code| Failure { at, code })
+        });
+        results.collect()
+    }
+
+    fn execute(&mut self, op: &Op, batch: &Batch, has_space: bool) -> Result<OpResult, ErrorCode> {
         let check_space = || has_space.then_some(()).ok_or(ErrorCode::QuotaExceeded);
         match op {
             Op::Create {
@@ -153,6 +183,7 @@ impl<'a> Transaction<'a> {
     ) -> Result<(Bytes, Acl), ErrorCode> {
         let parent_path = parent_in_request(path).ok_or(ErrorCode::BadArguments)?;
         let acl = Acl::resolve(acl, &batch.identities)?;
+        self.acl_bytes += acl.size();
         let parent = self.existing(&parent_path)?;
         parent.acl.check(CREATE, &batch.identities)?;
         let parent_is_ephemeral = parent.owner().is_some();

@@ -266,3 +266,42 @@ fn nospace_admits_sessions_and_deletions_and_corrupt_admits_nothing() {
         Err(Error::Corrupt)
     );
 }
+
+#[test]
+fn a_multi_cannot_multiply_large_acls() {
+    let mut kv = with_session();
+    let mut write_as = |user_bytes: usize, ops: Vec<Op>| {
+        let identities = vec![Id::new("digest", format!("{}:hash", "u".repeat(user_bytes)))];
+        let command = Command::Write(Batch {
+            writer: WRITER,
+            time: 0,
+            identities,
+            requests: vec![ops],
+        });
+        match run(&mut kv, &command).pop() {
+            Some(Effect::Written { result, .. }) => result.map(|_| ()).map_err(|failure| failure.code),
+            other => panic!("no result: {other:?}"),
+        }
+    };
+    let private = |sequential| Op::Create {
+        path: text("/n"),
+        data: None,
+        acl: vec![AclEntry {
+            permissions: permission::ALL,
+            id: Id::new("auth", ""),
+        }],
+        mode: Mode::Persistent,
+        sequential,
+    };
+    let check = Op::Check {
+        path: text("/n"),
+        version: -1,
+    };
+    assert_eq!(write_as(400, vec![private(true); 2000]), Ok(()));
+    assert_eq!(
+        write_as(15_000, vec![private(true); 2000]),
+        Err(ErrorCode::BadArguments)
+    );
+    assert_eq!(write_as(15_000, vec![private(false), check.clone()]), Ok(()));
+    assert_eq!(write_as(15_000, vec![check; 2000]), Err(ErrorCode::BadArguments));
+}

@@ -14,20 +14,45 @@ fn owner() -> Id {
 /// Executes a read on a tree in which only [`owner`] may read `/private`.
 fn execute(identities: &[Id], read: Read) -> Reads {
     let (session, connection) = (1, 1);
-    let attach = Attach { session, is_new: true, connection, password_hash: [0; 32], timeout_ms: 4000, last_zxid: 0 };
+    let attach = Attach {
+        session,
+        is_new: true,
+        connection,
+        password_hash: [0; 32],
+        timeout_ms: 4000,
+        last_zxid: 0,
+    };
     let create = Op::Create {
         path: "/private".into(),
         data: None,
-        acl: vec![AclEntry { permissions: READ, id: owner() }],
+        acl: vec![AclEntry {
+            permissions: READ,
+            id: owner(),
+        }],
         mode: Mode::Persistent,
         sequential: false,
     };
-    let batch = Batch { writer: Writer { session, connection, epoch: 0 }, time: 0, identities: Vec::new(), requests: vec![vec![create]] };
+    let batch = Batch {
+        writer: Writer {
+            session,
+            connection,
+            epoch: 0,
+        },
+        time: 0,
+        identities: Vec::new(),
+        requests: vec![vec![create]],
+    };
     let mut kv = Kv::open(MemDisk::default().shared(), Options::default()).unwrap();
     for (index, command) in (1..).zip([Command::Attach(attach), Command::Write(batch)]) {
         kv.apply(LogId::new(1, index), &command.encode()).unwrap();
     }
-    let mut reads = Reads::new(Client { session, identities: identities.into() }, [(1, read)].into());
+    let mut reads = Reads::new(
+        Client {
+            session,
+            identities: identities.into(),
+        },
+        [(1, read)].into(),
+    );
     reads.execute(kv.tree(), Limit::NONE).unwrap();
     reads
 }
@@ -35,7 +60,7 @@ fn execute(identities: &[Id], read: Read) -> Reads {
 #[test]
 fn a_missed_change_is_reported_only_to_a_client_that_may_read_the_node() {
     let paths = vec![Bytes::from("/private")];
-    let set = Read::SetWatches(Box::new(SetWatches {
+    let set = Read::SetWatches(Arc::new(SetWatches {
         zxid: 0,
         data: paths.clone(),
         exists: paths.clone(),
@@ -53,7 +78,13 @@ fn a_missed_change_is_reported_only_to_a_client_that_may_read_the_node() {
 
 #[test]
 fn exists_refuses_a_path_with_a_nul_and_sets_no_watch() {
-    let reads = execute(&[], Read::Exists { path: "/a\0".into(), watch: true });
+    let reads = execute(
+        &[],
+        Read::Exists {
+            path: "/a\0".into(),
+            watch: true,
+        },
+    );
     let mut expected = Vec::new();
     response::error(&mut expected, 1, reads.zxid, ErrorCode::BadArguments);
     assert_eq!((reads.output, reads.watches.len()), (expected, 0));

@@ -51,20 +51,36 @@ impl Sessions {
 
     fn notify(&mut self, change: &Change) {
         for id in self.watches.trigger(change.kind, &change.path) {
-            let connection = &self.connections[&id];
-            if !change.acl.allows(READ, &connection.identities.0) {
-                continue;
-            }
-            if self.output_bytes > self.config.max_output_bytes
-                && connection.output.len() + change.path.len() > SMALL_BACKLOG_BYTES
-            {
-                self.abort(id, CloseReason::SlowWatcher);
+            self.make_room(id, change.path.len());
+            let connection = self.serving(id);
+            if !connection.is_some_and(|connection| change.acl.allows(READ, &connection.identities.0)) {
                 continue;
             }
             self.statistics.notifications += 1;
             self.write_output(id, 1, |output| {
                 response::notification(output.tail(), change.zxid, change.kind, &change.path)
             });
+        }
+    }
+
+    /// Closes the connections with the largest backlogs while there is too much output to add `bytes` to this one's.
+    fn make_room(&mut self, id: ConnectionId, bytes: usize) {
+        while self.output_bytes > self.config.max_output_bytes
+            && self
+                .serving(id)
+                .is_some_and(|connection| connection.output.len() + bytes > SMALL_BACKLOG_BYTES)
+        {
+            let serving = self
+                .connections
+                .iter()
+                .filter(|(_, connection)| connection.is_serving());
+            let largest = serving.max_by_key(|(other, connection)| {
+                connection.output.len() + if **other == id { bytes } else { 0 }
+            });
+            self.abort(
+                *largest.expect("this connection is serving").0,
+                CloseReason::SlowWatcher,
+            );
         }
     }
 

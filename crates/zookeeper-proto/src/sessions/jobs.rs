@@ -104,12 +104,14 @@ impl Sessions {
         let Reads {
             zxid,
             answered,
+            restored,
             output,
             watches,
             long,
             ..
         } = reads;
         self.serving(id)?.is_busy = long.is_some();
+        self.serving(id)?.restored = restored;
         for _ in 0..answered {
             self.pop_request(id, zxid, now);
         }
@@ -195,5 +197,8 @@ fn reads(connection: &Connection) -> Reads {
         session: connection.writer.session,
         identities: connection.identities.0.clone(),
     };
-    Reads::new(client, requests.collect())
+    Reads {
+        restored: connection.restored,
+        ..Reads::new(client, requests.collect())
+    }
 }

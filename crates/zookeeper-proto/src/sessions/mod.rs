@@ -39,8 +39,8 @@ pub struct Config {
     pub max_batch_bytes: usize,
     /// The memory for all watches. Beyond it, the connection with the most is closed.
     pub max_watch_bytes: usize,
-    /// The memory for the output that the driver has not taken. Beyond it, a notification closes a connection
-    /// that has a backlog.
+    /// The memory for the output that the driver has not taken. Beyond it, a notification closes the
+    /// connection with the largest backlog.
     pub max_output_bytes: usize,
 }
 
@@ -226,6 +226,10 @@ impl Sessions {
         let queued = connection.requests.pop_front()?;
         connection.request_bytes -= queued.bytes;
         connection.zxid = zxid;
+        // While a long queue is worked off, the driver does not read the client's pings.
+        if let Some(liveness) = &mut connection.liveness {
+            liveness.heard(now);
+        }
         self.statistics
             .answered(&queued.request.body, now.saturating_sub(queued.arrived));
         Some(queued.request)

@@ -1,5 +1,7 @@
 //! Decodes the handshake and requests. As in ZooKeeper, bytes after a record are ignored.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use quorate_kv::zookeeper::{AclEntry, ErrorCode, MAX_TTL_MS, Mode, Op};
 
@@ -63,7 +65,7 @@ pub(crate) enum Read {
     Ephemerals(Bytes),
     /// Only `Data` and `Children`.
     Multi(Vec<Read>),
-    SetWatches(Box<SetWatches>),
+    SetWatches(Arc<SetWatches>),
 }
 
 /// The watches that a client had before it reconnected.
@@ -112,7 +114,9 @@ impl Request {
         let input = &mut Reader(frame);
         let (xid, opcode) = (input.int()?, input.int()?);
         let body = match body(opcode, input) {
-            Err(Malformed) if !matches!(opcode, AUTH | SASL) => Body::Local(Local::Refused(ErrorCode::MarshallingError)),
+            Err(Malformed) if !matches!(opcode, AUTH | SASL) => {
+                Body::Local(Local::Refused(ErrorCode::MarshallingError))
+            }
             other => other?,
         };
         Ok(Request { xid, body })
@@ -121,20 +125,23 @@ impl Request {
 
 fn body(opcode: i32, input: &mut Reader) -> Result<Body, Malformed> {
     Ok(match opcode {
-        CREATE | CREATE2 | CREATE_CONTAINER | CREATE_TTL => {
-            Body::Write(vec![Create::decode(opcode, input)?.into_op()], Shape::Single(opcode))
-        }
+        CREATE | CREATE2 | CREATE_CONTAINER | CREATE_TTL => Body::Write(
+            vec![Create::decode(opcode, input)?.into_op()],
+            Shape::Single(opcode),
+        ),
         DELETE | SET_DATA | SET_ACL => Body::Write(vec![write(opcode, input)?], Shape::Single(opcode)),
         MULTI => {
             let (ops, opcodes) = multi(input, write_in_multi)?.into_iter().unzip();
             Body::Write(ops, Shape::Multi(opcodes))
         }
-        EXISTS | GET_DATA | GET_CHILDREN | GET_CHILDREN2 => Body::Read(watchable(opcode, input.string()?, input.boolean()?)),
+        EXISTS | GET_DATA | GET_CHILDREN | GET_CHILDREN2 => {
+            Body::Read(watchable(opcode, input.string()?, input.boolean()?))
+        }
         GET_ACL => Body::Read(Read::Acl(input.string()?)),
         GET_ALL_CHILDREN_NUMBER => Body::Read(Read::Descendants(input.string()?)),
         GET_EPHEMERALS => Body::Read(Read::Ephemerals(input.string()?)),
         MULTI_READ => Body::Read(Read::Multi(multi(input, read_in_multi)?)),
-        SET_WATCHES | SET_WATCHES2 => Body::Read(Read::SetWatches(Box::new(set_watches(opcode, input)?))),
+        SET_WATCHES | SET_WATCHES2 => Body::Read(Read::SetWatches(Arc::new(set_watches(opcode, input)?))),
         SYNC => Body::Sync(input.string()?),
         CLOSE => Body::Close,
         _ => Body::Local(local(opcode, input)?),
@@ -242,7 +249,13 @@ impl Create {
             (CREATE | CREATE2, 0 | 2 | 4) => Mode::Persistent,
             _ => return Op::Invalid(ErrorCode::BadArguments),
         };
-        Op::Create { path: self.path, data: self.data, acl: self.acl, mode, sequential: matches!(self.flags, 2 | 3 | 6) }
+        Op::Create {
+            path: self.path,
+            data: self.data,
+            acl: self.acl,
+            mode,
+            sequential: matches!(self.flags, 2 | 3 | 6),
+        }
     }
 }
 
@@ -250,7 +263,11 @@ fn watchable(opcode: i32, path: Bytes, watch: bool) -> Read {
     match opcode {
         EXISTS => Read::Exists { path, watch },
         GET_DATA => Read::Data { path, watch },
-        _ => Read::Children { path, watch, with_stat: opcode == GET_CHILDREN2 },
+        _ => Read::Children {
+            path,
+            watch,
+            with_stat: opcode == GET_CHILDREN2,
+        },
     }
 }
 
