@@ -114,6 +114,8 @@ def large_requests(pair: Pair, root: str) -> None:
 
     pair.call("a", of_size(MAX_FRAME), (Op.GET_DATA, root, False))
     pair.call("a", (Op.MULTI, *(create(f"{root}/n", SEQUENTIAL) for _ in range(2000))), (Op.GET_CHILDREN2, root, False))
+    paths = [f"{root}/n{k:010}" for k in range(1000, 3000)]
+    pair.call("a", (Op.SET_WATCHES2, pair.writes, paths, paths, paths, paths, paths), (Op.DELETE, paths[999], -1), create(paths[-1]))
     pair.call("a", of_size(MAX_FRAME + 1), until_closed=True)
     pair.disconnect("a")
     pair.connect("a")

@@ -9,6 +9,7 @@ Each entry of DIFFERENCES has a probe and the result on both servers, so it fail
 - ZooKeeper appends a body to the error of a multiRead that contains writes or a null path. Quorate appends none.
 - createTTL with a negative TTL and flags without a TTL passes ZooKeeper's validation, but cannot be applied. Quorate refuses it.
 - A ZooKeeper ensemble lists its members in /zookeeper/config. In Quorate the node is empty, as in a standalone ZooKeeper.
+- Quorate refuses a multiRead that would visit more than five million rows, and a read whose result does not fit in its memory limit.
 - Containers and TTL nodes are removed, and sessions expire, on different schedules.
 """
 
@@ -16,7 +17,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from compare_sides import CLOSED, Pair, Side
-from compare_values import ALL, create, login
+from compare_values import ALL, EPHEMERAL, create, login
 from wire import Op, Request
 
 Probe = Callable[[Side], Any]
@@ -69,6 +70,12 @@ def after_wrong_password(side: Side) -> Any:
     return error((Op.PING,))(side)
 
 
+def multi_on_large_acl(side: Side) -> int:
+    side.call("probe", create(f"{ROOT}/large", acl=[(ALL, "world", "anyone"), (ALL, "sasl", "x" * 15_000)]))
+    reply = side.call("probe", (Op.MULTI, *[(Op.CHECK, f"{ROOT}/large", -1)] * 10))[0]
+    return min(code for _, code, _ in reply.body)
+
+
 DIFFERENCES = [
     KnownDifference(
         "A zxid is a revision of the store, which a failed write does not change.",
@@ -107,6 +114,11 @@ DIFFERENCES = [
         lambda side: side.call("probe", (Op.SYNC, "/\udcff"))[0].body, zookeeper=["/\ufffd"], quorate=["/\udcff"],
     ),
     KnownDifference(
+        "getEphemerals treats a blank prefix as the root. For ZooKeeper, control characters are blank too.",
+        lambda side: len(side.call("probe", create(f"{ROOT}/e", EPHEMERAL), (Op.GET_EPHEMERALS, "\0"))[-1].body[0]),
+        zookeeper=1, quorate=0,
+    ),
+    KnownDifference(
         "ZooKeeper's internal deleteContainer is an unknown opcode, so it gets an error before the connection is closed.",
         error((Op.DELETE_CONTAINER, ROOT)), zookeeper=CLOSED, quorate=-6,
     ),
@@ -115,12 +127,20 @@ DIFFERENCES = [
         error(create(f"{ROOT}/x509", acl=[(ALL, "x509", "CN=a,")])), zookeeper=-114, quorate=0,
     ),
     KnownDifference(
-        "An ACL is limited to 32 KiB, because each change of the node or its children rewrites it.",
-        error(create(f"{ROOT}/long", acl=[(ALL, "sasl", "x" * 33_000)])), zookeeper=0, quorate=-114,
+        "An ACL is limited to 16 KiB, because each change of the node or its children rewrites it.",
+        error(create(f"{ROOT}/long", acl=[(ALL, "sasl", "x" * 17_000)])), zookeeper=0, quorate=-114,
     ),
     KnownDifference(
         "A connection's identities are limited to 16 KiB, because each write carries them into the log.",
         error(login("x" * 17_000 + ":password")), zookeeper=0, quorate=-115,
+    ),
+    KnownDifference(
+        "A connection has at most 32 identities, including its address, because a check compares each with each ACL entry.",
+        error(*(login(f"user{k}:password") for k in range(32))), zookeeper=0, quorate=-115,
+    ),
+    KnownDifference(
+        "The operations of a multi may handle 32 KiB of ACLs, plus 1 KiB each. This bounds the work of applying it.",
+        multi_on_large_acl, zookeeper=0, quorate=-8,
     ),
     KnownDifference(
         "Quotas are not supported, and must not appear to be set.",

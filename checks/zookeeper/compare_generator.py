@@ -198,7 +198,7 @@ class Generator:
             (14, lambda: (self.pick(Op.EXISTS, Op.EXISTS, Op.GET_DATA, Op.GET_CHILDREN, Op.GET_CHILDREN2), path, self.chance(0.6))),
             (2, lambda: (Op.GET_ACL, path)),
             (1, lambda: (Op.GET_ALL_CHILDREN_NUMBER, path)),
-            (1, lambda: (Op.GET_EPHEMERALS, self.pick(path, path, self.root[:-1], f"{self.root}/", "/", "", " / ", None))),
+            (1, lambda: (Op.GET_EPHEMERALS, self.pick(*[path.lstrip("\0")] * 2, self.root[:-1], f"{self.root}/", "/", "", " / ", None))),
             (1, lambda: (Op.MULTI_READ, *(self.read_part() for _ in range(self.pick(0, 1, 3, 5))))),
             (1.5, lambda: (Op.ADD_WATCH, path, self.pick(2, -1) if self.chance(self.odd_rate) else self.pick(0, 1))),
             (4, lambda: (self.pick(Op.CHECK_WATCHES, Op.REMOVE_WATCHES), self.pick(path, *self.own_watches[-3:]), watcher_type)),
