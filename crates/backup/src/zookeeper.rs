@@ -92,7 +92,7 @@ impl DataDir {
         applied: LogId,
         progress: &mut dyn FnMut(u64),
     ) -> io::Result<()> {
-        let (mut import, marker) = Import::begin(self.summary().zxid);
+        let (mut import, marker) = Import::begin(self.summary().visible_zxid);
         let mut first = vec![marker];
         for (&id, &timeout) in self.0.sessions() {
             let hash = digest(&SHA256, &session_password(id));

@@ -19,7 +19,7 @@ pub enum SourceError {
     NoData(PathBuf),
     #[error(
         "{} contains no transaction logs, so recent changes would be lost; pass the dataLogDir from zoo.cfg \
-         with --data-log-dir. To import the snapshot alone, pass this directory there",
+         with --data-log-dir. To import the snapshot alone, pass the dataDir there",
         .0.display()
     )]
     NoLogs(PathBuf),

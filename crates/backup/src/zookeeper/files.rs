@@ -1,8 +1,8 @@
 //! Finds the snapshots and transaction logs in ZooKeeper's directories, and detects changes to them.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
+use std::{fs, io};
 
 use super::error::{SourceError, Warning};
 use super::node::MAX_ZXID;
@@ -46,17 +46,16 @@ impl Files {
         let logs = list(&log_dir, "log.", &mut warnings)?;
         let canonical = |dir| fs::canonicalize(dir).map_err(SourceError::io(dir));
         // ZooKeeper does not start in this state either, because either set could be the current one.
-        if canonical(&snapshot_dir)? != canonical(&log_dir)?
-            && !list(&snapshot_dir, "log.", &mut Vec::new())?.is_empty()
-        {
+        let is_separate = canonical(&snapshot_dir)? != canonical(&log_dir)?;
+        if is_separate && !list(&snapshot_dir, "log.", &mut Vec::new())?.is_empty() {
             return Err(SourceError::StrayLogs(snapshot_dir));
         }
         if logs.is_empty() {
             if snapshots.is_empty() {
                 return Err(SourceError::NoData(snapshot_dir));
             }
-            if !has_log_dir {
-                return Err(SourceError::NoLogs(snapshot_dir));
+            if !has_log_dir || is_separate {
+                return Err(SourceError::NoLogs(log_dir));
             }
             warnings.push(Warning::NoLogs(log_dir.clone()));
         }
@@ -67,6 +66,27 @@ impl Files {
             snapshot_dir,
             log_dir,
         })
+    }
+
+    /// The zxid at which the server's last epoch began. Clients can have seen it although no transaction has it.
+    /// A standalone server has no epochs.
+    pub fn epoch_start(&self) -> Result<i64, SourceError> {
+        let path = self.snapshot_dir.join("currentEpoch");
+        let text = match fs::read_to_string(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
+            read => read.map_err(SourceError::io(&path))?,
+        };
+        let start = text
+            .trim()
+            .parse::<u32>()
+            .ok()
+            .map(|epoch| i64::from(epoch) << 32);
+        start
+            .filter(|start| (0..=MAX_ZXID).contains(start))
+            .ok_or_else(|| SourceError::Io {
+                path,
+                source: io::Error::new(io::ErrorKind::InvalidData, "it does not contain an epoch number"),
+            })
     }
 
     /// Fails if a file was added, removed or written since [`Files::find`]. ZooKeeper takes no lock that would

@@ -32,6 +32,8 @@ pub struct Summary {
     pub transactions: u64,
     /// The last zxid.
     pub zxid: i64,
+    /// The highest zxid that a client can have seen. It is higher after an election without a later transaction.
+    pub visible_zxid: i64,
     /// The number of nodes to import.
     pub nodes: u64,
     /// The bytes of their paths and data, which the new data directory needs at least.
@@ -205,6 +207,7 @@ fn recover(
         snapshot: snapshot.map(|snapshot| snapshot.path.clone()),
         transactions,
         zxid: end.zxid,
+        visible_zxid: end.zxid.max(files.epoch_start()?),
         nodes,
         bytes,
         sessions: overlay.sessions.len(),

@@ -67,8 +67,25 @@ fn logs_in_another_directory_must_be_named() {
     }
     assert_eq!(state(&Source::open(&data.0, Some(&logs.0)).unwrap()), intact);
     assert_fails!(Source::open(&data.0, None), SourceError::NoLogs(_));
+    assert_fails!(
+        Source::open(&data.0, Some(&TempDir::new().0)),
+        SourceError::NoLogs(_)
+    );
     let alone = Source::open(&data.0, Some(&data.0)).unwrap().summary;
     assert!(alone.transactions == 0 && alone.warnings.contains(&Warning::NoLogs(data.0.clone())));
+}
+
+#[test]
+fn an_election_after_the_last_transaction_raises_the_visible_zxid() {
+    let data = copy_of("3.9");
+    let zxids = || recover(&data.0).map(|(_, summary)| (summary.zxid, summary.visible_zxid));
+    let (last, visible) = zxids().unwrap();
+    assert_eq!(visible, last);
+    let epoch = files(&data.0, "log.")[0].with_file_name("currentEpoch");
+    fs::write(&epoch, "7").unwrap();
+    assert_eq!(zxids().unwrap(), (last, 7 << 32));
+    fs::write(&epoch, "seven").unwrap();
+    assert_fails!(zxids(), SourceError::Io { .. });
 }
 
 #[test]
