@@ -22,10 +22,7 @@ pub fn advice(message: &str) -> Option<&'static str> {
         "permission is not granted to the role" => {
             "specify the key range exactly as it was granted (see `quorate role get`)"
         }
-        "permission denied" => {
-            "check the user's permissions with `quorate user get NAME --detail`; keys under __quorate/ \
-             may hold ZooKeeper's data, which is read-only here"
-        }
+        "permission denied" => "check the user's permissions with `quorate user get NAME --detail`",
         "request is too large" => {
             "the key and value together must fit in the server's --max-request-bytes (default 1.5 \
              MiB)"

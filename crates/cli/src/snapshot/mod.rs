@@ -239,20 +239,20 @@ pub fn config_of(args: &FounderArgs) -> Result<ServerConfig, Failure> {
 
 /// Says what was made, and what comes next.
 pub fn print_restored(args: &FounderArgs, made: Restored) -> Result<(), Failure> {
-    print_next_steps(args, made, "...")
+    print_next_steps(args, made, ' ', "...")
 }
 
-/// `more_flags` ends the command line that starts the member.
-fn print_next_steps(args: &FounderArgs, made: Restored, more_flags: &str) -> Result<(), Failure> {
+/// `separator` precedes the member's identity, and `more_flags` ends the command line that starts the member.
+fn print_next_steps(
+    args: &FounderArgs,
+    made: Restored,
+    separator: char,
+    more_flags: &str,
+) -> Result<(), Failure> {
     let (id, name, data_dir) = (config_of(args)?.id.0, &args.name, args.data_dir());
     let (shown, data_dir) = (readable(&data_dir), data_dir.display());
     let state = format!("{shown} now has revision {}", made.revision);
     let identity = format!("(member {id:x} of cluster {:x}).", made.cluster);
-    let separator = if state.len() + identity.len() < 80 {
-        ' '
-    } else {
-        '\n'
-    };
     let text = format!(
         "{state}{separator}{identity}\n\n\
          When every member's data directory is ready, start this member with:\n  \

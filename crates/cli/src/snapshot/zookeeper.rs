@@ -41,6 +41,7 @@ pub fn import(args: &ImportArgs, of_member: impl IntoIterator<Item = Failure>) -
     print_next_steps(
         &args.member,
         made,
+        '\n',
         "\\\n    --listen-zookeeper-urls tcp://HOST:2181 ...",
     )
 }
