@@ -176,14 +176,15 @@ impl LongRead {
             self.zxid,
             "a read sees the state at which it set its watches"
         );
-        let rows = if matches!(self.read, Read::Multi(_)) {
-            limit.rows.min(MULTI_READ_ROWS)
-        } else {
-            limit.rows
-        };
-        let (limit, mut reply) = (Limit { rows, ..limit }, Vec::new());
-        Reader::new(tree, &self.client, limit).answer(self.xid, &self.read, &mut reply)?;
-        Ok(reply)
+        let is_capped = matches!(self.read, Read::Multi(_)) && limit.rows > MULTI_READ_ROWS;
+        let rows = if is_capped { MULTI_READ_ROWS } else { limit.rows };
+        let mut reply = Vec::new();
+        match Reader::new(tree, &self.client, Limit { rows, ..limit })
+            .answer(self.xid, &self.read, &mut reply)
+        {
+            Err(ListError::Interrupted) if is_capped => Ok(self.refusal()),
+            answered => answered.map(|()| reply),
+        }
     }
 
     /// The reply to use if the result does not fit in memory.

@@ -190,7 +190,8 @@ fn connections(frontend: &Frontend, with_sessions: bool) -> String {
             info.outstanding, info.received, info.sent
         );
         if with_sessions && info.session != 0 {
-            text += &format!(",sid={:#x},to={}", info.session, info.timeout_ms);
+            // ZooKeeper also shows the session's ID, from which the password of an imported session follows.
+            text += &format!(",to={}", info.timeout_ms);
         }
         text += ")\n";
     }

@@ -32,7 +32,8 @@ pub struct Tree<'a> {
     exists: bool,
 }
 
-/// The work that reads may still do. They fail with [`ListError::TooLarge`] when it is used up.
+/// The work that reads may still do. They fail with [`ListError::Interrupted`] when the rows are used up, and with
+/// [`ListError::TooLarge`] when the bytes are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limit {
     /// Rows to visit.
@@ -61,11 +62,8 @@ impl Limit {
 
     /// Accounts for work.
     pub fn spend(&mut self, rows: usize, bytes: usize) -> Result<(), ListError> {
-        let (rows, bytes) = self
-            .rows
-            .checked_sub(rows)
-            .zip(self.bytes.checked_sub(bytes))
-            .ok_or(ListError::TooLarge)?;
+        let rows = self.rows.checked_sub(rows).ok_or(ListError::Interrupted)?;
+        let bytes = self.bytes.checked_sub(bytes).ok_or(ListError::TooLarge)?;
         *self = Limit { rows, bytes };
         Ok(())
     }

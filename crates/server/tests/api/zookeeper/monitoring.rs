@@ -72,10 +72,7 @@ async fn words_and_metrics_report_the_state() {
     );
     let cons = word(address, "cons").await;
     assert!(
-        cons.contains(&format!(
-            "{client},sid={:#x},to={LONG_TIMEOUT_MS})\n",
-            watcher.session.id
-        )),
+        cons.contains(&format!("{client},to={LONG_TIMEOUT_MS})\n")),
         "{cons}"
     );
 
