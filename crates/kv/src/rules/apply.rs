@@ -297,7 +297,7 @@ impl<'a> Writes<'a> {
     }
 
     /// Puts a key. The request was checked against the state.
-    pub(super) fn put(&mut self, put: &PutRequest, output: &mut Output) -> PutResponse {
+    fn put(&mut self, put: &PutRequest, output: &mut Output) -> PutResponse {
         let (key, value) = self.key_and_value(put);
         let latest = self.latest(&key);
         let existing = latest.as_ref().filter(|latest| !latest.is_tombstone());
@@ -419,7 +419,7 @@ impl<'a> Writes<'a> {
     }
 
     /// Moves a key from one lease to another. 0 means no lease.
-    fn attach(&mut self, key: &Bytes, from: i64, to: i64) {
+    pub(super) fn attach(&mut self, key: &Bytes, from: i64, to: i64) {
         if from == to {
             return;
         }

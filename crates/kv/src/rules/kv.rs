@@ -29,7 +29,7 @@ use crate::store::table::Table;
 use crate::store::view::{Layers, ReadError};
 use crate::types::{Alarm, Event, Lease, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use crate::watch::{EventBatch, History, HistoryWanted, Wanted, event_bytes};
-use crate::zookeeper::{self, Effect, Listings};
+use crate::zookeeper::{self, Effect, Listings, Writers};
 
 /// The number of operations is an option of the member that has proposed the transaction.
 const CHECK_TXN: CheckTxn = |txn| txn.check_with(usize::MAX);
@@ -51,6 +51,7 @@ pub struct Kv {
     pending: Pending,
     paging: Paging,
     pub(crate) listings: Listings,
+    pub(crate) writers: Writers,
     /// What the last entry did to ZooKeeper's tree.
     pub(crate) effects: Vec<Effect>,
 }
@@ -97,6 +98,7 @@ impl Kv {
             pending,
             paging: Paging::default(),
             listings: Listings::default(),
+            writers: Writers::new(),
             effects: Vec::new(),
         };
         kv.load_reservation()?;
@@ -479,7 +481,7 @@ impl StateMachine for Kv {
         self.store.replace(|file| snapshot::receive(file, at, source))?;
         self.meta = self.store.flushed().meta.clone();
         self.pending = Pending::after(&self.meta, true, self.pending.wanted.clone());
-        (self.listings, self.effects) = Default::default();
+        (self.listings, self.writers, self.effects) = Default::default();
         self.load_reservation()
     }
 }

@@ -12,8 +12,7 @@ use crate::error::Error;
 use crate::reserved::{self, END, LEASES, MARKER_VALUE, MARKER_VERSION, PREFIX};
 use crate::rules::apply::Writes;
 use crate::rules::kv::Kv;
-use crate::rules::output::Output;
-use crate::store::row::{Leases, Version};
+use crate::store::row::{Latest, Leases, Version};
 use crate::store::view::{ReadError, fatal};
 use crate::types::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
@@ -116,12 +115,21 @@ impl Writes<'_> {
 
     /// Puts a reserved key. The lease, if not 0, must exist.
     pub(crate) fn put_row(&mut self, key: Bytes, value: Bytes, lease: i64) {
-        let put = PutRequest {
-            key,
-            value,
+        let latest = self.latest(&key);
+        self.replace_row(key, latest, value, lease);
+    }
+
+    /// Like [`put_row`](Writes::put_row), for a caller that has read the key's latest change.
+    pub(crate) fn replace_row(&mut self, key: Bytes, latest: Option<Latest>, value: Bytes, lease: i64) {
+        let existing = latest.as_ref().filter(|latest| !latest.is_tombstone());
+        let version = Version {
+            create: existing.map_or(self.main, |latest| latest.create),
+            modified: self.main,
+            version: existing.map_or(0, |latest| latest.version) + 1,
             lease,
-            ..PutRequest::default()
+            value,
         };
-        self.put(&put, &mut Output::new(None));
+        self.attach(&key, existing.map_or(0, |latest| latest.lease), lease);
+        self.record(key, Some(version), latest);
     }
 }

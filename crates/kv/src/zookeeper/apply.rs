@@ -3,6 +3,8 @@
 //! The [`Response`] of a command only tells the leader's lessor about grants and revocations. Clients are
 //! answered from the [`Effect`]s.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use quorate_base::LogId;
 
@@ -18,6 +20,10 @@ use crate::rules::kv::Kv;
 use crate::store::row::{LeaseRow, Leases};
 use crate::store::view::fatal;
 use crate::types::{AlarmKind, TxnResponse};
+
+/// Copies of the rows of the sessions that have written, by lease. Every batch needs its session, whose row is
+/// rarely among the recent ones in memory. A change of the row removes its copy.
+pub(crate) type Writers = BTreeMap<i64, Session>;
 
 impl Kv {
     /// The effects of the last applied command on the tree. They last until the next entry is applied.
@@ -36,7 +42,10 @@ impl Kv {
         match command {
             Command::Attach(attach) => lease_response = self.attach_session(at, &attach),
             Command::Fence(writer) => self.fence(writer),
-            Command::Write(batch) => self.apply_batch(&batch, entry.len(), until),
+            Command::Write(batch) => {
+                self.cache_writer(lease_id(batch.writer.session));
+                self.apply_batch(&batch, entry.len(), until);
+            }
             Command::Close(writer) if self.is_current(writer) => {
                 self.end_session(lease_id(writer.session));
                 lease_response = Some(Response::LeaseRevoke { void: false });
@@ -57,8 +66,18 @@ impl Kv {
         self.meta.alarms.iter().any(|alarm| alarm.kind == kind)
     }
 
+    fn cache_writer(&mut self, lease: i64) {
+        if !self.writers.contains_key(&lease) {
+            let session = must_read(self.tree().session(lease));
+            self.writers.extend(session.map(|session| (lease, session)));
+        }
+    }
+
     fn session(&self, id: i64) -> Option<Session> {
-        must_read(self.tree().session(lease_id(id))).filter(|session| session.id == id)
+        let cached = self.writers.get(&lease_id(id)).cloned();
+        cached
+            .or_else(|| must_read(self.tree().session(lease_id(id))))
+            .filter(|session| session.id == id)
     }
 
     fn is_current(&self, writer: Writer) -> bool {
@@ -96,6 +115,7 @@ impl Kv {
         self.store
             .active_mut()
             .put::<Leases>(id, LeaseRow { ttl, grant: at.index });
+        self.writers.remove(&id);
         let has_root = must_read(self.tree().node(path::ROOT)).is_some();
         let mut writes = Writes::begin(self, 0);
         writes.reserve();
@@ -128,6 +148,7 @@ impl Kv {
             return;
         };
         let lease = lease_id(session.id);
+        self.writers.remove(&lease);
         let mut writes = Writes::begin(self, 0);
         writes.put_row(
             rows::session_key(lease),
@@ -163,6 +184,7 @@ impl Kv {
     /// Ends the session that has this lease, and deletes its ephemeral nodes, in one revision.
     pub(crate) fn end_session(&mut self, lease: i64) {
         let session = must_read(self.tree().session(lease));
+        self.writers.remove(&lease);
         let keys = fatal(self.attached(lease));
         let mut transaction = Transaction::begin(self);
         for path in keys.iter().filter_map(|key| rows::path_of(key)) {

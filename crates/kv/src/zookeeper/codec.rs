@@ -97,7 +97,13 @@ fn list<T>(
     input: &mut Reader,
     item: impl Fn(&mut Reader) -> Result<T, DecodeError>,
 ) -> Result<Vec<T>, DecodeError> {
-    (0..input.count("list")?).map(|_| item(input)).collect()
+    let count = input.count("list")?;
+    // Most lists have one item. Garbage must not allocate much.
+    let mut items = Vec::with_capacity(count.min(16));
+    for _ in 0..count {
+        items.push(item(input)?);
+    }
+    Ok(items)
 }
 
 fn attach(input: &mut Reader) -> Result<Attach, DecodeError> {

@@ -27,6 +27,7 @@ mod transaction;
 mod tree;
 
 pub use acl::{Acl, AclEntry, Id, permission};
+pub(crate) use apply::Writers;
 pub use command::{Attach, Batch, Command, Op, Writer};
 pub use effect::{Change, ChangeKind, Effect, ErrorCode, Failure, OpResult, Refusal};
 pub(crate) use listings::Listings;

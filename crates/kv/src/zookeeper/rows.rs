@@ -92,7 +92,7 @@ pub(super) fn session_key(lease: i64) -> Bytes {
 
 /// The row of a session, attached to its lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Session {
+pub(crate) struct Session {
     pub id: i64,
     /// The only connection that may write.
     pub connection: u64,

@@ -9,12 +9,13 @@ use quorate_base::parts;
 
 use super::permission::{ADMIN, CREATE, DELETE, READ, WRITE};
 use super::rows::{self, lease_id};
-use super::tree::must_read;
+use super::tree::{StatRow, must_read};
 use super::{
     Acl, AclEntry, Batch, Change, ChangeKind, Effect, ErrorCode, Failure, Mode, Node, Op, OpResult, path,
 };
 use crate::rules::apply::Writes;
 use crate::rules::kv::Kv;
+use crate::store::row::Latest;
 
 /// A small operation can make apply check, copy and store a large ACL. So a request fails once its operations have
 /// handled more bytes of ACLs than this, plus [`ACL_BYTES_PER_OP`] for each. The first operation always runs.
@@ -25,7 +26,8 @@ const ACL_BYTES_PER_OP: usize = 1 << 10;
 pub(super) struct Transaction<'a> {
     kv: &'a mut Kv,
     zxid: i64,
-    overlay: BTreeMap<Bytes, Entry>,
+    /// Most transactions have one or two entries, and a map allocates room for eleven.
+    overlay: BTreeMap<Bytes, Box<Entry>>,
     changes: Vec<Change>,
     /// The bytes of ACLs that the operations have handled.
     acl_bytes: usize,
@@ -33,6 +35,9 @@ pub(super) struct Transaction<'a> {
 
 /// A node that the transaction has read.
 struct Entry {
+    /// The key of its stat row, and that key's latest change.
+    key: Bytes,
+    latest: Option<Latest>,
     /// Its mode in the store; `None` if it is not there.
     stored: Option<Mode>,
     node: Option<Node>,
@@ -54,13 +59,15 @@ impl<'a> Transaction<'a> {
 
     fn entry(&mut self, path: &Bytes) -> &mut Entry {
         self.overlay.entry(path.clone()).or_insert_with(|| {
-            let node = must_read(self.kv.tree().node(path));
-            Entry {
+            let StatRow { key, latest, node } = must_read(self.kv.tree().stat_row(path)).unwrap_or_default();
+            Box::new(Entry {
+                key,
+                latest,
                 stored: node.as_ref().map(|node| node.mode),
                 node,
                 is_changed: false,
                 data: None,
-            }
+            })
         })
     }
 
@@ -277,8 +284,9 @@ impl<'a> Transaction<'a> {
             }
             match entry.node {
                 Some(node) => {
-                    writes.put_row(
-                        rows::stat_key(&path),
+                    writes.replace_row(
+                        entry.key,
+                        entry.latest,
                         node.encode(),
                         node.owner().map_or(0, lease_id),
                     );
@@ -287,7 +295,7 @@ impl<'a> Transaction<'a> {
                     }
                 }
                 None if entry.stored.is_some() => {
-                    writes.delete(rows::stat_key(&path));
+                    writes.delete(entry.key);
                     writes.delete(rows::data_key(&path));
                 }
                 None => {}

@@ -12,7 +12,7 @@ use crate::rules::kv::Kv;
 use crate::rules::list::ListError;
 use crate::rules::range::Reader;
 use crate::rules::read_view::ReadView;
-use crate::store::row::{Attached, Summary};
+use crate::store::row::{Attached, Keys, Latest, Summary};
 use crate::store::view::ReadError;
 
 /// The memory that a name in a list takes besides its bytes.
@@ -30,6 +30,15 @@ pub struct Tree<'a> {
     is_latest: bool,
     /// Without the reservation, keys that look like the tree's belong to etcd clients.
     exists: bool,
+}
+
+/// A node as it is stored, with what a write needs to replace its row.
+#[derive(Default)]
+pub(super) struct StatRow {
+    pub key: Bytes,
+    /// It may be a deletion.
+    pub latest: Option<Latest>,
+    pub node: Option<Node>,
 }
 
 /// The work that reads may still do. They fail with [`ListError::Interrupted`] when the rows are used up, and with
@@ -108,11 +117,24 @@ impl Tree<'_> {
 
     /// The node at a path, which need not be valid.
     pub fn node(&self, path: &[u8]) -> Result<Option<Node>, Error> {
+        Ok(self.stat_row(path)?.and_then(|row| row.node))
+    }
+
+    /// `None` if the path is not valid.
+    pub(super) fn stat_row(&self, path: &[u8]) -> Result<Option<StatRow>, Error> {
         if !path::is_valid(path) {
             return Ok(None);
         }
-        let row = self.row(&rows::stat_key(path))?;
-        row.map(Node::decode).transpose().map_err(undecodable)
+        let key = rows::stat_key(path);
+        let latest = self.reader.layers.get::<Keys>(&key)?;
+        let node = match latest
+            .as_ref()
+            .filter(|latest| self.exists && !latest.is_tombstone())
+        {
+            Some(latest) => Some(Node::decode(self.reader.version(latest.at)?.value).map_err(undecodable)?),
+            None => None,
+        };
+        Ok(Some(StatRow { key, latest, node }))
     }
 
     /// The data of the node at this path; `None` if it is null.

@@ -76,6 +76,7 @@ fn expiry_deletes_ephemerals_and_updates_their_parents_in_one_revision() {
 #[test]
 fn attaching_voids_an_earlier_expiry_and_the_previous_connection() {
     let mut kv = with_session();
+    write(&mut kv, [create("/before", Mode::Persistent)]).unwrap();
     let moved = Attach {
         is_new: false,
         connection: 8,
@@ -112,6 +113,7 @@ fn attaching_voids_an_earlier_expiry_and_the_previous_connection() {
 #[test]
 fn a_fence_voids_earlier_epochs_and_may_be_repeated() {
     let mut kv = with_session();
+    write(&mut kv, [create("/before", Mode::Persistent)]).unwrap();
     let fenced = Writer { epoch: 1, ..WRITER };
     assert_eq!(
         run(&mut kv, &Command::Fence(fenced)),
@@ -304,4 +306,19 @@ fn a_multi_cannot_multiply_large_acls() {
     );
     assert_eq!(write_as(15_000, vec![private(false), check.clone()]), Ok(()));
     assert_eq!(write_as(15_000, vec![check; 2000]), Err(ErrorCode::BadArguments));
+}
+
+#[test]
+fn a_session_that_ended_here_or_in_a_snapshot_cannot_write() {
+    let (mut leader, mut follower) = (with_session(), with_session());
+    for kv in [&mut leader, &mut follower] {
+        write(kv, [create("/before", Mode::Persistent)]).unwrap();
+    }
+    run(&mut leader, &Command::Close(WRITER));
+    follower
+        .restore(leader.applied(), &mut &support::snapshot(&leader)[..])
+        .unwrap();
+    for kv in [&mut leader, &mut follower] {
+        assert_eq!(run(kv, &batch(WRITER, vec![vec![delete("/before")]])), []);
+    }
 }
