@@ -48,7 +48,10 @@ fn a_truncated_body_gets_an_error_unless_it_authenticates() {
 
 #[test]
 fn check_exists_only_within_a_multi() {
-    assert!(matches!(decode(CHECK, &[0; 8]), Ok(Body::Local(Local::Unknown(CHECK)))));
+    assert!(matches!(
+        decode(CHECK, &[0; 8]),
+        Ok(Body::Local(Local::Unknown(CHECK)))
+    ));
     let body = decode(MULTI, &multi_of(CHECK, |out| out.put_i32(0)));
     assert!(matches!(body, Ok(Body::Write(ops, _)) if matches!(ops[..], [Op::Check { .. }])));
 }
@@ -64,7 +67,10 @@ fn flags_override_the_opcode_within_a_multi() {
         let Ok(Body::Write(ops, Shape::Multi(opcodes))) = create_in_multi(opcode, flags) else {
             panic!("opcode {opcode} with flags {flags} is refused");
         };
-        assert!(matches!(ops[..], [Op::Create { mode, .. }] if mode == expected_mode), "{ops:?}");
+        assert!(
+            matches!(ops[..], [Op::Create { mode, .. }] if mode == expected_mode),
+            "{ops:?}"
+        );
         assert_eq!(opcodes, [expected_opcode]);
     }
     for flags in [-1, 5, 7] {
@@ -75,5 +81,7 @@ fn flags_override_the_opcode_within_a_multi() {
 #[test]
 fn a_multi_read_sets_no_watches() {
     let body = decode(MULTI_READ, &multi_of(GET_DATA, |out| out.put_u8(1)));
-    assert!(matches!(body, Ok(Body::Read(Read::Multi(reads))) if matches!(reads[..], [Read::Data { watch: false, .. }])));
+    assert!(
+        matches!(body, Ok(Body::Read(Read::Multi(reads))) if matches!(reads[..], [Read::Data { watch: false, .. }]))
+    );
 }
