@@ -8,7 +8,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use quorate::{Disk, LogId, StateMachine};
-use quorate_kv::{AlarmAction, AlarmKind, Applied, AuthChange, Command, Error, Kv, Options, Requester};
+use quorate_kv::{
+    AlarmAction, AlarmKind, Applied, AuthChange, Command, Error, Expiry, Kv, Options, Requester, reserved,
+};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::quoratepb::auth_command::Change;
 
@@ -128,10 +130,11 @@ impl Replay {
 
     /// Raises the revision. Call this after all commands are applied, since they name revisions from before
     /// it.
-    pub fn bump(&mut self, bump: Bump) {
+    pub fn bump(&mut self, bump: Bump) -> io::Result<()> {
         if bump == Bump::default() {
-            return;
+            return Ok(());
         }
+        self.end_zookeeper_sessions()?;
         let before = self.0.applied();
         // Only a later entry makes the store write its state.
         self.0.skip(LogId {
@@ -139,11 +142,35 @@ impl Replay {
             ..before
         });
         self.0.raise_revision(bump.revisions, bump.mark_compacted);
+        Ok(())
     }
 
-    /// Clears the alarms, which are about the disks of members that are not in the new cluster, and writes
-    /// everything. Returns the last entry, and a hash of the whole state.
-    pub fn finish(mut self) -> io::Result<(LogId, u64)> {
+    /// A raised revision hides from a ZooKeeper client that the tree has gone back. If it kept its session, it would
+    /// still believe in locks and data that are gone.
+    fn end_zookeeper_sessions(&mut self) -> io::Result<()> {
+        if !self.0.auth().has_reserved_keys() {
+            return Ok(());
+        }
+        // The CORRUPT alarm refuses revocations.
+        self.clear_alarms()?;
+        let leases = self.0.leases().map_err(io::Error::other)?;
+        for id in leases
+            .iter()
+            .map(|lease| lease.id)
+            .filter(|id| reserved::is_lease(*id))
+        {
+            let expiry = Some(Expiry {
+                term: self.0.applied().term,
+                grant: None,
+            });
+            self.apply_next(&Command::LeaseRevoke { id, expiry }, None)?
+                .map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+
+    /// Alarms are about the disks of members that are not in the new cluster.
+    fn clear_alarms(&mut self) -> io::Result<()> {
         for alarm in self.0.alarms() {
             let clear = Command::Alarm {
                 action: AlarmAction::Deactivate,
@@ -152,6 +179,12 @@ impl Replay {
             };
             let _ = self.apply_next(&clear, None)?;
         }
+        Ok(())
+    }
+
+    /// Clears the alarms, and writes everything. Returns the last entry, and a hash of the whole state.
+    pub fn finish(mut self) -> io::Result<(LogId, u64)> {
+        self.clear_alarms()?;
         self.flush()?;
         let hash = self.0.hash().map_err(io::Error::other)?;
         Ok((self.0.applied(), hash.into()))

@@ -188,12 +188,15 @@ async fn recovery_stops_at_any_revision_of_a_batch() {
         );
         assert_eq!(*seen.lock().expect("no panic"), Vec::from_iter(2..=target));
         let (revision, stat, children) = app(&new.server).await;
+        // A bump ends the session, which takes a revision.
+        let ended = i64::from(bump == BUMP);
         assert_eq!(
             (revision, stat.pzxid),
-            (target + bump.revisions, target),
+            (target + ended + bump.revisions, target + ended),
             "{moment:?}"
         );
-        assert_eq!(children, [&["a", "b", "c"][..created], &["lock"]].concat());
+        let lock: &[&str] = if bump == BUMP { &[] } else { &["lock"] };
+        assert_eq!(children, [&["a", "b", "c"][..created], lock].concat());
         assert_protected(&new).await;
     }
 }
@@ -219,21 +222,34 @@ async fn a_snapshot_keeps_the_tree_its_protection_and_its_sessions() {
     ok(one.kv().compact(compact_to(last))).await;
     let file = save(&one, &scratch.0).await;
     let (_, stat, children) = app(&one.server).await;
-    for bump in [Bump::default(), BUMP] {
-        let new = One::start_with(|config| restore(&file, config, bump)).await;
-        let revision = last + bump.revisions;
-        assert_eq!(app(&new.server).await, (revision, stat, children.clone()));
-        assert_protected(&new).await;
-        assert_eq!(
-            attach(&new.server, false, HOUR_MS).await,
-            revision + 1,
-            "the session resumes"
-        );
-        assert_eq!(
-            create(&new.server, &["/new"], Mode::Persistent).await,
-            revision + 2
-        );
-    }
+    let new = One::start_with(|config| restore(&file, config, Bump::default())).await;
+    assert_eq!(app(&new.server).await, (last, stat, children));
+    assert_protected(&new).await;
+    assert_eq!(
+        attach(&new.server, false, HOUR_MS).await,
+        last + 1,
+        "the session resumes"
+    );
+    assert_eq!(create(&new.server, &["/new"], Mode::Persistent).await, last + 2);
+}
+
+#[tokio::test]
+async fn a_client_cannot_resume_its_session_after_a_restore_that_raises_the_revision() {
+    let (one, scratch) = (One::start().await, Scratch::new());
+    let last = plant_tree(&one.server).await;
+    let file = save(&one, &scratch.0).await;
+    let new = One::start_with(|config| restore(&file, config, BUMP)).await;
+    let (revision, stat, children) = app(&new.server).await;
+    assert_eq!(
+        (revision, stat.num_children, children),
+        (last + 1 + BUMP.revisions, 0, Vec::new())
+    );
+    assert_eq!(
+        attach(&new.server, false, HOUR_MS).await,
+        revision,
+        "the session is refused"
+    );
+    assert_protected(&new).await;
 }
 
 /// A store with the changes of a running one that `keeps` accepts, and leases with this TTL, as a snapshot file.
