@@ -68,6 +68,21 @@ async fn members_that_import_the_same_files_form_a_cluster() {
     let status = cluster.servers[leader].status().await.expect("a status");
     assert_eq!(status.header.unwrap().revision, zxid);
     assert_eq!([contents(&data), contents(&logs)], before);
+
+    let run = |words: &[&str]| {
+        let output = quorate(
+            &[words, &["--endpoints", &cluster.servers[leader].url()]].concat(),
+            None,
+        );
+        ends(&output, 0, &[]);
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    for key in ["__a", "__z"] {
+        run(&["put", key, "value"]);
+    }
+    let preview = run(&["del", "--prefix", "__", "--dry-run"]);
+    assert_eq!(preview, "2 keys would be deleted\n  __a\n  __z\n");
+    assert_eq!(run(&["del", "--prefix", "__"]), "2 keys deleted\n");
 }
 
 #[test]

@@ -304,7 +304,7 @@ pub async fn del(args: DelArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `quorate del --dry-run`. It is a plain range request, so it also works with etcd.
+/// `quorate del --dry-run`. It needs only range requests, so it also works with etcd.
 async fn preview_delete(cluster: &Cluster, args: &DelArgs) -> Result<(), Failure> {
     let (key, range_end) = range_of(&args.delete.keys);
     let request = RangeRequest {
@@ -314,7 +314,7 @@ async fn preview_delete(cluster: &Cluster, args: &DelArgs) -> Result<(), Failure
         keys_only: !args.delete.prev_kv,
         ..RangeRequest::default()
     };
-    let answer = range(cluster, request).await?;
+    let answer = super::deletable::range(cluster, request).await?;
     let text = || {
         let mut text = format!(
             "{} would be deleted\n",

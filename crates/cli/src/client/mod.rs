@@ -2,6 +2,7 @@
 //! failures. The files beside it hold the requests and the output.
 
 pub mod advice;
+mod deletable;
 pub mod endpoints;
 pub mod etcdctl;
 mod fault;
