@@ -158,9 +158,11 @@ async fn a_follower_asks_the_leader_to_transfer_leadership() {
         assert_eq!(cluster.handle(at).status().leader, Some(NodeId(to)));
         assert_eq!(cluster.leader().await, to);
     }
+    // A leader chooses among the members that have answered in its term.
+    reach(cluster.handle(first), add(1), 2).await;
     assert_eq!(transfer(first, None).await, Ok(()));
     assert_ne!(cluster.leader().await, third);
-    reach(cluster.handle(first), add(1), 2).await;
+    reach(cluster.handle(first), add(1), 3).await;
     cluster.stop_all().await;
 }
 
