@@ -212,8 +212,10 @@ async fn clients_continue_after_a_failure_and_an_interrupted_run_reports_its_res
         succeeded > 60.0 && succeeded <= done,
         "{succeeded} acknowledged of {done} done"
     );
-    let gap = number(&report, "longest_gap_at_s") + number(&report, "longest_gap_ms") / 1e3;
-    assert!(gap <= number(&report, "seconds"), "{report}");
+    // The gap's position counts from the start of the run, but `seconds` from the first request.
+    let gap = number(&report, "longest_gap_ms") / 1e3;
+    assert!(gap > 0.0 && gap <= number(&report, "seconds"), "{report}");
+    assert!(number(&report, "longest_gap_at_s") > 0.0, "{report}");
 }
 
 #[test]
