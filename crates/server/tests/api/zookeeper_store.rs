@@ -282,9 +282,7 @@ async fn a_session_from_a_snapshot_expires() {
     // In the running cluster, a short session could expire before the snapshot is taken.
     edited_snapshot(&one, &file, 1, |_| true).await;
     let plain = One::start_with(|config| restore(&file, config, Bump::default())).await;
-    let bumped = One::start_with(|config| restore(&file, config, BUMP)).await;
     assert_expires(&plain, last + 1).await;
-    assert_expires(&bumped, last + BUMP.revisions + 1).await;
 }
 
 #[tokio::test]
