@@ -1,4 +1,4 @@
-//! ZooKeeper sessions in the simulated [`World`]. Each member runs the production
+//! ZooKeeper sessions in the simulated `World`. Each member runs the production
 //! [`Sessions`](quorate_zookeeper_proto::Sessions) on its node, store and leases, so every fault of the world
 //! applies. Clients speak the wire format. Only the runs of [`draw`] have this workload.
 //!

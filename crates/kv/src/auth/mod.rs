@@ -36,7 +36,7 @@ pub struct Auth {
     /// Tells the backups of this cluster from those of another one that was founded in the same way. 0 until
     /// backups begin.
     history: u64,
-    /// Whether the [reserved](crate::reserved) keys are in use. The store derives this from its keys.
+    /// Whether the [reserved] keys are in use. The store derives this from its keys.
     reserved_keys: bool,
 }
 
@@ -90,7 +90,7 @@ impl Auth {
         self.history
     }
 
-    /// Whether the [reserved](crate::reserved) keys and leases are in use. No role allows reading these keys.
+    /// Whether the [reserved] keys and leases are in use. No role allows reading these keys.
     pub fn has_reserved_keys(&self) -> bool {
         self.reserved_keys
     }
