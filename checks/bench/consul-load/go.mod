@@ -1,0 +1,3 @@
+module quorate-bench-consul-load
+
+go 1.26.0
