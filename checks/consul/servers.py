@@ -13,11 +13,12 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1]))
 
-from api import Client  # noqa: E402
-from zookeeper import servers as base  # noqa: E402
+from api import Client
+from zookeeper import servers as base
 
 CACHE = Path(__file__).resolve().parents[2] / "target" / "consul"
 HOST = base.HOST
+QUICK_JVM = base.QUICK_JVM  # zookeeper.harness imports this module in place of its own, and so caches in target/consul.
 CONSUL = "consul=1.7.3"
 
 
@@ -31,7 +32,7 @@ def conda(directory: str, *packages: str) -> Path:
         if not installed.exists() or installed.read_text() != wanted:
             shutil.rmtree(environment, ignore_errors=True)
             command = ["micromamba", "create", "-y", "-q", "-p", str(environment), "-c", "conda-forge", *packages]
-            run = subprocess.run(command, capture_output=True, text=True, stdin=subprocess.DEVNULL)
+            run = subprocess.run(command, capture_output=True, text=True, stdin=subprocess.DEVNULL, check=False)
             if run.returncode != 0:
                 raise RuntimeError(f"micromamba cannot install {wanted}:\n{run.stdout[-2000:]}{run.stderr[-2000:]}")
             installed.write_text(wanted)
