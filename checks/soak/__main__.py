@@ -1,0 +1,13 @@
+"""Runs the soak test; see `campaign.py`. Usage: python3 checks/soak QUORATE [--minutes 30] [--seed S] [--released PATH]"""
+
+import importlib
+import signal
+import sys
+from pathlib import Path
+
+if __name__ == "__main__":
+    checks = Path(__file__).resolve().parents[1]
+    sys.path += [str(checks / directory) for directory in ("interop/faults", "interop", "compat", "zookeeper")]
+    # Unwind on SIGTERM too, so that no server or network namespace outlives the check.
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+    sys.exit(importlib.import_module("campaign").main())

@@ -1,0 +1,122 @@
+"""Restores the archive: into a new cluster, and at as many earlier revisions as it takes to read the whole history.
+
+A restored store has the history since its last compaction. Restoring that compacted revision gives the piece before, and so on.
+"""
+
+import json
+import random
+import shutil
+import subprocess
+from contextlib import closing
+from pathlib import Path
+
+from cluster import Failed, wait_for
+from deployment import COMMAND_TIMEOUT, Deployment, host_of, retry, run
+from ledger import Key, fingerprint
+from network import Network
+from observers import Change
+from store import Store
+from store_consul import Consul, split_row
+from store_etcd import ALL_KEYS, Etcd, Json, decode
+from store_zookeeper import ZooKeeper
+from workloads import LOCK
+
+STORES: tuple[type[Store], ...] = (Etcd, ZooKeeper, Consul)
+State = dict[Key, str]
+
+
+def read_state(cluster: Deployment) -> dict[str, State]:
+    """What each member shows to the three protocols' users."""
+    states: dict[str, State] = {}
+    for member in cluster.members:
+        states[member.name] = {}
+        for kind in STORES:
+            store = kind(cluster.target.only(host_of(member)), random.Random())
+            values = retry(f"a read from {member.name} through {kind.protocol}", store.read_all)
+            store.disconnect()
+            states[member.name] |= {(kind.protocol, name): fingerprint(value) for name, value in values.items()}
+    return states
+
+
+def change_of(event: Json) -> Change | None:
+    """None for rows that hold no client's value, such as those of sessions."""
+    row, value = decode(event["kv"])
+    kind = next((kind for kind in STORES if row.startswith(kind.row_prefix)), None)
+    if kind is None:
+        return None
+    revision, key = int(event["kv"]["mod_revision"]), (kind.protocol, row.removeprefix(kind.row_prefix))
+    if event.get("type") == "DELETE":
+        return Change(revision, key, None)
+    if kind is Consul:
+        value, is_held = split_row(value)
+        if key[1] == LOCK and not is_held:
+            # The end of a session rewrites the row with the same value.
+            return None
+    return Change(revision, key, fingerprint(value))
+
+
+class Archive:
+    def __init__(self, binary: Path, directory: Path, network: Network) -> None:
+        self.binary, self.directory, self.network = binary, directory, network
+        self.path = directory / "archive"
+        self.restores = 0
+
+    def timelines(self) -> list[Json]:
+        """Oldest first. The exit code is ignored here, because `verify` checks it once nothing is being written."""
+        command = [str(self.binary), "backup", "status", f"--from={self.path}", "-o", "json"]
+        return list(json.loads(subprocess.run(command, capture_output=True, timeout=COMMAND_TIMEOUT).stdout or "[]"))
+
+    def await_revision(self, revision: int) -> None:
+        wait_for(f"revision {revision} in the archive", lambda: any((line["lastRevision"] or 0) >= revision for line in self.timelines()))
+
+    def verify(self) -> str:
+        run(self.binary, "backup", "status", f"--from={self.path}")
+        return " ".join(run(self.binary, "backup", "verify", f"--from={self.path}").splitlines())
+
+    def restore(self, name: str, size: int, revision: int, *options: str) -> Deployment:
+        """A cluster that is not running yet."""
+        covering = [line for line in self.timelines() if any(r["fromRevision"] <= revision <= r["lastRevision"] for r in line["ranges"])]
+        if not covering:
+            raise Failed(f"no timeline has revision {revision}: {self.timelines()}")
+        directory = self.directory / name
+        shutil.rmtree(directory, ignore_errors=True)
+        cluster = Deployment(self.binary, directory, self.network.places(str(directory))[:size], [], current=True)
+        cluster.administrator = "root"
+        source = [f"--from={self.path}", f"--backup={covering[-1]['backup']}", f"--at={revision}"]
+        for member in cluster.members:
+            identity = ("--name", "--data-dir", "--initial-cluster", "--initial-cluster-token")
+            run(self.binary, "restore", *source, *options, *(flag for flag in member.command if flag.partition("=")[0] in identity))
+        self.restores += 1
+        return cluster
+
+    def history(self, first: int, last: int) -> list[Change]:
+        """All changes of the clients' keys after revision `first`, up to `last`."""
+        changes: list[Change] = []
+        while last > first:
+            with self.restore("history", 1, last) as cluster:
+                last, piece = retry(f"the history up to revision {last}", lambda: read_piece(cluster, first, last))
+                cluster.check_logs()
+            changes[:0] = piece
+        return changes
+
+
+def read_piece(cluster: Deployment, first: int, last: int) -> tuple[int, list[Change]]:
+    """The changes after `first` or after the compacted revision, whichever is later, and that revision."""
+    changes: list[Change] = []
+    seen = first
+    with closing(cluster.admin().watch(ALL_KEYS, first + 1)) as responses:
+        while seen < last:
+            response = next(responses)
+            if first < (compacted := int(response.get("compact_revision", 0))) < last:
+                return read_piece(cluster, compacted, last)
+            if response.get("canceled"):
+                raise Failed(f"cannot read the revisions after {first} from a restore of {last}: {response}")
+            for event in response.get("events", []):
+                if (revision := int(event["kv"]["mod_revision"])) > last:
+                    break
+                if revision not in (seen, seen + 1):
+                    raise Failed(f"in a restore of {last}, revision {revision} follows {seen}")
+                seen = revision
+                if change := change_of(event):
+                    changes.append(change)
+    return first, changes
