@@ -246,6 +246,10 @@ impl<'a> Connection<'a> {
             if let Some(reason) = progress.closed {
                 return Poll::Ready(Ok((reason, output)));
             }
+            if !progress.has_output {
+                // A job on another thread queues its output before it ends, so that may have been sent already.
+                self.output_memory = None;
+            }
             let has_work = job.is_some() || !output.is_empty();
             if let Some(job) = job {
                 self.job = Some(Box::pin(jobs::run(self.frontend.clone(), id, job)));

@@ -61,6 +61,8 @@ impl Default for Config {
 pub struct Progress {
     /// The size of the requests that are not answered yet.
     pub request_bytes: usize,
+    /// Whether output waits to be taken.
+    pub has_output: bool,
     /// If set, send the output that was taken, and close the connection.
     pub closed: Option<CloseReason>,
 }
@@ -161,6 +163,7 @@ impl Sessions {
         connection.is_woken = false;
         Some(Progress {
             request_bytes: connection.request_bytes,
+            has_output: connection.output.len() > 0,
             closed: match connection.phase {
                 Phase::Closed(reason) => Some(reason),
                 _ => None,
