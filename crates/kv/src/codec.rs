@@ -16,7 +16,7 @@ use crate::types::{
     AlarmAction, AlarmKind, Compare, CompareOp, CompareTarget, DeleteRangeRequest, PutRequest, RangeRequest,
     RequestOp, SortOrder, SortTarget, TxnRequest,
 };
-use crate::zookeeper;
+use crate::{consul, zookeeper};
 
 /// The version that this code writes. It reads no other.
 pub(crate) const VERSION: u8 = 1;
@@ -33,6 +33,8 @@ const AUTH: u8 = 10;
 const REQUESTER: u8 = 11;
 /// A [`zookeeper::Command`], which has its own encoding.
 pub(crate) const ZOOKEEPER: u8 = 12;
+/// A [`consul::Proposal`], which has its own encoding.
+pub(crate) const CONSUL: u8 = 13;
 /// The maximum depth of nested transactions. [`check`](crate::check) allows one level for each operation of
 /// its default budget of 128, and an empty leaf.
 const MAX_DEPTH: u32 = 130;
@@ -71,12 +73,7 @@ impl Command {
     /// Encodes the command of a user for the log.
     pub fn encode_from(&self, who: Option<&Requester>) -> Bytes {
         let mut out = BytesMut::with_capacity(size_hint(self));
-        out.put_u8(VERSION);
-        if let Some(who) = who {
-            out.put_u8(REQUESTER);
-            put_bytes(&mut out, who.user.as_bytes());
-            put_varint(&mut out, who.revision);
-        }
+        put_header(&mut out, who);
         put_command(&mut out, self);
         out.freeze()
     }
@@ -89,18 +86,11 @@ impl Command {
     /// The [conflict key](quorate_base::StateMachine::conflict_key) of an encoded command: the ID of the lease
     /// that it grants or revokes. Other commands are not decoded.
     pub fn conflict_key(bytes: &Bytes) -> Option<u64> {
-        let mut tag = *bytes.get(1)?;
-        if tag == ZOOKEEPER {
-            return zookeeper::Command::lease_of(bytes).map(i64::cast_unsigned);
-        }
-        if tag == REQUESTER {
-            let mut input = Reader(bytes.slice(2..));
-            input.bytes("user").ok()?;
-            input.varint("auth revision").ok()?;
-            tag = input.byte("tag").ok()?;
-        }
-        if ![GRANT, NAMED_GRANT, REVOKE, NAMED_EXPIRY].contains(&tag) {
-            return None;
+        match split_tag(bytes)? {
+            (ZOOKEEPER, _) => return zookeeper::Command::lease_of(bytes).map(i64::cast_unsigned),
+            (CONSUL, body) => return consul::Proposal::lease_of(body).map(i64::cast_unsigned),
+            (GRANT | NAMED_GRANT | REVOKE | NAMED_EXPIRY, _) => {}
+            _ => return None,
         }
         match decode(bytes).ok()?.1 {
             Command::LeaseGrant { id, .. } | Command::LeaseRevoke { id, .. } => Some(id.cast_unsigned()),
@@ -121,6 +111,28 @@ impl Command {
     pub(crate) fn decode_with_requester(bytes: &Bytes) -> Result<(Option<Requester>, Command), Error> {
         decode(bytes).map_err(|e| Error::Malformed(e.to_string()))
     }
+}
+
+/// Appends what precedes the tag: the version, and the user if there is one.
+pub(crate) fn put_header(out: &mut impl BufMut, who: Option<&Requester>) {
+    out.put_u8(VERSION);
+    if let Some(who) = who {
+        out.put_u8(REQUESTER);
+        put_bytes(out, who.user.as_bytes());
+        put_varint(out, who.revision);
+    }
+}
+
+/// The tag of an encoded command, and the bytes after it.
+#[inline]
+pub(crate) fn split_tag(entry: &[u8]) -> Option<(u8, &[u8])> {
+    let mut input = Reader(entry.get(1..)?);
+    if let [REQUESTER, rest @ ..] = input.0 {
+        input.0 = rest;
+        input.slice("user").ok()?;
+        input.varint("auth revision").ok()?;
+    }
+    input.0.split_first().map(|(tag, body)| (*tag, body))
 }
 
 /// Appends a command without its version.
@@ -166,19 +178,7 @@ fn put_command(out: &mut BytesMut, command: &Command) {
 /// Decodes a command, and the user who sent it if the entry names one.
 fn decode(bytes: &Bytes) -> Result<(Option<Requester>, Command), DecodeError> {
     let mut input = Reader(bytes.clone());
-    match input.byte("version")? {
-        VERSION => {}
-        other => return undefined("command version", other),
-    }
-    let mut tag = input.byte("tag")?;
-    let mut who = None;
-    if tag == REQUESTER {
-        who = Some(Requester {
-            user: String::from_utf8_lossy(&input.bytes("user")?).into_owned(),
-            revision: input.varint("auth revision")?,
-        });
-        tag = input.byte("tag")?;
-    }
+    let (who, tag) = input.header()?;
     let command = match tag {
         1 => Command::Put(input.put()?),
         2 => Command::DeleteRange(input.delete()?),
@@ -440,6 +440,38 @@ impl<'a> Reader<&'a [u8]> {
 }
 
 impl Reader {
+    /// Reads the version, the user if there is one, and the tag.
+    #[inline]
+    pub(crate) fn header(&mut self) -> Result<(Option<Requester>, u8), DecodeError> {
+        match self.byte("version")? {
+            VERSION => {}
+            other => return undefined("command version", other),
+        }
+        let tag = self.byte("tag")?;
+        if tag != REQUESTER {
+            return Ok((None, tag));
+        }
+        let who = Requester {
+            user: String::from_utf8_lossy(&self.bytes("user")?).into_owned(),
+            revision: self.varint("auth revision")?,
+        };
+        Ok((Some(who), self.byte("tag")?))
+    }
+
+    /// Reads a count and that many items.
+    pub(crate) fn list<T>(
+        &mut self,
+        item: impl Fn(&mut Reader) -> Result<T, DecodeError>,
+    ) -> Result<Vec<T>, DecodeError> {
+        let count = self.count("list")?;
+        // Most lists have one item. Garbage must not allocate much.
+        let mut items = Vec::with_capacity(count.min(16));
+        for _ in 0..count {
+            items.push(item(self)?);
+        }
+        Ok(items)
+    }
+
     pub(crate) fn bytes(&mut self, what: &'static str) -> Result<Bytes, DecodeError> {
         let len = self.count(what)?;
         Ok(self.0.split_to(len))

@@ -9,16 +9,17 @@
 //! | `rules/` | [`Kv`], the state machine: commands, reads, and the checks of requests |
 //! | `store/` | the tables in memory and on disk, snapshots, the file |
 //! | [`lease`] | leases on the leader: their expiry and renewal |
-//! | [`zookeeper`], [`reserved`] | ZooKeeper's tree and sessions, in keys that etcd's commands cannot change |
+//! | [`zookeeper`], [`consul`], [`reserved`] | the data and sessions of other protocols, in keys that etcd's commands cannot change |
 //! | [`watch`] | the delivery of events to watchers |
 //!
 //! `lease` uses `rules`, `rules` uses `store` and `watch`, and `store` uses `auth`. Nothing depends the other
-//! way round. `zookeeper` is a second set of rules for the same [`Kv`].
+//! way round. `zookeeper` and `consul` are further sets of rules for the same [`Kv`].
 //! Nothing here knows Raft, sockets or the time.
 
 pub mod auth;
 pub mod codec;
 pub mod command;
+pub mod consul;
 pub mod convert;
 pub mod error;
 pub mod lease;

@@ -8,6 +8,9 @@ use std::ops::{Bound, RangeInclusive};
 
 use bytes::Bytes;
 
+use crate::error::Error;
+use crate::rules::list::ListError;
+
 /// The prefix of all reserved keys, and the marker's key.
 pub const PREFIX: &[u8] = b"__quorate/";
 
@@ -41,4 +44,35 @@ pub(crate) fn around(start: &Bytes, end: Bound<Bytes>) -> [(Bytes, Bound<Bytes>)
     };
     let after = start.clone().max(Bytes::from_static(END));
     [(start.clone(), before), (after, end)]
+}
+
+/// The work that reads may still do. They fail with [`ListError::Interrupted`] when the rows are used up, and with
+/// [`ListError::TooLarge`] when the bytes are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limit {
+    /// Rows to visit.
+    pub rows: usize,
+    /// Memory for results.
+    pub bytes: usize,
+}
+
+impl Limit {
+    /// No limit.
+    pub const NONE: Limit = Limit {
+        rows: usize::MAX,
+        bytes: usize::MAX,
+    };
+
+    /// Accounts for work.
+    pub fn spend(&mut self, rows: usize, bytes: usize) -> Result<(), ListError> {
+        let rows = self.rows.checked_sub(rows).ok_or(ListError::Interrupted)?;
+        let bytes = self.bytes.checked_sub(bytes).ok_or(ListError::TooLarge)?;
+        *self = Limit { rows, bytes };
+        Ok(())
+    }
+}
+
+/// Unwraps a read while a command is applied, like [`fatal`](crate::store::view::fatal).
+pub(crate) fn must_read<T>(result: Result<T, Error>) -> T {
+    result.unwrap_or_else(|error| panic!("cannot apply entries because the store cannot be read: {error}"))
 }

@@ -19,6 +19,16 @@ pub(crate) fn is_open(range_end: &[u8]) -> bool {
     range_end == [0]
 }
 
+/// The `range_end` that selects all keys with this prefix.
+pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
+    let Some(last) = prefix.iter().rposition(|byte| *byte < 0xff) else {
+        return Bytes::from_static(&[0]);
+    };
+    let mut end = prefix[..=last].to_vec();
+    end[last] += 1;
+    end.into()
+}
+
 /// Whether the range contains no key at all.
 pub(crate) fn is_empty(key: &[u8], range_end: &[u8]) -> bool {
     !range_end.is_empty() && !is_open(range_end) && range_end <= key

@@ -27,7 +27,7 @@ use crate::types::{
 };
 
 /// A range is deleted this many keys at a time, so that its keys are not all listed in memory first.
-const DELETE_BATCH: usize = 1024;
+pub(crate) const DELETE_BATCH: usize = 1024;
 
 /// Checks a transaction without looking at the state.
 pub(crate) type CheckTxn = fn(&TxnRequest) -> Result<(), Error>;
@@ -81,9 +81,13 @@ impl Kv {
         })
     }
 
+    pub(crate) fn has_alarm(&self, kind: AlarmKind) -> bool {
+        self.meta.alarms.iter().any(|alarm| alarm.kind == kind)
+    }
+
     /// The NOSPACE alarm refuses what takes space. CORRUPT refuses everything but alarms, users and roles.
     fn check_alarms(&self, command: &Command) -> Result<(), Error> {
-        let on = |kind| self.meta.alarms.iter().any(|alarm| alarm.kind == kind);
+        let on = |kind| self.has_alarm(kind);
         if on(AlarmKind::Corrupt) && !matches!(command, Command::Alarm { .. } | Command::Auth(_)) {
             return Err(Error::Corrupt);
         }
@@ -185,7 +189,10 @@ impl Kv {
             return Ok(true);
         }
         if self.auth().has_reserved_keys() && reserved::is_lease(id) {
-            self.end_session(id);
+            match self.consul_session_of(id) {
+                Some(session) => self.end_consul_session(session),
+                None => self.end_session(id),
+            }
             return Ok(false);
         }
         let keys = fatal(self.attached(id));
@@ -225,9 +232,9 @@ impl Kv {
 
 /// The writes of one command. They share one revision, which exists only if there are any.
 pub(crate) struct Writes<'a> {
-    pub(super) kv: &'a mut Kv,
+    pub(crate) kv: &'a mut Kv,
     /// The revision of the writes.
-    pub(super) main: i64,
+    pub(crate) main: i64,
     /// The position of the next write in that revision, which is also the number of writes so far.
     sub: u32,
     /// The size of the buffer of which the command's keys and values are slices.
@@ -354,7 +361,7 @@ impl<'a> Writes<'a> {
     }
 
     /// The latest change of a key, which may be a deletion.
-    pub(super) fn latest(&self, key: &Bytes) -> Option<Latest> {
+    pub(crate) fn latest(&self, key: &Bytes) -> Option<Latest> {
         fatal(self.kv.store.layers().get::<Keys>(key))
     }
 
@@ -389,7 +396,7 @@ impl<'a> Writes<'a> {
     }
 
     /// The first existing keys of a range: one more than [`DELETE_BATCH`] at most.
-    fn keys(&self, key: &Bytes, range_end: &Bytes) -> Vec<Bytes> {
+    pub(crate) fn keys(&self, key: &Bytes, range_end: &Bytes) -> Vec<Bytes> {
         let layers = self.kv.store.layers();
         if interval::is_empty(key, range_end) {
             return Vec::new();

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quorate_base::{Disk, Index, Job, LogId, SnapshotReader, StateMachine};
 
 use crate::command::{Applied, Command};
+use crate::consul::{Outcome, Proposal};
 use crate::error::Error;
 use crate::options::Options;
 use crate::ranges::interval;
@@ -54,6 +55,8 @@ pub struct Kv {
     pub(crate) writers: Writers,
     /// What the last entry did to ZooKeeper's tree.
     pub(crate) effects: Vec<Effect>,
+    /// What the last entry did, if it was one of Consul's, with the ID of its proposal.
+    pub(crate) consul_outcome: Option<(u64, Outcome)>,
 }
 
 /// Events not yet taken.
@@ -100,6 +103,7 @@ impl Kv {
             listings: Listings::default(),
             writers: Writers::new(),
             effects: Vec::new(),
+            consul_outcome: None,
         };
         kv.load_reservation()?;
         Ok(kv)
@@ -382,8 +386,13 @@ impl Kv {
         if zookeeper::Command::is_encoded_in(command) {
             return self.apply_zookeeper(at, command, i64::MAX);
         }
-        let (who, command) = Command::decode_with_requester(command)?;
-        match self.apply_command(at, who.as_ref(), &command, held, check, output) {
+        let applied = if Proposal::is_encoded_in(command) {
+            self.apply_consul(at, command)
+        } else {
+            let (who, command) = Command::decode_with_requester(command)?;
+            self.apply_command(at, who.as_ref(), &command, held, check, output)
+        };
+        match applied {
             // Other members may have applied what this disk cannot read. Going on would let the members
             // diverge.
             Err(Error::Storage(why)) => {
@@ -437,6 +446,7 @@ impl StateMachine for Kv {
             "entry {at} does not follow {applied}"
         );
         self.meta.applied = at;
+        self.consul_outcome = None;
         if !self.effects.is_empty() {
             // A session with many ephemeral nodes leaves a large buffer.
             self.effects.clear();

@@ -121,11 +121,24 @@ impl Writes<'_> {
 
     /// Like [`put_row`](Writes::put_row), for a caller that has read the key's latest change.
     pub(crate) fn replace_row(&mut self, key: Bytes, latest: Option<Latest>, value: Bytes, lease: i64) {
+        self.put_version(key, latest, value, lease, false);
+    }
+
+    /// Like [`replace_row`](Writes::replace_row). With `is_new`, an existing key is created again.
+    pub(crate) fn put_version(
+        &mut self,
+        key: Bytes,
+        latest: Option<Latest>,
+        value: Bytes,
+        lease: i64,
+        is_new: bool,
+    ) {
         let existing = latest.as_ref().filter(|latest| !latest.is_tombstone());
+        let continued = existing.filter(|_| !is_new);
         let version = Version {
-            create: existing.map_or(self.main, |latest| latest.create),
+            create: continued.map_or(self.main, |latest| latest.create),
             modified: self.main,
-            version: existing.map_or(0, |latest| latest.version) + 1,
+            version: continued.map_or(0, |latest| latest.version) + 1,
             lease,
             value,
         };

@@ -11,10 +11,10 @@ use quorate_base::LogId;
 use super::import::built_in_nodes;
 use super::rows::{self, Session, lease_id, lease_seconds};
 use super::transaction::Transaction;
-use super::tree::must_read;
 use super::{Attach, Batch, Command, Effect, Refusal, Writer, path};
 use crate::command::{Applied, Response};
 use crate::error::Error;
+use crate::reserved::must_read;
 use crate::rules::apply::Writes;
 use crate::rules::kv::Kv;
 use crate::store::row::{LeaseRow, Leases};
@@ -60,10 +60,6 @@ impl Kv {
             responses: Vec::new(),
         }));
         Ok(Applied { revision, response })
-    }
-
-    fn has_alarm(&self, kind: AlarmKind) -> bool {
-        self.meta.alarms.iter().any(|alarm| alarm.kind == kind)
     }
 
     fn cache_writer(&mut self, lease: i64) {

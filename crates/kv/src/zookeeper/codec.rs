@@ -73,13 +73,13 @@ impl Command {
             WRITE => Command::Write(Batch {
                 writer: writer(input)?,
                 time: input.int("time")?,
-                identities: list(input, Id::decode)?,
-                requests: list(input, |input| list(input, op))?,
+                identities: input.list(Id::decode)?,
+                requests: input.list(|input| input.list(op))?,
             }),
             CLOSE => Command::Close(writer(input)?),
             SWEEP => Command::Sweep {
                 time: input.int("time")?,
-                paths: list(input, |input| input.bytes("path"))?,
+                paths: input.list(|input| input.bytes("path"))?,
             },
             other => return undefined("ZooKeeper command", other),
         };
@@ -91,19 +91,6 @@ impl Command {
 fn put_list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&T, &mut Vec<u8>)) {
     put_varint(out, items.len() as u64);
     items.iter().for_each(|item| put(item, out));
-}
-
-fn list<T>(
-    input: &mut Reader,
-    item: impl Fn(&mut Reader) -> Result<T, DecodeError>,
-) -> Result<Vec<T>, DecodeError> {
-    let count = input.count("list")?;
-    // Most lists have one item. Garbage must not allocate much.
-    let mut items = Vec::with_capacity(count.min(16));
-    for _ in 0..count {
-        items.push(item(input)?);
-    }
-    Ok(items)
 }
 
 fn attach(input: &mut Reader) -> Result<Attach, DecodeError> {
@@ -190,7 +177,7 @@ fn op(input: &mut Reader) -> Result<Op, DecodeError> {
         1 => Op::Create {
             path: input.bytes("path")?,
             data: data(input)?,
-            acl: list(input, AclEntry::decode)?,
+            acl: input.list(AclEntry::decode)?,
             mode: Mode::decode(input)?,
             sequential: input.flags("create flags", 1)? != 0,
         },
@@ -206,7 +193,7 @@ fn op(input: &mut Reader) -> Result<Op, DecodeError> {
         4 => Op::SetAcl {
             path: input.bytes("path")?,
             version: input.int("version")? as i32,
-            acl: list(input, AclEntry::decode)?,
+            acl: input.list(AclEntry::decode)?,
         },
         5 => Op::Check {
             path: input.bytes("path")?,

@@ -33,7 +33,9 @@ pub use effect::{Change, ChangeKind, Effect, ErrorCode, Failure, OpResult, Refus
 pub(crate) use listings::Listings;
 pub use node::{MAX_TTL_MS, Mode, Node, Stat};
 pub use rows::{DATA_PREFIX, lease_id, lease_seconds};
-pub use tree::{Limit, Totals, Tree};
+pub use tree::{Totals, Tree};
+
+pub use crate::reserved::Limit;
 
 /// The feature level from which all members apply these commands.
 pub const FEATURE_LEVEL: u32 = 4;

@@ -9,10 +9,11 @@ use quorate_base::parts;
 
 use super::permission::{ADMIN, CREATE, DELETE, READ, WRITE};
 use super::rows::{self, lease_id};
-use super::tree::{StatRow, must_read};
+use super::tree::StatRow;
 use super::{
     Acl, AclEntry, Batch, Change, ChangeKind, Effect, ErrorCode, Failure, Mode, Node, Op, OpResult, path,
 };
+use crate::reserved::must_read;
 use crate::rules::apply::Writes;
 use crate::rules::kv::Kv;
 use crate::store::row::Latest;

@@ -8,6 +8,7 @@ use super::rows::{self, EXPIRING_PREFIX, SESSION_PREFIX, STAT_PREFIX, Session, l
 use super::{Listings, Node, path};
 use crate::codec::DecodeError;
 use crate::error::Error;
+use crate::reserved::Limit;
 use crate::rules::kv::Kv;
 use crate::rules::list::ListError;
 use crate::rules::range::Reader;
@@ -41,16 +42,6 @@ pub(super) struct StatRow {
     pub node: Option<Node>,
 }
 
-/// The work that reads may still do. They fail with [`ListError::Interrupted`] when the rows are used up, and with
-/// [`ListError::TooLarge`] when the bytes are.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limit {
-    /// Rows to visit.
-    pub rows: usize,
-    /// Memory for results.
-    pub bytes: usize,
-}
-
 /// The size of the tree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
@@ -60,22 +51,6 @@ pub struct Totals {
     pub ephemerals: u64,
     /// Sessions.
     pub sessions: u64,
-}
-
-impl Limit {
-    /// No limit.
-    pub const NONE: Limit = Limit {
-        rows: usize::MAX,
-        bytes: usize::MAX,
-    };
-
-    /// Accounts for work.
-    pub fn spend(&mut self, rows: usize, bytes: usize) -> Result<(), ListError> {
-        let rows = self.rows.checked_sub(rows).ok_or(ListError::Interrupted)?;
-        let bytes = self.bytes.checked_sub(bytes).ok_or(ListError::TooLarge)?;
-        *self = Limit { rows, bytes };
-        Ok(())
-    }
 }
 
 impl Kv {
@@ -282,9 +257,4 @@ impl Tree<'_> {
 
 fn undecodable(error: DecodeError) -> Error {
     Error::Storage(format!("cannot decode a row of the ZooKeeper tree: {error}"))
-}
-
-/// Unwraps a read while a command is applied, like [`fatal`](crate::store::view::fatal).
-pub(super) fn must_read<T>(result: Result<T, Error>) -> T {
-    result.unwrap_or_else(|error| panic!("cannot apply entries because the store cannot be read: {error}"))
 }

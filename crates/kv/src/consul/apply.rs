@@ -1,0 +1,218 @@
+//! Applies commands: the rules of sessions and delays, and the writes of a transaction.
+//!
+//! The [`Response`] of a command only tells the leader's lessor about grants and revocations. Clients are answered
+//! from the [`Outcome`].
+
+use bytes::Bytes;
+use quorate_base::{LogId, parts};
+
+use super::transaction::{MAX_WRITE_TXN_READ_BYTES, Overlay, Transaction};
+use super::{
+    Behavior, Command, DELAY_PREFIX, Entry, KEY_PREFIX, Op, Outcome, Proposal, SESSION_PREFIX, Session,
+    SessionId, row_key,
+};
+use crate::auth::Requester;
+use crate::command::{Applied, Response};
+use crate::error::Error;
+use crate::ranges::interval::prefix_end;
+use crate::reserved::{Limit, must_read};
+use crate::rules::apply::{DELETE_BATCH, Writes};
+use crate::rules::kv::Kv;
+use crate::rules::list::ListError;
+use crate::store::row::{LeaseRow, Leases};
+use crate::store::view::fatal;
+use crate::types::{AlarmKind, TxnResponse};
+
+impl Kv {
+    /// Takes the outcome of the last applied entry, with the ID of its proposal, if that was one of Consul's and
+    /// returned no error.
+    #[inline]
+    pub fn take_consul_outcome(&mut self) -> Option<(u64, Outcome)> {
+        self.consul_outcome.take()
+    }
+
+    pub(crate) fn apply_consul(&mut self, at: LogId, entry: &Bytes) -> Result<Applied, Error> {
+        let Proposal { who, id, command } =
+            Proposal::decode(entry).map_err(|error| Error::Malformed(error.to_string()))?;
+        if self.has_alarm(AlarmKind::Corrupt) {
+            return Err(Error::Corrupt);
+        }
+        if command.takes_space() && self.has_alarm(AlarmKind::NoSpace) {
+            return Err(Error::NoSpace);
+        }
+        let (who, mut lease_response) = (who.as_ref(), None);
+        let outcome = match &command {
+            Command::Txn { ops, elapsed_delay } => {
+                self.apply_consul_txn(who, ops, *elapsed_delay, entry.len())?
+            }
+            Command::CreateSession(session) => {
+                self.consul(who).check_user()?;
+                let (id, ttl) = (session.id.lease(), session.lease_seconds());
+                let outcome = self.create_consul_session(session, LeaseRow { ttl, grant: at.index });
+                lease_response = (outcome == Outcome::Done).then_some(Response::LeaseGrant { id, ttl });
+                outcome
+            }
+            Command::DestroySession(id) => {
+                let state = self.consul(who);
+                state.check_user()?;
+                if state.session(*id)?.is_some() {
+                    state.check_held_keys(*id)?;
+                    self.end_consul_session(*id);
+                    lease_response = Some(Response::LeaseRevoke { void: false });
+                }
+                Outcome::Done
+            }
+            Command::EndDelays(delays) => {
+                self.end_delays(delays);
+                Outcome::Done
+            }
+        };
+        self.consul_outcome = Some((id, outcome));
+        let revision = self.meta.revision;
+        let response = lease_response.unwrap_or(Response::Txn(TxnResponse {
+            revision,
+            succeeded: true,
+            responses: Vec::new(),
+        }));
+        Ok(Applied { revision, response })
+    }
+
+    fn apply_consul_txn(
+        &mut self,
+        who: Option<&Requester>,
+        ops: &[Op],
+        elapsed_delay: i64,
+        held: usize,
+    ) -> Result<Outcome, Error> {
+        let state = self.consul(who);
+        state.check_ops(ops)?;
+        let mut transaction = Transaction::begin(state, elapsed_delay);
+        // Rows are not limited, since members differ in the tombstones that they still have.
+        let mut limit = Limit {
+            bytes: MAX_WRITE_TXN_READ_BYTES,
+            ..Limit::NONE
+        };
+        let result = match transaction.execute_all(ops, &mut limit) {
+            Ok(result) => result,
+            Err(ListError::Store(error)) => return Err(error),
+            Err(_) => return Ok(Outcome::TooLarge),
+        };
+        let overlay = transaction.overlay;
+        // Until a key is written there is nothing to delete, and no reason to reserve the prefix.
+        let has_effect = self.auth().has_reserved_keys() || overlay.entries.values().any(Option::is_some);
+        if result.is_ok() && has_effect {
+            if self.reserved_space_is_occupied() {
+                return Ok(Outcome::Occupied);
+            }
+            let mut writes = Writes::begin(self, held);
+            writes.reserve();
+            writes.commit_consul(overlay, held);
+            writes.end();
+        }
+        Ok(Outcome::Txn(result))
+    }
+
+    fn create_consul_session(&mut self, session: &Session, lease: LeaseRow) -> Outcome {
+        let id = session.id.lease();
+        if self.reserved_space_is_occupied() {
+            return Outcome::Occupied;
+        }
+        if fatal(self.store.layers().get::<Leases>(&id)).is_some() {
+            return Outcome::IdInUse;
+        }
+        self.store.active_mut().put::<Leases>(id, lease);
+        let mut row = Vec::new();
+        session.encode(&mut row);
+        let mut writes = Writes::begin(self, 0);
+        writes.reserve();
+        writes.put_row(session.id.row_key(), row.into(), id);
+        writes.end();
+        Outcome::Done
+    }
+
+    /// The Consul session that a reserved lease keeps alive.
+    pub(crate) fn consul_session_of(&self, lease: i64) -> Option<SessionId> {
+        let row = fatal(
+            self.reader()
+                .first_attached(lease, Bytes::from_static(SESSION_PREFIX)),
+        )?;
+        SessionId::parse(row.strip_prefix(SESSION_PREFIX)?)
+    }
+
+    /// Ends an existing session, releases or deletes its keys, and begins their delays, in one revision.
+    pub(crate) fn end_consul_session(&mut self, id: SessionId) {
+        let session = must_read(self.consul(None).session(id)).expect("the session exists");
+        let delay = Some(session.lock_delay_ms()).filter(|millis| *millis > 0);
+        let delay = delay.map(|millis| Bytes::from(millis.to_string()));
+        let rows = fatal(self.attached(id.lease()));
+        let mut writes = Writes::begin(self, 0);
+        for row in rows.into_iter().filter(|row| row.starts_with(KEY_PREFIX)) {
+            let key = row.slice(KEY_PREFIX.len()..);
+            match session.behavior {
+                Behavior::Delete => writes.delete(row),
+                Behavior::Release => {
+                    let entry =
+                        must_read(writes.kv.consul(None).entry(&key)).expect("an attached key exists");
+                    let released = Entry {
+                        session: None,
+                        ..entry
+                    };
+                    writes.put_row(row, released.encode(), 0);
+                }
+            }
+            if let Some(delay) = &delay {
+                writes.put_row(row_key(DELAY_PREFIX, &key), delay.clone(), 0);
+            }
+        }
+        writes.delete(id.row_key());
+        writes.end();
+        self.store.active_mut().delete::<Leases>(id.lease());
+    }
+
+    fn end_delays(&mut self, delays: &[(Bytes, i64)]) {
+        let mut writes = Writes::begin(self, 0);
+        for (key, revision) in delays {
+            if must_read(writes.kv.consul(None).delay(key)).is_some_and(|delay| delay.revision == *revision) {
+                writes.delete(row_key(DELAY_PREFIX, key));
+            }
+        }
+        writes.end();
+    }
+}
+
+impl Writes<'_> {
+    /// Writes each changed key once. The values are slices of a buffer of `held` bytes.
+    fn commit_consul(&mut self, overlay: Overlay, held: usize) {
+        for prefix in &overlay.deleted_trees {
+            let start = row_key(KEY_PREFIX, prefix);
+            let (end, mut from) = (prefix_end(&start), Some(start));
+            while let Some(start) = from {
+                let mut rows = self.keys(&start, &end);
+                from = if rows.len() > DELETE_BATCH {
+                    rows.pop()
+                } else {
+                    None
+                };
+                rows.retain(|row| !overlay.entries.contains_key(&row[KEY_PREFIX.len()..]));
+                rows.into_iter().for_each(|row| self.delete(row));
+            }
+        }
+        for (key, entry) in overlay.entries {
+            let row = row_key(KEY_PREFIX, &key);
+            let latest = self.latest(&row);
+            match entry {
+                Some(entry) => {
+                    let mut value = entry.encode();
+                    if parts::wastes(value.len(), held) {
+                        value = Bytes::copy_from_slice(&value);
+                    }
+                    // A key that was deleted and written again is a new one.
+                    let is_new = entry.create_index == self.main;
+                    self.put_version(row, latest, value, entry.lease(), is_new);
+                }
+                None if latest.is_some_and(|latest| !latest.is_tombstone()) => self.delete(row),
+                None => {}
+            }
+        }
+    }
+}
