@@ -65,7 +65,7 @@ fn encode(frame: Frame<Payload>) -> BoxStream<'static, http_body::Frame<Bytes>> 
         Frame::Result(json) => (true, json),
         Frame::Error(failure) => return stream::iter([trailers(&status(failure))]).boxed(),
     };
-    let pieces = std::iter::once(message_start(is_result, json.len())).chain(json.into_pieces());
+    let pieces = std::iter::once(message_start(is_result, json.size())).chain(json.into_pieces());
     let end = is_result.then(|| trailers(&Status::ok("")));
     stream::iter(pieces.map(http_body::Frame::data).chain(end)).boxed()
 }

@@ -90,7 +90,7 @@ fn small_line(frame: &Frame<()>) -> Bytes {
 
 /// The response to a short call that has succeeded.
 pub fn succeeded(json: Payload) -> Response {
-    let length = [(header::CONTENT_LENGTH, json.len())];
+    let length = [(header::CONTENT_LENGTH, json.size())];
     let body = Body::from_stream(stream::iter(json.into_pieces().map(Ok::<_, Infallible>)));
     (length, response(StatusCode::OK, "application/json", body)).into_response()
 }

@@ -9,6 +9,7 @@
 //! | `prefix` | Groups keys |
 //! | `sketch`, `window` | The heaviest names of the last minute |
 
+mod foreign;
 mod prefix;
 mod requests;
 mod sampler;
@@ -29,6 +30,8 @@ use quorate_admin::cluster::Counters;
 use crate::{Caller, Code, Error, Replica, Root, now_millis};
 
 pub use crate::leases::owners::LeaseOwner;
+pub(crate) use foreign::ForeignClient;
+pub(crate) use requests::Touch;
 pub(crate) use requests::{Meter, Served};
 pub(crate) use sampler::Kind;
 use sampler::Sampler;

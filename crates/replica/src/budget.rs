@@ -7,6 +7,7 @@
 
 mod limit;
 mod link;
+mod message;
 mod pool;
 
 use std::collections::HashMap;
@@ -20,6 +21,7 @@ use quorate_kv::watch::{HubOptions, Meter};
 
 pub use limit::{LimitTooSmall, MemoryLimit};
 pub use link::{Link, Transfer};
+pub use message::{Payload, Received, Upload};
 pub use pool::Reservation;
 pub(crate) use pool::{Lane, Pool};
 
@@ -192,6 +194,11 @@ impl Budget {
     /// Accounts for bytes of a response that exist already.
     pub fn charge_response(&self, bytes: usize) -> Reservation {
         self.responses.charge(bytes)
+    }
+
+    /// Like [`charge_response`](Budget::charge_response), unless the bytes are too few to count.
+    pub fn charge_if_large(&self, bytes: usize) -> Option<Reservation> {
+        (bytes > UNACCOUNTED_BYTES).then(|| self.charge_response(bytes))
     }
 
     /// Accounts for the tables that a view keeps alive. Views that share a table share its reservation.

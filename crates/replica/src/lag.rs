@@ -23,7 +23,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
         tokio::time::sleep(INTERVAL).await;
         let before = std::mem::replace(&mut commit, replica.status.borrow().commit);
         let has_tree_clients = replica.tree_observer.get().is_some_and(|tree| tree.has_clients());
-        watched = if replica.hub.streams() > 0 || has_tree_clients {
+        watched = if replica.hub.streams() > 0 || has_tree_clients || replica.blocked_queries() > 0 {
             AFTER_WATCHERS
         } else {
             watched.saturating_sub(1)

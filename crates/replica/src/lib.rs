@@ -27,7 +27,7 @@
 //! | `caller`, `admission`, `error` | Who sends a request, whether this member serves it, and why not |
 //! | `keys`, `watch`, `leases`, `auth`, `changes`, `maintenance` | The requests |
 //! | [`machine`], `shared_kv`, `list_threads` | The store as the Raft state machine, and reads on other threads |
-//! | `zookeeper` | The requests of the ZooKeeper front end |
+//! | `zookeeper`, `consul`, `reserved` | The requests of the ZooKeeper and Consul front ends, and what they share |
 //! | [`budget`] | The memory limit and its pools |
 //! | `hub` | Watch fan-out |
 //! | `ready`, `space`, `auto_compaction`, `consistency`, `members`, [`supervise`] | Background tasks |
@@ -50,6 +50,7 @@ pub mod budget;
 mod caller;
 mod changes;
 mod consistency;
+mod consul;
 mod error;
 pub mod events;
 mod flow_control;
@@ -73,6 +74,7 @@ mod peer_requests;
 mod ready;
 pub mod recover;
 mod replica;
+mod reserved;
 pub mod revert;
 mod scan;
 mod shared_kv;
@@ -92,6 +94,7 @@ pub use budget::MemoryLimit;
 pub use caller::{Caller, Credentials};
 pub use changes::MembershipError;
 pub use consistency::ConsistencyChecks;
+pub use consul::{Charged, QueryOptions};
 pub use error::{Code, Error};
 pub use keys::{Answer, Chunks, Download, Encoder, Page, UnpageableRange};
 pub use leases::{LeaseRenewer, Remaining, Renewed};
@@ -102,7 +105,8 @@ pub use metrics::alarm_name;
 pub use operator::{Identity, Question, Reporter, Root, Unanswered, now_millis};
 pub use options::Options;
 pub use replica::{Replica, Reply};
+pub use reserved::{Latest, PinnedView};
 pub use start::Running;
 pub use urls::{Member, peer_address, peer_url};
 pub use watch::{Unencoded, WatchControl, WatchSink, WatchStream};
-pub use zookeeper::{LatestTree, TreeObserver, TreeView};
+pub use zookeeper::TreeObserver;

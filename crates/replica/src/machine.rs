@@ -83,6 +83,7 @@ pub(crate) struct Observers {
     pub events: mpsc::UnboundedSender<ChargedBatch>,
     /// Present if the server keeps an archive.
     pub backup: Option<Arc<dyn Archiver>>,
+    pub consul: Arc<crate::consul::Shared>,
     /// Set if the server listens for ZooKeeper clients.
     pub tree: Arc<OnceLock<Arc<dyn TreeObserver>>>,
 }
@@ -139,6 +140,9 @@ impl KvMachine {
         let timings = &self.observers.store_status.operations.timings;
         timings.applied(command, &output, started);
         self.note_for_backup(&kv);
+        if let Some((id, outcome)) = kv.take_consul_outcome() {
+            self.observers.consul.outcomes.deliver(id, outcome);
+        }
         if let Ok(applied) = &output {
             self.observers.store_status.operations.applied(applied);
             self.observers.leases.applied(&kv, command, applied);
@@ -235,6 +239,7 @@ impl StateMachine for KvMachine {
             kv.take_events()
         };
         if let Some(batch) = events {
+            self.observers.consul.waiters.notify(&batch);
             let budget = &self.observers.budget;
             let batch = if budget.events_are_full() {
                 Arc::new(batch.as_gap())
@@ -358,6 +363,7 @@ mod tests {
             auth,
             events,
             backup: None,
+            consul: Arc::default(),
             tree: Arc::default(),
         };
         let mut machine = KvMachine::open(disk, Options::default(), observers).expect("a store");

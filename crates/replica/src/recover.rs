@@ -42,6 +42,7 @@ pub fn recover(dir: &Path, cluster: u64) -> Result<Recovered, RecoverError> {
 fn open(disk: Arc<dyn Disk>) -> io::Result<KvMachine> {
     let (events, _) = mpsc::unbounded_channel();
     let observers = Observers {
+        consul: Arc::default(),
         tree: Arc::default(),
         // No client is served.
         budget: Arc::new(Budget::new(MemoryLimit::MIN, Duration::MAX)),

@@ -68,6 +68,7 @@ pub struct Replica {
     pub(crate) activity: Arc<Activity>,
     pub(crate) events: Arc<EventLog>,
     pub(crate) journal: Arc<Journal>,
+    pub(crate) consul: Arc<crate::consul::Shared>,
     pub(crate) tree_observer: Arc<OnceLock<Arc<dyn TreeObserver>>>,
 }
 
@@ -206,7 +207,7 @@ impl Replica {
     }
 
     /// The same on the node's thread.
-    async fn read_on_node<R: Send + 'static>(
+    pub(crate) async fn read_on_node<R: Send + 'static>(
         &self,
         serializable: bool,
         look: impl FnOnce(&Kv) -> R + Send + 'static,

@@ -59,7 +59,9 @@ impl Replica {
         let deferred = Arc::new(Deferred::default());
         let (journal, event_log) = (Arc::new(Journal::default()), Arc::new(EventLog::default()));
         let tree_observer = Arc::new(OnceLock::new());
+        let consul = Arc::new(crate::consul::Shared::default());
         let observers = Observers {
+            consul: consul.clone(),
             tree: tree_observer.clone(),
             journal: journal.clone(),
             event_log: event_log.clone(),
@@ -129,6 +131,7 @@ impl Replica {
             activity: Arc::new(Activity::default()),
             events: event_log,
             journal,
+            consul,
             tree_observer,
         });
         let mut tasks = JoinSet::new();
@@ -155,6 +158,12 @@ impl Replica {
             "ZooKeeper sweeper",
             crate::zookeeper::sweeper::run,
         ));
+        tasks.spawn(optional(
+            &replica,
+            "Consul lock-delays",
+            crate::consul::delays::run,
+        ));
+        tasks.spawn(crate::consul::waiters::interrupt(replica.clone()));
         tasks.spawn_on(hub_task.run(), &watch_runtime);
         let running = Running {
             handle,

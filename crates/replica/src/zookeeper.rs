@@ -6,18 +6,12 @@ pub(crate) mod sweeper;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_kv::ListError;
 use quorate_kv::zookeeper::{Command, Effect, FEATURE_LEVEL, Limit, Totals, Tree};
-use quorate_kv::{Kv, ListError, ReadView};
 
-use crate::budget::{Budget, Lane, MemoryError, Reservation, UNACCOUNTED_BYTES};
-use crate::replica::blocking_read;
+use crate::budget::{Lane, Reservation};
+use crate::reserved::{Latest, PinnedView};
 use crate::{Caller, Code, Error, Replica};
-
-/// The work of reads between two entries. It allows for the largest node.
-const QUICK: Limit = Limit {
-    rows: 10_000,
-    bytes: (1 << 20) + UNACCOUNTED_BYTES,
-};
 
 /// Follows the tree. It is called while the state machine is locked, so it must be quick.
 pub trait TreeObserver: Send + Sync {
@@ -29,45 +23,6 @@ pub trait TreeObserver: Send + Sync {
     fn store_replaced(&self);
     /// Whether clients are connected. Their reads are local, so this member should not lag then.
     fn has_clients(&self) -> bool;
-}
-
-/// The store between two entries.
-pub struct LatestTree<'a> {
-    kv: &'a Kv,
-    budget: &'a Budget,
-}
-
-/// The tree at one revision, for a long read.
-#[derive(Debug)]
-pub struct TreeView {
-    view: ReadView,
-    _pins: Vec<Arc<Reservation>>,
-}
-
-impl LatestTree<'_> {
-    /// The tree.
-    pub fn tree(&self) -> Tree<'_> {
-        self.kv.tree()
-    }
-
-    /// How much may be read here. It is little while memory for responses is short.
-    pub fn limit(&self) -> Limit {
-        let has_room = self.budget.responses.admits_quick(QUICK.bytes);
-        let bytes = if has_room { QUICK.bytes } else { UNACCOUNTED_BYTES };
-        Limit { bytes, ..QUICK }
-    }
-
-    /// Accounts for a result, before the next read takes its limit.
-    pub fn charge(&self, bytes: usize) -> Option<Reservation> {
-        (bytes > UNACCOUNTED_BYTES).then(|| self.budget.charge_response(bytes))
-    }
-
-    /// A view of this state. If there is no memory for one, try again after [`Replica::wait_for_tree_view`].
-    pub fn view(&self) -> Option<TreeView> {
-        let view = (!self.budget.views.is_full()).then(|| self.kv.read_view())?;
-        let _pins = self.budget.pin(&view);
-        Some(TreeView { view, _pins })
-    }
 }
 
 impl Replica {
@@ -123,14 +78,11 @@ impl Replica {
     /// If the node does not get to it in time. It has not run then.
     pub async fn read_tree<R: Send + 'static>(
         &self,
-        read: impl FnOnce(LatestTree<'_>) -> R + Send + 'static,
+        read: impl FnOnce(Latest<'_>) -> R + Send + 'static,
     ) -> Result<R, Error> {
         let budget = self.budget.clone();
-        let result = self.handle.local(move |machine| {
-            let (kv, budget) = (&*machine.kv(), &*budget);
-            read(LatestTree { kv, budget })
-        });
-        Ok(result.await?)
+        self.read_on_node(true, move |kv| read(Latest::new(kv, &budget)))
+            .await
     }
 
     /// Waits until a view probably fits in memory.
@@ -138,42 +90,22 @@ impl Replica {
         self.budget.views.reserve(Lane::Small, 1).await;
     }
 
-    /// Runs a long read on a blocking thread, with the memory for its result. The size is not known beforehand, so
-    /// the read is repeated with more memory until it fits.
+    /// Runs a long read on a blocking thread, with the memory for its result. It may be repeated with a higher limit.
     ///
     /// # Errors
-    /// [`MemoryError::Response`] if it never fits, or an error of the store.
+    /// [`MemoryError::Response`](crate::budget::MemoryError::Response) if it never fits, or an error of the store.
     pub async fn read_tree_view(
         &self,
-        view: TreeView,
+        view: PinnedView,
         read: impl Fn(Tree<'_>, Limit) -> Result<Vec<u8>, ListError> + Send + Sync + 'static,
     ) -> Result<(Vec<u8>, Reservation), Error> {
-        let job = Arc::new((view, read));
-        let (pool, mut wanted) = (&self.budget.responses, 4 * QUICK.bytes);
-        loop {
-            let mut memory = pool.reserve(Lane::Large, wanted).await;
-            // The result exists twice while it is encoded.
-            let limit = Limit {
-                bytes: memory.bytes() / 2,
-                ..Limit::NONE
-            };
-            let job = job.clone();
-            let attempt = blocking_read(move || match job.1(job.0.view.tree(), limit) {
-                Ok(result) => {
-                    memory.shrink_to(result.capacity());
-                    Ok(Some((result, memory)))
-                }
-                Err(ListError::Store(error)) => Err(error),
-                Err(_) => Ok(None),
-            });
-            match attempt.await? {
-                Some(result) => return Ok(result),
-                None if wanted >= pool.max(Lane::Large) => {
-                    return Err(self.budget.refuse(MemoryError::Response).into());
-                }
-                None => wanted = wanted.saturating_mul(4),
-            }
-        }
+        // The result exists twice while it is encoded.
+        let long = self.read_long(view, 2, move |view, limit| {
+            let result = read(view.tree(), limit)?;
+            let bytes = result.capacity();
+            Ok((result, bytes))
+        });
+        long.await
     }
 
     /// Like [`sync`](Replica::sync). Returns a revision whose effects the observer has seen.
@@ -198,31 +130,6 @@ impl Replica {
     /// # Errors
     /// If the store cannot be read.
     pub async fn tree_totals(&self) -> Result<Totals, Error> {
-        self.scan_tree(|tree| tree.totals()).await
-    }
-
-    async fn scan_tree<R: Send + 'static>(
-        &self,
-        scan: impl FnOnce(Tree<'_>) -> Result<R, ListError> + Send + 'static,
-    ) -> Result<R, Error> {
-        let view = loop {
-            match self.read_tree(|latest| latest.view()).await? {
-                Some(view) => break view,
-                None => self.wait_for_tree_view().await,
-            }
-        };
-        blocking_read(move || match scan(view.view.tree()) {
-            Ok(result) => Ok(result),
-            Err(ListError::Store(error)) => Err(error),
-            Err(_) => unreachable!("the scan has no limit"),
-        })
-        .await
-    }
-
-    /// Completes when the store holds data of another protocol than etcd's.
-    pub(crate) async fn reserved_keys_in_use(&self) {
-        let mut auth = self.auth.subscribe();
-        let found = auth.wait_for(|auth| auth.has_reserved_keys()).await.is_ok();
-        assert!(found, "the replica keeps the sender");
+        self.scan_reserved(|view| view.tree().totals()).await
     }
 }

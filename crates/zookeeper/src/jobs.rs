@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate::Reason;
 use quorate_replica::activity::TreeClient;
 use quorate_replica::budget::{MemoryError, Reservation};
-use quorate_replica::{Error, TreeView};
+use quorate_replica::{Error, PinnedView};
 use quorate_zookeeper_proto::{ConnectionId, Job, LongRead, Outcome, Reads, TICK_MS};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
@@ -23,7 +23,7 @@ pub(crate) type Done = Result<Option<Reservation>, Error>;
 /// What is left to do after the reads between two entries.
 enum Rest {
     Nothing(Option<Reservation>),
-    Long(Box<(LongRead, TreeView)>),
+    Long(Box<(LongRead, PinnedView)>),
     /// A long read is needed, and there is no memory for its view.
     Postponed,
 }

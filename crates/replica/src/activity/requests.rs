@@ -23,7 +23,7 @@ pub(crate) enum Served<'a> {
 
 /// What one operation did.
 #[derive(Clone, Copy)]
-pub(super) struct Touch<'a> {
+pub(crate) struct Touch<'a> {
     pub key: &'a [u8],
     pub read: usize,
     pub written: usize,

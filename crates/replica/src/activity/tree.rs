@@ -7,9 +7,9 @@ use std::time::Instant;
 use bytes::Bytes;
 use quorate_kv::zookeeper::{Command, DATA_PREFIX, Op};
 
+use super::ForeignClient;
 use super::requests::Touch;
 use super::sampler::Kind;
-use super::{Client, prefix};
 use crate::Replica;
 
 /// The sender of consecutive ZooKeeper requests that were executed together.
@@ -32,12 +32,6 @@ fn touch(op: &Op) -> Option<Touch<'_>> {
         read: 0,
         written: path.len() + data.map_or(0, Bytes::len),
     })
-}
-
-fn prefix_of(path: &[u8]) -> Vec<u8> {
-    let mut prefix = [DATA_PREFIX, prefix::of(path)].concat();
-    prefix.truncate(prefix::MAX_BYTES);
-    prefix
 }
 
 impl Replica {
@@ -66,19 +60,8 @@ impl Replica {
         kind: Kind,
         touches: impl Iterator<Item = Touch<'a>> + Clone,
     ) {
-        let ticket = self.begin_request(kind).backdated(client.begun);
-        self.activity.sampler.finish(&ticket);
-        let bytes = touches.clone().map(|touch| touch.read + touch.written).sum();
-        let Some(weight) = ticket.weight(bytes) else {
-            return;
-        };
-        let prefixes: Vec<_> = touches.clone().map(|touch| prefix_of(touch.key)).collect();
-        let touches = touches.zip(&prefixes).map(|(touch, key)| Touch { key, ..touch });
-        self.activity.add_touches(
-            &Client::new(client.address, None),
-            kind,
-            touches.collect(),
-            weight,
-        );
+        let TreeClient { address, begun } = client;
+        let user = None;
+        self.record_foreign(ForeignClient { address, user, begun }, DATA_PREFIX, kind, touches);
     }
 }

@@ -20,6 +20,39 @@ impl Replica {
             .requester(&caller.credentials, signer, &self.auth.state())?)
     }
 
+    /// Like [`requester`](Replica::requester), for a token of the form `USER:PASSWORD`. Such a token does not
+    /// expire, which suits clients that cannot log in.
+    pub(crate) async fn password_requester(&self, caller: &Caller) -> Result<Option<Requester>, Error> {
+        let Some(token) = caller
+            .credentials
+            .token
+            .as_deref()
+            .filter(|_| self.auth.is_enabled())
+        else {
+            return Ok(None);
+        };
+        let (name, password) = token.split_once(':').ok_or(AuthError::Failed)?;
+        let stored = || {
+            let auth = self.auth.state();
+            let user = auth.users().get(name).filter(|user| !user.no_password);
+            (user.map(|user| user.password.clone()), auth.revision())
+        };
+        let (passwords, (mut hash, mut revision)) = (&self.auth.passwords, stored());
+        if !hash
+            .as_ref()
+            .is_some_and(|hash| passwords.is_known(name, password, hash))
+        {
+            // The user may have just been added through another member.
+            Box::pin(self.sync_if_led()).await?;
+            (hash, revision) = stored();
+            if !Box::pin(passwords.check(caller.address, name, password, hash.as_ref())).await? {
+                return Err(AuthError::Failed.into());
+            }
+        }
+        let user = name.to_owned();
+        Ok(Some(Requester { user, revision }))
+    }
+
     /// Refuses a request that does not come from a user who may do everything.
     pub(crate) async fn check_root(&self, caller: &Caller) -> Result<(), Error> {
         let who = self.requester(caller).await?;

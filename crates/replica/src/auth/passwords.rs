@@ -94,6 +94,11 @@ impl Passwords {
         hashed.map_err(|error| Error::Internal(format!("cannot hash the password: {error}")))
     }
 
+    /// Whether [`check`](Passwords::check) has accepted this password for this hash before.
+    pub fn is_known(&self, user: &str, password: &str, hash: &Bytes) -> bool {
+        self.0.is_known(user, hash, &[user, "\0", password].concat())
+    }
+
     /// Whether a password is that of `user`, whose stored hash is `hash`; `None` if there is no such user. A
     /// check that has begun runs to its end even if the client hangs up, so a wrong password is always logged
     /// and costs its pause.
@@ -145,6 +150,14 @@ impl Login {
             return Err(LoginError::TooManyAttempts.into());
         }
         let _permit = logins.acquire().await.expect("it is never closed");
+        // After a restart, many requests with one password arrive together.
+        if self
+            .hash
+            .as_ref()
+            .is_some_and(|hash| shared.is_known(&self.user, hash, &credentials))
+        {
+            return Ok(true);
+        }
         let (exists, stored) = match &self.hash {
             Some(hash) => (true, hash.clone()),
             None => (false, shared.dummy_hash().await?),

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use quorate_kv::zookeeper::Command;
 
+use crate::reserved::batches;
 use crate::{Error, Replica, now_millis};
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -39,18 +40,12 @@ pub(crate) async fn run(replica: Arc<Replica>) {
 async fn sweep(replica: &Replica) -> Result<Duration, Error> {
     let (time, started) = (now_millis() as i64, Instant::now());
     let expired = replica
-        .scan_tree(move |tree| tree.expired(time, SEARCH_BYTES))
+        .scan_reserved(move |view| view.tree().expired(time, SEARCH_BYTES))
         .await?;
     let searched = started.elapsed();
     let has_more = expired.iter().map(|path| path.len()).sum::<usize>() >= SEARCH_BYTES;
     let max_bytes = COMMAND_BYTES.min(replica.max_request_bytes() / 4);
-    let mut expired = expired.into_iter().peekable();
-    while let Some(first) = expired.next() {
-        let (mut bytes, mut paths) = (first.len(), vec![first]);
-        while let Some(path) = expired.next_if(|path| bytes + path.len() <= max_bytes) {
-            bytes += path.len();
-            paths.push(path);
-        }
+    for paths in batches(expired, max_bytes, bytes::Bytes::len) {
         replica
             .propose_to_tree(Command::Sweep { time, paths }.encode())
             .await?;

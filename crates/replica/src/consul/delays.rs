@@ -1,0 +1,77 @@
+//! Ends lock-delays. The state machine has no clock, so the leader does this, whether or not it listens for Consul
+//! clients. It counts from the time at which it finds a delay, so a change of leader can only prolong one.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_kv::consul::Command;
+use tokio::time::Instant;
+
+use crate::reserved::batches;
+use crate::{Error, Replica};
+
+/// How often a follower checks whether it leads, and the pause after an error.
+const RETRY: Duration = Duration::from_millis(250);
+
+/// Each search reads all delays. The pause after it is at least this many times as long.
+const PAUSE_FACTOR: u32 = 10;
+
+/// The size of the keys in one command.
+const COMMAND_BYTES: usize = 32 << 10;
+
+/// When each delay ends, by its key and revision.
+type Deadlines = HashMap<(Bytes, i64), Instant>;
+
+/// Runs until the server ends.
+pub(crate) async fn run(replica: Arc<Replica>) {
+    replica.reserved_keys_in_use().await;
+    let mut deadlines = Deadlines::new();
+    loop {
+        while replica.leader() != Some(replica.id()) {
+            deadlines.clear();
+            tokio::time::sleep(RETRY).await;
+        }
+        if let Err(error) = end_due(&replica, &mut deadlines).await {
+            tracing::debug!(%error, "cannot end Consul lock-delays: retrying");
+            tokio::time::sleep(RETRY).await;
+            continue;
+        }
+        // Every applied delay notifies, whoever led then. So nothing else needs to wake this task.
+        let new_delays = replica.consul.waiters.new_delays.notified();
+        match deadlines.values().min() {
+            Some(next) => drop(tokio::time::timeout_at(*next, new_delays).await),
+            None => new_delays.await,
+        }
+    }
+}
+
+async fn end_due(replica: &Replica, deadlines: &mut Deadlines) -> Result<(), Error> {
+    let started = Instant::now();
+    let delays = replica.scan_reserved(|view| view.consul(None).delays()).await?;
+    let (now, known) = (Instant::now(), std::mem::take(deadlines));
+    let mut due = Vec::new();
+    for (key, delay) in delays {
+        let id = (key, delay.revision);
+        let deadline = known
+            .get(&id)
+            .copied()
+            .unwrap_or(now + Duration::from_millis(delay.millis));
+        if deadline <= now {
+            due.push(id.clone());
+        }
+        deadlines.insert(id, deadline);
+    }
+    let max_bytes = COMMAND_BYTES.min(replica.max_request_bytes() / 4);
+    for batch in batches(due, max_bytes, |(key, _)| key.len() + 12) {
+        replica
+            .propose_consul(None, Command::EndDelays(batch.clone()))
+            .await?;
+        for id in &batch {
+            deadlines.remove(id);
+        }
+    }
+    tokio::time::sleep_until(now + (now - started) * PAUSE_FACTOR).await;
+    Ok(())
+}
