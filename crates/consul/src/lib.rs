@@ -1,0 +1,83 @@
+//! Consul's KV and locks over HTTP, as a front end of a [`Replica`]. `docs/operations/consul.md` lists what is
+//! served. Status codes and the beginnings of error texts are Consul's, since clients act on them.
+//!
+//! | Modules | Job |
+//! | --- | --- |
+//! | `routes` | Finds the handler of a request, and refuses what is out of scope |
+//! | `kv`, `txn`, `session`, `cluster` | The handlers |
+//! | `request`, `body`, `object`, `duration` | Decoding: the URL, the body, and Go's conventions for JSON and time |
+//! | `response`, `json`, `error` | Encoding |
+
+mod body;
+mod cluster;
+mod duration;
+mod error;
+mod json;
+mod kv;
+mod object;
+mod request;
+mod response;
+mod routes;
+mod session;
+mod txn;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::http;
+use axum::response::{IntoResponse, Response};
+use futures_util::future::BoxFuture;
+use quorate_replica::Replica;
+use quorate_replica::budget::Link;
+
+use request::Request;
+
+/// The settings of the front end.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// The name of the datacenter. Requests for another one are refused.
+    pub datacenter: String,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options {
+            datacenter: "dc1".to_owned(),
+        }
+    }
+}
+
+/// The connection of a request.
+#[derive(Clone, Debug, Default)]
+pub struct Peer {
+    /// The client's address.
+    pub address: Option<SocketAddr>,
+    /// The transfers on the connection.
+    pub link: Arc<Link>,
+}
+
+/// Serves Consul's API on one thread.
+#[derive(Clone, Debug)]
+pub struct Frontend {
+    replica: Arc<Replica>,
+    options: Arc<Options>,
+}
+
+impl Frontend {
+    /// A front end for this replica.
+    pub fn new(replica: Arc<Replica>, options: Options) -> Frontend {
+        let options = Arc::new(options);
+        Frontend { replica, options }
+    }
+
+    /// Serves a request. The caller must have checked its origin.
+    pub fn serve(&self, peer: Peer, request: http::Request<Body>) -> BoxFuture<'static, Response> {
+        let frontend = self.clone();
+        Box::pin(async move {
+            let served = async { routes::serve(&Request::receive(frontend, peer, request).await?).await };
+            served.await.unwrap_or_else(IntoResponse::into_response)
+        })
+    }
+}
