@@ -5,12 +5,16 @@ import json
 import subprocess
 from pathlib import Path
 
+from api import Client
 from certificates import Authority
 from clients_support import TIMEOUT, Part, follower, gated, holder
 from servers import HOST, Consul, Quorate, Servers, consul_binary
 from targets import free_ports
 from zookeeper.harness import replace_leader
 
+ROOT = "root:secret"
+# A password may contain the token's separator.
+ALICE = "alice:pass:word"
 # Key, flags and value.
 ENTRIES = (
     ("data/binary", 0, bytes(range(256))),
@@ -122,12 +126,17 @@ class SecureQuorate(Quorate):
     def command(self, i: int) -> list[str]:
         return [f"{word},{self.secure_urls[i]}" if word.startswith("--listen-consul-urls=") else word for word in super().command(i)]
 
+    def role(self, i: int) -> str | None:
+        # The etcd port's status call would need credentials of its own. The token is ignored until authentication is enabled.
+        with Client(self.addresses[i], timeout=10, headers={"X-Consul-Token": ROOT}) as client:
+            if client.get("/v1/kv/ready").status != 404:
+                return None
+            return "leader" if client.get("/v1/status/leader").json() == self.peer_addresses[i] else "follower"
+
 
 def auth(part: Part) -> None:
     authority = Authority(str(part.directory))
     servers = SecureQuorate(part.binary(), authority)
-    # A password may contain the token's separator.
-    root, alice = "root:secret", "alice:pass:word"
 
     def administer(line: str, *options: str) -> None:
         part.output([part.binary(), *line.split(), f"--endpoints={','.join(servers.endpoints)}", f"--command-timeout={TIMEOUT}s", *options])
@@ -140,30 +149,30 @@ def auth(part: Part) -> None:
         part.check(name, result.returncode == 0 and output in (b"", result.stdout), result)
 
     with part.cluster(servers):
-        administer(f"user add {root}")
+        administer(f"user add {ROOT}")
         administer("user add alice --new-user-password=pass:word")
         administer("role add app")
         administer("role grant-permission app readwrite app/ --prefix")
         administer("user grant-role alice app")
         administer("auth enable")
 
-        allowed("root writes any key", consul(root, "kv put other/key hidden"))
-        allowed("a user writes within the role's prefix", consul(alice, "kv put app/key visible"))
+        allowed("root writes any key", consul(ROOT, "kv put other/key hidden"))
+        allowed("a user writes within the role's prefix", consul(ALICE, "kv put app/key visible"))
         leader = servers.leader()
         replace_leader(servers)
-        allowed("the token works on the restarted member", consul(alice, "kv get app/key", leader), b"visible\n")
-        allowed("a list is filtered", consul(alice, "kv get -recurse"), b"app/key:visible\n")
-        allowed("lock within the prefix", consul(alice, "lock app/job echo held"), b"held\n")
+        allowed("the token works on the restarted member", consul(ALICE, "kv get app/key", leader), b"visible\n")
+        allowed("a list is filtered", consul(ALICE, "kv get -recurse"), b"app/key:visible\n")
+        allowed("lock within the prefix", consul(ALICE, "lock app/job echo held"), b"held\n")
         for name, token, line in (
             ("a read without a token", "", "kv get app/key"),
             ("a write without a token", "", "kv put app/key changed"),
             ("a wrong password", "alice:pass", "kv put app/key changed"),
-            ("a read outside the prefix", alice, "kv get other/key"),
-            ("a write outside the prefix", alice, "kv put other/key changed"),
-            ("a deletion beyond the prefix", alice, "kv delete -recurse"),
-            ("a lock outside the prefix", alice, "lock other/job true"),
+            ("a read outside the prefix", ALICE, "kv get other/key"),
+            ("a write outside the prefix", ALICE, "kv put other/key changed"),
+            ("a deletion beyond the prefix", ALICE, "kv delete -recurse"),
+            ("a lock outside the prefix", ALICE, "lock other/job true"),
         ):
             part.refused(f"{name} is refused", consul(token, line), "403")
-        allowed("refused requests change nothing", consul(root, "kv get -recurse"), b"app/key:visible\nother/key:hidden\n")
-        administer("user revoke-role alice app", f"--user={root}")
-        part.refused("a revoked role no longer applies", consul(alice, "kv get app/key"), "403")
+        allowed("refused requests change nothing", consul(ROOT, "kv get -recurse"), b"app/key:visible\nother/key:hidden\n")
+        administer("user revoke-role alice app", f"--user={ROOT}")
+        part.refused("a revoked role no longer applies", consul(ALICE, "kv get app/key"), "403")

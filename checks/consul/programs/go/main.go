@@ -8,6 +8,7 @@ import (
 	"log"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -49,10 +50,11 @@ type contest struct {
 	limit   int
 	acquire acquireFunc
 
-	mutex   sync.Mutex
-	holders int
-	peak    int
-	turns   []int // For each worker, since the phase began.
+	mutex    sync.Mutex
+	holders  int
+	peak     int
+	turns    []int // For each worker, since the phase began.
+	rationed bool  // Neither primitive is fair. While this is set, workers that have had their turns let the others through.
 }
 
 func (c *contest) locked(action func()) {
@@ -82,8 +84,10 @@ func (c *contest) work(worker int, client *api.Client, failures *atomic.Int64) {
 				time.Sleep(100 * time.Millisecond)
 			}
 		}
-		// Neither primitive is fair: without a pause, one worker could starve the others.
-		time.Sleep(rand.N(300 * time.Millisecond))
+		for waiting := true; waiting; {
+			time.Sleep(20 * time.Millisecond)
+			c.locked(func() { waiting = c.rationed && c.turns[worker] >= turnsPerPhase })
+		}
 	}
 }
 
@@ -98,15 +102,13 @@ func destroySessions(client *api.Client, name string) error {
 	return err
 }
 
-// progressed reports whether every worker has had its turns and the limit has been reached.
-func (c *contest) progressed() (result bool) {
-	c.locked(func() {
-		result = c.peak >= c.limit
-		for _, turns := range c.turns {
-			result = result && turns >= turnsPerPhase
-		}
-	})
-	return result
+// await waits until the condition holds, and reports the outcome as a check.
+func (c *contest) await(name string, condition func() bool) {
+	passed := false
+	for deadline := time.Now().Add(timeout); !passed && time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
+		c.locked(func() { passed = condition() })
+	}
+	c.locked(func() { report(passed, c.name+": "+name, c.turns) })
 }
 
 func report(passed bool, name string, detail any) {
@@ -117,17 +119,12 @@ func report(passed bool, name string, detail any) {
 	}
 }
 
-func phase(name string, contests []*contest) {
+func beginPhase(contests []*contest, rationed bool) {
 	for _, c := range contests {
-		c.locked(func() { clear(c.turns) })
-	}
-	deadline := time.Now().Add(timeout)
-	for _, c := range contests {
-		for !c.progressed() && time.Now().Before(deadline) {
-			time.Sleep(20 * time.Millisecond)
-		}
-		passed := c.progressed()
-		c.locked(func() { report(passed, fmt.Sprintf("%s: every worker acquires %s", c.name, name), c.turns) })
+		c.locked(func() {
+			clear(c.turns)
+			c.rationed = rationed
+		})
 	}
 }
 
@@ -149,15 +146,27 @@ func main() {
 		}
 	}
 
-	phase("before the first kill", contests)
 	input := bufio.NewScanner(os.Stdin)
 	for kill := 1; kill <= kills; kill++ {
+		beginPhase(contests, false)
+		for _, c := range contests {
+			c.await(fmt.Sprintf("full contention before kill %d", kill), func() bool {
+				total := 0
+				for _, turns := range c.turns {
+					total += turns
+				}
+				return total >= turnsPerPhase*len(c.turns) && c.holders >= c.limit
+			})
+		}
 		before := failures.Load()
 		fmt.Println("request replace-leader")
 		if !input.Scan() {
 			log.Fatal("the harness has gone")
 		}
-		phase(fmt.Sprintf("after kill %d", kill), contests)
+		beginPhase(contests, true)
+		for _, c := range contests {
+			c.await(fmt.Sprintf("every worker acquires after kill %d", kill), func() bool { return slices.Min(c.turns) >= turnsPerPhase })
+		}
 		report(failures.Load() > before, fmt.Sprintf("kill %d interrupts the workers", kill), "no request failed")
 	}
 	for _, c := range contests {
