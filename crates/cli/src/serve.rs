@@ -11,8 +11,8 @@ use std::time::Duration;
 use quorate::tls::{Tls, TlsOptions, TlsTransport};
 use quorate::{Fatal, Handle, JoinError, Joined, Owner, StartError, TcpTransport, Transport, UnixSocket};
 use quorate_server::{
-    API_VERSION, Address, KvMachine, Member, Port, ServeError, ServerConfig, ServerOptions, Serves,
-    ZooKeeperPort, peer_address, peer_url,
+    API_VERSION, Address, ConsulPort, KvMachine, Member, Port, ServeError, ServerConfig, ServerOptions,
+    Serves, ZooKeeperPort, peer_address, peer_url,
 };
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
@@ -138,9 +138,14 @@ fn unavailable_addresses(settings: &Settings) -> impl Iterator<Item = Failure> {
         .zookeeper_ports
         .iter()
         .map(|port| Address::Tcp(port.address));
+    let consul = settings
+        .consul_ports
+        .iter()
+        .map(|port| Address::Tcp(port.address));
     addresses
         .cloned()
         .chain(zookeeper)
+        .chain(consul)
         .filter_map(|address| bind(&[address]).err())
 }
 
@@ -231,6 +236,8 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
         options.console = values.is_true("enable-console");
         options.zookeeper_ports = settings.zookeeper_ports.clone();
         options.zookeeper = settings.zookeeper.clone();
+        options.consul_ports = settings.consul_ports.clone();
+        options.consul = settings.consul.clone();
         let mut config = server_config(settings, joined);
         config.listeners = listeners;
         (config.client_tls, config.peer_tls) = (client_tls, peer_tls);
@@ -358,6 +365,8 @@ fn announce(settings: &Settings) {
     let peers: Vec<String> = plain.chain(tls).collect();
     let url = |port: &ZooKeeperPort| format!("{}://{}", if port.tls { "tls" } else { "tcp" }, port.address);
     let zookeeper: Vec<String> = settings.zookeeper_ports.iter().map(url).collect();
+    let url = |port: &ConsulPort| shown(&port.address, port.tls);
+    let consul: Vec<String> = settings.consul_ports.iter().map(url).collect();
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         name = settings.name,
@@ -365,6 +374,7 @@ fn announce(settings: &Settings) {
         clients = clients.join(","),
         peers = peers.join(","),
         zookeeper = (!zookeeper.is_empty()).then(|| zookeeper.join(",")),
+        consul = (!consul.is_empty()).then(|| consul.join(",")),
         "starting"
     );
 }

@@ -6,6 +6,7 @@
 mod addresses;
 mod auth;
 mod consistency;
+mod consul;
 mod limits;
 mod members;
 mod zookeeper;
@@ -20,11 +21,12 @@ use quorate::tls::TlsOptions;
 use quorate_base::NodeId;
 use quorate_server::backup::archive::BackupOptions;
 use quorate_server::{
-    AuthOptions, ConsistencyChecks, MemoryLimit, Port, Retention, ZooKeeperOptions, ZooKeeperPort, ids,
+    AuthOptions, ConsistencyChecks, ConsulOptions, ConsulPort, MemoryLimit, Port, Retention,
+    ZooKeeperOptions, ZooKeeperPort, ids,
 };
 
 pub use addresses::Listen;
-use addresses::{advertised, flag_of, peer_addresses, ports, urls};
+use addresses::{TakenAddresses, advertised, flag_of, peer_addresses, ports, urls};
 use limits::{
     auto_compaction, backup, client_threads, keep_alive, max_concurrent_streams, max_learners,
     max_request_bytes, memory_limit, progress_interval, slow_request, timing,
@@ -61,6 +63,10 @@ pub struct Settings {
     pub zookeeper_ports: Vec<ZooKeeperPort>,
     /// The settings of their front end.
     pub zookeeper: ZooKeeperOptions,
+    /// Addresses to bind for Consul clients.
+    pub consul_ports: Vec<ConsulPort>,
+    /// The settings of their front end.
+    pub consul: ConsulOptions,
     /// How much history is kept.
     pub auto_compaction: Option<Retention>,
     /// How many bytes the store may take.
@@ -183,8 +189,11 @@ impl Settings {
         let founders = errors.or_nothing(members.map(Some));
         let listen_peers = errors.or_nothing(peer_addresses(values, &listen_peer_urls));
         let ports = errors.or_nothing(ports(values, &listen_client_urls));
-        let zookeeper_ports = errors.or_nothing(zookeeper::ports(values, &ports, &listen_peers));
+        let mut taken = TakenAddresses::new(&ports, &listen_peers);
+        let zookeeper_ports = errors.or_nothing(zookeeper::ports(values, &mut taken));
         let zookeeper = zookeeper::options(values, &mut errors);
+        let consul_ports = errors.or_nothing(consul::ports(values, &mut taken));
+        let consul = errors.or_nothing(consul::options(values));
         let data_dir = errors.or_nothing(data_dir(values));
         let (heartbeat, election) = errors.or_nothing(timing(values));
         let max_learners = errors.or_nothing(max_learners(values));
@@ -206,7 +215,8 @@ impl Settings {
             .iter()
             .find(|port| port.tls)
             .map(|_| zookeeper::URLS);
-        let client_tls = tls(Side::Client, for_etcd.or(for_zookeeper));
+        let for_consul = consul_ports.iter().find(|port| port.tls).map(|_| consul::URLS);
+        let client_tls = tls(Side::Client, for_etcd.or(for_zookeeper).or(for_consul));
         let (Some(Founders { id, members }), []) = (founders, &errors.0[..]) else {
             return Err(errors);
         };
@@ -223,6 +233,8 @@ impl Settings {
             ports,
             zookeeper_ports,
             zookeeper,
+            consul_ports,
+            consul,
             auto_compaction,
             backup,
             // As in etcd, a negative number means no limit. So does 0, which [`Values::run_as`] has replaced

@@ -83,6 +83,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-zookeeper-proto",
         ],
     ),
+    ("quorate-consul", &["quorate", "quorate-kv", "quorate-replica"]),
     (
         "quorate-server",
         &[
@@ -92,6 +93,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-admin",
             "quorate-console",
             "quorate-etcd",
+            "quorate-consul",
             "quorate-kv",
             "quorate-replica",
             "quorate-zookeeper",
@@ -255,6 +257,7 @@ fn front_ends_do_not_bypass_authorization() {
     rust_files(&root().join("crates/etcd/src"), &mut files);
     rust_files(&root().join("crates/console/src"), &mut files);
     rust_files(&root().join("crates/zookeeper/src"), &mut files);
+    rust_files(&root().join("crates/consul/src"), &mut files);
     assert!(!files.is_empty());
     for file in files {
         let text = std::fs::read_to_string(&file).expect("a source file");

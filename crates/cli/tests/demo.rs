@@ -139,6 +139,19 @@ fn the_printed_connection_string_reaches_a_zookeeper_port() {
 }
 
 #[test]
+fn the_printed_consul_url_reaches_a_consul_port() {
+    let (dir, base, port) = (fresh_dir("demo-consul"), free_pairs(1), common::free_port());
+    let mut demo = Demo::start(&dir, base, &["--nodes=1", &format!("--consul={port}")]);
+    let line = demo.line("the Consul URL", |line| line.starts_with("Consul: "));
+    assert_eq!(line, format!("Consul:    http://127.0.0.1:{port}"));
+    let pids = pids(&demo.all_serve(1));
+    let datacenters = common::http_get(port, "/v1/catalog/datacenters");
+    says(&datacenters.expect("a response"), &["dc1"]);
+    drop(demo);
+    wait_until_gone(&pids);
+}
+
+#[test]
 fn three_nodes_come_up_one_is_killed_and_comes_back_and_ctrl_c_ends_all() {
     let dir = fresh_dir("demo");
     let base = free_pairs(3);

@@ -1,5 +1,6 @@
 //! Generates `docs/reference/metrics.md` from the `/metrics` of a running cluster, and checks that the page is
-//! current. The cluster has peers, TLS, a backup and a ZooKeeper port, so that its leader exports every series.
+//! current. The cluster has peers, TLS, a backup and ports for ZooKeeper and Consul clients, so that its leader
+//! exports every series.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +16,7 @@ lists the `quorate_*` series. The server also exports `etcd_*`, `grpc_*` and `pr
 names. For alerts and dashboards, see [Monitoring](../operations/monitoring.md).
 
 - `quorate_backup_*` series exist only with `--backup-to`.
+- `quorate_consul_*` series exist only with `--listen-consul-urls`.
 - `quorate_zookeeper_*` series exist only with `--listen-zookeeper-urls`. Nodes and sessions are counted by a scan
   of the tree, whose result is reused for 5 seconds or 50 times its duration, whichever is longer. A scrape does
   not wait for a slow scan: it gets the previous result, or none before the first.
@@ -73,6 +75,7 @@ async fn the_page_of_metrics_is_current() {
                 free_port()
             ),
             "--listen-zookeeper-urls=tcp://127.0.0.1:0".to_owned(),
+            "--listen-consul-urls=http://127.0.0.1:0".to_owned(),
             format!("--cert-file={}", certs.file("n1.crt")),
             format!("--key-file={}", certs.file("n1.key")),
         ] {

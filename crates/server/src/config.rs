@@ -12,7 +12,7 @@ use quorate_backup::archive::BackupOptions;
 use quorate_base::NodeId;
 use quorate_replica::{AuthOptions, ConsistencyChecks, Retention};
 
-use crate::{ZooKeeperOptions, ZooKeeperPort};
+use crate::{ConsulOptions, ConsulPort, ZooKeeperOptions, ZooKeeperPort};
 
 pub use quorate_etcd::{API_VERSION, CLUSTER_VERSION};
 pub use quorate_replica::{Member, peer_address, peer_url};
@@ -173,6 +173,10 @@ pub struct ServerOptions {
     pub zookeeper_ports: Vec<ZooKeeperPort>,
     /// The settings of that front end.
     pub zookeeper: ZooKeeperOptions,
+    /// Where to listen for Consul clients.
+    pub consul_ports: Vec<ConsulPort>,
+    /// The settings of their front end.
+    pub consul: ConsulOptions,
 }
 
 impl Default for ServerOptions {
@@ -184,6 +188,8 @@ impl Default for ServerOptions {
             console: true,
             zookeeper_ports: Vec::new(),
             zookeeper: ZooKeeperOptions::default(),
+            consul_ports: Vec::new(),
+            consul: ConsulOptions::default(),
         }
     }
 }

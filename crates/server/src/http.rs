@@ -1,9 +1,10 @@
 //! The HTTP side of the client ports: the routes for the JSON gateway, the console, health checks, metrics and
-//! the version. `connection` serves them, and lets gRPC calls bypass the router.
+//! the version. `connection` serves them, and lets gRPC calls and `consul` requests bypass the router.
 
 mod authority;
 mod connection;
 mod console;
+pub(crate) mod consul;
 mod cork;
 mod environment;
 pub(crate) mod metrics;
@@ -49,6 +50,7 @@ pub(crate) struct Context {
     pub etcd: Frontend,
     /// `None` without a port for ZooKeeper clients.
     pub zookeeper: Option<quorate_zookeeper::Frontend>,
+    pub consul_responses: Arc<consul::ResponseCounts>,
     pub backup: Option<Backup>,
     pub round_trips: Arc<RoundTrips>,
     pub health_checks: Arc<HealthChecks>,
@@ -117,8 +119,7 @@ async fn check_origin(State(ctx): Ctx, request: Request, next: Next) -> Response
     let sender = origins::page_origin(&ctx.config, &request);
     if let PageOrigin::Refused(origin) = sender {
         ctx.etcd.discard_body(request.into_body()).await;
-        let why = format!("cross-origin requests from {origin:?} are rejected; use --cors to allow them\n");
-        return text(StatusCode::FORBIDDEN, TEXT, why);
+        return refuse_origin(&origin);
     }
     let mut response = if request.method() == Method::OPTIONS {
         ctx.etcd.discard_body(request.into_body()).await;
@@ -131,6 +132,11 @@ async fn check_origin(State(ctx): Ctx, request: Request, next: Next) -> Response
         origins::allow(response.headers_mut(), origin);
     }
     response
+}
+
+fn refuse_origin(origin: &str) -> Response {
+    let why = format!("cross-origin requests from {origin:?} are rejected; use --cors to allow them\n");
+    text(StatusCode::FORBIDDEN, TEXT, why)
 }
 
 async fn discard_body(State(ctx): Ctx, request: Request) -> Request {

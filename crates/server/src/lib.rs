@@ -1,12 +1,12 @@
-//! Assembles a server process: a replica (`quorate-replica`), its front ends (`quorate-etcd`, `quorate-zookeeper`)
-//! and its backup (`quorate-backup`), with the listeners, TLS, health checks and metrics around them.
+//! Assembles a server process: a replica (`quorate-replica`), its front ends (`quorate-etcd`, `quorate-zookeeper`,
+//! `quorate-consul`) and its backup (`quorate-backup`), with the listeners, TLS, health checks and metrics around them.
 //!
 //! | Modules | Job |
 //! | --- | --- |
 //! | [`config`], [`server`] | Configuration, startup and shutdown |
 //! | `sockets`, `listener`, `tls` | Accept client connections and pass them to a protocol's handler |
 //! | `client_threads`, `open_files` | The threads that serve connections, and the connection limit |
-//! | `http` | The handler for HTTP: gRPC, the JSON gateway, health checks and metrics |
+//! | `http` | The handler for HTTP: gRPC, the JSON gateway, Consul's API, health checks and metrics |
 //! | `zookeeper` | The handler for ZooKeeper's protocol |
 //!
 //! [`backup`], [`ids`], [`machine`] and [`recover`] are re-exports from the other crates.
@@ -25,8 +25,10 @@ pub use config::{
     API_VERSION, Address, CLUSTER_VERSION, Member, Port, ServerConfig, ServerOptions, Serves, peer_address,
     peer_url,
 };
+pub use http::consul::ConsulPort;
 pub use open_files::raise_descriptor_limit;
 pub use quorate_backup as backup;
+pub use quorate_consul::Options as ConsulOptions;
 pub use quorate_replica::{
     AuthOptions, ConsistencyChecks, Jwt, JwtError, JwtOptions, KvMachine, MemoryLimit, Retention, ids,
     machine, recover,

@@ -96,7 +96,7 @@ struct Schemes {
 
 /// What the clients of a socket speak.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Protocol {
+pub(crate) enum Protocol {
     Http,
     ZooKeeper,
 }
@@ -120,12 +120,12 @@ impl Listener {
         Listener { socket, schemes }
     }
 
-    /// The listener for ZooKeeper clients: either all use TLS, or none.
-    pub fn for_zookeeper(socket: Socket, tls: Option<ClientTls>) -> Listener {
+    /// A listener whose clients either all use TLS, or none.
+    pub fn with_one_scheme(socket: Socket, tls: Option<ClientTls>, protocol: Protocol) -> Listener {
         let schemes = Schemes {
             plain: tls.is_none(),
             tls,
-            protocol: Protocol::ZooKeeper,
+            protocol,
             mismatches: SchemeMismatches::default(),
         };
         Listener { socket, schemes }

@@ -22,7 +22,7 @@ use crate::client_threads::Runtimes;
 use crate::config::{Address, Port, ServerConfig, ServerOptions, Serves};
 use crate::http::metrics::round_trips;
 use crate::http::{Context, HttpHandler};
-use crate::listener::{self, ConnectionHandler, Connections, Listener, Worker};
+use crate::listener::{self, ConnectionHandler, Connections, Listener, Protocol, Worker};
 use crate::open_files::{max_connections, raise_descriptor_limit};
 use crate::sockets::Socket;
 use crate::tls::ClientTls;
@@ -65,6 +65,7 @@ pub struct Server {
     running: Running,
     addresses: Vec<SocketAddr>,
     zookeeper_addresses: Vec<SocketAddr>,
+    consul_addresses: Vec<SocketAddr>,
     stop: watch::Sender<bool>,
     /// Accept connections.
     tasks: JoinSet<()>,
@@ -148,7 +149,13 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
         .iter()
         .map(|port| (Address::Tcp(port.address), port.tls));
     let zookeeper_sockets = bind(wanted, &config, &clients_on)?;
-    let [addresses, zookeeper_addresses] = [&sockets, &zookeeper_sockets].map(|sockets| {
+    let wanted = extra
+        .consul_ports
+        .iter()
+        .map(|port| (Address::Tcp(port.address), port.tls));
+    let consul_sockets = bind(wanted, &config, &clients_on)?;
+    let bound = [&sockets, &zookeeper_sockets, &consul_sockets];
+    let [addresses, zookeeper_addresses, consul_addresses] = bound.map(|sockets| {
         sockets
             .iter()
             .filter_map(|(_, address)| *address)
@@ -186,6 +193,7 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
         zookeeper,
         replica,
         backup,
+        consul_responses: Arc::default(),
         round_trips: Arc::default(),
         health_checks: Arc::default(),
         started: SystemTime::now(),
@@ -219,18 +227,24 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
         });
     }
     for (port, (socket, _)) in ctx.options.zookeeper_ports.iter().zip(zookeeper_sockets) {
-        let listener = Listener::for_zookeeper(socket, tls.clone().filter(|_| port.tls));
+        let listener =
+            Listener::with_one_scheme(socket, tls.clone().filter(|_| port.tls), Protocol::ZooKeeper);
         accept(listener, &|ctx| {
             Arc::new(ZooKeeperHandler(
                 ctx.zookeeper.clone().expect("a port starts the front end"),
             ))
         });
     }
+    for (port, (socket, _)) in ctx.options.consul_ports.iter().zip(consul_sockets) {
+        let listener = Listener::with_one_scheme(socket, tls.clone().filter(|_| port.tls), Protocol::Http);
+        accept(listener, &|ctx| Arc::new(HttpHandler::for_consul(ctx.clone())));
+    }
     Ok(Server {
         handle: ctx.replica.node().clone(),
         running,
         addresses,
         zookeeper_addresses,
+        consul_addresses,
         stop,
         tasks,
         connections,
@@ -271,6 +285,11 @@ impl Server {
     /// The bound ports for ZooKeeper clients, in the order of [`ServerOptions::zookeeper_ports`].
     pub fn zookeeper_addresses(&self) -> &[SocketAddr] {
         &self.zookeeper_addresses
+    }
+
+    /// The bound ports for Consul clients, in the order of [`ServerOptions::consul_ports`].
+    pub fn consul_addresses(&self) -> &[SocketAddr] {
+        &self.consul_addresses
     }
 
     /// The node.

@@ -125,6 +125,9 @@ pub struct DemoArgs {
     /// Also serve ZooKeeper clients, on each node's client port + 3
     #[arg(long)]
     pub zookeeper: bool,
+    /// Also serve Consul clients, on PORT and up [default: 8500]
+    #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "8500", value_parser = clap::value_parser!(u16).range(1..=65_000))]
+    pub consul: Option<u16>,
 }
 
 impl DemoArgs {

@@ -153,8 +153,13 @@ fn plan(args: &DemoArgs) -> Result<Vec<Plan>, Failure> {
         if let Some(port) = zookeeper_port {
             check_port(port, &format!("{name} needs it for ZooKeeper clients"), args)?;
         }
+        let consul_port = args.consul.map(|first| first + k);
+        if let Some(port) = consul_port {
+            check_consul_port(port, &name)?;
+        }
         plans.push(Plan {
             zookeeper_address: zookeeper_port.map(|port| format!("127.0.0.1:{port}")),
+            consul_url: consul_port.map(url),
             client_url: url(client_port(k)),
             peer_url: peer_url(k),
             peer_port: client_port(k) + 1,
@@ -181,6 +186,16 @@ fn check_port(port: u16, why: &str, args: &DemoArgs) -> Result<(), Failure> {
             )))
         }
     }
+}
+
+fn check_consul_port(port: u16, node: &str) -> Result<(), Failure> {
+    let other = if port < 18_500 { 18_500 } else { 8_500 };
+    let bound = TcpListener::bind((Ipv4Addr::LOCALHOST, port));
+    bound.map(drop).map_err(|error| {
+        Failure::refused(format!(
+            "demo: cannot use port {port} ({error}); {node} needs it for Consul clients. Try --consul {other}"
+        ))
+    })
 }
 
 /// Makes the directory, or checks that it belongs to a demo with the same options. A node's id follows from

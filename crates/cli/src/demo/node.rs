@@ -40,6 +40,8 @@ pub struct Plan {
     pub peer_port: u16,
     /// `host:port` for ZooKeeper clients, if it serves them.
     pub zookeeper_address: Option<String>,
+    /// Its URL for Consul clients, if it serves them.
+    pub consul_url: Option<String>,
     /// `--initial-cluster`.
     pub cluster: String,
     /// `--data-dir`.
@@ -312,6 +314,11 @@ fn spawn(plan: &Plan, blocked: &str) -> io::Result<Child> {
         .arg("--initial-cluster-token=quorate-demo")
         .args(plan.certs.iter().flat_map(|certs| certs.of_server(&plan.name)))
         .args(zookeeper)
+        .args(
+            plan.consul_url
+                .iter()
+                .map(|url| format!("--listen-consul-urls={url}")),
+        )
         .arg("--log-format=console")
         .arg("--exit-with-parent")
         .env_clear()

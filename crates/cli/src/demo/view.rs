@@ -190,16 +190,17 @@ fn introduction(args: &DemoArgs, plans: &[Plan], console: &str) -> String {
         .collect();
     let program = std::env::current_exe().map_or("quorate".to_owned(), |path| output::shell_word(&path));
     let (zookeeper, zookeeper_example) = zookeeper_lines(plans, args.tls);
+    let (consul, consul_example) = consul_lines(plans, &options);
     format!(
         "Running a cluster of {}. Data and logs: {}\n\
-         Endpoints: {endpoints}\n{zookeeper}\
+         Endpoints: {endpoints}\n{zookeeper}{consul}\
          Console:   {console}\n\n\
          Try in another terminal:\n  \
            export ETCDCTL_ENDPOINTS={endpoints}\n{exports}  \
            {program} put greeting hello\n  \
            {program} get greeting\n  \
            {program} member replace n1 --dry-run \\\n    --name new --peer-urls {}://127.0.0.1:{}\n  \
-           etcdctl get greeting\n{zookeeper_example}  \
+           etcdctl get greeting\n{zookeeper_example}{consul_example}  \
            curl -s {}/version{options}\n  \
            kill -9 PID                (any node; it restarts after {} s)\n\n\
          Press Ctrl-C to stop the cluster.\n",
@@ -231,6 +232,26 @@ fn zookeeper_lines(plans: &[Plan], tls: bool) -> (String, String) {
             format!("  zkCli.sh -server {first} create /greeting hello\n"),
         ),
     }
+}
+
+/// The line with the address for Consul clients, and commands to try. `curl_options` name the TLS files.
+fn consul_lines(plans: &[Plan], curl_options: &str) -> (String, String) {
+    let urls: Vec<&str> = plans
+        .iter()
+        .filter_map(|plan| plan.consul_url.as_deref())
+        .collect();
+    let (first, address) = match urls[..] {
+        [] => return Default::default(),
+        [only] => (only, only.to_owned()),
+        [first, .., last] => (first, format!("{first} to {last}")),
+    };
+    (
+        format!("Consul:    {address}\n"),
+        format!(
+            "  curl -s -X PUT -d hello {first}/v1/kv/greeting{curl_options}\n  \
+               curl -s '{first}/v1/kv/greeting?raw'{curl_options}\n"
+        ),
+    )
 }
 
 /// A client's files, quoted for a shell, by the name of their option in `quorate`, `etcdctl` and `curl`.

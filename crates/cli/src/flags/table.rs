@@ -33,6 +33,7 @@ pub enum Section {
     Tls,
     Authentication,
     ZooKeeper,
+    Consul,
     Monitoring,
     Ignored,
     Unsupported,
@@ -52,6 +53,7 @@ impl Section {
             Section::Tls => "TLS",
             Section::Authentication => "Authentication",
             Section::ZooKeeper => "ZooKeeper clients",
+            Section::Consul => "Consul clients",
             Section::Monitoring => "Logging and metrics",
             Section::Ignored => "Ignored etcd flags",
             Section::Unsupported => "Unsupported etcd flags",
@@ -243,6 +245,8 @@ pub const TABLE: &[Flag] = &[
     as_etcd(Section::ZooKeeper, "zookeeper-max-session-timeout", Duration, "40s", "Longest session timeout granted to a ZooKeeper client. The shortest is 4s."),
     as_etcd(Section::ZooKeeper, "zookeeper-jaas-file", Text, "", "JAAS file with the users for SASL DIGEST-MD5: the user_NAME=\"password\" options in its Server section. Read at startup."),
     as_etcd(Section::ZooKeeper, "zookeeper-super-digest", Text, "", "Digest identity that bypasses all ACLs, as USER:HASH. The format is that of ZooKeeper's DigestAuthenticationProvider.superDigest."),
+    as_etcd(Section::Consul, "listen-consul-urls", List, "", "URLs to listen on for clients of Consul's KV and locks: http://HOST:PORT, or https://HOST:PORT with --cert-file."),
+    as_etcd(Section::Consul, "consul-datacenter", Text, "dc1", "Datacenter name that Consul clients see. Requests for any other are refused."),
     as_etcd(Section::Monitoring, "log-level", Word(&["debug", "info", "warn", "error", "dpanic", "panic", "fatal"]), "info", "Log level: debug, info, warn or error. dpanic, panic and fatal are treated as error."),
     as_etcd(Section::Monitoring, "log-format", Word(&["json", "console", "text"]), "json", "Log format: json or console (alias: text). If unset, console is used on a terminal and json elsewhere."),
     as_etcd(Section::Monitoring, "log-outputs", List, "default", "Log destination: stderr (aliases: default, systemd/journal), stdout, or the path of one file."),
@@ -388,7 +392,7 @@ mod tests {
                 "backup-retention",
             ]
             .contains(&flag.name)
-                || flag.section == Section::ZooKeeper;
+                || matches!(flag.section, Section::ZooKeeper | Section::Consul);
             assert!(
                 ours || names.contains(&flag.name),
                 "--{} is not a flag of etcd",

@@ -1,7 +1,7 @@
 //! The URLs in the flags: where this server listens, for members and for clients, and where it says that it
 //! can be reached.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use quorate_server::{Address, Port, Serves};
 
@@ -129,6 +129,44 @@ pub(super) fn flag_of(port: &Port) -> &'static str {
         Serves::Everything | Serves::Grpc => "listen-client-urls",
         Serves::Http => "listen-client-http-urls",
         Serves::Metrics => "listen-metrics-urls",
+    }
+}
+
+/// The addresses that listeners have so far, each with the flag that names it.
+pub(super) struct TakenAddresses(Vec<(Address, &'static str)>);
+
+impl TakenAddresses {
+    pub fn new(clients: &[Port], peers: &Listen) -> TakenAddresses {
+        let clients = clients.iter().map(|port| (port.address.clone(), flag_of(port)));
+        let peers = peers.plain.iter().chain(&peers.tls);
+        TakenAddresses(
+            clients
+                .chain(peers.map(|at| (at.clone(), "listen-peer-urls")))
+                .collect(),
+        )
+    }
+
+    /// Takes an address for `flag`, unless a listener has it already.
+    pub fn claim(&mut self, values: &Values, flag: &'static str, at: SocketAddr) -> Result<()> {
+        let (address, called) = (Address::Tcp(at), values.called(flag));
+        // Port 0 is a new free port each time.
+        match self
+            .0
+            .iter()
+            .find(|(other, _)| *other == address && at.port() != 0)
+        {
+            Some((_, other)) if *other == flag => wrong(format!(
+                "{called} lists {address} twice; give each URL its own address"
+            )),
+            Some((_, other)) => wrong(format!(
+                "{} and {called} both use {address}; give each its own address",
+                values.called(other)
+            )),
+            None => {
+                self.0.push((address, flag));
+                Ok(())
+            }
+        }
     }
 }
 

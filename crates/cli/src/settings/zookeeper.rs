@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use quorate_server::{Address, Port, ZooKeeperOptions, ZooKeeperPort};
+use quorate_server::{Address, ZooKeeperOptions, ZooKeeperPort};
 use quorate_zookeeper::{MIN_TIMEOUT_MS, parse_jaas};
 
-use super::addresses::{Listen, flag_of, without_brackets};
+use super::addresses::{TakenAddresses, without_brackets};
 use super::{Result, SettingsErrors, wrong};
 use crate::flags::Values;
 use crate::urls::Url;
@@ -27,37 +27,14 @@ const MAX_JAAS_BYTES: u64 = 16 << 20;
 const DIGEST_BYTES: usize = 20;
 
 /// The ports for ZooKeeper clients. None may share its address with another listener.
-pub(super) fn ports(values: &Values, clients: &[Port], peers: &Listen) -> Result<Vec<ZooKeeperPort>> {
+pub(super) fn ports(values: &Values, taken: &mut TakenAddresses) -> Result<Vec<ZooKeeperPort>> {
     if values.get(URLS).is_empty() {
         return Ok(Vec::new());
     }
-    let clients = clients.iter().map(|port| (port.address.clone(), flag_of(port)));
-    let peers = peers.plain.iter().chain(&peers.tls);
-    let mut taken: Vec<_> = clients
-        .chain(peers.map(|at| (at.clone(), "listen-peer-urls")))
-        .collect();
     let (called, mut ports) = (values.called(URLS), Vec::new());
     for url in values.get(URLS).split(',') {
         let port = port(&called, url.trim())?;
-        let address = Address::Tcp(port.address);
-        // Port 0 is a new free port each time.
-        match taken
-            .iter()
-            .find(|(other, _)| *other == address && port.address.port() != 0)
-        {
-            Some((_, URLS)) => {
-                return wrong(format!(
-                    "{called} lists {address} twice; give each URL its own address"
-                ));
-            }
-            Some((_, flag)) => {
-                return wrong(format!(
-                    "{} and {called} both use {address}; give each its own address",
-                    values.called(flag)
-                ));
-            }
-            None => taken.push((address, URLS)),
-        }
+        taken.claim(values, URLS, port.address)?;
         ports.push(port);
     }
     Ok(ports)

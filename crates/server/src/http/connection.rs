@@ -1,5 +1,5 @@
-//! Serves HTTP/1.1 and HTTP/2 on a connection. gRPC calls go straight to the etcd front end; all other requests
-//! go through the router. What is not HTTP closes its connection and nothing else.
+//! Serves HTTP/1.1 and HTTP/2 on a connection. gRPC calls and Consul requests go straight to their front end;
+//! all other requests go through the router. What is not HTTP closes its connection and nothing else.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -20,6 +20,7 @@ use quorate_replica::budget::Link;
 use tokio::sync::watch;
 
 use super::authority::AnyAuthority;
+use super::consul::Consul;
 use super::cork::{Cork, drive};
 use super::{Context, console, not_found, routes};
 use crate::config::Serves;
@@ -39,14 +40,26 @@ const _: () = assert!(CONNECTION_WINDOW as usize > Link::MAX_QUEUED_BYTES);
 /// The handler for a port that speaks HTTP.
 pub(crate) struct HttpHandler {
     ctx: Arc<Context>,
-    serves: Serves,
-    router: Router,
+    api: Api,
+}
+
+/// What a port serves.
+enum Api {
+    Etcd { serves: Serves, router: Router },
+    Consul(Consul),
 }
 
 impl HttpHandler {
     pub fn new(ctx: Arc<Context>, serves: Serves) -> HttpHandler {
         let router = routes(&ctx, serves);
-        HttpHandler { ctx, serves, router }
+        let api = Api::Etcd { serves, router };
+        HttpHandler { ctx, api }
+    }
+
+    /// The handler for a port of Consul clients.
+    pub fn for_consul(ctx: Arc<Context>) -> HttpHandler {
+        let api = Api::Consul(Consul::new(ctx.clone()));
+        HttpHandler { ctx, api }
     }
 }
 
@@ -91,7 +104,17 @@ impl Service<Request<Incoming>> for ConnectionService {
     type Future = GrpcResponse;
 
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
-        let HttpHandler { ctx, serves, router } = &*self.handler;
+        let HttpHandler { ctx, api } = &*self.handler;
+        let (serves, router) = match api {
+            Api::Etcd { serves, router } => (serves, router),
+            Api::Consul(consul) => {
+                let peer = quorate_consul::Peer {
+                    address: self.peer.address,
+                    link: self.peer.link.clone(),
+                };
+                return consul.serve(peer, request.map(Body::new));
+            }
+        };
         if matches!(serves, Serves::Everything | Serves::Grpc) && is_grpc(&request) {
             if request.uri().path() == GRPC_METHOD {
                 return console::serve_grpc(ctx, &self.peer, request);

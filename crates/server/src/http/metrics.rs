@@ -48,6 +48,7 @@ pub(super) async fn render(ctx: &Context) -> String {
     if let Some(zookeeper) = &ctx.zookeeper {
         zookeeper.render_metrics(&mut page).await;
     }
+    super::consul::render_metrics(ctx, &mut page);
     process::render(&mut page, ctx.started);
     page.quorate(metrics, &status);
     page.gauge(

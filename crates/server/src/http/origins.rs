@@ -41,6 +41,20 @@ pub(super) fn page_origin<B>(config: &ServerConfig, request: &Request<B>) -> Pag
     }
 }
 
+/// The host of a browser's request without an origin, if that host is not this server's. A page whose name was
+/// rebound to this server's address sends `GET` without an origin, which matters where `GET` reads data. Other
+/// clients may use any name, so this relies on the user agent.
+pub(super) fn rebound_host<B>(config: &ServerConfig, request: &Request<B>) -> Option<String> {
+    let agent = request.headers().get(header::USER_AGENT)?;
+    if !agent.as_bytes().starts_with(b"Mozilla/")
+        || request.headers().contains_key(header::ORIGIN)
+        || config.cors.iter().any(|allowed| allowed == "*")
+    {
+        return None;
+    }
+    host(request).filter(|host| !is_known(config, host))
+}
+
 /// The `host:port` that the client asked for.
 fn host<B>(request: &Request<B>) -> Option<String> {
     let named = request

@@ -1,0 +1,127 @@
+//! The ports for Consul clients: their settings, the checks on requests from web pages, and the metrics. Requests
+//! go straight to the front end; these ports serve nothing else.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
+use axum::response::Response;
+use quorate::MetricsText;
+use quorate_consul::{Frontend, Peer};
+use quorate_etcd::GrpcResponse;
+
+use super::origins::{self, PageOrigin};
+use super::{Context, TEXT, refuse_origin, text};
+
+const ALLOWED_HEADERS: &str = "accept, content-type, authorization, x-consul-token";
+const EXPOSED_HEADERS: &str = "x-consul-index, x-consul-knownleader, x-consul-lastcontact";
+
+/// An address to listen on for Consul clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConsulPort {
+    /// The address to bind.
+    pub address: SocketAddr,
+    /// Whether clients must use TLS, with the certificates of
+    /// [`ServerConfig::client_tls`](crate::ServerConfig::client_tls). Otherwise they must not.
+    pub tls: bool,
+}
+
+impl ConsulPort {
+    /// A port with or without TLS.
+    pub fn new(address: SocketAddr, tls: bool) -> ConsulPort {
+        ConsulPort { address, tls }
+    }
+}
+
+/// Serves the Consul requests of one port and thread.
+pub(super) struct Consul {
+    ctx: Arc<Context>,
+    frontend: Frontend,
+}
+
+impl Consul {
+    pub fn new(ctx: Arc<Context>) -> Consul {
+        let frontend = Frontend::new(ctx.replica.clone(), ctx.options.consul.clone());
+        Consul { ctx, frontend }
+    }
+
+    /// Dropping the future ends a blocking query. The connection does that when its client disconnects.
+    pub fn serve(&self, peer: Peer, request: Request<Body>) -> GrpcResponse {
+        let ctx = self.ctx.clone();
+        let sender = origins::page_origin(&ctx.config, &request);
+        let own_response = if let PageOrigin::Refused(origin) = &sender {
+            Some(refuse_origin(origin))
+        } else if let Some(host) = origins::rebound_host(&ctx.config, &request) {
+            let why = format!(
+                "browser requests for the host {host:?} are rejected; use --host-whitelist to allow them\n"
+            );
+            Some(text(StatusCode::FORBIDDEN, TEXT, why))
+        } else {
+            (request.method() == Method::OPTIONS).then(|| text(StatusCode::OK, TEXT, ""))
+        };
+        let response = match own_response {
+            None => self.frontend.serve(peer, request),
+            Some(response) => {
+                let (ctx, body) = (ctx.clone(), request.into_body());
+                Box::pin(async move {
+                    ctx.etcd.discard_body(body).await;
+                    response
+                })
+            }
+        };
+        Box::pin(async move {
+            let mut response = response.await;
+            if let PageOrigin::Allowed(origin) = sender {
+                allow(response.headers_mut(), origin);
+            }
+            ctx.consul_responses.count(&response);
+            Ok(response)
+        })
+    }
+}
+
+fn allow(headers: &mut HeaderMap, origin: HeaderValue) {
+    origins::allow(headers, origin);
+    for (name, value) in [
+        (header::ACCESS_CONTROL_ALLOW_HEADERS, ALLOWED_HEADERS),
+        (header::ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED_HEADERS),
+    ] {
+        headers.insert(name, HeaderValue::from_static(value));
+    }
+}
+
+/// The number of responses in each status class, from 2xx to 5xx.
+#[derive(Debug, Default)]
+pub(crate) struct ResponseCounts([AtomicU64; 4]);
+
+impl ResponseCounts {
+    const FIRST_CLASS: usize = 2;
+
+    fn count(&self, response: &Response) {
+        let class = usize::from(response.status().as_u16() / 100);
+        if let Some(count) = class.checked_sub(Self::FIRST_CLASS).and_then(|at| self.0.get(at)) {
+            count.fetch_add(1, Relaxed);
+        }
+    }
+}
+
+/// Adds the series about Consul clients, if there is a port for them.
+pub(super) fn render_metrics(ctx: &Context, page: &mut MetricsText) {
+    if ctx.options.consul_ports.is_empty() {
+        return;
+    }
+    let name = "quorate_consul_requests_total";
+    let help = "Answered Consul requests. The class is that of the HTTP status: 2xx, 3xx, 4xx or 5xx.";
+    page.family(name, "counter", help);
+    for (class, count) in (ResponseCounts::FIRST_CLASS..).zip(&ctx.consul_responses.0) {
+        page.sample(name, &format!("class=\"{class}xx\""), count.load(Relaxed));
+    }
+    page.gauge(
+        "quorate_consul_blocked_queries",
+        "Consul blocking queries that wait for a change.",
+        ctx.replica.blocked_queries(),
+    );
+}
