@@ -3,6 +3,7 @@
 
 mod auth;
 mod bounded;
+mod consul;
 mod consul_codec;
 mod crash;
 mod damage;
