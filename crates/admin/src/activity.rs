@@ -119,7 +119,7 @@ records! {
         pub remaining_ttl: Option<i64>,
         /// The client that granted or last renewed it, if known.
         pub owner: Option<Owner>,
-        /// Whether it belongs to a ZooKeeper session. Such a lease cannot be renewed or revoked by its ID.
+        /// Whether it belongs to a ZooKeeper or Consul session. Such a lease cannot be renewed or revoked by its ID.
         pub is_session: bool,
         /// The number of its keys.
         pub key_count: u64,

@@ -130,7 +130,7 @@ records! {
         pub lease_gone: Skipped,
         /// Keys that are left alone, because they now have a lease that they did not have then, like a held lock.
         pub leased: Skipped,
-        /// Keys that differ and are left alone, because they hold ZooKeeper's tree and sessions.
+        /// Keys that differ and are left alone, because they hold the data of ZooKeeper or Consul clients.
         pub reserved: Skipped,
         /// Whether all changes fit into one transaction.
         pub atomic: bool,
@@ -184,7 +184,7 @@ records! {
         pub lease_gone: Skipped,
         /// Keys that are left alone, because they now have a lease that they did not have then, like a held lock.
         pub leased: Skipped,
-        /// Keys that differ and are left alone, because they hold ZooKeeper's tree and sessions.
+        /// Keys that differ and are left alone, because they hold the data of ZooKeeper or Consul clients.
         pub reserved: Skipped,
     }
 

@@ -22,7 +22,7 @@ pub enum Retention {
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// How much history a store with ZooKeeper's data keeps if nothing is configured.
+/// How much history a store with ZooKeeper or Consul data keeps if nothing is configured.
 const DEFAULT_RETENTION: Duration = Duration::from_secs(600);
 
 /// How often the history is cut, with [`Retention::Revisions`].
@@ -94,7 +94,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
             replica.reserved_keys_in_use().await;
             tracing::warn!(
                 retention = ?DEFAULT_RETENTION,
-                "ZooKeeper clients never compact: automatic compaction is now on, also for etcd's keys; \
+                "ZooKeeper and Consul clients never compact: automatic compaction is now on, also for etcd's keys; \
                  set --auto-compaction-retention to keep more history"
             );
             Retention::Time(DEFAULT_RETENTION)

@@ -26,9 +26,8 @@ impl Replica {
         }
         Err(Error::Refused {
             code: Code::FailedPrecondition,
-            message:
-                "the keys under __quorate/ hold ZooKeeper's tree, which only ZooKeeper clients can change"
-                    .into(),
+            message: "the keys under __quorate/ are read-only: only ZooKeeper and Consul clients change them"
+                .into(),
         })
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_admin::cluster::EventKind;
+use quorate_kv::consul::{DELAY_PREFIX, Proposal, SESSION_PREFIX};
 use quorate_kv::zookeeper::{self, ChangeKind, Effect};
 use quorate_kv::{Applied, Command, Kv, Response, ResponseOp};
 
@@ -82,8 +83,9 @@ impl Recorder {
         self.revision = applied.revision;
         match &applied.response {
             Response::DeleteRange(delete) => delete.deleted >= MASS_DELETE as i64,
-            // The response says nothing about the nodes.
+            // These responses say nothing about what was deleted.
             Response::Txn(_) if zookeeper::Command::is_encoded_in(command) => true,
+            Response::Txn(_) if Proposal::is_encoded_in(command) => true,
             Response::Txn(txn) => deleted_by(&txn.responses) >= MASS_DELETE as i64,
             _ => is_revoke,
         }
@@ -117,9 +119,12 @@ impl Recorder {
         }
     }
 
-    #[cold]
     fn report_keys(&self, kv: &Kv, command: &Bytes) {
-        let Some((count, prefix)) = mass_delete(kv.just_deleted()) else {
+        let is_bookkeeping = |key: &[u8]| {
+            (key.starts_with(SESSION_PREFIX) || key.starts_with(DELAY_PREFIX))
+                && kv.auth().has_reserved_keys()
+        };
+        let Some((count, prefix)) = mass_delete(kv.just_deleted().filter(|key| !is_bookkeeping(key))) else {
             return;
         };
         let (revision, user) = (self.revision, escaped(&self.user));

@@ -6,7 +6,7 @@ use std::time::{Instant, SystemTime};
 
 use bytes::Bytes;
 use quorate::{Histogram, MetricsText};
-use quorate_kv::{Applied, AuthChange, Command, Error, Kv, Response, zookeeper};
+use quorate_kv::{Applied, AuthChange, Command, Error, Kv, Response, consul, zookeeper};
 use quorate_proto::quoratepb::auth_command::Change;
 
 const APPLY_SECONDS: [f64; 20] = doubling(0.0001);
@@ -131,6 +131,9 @@ impl Timings {
 fn operation(command: &Bytes, response: Option<&Response>) -> &'static str {
     if zookeeper::Command::is_encoded_in(command) {
         return "ZooKeeper";
+    }
+    if consul::Proposal::is_encoded_in(command) {
+        return "Consul";
     }
     match response {
         Some(Response::Put(_)) => return "Put",

@@ -287,10 +287,7 @@ async fn try_to_change_the_tree(one: &One, caller: &Caller) {
         refusals.push(replica.delete_keys(caller, delete).await.unwrap_err());
     }
     for refusal in refusals {
-        assert!(
-            refusal.to_string().contains("only ZooKeeper clients"),
-            "{refusal}"
-        );
+        assert!(refusal.to_string().contains("are read-only"), "{refusal}");
     }
 }
 
