@@ -5,7 +5,7 @@
 //! | --- | --- |
 //! | `routes` | Finds the handler of a request, and refuses what is out of scope |
 //! | `kv`, `txn`, `session`, `cluster` | The handlers |
-//! | `request`, `body`, `object`, `duration` | Decoding: the URL, the body, and Go's conventions for JSON and time |
+//! | `request`, `body`, `object`, `duration`, `text` | Decoding: the URL, the body, and Go's conventions for JSON, time and text |
 //! | `response`, `json`, `error` | Encoding |
 
 mod body;
@@ -19,6 +19,7 @@ mod request;
 mod response;
 mod routes;
 mod session;
+mod text;
 mod txn;
 
 use std::net::SocketAddr;

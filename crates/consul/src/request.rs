@@ -14,6 +14,7 @@ use quorate_replica::{Caller, QueryOptions, Replica};
 
 use crate::body::Content;
 use crate::error::{Error, bad_request, invalid};
+use crate::text::{Quoted, is_unprintable};
 use crate::{Frontend, Peer, duration};
 
 const DEFAULT_WAIT: Duration = Duration::from_secs(300);
@@ -81,7 +82,6 @@ impl Request {
         let body = Content::receive(frontend.replica.budget(), &peer.link, body, awaits_continue).await?;
         let path = unescape(parts.uri.path().as_bytes());
         let path = path.ok_or_else(|| bad_request("Invalid escape in the path"))?;
-        let is_unprintable = |c: char| c.is_control() || (c.is_whitespace() && c != ' ');
         if path
             .utf8_chunks()
             .any(|chunk| chunk.valid().contains(is_unprintable))
@@ -134,7 +134,10 @@ impl Request {
                 Err(error) if *error.kind() == IntErrorKind::PosOverflow => "value out of range",
                 _ => "invalid syntax",
             };
-            Err(invalid(format!("strconv.ParseUint: parsing {text:?}: {why}")))
+            Err(invalid(format!(
+                "strconv.ParseUint: parsing {}: {why}",
+                Quoted(value)
+            )))
         };
         self.get(name).map(parse).transpose()
     }
@@ -191,12 +194,7 @@ impl Request {
                 .map(Duration::from_nanos)
         };
         let max_stale = self.nonempty("max_stale").map(|text| {
-            let malformed = || {
-                bad_request(format!(
-                    "Invalid max_stale value {:?}",
-                    String::from_utf8_lossy(text)
-                ))
-            };
+            let malformed = || bad_request(format!("Invalid max_stale value {}", Quoted(text)));
             duration(text).ok_or_else(malformed)
         });
         let max_stale = max_stale.transpose()?.and_then(positive);
@@ -231,7 +229,12 @@ fn encode_query<'a>(parameters: impl IntoIterator<Item = &'a (Bytes, Bytes)>) ->
     let pair = |(name, value): &(Bytes, Bytes)| {
         format!("{}={}", percent_encode(name, QUERY), percent_encode(value, QUERY))
     };
-    parameters.into_iter().map(pair).collect::<Vec<_>>().join("&")
+    parameters
+        .into_iter()
+        .map(pair)
+        .collect::<Vec<_>>()
+        .join("&")
+        .replace("%20", "+")
 }
 
 /// Adds up to a sixteenth, so that queries that began together do not time out together.

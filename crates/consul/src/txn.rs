@@ -1,10 +1,13 @@
 //! `/v1/txn`: several operations on keys, of which all or none take effect.
 
+use std::collections::BTreeMap;
+
 use axum::http::StatusCode;
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::{GeneralPurpose, general_purpose};
-use quorate_kv::consul::{Entry, Failure, Op, Verb};
+use bytes::Bytes;
+use quorate_kv::consul::{Failure, Op, Verb};
 use quorate_replica::Charged;
 use serde::Serialize;
 use serde::de::{Deserialize, Deserializer, IgnoredAny, SeqAccess, Visitor};
@@ -15,6 +18,7 @@ use crate::json::EntryJson;
 use crate::object::{self, object};
 use crate::request::Request;
 use crate::session::malformed_id;
+use crate::text::Quoted;
 
 /// Consul's limit since 1.14. Vault needs that many.
 const MAX_OPS: usize = 128;
@@ -113,8 +117,9 @@ fn malformed(error: impl std::fmt::Display) -> Error {
     bad_request(format!("Failed to parse body: {error}"))
 }
 
-/// The operations with known verbs, and an error for each of the others.
-fn decode(body: &[u8]) -> Result<(Vec<Op>, Vec<OpError>), Error> {
+/// The operations, and the names of unknown verbs by position. An operation with such a verb becomes a check that always
+/// fails, so that its error is reported together with those of the others.
+fn decode(body: &[u8]) -> Result<(Vec<Op>, BTreeMap<usize, String>), Error> {
     let Ops { first, count } = object::decode(body).map_err(malformed)?.unwrap_or_default();
     if count > MAX_OPS {
         return Err(Error::TooLarge(format!(
@@ -127,7 +132,7 @@ fn decode(body: &[u8]) -> Result<(Vec<Op>, Vec<OpError>), Error> {
     {
         return Err(Error::OutOfScope);
     }
-    let (mut ops, mut errors) = (Vec::new(), Vec::new());
+    let (mut ops, mut unknown) = (Vec::new(), BTreeMap::new());
     for (op_index, op) in first.into_iter().filter_map(|op| op.kv).enumerate() {
         if op
             .namespace
@@ -142,22 +147,26 @@ fn decode(body: &[u8]) -> Result<(Vec<Op>, Vec<OpError>), Error> {
         let value = BASE64
             .decode(value)
             .map_err(|error| malformed(format_args!("illegal base64 data: {error}")))?;
-        let name = op.verb.unwrap_or_default();
+        let (name, key) = (
+            op.verb.unwrap_or_default(),
+            Bytes::from(op.key.unwrap_or_default()),
+        );
         let Some((verb, _)) = Verb::ALL.into_iter().find(|(_, known)| *known == name) else {
-            let what = format!("unknown KV verb {name:?}");
-            errors.push(OpError { op_index, what });
+            unknown.insert(op_index, name);
+            // No key has the index 0.
+            ops.push(Op::new(Verb::CheckIndex, key));
             continue;
         };
         ops.push(Op {
             verb,
-            key: op.key.unwrap_or_default().into(),
+            key,
             value: value.into(),
             flags: op.flags.unwrap_or(0),
             index: op.index.unwrap_or(0),
             session: op.session.unwrap_or_default().into(),
         });
     }
-    Ok((ops, errors))
+    Ok((ops, unknown))
 }
 
 pub(crate) async fn run(request: &Request) -> Result<Response, Error> {
@@ -165,21 +174,21 @@ pub(crate) async fn run(request: &Request) -> Result<Response, Error> {
     let is_read = !ops.iter().any(|op| op.verb.is_write());
     let stale = is_read && request.query_options()?.stale;
     request.check_scope()?;
-    let result: Charged<Result<Vec<Entry>, Vec<OpError>>> = if unknown.is_empty() {
-        let Charged { value, memory } = request
-            .replica()
-            .consul_txn(&request.caller, ops.clone(), stale)
-            .await?;
-        let error = |(op_index, failure): (usize, Failure)| OpError {
-            op_index,
-            what: describe(&ops[op_index], failure),
-        };
-        let value = value.map_err(|failures| failures.into_iter().map(error).collect());
-        Charged { value, memory }
-    } else {
-        let (value, memory) = (Err(unknown), None);
-        Charged { value, memory }
+    let Charged { value, memory } = request
+        .replica()
+        .consul_txn(&request.caller, ops.clone(), stale)
+        .await?;
+    let error = |(op_index, failure): (usize, Failure)| OpError {
+        op_index,
+        what: match unknown.get(&op_index) {
+            Some(verb) if !ops[op_index].key.is_empty() => {
+                format!("unknown KV verb {}", Quoted(verb.as_bytes()))
+            }
+            _ => describe(&ops[op_index], failure),
+        },
     };
+    let value = value.map_err(|failures| failures.into_iter().map(error).collect::<Vec<_>>());
+    let result = Charged { value, memory };
     let status = if result.value.is_ok() {
         StatusCode::OK
     } else {
@@ -214,37 +223,34 @@ pub(crate) async fn run(request: &Request) -> Result<Response, Error> {
 
 /// Consul's text for a failure. Patroni looks for `invalid session` at its beginning.
 pub(crate) fn describe(op: &Op, failure: Failure) -> String {
-    let (key, session) = (
-        String::from_utf8_lossy(&op.key),
-        String::from_utf8_lossy(&op.session),
-    );
+    let (key, session) = (Quoted(&op.key), Quoted(&op.session));
     match (op.verb, failure) {
         (_, Failure::MissingKey) => "Must provide key".to_owned(),
         (_, Failure::MissingSession) => "missing session".to_owned(),
         (_, Failure::MalformedSession) => malformed_id(&op.session),
-        (_, Failure::UnknownSession) => format!("invalid session {session:?}"),
-        (_, Failure::Delayed(_)) => format!("failed to lock key {key:?} due to lock delay"),
-        (_, Failure::Exists) => format!("key {key:?} exists"),
-        (Verb::CheckIndex, Failure::NotFound) => format!("failed to check index, key {key:?} doesn't exist"),
+        (_, Failure::UnknownSession) => format!("invalid session {session}"),
+        (_, Failure::Delayed(_)) => format!("failed to lock key {key} due to lock delay"),
+        (_, Failure::Exists) => format!("key {key} exists"),
+        (Verb::CheckIndex, Failure::NotFound) => format!("failed to check index, key {key} doesn't exist"),
         (Verb::CheckSession, Failure::NotFound) => {
-            format!("failed to check session, key {key:?} doesn't exist")
+            format!("failed to check session, key {key} doesn't exist")
         }
-        (_, Failure::NotFound) => format!("key {key:?} doesn't exist"),
-        (Verb::Cas, Failure::Index(_)) => format!("failed to set key {key:?}, index is stale"),
-        (Verb::DeleteCas, Failure::Index(_)) => format!("failed to delete key {key:?}, index is stale"),
+        (_, Failure::NotFound) => format!("key {key} doesn't exist"),
+        (Verb::Cas, Failure::Index(_)) => format!("failed to set key {key}, index is stale"),
+        (Verb::DeleteCas, Failure::Index(_)) => format!("failed to delete key {key}, index is stale"),
         (_, Failure::Index(index)) => {
             format!(
-                "failed index check for key {key:?}, current modify index {index} != {}",
+                "failed index check for key {key}, current modify index {index} != {}",
                 op.index
             )
         }
-        (Verb::Lock, Failure::Holder(_)) => format!("failed to lock key {key:?}, lock is already held"),
+        (Verb::Lock, Failure::Holder(_)) => format!("failed to lock key {key}, lock is already held"),
         (Verb::Unlock, Failure::Holder(_)) => {
-            format!("failed to unlock key {key:?}, lock isn't held, or is held by another session")
+            format!("failed to unlock key {key}, lock isn't held, or is held by another session")
         }
         (_, Failure::Holder(holder)) => {
             let holder = holder.map(|id| id.to_string()).unwrap_or_default();
-            format!("failed session check for key {key:?}, current session {holder:?} != {session:?}")
+            format!("failed session check for key {key}, current session {holder:?} != {session}")
         }
     }
 }
