@@ -60,7 +60,9 @@ impl Consul {
             );
             Some(text(StatusCode::FORBIDDEN, TEXT, why))
         } else {
-            (request.method() == Method::OPTIONS).then(|| text(StatusCode::OK, TEXT, ""))
+            // A preflight succeeds on any path, so that the page can see the real request's error.
+            let is_preflight = request.method() == Method::OPTIONS && sender != PageOrigin::Own;
+            is_preflight.then(|| text(StatusCode::OK, TEXT, ""))
         };
         let response = match own_response {
             None => self.frontend.serve(peer, request),

@@ -25,7 +25,7 @@ pub async fn start() -> One {
 }
 
 /// Adds `root`, and `ann` who may do everything with keys from `a` to `b`, and switches authentication on.
-async fn set_up(channel: &Channel) {
+pub async fn set_up(channel: &Channel) {
     let mut auth = Auth::new(channel.clone());
     for (name, role) in [("root", "root"), ("ann", "r")] {
         let user = pb::AuthUserAddRequest {
@@ -57,7 +57,7 @@ fn grant() -> pb::AuthRoleGrantPermissionRequest {
     }
 }
 
-fn revoke() -> pb::AuthRoleRevokePermissionRequest {
+pub fn revoke() -> pb::AuthRoleRevokePermissionRequest {
     pb::AuthRoleRevokePermissionRequest {
         role: "r".to_owned(),
         key: "a".into(),

@@ -6,6 +6,8 @@ mod auth;
 mod cluster;
 mod concurrency;
 mod consistency;
+mod consul;
+mod consul_store;
 mod downgrade;
 mod endings;
 mod gateway;

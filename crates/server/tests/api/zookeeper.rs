@@ -2,9 +2,9 @@
 
 pub mod client;
 mod cluster;
-mod limits;
+pub mod limits;
 mod monitoring;
-mod ports;
+pub mod ports;
 mod sessions;
 
 use std::net::SocketAddr;

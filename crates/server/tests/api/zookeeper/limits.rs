@@ -32,7 +32,7 @@ async fn used(one: &One, pool: &str) -> usize {
     line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
-async fn all_released(one: &One) {
+pub async fn all_released(one: &One) {
     for pool in ["queued", "requests", "views", "responses"] {
         eventually(async || used(one, pool).await == 0).await;
     }

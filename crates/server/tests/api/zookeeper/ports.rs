@@ -39,7 +39,7 @@ async fn a_port_in_use_or_without_a_certificate_stops_the_start() {
 }
 
 /// Certificates from one CA, for these common names in the organization `Acme, Inc`.
-fn certificates<const N: usize>(dir: &Path, names: [&str; N]) -> [Tls; N] {
+pub fn certificates<const N: usize>(dir: &Path, names: [&str; N]) -> [Tls; N] {
     let mut ca = CertificateParams::default();
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate().unwrap()).unwrap();

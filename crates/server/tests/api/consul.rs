@@ -1,0 +1,82 @@
+//! The Consul port as a client sees it. This file starts the servers; the modules have the tests.
+
+mod auth;
+mod blocking;
+mod client;
+mod cluster;
+mod keys;
+mod limits;
+mod ports;
+mod reserved;
+mod sessions;
+
+use quorate_base::NodeId;
+use quorate_kv::consul::FEATURE_LEVEL;
+use quorate_server::{ConsulPort, Server, ServerConfig, ServerOptions};
+
+use crate::gateway::metric;
+use crate::support::{One, Scratch, configure, free_ports, members, status_when};
+use crate::zookeeper::eventually;
+use client::Client;
+
+/// The options of a server with one plain port for Consul clients.
+fn options() -> ServerOptions {
+    let mut options = ServerOptions::default();
+    options.consul_ports = vec![ConsulPort::new(([127, 0, 0, 1], 0).into(), false)];
+    options
+}
+
+async fn start() -> (One, Client) {
+    start_with(options(), |_| {}).await
+}
+
+/// A cluster of one, and a client for its first Consul port.
+async fn start_with(options: ServerOptions, adjust: impl FnOnce(&mut ServerConfig)) -> (One, Client) {
+    let one = One::start_with_options(options, adjust).await;
+    let client = ready(&one.server).await;
+    (one, client)
+}
+
+/// A client, once the member has a leader and the feature level.
+async fn ready(server: &Server) -> Client {
+    status_when(server, |now| {
+        now.leader.is_some() && now.membership.level >= FEATURE_LEVEL
+    })
+    .await;
+    Client::of(server)
+}
+
+/// The configurations of three members.
+fn three_configs(scratch: &Scratch) -> Vec<ServerConfig> {
+    let all: Vec<(u64, u16)> = (1..).zip(free_ports(3)).collect();
+    let config = |(id, port): &(u64, u16)| {
+        let mut config = configure(NodeId(*id), 77, members(&all), scratch.0.join(format!("n{id}")));
+        config.listen_clients = vec![([127, 0, 0, 1], 0).into()];
+        config.listen_peers = vec![([127, 0, 0, 1], *port).into()];
+        config
+    };
+    all.iter().map(config).collect()
+}
+
+/// Starts members with a Consul port. The one that was elected is last.
+async fn start_all(configs: Vec<ServerConfig>) -> Vec<Server> {
+    let mut servers = Vec::new();
+    for config in configs {
+        servers.push(
+            quorate_server::start_with(config, options())
+                .await
+                .expect("the server starts"),
+        );
+    }
+    for server in &servers {
+        ready(server).await;
+    }
+    servers.sort_by_cached_key(|server| server.node().status().is_leader());
+    servers
+}
+
+/// Waits until exactly this many queries are blocked.
+async fn until_blocked(server: &Server, count: usize) {
+    let blocked = async || metric(server.addresses()[0], "quorate_consul_blocked_queries").await;
+    eventually(async || blocked().await == count.to_string()).await;
+}

@@ -1,0 +1,140 @@
+//! Tokens with authentication on. `ann` may read and write the keys that begin with `a`.
+
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::auth_client::AuthClient;
+use serde_json::json;
+
+use super::client::{Client, op, set};
+use super::{options, start_with, until_blocked};
+use crate::auth::{revoke, set_up, token, with};
+use crate::support::{One, ok};
+
+/// A server with the keys `a/1`, `a/2` and `b/1`, and a client without a token.
+async fn start() -> (One, Client) {
+    let (one, consul) = start_with(options(), |config| config.auth.bcrypt_cost = 4).await;
+    // Tokens are ignored while authentication is off.
+    let keys = ["a/1", "a/2", "b/1"].map(|key| set(key, "old"));
+    assert_eq!(
+        consul.with("x-consul-token", "anything").txn(keys).await.status,
+        200
+    );
+    set_up(&one.channel).await;
+    (one, consul)
+}
+
+fn user(consul: &Client, name: &str) -> Client {
+    consul.with("x-consul-token", &format!("{name}:{name}'s password"))
+}
+
+#[tokio::test]
+async fn a_token_is_a_name_and_a_password() {
+    let (_one, consul) = start().await;
+    assert_eq!(user(&consul, "ann").get("kv/a/1").await.status, 200);
+    let bearer = consul.with("authorization", "Bearer ann:ann's password");
+    assert_eq!(bearer.get("kv/a/1").await.status, 200);
+    assert_eq!(
+        consul.get("kv/a/1?token=ann%3Aann%27s+password").await.status,
+        200
+    );
+
+    let wrong = ["ann", "ann:", "ann:root's password", "nobody:x", ":"];
+    for client in wrong
+        .map(|token| consul.with("x-consul-token", token))
+        .iter()
+        .chain([&consul])
+    {
+        for (method, path) in [
+            ("GET", "kv/a/1"),
+            ("GET", "kv/?recurse"),
+            ("PUT", "kv/a/1"),
+            ("DELETE", "kv/a/1"),
+            ("PUT", "session/create"),
+            ("GET", "session/list"),
+        ] {
+            assert_eq!(client.call(method, path, "").await.status, 403, "{method} {path}");
+        }
+    }
+    assert_eq!(consul.get("status/leader").await.status, 200);
+    assert_eq!(user(&consul, "root").get("kv/a/1?raw").await.body, "old");
+}
+
+#[tokio::test]
+async fn roles_refuse_keys_and_filter_lists() {
+    let (_one, consul) = start().await;
+    let (ann, root) = (user(&consul, "ann"), user(&consul, "root"));
+    let before = root.get("kv/?recurse").await;
+    assert_eq!(before.keys(), ["a/1", "a/2", "b/1"]);
+    assert_eq!(ann.get("kv/?recurse").await.keys(), ["a/1", "a/2"]);
+    assert_eq!(ann.get("kv/?keys&separator=/").await.json(), json!(["a/"]));
+    for (method, path) in [
+        ("GET", "kv/b/1"),
+        ("GET", "kv/b/missing"),
+        ("PUT", "kv/b/1"),
+        ("DELETE", "kv/b/1"),
+        ("DELETE", "kv/?recurse"),
+    ] {
+        assert_eq!(ann.call(method, path, "").await.status, 403, "{method} {path}");
+    }
+    for other in [
+        set("b/1", "new"),
+        op("get", "b/1"),
+        op("check-not-exists", "b/2"),
+        op("delete-tree", ""),
+    ] {
+        assert_eq!(ann.txn([set("a/1", "new"), other]).await.status, 403);
+    }
+    assert_eq!(root.get("kv/?recurse").await.body, before.body);
+    assert!(ann.put("kv/a/3", "new").await && ann.delete("kv/a/?recurse").await);
+    assert_eq!(root.get("kv/?keys").await.json(), json!(["b/1"]));
+}
+
+#[tokio::test]
+async fn destroying_a_session_needs_permission_for_its_keys() {
+    let (_one, consul) = start().await;
+    let (ann, root) = (user(&consul, "ann"), user(&consul, "root"));
+    let session = ann.session(json!({})).await;
+    assert!(ann.acquire("a/1", &session).await && root.acquire("b/1", &session).await);
+    let destroy = format!("session/destroy/{session}");
+    assert_eq!(ann.call("PUT", &destroy, "").await.status, 403);
+    assert_eq!(ann.entry("a/1").await["Session"], session);
+    assert!(root.delete("kv/b/1").await);
+    ann.destroy(&session).await;
+}
+
+#[tokio::test]
+async fn a_changed_password_ends_the_old_token() {
+    let (one, consul) = start().await;
+    let old = user(&consul, "ann");
+    let (query, _) = old.block("kv/a/1").await;
+    until_blocked(&one.server, 1).await;
+    let change = pb::AuthUserChangePasswordRequest {
+        name: "ann".to_owned(),
+        password: "with:colon".to_owned(),
+        ..Default::default()
+    };
+    let root = token(&one.channel, "root").await;
+    ok(AuthClient::new(one.channel.clone()).user_change_password(with(&root, change))).await;
+
+    assert_eq!(old.get("kv/a/1").await.status, 403);
+    assert_eq!(old.call("PUT", "kv/a/1", "stolen").await.status, 403);
+    assert!(
+        consul
+            .with("x-consul-token", "ann:with:colon")
+            .put("kv/a/1", "secret")
+            .await
+    );
+    assert_eq!(query.await.unwrap().status, 403);
+}
+
+#[tokio::test]
+async fn a_blocked_query_shows_nothing_after_its_permission_is_revoked() {
+    let (one, consul) = start().await;
+    let ann = user(&consul, "ann");
+    let ((key, _), (list, _)) = (ann.block("kv/a/1").await, ann.block("kv/a/?recurse").await);
+    until_blocked(&one.server, 2).await;
+    let root = token(&one.channel, "root").await;
+    ok(AuthClient::new(one.channel.clone()).role_revoke_permission(with(&root, revoke()))).await;
+    assert!(user(&consul, "root").put("kv/a/1", "secret").await);
+    assert_eq!(key.await.unwrap().status, 403);
+    assert_eq!(list.await.unwrap().status, 404);
+}
