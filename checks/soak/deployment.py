@@ -15,7 +15,7 @@ from store import Target, Unavailable
 from store_etcd import PASSWORD, Etcd, Json, prefix_range
 
 MEMORY_LIMIT_MIB = 192
-# Seconds. A restore or a member replacement on a busy machine needs far more than a request.
+# Seconds. A restore on a busy machine needs far more than a request.
 COMMAND_TIMEOUT = 600
 QUOTA_REACHED = "the store has reached --quota-backend-bytes: raising the NOSPACE alarm"
 T = TypeVar("T")

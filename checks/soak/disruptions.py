@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from cluster import Failed, Member, Patience, go_on, stop, wait_for
-from deployment import COMMAND_TIMEOUT, Deployment, host_of, run
+from deployment import Deployment, host_of, run
 from network import Network
 from store import NoSpace, Unavailable
 from store_etcd import Etcd
@@ -125,7 +125,8 @@ class Disruptions:
                 new.start()
                 cluster.members = [*cluster.members, new]
                 self.wait("the new member to join", new.joins)
-                if replacement.wait(COMMAND_TIMEOUT):
+                self.wait(f"the replacement to finish (see {log})", lambda: replacement.poll() is not None)
+                if replacement.returncode:
                     raise Failed(f"the replacement failed: {log.read_text()}")
             finally:
                 replacement.kill()

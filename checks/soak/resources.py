@@ -1,7 +1,8 @@
 """Samples each member's memory, descriptors and disk use, and decides whether they level off.
 
-The last part of the run, in which one process stays alive, is divided into thirds. The first is a warm-up. The medians of the other two are
-compared: memory and descriptors for that process, and disk use for every member. Medians ignore the peaks during a fault.
+The last part of the run, in which one process stays alive, is divided into thirds. The first is a warm-up. The other two are compared: the
+medians of that process's memory and descriptors, and the 90th percentile of every member's disk use. Disk use is a sawtooth, whose
+median depends on where a period begins.
 """
 
 import os
@@ -20,8 +21,8 @@ MIB = 1 << 20
 MEMORY_GROWTH = 0.10
 # Clients move between members.
 DESCRIPTOR_GROWTH = 8
-# The log grows and shrinks by whole segments.
-DISK_GROWTH_MIB = 16
+# One segment of the log, and half of one for the store and its reserve. A log that is never truncated grows faster under this load.
+DISK_GROWTH_MIB = 24
 
 
 class Sample(NamedTuple):
@@ -106,9 +107,11 @@ class Resources:
             verdicts.append((after <= before + growth, f"{what} went from {before:.1f} to {after:.1f} (limit {before + growth:.1f})"))
 
         for name in (member.name for member in self.cluster.members):
-            before, after = medians(self.between(name, start + third, end - third)), medians(self.between(name, end - third, end))
+            periods = self.between(name, start + third, end - third), self.between(name, end - third, end)
             if name == survivor:
+                before, after = map(medians, periods)
                 judge(f"{name}'s resident MiB", before[0], after[0], before[0] * MEMORY_GROWTH)
                 judge(f"{name}'s descriptors", before[1], after[1], DESCRIPTOR_GROWTH)
-            judge(f"{name}'s data directory MiB", before[2], after[2], DISK_GROWTH_MIB)
+            earlier, later = (statistics.quantiles([sample.disk for sample in period], n=10)[-1] for period in periods)
+            judge(f"{name}'s data directory MiB", earlier, later, DISK_GROWTH_MIB)
         return verdicts

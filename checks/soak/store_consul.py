@@ -14,14 +14,18 @@ from store_etcd import PASSWORD, b64
 PORT = 8500
 PREFIX = "consul/"
 TTL_SECONDS = 10
-# Every error has the status 500, so only the text tells them apart.
-ERRORS: dict[str, type[Unavailable]] = {
-    "database space exceeded": NoSpace,
-    "invalid session": Expired,
-    "No cluster leader": Rejected,
-    "too many requests": Rejected,
-    "leader changed": Unknown,
-    "timed out": Unknown,
+# By status and a part of the text. The first match counts.
+ERRORS: dict[tuple[int, str], type[Unavailable]] = {
+    (500, "may or may not have taken effect"): Unknown,
+    (500, "server stopped"): Unknown,
+    (500, "database space exceeded"): NoSpace,
+    (500, "invalid session"): Expired,
+    (500, "upgrade every member"): Rejected,
+    (500, "No cluster leader"): Rejected,
+    (500, "leader changed"): Rejected,
+    (500, "request timed out"): Rejected,
+    (500, "not supported for learner"): Rejected,
+    (429, "too many requests"): Rejected,
 }
 ROW_HEADER = re.compile(rb"#consul \d+ \d+ (\S+)\n")
 
@@ -56,7 +60,7 @@ class Consul(Store):
         if response.status == 404 and may_be_missing:
             return []
         self.disconnect()
-        kind = next((kind for part, kind in ERRORS.items() if response.status == 500 and part in text), Failed)
+        kind = next((kind for (status, part), kind in ERRORS.items() if response.status == status and part in text), Failed)
         raise kind(f"Consul's {method} {path}: {response.status} {text}")
 
     def write(self, method: str, path: str, value: bytes = b"") -> None:
