@@ -34,7 +34,7 @@ def limits(pair: Pair) -> None:
 
 
 def routing(pair: Pair) -> None:
-    paths = "kv kv//a /kv/a kv/%2Fa other session/other session/info session/list/ session/create/x catalog/datacenters kv/a?ns=x"
+    paths = "kv kv//a /kv/a kv/%2Fa session/other session/info session/list/ session/create/x catalog/datacenters kv/a?ns=x"
     for path in (*paths.split(), "status/leader?dc=x", "catalog/nodes?dc=x", "txn", "session/destroy/x", "session/renew/x"):
         pair.call("GET", path)
     for path in ("status/leader", "status/peers", "agent/self", "catalog/nodes", "catalog/datacenters", "session/info/x", "session/node/x"):

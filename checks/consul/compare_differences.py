@@ -3,8 +3,10 @@
 Each entry of DIFFERENCES has a probe and the result on both servers, so it fails when it no longer holds. These have no probe:
 
 - Indexes have other values, but the same order. The index of a missing key or an empty prefix need not rise with other keys.
-- JSON errors and size errors begin with the same text, but do not go on to name Go's types or to link to Consul's documentation.
-- A redirect has no body, a raw value's Content-Type is not guessed, and an error never has the X-Consul headers.
+- Errors in JSON, UUIDs and sizes begin with the same text, but do not go on with Go's details or a link to Consul's documentation.
+- The refusal of an unprintable path has a message, a redirect has no body, and an error never has the X-Consul headers.
+- The Content-Type of a raw value is not guessed.
+- A session ID in upper case names the same lock holder. Consul finds the session, but compares holders as text.
 - agent/self, catalog/nodes, status/leader and status/peers describe other servers, so the client checks cover them instead.
 """
 
@@ -28,6 +30,16 @@ def txn_status(verb: str, count: int = 1) -> Callable[[Client], int]:
     return lambda client: client.put("/v1/txn", [{"KV": {"Verb": verb, "Key": KEY}}] * count).status
 
 
+def node_checks(fields: dict[str, Any]) -> Callable[[Client], Any]:
+    """The checks of a session with these fields, or the status of the refusal."""
+
+    def probe(client: Client) -> Any:
+        created = client.put("/v1/session/create", fields)
+        return client.get(f"/v1/session/info/{created.json()['ID']}").json()[0]["NodeChecks"] if created.status == 200 else created.status
+
+    return probe
+
+
 def reports_stored_index(client: Client) -> bool:
     results = [client.put("/v1/txn", [{"KV": {"Verb": "set", "Key": KEY}}]).json()["Results"] for _ in range(2)]
     return bool(results[1][0]["KV"]["ModifyIndex"] == client.get(f"/v1/kv/{KEY}").index)
@@ -49,6 +61,9 @@ DIFFERENCES = (
     KnownDifference("Consul reports a ModifyIndex that it does not store if a write changes nothing", reports_stored_index, False, True),
     KnownDifference("Consul's blocking queries can miss the deletion of a shorter prefix", index_rises_with_deleted_parent, False, True),
     KnownDifference("Service discovery is out of scope", lambda client: client.get("/v1/catalog/services").status, 200, 501),
+    KnownDifference("So are service checks", node_checks({"ServiceChecks": [{"ID": "other"}]}), 500, 501),
+    KnownDifference("An unknown API may be one of a later version", lambda client: client.get("/v1/other").status, 404, 501),
+    KnownDifference("A null field is always the same as an absent one", node_checks({"Checks": None}), [], ["serfHealth"]),
 )
 
 

@@ -18,7 +18,7 @@ BAD_SESSIONS = ("", "x", UNKNOWN_SESSION, UNKNOWN_SESSION[:-1], "z" + UNKNOWN_SE
 COMMON_KEYS = ("a", "a/b", "a/b/c", "ab", "b", "lock")
 RARE_KEYS = ("", "a/", "a.", "a0", "a/c", "a::b::c", "b/", "b/x/y/z", "é/世界", "a b+c", 'q?"#%&<>\\', "\U0001f600", "~")
 # A URL cannot express these.
-TXN_KEYS = ("a//b", "a/../b", "a\x00", "a\n\x7f", "\u2028\u00a0", "\U0010ffff")
+TXN_KEYS = ("a//b", "a/../b", "a\x00", "a\n\x7f", "\u2028\u00a0", "e\u0301")
 # The last two resemble the header with which Quorate stores flags and locks.
 VALUES = (b"", b"", b"x", b"x", b"y", b"\x00\xff\n", b'{"a":"<b>"}', b"#consul ", b"#consul 1 2 -\nx")
 BAD_NUMBERS = ("", "x", "-1", "%2B1", "1.0", "0x1", "007", str(MAX_U64 + 1), "%22%C3%A9")
@@ -44,9 +44,9 @@ SESSION_FIELDS: dict[str, Sequence[Any]] = {
     "Behavior": ("", "release", "delete", "DELETE", "other", 1, None),
     "TTL": ("", "0", "0s", "1h", "3600.5s", "1h30m", "600000ms", "24h", "9s", "9999ms", "24h1s", "-1s", "x", "10", 10, None),
     "LockDelay": (0, 1, 999, 1000, 1.5, 2e10, 10**11, "0", "0s", "1ms", "1.5us", "15.0s", "61s", "1h", "", "5", "x", None),
-    "Checks": ([], None, ["serfHealth"], ["other"], "x"),
+    "Checks": ([], ["serfHealth"], ["other"], "x"),
     "NodeChecks": ([], ["serfHealth"], ["other"]),
-    "ServiceChecks": (None, [{"ID": "other"}]),
+    "ServiceChecks": (None,),
     "ID": (UNKNOWN_SESSION,),
     "Other": ([1],),
 }

@@ -11,15 +11,15 @@ from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
-from urllib.parse import parse_qs
+from urllib.parse import parse_qs, unquote, urlsplit
 
 from api import Client, Response
 from servers import Servers
 
 UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 HEADERS = ("allow", "location", "content-type", "x-consul-knownleader", "x-consul-index", "x-consul-lastcontact")
-# What follows these describes Go's types or links to Consul's documentation.
-UNCOMPARED_TAIL = re.compile(r"(^Failed to parse body: |^Request decode failed: |too large, max size: \d+ bytes).*", re.DOTALL)
+# What follows these comes from Go's libraries or links to Consul's documentation.
+UNCOMPARED_TAIL = re.compile(r"(^Failed to parse body: |^Request decode failed: |Invalid UUID|too large, max size: \d+ bytes).*", re.DOTALL)
 
 
 class Difference(Exception):
@@ -79,7 +79,7 @@ class Side:
             del self.names[index], self.values[f"@i{write}@"]
 
     def text(self, text: str) -> str:
-        text = UUID.sub(lambda match: self.names.get(match[0], match[0]), text)
+        text = UUID.sub(lambda match: self.names.get(match[0], match[0]), UNCOMPARED_TAIL.sub(r"\1", text))
         return re.sub(r"(?<=index )(\d+) != (\d+)$", lambda match: self.index_mismatch(*match.groups()), text)
 
     def index_mismatch(self, current: str, given: str) -> str:
@@ -102,12 +102,15 @@ class Side:
             # Consul adds the headers of a read to some errors.
             headers = {name: value for name, value in headers.items() if not name.startswith("x-consul")}
         if response.status == 301:
-            return Answer(301, {"location": headers.get("location")}, None, False)
+            location = urlsplit(headers.get("location", ""))
+            return Answer(301, {"location": (unquote(location.path), parse_qs(location.query, keep_blank_values=True))}, None, False)
+        if response.status == 400 and response.body in (b"", b"Unprintable character in the path"):
+            return Answer(400, {}, None, False)
         if headers.get("content-type") != "application/json":
             if response.status == 200 or not response.body:
                 headers.pop("content-type", None)  # Consul guesses the type of a raw value.
                 return Answer(response.status, headers, response.body, False)
-            return Answer(response.status, headers, UNCOMPARED_TAIL.sub(r"\1", self.text(response.text)), False)
+            return Answer(response.status, headers, self.text(response.text), False)
         body = response.json()
         if target.startswith("/v1/session/create") and UUID.fullmatch(body.get("ID", "")):
             self.values[f"@s{write}@"], self.names[body["ID"]] = body["ID"], f"@s{write}@"
