@@ -131,7 +131,7 @@ pub struct Restored {
 /// How the restored store differs from the state that was saved.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bump {
-    /// The latest revision rises by this much. Before that, ZooKeeper's sessions end, each in a revision.
+    /// The latest revision rises by this much. Before that, ZooKeeper and Consul sessions end, each in a revision.
     pub revisions: i64,
     /// All revisions before the new latest one count as compacted, so that watchers notice.
     pub mark_compacted: bool,

@@ -6,7 +6,7 @@
 //! | `export`, `import` | Write a member's state as a snapshot; create a data directory from one |
 //! | `bbolt`, `buckets`, `log` | etcd's database and write-ahead log |
 //! | `replay` | Applies the requests that follow a snapshot |
-//! | `tree_check` | Refuses a ZooKeeper tree that etcd has changed |
+//! | `tree_check`, `consul_check` | Refuse a ZooKeeper tree or Consul rows that etcd has changed |
 //! | `live`, `hash` | Copy a cluster that still takes writes, and verify the copy |
 //! | [`migrate`] | Migration from a running etcd cluster |
 //! | [`zookeeper`] | Import from ZooKeeper's snapshots and transaction logs |
@@ -17,6 +17,7 @@ use std::ops::Deref;
 pub mod archive;
 mod bbolt;
 mod buckets;
+mod consul_check;
 mod export;
 mod hash;
 mod import;

@@ -134,7 +134,7 @@ impl Replay {
         if bump == Bump::default() {
             return Ok(());
         }
-        self.end_zookeeper_sessions()?;
+        self.end_sessions()?;
         let before = self.0.applied();
         // Only a later entry makes the store write its state.
         self.0.skip(LogId {
@@ -145,9 +145,9 @@ impl Replay {
         Ok(())
     }
 
-    /// A raised revision hides from a ZooKeeper client that the tree has gone back. If it kept its session, it would
-    /// still believe in locks and data that are gone.
-    fn end_zookeeper_sessions(&mut self) -> io::Result<()> {
+    /// A raised revision hides from a ZooKeeper or Consul client that its data has gone back. If it kept its session,
+    /// it would still believe in locks and data that are gone.
+    fn end_sessions(&mut self) -> io::Result<()> {
         if !self.0.auth().has_reserved_keys() {
             return Ok(());
         }

@@ -5,16 +5,18 @@
 use std::io;
 
 use bytes::Bytes;
-use quorate_kv::zookeeper::{Limit, Mode, Tree, path};
+use quorate_kv::zookeeper::{Limit, Mode, Totals, Tree, path};
 use quorate_kv::{Kv, ListError};
 
-/// Why a tree cannot be served.
+/// Why the reserved keys cannot be served.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TreeDamage {
     #[error("the node \"{}\" is missing or does not match its data, children or session", .0.escape_ascii())]
     Node(Bytes),
     #[error("some nodes are not among the children of their parents")]
     Orphans,
+    #[error("the row \"{}\" is invalid or does not match its session", .0.escape_ascii())]
+    ConsulRow(Bytes),
     #[error("etcd's log changes it")]
     ChangedInLog,
     #[error(transparent)]
@@ -29,21 +31,31 @@ impl From<quorate_kv::Error> for TreeDamage {
 
 impl From<TreeDamage> for io::Error {
     fn from(damage: TreeDamage) -> io::Error {
+        let (what, prefix) = match damage {
+            TreeDamage::ChangedInLog => ("the data of ZooKeeper or Consul clients", "__quorate/"),
+            TreeDamage::ConsulRow(_) => ("the data of Consul clients", "__quorate/consul/"),
+            _ => ("the ZooKeeper tree", "__quorate/zk/"),
+        };
         super::invalid(&format!(
-            "the ZooKeeper tree under __quorate/ is inconsistent: {damage}. This happens when etcd serves a \
-             snapshot of Quorate. To continue without the tree, run 'etcdctl del --prefix __quorate/' there and \
-             use a new snapshot"
+            "{what} under {prefix} is inconsistent: {damage}. This happens when etcd serves a snapshot of \
+             Quorate. To continue without it, run 'etcdctl del --prefix {prefix}' there and use a new snapshot"
         ))
     }
 }
 
-/// Reads every node, if the store has a tree.
+/// Reads every node and every row of Consul's, if the store has reserved keys.
 pub(super) fn check(kv: &Kv) -> Result<(), TreeDamage> {
     if !kv.auth().has_reserved_keys() {
         return Ok(());
     }
+    super::consul_check::check(kv)?;
     let view = kv.read_view();
     let tree = view.tree();
+    let totals = tree.totals()?;
+    // The first ZooKeeper session creates the root. Consul's clients reserve the keys without one.
+    if totals == Totals::default() {
+        return Ok(());
+    }
     let (mut unvisited, mut visited) = (vec![Bytes::from_static(path::ROOT)], 0);
     while let Some(parent) = unvisited.pop() {
         let names = children(tree, &parent)?.ok_or_else(|| TreeDamage::Node(parent.clone()))?;
@@ -55,7 +67,7 @@ pub(super) fn check(kv: &Kv) -> Result<(), TreeDamage> {
         );
         visited += 1;
     }
-    if visited != tree.totals()?.nodes {
+    if visited != totals.nodes {
         return Err(TreeDamage::Orphans);
     }
     Ok(())

@@ -33,7 +33,7 @@ const WRITER: Writer = Writer {
     epoch: 0,
 };
 
-const BUMP: Bump = Bump {
+pub const BUMP: Bump = Bump {
     revisions: 1000,
     mark_compacted: true,
 };
@@ -82,14 +82,14 @@ async fn create(server: &Server, paths: &[&'static str], mode: Mode) -> i64 {
 }
 
 /// Opens a session, and creates `/app` with the ephemeral child `lock`.
-async fn plant_tree(server: &Server) -> i64 {
+pub async fn plant_tree(server: &Server) -> i64 {
     attach(server, true, HOUR_MS).await;
     create(server, &["/app"], Mode::Persistent).await;
     create(server, &["/app/lock"], Mode::Ephemeral(0)).await
 }
 
 /// The store's revision, and the stat and the children of `/app`.
-async fn app(server: &Server) -> (i64, Stat, Vec<Bytes>) {
+pub async fn app(server: &Server) -> (i64, Stat, Vec<Bytes>) {
     let read = server.node().read(|machine| {
         let kv = machine.kv();
         let node = kv.tree().node(b"/app").expect("readable").expect("it exists");
@@ -122,7 +122,7 @@ async fn recover(dir: &Path, moment: Moment, observer: Option<Observer>) -> (Rec
     (recovery.expect("the moment is saved"), scratch)
 }
 
-async fn recovered(dir: &Path, moment: Moment, bump: Bump, observer: Option<Observer>) -> (One, Proof) {
+pub async fn recovered(dir: &Path, moment: Moment, bump: Bump, observer: Option<Observer>) -> (One, Proof) {
     let ((recovery, _scratch), mut proof) = (recover(dir, moment, observer).await, None);
     let one =
         One::start_with(|config| proof = Some(recovery.restore(config, bump).expect("restored").1)).await;
@@ -142,7 +142,7 @@ async fn hashed(dir: &Path, revision: i64) {
     }
 }
 
-fn restore(file: &Path, config: &ServerConfig, bump: Bump) {
+pub fn restore(file: &Path, config: &ServerConfig, bump: Bump) {
     let mut snapshot = Snapshot::open(file, false).expect("a snapshot");
     snapshot.restore(config, bump).expect("restored");
 }
@@ -253,7 +253,7 @@ async fn a_client_cannot_resume_its_session_after_a_restore_that_raises_the_revi
 }
 
 /// A store with the changes of a running one that `keeps` accepts, and leases with this TTL, as a snapshot file.
-async fn edited_snapshot(one: &One, file: &Path, ttl: i64, keeps: impl Fn(&Event) -> bool) {
+pub async fn edited_snapshot(one: &One, file: &Path, ttl: i64, keeps: impl Fn(&Event) -> bool) {
     let view = one.server.node().read(|machine| machine.kv().read_view()).await;
     let view = view.expect("a leader");
     let mut contents = view.contents().expect("readable");
