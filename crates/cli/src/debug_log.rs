@@ -1,6 +1,7 @@
 //! `quorate debug log`: prints the log of a data directory without changing a byte. The server may be
 //! running.
 
+mod consul;
 mod zookeeper;
 
 use std::fs::File;
@@ -10,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_base::{Disk, DiskFile};
+use quorate_kv::codec::DecodeError;
 use quorate_kv::{Command, types};
 use quorate_node::entry::{Content, Entry};
 use quorate_node::stored;
@@ -116,8 +118,11 @@ fn command(record: &Record) -> String {
     else {
         return String::new();
     };
+    let malformed = |error: DecodeError| quorate_kv::Error::Malformed(error.to_string());
     let described = if quorate_kv::zookeeper::Command::is_encoded_in(&command) {
-        zookeeper::describe(&command).map_err(|error| quorate_kv::Error::Malformed(error.to_string()))
+        zookeeper::describe(&command).map_err(malformed)
+    } else if quorate_kv::consul::Proposal::is_encoded_in(&command) {
+        consul::describe(&command).map_err(malformed)
     } else {
         Command::decode(&command).map(|command| describe(&command))
     };

@@ -166,7 +166,7 @@ fn undo_hint(deletes: &[Change], history: &History, args: &Args) -> String {
     if prefix.contains(&0) {
         return String::new();
     }
-    // A revert leaves ZooKeeper's tree alone.
+    // A revert leaves reserved keys alone.
     if quorate_kv::reserved::is_key(prefix) {
         return String::new();
     }

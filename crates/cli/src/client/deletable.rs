@@ -1,10 +1,12 @@
 //! Reads the keys of a range that a deletion would remove. A deletion skips the reserved keys once they are in use.
 
 use bytes::Bytes;
+use quorate_client::Error;
 use quorate_kv::reserved::{END, PREFIX};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use tonic::Code;
 
-use super::{Cluster, Failure, keys};
+use super::{Call, Cluster, Failure, keys};
 
 /// Like [`keys::range`], without the keys that a deletion skips.
 pub async fn range(cluster: &Cluster, request: RangeRequest) -> Result<RangeResponse, Failure> {
@@ -14,7 +16,7 @@ pub async fn range(cluster: &Cluster, request: RangeRequest) -> Result<RangeResp
         end => request.key < END && (is_open || end > PREFIX),
     };
     let all = keys::range(cluster, request.clone()).await?;
-    if !overlaps || !is_reserved(cluster).await {
+    if !overlaps || !is_reserved(cluster).await? {
         return Ok(all);
     }
     let before = (request.key < PREFIX).then(|| (request.key.clone(), Bytes::from_static(PREFIX)));
@@ -42,18 +44,44 @@ pub async fn range(cluster: &Cluster, request: RangeRequest) -> Result<RangeResp
     Ok(found)
 }
 
-/// Whether the store has the marker, whose version exceeds its revision unlike that of any other key. A user who may
-/// read some reserved keys but not the marker has a role that applies to them, so they are not in use.
-async fn is_reserved(cluster: &Cluster) -> bool {
-    let marker = RangeRequest {
-        key: Bytes::from_static(PREFIX),
-        ..RangeRequest::default()
+async fn is_reserved(cluster: &Cluster) -> Result<bool, Error> {
+    let read = |channel| async move {
+        let marker = RangeRequest {
+            key: Bytes::from_static(PREFIX),
+            ..RangeRequest::default()
+        };
+        let response = keys::kv(channel).range(marker).await;
+        response.map(tonic::Response::into_inner)
     };
-    let found = keys::range(cluster, marker).await;
-    found.is_ok_and(|found| {
-        found
-            .kvs
-            .iter()
-            .any(|marker| marker.version > marker.mod_revision)
-    })
+    is_marker(cluster.client().call(Call::Read, read).await)
+}
+
+/// Whether a read found the marker, whose version exceeds its revision unlike that of any other key. A user who may
+/// read some reserved keys but not the marker has a role that applies to them, so they are not in use.
+fn is_marker(read: Result<RangeResponse, Error>) -> Result<bool, Error> {
+    match read {
+        Ok(found) => Ok(found.kvs.iter().any(|key| key.version > key.mod_revision)),
+        Err(Error::Rejected(status)) if status.code() == Code::PermissionDenied => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_client::Fault;
+    use tonic::Status;
+
+    use super::*;
+
+    #[test]
+    fn only_a_denied_read_means_that_nothing_is_reserved() {
+        let rejected = |status| is_marker(Err(Error::Rejected(Box::new(status))));
+        assert!(!rejected(Status::permission_denied("denied")).unwrap());
+        assert!(rejected(Status::resource_exhausted("too many requests")).is_err());
+        let unavailable = Error::Unavailable {
+            endpoint: "http://127.0.0.1:1".to_owned(),
+            fault: Fault::Status(Box::new(Status::unavailable("no leader"))),
+        };
+        assert!(is_marker(Err(unavailable)).is_err());
+    }
 }

@@ -1,6 +1,8 @@
 //! Turns errors into messages and exit codes: [`Fault`] for one endpoint, and [`Failure`] for a whole command.
 
 use quorate_client::{Error, MetricError};
+use quorate_kv::reserved;
+use tonic::Code;
 
 use super::Call;
 use super::advice::with_advice;
@@ -36,6 +38,19 @@ impl Failure {
     /// Exit code 1: the server, or this program, refuses.
     pub fn refused(message: impl Into<String>) -> Failure {
         Failure::new(1, message)
+    }
+
+    /// The failure of a write to this key. No permission makes a reserved key writable.
+    pub fn of_write(key: &[u8], error: Error) -> Failure {
+        match error {
+            Error::Rejected(status) if status.code() == Code::PermissionDenied && reserved::is_key(key) => {
+                Failure::refused(format!(
+                    "{}: the prefix __quorate/ is read-only once ZooKeeper or Consul clients have used the cluster",
+                    status.message()
+                ))
+            }
+            other => other.into(),
+        }
     }
 
     /// Exit code 2.
@@ -125,6 +140,23 @@ mod tests {
     use tonic::Status;
 
     use super::*;
+
+    #[test]
+    fn a_denied_write_to_a_reserved_key_is_not_blamed_on_permissions() {
+        let denied = |key: &[u8]| {
+            let status = Status::permission_denied("etcdserver: permission denied");
+            Failure::of_write(key, Error::Rejected(Box::new(status))).message
+        };
+        let (reserved, other) = (denied(b"__quorate/x"), denied(b"x"));
+        assert!(
+            reserved.contains("read-only") && !reserved.contains("user get"),
+            "{reserved}"
+        );
+        assert!(
+            other.contains("user get") && !other.contains("read-only"),
+            "{other}"
+        );
+    }
 
     #[test]
     fn rejections_and_unreachable_servers_have_different_exit_codes() {

@@ -115,7 +115,8 @@ pub async fn put(args: PutArgs) -> Result<(), Failure> {
         let request = request.clone();
         async move { kv(channel).put(request).await.map(tonic::Response::into_inner) }
     };
-    let answer = cluster.call(Call::Write, call).await?;
+    let answer = cluster.client().call(Call::Write, call).await;
+    let answer = answer.map_err(|error| Failure::of_write(&request.key, error))?;
     etcdctl::print(&args.client, &answer, || {
         let revision = answer.header.map_or(0, |header| header.revision);
         let before = answer.prev_kv.as_slice();
@@ -281,7 +282,8 @@ pub async fn delete(cluster: &Cluster, request: DeleteRangeRequest) -> Result<De
             answer.map(tonic::Response::into_inner)
         }
     };
-    cluster.call(Call::Write, call).await
+    let answer = cluster.client().call(Call::Write, call).await;
+    answer.map_err(|error| Failure::of_write(&request.key, error))
 }
 
 /// `quorate del`

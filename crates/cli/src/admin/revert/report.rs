@@ -211,7 +211,7 @@ fn reserved(reserved: &Skipped) -> String {
     }
     let keys = counted(reserved.count, "key", "keys");
     format!(
-        "\nLeft alone: {keys} of the ZooKeeper tree under __quorate/.\nOnly 'quorate restore' brings back an earlier tree.\n"
+        "\nLeft alone: {keys} of ZooKeeper or Consul clients under __quorate/.\nOnly 'quorate restore' brings back their earlier state.\n"
     )
 }
 

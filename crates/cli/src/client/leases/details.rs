@@ -47,13 +47,26 @@ pub async fn list(args: &ClientArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The protocol of a session. Its lease holds at least the session's own row.
+fn protocol(lease: &Lease) -> &'static str {
+    if lease
+        .keys
+        .iter()
+        .any(|key| key.starts_with(quorate_kv::consul::PREFIX))
+    {
+        "Consul"
+    } else {
+        "ZooKeeper"
+    }
+}
+
 fn row(lease: &Lease) -> Vec<String> {
     vec![
         format!("{:016x}", lease.id.0),
         table::seconds(Some(lease.granted_ttl)),
         table::seconds(lease.remaining_ttl),
         if lease.is_session {
-            "ZooKeeper".to_owned()
+            protocol(lease).to_owned()
         } else {
             table::owner(lease.owner.as_ref())
         },
