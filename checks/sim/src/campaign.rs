@@ -32,7 +32,7 @@ pub struct Campaign {
     pub threads: usize,
     /// Each seed runs twice, and both runs must be equal to the last event.
     pub twice: bool,
-    /// The clusters have ZooKeeper clients.
+    /// The clusters have ZooKeeper clients, and those of odd seeds also Consul clients.
     pub zookeeper: bool,
 }
 
@@ -93,7 +93,7 @@ pub struct Tally {
     pub elections: u64,
     /// Virtual time of all runs.
     pub elapsed: Nanos,
-    /// What the ZooKeeper workload did in all runs.
+    /// What the ZooKeeper and Consul workloads did in all runs.
     pub zookeeper: zookeeper::Counts,
     /// The first seed that has not begun.
     pub next: u64,

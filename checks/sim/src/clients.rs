@@ -10,6 +10,7 @@ use quorate_kv::{
 use quorate_node::Failure as Refusal;
 use quorate_node::event::{Event, Token};
 
+use crate::consul;
 use crate::coverage::Kind;
 use crate::failure::{Failure, catch};
 use crate::history::{Action, Call, Outcome};
@@ -430,6 +431,9 @@ impl World {
 
     /// Gives a request its answer.
     pub(crate) fn answer(&mut self, id: NodeId, token: Token, outcome: Outcome) {
+        if token >= consul::FIRST_TOKEN {
+            return self.respond_to_consul(token, outcome);
+        }
         if token >= zookeeper::FIRST_TOKEN {
             return self.wake_zookeeper_task(id, self.hosts[&id].run, Work::Proposed(token, outcome));
         }

@@ -41,7 +41,7 @@ pub struct Report {
     pub watch_requests: u64,
     /// The number of responses to watchers: events, progress and cancellations.
     pub watch_responses: u64,
-    /// What the ZooKeeper workload did, if there was one.
+    /// What the ZooKeeper and Consul workloads did, if there were any.
     pub zookeeper: zookeeper::Counts,
 }
 
@@ -114,6 +114,8 @@ impl World {
 
     /// The report of this run.
     pub(crate) fn report(&mut self) -> Report {
+        let mut counts = self.zookeeper.take().map(|load| load.counts).unwrap_or_default();
+        counts.append(&mut self.consul.counts);
         Report {
             trace_hash: self.trace.hash(),
             elapsed: self.now,
@@ -125,7 +127,7 @@ impl World {
             params: self.params.clone(),
             watch_requests: self.watch_requests,
             watch_responses: self.watch_responses,
-            zookeeper: self.zookeeper.take().map(|load| load.counts).unwrap_or_default(),
+            zookeeper: counts,
         }
     }
 

@@ -98,6 +98,7 @@ impl World {
         for id in self.members() {
             self.check_hash(id)?;
             self.judge_tree(id)?;
+            self.judge_consul(id)?;
             let all = RangeRequest {
                 key: "a".into(),
                 range_end: "z".into(),

@@ -13,6 +13,7 @@ use quorate_node::Failure as Refusal;
 use quorate_node::event::{Event, Token};
 use quorate_raft::RoleKind;
 
+use crate::consul;
 use crate::coverage::Kind;
 use crate::failure::{Failure, catch};
 use crate::history::{Action, Outcome};
@@ -318,6 +319,10 @@ impl World {
 
     /// The answer to a renewal arrives, or the client gives up.
     pub(crate) fn renewed(&mut self, origin: Origin, outcome: Outcome) -> Result<(), Failure> {
+        if origin.2 >= consul::FIRST_TOKEN {
+            self.respond_to_consul(origin.2, outcome);
+            return Ok(());
+        }
         if origin.2 >= zookeeper::FIRST_TOKEN {
             self.wake_zookeeper_task(origin.0, origin.1, Work::Renewed(origin.2, outcome));
             return Ok(());

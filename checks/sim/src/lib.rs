@@ -19,6 +19,7 @@
 //! | the server's parts around a node: watch fan-out, leases | `fanout`, `leases` |
 //! | client sessions, as an embedder would use them | `sessions` |
 //! | ZooKeeper's sessions and their clients | [`zookeeper`] |
+//! | Consul's sessions and locks, and their clients | `consul` |
 //! | the invariants after every step; full scans | [`checker`], `scanning` |
 //! | what clients may see | [`history`], against [`model`] |
 //! | a run from beginning to end | `finish` ([`run`], [`Report`]) |
@@ -52,6 +53,7 @@ pub mod trace;
 pub mod zookeeper;
 
 mod clients;
+mod consul;
 mod cuts;
 mod fanout;
 mod finish;

@@ -93,6 +93,8 @@ pub struct Params {
     pub lying_disks: bool,
     /// The ZooKeeper workload, which only [`zookeeper::draw`] adds.
     pub zookeeper: Option<zookeeper::Settings>,
+    /// The cluster has Consul clients. Only [`zookeeper::draw`] adds them.
+    pub consul: bool,
 }
 
 impl Params {
@@ -155,6 +157,7 @@ impl Params {
             max_ttl: rng.pick(&[2, 4, 10]),
             lying_disks: false,
             zookeeper: None,
+            consul: false,
         };
         rare_states::plan_faults(seed, &setting, &params.net, &mut params.plan);
         params

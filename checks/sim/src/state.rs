@@ -192,6 +192,7 @@ impl World {
         }
         if let (Some(command), Some(Ok(applied))) = (&entry.command, output) {
             self.tell_lease_leader(id, command, applied);
+            self.consul_applied(id, entry.at.index)?;
             self.zookeeper_applied(id)?;
         }
         Ok(())

@@ -32,7 +32,7 @@ use crate::rng::Rng;
 use crate::trace::{Nanos, Number, Trace, View};
 use crate::triggers::WaitingFault;
 use crate::watches::WatchClient;
-use crate::zookeeper;
+use crate::{consul, zookeeper};
 
 /// A future event. An event with a `run` is void once that process has ended.
 pub(crate) enum Happening {
@@ -114,6 +114,8 @@ pub(crate) enum Happening {
     Restore(Restore),
     /// An event of the ZooKeeper workload.
     ZooKeeper(zookeeper::Event),
+    /// An event of the Consul workload.
+    Consul(consul::Event),
 }
 
 impl Happening {
@@ -221,6 +223,7 @@ pub struct World {
     pub(crate) backup: Option<BackupSetup>,
     /// Set if the cluster has ZooKeeper clients.
     pub(crate) zookeeper: Option<Box<zookeeper::Workload>>,
+    pub(crate) consul: consul::Workload,
 }
 
 impl World {
@@ -258,6 +261,7 @@ impl World {
             excused: None,
             backup: None,
             zookeeper: None,
+            consul: consul::Workload::default(),
             steps: 0,
             config_seen: (Index::ZERO, founding.clone()),
             founding,
@@ -305,6 +309,7 @@ impl World {
             world.at(at, Happening::Dial { pair });
         }
         world.start_zookeeper();
+        world.start_consul();
         world
     }
 
@@ -452,6 +457,7 @@ impl World {
             }
             Happening::CheckWaiting => Ok(()),
             Happening::ZooKeeper(event) => self.zookeeper_event(event),
+            Happening::Consul(event) => self.consul_event(event),
             Happening::Flap(flapping) => {
                 self.flap(flapping);
                 Ok(())

@@ -1,10 +1,17 @@
-//! ZooKeeper sessions under all faults: see `quorate_sim::zookeeper`.
+//! ZooKeeper and Consul sessions under all faults: see `quorate_sim::zookeeper`.
 
 use quorate_sim::campaign::Campaign;
 use quorate_testkit::campaign::short_or_full;
 
 /// The paths that a campaign must take at least once.
-const PATHS: [&str; 22] = [
+const PATHS: [&str; 29] = [
+    "Consul locks acquired",
+    "Consul locks contended",
+    "Consul locks delayed",
+    "Consul locks released",
+    "Consul sessions expired with locks",
+    "Consul sessions renewed",
+    "Consul writes with a stale index",
     "batches applied before their fence",
     "batches committed after their fence",
     "batches committed after their session moved",

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_base::{Index, LogId, NodeId};
+use quorate_kv::consul::Proposal;
 use quorate_kv::zookeeper::Command as TreeCommand;
 use quorate_kv::{Applied, Command, Error, RangeRequest, RangeResponse, Response, ResponseOp};
 use quorate_node::entry::{Content, Entry};
@@ -17,7 +18,7 @@ use crate::coverage::Kind;
 use crate::model::Model;
 use crate::sessions::Logged;
 use crate::trace::Nanos;
-use crate::zookeeper;
+use crate::{consul, zookeeper};
 
 /// The answer to an applied command.
 pub type Output = Result<Applied, Error>;
@@ -28,6 +29,8 @@ pub struct Machines {
     model: Model,
     /// ZooKeeper's tree and sessions.
     pub(crate) zookeeper: zookeeper::Model,
+    /// Consul's keys and sessions.
+    pub(crate) consul: consul::Model,
     /// The model's answer at each index; `None` for an entry without a command.
     expected: Vec<Option<Output>>,
     /// The model's revision and compacted revision after each index.
@@ -63,12 +66,17 @@ impl Machines {
                 .apply(&mut self.model, at, &TreeCommand::decode(bytes)?);
             return Ok((None, Ok(applied)));
         }
+        if Proposal::is_encoded_in(bytes) {
+            let applied = self.consul.apply(&mut self.model, at, Proposal::decode(bytes)?);
+            return Ok((None, Ok(applied)));
+        }
         let command = Command::decode(bytes)?;
         let mut answer = self.model.apply(at, &command);
         if let (Command::LeaseRevoke { id, .. }, Ok(applied)) = (&command, &mut answer)
             && applied.response == (Response::LeaseRevoke { void: false })
         {
             self.zookeeper.lease_revoked(&mut self.model, at, *id);
+            self.consul.lease_revoked(&mut self.model, at, *id);
             applied.revision = self.model.revision();
         }
         Ok((Some(command), answer))

@@ -83,6 +83,14 @@ impl Leases {
         between.map(|(_, by)| by).sum()
     }
 
+    /// How far all clocks together have leapt since a moment.
+    pub(crate) fn all_leaps(&self, since: Nanos) -> Nanos {
+        self.leaps
+            .keys()
+            .map(|id| self.leaps(*id, since, Nanos::MAX))
+            .sum()
+    }
+
     /// Whether the TTL has passed on this machine's clock since the client asked.
     fn has_passed(&self, seen: Proposal, (asked, ttl): (Nanos, i64)) -> bool {
         let Proposal { by, at, drift } = seen;

@@ -14,6 +14,7 @@
 //! | S16 watches | `watches`, against the model |
 //! | S17 leases; S18 client sessions | `leases`, `sessions` |
 //! | S21 to S23 ZooKeeper's sessions | [`zookeeper`](crate::zookeeper) |
+//! | S24 Consul's locks | `consul` |
 //! | everything, computed again from bytes | [`Checker::scan`] in `scan` |
 //! | S20 recovery | [`Checker::recovered`], [`Checker::check_image`] |
 //!

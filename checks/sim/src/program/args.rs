@@ -14,7 +14,7 @@ usage: quorate-sim [--seeds N] [--seed S] [--operations N] [--threads T] [--twic
        quorate-sim --groups [--seeds N] [--seed S] [--threads T] [--twice | --trace]
 
   --groups        simulate hosts with many groups, instead of a server with one
-  --zookeeper     replace most etcd clients with ZooKeeper clients
+  --zookeeper     replace most etcd clients with ZooKeeper clients, and add Consul clients in odd seeds
   --seeds N       run N seeds (default 100, or 1 with --seed)
   --seed S        begin with seed S (default 0)
   --operations N  run seeds until clients have done N operations

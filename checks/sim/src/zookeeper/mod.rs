@@ -40,11 +40,11 @@ use crate::world::{Happening, World};
 use client::Client;
 use expiry::Promises;
 pub(crate) use member::Member;
-pub(crate) use model::Model;
 use model::News;
+pub(crate) use model::{Model, use_revision};
 use wire::Wire;
 
-/// The tokens of this workload begin here, above all others.
+/// The tokens of this workload begin here, above all others except Consul's.
 pub(crate) const FIRST_TOKEN: Token = 1 << 42;
 
 /// How often each path was taken.
@@ -70,6 +70,11 @@ pub fn draw(seed: u64) -> Params {
     let mut rng = Rng::new(seed ^ 0x7a6f_6f6b_6565_7065);
     let mut params = Params::draw(seed);
     params.features = params.features.max(FEATURE_LEVEL);
+    // Both protocols share the reserved keys and leases, and either may be the first to use them.
+    if !seed.is_multiple_of(2) {
+        params.consul = true;
+        params.features = params.features.max(quorate_kv::consul::FEATURE_LEVEL);
+    }
     // etcd's model does not have the tree's rows, which a watcher of all keys would get. A few etcd clients
     // remain, to compact the store and to leave gaps between the zxids.
     (params.watch_clients, params.clients, params.operations) = (0, 2, 100);

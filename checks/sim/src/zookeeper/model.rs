@@ -269,7 +269,7 @@ fn revoke(store: &mut Store, at: LogId, session: i64) {
 }
 
 /// Takes the store's next revision, by writing a key outside the ranges that are compared with real stores.
-fn use_revision(store: &mut Store, at: LogId) -> i64 {
+pub(crate) fn use_revision(store: &mut Store, at: LogId) -> i64 {
     let put = PutRequest {
         key: Bytes::from_static(b"_zxid"),
         ..PutRequest::default()
