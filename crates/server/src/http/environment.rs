@@ -78,6 +78,9 @@ impl Environment for Context {
         ];
         let backup = config.backup.as_ref();
         settings.extend(backup.map(|backup| ("backup-retention", duration(backup.retention))));
+        if !self.options.consul_ports.is_empty() {
+            settings.push(("consul-datacenter", self.options.consul.datacenter.clone()));
+        }
         settings
     }
 }
