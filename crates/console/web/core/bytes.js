@@ -147,13 +147,19 @@ export function parseHex(text) {
 }
 
 /**
+ * Whether a key has the prefix that is read-only once ZooKeeper or Consul clients have used the cluster.
+ * @param {Bytes} key
+ */
+export const hasReservedPrefix = (key) => key.startsWith("__quorate/");
+
+/**
  * The folder that contains a key or another folder. As in the API, a leading slash is not a folder, and a NUL
  * ends a folder of the ZooKeeper tree.
  * @param {Bytes} key
  */
 export function parentOf(key) {
   const rest = key.slice(0, -1);
-  const separator = Math.max(rest.lastIndexOf("/"), key.startsWith("__quorate/") ? rest.lastIndexOf("\0") : -1);
+  const separator = Math.max(rest.lastIndexOf("/"), hasReservedPrefix(key) ? rest.lastIndexOf("\0") : -1);
   return separator > 0 ? key.slice(0, separator + 1) : "";
 }
 

@@ -26,6 +26,7 @@ export function keysPage(route, signal) {
   const [crumbs, side] = [h("nav", { class: "crumbs", "aria-label": "Folder" }), h("div", "side")];
   const [folderScope, keyScope] = [scopes(signal), scopes(signal)];
   const browser = h("section", { class: "card browser", "aria-label": "Keys" });
+  const creation = h("div");
   let place = placeOf(route);
   let folder = openFolder();
   let selected = openKey();
@@ -34,7 +35,8 @@ export function keysPage(route, signal) {
     const scope = folderScope();
     const { prefix } = place;
     let isWatching = false;
-    const panel = folderPanel(prefix, scope, () => list.draw(), onWrite);
+    offerCreate(false);
+    const panel = folderPanel(prefix, scope, () => list.draw(), onWrite, offerCreate);
     // Sizes and changes wait for the listing, which is what the user is waiting for.
     const list = listing(place, scope, panel.usage, (revision) => {
       panel.measure();
@@ -49,6 +51,12 @@ export function keysPage(route, signal) {
     patch(crumbs, breadcrumbs(prefix));
     mount(browser, list.element);
     return { list, panel };
+  }
+
+  /** @param {boolean} writable */
+  function offerCreate(writable) {
+    const attributes = { class: "primary", "data-shortcut": "n" };
+    patch(creation, writable && button([icon("plus"), "New key"], () => createKey(place.prefix, onWrite), attributes));
   }
 
   function openKey() {
@@ -76,11 +84,7 @@ export function keysPage(route, signal) {
     if (place.key !== was.key && side.getBoundingClientRect().top < 0) side.scrollIntoView();
   }
 
-  const create = button([icon("plus"), "New key"], () => createKey(place.prefix, onWrite), {
-    class: "primary",
-    "data-shortcut": "n",
-  });
-  const header = pageHeader("Keys", "Browse, edit and restore the keys that you may read.", create);
+  const header = pageHeader("Keys", "Browse, edit and restore the keys that you may read.", creation);
   return { element: h("div", "page", header, crumbs, h("div", "keys", browser, side)), navigate };
 }
 

@@ -67,7 +67,7 @@ function leaseTable(leases) {
       {
         title: "Kept alive by",
         class: "optional",
-        cell: ({ owner, is_session: isSession }) => (isSession ? "A ZooKeeper session" : originText(owner)),
+        cell: (lease) => (lease.is_session ? `A ${protocol(lease)} session` : originText(lease.owner)),
       },
       { title: "", class: "share optional", cell: (lease) => bar((lease.remaining_ttl ?? 0) / lease.granted_ttl) },
       { title: "Remaining", class: "number", cell: (lease) => remaining(lease.remaining_ttl) },
@@ -140,4 +140,12 @@ function lockCard({ name, holder, waiters, waiter_count: waiting }) {
   );
   const header = h("header", "card-header", title, h("span", "muted", counted(waiting, "waiter")));
   return h("section", { class: "card", "data-key": name }, header, queue);
+}
+
+/**
+ * The protocol of a session. Its lease holds at least the session's own row.
+ * @param {Lease} lease
+ */
+function protocol({ keys }) {
+  return keys.some((key) => decode(key).startsWith("__quorate/consul/")) ? "Consul" : "ZooKeeper";
 }

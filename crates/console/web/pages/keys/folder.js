@@ -1,15 +1,15 @@
 // The summary of a folder: its size, what fills it, and its history. Both are scans, so a change by somebody else only
 // offers to repeat them.
 
-import { call } from "../../core/api.js";
-import { decode, encode } from "../../core/bytes.js";
+import { ApiError, attempt, call } from "../../core/api.js";
+import { decode, encode, hasReservedPrefix } from "../../core/bytes.js";
 import { h, patch } from "../../core/dom.js";
 import { count, size } from "../../core/format.js";
 import { href } from "../../core/route.js";
 import { icon } from "../../ui/icons.js";
 import { live, loading } from "../../ui/states.js";
 import { keyText } from "../../ui/text.js";
-import { bar, button, card, stats, table } from "../../ui/widgets.js";
+import { badge, bar, button, card, stats, table } from "../../ui/widgets.js";
 import { historyList } from "./history.js";
 import { deleteKeys } from "./remove.js";
 import { revertPrefix } from "./revert.js";
@@ -23,14 +23,31 @@ const LARGEST = 5;
  * @param {AbortSignal} signal
  * @param {() => void} onUsage
  * @param {() => void} onWrite
+ * @param {(writable: boolean) => void} onAccess
  */
-export function folderPanel(prefix, signal, onUsage, onWrite) {
+export function folderPanel(prefix, signal, onUsage, onWrite, onAccess) {
   const [sizes, changes, update] = [h("div", null, loading()), h("div", null, loading()), h("div")];
   /** @type {Usage | null} */
   let usage = null;
   /** @type {{ refresh: () => void }[]} */
   let views = [];
   let lastChange = 0;
+  const [removal, reversion] = [h("div", "actions"), h("div", "actions")];
+
+  /** @param {boolean} writable */
+  function offerWrites(writable) {
+    const remove = button("Delete…", () => deleteKeys(prefix, true, onWrite), { class: "small danger" });
+    const revert = button([icon("undo"), "Revert to…"], () => revertPrefix(prefix, null, onWrite), { class: "small" });
+    patch(removal, writable ? prefix !== "" && remove : badge("neutral", "Read-only"));
+    patch(reversion, writable && revert);
+    onAccess(writable);
+  }
+
+  /** Only the server knows whether the reserved prefix is in use. After an error, it gets to refuse the write. */
+  async function askForAccess() {
+    const got = await attempt(call("keys/get", { key: encode(prefix) }, { signal }));
+    if (!signal.aborted) offerWrites(got instanceof ApiError || got.writable);
+  }
 
   function measure() {
     if (views.length > 0) return;
@@ -63,15 +80,16 @@ export function folderPanel(prefix, signal, onUsage, onWrite) {
   function undo({ revision, key, count: keys }) {
     // As a prefix, the key /users/1 would also cover /users/10.
     if (keys === 1) return h("a", { class: "button small", href: href("keys", { key: decode(key) }) }, "Versions");
+    if (hasReservedPrefix(decode(key))) return null;
     const attributes = { class: "small", "aria-label": `Revert to before revision ${revision}` };
     return button("Revert…", () => revertPrefix(decode(key), revision - 1, onWrite), attributes);
   }
 
-  const remove = prefix !== "" && button("Delete…", () => deleteKeys(prefix, true, onWrite), { class: "small danger" });
-  const revert = button([icon("undo"), "Revert to…"], () => revertPrefix(prefix, null, onWrite), { class: "small" });
+  if (hasReservedPrefix(prefix)) void askForAccess();
+  else offerWrites(true);
   const element = [
-    card(prefix === "" ? "All keys" : "Folder", sizes, update, remove),
-    card("History", changes, revert),
+    card(prefix === "" ? "All keys" : "Folder", sizes, update, removal),
+    card("History", changes, reversion),
   ];
   return { element, usage: () => usage, measure, refresh, changed };
 }

@@ -154,7 +154,7 @@ function leftAlone(result) {
   return [
     skippedKeys(result.lease_gone, "Not restored, because the lease has expired or was revoked"),
     skippedKeys(result.leased, "Left alone, because a running client holds the lease"),
-    reserved > 0 && notice("info", `Left alone: ${counted(reserved, "key")} of the ZooKeeper tree.`),
+    reserved > 0 && notice("info", `Left alone: ${counted(reserved, "key")} of ZooKeeper or Consul clients.`),
   ];
 }
 
