@@ -37,22 +37,23 @@ async fn a_token_is_a_name_and_a_password() {
         200
     );
 
-    let wrong = ["ann", "ann:", "ann:root's password", "nobody:x", ":"];
-    for client in wrong
-        .map(|token| consul.with("x-consul-token", token))
-        .iter()
-        .chain([&consul])
-    {
-        for (method, path) in [
-            ("GET", "kv/a/1"),
-            ("GET", "kv/?recurse"),
-            ("PUT", "kv/a/1"),
-            ("DELETE", "kv/a/1"),
-            ("PUT", "session/create"),
-            ("GET", "session/list"),
-        ] {
-            assert_eq!(client.call(method, path, "").await.status, 403, "{method} {path}");
-        }
+    // Each wrong password is answered after a pause, so there are few of them.
+    for wrong in ["ann", "ann:root's password", "nobody:x"] {
+        let reply = consul
+            .with("x-consul-token", wrong)
+            .call("PUT", "kv/a/1", "")
+            .await;
+        assert_eq!(reply.status, 403, "{wrong}");
+    }
+    for (method, path) in [
+        ("GET", "kv/a/1"),
+        ("GET", "kv/?recurse"),
+        ("PUT", "kv/a/1"),
+        ("DELETE", "kv/a/1"),
+        ("PUT", "session/create"),
+        ("GET", "session/list"),
+    ] {
+        assert_eq!(consul.call(method, path, "").await.status, 403, "{method} {path}");
     }
     assert_eq!(consul.get("status/leader").await.status, 200);
     assert_eq!(user(&consul, "root").get("kv/a/1?raw").await.body, "old");
@@ -89,16 +90,36 @@ async fn roles_refuse_keys_and_filter_lists() {
 }
 
 #[tokio::test]
-async fn destroying_a_session_needs_permission_for_its_keys() {
+async fn only_its_creator_and_root_may_use_a_session() {
     let (_one, consul) = start().await;
     let (ann, root) = (user(&consul, "ann"), user(&consul, "root"));
-    let session = ann.session(json!({})).await;
-    assert!(ann.acquire("a/1", &session).await && root.acquire("b/1", &session).await);
-    let destroy = format!("session/destroy/{session}");
-    assert_eq!(ann.call("PUT", &destroy, "").await.status, 403);
-    assert_eq!(ann.entry("a/1").await["Session"], session);
-    assert!(root.delete("kv/b/1").await);
-    ann.destroy(&session).await;
+    let others = root.session(json!({})).await;
+    assert!(root.acquire("a/1", &others).await);
+    for path in [
+        format!("session/renew/{others}"),
+        format!("session/destroy/{others}"),
+        format!("kv/a/2?acquire={others}"),
+    ] {
+        assert_eq!(ann.call("PUT", &path, "").await.status, 403, "{path}");
+    }
+    let lock = json!({"Verb": "lock", "Key": "a/2", "Session": others});
+    assert_eq!(ann.txn([lock]).await.status, 403);
+    assert_eq!(ann.entry("a/1").await["Session"], others);
+    assert_eq!(ann.get("kv/a/2?raw").await.body, "old");
+
+    for client in [&ann, &root] {
+        let own = ann.session(json!({"TTL": "1h", "LockDelay": "0s"})).await;
+        assert!(client.acquire("a/2", &own).await);
+        assert_eq!(
+            client
+                .call("PUT", &format!("session/renew/{own}"), "")
+                .await
+                .status,
+            200
+        );
+        client.destroy(&own).await;
+        assert!(ann.entry("a/2").await.get("Session").is_none());
+    }
 }
 
 #[tokio::test]

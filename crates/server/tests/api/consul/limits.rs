@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::client::{Client, MAX_VALUE, base64, op, set};
-use super::{options, start, start_with};
+use super::{options, start, start_with, until_blocked};
 use crate::memory::NEVER;
 use crate::support::{One, get, in_time, ok};
 use crate::zookeeper::limits::all_released;
@@ -237,4 +237,15 @@ async fn a_client_that_stalls_in_its_request_is_disconnected() {
     );
     all_released(&one).await;
     assert_eq!(revision(&one).await, 1);
+}
+
+#[tokio::test]
+async fn blocked_queries_keep_no_memory_for_their_bodies() {
+    let (one, consul) = start_small(NEVER).await;
+    let query =
+        |consul: Client| async move { consul.call("GET", "kv/a?index=1000", vec![0; MAX_VALUE]).await };
+    let _queries: Vec<_> = (0..4).map(|_| tokio::spawn(query(consul.clone()))).collect();
+    until_blocked(&one.server, 4).await;
+    all_released(&one).await;
+    until_blocked(&one.server, 4).await;
 }
