@@ -331,3 +331,27 @@ async fn a_new_member_added_as_a_voter_votes_before_the_old_one_is_removed() {
     let status = wait_for("a status", async || new.status().await).await;
     assert!(!status.is_learner, "it votes");
 }
+
+/// `member replace` asks a learner for its status, and a learner that has installed a snapshot knows no token.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_learner_is_asked_with_the_token_of_another_member() {
+    let cluster = Cluster::start("learner-token", 1, &["--bcrypt-cost=4"]).await;
+    let (mut new, voter) = (cluster.newcomer("n2"), cluster.endpoints());
+    let add = format!("member add n2 --learner --peer-urls {}", new.peer_url());
+    for command in [
+        &add,
+        "user add root:secret",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        common::quorate_ok(&words(&format!(
+            "{command} --endpoints {voter} --command-timeout 100s"
+        )));
+    }
+    new.start();
+    let status = format!(
+        "endpoint status --user root:secret --endpoints {},{voter}",
+        new.url()
+    );
+    says(&quorate_until_ok(&words(&status)).await, &["learner"]);
+}

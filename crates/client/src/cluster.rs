@@ -161,6 +161,12 @@ impl Cluster {
         endpoint: &str,
         refused: Option<&Token>,
     ) -> Result<(Channel, Token), Fault> {
+        let channel = self.dial(endpoint).await?;
+        let token = self.sign_in(&channel, refused).await?;
+        Ok((channel, token))
+    }
+
+    async fn dial(&self, endpoint: &str) -> Result<Channel, Fault> {
         let found = self.dialer().to(endpoint);
         let (url, dialer) = found.map_err(|error| Fault::NotSent(error.to_string()))?;
         let mut server = Endpoint::from(url).connect_timeout(self.options.dial_timeout);
@@ -171,12 +177,21 @@ impl Cluster {
         }
         // An earlier connection's refusal says nothing about this one.
         self.dialer().take_refusal();
-        let channel = server
-            .connect_with_connector(dialer)
-            .await
-            .map_err(|error| Fault::NotSent(root_cause(&error)))?;
-        let token = self.sign_in(&channel, refused).await?;
-        Ok((channel, token))
+        let connected = server.connect_with_connector(dialer).await;
+        connected.map_err(|error| Fault::NotSent(root_cause(&error)))
+    }
+
+    /// A learner refuses logins, but accepts the tokens that other members issue.
+    async fn sign_in_anywhere(&self, channel: &Channel, refused: Option<&Token>) -> Result<Token, Fault> {
+        match self.sign_in(channel, refused).await {
+            Err(Fault::Status(status)) if status.message() == crate::fault::LEARNER => {
+                self.token(refused).await.map_err(|error| match error {
+                    Error::Rejected(why) => Fault::Status(why),
+                    _ => Fault::Status(status),
+                })
+            }
+            result => result,
+        }
     }
 
     async fn sign_in(&self, channel: &Channel, refused: Option<&Token>) -> Result<Token, Fault> {
@@ -256,7 +271,8 @@ impl Cluster {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let (channel, mut token) = self.connect(endpoint, None).await?;
+        let channel = self.dial(endpoint).await?;
+        let mut token = self.sign_in_anywhere(&channel, None).await?;
         let mut renewed = !self.has_login();
         loop {
             let connection = Connection::new(channel.clone(), token.clone());
@@ -268,7 +284,7 @@ impl Cluster {
             if renewed || !login::is_refused_token(status.code(), status.message()) {
                 return Err(self.fault(status));
             }
-            token = self.sign_in(&channel, Some(&token)).await?;
+            token = self.sign_in_anywhere(&channel, Some(&token)).await?;
             renewed = true;
         }
     }
