@@ -24,6 +24,11 @@ pub(crate) enum Content {
 }
 
 impl Content {
+    pub fn empty() -> Content {
+        let (bytes, memory) = (Bytes::new(), None);
+        Content::Complete(Received { bytes, memory })
+    }
+
     /// A client that `awaits_continue` has not sent its body yet.
     pub async fn receive(
         budget: &Budget,
@@ -33,8 +38,7 @@ impl Content {
     ) -> Result<Content, Error> {
         let declared = body.size_hint().upper();
         if declared == Some(0) {
-            let (bytes, memory) = (Bytes::new(), None);
-            return Ok(Content::Complete(Received { bytes, memory }));
+            return Ok(Content::empty());
         }
         let length = declared.map_or(MAX_BYTES, |length| length.try_into().unwrap_or(usize::MAX));
         if length <= MAX_BYTES {

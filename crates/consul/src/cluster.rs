@@ -17,14 +17,14 @@ const VERSION: &str = "1.7.3";
 /// How often a blocked query for the nodes looks for a change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// `HOST:PORT` for other members.
-fn peer_address(member: &MemberInfo) -> &str {
-    let url = member.peer_urls.first().map_or("", String::as_str);
+/// The `HOST:PORT` of a URL.
+fn address(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, address)| address)
 }
 
 fn host_and_port(member: &MemberInfo) -> (&str, u16) {
-    let (host, port) = peer_address(member).rsplit_once(':').unwrap_or_default();
+    let address = member.peer_urls.first().map_or("", |url| address(url));
+    let (host, port) = address.rsplit_once(':').unwrap_or_default();
     (host.trim_matches(['[', ']']), port.parse().unwrap_or(0))
 }
 
@@ -33,26 +33,33 @@ fn node_id(member: &MemberInfo) -> String {
     SessionId(member.id.0.into()).to_string()
 }
 
-pub(crate) fn own_member(request: &Request) -> Option<MemberInfo> {
-    let replica = request.replica();
-    replica
-        .members_unchecked()
+async fn own_member(request: &Request) -> Result<MemberInfo, Error> {
+    let (_, members) = request.replica().consul_nodes(&request.caller).await?;
+    let own = members
         .into_iter()
-        .find(|member| member.id == replica.id())
+        .find(|member| member.id == request.replica().id());
+    own.ok_or_else(|| invalid("this server is not a member of the cluster"))
 }
 
-pub(crate) fn has_node(request: &Request, name: &str) -> bool {
-    let members = request.replica().members_unchecked();
-    members
+/// The node of a new session: the one that its client names, or this member.
+pub(crate) async fn session_node(request: &Request, named: Option<String>) -> Result<String, Error> {
+    let Some(name) = named else {
+        return Ok(own_member(request).await?.name);
+    };
+    let (_, members) = request.replica().consul_nodes(&request.caller).await?;
+    let exists = members
         .iter()
-        .any(|member| member.name.eq_ignore_ascii_case(name))
+        .any(|member| member.name.eq_ignore_ascii_case(&name));
+    exists
+        .then_some(name)
+        .ok_or_else(|| invalid("Missing node registration"))
 }
 
 /// Empty without a leader.
 fn leader_address(request: &Request) -> String {
-    let (leader, members) = (request.replica().leader(), request.replica().members_unchecked());
-    let leader = members.iter().find(|member| Some(member.id) == leader);
-    leader.map_or("", peer_address).to_owned()
+    let (leader, voters) = (request.replica().leader(), request.replica().voter_urls());
+    let leader = voters.iter().find(|(id, _)| Some(*id) == leader);
+    leader.map_or("", |(_, url)| address(url)).to_owned()
 }
 
 pub(crate) fn leader(request: &Request) -> Result<Response, Error> {
@@ -62,14 +69,12 @@ pub(crate) fn leader(request: &Request) -> Result<Response, Error> {
 
 pub(crate) fn peers(request: &Request) -> Result<Response, Error> {
     request.check_scope()?;
-    let members = request.replica().members_unchecked();
-    let voters = members.iter().filter(|member| !member.is_learner);
-    Ok(request.json(&voters.map(peer_address).collect::<Vec<_>>()))
+    let voters = request.replica().voter_urls();
+    Ok(request.json(&voters.iter().map(|(_, url)| address(url)).collect::<Vec<_>>()))
 }
 
 pub(crate) async fn agent(request: &Request) -> Result<Response, Error> {
-    request.replica().check_consul_user(&request.caller).await?;
-    let member = own_member(request).ok_or_else(|| invalid("this server is not a member of the cluster"))?;
+    let member = own_member(request).await?;
     let ((host, port), datacenter) = (host_and_port(&member), &request.frontend.options.datacenter);
     let is_leader = request.replica().leader() == Some(member.id);
     Ok(request.json(&json!({
@@ -105,20 +110,20 @@ pub(crate) async fn nodes(request: &Request) -> Result<Response, Error> {
     if request.has("filter") || request.has("node-meta") {
         return Err(Error::OutOfScope);
     }
-    replica.check_consul_user(&request.caller).await?;
-    let (deadline, applied) = (Instant::now() + options.wait, || {
-        replica.node().status().applied.0.max(1)
+    let (deadline, read) = (Instant::now() + options.wait, || {
+        replica.consul_nodes(&request.caller)
     });
+    read().await?;
     while options.index > 0 && Instant::now() < deadline && !replica.is_stopping() {
         tokio::time::sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)).await;
-        if applied() > options.index {
+        if read().await?.0 > options.index {
             break;
         }
     }
     if !options.stale {
         replica.sync().await?;
     }
-    let (index, members) = (applied(), replica.members_unchecked());
+    let (index, members) = read().await?;
     let node = |member: &MemberInfo| {
         let (host, _) = host_and_port(member);
         json!({
@@ -137,5 +142,5 @@ pub(crate) async fn nodes(request: &Request) -> Result<Response, Error> {
         .filter(|member| !member.name.is_empty())
         .map(node)
         .collect();
-    Ok(request.with_query_headers(request.json(&nodes), Some(index.cast_signed())))
+    Ok(request.with_query_headers(request.json(&nodes), Some(index.max(1).cast_signed())))
 }

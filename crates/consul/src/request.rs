@@ -19,6 +19,7 @@ use crate::{Frontend, Peer, duration};
 
 const DEFAULT_WAIT: Duration = Duration::from_secs(300);
 const MAX_WAIT: Duration = Duration::from_secs(600);
+const MAX_PARAMETERS: usize = 64;
 
 /// What Go escapes in a query.
 const QUERY: &AsciiSet = &NON_ALPHANUMERIC
@@ -80,6 +81,12 @@ impl Request {
         let (parts, body) = request.into_parts();
         let awaits_continue = parts.headers.contains_key(header::EXPECT);
         let body = Content::receive(frontend.replica.budget(), &peer.link, body, awaits_continue).await?;
+        // A query may block for minutes, and must not keep memory for a body that it ignores.
+        let body = if parts.method == Method::PUT {
+            body
+        } else {
+            Content::empty()
+        };
         let path = unescape(parts.uri.path().as_bytes());
         let path = path.ok_or_else(|| bad_request("Invalid escape in the path"))?;
         if path
@@ -88,7 +95,13 @@ impl Request {
         {
             return Err(bad_request("Unprintable character in the path"));
         }
-        let parameters = parameters(parts.uri.query().unwrap_or_default());
+        let query = parts.uri.query().unwrap_or_default();
+        if query.split('&').nth(MAX_PARAMETERS).is_some() {
+            return Err(bad_request(format!(
+                "More than {MAX_PARAMETERS} query parameters"
+            )));
+        }
+        let parameters = parameters(query);
         let mut request = Request {
             frontend,
             link: peer.link,

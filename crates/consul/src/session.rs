@@ -141,13 +141,7 @@ pub(crate) async fn create(request: &Request) -> Result<Response, Error> {
     };
     let ttl_text = given.ttl.unwrap_or_default();
     let ttl = ttl(&ttl_text)?;
-    let node = match given.node {
-        None => cluster::own_member(request)
-            .map(|member| member.name)
-            .unwrap_or_default(),
-        Some(node) if cluster::has_node(request, &node) => node,
-        Some(_) => return Err(invalid("Missing node registration")),
-    };
+    let node = cluster::session_node(request, given.node).await?;
     let names_checks = given.checks.is_some() || given.node_checks.is_some();
     let checks: Vec<_> = given
         .checks

@@ -241,3 +241,42 @@ fn what_is_refused_changes_nothing() {
     assert_eq!(run(&mut kv, session(ID, Behavior::Release)), Outcome::Occupied);
     assert_eq!((tree(&kv, "").1, kv.revision()), (Vec::new(), 2));
 }
+
+#[test]
+fn the_work_of_one_entry_is_limited() {
+    let mut kv = open();
+    write(
+        &mut kv,
+        (0..8000).map(|n| set(&format!("t/{n}"), "v")).collect::<Vec<_>>(),
+    )
+    .unwrap();
+    for (prefix, repeats) in [("t/", 15), ("empty/", 18)] {
+        let mut ops = vec![Op::new(Verb::GetTree, text(prefix)); repeats];
+        ops.insert(0, Op::new(Verb::DeleteTree, text("t/")));
+        assert_eq!(run(&mut kv, txn(ops)), Outcome::TooLarge, "{prefix}");
+    }
+
+    // The end of a session writes all its values again.
+    run(&mut kv, session(ID, Behavior::Release));
+    let large = |n: usize| Op {
+        value: vec![n as u8; MAX_HELD_BYTES / 32].into(),
+        ..lock(&n.to_string(), ID)
+    };
+    (0..31).for_each(|n| drop(write(&mut kv, [large(n)]).unwrap()));
+    assert_eq!(run(&mut kv, txn([large(31)])), Outcome::HoldsTooMuch);
+    write(
+        &mut kv,
+        [
+            lock("small", ID),
+            Op {
+                key: text("0"),
+                ..large(31)
+            },
+        ],
+    )
+    .unwrap();
+    assert_eq!(
+        run(&mut kv, txn([set("small", large(31).value)])),
+        Outcome::HoldsTooMuch
+    );
+}

@@ -14,9 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_base::NodeId;
 use quorate_kv::consul::{
-    Command, Entry, FEATURE_LEVEL, Failure, Found, Items, KEY_PREFIX, MAX_WRITE_TXN_READ_BYTES, Op, Outcome,
-    Proposal, Query, Session, SessionId, State, TxnResult,
+    Command, Entry, FEATURE_LEVEL, Failure, Found, Items, KEY_PREFIX, MAX_HELD_BYTES, MAX_OVERLAPPING_TREES,
+    MAX_WRITE_TXN_READ_BYTES, Op, Outcome, Proposal, Query, Session, SessionId, State, TxnResult,
 };
 use quorate_kv::reserved::Limit;
 use quorate_kv::{AuthError, ListError, Requester};
@@ -26,7 +27,7 @@ use tokio::time::Instant;
 use crate::activity::{ForeignClient, Kind, Touch};
 use crate::budget::{Lane, Reservation};
 use crate::reserved::Latest;
-use crate::{Caller, Code, Error, Replica};
+use crate::{Caller, Code, Error, MemberInfo, Replica};
 use outcomes::Outcomes;
 use waiters::Waiters;
 
@@ -177,7 +178,7 @@ impl Replica {
         }
     }
 
-    /// Ends a session, if it exists. The user must be allowed to write the keys that it holds.
+    /// Ends a session, if it exists. Only its creator and `root` may do this.
     ///
     /// # Errors
     /// As for [`consul_txn`](Replica::consul_txn).
@@ -195,27 +196,36 @@ impl Replica {
         caller: &Caller,
         id: SessionId,
     ) -> Result<Option<Session>, Error> {
-        let found = self
-            .consul_query(caller, Query::Session(id), QueryOptions::default())
-            .await?;
-        let Items::Sessions(mut sessions) = found.value.items else {
-            return Err(Error::mismatched_response());
-        };
-        let Some(session) = sessions.pop() else {
+        self.admit(caller).await?;
+        let read = move |state: State<'_>, _: &mut Limit| Ok(state.own_session(id)?);
+        let Some(session) = self.read_consul(caller, false, read).await?.0.value else {
             return Ok(None);
         };
         let left = crate::leases::renew(self, &[id.lease()]).await?;
         Ok(matches!(left[..], [Some(_)]).then_some(session))
     }
 
-    /// Refuses a caller who is no user, while authentication is on.
+    /// The members as this one knows them, and the index of its last applied entry.
     ///
     /// # Errors
     /// If the token is missing or wrong.
-    pub async fn check_consul_user(&self, caller: &Caller) -> Result<(), Error> {
+    pub async fn consul_nodes(&self, caller: &Caller) -> Result<(u64, Vec<MemberInfo>), Error> {
         self.ready().await?;
         let who = self.password_requester(caller).await?;
-        Ok(self.auth.state().check_user(who.as_ref())?)
+        self.auth.state().check_user(who.as_ref())?;
+        let applied = self.status.borrow().applied.0;
+        Ok((applied, self.members_unchecked()))
+    }
+
+    /// The peer URL of each voter. As in Consul, whose health probes ask for them, they need no token.
+    pub fn voter_urls(&self) -> Vec<(NodeId, String)> {
+        let voters = self
+            .members_unchecked()
+            .into_iter()
+            .filter(|member| !member.is_learner);
+        voters
+            .filter_map(|member| Some((member.id, member.peer_urls.into_iter().next()?)))
+            .collect()
     }
 
     /// For how long this member has known no leader; `None` if it knows one.
@@ -281,7 +291,14 @@ impl Replica {
             Outcome::TooLarge => Err(Error::Refused {
                 code: Code::InvalidArgument,
                 message: format!(
-                    "the results are too large: a transaction with writes may read {MAX_WRITE_TXN_READ_BYTES} bytes"
+                    "the results are too large: a transaction with writes may read {MAX_WRITE_TXN_READ_BYTES} bytes, \
+                     and repeat {MAX_OVERLAPPING_TREES} trees"
+                ),
+            }),
+            Outcome::HoldsTooMuch => Err(Error::Refused {
+                code: Code::InvalidArgument,
+                message: format!(
+                    "the keys of the session would be too large: it may hold {MAX_HELD_BYTES} bytes"
                 ),
             }),
             Outcome::Occupied => Err(Error::Refused {

@@ -6,12 +6,14 @@
 use bytes::Bytes;
 use quorate_base::{LogId, parts};
 
-use super::transaction::{MAX_WRITE_TXN_READ_BYTES, Overlay, Transaction};
+use super::limits::{MAX_WRITE_TXN_READ_BYTES, has_too_many_trees};
+use super::transaction::{Overlay, Transaction};
 use super::{
     Behavior, Command, DELAY_PREFIX, Entry, KEY_PREFIX, Op, Outcome, Proposal, SESSION_PREFIX, Session,
     SessionId, row_key,
 };
 use crate::auth::Requester;
+use crate::codec::put_bytes;
 use crate::command::{Applied, Response};
 use crate::error::Error;
 use crate::ranges::interval::prefix_end;
@@ -48,15 +50,12 @@ impl Kv {
             Command::CreateSession(session) => {
                 self.consul(who).check_user()?;
                 let (id, ttl) = (session.id.lease(), session.lease_seconds());
-                let outcome = self.create_consul_session(session, LeaseRow { ttl, grant: at.index });
+                let outcome = self.create_consul_session(who, session, LeaseRow { ttl, grant: at.index });
                 lease_response = (outcome == Outcome::Done).then_some(Response::LeaseGrant { id, ttl });
                 outcome
             }
             Command::DestroySession(id) => {
-                let state = self.consul(who);
-                state.check_user()?;
-                if state.session(*id)?.is_some() {
-                    state.check_held_keys(*id)?;
+                if self.consul(who).own_session(*id)?.is_some() {
                     self.end_consul_session(*id);
                     lease_response = Some(Response::LeaseRevoke { void: false });
                 }
@@ -86,6 +85,9 @@ impl Kv {
     ) -> Result<Outcome, Error> {
         let state = self.consul(who);
         state.check_ops(ops)?;
+        if has_too_many_trees(ops) {
+            return Ok(Outcome::TooLarge);
+        }
         let mut transaction = Transaction::begin(state, elapsed_delay);
         // Rows are not limited, since members differ in the tombstones that they still have.
         let mut limit = Limit {
@@ -98,6 +100,9 @@ impl Kv {
             Err(_) => return Ok(Outcome::TooLarge),
         };
         let overlay = transaction.overlay;
+        if result.is_ok() && state.holds_too_much(&overlay)? {
+            return Ok(Outcome::HoldsTooMuch);
+        }
         // Until a key is written there is nothing to delete, and no reason to reserve the prefix.
         let has_effect = self.auth().has_reserved_keys() || overlay.entries.values().any(Option::is_some);
         if result.is_ok() && has_effect {
@@ -112,7 +117,12 @@ impl Kv {
         Ok(Outcome::Txn(result))
     }
 
-    fn create_consul_session(&mut self, session: &Session, lease: LeaseRow) -> Outcome {
+    fn create_consul_session(
+        &mut self,
+        who: Option<&Requester>,
+        session: &Session,
+        lease: LeaseRow,
+    ) -> Outcome {
         let id = session.id.lease();
         if self.reserved_space_is_occupied() {
             return Outcome::Occupied;
@@ -123,6 +133,7 @@ impl Kv {
         self.store.active_mut().put::<Leases>(id, lease);
         let mut row = Vec::new();
         session.encode(&mut row);
+        put_bytes(&mut row, who.map_or("", |who| &who.user).as_bytes());
         let mut writes = Writes::begin(self, 0);
         writes.reserve();
         writes.put_row(session.id.row_key(), row.into(), id);

@@ -180,8 +180,11 @@ pub enum Outcome {
     Txn(TxnResult),
     /// Another command has succeeded.
     Done,
-    /// Nothing changed: the transaction reads more than [`MAX_WRITE_TXN_READ_BYTES`](super::MAX_WRITE_TXN_READ_BYTES).
+    /// Nothing changed: the transaction exceeds [`MAX_WRITE_TXN_READ_BYTES`](super::MAX_WRITE_TXN_READ_BYTES) or
+    /// [`MAX_OVERLAPPING_TREES`](super::MAX_OVERLAPPING_TREES).
     TooLarge,
+    /// Nothing changed: a session would exceed [`MAX_HELD_BYTES`](super::MAX_HELD_BYTES).
+    HoldsTooMuch,
     /// Nothing changed: the lease of the new session exists.
     IdInUse,
     /// Nothing changed: etcd clients use keys or lease IDs that would become reserved.

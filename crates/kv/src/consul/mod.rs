@@ -9,12 +9,14 @@
 //! | `entry`, `session` | The rows of keys and of sessions |
 //! | `command`, `codec` | Commands, their outcomes, and their encoding |
 //! | `apply`, `transaction` | The rules for sessions, and for keys |
+//! | `limits` | The most work that one entry may cause |
 //! | `state`, `permission` | Reads, and what a user's roles allow |
 
 mod apply;
 mod codec;
 mod command;
 mod entry;
+mod limits;
 mod permission;
 mod session;
 mod state;
@@ -22,9 +24,9 @@ mod transaction;
 
 pub use command::{Command, Delay, Failure, Op, Outcome, Proposal, TxnResult, Verb};
 pub use entry::Entry;
+pub use limits::{MAX_HELD_BYTES, MAX_OVERLAPPING_TREES, MAX_WRITE_TXN_READ_BYTES};
 pub use session::{Behavior, Session, SessionId};
 pub use state::{Found, Items, Query, State};
-pub use transaction::MAX_WRITE_TXN_READ_BYTES;
 
 /// The feature level from which all members apply these commands.
 pub const FEATURE_LEVEL: u32 = 4;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{KEY_PREFIX, Op, SessionId, State, Verb, row_key};
+use super::{Op, Session, SessionId, State, Verb};
 use crate::auth::{Access, AuthError};
 use crate::error::Error;
 use crate::ranges::interval::prefix_end;
@@ -44,28 +44,23 @@ impl State<'_> {
                 verb if verb.is_write() => self.check_key(Access::Write, &op.key)?,
                 _ => self.check_key(Access::Read, &op.key)?,
             }
-            // Otherwise this user could attach a key that keeps the session's owner from destroying it.
             if let (Verb::Lock, Some(id)) = (op.verb, SessionId::parse(&op.session)) {
-                self.check_held_keys(id)?;
+                self.own_session(id)?;
             }
         }
         Ok(())
     }
 
-    /// Whether the user may write all keys that a session holds. This reads one key for each permitted range.
-    pub(super) fn check_held_keys(&self, id: SessionId) -> Result<(), Error> {
-        let mut from = self.auth.is_enabled().then(Bytes::new);
-        while let Some(start) = from {
-            let held = self
-                .reader
-                .first_attached(id.lease(), row_key(KEY_PREFIX, &start))?;
-            let Some(row) = held.filter(|row| row.starts_with(KEY_PREFIX)) else {
-                break;
-            };
-            from = self
-                .auth
-                .allowed_until(self.who, Access::Write, &row.slice(KEY_PREFIX.len()..))?;
+    /// A session that the user may renew, destroy and lock with: one that this user has created, or that was created
+    /// while authentication was off. `root` may use all.
+    pub fn own_session(&self, id: SessionId) -> Result<Option<Session>, Error> {
+        self.check_user()?;
+        let Some((session, owner)) = self.session_and_owner(id)? else {
+            return Ok(None);
+        };
+        if !owner.is_empty() && self.who.is_none_or(|who| who.user != owner) {
+            self.auth.check_root(self.who)?;
         }
-        Ok(())
+        Ok(Some(session))
     }
 }

@@ -113,7 +113,7 @@ impl State<'_> {
                 (index, Items::Entries(entry.into_iter().collect()))
             }
             Query::Tree(prefix) => {
-                let (index, entries) = self.tree(prefix, limit, |_| true)?;
+                let (index, entries) = self.tree(prefix, limit, 0, |_| true)?;
                 (index, Items::Entries(entries))
             }
             Query::Keys { prefix, separator } => {
@@ -165,16 +165,23 @@ impl State<'_> {
         row.map(|row| session(id, row)).transpose()
     }
 
+    /// Like [`session`](State::session), with the name of the user who created it; empty if there was none.
+    pub(super) fn session_and_owner(&self, id: SessionId) -> Result<Option<(Session, Bytes)>, Error> {
+        let (_, row) = self.indexed_row(&id.row_key())?;
+        row.map(|row| session_and_owner(id, row)).transpose()
+    }
+
     pub(super) fn delay(&self, key: &[u8]) -> Result<Option<Delay>, Error> {
         let (_, row) = self.indexed_row(&row_key(DELAY_PREFIX, key))?;
         row.map(delay).transpose()
     }
 
-    /// The index of a prefix, and its readable entries whose keys are `wanted`.
+    /// The index of a prefix, and its readable entries whose keys are `wanted`. Each other one costs `skipped_bytes`.
     pub(super) fn tree(
         &self,
         prefix: &[u8],
         limit: &mut Limit,
+        skipped_bytes: usize,
         wanted: impl Fn(&[u8]) -> bool,
     ) -> Result<(i64, Vec<Entry>), ListError> {
         let mut entries = Vec::new();
@@ -183,6 +190,8 @@ impl State<'_> {
                 let entry = entry(Bytes::copy_from_slice(key), self.reader.version(row.at)?)?;
                 limit.spend(0, entry.memory())?;
                 entries.push(entry);
+            } else {
+                limit.spend(0, skipped_bytes)?;
             }
             Ok(())
         })?;
@@ -262,7 +271,13 @@ fn entry(key: Bytes, row: Version) -> Result<Entry, Error> {
 }
 
 fn session(id: SessionId, row: Version) -> Result<Session, Error> {
-    Session::decode(id, row.create, &mut Input(row.value)).map_err(|_| undecodable())
+    Ok(session_and_owner(id, row)?.0)
+}
+
+fn session_and_owner(id: SessionId, row: Version) -> Result<(Session, Bytes), Error> {
+    let input = &mut Input(row.value);
+    let session = Session::decode(id, row.create, input).map_err(|_| undecodable())?;
+    Ok((session, input.bytes("owner").map_err(|_| undecodable())?))
 }
 
 fn delay(row: Version) -> Result<Delay, Error> {

@@ -8,16 +8,15 @@ use super::{Entry, Failure, Op, SessionId, State, TxnResult, Verb};
 use crate::reserved::Limit;
 use crate::rules::list::ListError;
 
-/// The most that a transaction with writes may read. Every member builds its results, where nothing can wait for
-/// memory. Changing this would make members diverge.
-pub const MAX_WRITE_TXN_READ_BYTES: usize = 8 << 20;
+/// What a key counts against the limit of a transaction if `get-tree` passes over it.
+const SKIPPED_BYTES: usize = 128;
 
 /// The writes of a transaction.
 #[derive(Default)]
 pub(super) struct Overlay {
     /// `None` deletes a key. These take precedence over `deleted_trees`.
     pub entries: BTreeMap<Bytes, Option<Entry>>,
-    /// The prefixes whose keys are deleted. The keys are not listed, since there may be millions.
+    /// The prefixes whose keys are deleted; none contains another. The keys are not listed, since there may be millions.
     pub deleted_trees: Vec<Bytes>,
 }
 
@@ -129,7 +128,12 @@ impl<'a> Transaction<'a> {
             }
             Verb::DeleteTree => {
                 self.overlay.entries.retain(|key, _| !key.starts_with(&op.key));
-                self.overlay.deleted_trees.push(op.key.clone());
+                if !self.overlay.is_in_deleted_tree(&op.key) {
+                    self.overlay
+                        .deleted_trees
+                        .retain(|prefix| !prefix.starts_with(&op.key));
+                    self.overlay.deleted_trees.push(op.key.clone());
+                }
                 return Ok(());
             }
             Verb::Get | Verb::GetOrEmpty => {
@@ -190,7 +194,7 @@ impl<'a> Transaction<'a> {
         let overlay = &self.overlay;
         let is_unchanged =
             |key: &[u8]| !overlay.entries.contains_key(key) && !overlay.is_in_deleted_tree(key);
-        let (_, mut entries) = self.state.tree(prefix, limit, is_unchanged)?;
+        let (_, mut entries) = self.state.tree(prefix, limit, SKIPPED_BYTES, is_unchanged)?;
         for entry in overlay.entries.values().flatten() {
             if entry.key.starts_with(prefix) && self.state.may_read(&entry.key) {
                 limit.spend(0, entry.memory())?;

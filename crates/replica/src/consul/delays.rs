@@ -15,8 +15,9 @@ use crate::{Error, Replica};
 /// How often a follower checks whether it leads, and the pause after an error.
 const RETRY: Duration = Duration::from_millis(250);
 
-/// Each search reads all delays. The pause after it is at least this many times as long.
+/// Each search reads all delays. The pause after it is this many times as long, up to a maximum.
 const PAUSE_FACTOR: u32 = 10;
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// The size of the keys in one command.
 const COMMAND_BYTES: usize = 32 << 10;
@@ -48,8 +49,11 @@ pub(crate) async fn run(replica: Arc<Replica>) {
 }
 
 async fn end_due(replica: &Replica, deadlines: &mut Deadlines) -> Result<(), Error> {
-    let started = Instant::now();
-    let delays = replica.scan_reserved(|view| view.consul(None).delays()).await?;
+    let search = replica.scan_reserved(|view| {
+        let started = Instant::now();
+        Ok((view.consul(None).delays()?, started.elapsed()))
+    });
+    let (delays, searched) = search.await?;
     let (now, known) = (Instant::now(), std::mem::take(deadlines));
     let mut due = Vec::new();
     for (key, delay) in delays {
@@ -72,6 +76,6 @@ async fn end_due(replica: &Replica, deadlines: &mut Deadlines) -> Result<(), Err
             deadlines.remove(id);
         }
     }
-    tokio::time::sleep_until(now + (now - started) * PAUSE_FACTOR).await;
+    tokio::time::sleep_until(now + (searched * PAUSE_FACTOR).min(MAX_PAUSE)).await;
     Ok(())
 }
