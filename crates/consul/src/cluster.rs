@@ -28,9 +28,9 @@ fn host_and_port(member: &MemberInfo) -> (&str, u16) {
     (host.trim_matches(['[', ']']), port.parse().unwrap_or(0))
 }
 
-/// Node IDs have the form of session IDs.
+/// Node IDs have the form of session IDs. The `consul` command shows only their first digits.
 fn node_id(member: &MemberInfo) -> String {
-    SessionId(member.id.0.into()).to_string()
+    SessionId(u128::from(member.id.0) << 64).to_string()
 }
 
 async fn own_member(request: &Request) -> Result<MemberInfo, Error> {
