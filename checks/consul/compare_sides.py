@@ -150,6 +150,7 @@ class Blocked:
     answer: Answer
     indexes: list[int]
     clients: list[Client] = field(default_factory=list)
+    saw_deleted_tree: bool = False
 
     def waiting(self, index: int, wait: str = "10m") -> str:
         return f"{self.target}{'&' if '?' in self.target else '?'}index={index}&wait={wait}"
@@ -250,9 +251,10 @@ class Pair:
     def check_blocked(self, deleted_tree: bool) -> None:
         for query in list(self.blocked):
             now = self.observe(query.target)
+            query.saw_deleted_tree |= deleted_tree
             for side, client, old, new in zip(self.sides, query.clients, query.indexes, now.indexes):
-                if side.servers.name == "consul" and deleted_tree:
-                    continue  # Consul can miss such a change.
+                if side.servers.name == "consul" and query.saw_deleted_tree:
+                    continue  # Consul can miss such a deletion, and later changes too.
                 if now.answer != query.answer and new > old:
                     self.await_change(side, client, query, now.answer)
                 elif new == old and client.readable(0):
