@@ -39,7 +39,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
             tokio::time::sleep(RETRY).await;
             continue;
         }
-        // Every applied delay notifies, whoever led then. So nothing else needs to wake this task.
+        // Followers are notified of new delays too, so this task need not watch for a change of leader.
         let new_delays = replica.consul.waiters.new_delays.notified();
         match deadlines.values().min() {
             Some(next) => drop(tokio::time::timeout_at(*next, new_delays).await),
