@@ -58,6 +58,20 @@ fn if_all_disks_are_full_the_leader_stays_until_its_reserve_is_used_up() {
     assert!(matches!(cluster.outcome(asked), Outcome::Applied(_)));
 }
 
+/// A member that is elected without any reserve makes its one attempt before any follower has responded.
+#[test]
+fn if_no_member_has_a_reserve_each_leader_transfers_once() {
+    let mut cluster = Cluster::new(2, |_| {});
+    let first = cluster.elect();
+    let term = cluster.node(first).raft().term();
+    cluster.step(cluster.follower(), Event::Space(Space::Out));
+    cluster.pass(SEC);
+    cluster.step(first, Event::Space(Space::Out));
+    cluster.pass(10 * SEC);
+    assert_eq!(cluster.leader(), Some(first));
+    assert_eq!(cluster.node(first).raft().term(), term.next().next());
+}
+
 /// It does not delay the others, and catches up once it has room again.
 #[test]
 fn a_member_without_reserve_takes_no_command_and_catches_up_later() {

@@ -417,7 +417,10 @@ pub(crate) mod tests {
                 Candidate,
                 Role::Candidate(role::Candidate::enter(&mut core, false)),
             ),
-            (Leader, Role::Leader(role::Leader::enter(&mut core))),
+            (
+                Leader,
+                Role::Leader(role::Leader::enter(&mut core, &Default::default())),
+            ),
         ];
         for (from, was) in &roles {
             for (to, is) in &roles {

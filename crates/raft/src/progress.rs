@@ -20,7 +20,8 @@ pub struct Progress {
     pub round: Round,
     /// The peer was heard from since the last check-quorum, in this term.
     pub active: bool,
-    /// The peer was heard from between the last two check-quorums.
+    /// The peer was heard from between the last two check-quorums. Before the first one: it voted for this
+    /// leader.
     pub was_active: bool,
     /// The peer's priority, as it last said; the lowest until then.
     pub priority: Priority,

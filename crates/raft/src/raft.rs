@@ -1,5 +1,7 @@
 //! One node. The rules that hold in every role are here; everything else is left to the role.
 
+use std::collections::BTreeMap;
+
 use quorate_base::{Index, LogId, NodeId, Term};
 use quorate_marks::reached;
 
@@ -135,11 +137,12 @@ impl Raft {
         while let Some(to) = next.take() {
             let core = &mut self.core;
             let held = core.leases && election::heard_leader_recently(&self.role);
+            let mut votes = BTreeMap::new();
             match std::mem::replace(&mut self.role, Role::Follower(Follower::default())) {
                 Role::Follower(follower) => follower.leave(core),
                 Role::Leader(leader) => leader.leave(core),
                 Role::PreCandidate(_) => {}
-                Role::Candidate(_) => {}
+                Role::Candidate(candidate) => votes = candidate.votes,
             }
             self.role = match to {
                 Next::Follower { term, leader } => {
@@ -154,7 +157,7 @@ impl Raft {
                     Role::PreCandidate(role)
                 }
                 Next::Candidate { transfer } => Role::Candidate(Candidate::enter(core, transfer)),
-                Next::Leader => Role::Leader(Leader::enter(core)),
+                Next::Leader => Role::Leader(Leader::enter(core, &votes)),
             };
         }
     }

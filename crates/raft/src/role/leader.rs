@@ -39,13 +39,20 @@ pub struct Leader {
 impl Leader {
     /// Takes over and appends a no-op. Entries of earlier terms are never committed by counting replicas,
     /// only along with an entry of this term (§3.6.2, Figure 3.7). The no-op makes that possible at once.
-    pub fn enter(core: &mut Core) -> Leader {
+    ///
+    /// The members that granted their `votes` count as alive, so that there is a successor for a transfer that is
+    /// requested before anyone has responded to the no-op.
+    pub fn enter(core: &mut Core, votes: &BTreeMap<NodeId, bool>) -> Leader {
         let next = core.log.last_index().next();
         let members = core.log.config().members();
         let peers = members
             .into_iter()
             .filter(|id| *id != core.id)
-            .map(|id| (id, Progress::new(next)))
+            .map(|id| {
+                let mut peer = Progress::new(next);
+                peer.was_active = votes.get(&id) == Some(&true);
+                (id, peer)
+            })
             .collect();
         fast_election::stop(core);
         core.arm(Timer::Election, Arm::Off);

@@ -214,6 +214,34 @@ fn the_best_successor_is_the_one_of_the_highest_priority() {
     assert_eq!(c.leader(), Some(n(2)));
 }
 
+/// Before the first response of its term, a leader knows only from their votes which members are alive.
+#[test]
+fn a_leader_that_was_just_elected_transfers_to_a_member_that_voted_for_it() {
+    for (voter, absent) in [(2, 3), (3, 2)] {
+        for input in [Input::Transfer(None), Input::DiskStalled] {
+            let mut c = Cluster::new(3);
+            c.isolate(n(absent));
+            c.fire(n(1), Timer::Election);
+            c.run_until(|c| role(c, 1) == RoleKind::Leader);
+            c.step(n(1), input);
+            c.run();
+            assert_eq!(c.leader(), Some(n(voter)));
+        }
+    }
+}
+
+/// A vote shows that a member was alive, but does not count for the first quorum check.
+#[test]
+fn a_leader_that_gets_only_votes_steps_down_at_its_first_quorum_check() {
+    let mut c = Cluster::new(3);
+    c.fire(n(1), Timer::Election);
+    c.run_until(|c| role(c, 1) == RoleKind::Leader);
+    c.isolate(n(1));
+    c.run();
+    c.fire(n(1), Timer::Quorum);
+    assert_eq!(role(&c, 1), RoleKind::Follower);
+}
+
 /// HC #503: the disk hangs while heartbeats go on. The best follower takes over, as soon as it has what was
 /// sent.
 #[test]
@@ -244,7 +272,7 @@ fn a_leader_whose_disk_hangs_hands_over() {
     c.elect(n(1));
 }
 
-/// It does not stay even if nobody takes over: at once if no one is alive, else after the transfer's timeout.
+/// It does not stay even if nobody takes over: at once if there is no successor, else after the transfer's timeout.
 #[test]
 fn a_leader_whose_disk_hangs_does_not_stay() {
     let mut c = led(3, 3);
@@ -260,21 +288,13 @@ fn a_leader_whose_disk_hangs_does_not_stay() {
     assert!(c.nodes[&n(1)].refused.contains_key(&refused));
     c.fire(n(1), Timer::Transfer);
     assert_eq!(role(&c, 1), RoleKind::Follower);
-    let mut c = led(3, 3);
-    c.isolate(n(1));
-    c.fire(n(2), Timer::Fresh);
-    c.fire(n(3), Timer::Fresh);
-    c.fire(n(2), Timer::Election);
-    c.run_until(|c| role(c, 2) == RoleKind::Leader);
-    c.isolate(n(2));
-    c.node(n(2)).slow_disk = true;
-    c.settle(n(2));
-    c.step(n(2), Input::DiskStalled);
-    assert_eq!(
-        role(&c, 2),
-        RoleKind::Follower,
-        "it has not heard of anyone as a leader"
-    );
+
+    let mut c = led(2, 2);
+    c.node(n(1)).slow_disk = true;
+    c.change(n(1), &[remove(2)], false);
+    c.settle(n(1));
+    c.step(n(1), Input::DiskStalled);
+    assert_eq!(role(&c, 1), RoleKind::Follower, "the only other voter is leaving");
 }
 
 /// If the disk comes back in time, the transfer may still be given up, and the leader leads on.
