@@ -400,7 +400,6 @@ async fn if_all_disks_are_full_the_leader_stays_and_serves_reads() {
         }
     }
 
-    // A leader without any space left tries once to transfer leadership to a member with space.
     while (1..=2).any(|id| space(id) != Space::Out) {
         for id in 1..=2 {
             match within(cluster.handle(id).propose(megabyte())).await {
@@ -410,11 +409,13 @@ async fn if_all_disks_are_full_the_leader_stays_and_serves_reads() {
             }
         }
     }
+    // Each leader without any space left tries once to transfer leadership, so it moves away and back.
+    let settled = (rest.0.next().next(), rest.1);
+    until(|| (1..=2).all(|id| reign(id) == settled)).await;
     for id in 1..=2 {
-        assert_eq!(read_at_last(cluster.handle(id)).await, done);
+        assert_eq!(sum(cluster.handle(id)).await, Ok(done));
     }
     // This term begins without any space.
-    let leader = cluster.leader().await;
     within(cluster.handle(leader).transfer(None)).await.unwrap();
     for id in 1..=2 {
         assert_eq!(read_at_last(cluster.handle(id)).await, done);

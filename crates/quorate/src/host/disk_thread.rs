@@ -6,6 +6,8 @@
 //! idle and syncs are quick, the executor does such writes inline.
 
 mod groups;
+#[cfg(test)]
+mod tests;
 
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -308,6 +310,8 @@ impl Worker {
         let idle = ops.is_empty() && !self.backlog.has_reads();
         let (events, fetches) = self.carry_out(ops)?;
         if !events.is_empty() {
+            // A write that exhausts the reserve must not be acknowledged while the node still accepts commands.
+            self.notice_space();
             (self.reports)(Report::Events(events));
         }
         // These come after the report, so that they do not delay this batch's acknowledgements.

@@ -492,10 +492,14 @@ impl Cluster {
 }
 
 /// Awaits with a limit, so that a hanging test says where. Only a hang takes that long.
-pub async fn within<F: IntoFuture>(future: F) -> F::Output {
-    tokio::time::timeout(Duration::from_secs(120), future.into_future())
-        .await
-        .expect("this should not take so long")
+#[track_caller]
+pub fn within<F: IntoFuture>(future: F) -> impl Future<Output = F::Output> {
+    let caller = std::panic::Location::caller();
+    async move {
+        tokio::time::timeout(Duration::from_secs(120), future)
+            .await
+            .unwrap_or_else(|_| panic!("timed out at {caller}"))
+    }
 }
 
 pub async fn sum(handle: &Handle<Sum>) -> Result<u64, ReadError> {
