@@ -36,6 +36,7 @@ pub use auth::{Access, Auth, AuthError, Requester};
 pub use command::{Applied, AuthChange, Command, Expiry, Response};
 pub use error::{Code, Damage, Error};
 pub use options::Options;
+pub use ranges::interval::prefix_end;
 pub use rules::changed::ChangeCursor;
 pub use rules::check;
 pub use rules::hash::HashKv;

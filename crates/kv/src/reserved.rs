@@ -8,8 +8,10 @@ use std::ops::{Bound, RangeInclusive};
 
 use bytes::Bytes;
 
+use crate::command::{Applied, Response};
 use crate::error::Error;
 use crate::rules::list::ListError;
+use crate::types::TxnResponse;
 
 /// The prefix of all reserved keys, and the marker's key.
 pub const PREFIX: &[u8] = b"__quorate/";
@@ -70,6 +72,17 @@ impl Limit {
         *self = Limit { rows, bytes };
         Ok(())
     }
+}
+
+/// The result of another protocol's command. Only the lessor reads it, so a command that neither grants nor revokes
+/// a lease appears as an empty transaction.
+pub(crate) fn applied(revision: i64, lease_response: Option<Response>) -> Applied {
+    let response = lease_response.unwrap_or(Response::Txn(TxnResponse {
+        revision,
+        succeeded: true,
+        responses: Vec::new(),
+    }));
+    Applied { revision, response }
 }
 
 /// Unwraps a read while a command is applied, like [`fatal`](crate::store::view::fatal).

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_kv::{Access, ReadView};
+use quorate_kv::{Access, ReadView, prefix_end};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::budget::{Lane, Reservation};
@@ -46,11 +46,7 @@ pub(crate) struct Span {
 impl Span {
     /// All keys with this prefix. An empty prefix selects every key.
     pub fn prefix(prefix: &[u8]) -> Span {
-        let end = prefix.iter().rposition(|byte| *byte < 0xff).map(|last| {
-            let mut end = prefix[..=last].to_vec();
-            end[last] += 1;
-            Bytes::from(end)
-        });
+        let end = Some(prefix_end(prefix)).filter(|end| end[..] != [0]);
         // The empty key does not exist, and requests may not name it.
         let start = if prefix.is_empty() { &[0] } else { prefix };
         Span {

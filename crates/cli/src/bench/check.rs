@@ -78,7 +78,7 @@ impl Keyspace {
         }
         let request = RangeRequest {
             key: prefix.clone().into(),
-            range_end: keys::prefix_end(prefix.as_bytes()).into(),
+            range_end: quorate_kv::prefix_end(prefix.as_bytes()),
             count_only: true,
             ..RangeRequest::default()
         };
@@ -129,7 +129,7 @@ impl Keyspace {
     async fn clean(&self, args: &CheckArgs) -> Result<(), Failure> {
         let request = DeleteRangeRequest {
             key: self.prefix.clone().into(),
-            range_end: keys::prefix_end(self.prefix.as_bytes()).into(),
+            range_end: quorate_kv::prefix_end(self.prefix.as_bytes()),
             prev_kv: false,
         };
         let deleted = keys::delete(&self.cluster, request)

@@ -2,6 +2,7 @@
 
 use std::os::unix::ffi::OsStringExt;
 
+use quorate_kv::prefix_end;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{
@@ -30,26 +31,13 @@ pub fn range_of(keys: &KeyArgs) -> (Bytes, Bytes) {
         if key.is_empty() {
             return (vec![0], vec![0]);
         }
-        let end = prefix_end(&key);
+        let end = prefix_end(&key).to_vec();
         return (key, end);
     }
     if keys.from_key {
         return (if key.is_empty() { vec![0] } else { key }, vec![0]);
     }
     (key, keys.range_end.clone().unwrap_or_default().into_vec())
-}
-
-/// The first key after all keys with this prefix. A prefix of 0xff bytes has none, and gets one zero byte,
-/// which means "to the end".
-pub fn prefix_end(prefix: &[u8]) -> Bytes {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < 0xff {
-            end.push(last + 1);
-            return end;
-        }
-    }
-    vec![0]
 }
 
 /// A client without a size limit of its own, since the server's limits count.
@@ -419,7 +407,5 @@ mod tests {
             }),
             pair(b"b", &[0])
         );
-        assert_eq!(prefix_end(&[b'a', 0xff]), b"b");
-        assert_eq!(prefix_end(&[0xff, 0xff]), [0]);
     }
 }

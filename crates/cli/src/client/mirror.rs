@@ -77,7 +77,7 @@ impl Mirror {
     fn source_range(&self) -> (Vec<u8>, Vec<u8>) {
         match self.args.prefix.as_bytes() {
             [] => (vec![0], vec![0]),
-            prefix => (prefix.to_vec(), keys::prefix_end(prefix)),
+            prefix => (prefix.to_vec(), quorate_kv::prefix_end(prefix).to_vec()),
         }
     }
 

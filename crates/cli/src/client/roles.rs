@@ -173,7 +173,7 @@ fn covered(permission: &Permission) -> String {
         [] => name,
         [0] if matches!(key, [] | [0]) => "all keys".to_owned(),
         [0] => format!("{name} and all keys after it"),
-        _ if keys::prefix_end(key) == end => format!("{name}... (all keys with this prefix)"),
+        _ if quorate_kv::prefix_end(key) == end => format!("{name}... (all keys with this prefix)"),
         _ => {
             let end = output::readable(end);
             format!("{name} up to {end} (exclusive)")

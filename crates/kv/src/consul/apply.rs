@@ -17,13 +17,13 @@ use crate::codec::put_bytes;
 use crate::command::{Applied, Response};
 use crate::error::Error;
 use crate::ranges::interval::prefix_end;
-use crate::reserved::{Limit, must_read};
+use crate::reserved::{Limit, applied, must_read};
 use crate::rules::apply::{DELETE_BATCH, Writes};
 use crate::rules::kv::Kv;
 use crate::rules::list::ListError;
 use crate::store::row::{LeaseRow, Leases};
 use crate::store::view::fatal;
-use crate::types::{AlarmKind, TxnResponse};
+use crate::types::AlarmKind;
 
 impl Kv {
     /// Takes the outcome of the last applied entry, with the ID of its proposal, if that was one of Consul's and
@@ -67,13 +67,7 @@ impl Kv {
             }
         };
         self.consul_outcome = Some((id, outcome));
-        let revision = self.meta.revision;
-        let response = lease_response.unwrap_or(Response::Txn(TxnResponse {
-            revision,
-            succeeded: true,
-            responses: Vec::new(),
-        }));
-        Ok(Applied { revision, response })
+        Ok(applied(self.meta.revision, lease_response))
     }
 
     fn apply_consul_txn(

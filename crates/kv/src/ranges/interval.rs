@@ -19,8 +19,13 @@ pub(crate) fn is_open(range_end: &[u8]) -> bool {
     range_end == [0]
 }
 
-/// The `range_end` that selects all keys with this prefix.
-pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
+/// The `range_end` that selects all keys with this prefix. If no key follows them, that is one zero byte.
+///
+/// ```
+/// assert_eq!(quorate_kv::prefix_end(b"a\xff"), &b"b"[..]);
+/// assert_eq!(quorate_kv::prefix_end(b"\xff\xff"), &b"\0"[..]);
+/// ```
+pub fn prefix_end(prefix: &[u8]) -> Bytes {
     let Some(last) = prefix.iter().rposition(|byte| *byte < 0xff) else {
         return Bytes::from_static(&[0]);
     };

@@ -14,12 +14,12 @@ use super::transaction::Transaction;
 use super::{Attach, Batch, Command, Effect, Refusal, Writer, path};
 use crate::command::{Applied, Response};
 use crate::error::Error;
-use crate::reserved::must_read;
+use crate::reserved::{applied, must_read};
 use crate::rules::apply::Writes;
 use crate::rules::kv::Kv;
 use crate::store::row::{LeaseRow, Leases};
 use crate::store::view::fatal;
-use crate::types::{AlarmKind, TxnResponse};
+use crate::types::AlarmKind;
 
 /// Copies of the rows of the sessions that have written, by lease. Every batch needs its session, whose row is
 /// rarely among the recent ones in memory. A change of the row removes its copy.
@@ -53,13 +53,7 @@ impl Kv {
             Command::Close(_) => {}
             Command::Sweep { time, paths } => self.sweep(time, &paths),
         }
-        let revision = self.meta.revision;
-        let response = lease_response.unwrap_or(Response::Txn(TxnResponse {
-            revision,
-            succeeded: true,
-            responses: Vec::new(),
-        }));
-        Ok(Applied { revision, response })
+        Ok(applied(self.meta.revision, lease_response))
     }
 
     fn cache_writer(&mut self, lease: i64) {

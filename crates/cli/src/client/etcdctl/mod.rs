@@ -386,7 +386,7 @@ pub fn role(name: &str, answer: &AuthRoleGetResponse) -> String {
                 [0] => format!("\t[{key}, <open ended>"),
                 end => format!("\t[{key}, {})", output::readable(end)),
             };
-            if !key.is_empty() && super::keys::prefix_end(&permission.key) == permission.range_end {
+            if !key.is_empty() && quorate_kv::prefix_end(&permission.key) == permission.range_end {
                 out += &format!(" (prefix {key})");
             }
             out.push('\n');
