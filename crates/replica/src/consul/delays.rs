@@ -29,16 +29,23 @@ type Deadlines = HashMap<(Bytes, i64), Instant>;
 pub(crate) async fn run(replica: Arc<Replica>) {
     replica.reserved_keys_in_use().await;
     let mut deadlines = Deadlines::new();
+    let mut is_failing = false;
     loop {
         while replica.leader() != Some(replica.id()) {
             deadlines.clear();
+            is_failing = false;
             tokio::time::sleep(RETRY).await;
         }
         if let Err(error) = end_due(&replica, &mut deadlines).await {
-            tracing::debug!(%error, "cannot end Consul lock-delays: retrying");
+            // One warning per series of failures. After a loss of leadership, the successor ends the delays.
+            if !is_failing && replica.leader() == Some(replica.id()) {
+                tracing::warn!(%error, "cannot end Consul lock-delays: retrying");
+            }
+            is_failing = true;
             tokio::time::sleep(RETRY).await;
             continue;
         }
+        is_failing = false;
         // Followers are notified of new delays too, so this task need not watch for a change of leader.
         let new_delays = replica.consul.waiters.new_delays.notified();
         match deadlines.values().min() {
