@@ -117,7 +117,23 @@ pub struct ElectArgs {
     pub client: ClientArgs,
 }
 
-/// A lease's id as etcdctl writes it.
+/// A lease ID in hexadecimal. etcdctl prints a negative one with a sign, and this program in two's complement.
 pub fn lease_id(text: &str) -> Result<i64, String> {
-    i64::from_str_radix(text, 16).map_err(|_| "expected a hexadecimal lease ID such as 2f1c".to_owned())
+    i64::from_str_radix(text, 16)
+        .or_else(|_| u64::from_str_radix(text, 16).map(u64::cast_signed))
+        .map_err(|_| "expected a hexadecimal lease ID such as 2f1c".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_printed_lease_id_is_accepted() {
+        for id in [1, i64::MAX, -1, i64::MIN, 0xe0 << 56] {
+            assert_eq!(lease_id(&format!("{id:016x}")), Ok(id));
+        }
+        assert_eq!(lease_id("-1f"), Ok(-31));
+        assert!(lease_id("10000000000000000").is_err());
+    }
 }
