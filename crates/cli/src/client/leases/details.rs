@@ -61,10 +61,12 @@ fn protocol(lease: &Lease) -> &'static str {
 }
 
 fn row(lease: &Lease) -> Vec<String> {
+    // A Consul session without a TTL has a lease with the longest one.
+    let expires = !lease.is_session || lease.granted_ttl < quorate_kv::lease::MAX_TTL;
     vec![
         format!("{:016x}", lease.id.0),
-        table::seconds(Some(lease.granted_ttl)),
-        table::seconds(lease.remaining_ttl),
+        table::seconds(expires.then_some(lease.granted_ttl)),
+        table::seconds(lease.remaining_ttl.filter(|_| expires)),
         if lease.is_session {
             protocol(lease).to_owned()
         } else {
@@ -78,4 +80,27 @@ fn row(lease: &Lease) -> Vec<String> {
             .map(|key| output::readable(key))
             .unwrap_or_default(),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_kv::lease::MAX_TTL;
+
+    use super::*;
+
+    #[test]
+    fn a_session_without_a_ttl_shows_no_times() {
+        let times = |is_session, ttl| {
+            let lease = Lease {
+                is_session,
+                granted_ttl: ttl,
+                remaining_ttl: Some(ttl - 1),
+                ..Lease::default()
+            };
+            row(&lease)[1..3].join(" ")
+        };
+        assert_eq!(times(true, MAX_TTL), "- -");
+        assert_eq!(times(true, 20), "20s 19s");
+        assert_eq!(times(false, MAX_TTL), "104166d 104166d");
+    }
 }

@@ -14,6 +14,13 @@ import { originText } from "./top.js";
 /** @import { Route } from "../../core/route.js" */
 
 const KEYS_SHOWN = 3;
+const MAX_TTL = 9e9;
+
+/**
+ * A Consul session without a TTL has a lease with the longest one.
+ * @param {Lease} lease
+ */
+const expires = (lease) => !lease.is_session || lease.granted_ttl < MAX_TTL;
 
 /**
  * Listing leases or locks is a scan, which should keep the server busy for a tenth of the time at most.
@@ -23,7 +30,7 @@ const KEYS_SHOWN = 3;
 const scanInterval = (_, tookMs) => Math.max(2000, 10 * tookMs);
 
 /** @param {number | null} seconds */
-const remaining = (seconds) => (seconds === null ? unknown() : duration(seconds));
+const optionalDuration = (seconds) => (seconds === null ? unknown() : duration(seconds));
 
 /**
  * @param {AbortSignal} signal
@@ -70,8 +77,8 @@ function leaseTable(leases) {
         cell: (lease) => (lease.is_session ? `A ${protocol(lease)} session` : originText(lease.owner)),
       },
       { title: "", class: "share optional", cell: (lease) => bar((lease.remaining_ttl ?? 0) / lease.granted_ttl) },
-      { title: "Remaining", class: "number", cell: (lease) => remaining(lease.remaining_ttl) },
-      { title: "TTL", class: "number optional", cell: (lease) => duration(lease.granted_ttl) },
+      { title: "Remaining", class: "number", cell: (lease) => optionalDuration(expires(lease) ? lease.remaining_ttl : null) },
+      { title: "TTL", class: "number optional", cell: (lease) => optionalDuration(expires(lease) ? lease.granted_ttl : null) },
     ],
     leases,
     ({ id }) => ({ "data-key": id }),
@@ -134,7 +141,7 @@ function lockCard({ name, holder, waiters, waiter_count: waiting }) {
         class: "number optional",
         cell: ({ since, revision }) => (since === null ? `revision ${count(revision)}` : time(since)),
       },
-      { title: "Expires in", class: "number optional", cell: (contender) => remaining(contender.remaining_ttl) },
+      { title: "Expires in", class: "number optional", cell: (contender) => optionalDuration(contender.remaining_ttl) },
     ],
     [holder, ...waiters].map((contender, place) => ({ ...contender, place })),
   );
