@@ -54,6 +54,24 @@ async fn every_member_serves_writes_sessions_and_blocking_queries() {
     }
 }
 
+/// The `consul` command shows only the first digits of an ID.
+#[tokio::test]
+async fn node_ids_begin_with_the_member_id() {
+    let scratch = Scratch::new();
+    let servers = start_all(three_configs(&scratch)).await;
+    for server in &servers {
+        let consul = Client::of(server);
+        let id = format!(
+            "00000000-0000-{:04x}-0000-000000000000",
+            server.node().status().id.0
+        );
+        assert_eq!(consul.get("agent/self").await.json()["Config"]["NodeID"], id);
+        let nodes = consul.get("catalog/nodes").await.json();
+        let same = nodes.as_array().unwrap().iter().filter(|node| node["ID"] == id);
+        assert_eq!(same.count(), 1, "{nodes}");
+    }
+}
+
 #[tokio::test]
 async fn locks_and_lock_delay_outlast_the_leader() {
     let scratch = Scratch::new();

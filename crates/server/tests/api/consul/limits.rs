@@ -45,6 +45,8 @@ async fn malformed_requests_get_consuls_status_and_change_nothing() {
     assert!(consul.put("kv/a", "0").await);
     let before = revision(&one).await;
     let nested = "[".repeat(100_000);
+    let with_parameters = |count| format!("kv/a?{}", vec!["p"; count].join("&"));
+    assert_eq!(consul.get(&with_parameters(64)).await.status, 200);
     for (method, path, body, status, text) in [
         ("PUT", "kv/", "1", 400, "Missing key name"),
         ("DELETE", "kv/", "", 400, "Missing key name"),
@@ -62,6 +64,13 @@ async fn malformed_requests_get_consuls_status_and_change_nothing() {
             "UUID must be 36 characters",
         ),
         ("PUT", "kv/a?dc=elsewhere", "1", 500, "No path to datacenter"),
+        (
+            "PUT",
+            &with_parameters(65),
+            "1",
+            400,
+            "More than 64 query parameters",
+        ),
         ("POST", "kv/a", "1", 405, "method POST not allowed"),
         ("GET", "kv/a?index=x", "", 400, "Invalid index"),
         ("GET", "kv/a?index=1&wait=5", "", 400, "Invalid wait time"),
