@@ -8,8 +8,8 @@ from pathlib import Path
 from api import Client
 from certificates import Authority
 from clients_support import TIMEOUT, Part, follower, gated, holder
+from ports import free_ports
 from servers import HOST, Consul, Quorate, Servers, consul_binary
-from targets import free_ports
 from zookeeper.harness import replace_leader
 
 ROOT = "root:secret"

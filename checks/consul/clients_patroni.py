@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any
 
 from clients_support import Part, follower, holder, request, wait_until
+from ports import free_ports
 from servers import HOST
-from targets import free_ports
 from zookeeper import harness
 
 REQUIREMENTS = Path(__file__).resolve().parent / "programs/patroni/requirements.txt"

@@ -20,7 +20,8 @@ from pathlib import Path
 
 from certificate_cases import Case
 from certificates import Authority
-from targets import PATIENCE, free_ports
+from ports import free_ports
+from targets import PATIENCE
 
 FIXTURE = Path(__file__).parents[2] / "crates/quorate/tests/fixtures/certificate_forms.json"
 

@@ -14,7 +14,7 @@ import urllib.error
 import urllib.request
 
 from arguments import odd_arguments
-from targets import free_ports
+from ports import free_ports
 
 TIMEOUT = 20
 

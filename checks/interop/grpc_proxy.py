@@ -15,8 +15,9 @@ from contextlib import ExitStack
 from typing import Any
 
 from histories import ENVIRONMENT, PATIENCE, wait_until
+from ports import free_port
 from run import program
-from targets import Cluster, free_port
+from targets import Cluster
 
 
 class Client:

@@ -25,8 +25,8 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any
 
+from ports import free_ports
 from snapshots import b64
-from targets import free_ports
 
 PATIENCE = 120
 PASSWORD = "secret"

@@ -21,8 +21,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import strace
+from ports import free_ports
 from snapshots import b64, everything, fill, post
-from targets import Cluster, free_ports
+from targets import Cluster
 
 CALLS = "mkdir,mkdirat,write,pwrite64,pwritev,fsync,fdatasync,ftruncate,fallocate,rename,renameat,renameat2,unlink,unlinkat"
 # Those that need room.

@@ -28,9 +28,10 @@ from pathlib import Path
 from typing import Any
 
 from histories import put_and_delete
+from ports import free_ports
 from run import program
 from snapshots import b64, compare, fill, keys_at, post
-from targets import Cluster, free_ports
+from targets import Cluster
 
 PATIENCE = 120
 Event = dict[str, Any]

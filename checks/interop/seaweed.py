@@ -6,7 +6,8 @@ import subprocess
 import tempfile
 import time
 
-from targets import PATIENCE, free_ports
+from ports import free_ports
+from targets import PATIENCE
 
 
 class ObjectStore:
@@ -18,7 +19,7 @@ class ObjectStore:
     def __enter__(self) -> "ObjectStore":
         self.scratch = tempfile.TemporaryDirectory(prefix="interop-s3-")
         # Each has a second port, 10,000 above.
-        master, volume, filer, self.port = (port % 20_000 + 10_000 for port in free_ports(4))
+        master, volume, filer, self.port = free_ports(4)
         identity = {"name": "q", "credentials": [{"accessKey": "key", "secretKey": "secret"}], "actions": ["Admin"]}
         with open(f"{self.scratch.name}/s3.json", "w") as file:
             json.dump({"identities": [identity]}, file)

@@ -4,7 +4,6 @@ import json
 import os
 import shutil
 import signal
-import socket
 import ssl
 import subprocess
 import tempfile
@@ -12,23 +11,9 @@ import time
 import urllib.request
 
 from certificates import Authority
+from ports import free_ports
 
 PATIENCE = 60
-
-
-def free_port():
-    """A port that nobody listens on right now."""
-    with socket.socket() as s:
-        s.bind(("127.0.0.1", 0))
-        return s.getsockname()[1]
-
-
-def free_ports(count):
-    """Distinct free ports."""
-    ports = set()
-    while len(ports) < count:
-        ports.add(free_port())
-    return list(ports)
 
 
 class Cluster:

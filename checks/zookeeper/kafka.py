@@ -12,8 +12,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from harness import Report, java, java_program, parser, replace_leader, run_program, run_tool, running
+from ports import free_ports
 from servers import HOST, Quorate, Servers, ZooKeeper, classpath
-from targets import free_ports
 
 KAFKA = ("org.apache.kafka:kafka_2.13:3.9.1", "org.slf4j:slf4j-simple:1.7.36")
 LOGGING = ("-Dorg.slf4j.simpleLogger.showDateTime=true", "-Dorg.slf4j.simpleLogger.dateTimeFormat=HH:mm:ss.SSS")

@@ -3,8 +3,8 @@
 from pathlib import Path
 
 from certificates import Authority
+from ports import free_ports
 from servers import HOST, Quorate, ZooKeeper
-from targets import free_ports
 
 # kazoo's tests expect this account.
 JAAS = 'Server {\n  org.apache.zookeeper.server.auth.DigestLoginModule required\n  user_jaasuser="jaas_password";\n};\n'

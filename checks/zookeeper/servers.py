@@ -18,7 +18,7 @@ from typing import Self, TypeVar
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "interop"))
 
-from targets import free_ports  # noqa: E402
+from ports import free_ports  # noqa: E402
 
 CACHE = Path(__file__).resolve().parents[2] / "target" / "zookeeper"
 HOST = "127.0.0.1"

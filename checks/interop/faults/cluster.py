@@ -10,7 +10,7 @@ import time
 from dataclasses import dataclass, field, replace
 
 from credentials import Credentials
-from targets import free_ports
+from ports import free_ports
 
 # The exit code of a server that must not go on with its data, and what one says that is no member any more.
 UNWELCOME, REMOVED = 5, "permanently removed from the cluster"

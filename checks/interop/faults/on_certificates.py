@@ -8,7 +8,7 @@ from network import Network
 from stage import Stage
 
 from certificates import Authority
-from targets import free_ports
+from ports import free_ports
 
 
 def renewals(stage: Stage) -> None:

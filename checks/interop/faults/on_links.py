@@ -4,8 +4,8 @@ from contextlib import ExitStack
 from urllib.parse import urlsplit
 
 from cluster import on_loopback, wait_for
+from ports import free_port
 from relay import MISHAPS, Relay
-from targets import free_port
 
 
 def lies(stage):

@@ -8,7 +8,7 @@ import subprocess
 from cluster import Failed, wait_for
 from load import LARGE
 from network import Network
-from targets import free_port
+from ports import free_port
 from trouble import Trouble
 
 STEPS = 12
