@@ -308,11 +308,11 @@ impl Worker {
     /// Carries out `ops`, or maintains the log if there are none. Returns how long to wait for more.
     fn turn(&mut self, ops: Vec<DiskOp>, shared: &SharedLog) -> Result<Option<Duration>, Fatal> {
         let idle = ops.is_empty() && !self.backlog.has_reads();
-        let (events, fetches) = self.carry_out(ops)?;
-        if !events.is_empty() {
-            // A write that exhausts the reserve must not be acknowledged while the node still accepts commands.
-            self.notice_space();
-            (self.reports)(Report::Events(events));
+        let (mut events, fetches) = self.carry_out(ops)?;
+        // A write that exhausts the reserve is acknowledged last, so that its client finds the node refusing commands.
+        let is_exhausted = self.space != Space::Out && self.space() == Space::Out;
+        if !is_exhausted {
+            self.report(&mut events);
         }
         // These come after the report, so that they do not delay this batch's acknowledgements.
         let written = self.gathered_bytes();
@@ -331,7 +331,14 @@ impl Worker {
             self.maintained = Instant::now();
         }
         self.notice_space();
+        self.report(&mut events);
         Ok(self.maintenance_delay())
+    }
+
+    fn report(&self, events: &mut Vec<Event>) {
+        if !events.is_empty() {
+            (self.reports)(Report::Events(std::mem::take(events)));
+        }
     }
 
     /// Whether the log needs maintenance although there is work, since its reserved space runs out. On a full
