@@ -30,7 +30,13 @@ const expires = (lease) => !lease.is_session || lease.granted_ttl < MAX_TTL;
 const scanInterval = (_, tookMs) => Math.max(2000, 10 * tookMs);
 
 /** @param {number | null} seconds */
-const optionalDuration = (seconds) => (seconds === null ? unknown() : duration(seconds));
+const remaining = (seconds) => (seconds === null ? unknown() : duration(seconds));
+
+/**
+ * @param {Lease} lease
+ * @param {number | null} seconds
+ */
+const leaseTime = (lease, seconds) => remaining(expires(lease) ? seconds : null);
 
 /**
  * @param {AbortSignal} signal
@@ -67,6 +73,8 @@ function leaseTable(leases) {
     const more = lease.key_count > KEYS_SHOWN && h("small", null, `and ${count(lease.key_count - KEYS_SHOWN)} more`);
     return lease.key_count === 0 ? unknown() : [links, more];
   }
+  /** @param {Lease} lease */
+  const share = (lease) => (expires(lease) ? bar((lease.remaining_ttl ?? 0) / lease.granted_ttl) : "");
   return table(
     [
       { title: "Lease", cell: ({ id }) => h("span", "id", id) },
@@ -76,9 +84,9 @@ function leaseTable(leases) {
         class: "optional",
         cell: (lease) => (lease.is_session ? `A ${protocol(lease)} session` : originText(lease.owner)),
       },
-      { title: "", class: "share optional", cell: (lease) => bar((lease.remaining_ttl ?? 0) / lease.granted_ttl) },
-      { title: "Remaining", class: "number", cell: (lease) => optionalDuration(expires(lease) ? lease.remaining_ttl : null) },
-      { title: "TTL", class: "number optional", cell: (lease) => optionalDuration(expires(lease) ? lease.granted_ttl : null) },
+      { title: "", class: "share optional", cell: share },
+      { title: "Remaining", class: "number", cell: (lease) => leaseTime(lease, lease.remaining_ttl) },
+      { title: "TTL", class: "number optional", cell: (lease) => leaseTime(lease, lease.granted_ttl) },
     ],
     leases,
     ({ id }) => ({ "data-key": id }),
@@ -141,7 +149,7 @@ function lockCard({ name, holder, waiters, waiter_count: waiting }) {
         class: "number optional",
         cell: ({ since, revision }) => (since === null ? `revision ${count(revision)}` : time(since)),
       },
-      { title: "Expires in", class: "number optional", cell: (contender) => optionalDuration(contender.remaining_ttl) },
+      { title: "Expires in", class: "number optional", cell: (contender) => remaining(contender.remaining_ttl) },
     ],
     [holder, ...waiters].map((contender, place) => ({ ...contender, place })),
   );
