@@ -57,6 +57,8 @@ def generated(seed: int, pair: Pair, root: str) -> None:
     pair.call("super", values.login(values.SUPER))
     for path in pair.both(("list the tree",), lambda side: subtree(side, root)):
         pair.call("super", (Op.GET_DATA, path, False), (Op.GET_ACL, path))
+    # Its expiry would consume a zxid during a later round.
+    pair.call("super", (Op.CLOSE,), until_closed=True)
 
 
 def clean_up(side: Side, root: str) -> None:

@@ -2,11 +2,12 @@
 
 import base64
 import hashlib
+import time
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from servers import QUICK_JVM, ZOOKEEPER, ZooKeeper, classpath
-from wire import Connection, Op, Reply, Request, Stat
+from wire import TIMEOUT, Connection, Op, Reply, Request, Stat
 
 LATEST = ZOOKEEPER[0].rpartition(":")[2]
 OPEN = [(31, "world", "anyone")]
@@ -37,9 +38,16 @@ class Session:
     """A new session, or the continuation of `previous`. It is authenticated as the superuser."""
 
     def __init__(self, address: str, previous: "Session | None" = None) -> None:
-        self.connection = Connection(address)
         known = (previous.id, previous.password, previous.zxid) if previous else (0, bytes(16), 0)
-        handshake = self.connection.handshake(SESSION_TIMEOUT_MS, *known, b"\0")
+        deadline = time.monotonic() + TIMEOUT
+        # A server closes the connection while it has no leader, and Quorate also until it has reached the feature level.
+        while True:
+            self.connection = Connection(address)
+            handshake = self.connection.handshake(SESSION_TIMEOUT_MS, *known, b"\0")
+            if handshake is not None or time.monotonic() > deadline:
+                break
+            self.connection.close()
+            time.sleep(0.05)
         if handshake is None or handshake.timeout == 0:
             raise ConnectionRefusedError(f"{address} refused session {known[0]:#x}")
         self.id: int = handshake.session

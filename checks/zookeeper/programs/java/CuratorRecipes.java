@@ -5,6 +5,7 @@ import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
 import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -225,11 +226,15 @@ public final class CuratorRecipes {
     private void doubleBarrier() throws Exception {
         AtomicInteger arrived = new AtomicInteger();
         AtomicInteger finished = new AtomicInteger();
+        CountDownLatch entered = new CountDownLatch(3);
         joinAll(onEachClient(client -> {
             DistributedDoubleBarrier barrier = new DistributedDoubleBarrier(client, "/double", 3);
             arrived.incrementAndGet();
             barrier.enter();
             Check.equal(3, arrived.get());
+            // Curator's `enter` can miss its notification if the other clients are already leaving.
+            entered.countDown();
+            entered.await();
             finished.incrementAndGet();
             barrier.leave();
             Check.equal(3, finished.get());
