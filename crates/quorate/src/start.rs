@@ -6,6 +6,7 @@ mod launch;
 #[cfg(feature = "tls")]
 mod secure;
 mod site;
+mod watched_transport;
 
 use std::future::Future;
 use std::io;
@@ -31,8 +32,8 @@ pub(crate) use launch::{Extension, Launched};
 pub(crate) use secure::secure;
 pub(crate) use site::{Connections, Site, plain};
 
-/// Resolves when the node has ended and its data directory is free again: with `Ok` after
-/// [`Handle::shutdown`], or with the error that ended the node. If it is dropped, the node keeps running.
+/// Resolves when the node has ended and its data directory and peer addresses are free again: with `Ok`
+/// after [`Handle::shutdown`], or with the error that ended the node. If it is dropped, the node keeps running.
 ///
 /// A hanging disk delays this. After [`Handle::shutdown`] the node waits for the state machine's flush, for
 /// at most four times [`Config::timeout`]. Then, and after an error, it waits for its threads, again for at

@@ -77,6 +77,41 @@ async fn a_thread_of_its_own_serves_the_other_members() {
 }
 
 #[tokio::test]
+async fn a_stopped_node_has_released_its_port_even_if_the_peer_thread_is_slow() {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    let peers = builder.worker_threads(1).enable_all().build().unwrap();
+    let dir = TempDir::new();
+    // No other test binds a port on this address, so none can take the port once it is free.
+    let host = if cfg!(target_os = "linux") {
+        "127.0.0.77"
+    } else {
+        "127.0.0.1"
+    };
+    let listener = std::net::TcpListener::bind((host, 0)).unwrap();
+    let address = listener.local_addr().unwrap();
+    let mut config = alone(dir.path());
+    config.peer_runtime = Some(peers.handle().clone());
+    let resources = Resources {
+        listeners: vec![listener],
+        ..Resources::default()
+    };
+    let (node, running) = start_with(config, resources, Sum::open).await.unwrap();
+    reach(&node, add(1), 1).await;
+
+    let (began, is_blocked) = tokio::sync::oneshot::channel();
+    peers.spawn(async {
+        began.send(()).unwrap();
+        std::thread::sleep(Duration::from_secs(1));
+    });
+    is_blocked.await.unwrap();
+    within(node.shutdown()).await;
+    within(running).await.unwrap();
+    let bound = std::net::TcpListener::bind(address);
+    peers.shutdown_background();
+    bound.expect("the port is free");
+}
+
+#[tokio::test]
 async fn requests_at_a_killed_member_have_an_unknown_outcome() {
     let mut cluster = Cluster::start_patient().await;
     let leader = cluster.leader().await;

@@ -14,7 +14,7 @@ use tokio::task::{JoinError, JoinSet};
 use tracing::Instrument;
 
 use super::founders::{Founders, note_service};
-use super::{Running, Site};
+use super::{Running, Site, watched_transport};
 use crate::config::Config;
 use crate::data_dir::refused;
 use crate::error::{Fatal, StartError};
@@ -58,13 +58,15 @@ struct Assembled<S: StateMachine> {
 
 impl Site {
     pub(crate) fn launch<S: StateMachine>(
-        self,
+        mut self,
         opened: Opened<S>,
         (shared, links): (Arc<Shared<S>>, Links),
         extension: Extension,
     ) -> Result<Launched, StartError> {
         let incarnation = opened.myself.info.incarnation;
         let reports = extension.intercept.unwrap_or_else(|| shared.reports());
+        let transport_released;
+        (self.transport, transport_released) = watched_transport::watch(self.transport);
         let Assembled {
             driver,
             first,
@@ -115,6 +117,14 @@ impl Site {
             && let Err(error) = refused::note(&*refusal_disk, incarnation, why)
             {
                 tracing::error!(%error, "cannot record that this data directory was rejected");
+            }
+            if tokio::time::timeout(shutdown_timeout, transport_released)
+                .await
+                .is_err()
+            {
+                tracing::warn!(
+                    "the thread for peer connections is stalled: the peer addresses are still in use"
+                );
             }
             drop(own_executor);
             drop(refusal_disk);
