@@ -340,6 +340,7 @@ async fn members_agree_after_a_restart_and_after_a_snapshot() {
         restore(&file, config, Bump::default());
     })
     .await;
+    status_when(&first.server, |now| now.membership.level >= FEATURE_LEVEL).await;
     let peer = |port: u16| format!("127.0.0.1:{port}");
     let add = async |port: u16| {
         let request = pb::MemberAddRequest {

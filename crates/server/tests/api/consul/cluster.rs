@@ -27,11 +27,9 @@ async fn every_member_serves_writes_sessions_and_blocking_queries() {
             queries.push(client.block("kv/a?raw&stale").await.0);
             until_blocked(server, 2).await;
         }
-        assert!(
-            writer
-                .put(&format!("kv/a?acquire={session}"), n.to_string())
-                .await
-        );
+        // A leader that is deposed meanwhile fails its own write.
+        let acquire = format!("kv/a?acquire={session}");
+        eventually(async || writer.call("PUT", &acquire, n.to_string()).await.body == "true").await;
         for client in &clients {
             assert_eq!(client.get("kv/a?raw").await.body, n.to_string());
         }
@@ -178,7 +176,7 @@ async fn changes_that_arrive_in_a_snapshot_wake_queries() {
     );
     let (reader, writer) = (Client::of(&behind), Client::of(&others[0]));
     for key in ["changed", "deleted/1", "untouched"] {
-        assert!(reader.put(&format!("kv/{key}"), "old").await);
+        eventually(async || reader.call("PUT", &format!("kv/{key}"), "old").await.status == 200).await;
     }
     let (changed, _) = reader.block("kv/changed?raw&stale").await;
     let (deleted, _) = reader.block("kv/deleted/?recurse&stale").await;

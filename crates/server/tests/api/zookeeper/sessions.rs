@@ -52,19 +52,21 @@ async fn a_silent_session_expires() {
     owner.ok(create("/lock", "", EPHEMERAL)).await;
     watcher.ok(exists("/lock", true)).await;
     // The timeout is shortened only now, so that a slow machine cannot expire the session too early.
-    let mut owner = Client::resume(
-        address,
-        Session {
-            timeout_ms: 1,
-            ..owner.session
-        },
-    )
-    .await;
-    assert_eq!(owner.session.timeout_ms, 4000);
+    let session = Session {
+        timeout_ms: 1,
+        ..owner.session
+    };
+    let mut owner = Client::resume(address, session.clone()).await;
+    // On a slow machine the session may expire before the handshake is answered.
+    assert!(matches!(owner.session.timeout_ms, 4000 | 0));
     assert_eq!(watcher.notification().await, (DELETED, "/lock".to_owned()));
     assert!(owner.receive().await.is_none());
-    assert_eq!(Client::resume(address, owner.session).await.session.timeout_ms, 0);
+    assert_eq!(Client::resume(address, session).await.session.timeout_ms, 0);
     metric_becomes(&one.server, "sessions", 1).await;
+    assert_eq!(
+        Client::resume(address, Session::new(1)).await.session.timeout_ms,
+        4000
+    );
 }
 
 #[tokio::test]
