@@ -65,7 +65,8 @@ async fn a_revert_reports_and_survives_a_token_that_becomes_invalid() {
     }
     server.kill();
     server.add_flag("--max-txn-ops=1");
-    server.start_and_serve().await;
+    // Its status now requires a login. `start_revert` waits until it serves.
+    server.start();
     let options = format!(
         "--dial-timeout=60s --command-timeout=100s --endpoints {}",
         server.url()
