@@ -115,20 +115,7 @@ class Quorate(Servers):
         return [f"http://{address}" for address in self.other_addresses]
 
     def command(self, i: int) -> list[str]:
-        peers = [f"http://{address}" for address in self.peer_addresses]
-        return [
-            str(self.binary),
-            "serve",
-            f"--name=n{i}",
-            f"--data-dir={self.data_directories[i]}",
-            f"--listen-client-urls={self.endpoints[i]}",
-            f"--advertise-client-urls={self.endpoints[i]}",
-            f"--listen-peer-urls={peers[i]}",
-            f"--initial-advertise-peer-urls={peers[i]}",
-            f"--initial-cluster={','.join(f'n{k}={url}' for k, url in enumerate(peers))}",
-            f"--listen-consul-urls={self.urls[i]}",
-            *self.flags,
-        ]
+        return [*base.serve_command(self.binary, self, i), f"--listen-consul-urls={self.urls[i]}", *self.flags]
 
     def role(self, i: int) -> str | None:
         with self.client(i, timeout=5) as client:

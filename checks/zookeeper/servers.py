@@ -228,6 +228,22 @@ class ZooKeeper(Servers):
         return "leader" if mode == "standalone" else mode
 
 
+def serve_command(binary: Path, servers: Servers, i: int) -> list[str]:
+    """`quorate serve` for a member, with etcd's API on its address in `other_addresses`."""
+    client, peers = f"http://{servers.other_addresses[i]}", [f"http://{address}" for address in servers.peer_addresses]
+    return [
+        str(binary),
+        "serve",
+        f"--name=n{i}",
+        f"--data-dir={servers.data_directories[i]}",
+        f"--listen-client-urls={client}",
+        f"--advertise-client-urls={client}",
+        f"--listen-peer-urls={peers[i]}",
+        f"--initial-advertise-peer-urls={peers[i]}",
+        f"--initial-cluster={','.join(f'n{k}={url}' for k, url in enumerate(peers))}",
+    ]
+
+
 class Quorate(Servers):
     """`quorate serve` with the ZooKeeper port. `endpoints` are the members' etcd URLs, which also serve /metrics."""
 
@@ -242,20 +258,7 @@ class Quorate(Servers):
         return [f"http://{address}" for address in self.other_addresses]
 
     def command(self, i: int) -> list[str]:
-        peers = [f"http://{address}" for address in self.peer_addresses]
-        return [
-            str(self.binary),
-            "serve",
-            f"--name=n{i}",
-            f"--data-dir={self.data_directories[i]}",
-            f"--listen-client-urls={self.endpoints[i]}",
-            f"--advertise-client-urls={self.endpoints[i]}",
-            f"--listen-peer-urls={peers[i]}",
-            f"--initial-advertise-peer-urls={peers[i]}",
-            f"--initial-cluster={','.join(f'n{k}={url}' for k, url in enumerate(peers))}",
-            f"--listen-zookeeper-urls=tcp://{self.addresses[i]}",
-            *self.flags,
-        ]
+        return [*serve_command(self.binary, self, i), f"--listen-zookeeper-urls=tcp://{self.addresses[i]}", *self.flags]
 
     def role(self, i: int) -> str | None:
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
