@@ -3,14 +3,9 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::fs::OpenOptions;
-use std::io::Write;
 use std::sync::{Mutex, OnceLock};
 
-/// The environment variable that names a file. Every thread appends its counts there when it ends. Each line
-/// has the package, the thread, the mark and the count, separated by tabs. The test harness names a thread
-/// after its test.
-const FILE: &str = "QUORATE_MARKS";
+use crate::record;
 
 static NAMES: Mutex<Vec<&'static str>> = Mutex::new(Vec::new());
 
@@ -44,13 +39,16 @@ impl Site {
             names.push(self.name);
             names.len() - 1
         });
-        // A thread that is ending has already written its counts.
+        // The counts of a thread that is ending may be gone.
         let _ = COUNTS.try_with(|counts| {
             let counts = &mut counts.borrow_mut().0;
             if counts.len() <= number {
                 counts.resize(number + 1, 0);
             }
             counts[number] += 1;
+            if counts[number] == 1 {
+                record::append(self.name);
+            }
         });
     }
 }
@@ -64,32 +62,6 @@ impl Counts {
             *counts.entry(*name).or_default() += count;
         }
         counts
-    }
-}
-
-impl Drop for Counts {
-    fn drop(&mut self) {
-        let Some(file) = std::env::var_os(FILE) else {
-            return;
-        };
-        let counts = self.by_name();
-        if counts.is_empty() {
-            return;
-        }
-        let package = std::env::var("CARGO_PKG_NAME").unwrap_or_default();
-        let thread = std::thread::current();
-        let thread = thread.name().unwrap_or("a thread without a name");
-        // The end of a process can cut off what its threads still write. The first line break keeps the
-        // next lines apart from that.
-        let mut lines = String::from("\n");
-        for (mark, count) in counts {
-            lines.push_str(&format!("{package}\t{thread}\t{mark}\t{count}\n"));
-        }
-        let opened = OpenOptions::new().create(true).append(true).open(&file);
-        // One write, because other threads and processes append to the same file.
-        if let Err(error) = opened.and_then(|mut opened| opened.write_all(lines.as_bytes())) {
-            eprintln!("the marks reached are not in {}: {error}", file.display());
-        }
     }
 }
 

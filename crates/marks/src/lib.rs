@@ -15,6 +15,8 @@
 #[cfg(feature = "count")]
 mod count;
 #[cfg(feature = "count")]
+mod record;
+#[cfg(feature = "count")]
 pub mod sources;
 
 #[cfg(feature = "count")]

@@ -18,7 +18,8 @@ usage: quorate-marks [--seeds N] [--seed S] [--threads T] [--tests FILE] [--root
   --seeds N     simulate N seeds (default 100)
   --seed S      begin with seed S (default 0)
   --threads T   on T threads (default: all cores)
-  --tests FILE  count what tests have reached, too: what QUORATE_MARKS=FILE cargo test --workspace wrote
+  --tests FILE  also count what QUORATE_MARKS=FILE cargo test --workspace recorded:
+                the marks reached by the tests of raft, wal, node and the simulator
   --root DIR    the workspace whose sources are looked at (default: that this program was built in)
 
 exit code: 0 every mark was reached, 1 some were not, 2 wrong usage or a seed that failed
@@ -108,12 +109,12 @@ fn simulate(options: &Options, table: &mut Table) -> Result<(), String> {
     }
 }
 
-/// Adds the marks that tests have reached, from lines of package, thread, mark and count.
+/// Adds the marks that tests have reached, from lines of package, thread and mark.
 fn add_tests(file: &Path, table: &mut Table) -> Result<(), String> {
     let text = std::fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
     for line in text.lines().filter(|line| !line.is_empty()) {
         // A thread that outlived its test was writing this line when the process ended.
-        let [package, test, mark, _] = line.split('\t').collect::<Vec<_>>()[..] else {
+        let [package, test, mark] = line.split('\t').collect::<Vec<_>>()[..] else {
             eprintln!("{}: left out, as it was cut off: {line:?}", file.display());
             continue;
         };
@@ -199,11 +200,7 @@ mod tests {
     #[test]
     fn a_line_that_was_cut_off_is_left_out() {
         let file = std::env::temp_dir().join(format!("quorate-marks-cut-{}", std::process::id()));
-        std::fs::write(
-            &file,
-            "quorate-sim\ta thread wit\nquorate-wal\ta_test\twal.cut\t2\n",
-        )
-        .unwrap();
+        std::fs::write(&file, "quorate-sim\ta thread wit\nquorate-wal\ta_test\twal.cut\n").unwrap();
         let mut table = Table::new();
         let added = add_tests(&file, &mut table);
         std::fs::remove_file(&file).unwrap();
