@@ -203,6 +203,22 @@ fn a_wrong_acceptance_leaves_the_outcome_unknown() {
     reached("node.committed.passed_by");
 }
 
+/// As in figure 8 of the Raft paper, an entry of an earlier term is committed where the proposal was appended.
+#[test]
+fn a_proposal_is_not_done_if_an_entry_of_an_earlier_term_is_committed_at_its_index() {
+    let (mut cluster, leader, follower, token) = forwarded();
+    let at = LogId {
+        term: Term(term(&cluster, leader).0 + 1),
+        index: last(&cluster, leader).next(),
+    };
+    let request = first_request(follower);
+    cluster.step(follower, peer(leader, PeerMessage::Accept { request, at }));
+    cluster.write(leader, "another");
+    let not_done = Outcome::Failed(Failure::NotDone(Reason::LeaderChanged));
+    assert_eq!(cluster.outcome(token), not_done);
+    reached("node.committed.another_in_its_place");
+}
+
 #[test]
 fn a_refusal_of_what_was_not_forwarded_is_ignored() {
     let mut cluster = Cluster::new(3, |_| {});

@@ -77,9 +77,11 @@ fn a_sync_for_a_transfer_that_ended_is_not_answered() {
     reached("node.staging.of_former_stream");
 }
 
-/// Sends a follower a whole snapshot without bytes, up to `index`. Returns the follower's number for the
-/// transfer, and the description in its staging file.
-fn send_empty(cluster: &mut Cluster, leader: u64, follower: u64, index: u64) -> (u64, Bytes) {
+/// The leader's number for the transfers that the tests below make up.
+const STREAM: u64 = 5;
+
+/// Announces a snapshot up to `index` to a follower. Returns the leader's term.
+fn announce(cluster: &mut Cluster, leader: u64, follower: u64, index: u64) -> Term {
     let term = cluster.node(leader).raft().term();
     let meta = SnapMeta {
         last: LogId {
@@ -88,12 +90,19 @@ fn send_empty(cluster: &mut Cluster, leader: u64, follower: u64, index: u64) -> 
         },
         config: cluster.node(leader).raft().config().clone(),
     };
-    let stream = 5;
+    let stream = STREAM;
     cluster.step(
         follower,
         peer(leader, PeerMessage::SnapshotBegin { stream, term, meta }),
     );
-    cluster.step(follower, peer(leader, empty_chunk(stream, term)));
+    term
+}
+
+/// Sends a follower a whole snapshot without bytes, up to `index`. Returns the follower's number for the
+/// transfer, and the description in its staging file.
+fn send_empty(cluster: &mut Cluster, leader: u64, follower: u64, index: u64) -> (u64, Bytes) {
+    let term = announce(cluster, leader, follower, index);
+    cluster.step(follower, peer(leader, empty_chunk(STREAM, term)));
     let begun = cluster
         .take_effects(follower)
         .stage
@@ -117,6 +126,32 @@ fn a_snapshot_is_dropped_if_its_entries_arrived_while_it_was_staged() {
     let effects = cluster.take_effects(follower);
     assert!(effects.stage.iter().any(|op| matches!(op, StageOp::Discard)));
     assert_eq!(acks(effects), [SnapshotOutcome::Done]);
+}
+
+#[test]
+fn a_transfer_ends_if_its_entries_are_committed_before_its_last_chunk() {
+    let (mut cluster, leader, follower) = three();
+    let end = cluster.node(leader).raft().last();
+    announce(&mut cluster, leader, follower, end.index.0 + 1);
+    assert_eq!(acks(cluster.take_effects(follower)), [SnapshotOutcome::More]);
+    let append = append(end.term, end, vec![noop_after(end)], end.index.next());
+    cluster.step(follower, peer(leader, append));
+    let effects = cluster.take_effects(follower);
+    assert!(effects.stage.iter().any(|op| matches!(op, StageOp::Discard)));
+    assert_eq!(acks(effects), [SnapshotOutcome::Done]);
+    reached("node.take_snapshot.overtaken_by_commit");
+}
+
+#[test]
+fn a_last_chunk_that_arrives_twice_is_staged_once() {
+    let (mut cluster, leader, follower) = three();
+    send_empty(&mut cluster, leader, follower, 1000);
+    let term = cluster.node(leader).raft().term();
+    cluster.step(follower, peer(leader, empty_chunk(STREAM, term)));
+    let effects = cluster.take_effects(follower);
+    assert!(effects.stage.is_empty(), "{:?}", effects.stage);
+    assert_eq!(acks(effects), [SnapshotOutcome::More]);
+    reached("node.take_snapshot.piece_too_late");
 }
 
 #[test]
