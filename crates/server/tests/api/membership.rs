@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 
 use crate::support::{
     Cluster, Kv, Lease, Maintenance, One, Scratch, Watch, channel, configure, free_ports, get, http, in_time,
-    members, ok, post, put, refused, serializable, wait_for_leader,
+    join, members, ok, post, put, refused, serializable, wait_for_leader,
 };
 
 fn add(url: &str, is_learner: bool) -> pb::MemberAddRequest {
@@ -307,10 +307,7 @@ impl Two {
         let new = known.iter().find(|member| member.peer_ur_ls == [urls[1].clone()]);
         let id = new.expect("the new member").id;
 
-        let address = |port: &u16| format!("127.0.0.1:{port}");
-        let joined = quorate::join(&[address(&ports[0])], &[address(&ports[1])])
-            .await
-            .expect("it is known");
+        let joined = join(ports[0], ports[1]).await;
         assert_eq!((joined.id, joined.cluster), (NodeId(id), 77));
         let known = joined.members.iter().map(|(id, member)| {
             let peer_urls = member.addresses.iter().map(|at| format!("http://{at}")).collect();

@@ -114,6 +114,22 @@ pub fn free_ports(n: usize) -> Vec<u16> {
     ports
 }
 
+/// Asks the member with the peer port `member` who has the peer port `own`. Repeats the question while it times out.
+pub async fn join(member: u16, own: u16) -> quorate::Joined {
+    let [member, own] = [member, own].map(|port| [format!("127.0.0.1:{port}")]);
+    in_time(async {
+        loop {
+            match quorate::join(&member, &own).await {
+                Err(quorate::JoinError::Unreachable(_)) => {
+                    tokio::time::sleep(Duration::from_millis(100)).await
+                }
+                joined => return joined.expect("a member that may join"),
+            }
+        }
+    })
+    .await
+}
+
 pub async fn wait_for_leader(server: &Server) {
     status_when(server, |now| now.leader.is_some()).await;
 }

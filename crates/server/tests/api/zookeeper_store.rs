@@ -21,7 +21,7 @@ use tonic::Code;
 use crate::archive::{archived, now, saved};
 use crate::snapshots::save;
 use crate::support::{
-    Cluster, One, Scratch, compact_to, configure, free_ports, in_time, members, ok, post, put, refused,
+    Cluster, One, Scratch, compact_to, configure, free_ports, join, members, ok, post, put, refused,
     status_when,
 };
 use crate::zookeeper::client::{self, Client, PERSISTENT, Record};
@@ -159,7 +159,9 @@ async fn recovery_stops_at_any_revision_of_a_batch() {
     let batch = ["/app/a", "/app/a", "/app/b", "/app/c"];
     assert_eq!(create(&one.server, &batch, Mode::Persistent).await, before + 3);
     // A restore into the batch must not be compared with this hash.
-    in_time(hashed(&dir, before + 3)).await;
+    // The archive's next hash waits 50 times as long as the last one took, which multiplies any stall.
+    let hash = tokio::time::timeout(Duration::from_secs(900), hashed(&dir, before + 3));
+    hash.await.expect("a hash in the archive");
 
     for (moment, bump, created) in [
         (Moment::Time(time), Bump::default(), 0),
@@ -348,9 +350,7 @@ async fn members_agree_after_a_restart_and_after_a_snapshot() {
             is_learner: true,
         };
         ok(Cluster::new(first.channel.clone()).member_add(request)).await;
-        quorate::join(&[peer(ports[0])], &[peer(port)])
-            .await
-            .expect("it is known")
+        join(ports[0], port).await
     };
     let start = async |joined: &quorate::Joined, port: u16| {
         let known = joined.members.iter().map(|(id, member)| {
