@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::common::{Cluster, ends, fresh_dir, quorate, says};
+use crate::common::{Cluster, ends, fresh_dir, quorate, quorate_until_ok, says};
 
 const FIXTURE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
@@ -69,20 +69,20 @@ async fn members_that_import_the_same_files_form_a_cluster() {
     assert_eq!(status.header.unwrap().revision, zxid);
     assert_eq!([contents(&data), contents(&logs)], before);
 
-    let run = |words: &[&str]| {
-        let output = quorate(
-            &[words, &["--endpoints", &cluster.servers[leader].url()]].concat(),
-            None,
-        );
-        ends(&output, 0, &[]);
-        String::from_utf8_lossy(&output.stdout).into_owned()
-    };
+    let url = cluster.servers[leader].url();
+    let run = async |words: &[&str]| quorate_until_ok(&[words, &["--endpoints", &url]].concat()).await;
     for key in ["__a", "__z"] {
-        run(&["put", key, "value"]);
+        run(&["put", key, "value"]).await;
     }
-    let preview = run(&["del", "--prefix", "__", "--dry-run"]);
-    assert_eq!(preview, "2 keys would be deleted\n  __a\n  __z\n");
-    assert_eq!(run(&["del", "--prefix", "__"]), "2 keys deleted\n");
+    let preview = ["del", "--prefix", "__", "--dry-run"];
+    assert_eq!(run(&preview).await, "2 keys would be deleted\n  __a\n  __z\n");
+    // The count is 0 if an earlier attempt deleted the keys without getting a response.
+    let deleted = run(&["del", "--prefix", "__"]).await;
+    assert!(
+        ["2 keys deleted\n", "0 keys deleted\n"].contains(&deleted.as_str()),
+        "{deleted}"
+    );
+    assert_eq!(run(&preview).await, "0 keys would be deleted\n");
 }
 
 #[test]
