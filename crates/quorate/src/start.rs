@@ -39,6 +39,10 @@ pub(crate) use site::{Connections, Site, plain};
 /// at most four times [`Config::timeout`]. Then, and after an error, it waits for its threads, again for at
 /// most that long. If they do not end, the result is [`Fatal::DiskHangs`], or the error that ended the node
 /// before, and the directory stays in use until the process ends.
+///
+/// The peer addresses stay bound while the application keeps a reference to its own transport. If the thread
+/// for peer connections does not release them within four times [`Config::timeout`], the node logs a warning
+/// and this resolves anyway.
 #[derive(Debug)]
 pub struct Running {
     ended: oneshot::Receiver<Result<(), Fatal>>,

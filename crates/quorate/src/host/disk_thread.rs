@@ -309,9 +309,10 @@ impl Worker {
     fn turn(&mut self, ops: Vec<DiskOp>, shared: &SharedLog) -> Result<Option<Duration>, Fatal> {
         let idle = ops.is_empty() && !self.backlog.has_reads();
         let (mut events, fetches) = self.carry_out(ops)?;
-        // A write that exhausts the reserve is acknowledged last, so that its client finds the node refusing commands.
-        let is_exhausted = self.space != Space::Out && self.space() == Space::Out;
-        if !is_exhausted {
+        // If this batch exhausts the reserve, the node hears of that before the batch is acknowledged. Inline writes
+        // and those of other groups are acknowledged at once.
+        let became_exhausted = self.space != Space::Out && self.space() == Space::Out;
+        if !became_exhausted {
             self.report(&mut events);
         }
         // These come after the report, so that they do not delay this batch's acknowledgements.
