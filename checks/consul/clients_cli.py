@@ -7,7 +7,7 @@ from pathlib import Path
 
 from api import Client
 from certificates import Authority
-from clients_support import TIMEOUT, Part, follower, gated, holder
+from clients_support import STABLE_LEADER, TIMEOUT, Part, follower, gated, holder
 from ports import free_ports
 from servers import HOST, Consul, Quorate, Servers, consul_binary
 from zookeeper.harness import replace_leader
@@ -34,7 +34,7 @@ def at(address: str) -> dict[str, str]:
 
 
 def cli(part: Part) -> None:
-    with part.cluster() as servers:
+    with part.cluster(flags=STABLE_LEADER) as servers:
         export_and_import(part, servers)
         keys(part, servers)
         lock(part, servers)
@@ -120,7 +120,7 @@ class SecureQuorate(Quorate):
 
     def __init__(self, binary: Path, authority: Authority) -> None:
         cert, key = authority.issue("server", HOST)
-        super().__init__(binary, 3, [f"--cert-file={cert}", f"--key-file={key}"])
+        super().__init__(binary, 3, [f"--cert-file={cert}", f"--key-file={key}", *STABLE_LEADER])
         self.secure_urls = [f"https://{HOST}:{port}" for port in free_ports(3)]
 
     def command(self, i: int) -> list[str]:

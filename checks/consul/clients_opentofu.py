@@ -3,7 +3,7 @@
 import json
 import random
 
-from clients_support import TIMEOUT, Part, follower, gated, request
+from clients_support import STABLE_LEADER, TIMEOUT, Part, follower, gated, request
 from servers import conda
 from zookeeper.harness import replace_leader
 
@@ -44,7 +44,7 @@ def opentofu(part: Part) -> None:
     def locked(name: str) -> None:
         part.refused(name, part.run([tofu, "plan", "-no-color"]), "Error acquiring the state lock", "OperationTypeApply")
 
-    with part.cluster() as servers:
+    with part.cluster(flags=STABLE_LEADER) as servers:
         member = follower(servers)
 
         def chunks() -> list[str]:

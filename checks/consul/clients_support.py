@@ -18,6 +18,8 @@ from zookeeper import harness
 TIMEOUT = 180
 # Variables that would direct a client to another server, or give it credentials.
 FOREIGN_PREFIXES = ("CONSUL", "VAULT", "NOMAD", "TF_", "PATRONI", "PG", "ETCD", "QUORATE")
+# For clients that do not retry: a stall on a busy machine must not cause an election. A killed leader is still replaced at once.
+STABLE_LEADER = ("--election-timeout=5000",)
 
 T = TypeVar("T")
 Command = Sequence[str | Path]
@@ -31,8 +33,9 @@ class Part:
     report: harness.Report
     directory: Path
 
-    def cluster(self, servers: Servers | None = None) -> AbstractContextManager[Servers]:
-        servers = servers or (Quorate(self.quorate, 3) if self.quorate else Consul(3))
+    def cluster(self, servers: Servers | None = None, flags: Sequence[str] = ()) -> AbstractContextManager[Servers]:
+        """Runs `servers`, or else three members. `flags` apply only to Quorate."""
+        servers = servers or (Quorate(self.quorate, 3, flags) if self.quorate else Consul(3))
         return cast(AbstractContextManager[Servers], harness.running(servers, self.directory))
 
     def binary(self) -> Path:

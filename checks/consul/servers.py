@@ -26,15 +26,19 @@ def conda(directory: str, *packages: str) -> Path:
     """The `bin` directory of an environment in the cache with these conda-forge packages, installed on first use."""
     environment = CACHE / directory
     installed, wanted = environment / "installed", " ".join(packages)
+
+    def install() -> None:
+        shutil.rmtree(environment, ignore_errors=True)
+        command = ["micromamba", "create", "-y", "-q", "-p", str(environment), "-c", "conda-forge", *packages]
+        run = subprocess.run(command, capture_output=True, text=True, stdin=subprocess.DEVNULL, check=False)
+        if run.returncode != 0:
+            raise RuntimeError(f"micromamba cannot install {wanted}:\n{run.stdout[-2000:]}{run.stderr[-2000:]}")
+
     CACHE.mkdir(parents=True, exist_ok=True)
     with open(CACHE / f"{directory}.lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not installed.exists() or installed.read_text() != wanted:
-            shutil.rmtree(environment, ignore_errors=True)
-            command = ["micromamba", "create", "-y", "-q", "-p", str(environment), "-c", "conda-forge", *packages]
-            run = subprocess.run(command, capture_output=True, text=True, stdin=subprocess.DEVNULL, check=False)
-            if run.returncode != 0:
-                raise RuntimeError(f"micromamba cannot install {wanted}:\n{run.stdout[-2000:]}{run.stderr[-2000:]}")
+            base.download(install)
             installed.write_text(wanted)
     return environment / "bin"
 

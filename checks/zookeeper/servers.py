@@ -37,6 +37,17 @@ QUICK_JVM = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx512m")
 T = TypeVar("T")
 
 
+def download(attempt: Callable[[], T]) -> T:
+    """Calls `attempt` up to three times while it raises RuntimeError, since registries fail transiently."""
+    for pause in (5, 30):
+        try:
+            return attempt()
+        except RuntimeError as error:
+            print(f"{error}\nretrying in {pause} s", file=sys.stderr, flush=True)
+            time.sleep(pause)
+    return attempt()
+
+
 def classpath(*coordinates: str) -> str:
     """The class path of Maven artifacts (`group:artifact:version[:classifier]`) and their dependencies, downloaded on first use."""
     project = CACHE / "classpaths" / hashlib.sha256(" ".join(coordinates).encode()).hexdigest()[:16]
@@ -51,7 +62,7 @@ def classpath(*coordinates: str) -> str:
         with open(CACHE / "maven.lock", "w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             if not cached():
-                resolve(coordinates, project).rename(result)
+                download(lambda: resolve(coordinates, project)).rename(result)
     return result.read_text()
 
 
@@ -66,7 +77,8 @@ def resolve(coordinates: Sequence[str], project: Path) -> Path:
         f"<project><modelVersion>4.0.0</modelVersion>{element('quorate:check:0')}<dependencies>{dependencies}</dependencies></project>"
     )
     goal = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:build-classpath"
-    command = ["mvn", "-B", "-q", "-f", str(pom), f"-Dmaven.repo.local={CACHE / 'repository'}", f"-Dmdep.outputFile={output}", goal]
+    # Without -U, Maven remembers a failed download and does not repeat it.
+    command = ["mvn", "-B", "-q", "-U", "-f", str(pom), f"-Dmaven.repo.local={CACHE / 'repository'}", f"-Dmdep.outputFile={output}", goal]
     run = subprocess.run(command, capture_output=True, text=True, stdin=subprocess.DEVNULL)
     if run.returncode != 0:
         raise RuntimeError(f"Maven cannot resolve {', '.join(coordinates)}:\n{run.stdout[-3000:]}{run.stderr[-1000:]}")
