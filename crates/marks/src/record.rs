@@ -7,8 +7,8 @@
 use std::fs::OpenOptions;
 use std::io::Write;
 
-/// The packages whose tests take the same branches in every run. Other tests depend on real threads and
-/// clocks, so a mark that only they reach would be covered by chance.
+/// The packages whose tests take the same branches in every run. Many other tests depend on real threads
+/// and clocks, so a mark that only they reach would be covered by chance.
 const DETERMINISTIC_PACKAGES: [&str; 4] = ["quorate-raft", "quorate-wal", "quorate-node", "quorate-sim"];
 
 /// Records that the current thread has reached `mark`.
@@ -17,10 +17,12 @@ pub(crate) fn append(mark: &str) {
         return;
     };
     let package = std::env::var("CARGO_PKG_NAME").unwrap_or_default();
-    if !DETERMINISTIC_PACKAGES.contains(&package.as_str()) {
+    let thread = std::thread::current();
+    // Only the test of `raft`'s example spawns threads there, and it uses a real clock.
+    let is_example = package == "quorate-raft" && thread.name().is_none();
+    if is_example || !DETERMINISTIC_PACKAGES.contains(&package.as_str()) {
         return;
     }
-    let thread = std::thread::current();
     let thread = thread.name().unwrap_or("a thread without a name");
     // The first line break ends any line that was cut off when its process exited.
     let line = format!("\n{package}\t{thread}\t{mark}\n");

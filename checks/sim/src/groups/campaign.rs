@@ -36,10 +36,8 @@ pub fn campaign(seeds: Range<u64>, threads: usize, twice: bool) -> Tally {
         }
     };
     std::thread::scope(|scope| {
-        let workers: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
-        // Unlike the end of the scope, a join waits until the thread has written its coverage marks.
-        for worker in workers {
-            worker.join().expect("runs catch their panics");
+        for _ in 0..threads {
+            scope.spawn(work);
         }
     });
     std::mem::take(&mut lock().1)
