@@ -91,7 +91,10 @@ impl Mind {
                 expected: None,
                 new,
             },
-            91..97 => Ask::Delete { key },
+            // Slot 0 is never deleted: the checker's self-test needs a key that cannot disappear.
+            91..97 => Ask::Delete {
+                key: format!("k{}-{epoch}", slot.max(1)),
+            },
             _ => Ask::Grant { ttl: TTL },
         }
     }
