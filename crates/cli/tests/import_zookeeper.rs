@@ -76,12 +76,15 @@ async fn members_that_import_the_same_files_form_a_cluster() {
     }
     let preview = ["del", "--prefix", "__", "--dry-run"];
     assert_eq!(run(&preview).await, "2 keys would be deleted\n  __a\n  __z\n");
-    // The count is 0 if an earlier attempt deleted the keys without getting a response.
-    let deleted = run(&["del", "--prefix", "__"]).await;
-    assert!(
-        ["2 keys deleted\n", "0 keys deleted\n"].contains(&deleted.as_str()),
-        "{deleted}"
-    );
+    let delete = ["del", "--prefix", "__"];
+    let output = quorate(&[&delete[..], &["--endpoints", &url]].concat(), None);
+    if output.status.code() == Some(3) {
+        // The outcome is unknown, and so is the count of a second attempt.
+        run(&delete).await;
+    } else {
+        ends(&output, 0, &[]);
+        assert_eq!(String::from_utf8_lossy(&output.stdout), "2 keys deleted\n");
+    }
     assert_eq!(run(&preview).await, "0 keys would be deleted\n");
 }
 
