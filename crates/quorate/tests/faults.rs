@@ -292,23 +292,18 @@ async fn a_member_with_a_full_disk_keeps_running_and_catches_up_later() {
     cluster.leader().await;
     faults.full.store(true, Ordering::SeqCst);
 
-    let command = megabyte();
-    let mut status = cluster.handle(3).subscribe();
-    let mut out = false;
-    // This is far more than two segments hold. If the member with the full disk leads, it transfers
-    // leadership, and some proposals fail meanwhile.
-    let mut done = 0;
-    while done < 60 {
-        out |= status.borrow_and_update().space == Space::Out;
-        match within(cluster.handle(1).propose(command.clone())).await {
-            Ok(sum) => done = sum,
+    // If the member with the full disk leads, it transfers leadership, and some proposals fail meanwhile.
+    let write = async || loop {
+        match within(cluster.handle(1).propose(megabyte())).await {
+            Ok(sum) => break sum,
             Err(_) => breathe().await,
         }
-    }
-    within(status.wait_for(|now| now.space == Space::Out))
-        .await
-        .unwrap();
-    assert!(out, "the others went on after this member's room had ended");
+    };
+    // This is far more than two segments hold.
+    while write().await < 60 {}
+    status_when(cluster.handle(3), |now| now.space == Space::Out).await;
+    // The others continue after this member's reserve is exhausted.
+    let done = write().await;
     assert!(cluster.handle(3).status().applied < cluster.handle(1).status().applied);
 
     faults.full.store(false, Ordering::SeqCst);

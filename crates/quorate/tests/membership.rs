@@ -68,7 +68,7 @@ async fn add_member(cluster: &mut Cluster, at: u64, id: u64, promote: Promote) -
     let waits = |now: &Membership| now.learners.get(&NodeId(id)) == Some(&promote);
     change_when_ready(cluster, at, added, false, waits).await;
     let others: Vec<String> = cluster.addresses.values().cloned().collect();
-    let joined = within(join(&others, &[address])).await.unwrap();
+    let joined = join_when_reachable(&others, &[address]).await;
     assert_eq!((joined.cluster, joined.id), (CLUSTER, NodeId(id)));
     Config {
         members: joined.members,

@@ -96,9 +96,7 @@ async fn the_data_of_one_member_becomes_a_cluster_that_can_grow() {
         };
         let knows = |now: &Membership| now.members.contains_key(&NodeId(new));
         change_when_ready(&cluster, id, vec![added], false, knows).await;
-        let joined = within(join(&[cluster.addresses[&NodeId(id)].clone()], &[address]))
-            .await
-            .unwrap();
+        let joined = join_when_reachable(&[cluster.addresses[&NodeId(id)].clone()], &[address]).await;
         assert_eq!(joined.cluster, recovered.cluster);
         let config = Config {
             cluster: joined.cluster,

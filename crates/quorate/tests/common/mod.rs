@@ -555,3 +555,16 @@ pub async fn assert_transfer_reason(handle: &Handle<Sum>, expected: quorate::Tra
         }
     }
 }
+
+/// Joins through `others`, retrying while they are unreachable.
+pub async fn join_when_reachable(others: &[String], own: &[String]) -> quorate::Joined {
+    within(async {
+        loop {
+            match quorate::join(others, own).await {
+                Err(quorate::JoinError::Unreachable(_)) => breathe().await,
+                joined => return joined.expect("a member that may join"),
+            }
+        }
+    })
+    .await
+}

@@ -114,7 +114,7 @@ pub fn free_ports(n: usize) -> Vec<u16> {
     ports
 }
 
-/// Asks the member with the peer port `member` who has the peer port `own`. Repeats the question while it times out.
+/// Joins through the member at the peer port `member`, retrying while it is unreachable.
 pub async fn join(member: u16, own: u16) -> quorate::Joined {
     let [member, own] = [member, own].map(|port| [format!("127.0.0.1:{port}")]);
     in_time(async {
@@ -144,6 +144,14 @@ pub async fn status_when(server: &Server, wanted: impl FnMut(&quorate::Status) -
 pub async fn in_time<F: IntoFuture>(what: F) -> F::Output {
     let limit = Duration::from_secs(120);
     tokio::time::timeout(limit, what).await.expect("in time")
+}
+
+/// Awaits a state hash in the archive. Each waits 50 times as long as the last one took, which multiplies a stall.
+pub async fn until_hashed(what: impl Future<Output = ()>) {
+    let limit = Duration::from_secs(900);
+    tokio::time::timeout(limit, what)
+        .await
+        .expect("a hash in the archive");
 }
 
 pub async fn channel(address: SocketAddr) -> Channel {

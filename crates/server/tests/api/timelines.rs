@@ -12,7 +12,7 @@ use quorate_server::backup::archive::{
 
 use crate::archive::{archived, fails_again, failures, now, saved};
 use crate::gateway::metric_if_there;
-use crate::support::{One, Scratch, configure, get, in_time, members, ok, put};
+use crate::support::{One, Scratch, configure, get, in_time, members, ok, put, until_hashed};
 
 /// An archive, and data directories beside it.
 struct Site {
@@ -458,7 +458,7 @@ async fn a_state_that_differs_from_its_recorded_hash_is_refused() {
             .state_hash_at
             == Some(4)
     };
-    in_time(async {
+    until_hashed(async {
         while !is_hashed().await {
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         }

@@ -22,7 +22,7 @@ use crate::archive::{archived, now, saved};
 use crate::snapshots::save;
 use crate::support::{
     Cluster, One, Scratch, compact_to, configure, free_ports, join, members, ok, post, put, refused,
-    status_when,
+    status_when, until_hashed,
 };
 use crate::zookeeper::client::{self, Client, PERSISTENT, Record};
 use crate::zookeeper::{address, eventually, options};
@@ -159,9 +159,7 @@ async fn recovery_stops_at_any_revision_of_a_batch() {
     let batch = ["/app/a", "/app/a", "/app/b", "/app/c"];
     assert_eq!(create(&one.server, &batch, Mode::Persistent).await, before + 3);
     // A restore into the batch must not be compared with this hash.
-    // The archive's next hash waits 50 times as long as the last one took, which multiplies any stall.
-    let hash = tokio::time::timeout(Duration::from_secs(900), hashed(&dir, before + 3));
-    hash.await.expect("a hash in the archive");
+    until_hashed(hashed(&dir, before + 3)).await;
 
     for (moment, bump, created) in [
         (Moment::Time(time), Bump::default(), 0),
