@@ -15,7 +15,11 @@ const NOT_DONE: [&str; 2] = [
 
 /// Errors that also mean that nothing was done, but another member, or the same one a moment later, may do
 /// the write.
-const NOT_NOW: [&str; 2] = ["etcdserver: no leader", "etcdserver: leader changed"];
+const NOT_NOW: [&str; 3] = [
+    "etcdserver: no leader",
+    "etcdserver: leader changed",
+    "etcdserver: member has not caught up with the cluster yet",
+];
 
 pub(crate) const LEARNER: &str = "etcdserver: rpc not supported for learner";
 
@@ -162,7 +166,9 @@ mod tests {
             let error = fault.into_error(Call::Write, "http://a:1");
             assert!(matches!(error, Error::Unavailable { .. }), "{error:?}");
         }
-        assert!(status("etcdserver: leader changed").may_try_elsewhere(Call::Write));
+        for refusal in NOT_NOW.map(status) {
+            assert!(refusal.may_try_elsewhere(Call::Write), "{refusal:?}");
+        }
         for refusal in NOT_DONE.map(status) {
             assert!(!refusal.may_try_elsewhere(Call::Write), "{refusal:?}");
             let error = refusal.into_error(Call::Write, "http://a:1");

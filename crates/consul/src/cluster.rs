@@ -62,14 +62,24 @@ fn leader_address(request: &Request) -> String {
     leader.map_or("", |(_, url)| address(url)).to_owned()
 }
 
-pub(crate) fn leader(request: &Request) -> Result<Response, Error> {
+/// Health probes ask this, so a joining member names no leader.
+pub(crate) async fn leader(request: &Request) -> Result<Response, Error> {
     request.check_scope()?;
-    Ok(request.json(&leader_address(request)))
+    let address = request
+        .replica()
+        .check_joined()
+        .await
+        .map(|()| leader_address(request));
+    Ok(request.json(&address.unwrap_or_default()))
 }
 
-pub(crate) fn peers(request: &Request) -> Result<Response, Error> {
+/// Like a Consul server, a member lists no peers until it has joined.
+pub(crate) async fn peers(request: &Request) -> Result<Response, Error> {
     request.check_scope()?;
-    let voters = request.replica().voter_urls();
+    let joined = request.replica().check_joined().await;
+    let voters = joined
+        .map(|()| request.replica().voter_urls())
+        .unwrap_or_default();
     Ok(request.json(&voters.iter().map(|(_, url)| address(url)).collect::<Vec<_>>()))
 }
 

@@ -4,7 +4,7 @@
 use quorate::Reason;
 use tokio::sync::watch;
 
-use crate::{Caller, Error, Replica};
+use crate::{Caller, Error, Lifecycle, Replica};
 
 impl Replica {
     /// Checks that this member is not a learner and knows a leader if the caller requires one, then waits until
@@ -28,7 +28,8 @@ impl Replica {
             self.check_learner()?;
         }
         self.check_leader(caller).await?;
-        self.ready().await
+        // A request that needs a leader may wait for the election of a cluster that is just starting.
+        self.until_serving(!serializable).await
     }
 
     /// Like [`admit`](Replica::admit), for a request that needs the `root` role.
@@ -49,11 +50,11 @@ impl Replica {
         if !caller.require_leader || self.leader().is_some() {
             return Ok(());
         }
-        if *self.ready.borrow() {
+        if self.lifecycle().is_serving() {
             return Err(Error::NO_LEADER);
         }
-        self.wait_for(&self.status, |now| now.leader.is_some() || now.stopping)
-            .await
+        let led = self.wait_for(&self.status, |now| now.leader.is_some() || now.stopping);
+        Box::pin(self.unless_joining_without_leader(led)).await
     }
 
     /// Completes when a stream of this caller must end, with the reason.
@@ -91,12 +92,58 @@ impl Replica {
         Ok(())
     }
 
-    /// Waits until this member has caught up after its start, but no longer than a request may take.
-    pub(crate) async fn ready(&self) -> Result<(), Error> {
-        if *self.ready.borrow() {
+    /// Waits until this member [serves](Lifecycle::is_serving), but no longer than a request may take.
+    ///
+    /// # Errors
+    /// If it does not serve by then.
+    pub async fn ready(&self) -> Result<(), Error> {
+        self.until_serving(false).await
+    }
+
+    async fn until_serving(&self, awaits_election: bool) -> Result<(), Error> {
+        if self.lifecycle().is_serving() {
             return Ok(());
         }
-        self.wait_for(&self.ready, |ready| *ready).await
+        // Boxed to keep the future of every request small.
+        let waited = Box::pin(async {
+            let serving = self.wait_for(&self.lifecycle, |now| now.is_serving());
+            if awaits_election {
+                serving.await
+            } else {
+                self.unless_joining_without_leader(serving).await
+            }
+        });
+        match waited.await {
+            Err(Error::NotExecuted(Reason::Timeout)) if self.lifecycle() == Lifecycle::Joining => {
+                Err(Error::Joining)
+            }
+            waited => waited,
+        }
+    }
+
+    /// Ends a wait early on a joining member that finds no leader, so that the client learns the reason before its
+    /// own timeout.
+    async fn unless_joining_without_leader(
+        &self,
+        wait: impl Future<Output = Result<(), Error>>,
+    ) -> Result<(), Error> {
+        tokio::select! {
+            waited = wait => waited,
+            () = self.leaderless(), if self.lifecycle() == Lifecycle::Joining => Err(Error::NO_LEADER),
+        }
+    }
+
+    /// For health checks: fails unless this member has the cluster's state. A joining member with a leader may be
+    /// about to get it, so the check then waits as a request would.
+    ///
+    /// # Errors
+    /// If this member is [joining](Lifecycle::Joining).
+    pub async fn check_joined(&self) -> Result<(), Error> {
+        match (self.lifecycle(), self.leader()) {
+            (Lifecycle::Joining, None) => Err(Error::Joining),
+            (Lifecycle::Joining, Some(_)) => self.ready().await,
+            _ => Ok(()),
+        }
     }
 
     /// Waits for a condition, but no longer than a request may take.

@@ -7,12 +7,14 @@
 //! | [`jwt`] | tokens that are signed instead of stored |
 //! | [`passwords`] | hashes passwords, off the path of other requests |
 //! | [`checks`] | identifies and checks senders before a request goes on |
+//! | [`leader`] | the leader's check of changes that are not checked when they are applied |
 //!
 //! The rules are in `quorate_kv::auth`. A write is checked once more when it is applied, and a read when it
 //! runs, against the users and roles of that moment.
 
 mod checks;
 pub(crate) mod jwt;
+pub(crate) mod leader;
 mod passwords;
 mod tokens;
 mod users;

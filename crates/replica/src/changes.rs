@@ -98,7 +98,7 @@ impl Replica {
     ) -> Result<(NodeId, Vec<MemberInfo>), Error> {
         self.admit_root(caller).await?;
         let addresses = addresses(peer_urls)?;
-        let now = current(self).await?;
+        let now = authorize(self, caller).await?;
         if self.options.strict_reconfig_check && !as_learner && !has_enough_started(&now) {
             return Err(MembershipError::NotEnoughStarted.into());
         }
@@ -134,6 +134,7 @@ impl Replica {
     /// See [`Error`] and [`MembershipError`].
     pub async fn remove_member(&self, caller: &Caller, id: NodeId) -> Result<Vec<MemberInfo>, Error> {
         self.admit_root(caller).await?;
+        authorize(self, caller).await?;
         apply(self, MemberChange::Remove(id)).await
     }
 
@@ -143,7 +144,7 @@ impl Replica {
     /// See [`Error`] and [`MembershipError`].
     pub async fn promote_member(&self, caller: &Caller, id: NodeId) -> Result<Vec<MemberInfo>, Error> {
         self.admit_root(caller).await?;
-        let now = current(self).await?;
+        let now = authorize(self, caller).await?;
         if now.learners.get(&id) == Some(&Promote::WhenCaughtUp) {
             // Clients have seen it as a voter from the start.
             return Err(MembershipError::NotLearner.into());
@@ -162,7 +163,7 @@ impl Replica {
         peer_urls: &[String],
     ) -> Result<Vec<MemberInfo>, Error> {
         self.admit_root(caller).await?;
-        let now = current(self).await?;
+        let now = authorize(self, caller).await?;
         let member = now.members.get(&id).ok_or(MembershipError::NotFound)?;
         let addresses = addresses(peer_urls)?;
         if is_url_taken(&now, Some(id), &addresses) {
@@ -182,6 +183,12 @@ impl Replica {
 /// The membership with every change that any member had confirmed before this call.
 pub(crate) async fn current(replica: &Replica) -> Result<Membership, Error> {
     replica.sync().await?;
+    Ok(Membership::clone(&replica.membership()))
+}
+
+/// Has the leader confirm that the caller is `root`, and returns the [`current`] membership.
+async fn authorize(replica: &Replica, caller: &Caller) -> Result<Membership, Error> {
+    replica.confirm_root(caller).await?;
     Ok(Membership::clone(&replica.membership()))
 }
 

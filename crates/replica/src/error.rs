@@ -26,6 +26,9 @@ pub enum Error {
     /// This member is shutting down, and has ended a stream or a wait. This says nothing about the outcome.
     #[error("etcdserver: server stopped")]
     Stopped,
+    /// This member has not received the cluster's state. The request was not executed.
+    #[error("etcdserver: member has not caught up with the cluster yet")]
+    Joining,
     /// Learners serve only serializable reads and requests about themselves.
     #[error("etcdserver: rpc not supported for learner")]
     Learner,
@@ -159,6 +162,7 @@ impl Error {
             Error::NotExecuted(_)
             | Error::OutcomeUnknown(_)
             | Error::Stopped
+            | Error::Joining
             | Error::Login(LoginError::TooManyAttempts)
             | Error::Transfer(TransferError::Timeout | TransferError::Stopped) => Code::Unavailable,
             Error::Learner | Error::UpgradeRequired | Error::Transfer(_) => Code::FailedPrecondition,

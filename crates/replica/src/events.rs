@@ -51,7 +51,7 @@ struct Member {
     name: String,
     cluster: u64,
     status: watch::Receiver<Status>,
-    ready: watch::Receiver<bool>,
+    lifecycle: watch::Receiver<crate::Lifecycle>,
 }
 
 #[derive(Debug, Default)]
@@ -88,7 +88,7 @@ impl Member {
 
     /// Until a member has caught up after its start, the entries that it applies may be of any age.
     fn has_caught_up(&self) -> bool {
-        *self.ready.borrow()
+        self.lifecycle.borrow().is_serving()
     }
 
     fn name_of(&self, id: NodeId) -> String {

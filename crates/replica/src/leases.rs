@@ -328,7 +328,7 @@ pub(crate) enum Refusal {
 
 /// Serves a request about leases here if this member leads, or on the leader. Tries again when leadership
 /// moves, which is safe since these requests may be repeated.
-async fn on_leader<T, Local, Remote>(
+pub(crate) async fn on_leader<T, Local, Remote>(
     replica: &Replica,
     local: impl Fn() -> Local,
     remote: impl Fn(NodeId) -> Remote,

@@ -24,13 +24,13 @@
 //! | Modules | Job |
 //! | --- | --- |
 //! | `start`, `options`, `replica` | Startup and shutdown; the state that requests share |
-//! | `caller`, `admission`, `error` | Who sends a request, whether this member serves it, and why not |
+//! | `caller`, `lifecycle`, `admission`, `error` | Who sends a request, whether this member serves it, and why not |
 //! | `keys`, `watch`, `leases`, `auth`, `changes`, `maintenance` | The requests |
 //! | [`machine`], `shared_kv`, `list_threads` | The store as the Raft state machine, and reads on other threads |
 //! | `zookeeper`, `consul`, `reserved` | The requests of the ZooKeeper and Consul front ends, and what they share |
 //! | [`budget`] | The memory limit and its pools |
 //! | `hub` | Watch fan-out |
-//! | `ready`, `space`, `auto_compaction`, `consistency`, `members`, [`supervise`] | Background tasks |
+//! | `checkpoints`, `space`, `auto_compaction`, `consistency`, `members`, [`supervise`] | Background tasks |
 //! | `peer_requests`, `flow_control`, `lag` | Requests between members, and the pace of replication |
 //! | `archiver`, `metrics` | What backups and monitoring observe |
 //! | `operator`, `scan` | Authorization and views for the admin API |
@@ -49,6 +49,7 @@ mod browse;
 pub mod budget;
 mod caller;
 mod changes;
+mod checkpoints;
 mod consistency;
 mod consul;
 mod error;
@@ -62,6 +63,7 @@ mod journal;
 mod keys;
 mod lag;
 mod leases;
+mod lifecycle;
 mod list_threads;
 mod locks;
 pub mod machine;
@@ -71,7 +73,6 @@ mod metrics;
 mod operator;
 mod options;
 mod peer_requests;
-mod ready;
 pub mod recover;
 mod replica;
 mod reserved;
@@ -98,6 +99,7 @@ pub use consul::{Charged, QueryOptions};
 pub use error::{Code, Error};
 pub use keys::{Answer, Chunks, Download, Encoder, Page, UnpageableRange};
 pub use leases::{LeaseRenewer, Remaining, Renewed};
+pub use lifecycle::Lifecycle;
 pub use machine::KvMachine;
 pub use maintenance::{MemberStatus, SnapshotView};
 pub use members::MemberInfo;

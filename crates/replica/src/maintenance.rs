@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use quorate::TransferError;
 use quorate_base::NodeId;
-use quorate_kv::{Alarm, AlarmAction, AlarmKind, Command, HashKv, Kv, NoRoom, ReadView, Response, Size};
+use quorate_kv::{Alarm, AlarmAction, AlarmKind, Command, HashKv, NoRoom, ReadView, Response, Size};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::replica::blocking_read;
-use crate::{Caller, Error, MemberInfo, Replica, Reply, space};
+use crate::replica::{Rows, blocking_read};
+use crate::{Caller, Error, Lifecycle, MemberInfo, Replica, Reply, space};
 
 /// How often a defragmentation is tried. A full disk may have room for the copy a moment later, since the log
 /// removes what the last flush made durable.
@@ -27,6 +27,8 @@ pub struct MemberStatus {
     pub max_size: Option<u64>,
     /// The cluster's active alarms.
     pub alarms: Vec<Alarm>,
+    /// Whether it serves requests.
+    pub lifecycle: Lifecycle,
 }
 
 /// Everything that a snapshot contains.
@@ -41,13 +43,16 @@ pub struct SnapshotView {
 }
 
 impl Replica {
-    /// The state of this member. Learners answer too, and so does a member that has not caught up or has no
-    /// leader.
+    /// The state of this member. Learners answer too, and so does a member without a leader. A member that does not
+    /// serve yet cannot identify the caller, and answers anybody: this is its own health, as in its metrics.
     ///
     /// # Errors
     /// See [`Error`].
     pub async fn status(&self, caller: &Caller) -> Result<MemberStatus, Error> {
-        self.check_user(caller).await?;
+        let lifecycle = self.lifecycle();
+        if lifecycle.is_serving() || (lifecycle == Lifecycle::Replaying && self.auth.is_enabled()) {
+            self.check_user(caller).await?;
+        }
         let read = self
             .handle
             .local(|machine| (machine.kv().size(), machine.kv().alarms()));
@@ -57,6 +62,7 @@ impl Replica {
             max_size: space::largest_size(self, size.total),
             size,
             alarms,
+            lifecycle,
         })
     }
 
@@ -75,7 +81,10 @@ impl Replica {
         self.admit(caller).await?;
         match action {
             AlarmAction::Get => self.check_user(caller).await?,
-            AlarmAction::Activate | AlarmAction::Deactivate => self.check_root(caller).await?,
+            AlarmAction::Activate | AlarmAction::Deactivate => {
+                self.check_root(caller).await?;
+                self.confirm_root(caller).await?;
+            }
         }
         let applied = self
             .propose(&Command::Alarm { action, member, kind }, caller)
@@ -111,6 +120,7 @@ impl Replica {
     /// # Errors
     /// See [`Error`].
     pub async fn hash(&self, caller: &Caller) -> Result<u32, Error> {
+        self.check_learner()?;
         let view = self.view_for_root(caller).await?;
         blocking_read(move || view.hash()).await
     }
@@ -120,6 +130,7 @@ impl Replica {
     /// # Errors
     /// See [`Error`].
     pub async fn hash_kv(&self, caller: &Caller, revision: i64) -> Result<HashKv, Error> {
+        self.check_learner()?;
         let view = self.view_for_root(caller).await?;
         blocking_read(move || view.hash_kv(revision)).await
     }
@@ -130,13 +141,11 @@ impl Replica {
     /// # Errors
     /// See [`Error`].
     pub async fn snapshot(&self, caller: &Caller) -> Result<SnapshotView, Error> {
-        // Before it is ready, this member may lack changes that clients have already seen.
-        self.ready().await?;
         self.check_root(caller).await?;
         let permit = self.snapshots.clone().acquire_owned().await;
         Ok(SnapshotView {
             permit: permit.map_err(|_| Error::Stopped)?,
-            view: self.read_unchecked(true, Kv::read_view).await?,
+            view: self.view_for_root(caller).await?,
             members: self.members_unchecked(),
         })
     }
@@ -158,10 +167,13 @@ impl Replica {
         Ok(())
     }
 
+    /// A view of the whole store, if the users in that same view give the caller the `root` role.
     async fn view_for_root(&self, caller: &Caller) -> Result<ReadView, Error> {
-        self.check_learner()?;
-        self.check_root(caller).await?;
-        self.read_unchecked(true, Kv::read_view).await
+        let view = self.read_for(caller, true, Rows::InMemory, |kv, who| {
+            kv.auth().check_root(who)?;
+            Ok(kv.read_view())
+        });
+        view.await
     }
 
     async fn defragment_once(&self) -> Result<Result<(), NoRoom>, Error> {

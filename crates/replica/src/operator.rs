@@ -77,7 +77,7 @@ impl Replica {
     /// Passes on a question of another member, and waits for the answer. `None` if it is not understood.
     pub(crate) async fn answer_question(&self, message: Bytes) -> Result<Option<Bytes>, Error> {
         let is_authenticated = message.first() == Some(&1);
-        // A new member has no users until it has caught up, and takes any caller for `root`.
+        // The other member may lag behind `auth enable`, or be a joining member of an earlier version.
         if self.auth.is_enabled() && !is_authenticated {
             return Err(AuthError::UserEmpty.into());
         }
@@ -131,19 +131,11 @@ impl Replica {
     /// # Errors
     /// If the caller lacks the role, or the credentials are invalid.
     pub async fn authorize_root(&self, caller: &Caller) -> Result<Root, Error> {
-        self.await_auth_state().await?;
-        let is_authenticated = self.auth.is_enabled();
-        self.check_root(caller).await?;
-        Ok(Root { is_authenticated })
-    }
-
-    /// A member that is still replaying its log may not have enabled authentication yet.
-    async fn await_auth_state(&self) -> Result<(), Error> {
-        if self.auth.is_enabled() {
-            Ok(())
-        } else {
-            self.ready().await
-        }
+        let who = self.requester(caller).await?;
+        self.auth.state().check_root(who.as_ref())?;
+        Ok(Root {
+            is_authenticated: who.is_some(),
+        })
     }
 
     /// Identifies a caller. Invalid credentials count as none.
@@ -151,7 +143,6 @@ impl Replica {
     /// # Errors
     /// If this member cannot check the token now.
     pub async fn identify(&self, caller: &Caller) -> Result<Identity, Error> {
-        self.await_auth_state().await?;
         let who = match self.requester(caller).await {
             Err(Error::Store(quorate_kv::Error::Auth(_))) => None,
             who => who?,

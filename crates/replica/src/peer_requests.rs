@@ -13,6 +13,7 @@ use quorate_kv::HashKv;
 use quorate_proto::etcdserverpb as pb;
 use tokio::sync::mpsc;
 
+use crate::auth;
 use crate::consistency;
 use crate::error::{Code, Error};
 use crate::lag;
@@ -43,6 +44,8 @@ pub(crate) enum Request {
     Question(Bytes),
     /// An event for the receiver's event log, as JSON. Earlier releases refuse this request.
     Event(Bytes),
+    /// Whether this user, or an anonymous caller, has the `root` role. Earlier releases refuse this request.
+    CheckRoot(Option<String>),
 }
 
 const RENEW: u8 = 1;
@@ -55,6 +58,7 @@ const ALLOW_LAG: u8 = 7;
 const BEHIND: u8 = 8;
 const QUESTION: u8 = 9;
 const EVENT: u8 = 10;
+const CHECK_ROOT: u8 = 11;
 
 const OK: u8 = 0;
 const FAILED: u8 = 1;
@@ -74,6 +78,10 @@ impl Request {
             Request::Behind(lag) => tagged_numbers(BEHIND, [lag.as_millis() as i64].into_iter()),
             Request::Question(question) => [&[QUESTION][..], question].concat().into(),
             Request::Event(event) => [&[EVENT][..], event].concat().into(),
+            // A user's name is never empty.
+            Request::CheckRoot(user) => [&[CHECK_ROOT], user.as_deref().unwrap_or("").as_bytes()]
+                .concat()
+                .into(),
             Request::RenewAll { ids } => tagged_numbers(RENEW_ALL, ids.iter().copied()),
         }
     }
@@ -104,6 +112,10 @@ impl Request {
             }
             QUESTION => Some(Request::Question(bytes)),
             EVENT => Some(Request::Event(bytes)),
+            CHECK_ROOT => {
+                let user = String::from_utf8(bytes.into()).ok()?;
+                Some(Request::CheckRoot(Some(user).filter(|user| !user.is_empty())))
+            }
             RENEW_ALL => decode_numbers(&bytes).map(|ids| Request::RenewAll { ids }),
             _ => None,
         }
@@ -336,6 +348,10 @@ pub(crate) async fn serve(replica: Arc<Replica>, mut requests: mpsc::Receiver<Pe
                     replica.events.receive(&event);
                     encode_response(Ok(Bytes::new()))
                 }
+                Request::CheckRoot(user) => {
+                    let checked = auth::leader::check_root(&replica, user).await;
+                    encode_response(checked.map(|()| Bytes::new()))
+                }
                 Request::Hash { revision } => encode_response(
                     consistency::hash(&replica, revision)
                         .await
@@ -364,6 +380,8 @@ mod tests {
             },
             Request::TimeToLive { id: 7 },
             Request::Hash { revision: 9 },
+            Request::CheckRoot(None),
+            Request::CheckRoot(Some("root".into())),
             Request::AllowLag(true),
             Request::AllowLag(false),
             Request::Question("member\n{}".into()),

@@ -30,7 +30,7 @@ use crate::operator::Questions;
 use crate::options::NodeConfig;
 use crate::scan::ScanLimits;
 use crate::shared_kv::SharedKv;
-use crate::{Caller, Error, MemberInfo, Options, TreeObserver};
+use crate::{Caller, Error, Lifecycle, MemberInfo, Options, TreeObserver};
 
 /// Without a leader for this many election timeouts, a member counts as cut off: etcd's number.
 const LEADERLESS: u32 = 3;
@@ -53,8 +53,7 @@ pub struct Replica {
     pub(crate) auth: Arc<Authentication>,
     pub(crate) hub: HubClient,
     pub(crate) attributes: Arc<MemberAttributes>,
-    /// Whether this member has caught up since its start.
-    pub(crate) ready: watch::Receiver<bool>,
+    pub(crate) lifecycle: watch::Receiver<Lifecycle>,
     /// Stops the member with an error.
     pub(crate) fail: mpsc::Sender<Fatal>,
     /// Limits how many clients get snapshots at a time, since each takes a thread.
@@ -229,6 +228,7 @@ impl Replica {
         rows: Rows,
         look: impl FnOnce(&Kv, Option<&Requester>) -> Result<R, quorate_kv::Error> + Send + 'static,
     ) -> Result<R, Error> {
+        self.ready().await?;
         let signer = if self.auth.is_enabled() {
             self.await_token(&caller.credentials).await?
         } else {

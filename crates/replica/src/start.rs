@@ -17,21 +17,23 @@ use crate::flow_control::{self, FlowControl};
 use crate::journal::Journal;
 use crate::keys::Deferred;
 use crate::leases::Leases;
+use crate::lifecycle::JoiningMarker;
 use crate::list_threads::ListThreads;
 use crate::machine::{KvMachine, Observers, StoreStatus};
 use crate::members::MemberAttributes;
 use crate::options::NodeConfig;
 use crate::supervise::{first_panic, supervise};
 use crate::{
-    Options, Replica, auto_compaction, consistency, hub, leases, members, peer_requests, ready, space,
+    Options, Replica, auto_compaction, checkpoints, consistency, hub, leases, lifecycle, members,
+    peer_requests, space,
 };
 
 /// At most this many clients get a snapshot at a time. Others wait.
 const SNAPSHOTS: usize = 4;
 
 impl Replica {
-    /// Starts a member on the current tokio runtime. Requests for data wait until it has caught up with what
-    /// it served before its restart.
+    /// Starts a member on the current tokio runtime. Requests wait until its
+    /// [`Lifecycle`](crate::Lifecycle) allows them.
     ///
     /// # Errors
     /// If the node does not start. Nothing is left running then.
@@ -76,10 +78,13 @@ impl Replica {
         let mut config = NodeConfig::of(&node);
         let store_options = budget.store_options(quorate_kv::Options::of_member(node.id.0));
         let mut at_open = None;
+        // If the identity is unreadable, the start below fails with the better message.
+        let is_new = matches!(quorate::owner(&node.data_dir), Ok(None));
         let (handle, node) = quorate::start(node, |disk| {
+            let marker = JoiningMarker::open(disk.clone(), is_new)?;
             let machine = KvMachine::open(disk, store_options, observers)?;
             let (revision, compacted) = (machine.kv().revision(), machine.kv().compacted_revision());
-            at_open = Some((revision, compacted, machine.shared()));
+            at_open = Some((revision, compacted, machine.shared(), marker));
             Ok(machine)
         })
         .await?;
@@ -87,7 +92,8 @@ impl Replica {
         // cluster changed.
         let owner = handle.status();
         (config.id, config.cluster) = (owner.id, owner.cluster);
-        let (revision, compacted, kv) = at_open.expect("a node that has started has opened its machine");
+        let (revision, compacted, kv, marker) =
+            at_open.expect("a node that has started has opened its machine");
         let hub_options = HubOptions {
             fragment_bytes: config.max_request_bytes,
             ..HubOptions::default()
@@ -101,7 +107,7 @@ impl Replica {
             auth.subscribe(),
         );
         let watch_runtime = options.watch_runtime.clone().unwrap_or_else(Runtime::current);
-        let (caught_up, ready) = watch::channel(false);
+        let (state, lifecycle) = watch::channel(marker.initial_state());
         let (fail, failed) = mpsc::channel(1);
         let replica = Arc::new(Replica {
             attributes: Arc::new(MemberAttributes::new(
@@ -120,7 +126,7 @@ impl Replica {
             leases,
             auth,
             hub,
-            ready,
+            lifecycle,
             fail,
             snapshots: Arc::new(Semaphore::new(SNAPSHOTS)),
             list_threads: ListThreads::new(),
@@ -138,7 +144,8 @@ impl Replica {
         tasks.spawn(peer_requests::serve(replica.clone(), handle.peer_requests()));
         tasks.spawn(leases::run(replica.clone()));
         tasks.spawn(space::run(replica.clone()));
-        tasks.spawn(ready::run(replica.clone(), caught_up));
+        tasks.spawn(lifecycle::run(replica.clone(), state, marker));
+        tasks.spawn(optional(&replica, "checkpoints", checkpoints::run));
         tasks.spawn(optional(
             &replica,
             "member attributes",

@@ -21,12 +21,16 @@ const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requ
 
 /// The response to a word.
 pub(crate) async fn answer(frontend: &Frontend, word: &str) -> String {
-    let status = frontend.shared.member.status.borrow().clone();
-    let is_serving = status.leader.is_some() && !status.stopping;
     match word {
-        "ruok" => "imok".into(),
+        "ruok" => return "imok".into(),
+        "envi" => return environment(),
+        _ => {}
+    }
+    let has_state = frontend.replica.check_joined().await.is_ok();
+    let status = frontend.shared.member.status.borrow().clone();
+    let is_serving = has_state && status.leader.is_some() && !status.stopping;
+    match word {
         "isro" => if is_serving { "rw" } else { "null" }.into(),
-        "envi" => environment(),
         "srvr" | "stat" | "mntr" | "conf" | "cons" | "wchs" if !is_serving => NOT_SERVING.into(),
         "srvr" | "stat" => summary(frontend, &status, word == "stat").await,
         "mntr" => monitor(frontend, &status).await,

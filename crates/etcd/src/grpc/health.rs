@@ -1,6 +1,6 @@
-//! The gRPC health checking protocol. A member is `SERVING` until its node stops, even without a leader, as
-//! in etcd. It can still answer serializable reads, and clients that check the health would not send them
-//! otherwise.
+//! The gRPC health checking protocol. A member is `SERVING` from when it has the cluster's state until its
+//! node stops. As in etcd it needs no leader: it can still answer serializable reads, and clients that check the
+//! health would not send them otherwise.
 
 use std::collections::HashMap;
 
@@ -25,7 +25,7 @@ impl pb::health_server::Health for Api {
         if !request.into_inner().service.is_empty() {
             return Err(Status::not_found("unknown service"));
         }
-        let status = serving(self.replica());
+        let status = serving(self.replica()).await;
         Ok(Response::new(pb::HealthCheckResponse {
             status: status as i32,
         }))
@@ -35,7 +35,7 @@ impl pb::health_server::Health for Api {
         &self,
         _: Request<pb::HealthListRequest>,
     ) -> Result<Response<pb::HealthListResponse>, Status> {
-        let status = serving(self.replica()) as i32;
+        let status = serving(self.replica()).await as i32;
         let server = (String::new(), pb::HealthCheckResponse { status });
         Ok(Response::new(pb::HealthListResponse {
             statuses: HashMap::from([server]),
@@ -47,7 +47,7 @@ impl pb::health_server::Health for Api {
         request: Request<pb::HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let status = match request.into_inner().service.as_str() {
-            "" => serving(self.replica()),
+            "" => serving(self.replica()).await,
             _ => ServingStatus::ServiceUnknown,
         };
         let first = pb::HealthCheckResponse {
@@ -58,8 +58,16 @@ impl pb::health_server::Health for Api {
         tokio::spawn(async move {
             // This fails only if the client has hung up, here and below.
             let _ = out.send(Ok(first)).await;
+            let updates = async {
+                if status == ServingStatus::NotServing {
+                    replica.serving().await;
+                    let status = serving(&replica).await as i32;
+                    let _ = out.send(Ok(pb::HealthCheckResponse { status })).await;
+                }
+                replica.stopping().await;
+            };
             tokio::select! {
-                () = replica.stopping() => {}
+                () = updates => {}
                 () = out.closed() => return,
             }
             // An end without an error would tell the client that the status never changes again.
@@ -69,8 +77,8 @@ impl pb::health_server::Health for Api {
     }
 }
 
-fn serving(replica: &Replica) -> ServingStatus {
-    if replica.is_stopping() {
+async fn serving(replica: &Replica) -> ServingStatus {
+    if replica.check_joined().await.is_err() || replica.is_stopping() {
         ServingStatus::NotServing
     } else {
         ServingStatus::Serving

@@ -3,7 +3,7 @@
 use quorate::{NodeId, Reason};
 use quorate_kv::{AlarmAction, AlarmKind, convert};
 use quorate_proto::etcdserverpb as pb;
-use quorate_replica::{Error, MemberStatus, alarm_name};
+use quorate_replica::{Error, Lifecycle, MemberStatus, alarm_name};
 use tonic::{Request, Response, Status};
 
 use super::{Api, ResponseStream, downgrade};
@@ -51,11 +51,15 @@ impl pb::maintenance_server::Maintenance for Api {
             size,
             max_size,
             alarms,
+            lifecycle,
             ..
         } = member;
         let mut problems = Vec::new();
         if now.leader.is_none() {
             problems.push(Error::NotExecuted(Reason::NoLeader).to_string());
+        }
+        if lifecycle == Lifecycle::Joining {
+            problems.push(Error::Joining.to_string());
         }
         for alarm in alarms {
             let kind = alarm_name(alarm.kind);

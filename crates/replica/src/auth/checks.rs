@@ -10,7 +10,11 @@ pub(crate) type WatchOwner = Result<Option<Requester>, AuthError>;
 
 impl Replica {
     /// The user who sent a request. `None` if authentication is off, or if the request names no user.
+    ///
+    /// Every authorization begins here or in `password_requester` or `read_for`. All three wait until this member
+    /// serves, because until then it does not know whether authentication is on.
     pub(crate) async fn requester(&self, caller: &Caller) -> Result<Option<Requester>, Error> {
+        self.ready().await?;
         if !self.auth.is_enabled() {
             return Ok(None);
         }
@@ -23,6 +27,7 @@ impl Replica {
     /// Like [`requester`](Replica::requester), for a token of the form `USER:PASSWORD`. Such a token does not
     /// expire, which suits clients that cannot log in.
     pub(crate) async fn password_requester(&self, caller: &Caller) -> Result<Option<Requester>, Error> {
+        self.ready().await?;
         let Some(token) = caller
             .credentials
             .token

@@ -25,7 +25,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
         name: replica.config.name.clone(),
         cluster: replica.config.cluster,
         status: replica.status.clone(),
-        ready: replica.ready.clone(),
+        lifecycle: replica.lifecycle.clone(),
     });
     let recorder = Recorder {
         replica: &replica,

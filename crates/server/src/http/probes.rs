@@ -81,7 +81,10 @@ async fn health_failure(replica: &Replica, query: &Parameters, serializable: boo
     if !serializable && replica.leader().is_none() {
         return Some("RAFT NO LEADER".into());
     }
-    read(replica, serializable)
+    if let Err(error) = replica.check_joined().await {
+        return Some(format!("RANGE ERROR:{error}"));
+    }
+    read_as_client(replica, serializable)
         .await
         .err()
         .map(|error| format!("RANGE ERROR:{error}"))
@@ -128,10 +131,15 @@ async fn check(replica: &Replica, probe: Probe, one: Option<String>, query: &Par
     }
     let mut report = String::new();
     let mut failed = false;
+    let joined = match probe {
+        Probe::Liveness => Ok(()),
+        Probe::Readiness => replica.check_joined().await,
+    };
     for name in wanted {
-        let checked = match probe {
-            Probe::Liveness => alive(replica).await,
-            Probe::Readiness => run(replica, name).await,
+        let checked = match (probe, &joined) {
+            (Probe::Liveness, _) => alive(replica).await,
+            (Probe::Readiness, Ok(())) => run(replica, name).await,
+            (Probe::Readiness, Err(error)) => Err(error.to_string()),
         };
         match checked {
             Ok(()) => report += &format!("[+]{name} ok\n"),
@@ -176,14 +184,24 @@ async fn run(replica: &Replica, check: &str) -> Result<(), String> {
                 false => Ok(()),
             }
         }
-        "serializable_read" => read(replica, true).await,
-        "linearizable_read" => read(replica, false).await,
+        "serializable_read" => read_as_client(replica, true).await,
+        "linearizable_read" => read_as_client(replica, false).await,
         "non_learner" => match replica.is_learner() {
             true => Err("not supported for learner".to_owned()),
             false => Ok(()),
         },
         _ => Ok(()),
     }
+}
+
+/// A linearizable read also waits until the member serves. A serializable one does not, because kubeadm uses it for
+/// liveness, and a restarted member may replay its log for a long time.
+async fn read_as_client(replica: &Replica, serializable: bool) -> Result<(), String> {
+    read(replica, serializable).await?;
+    if !serializable {
+        replica.ready().await.map_err(|e| e.to_string())?;
+    }
+    Ok(())
 }
 
 /// Reads one key, which need not exist.

@@ -13,6 +13,7 @@ mod endings;
 mod gateway;
 mod kv;
 mod lease;
+mod lifecycle;
 mod limits;
 mod live;
 mod membership;

@@ -1,0 +1,33 @@
+//! Flushes the store when writes pause, and when users or roles change. The log records the commit index only together
+//! with later entries. Without a flush, a member that restarts without a quorum would therefore leave the last write
+//! unapplied, however old it is, even if that write enabled authentication.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::Replica;
+
+/// The store is flushed when no entry was applied for between one and two such intervals.
+const IDLE_INTERVAL: Duration = Duration::from_secs(3);
+/// The least time between two flushes, so that a script which adds many users causes few of them.
+const MIN_PAUSE: Duration = Duration::from_secs(1);
+
+/// Runs until the member stops.
+pub(crate) async fn run(replica: Arc<Replica>) {
+    let mut auth = replica.auth.subscribe();
+    let applied = || replica.status.borrow().applied;
+    while !replica.is_stopping() {
+        let before = applied();
+        let is_due = tokio::select! {
+            Ok(()) = auth.changed() => true,
+            () = tokio::time::sleep(IDLE_INTERVAL) => {
+                applied() == before && replica.status.borrow().durable < before
+            }
+        };
+        if is_due {
+            // This fails while the disk is full, which is reported elsewhere. The entries are still in the log.
+            let _ = replica.handle.checkpoint().await;
+            tokio::time::sleep(MIN_PAUSE).await;
+        }
+    }
+}
