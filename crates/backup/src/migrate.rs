@@ -34,7 +34,9 @@ use quorate_client::proxy::ClientForwarder;
 use tokio::runtime::Runtime;
 
 use crate::{NodeConfigSource, Snapshot, Summary};
-pub use download::{DownloadError, Downloaded, download_snapshot};
+pub use download::{
+    DownloadError, Downloaded, STALE_SNAPSHOT_HEADER, download_snapshot, download_snapshot_even_if_stale,
+};
 pub use error::{Aborted, Error, StorageProblem};
 pub use event::{Event, Reporter, SourceWrites};
 use following::Contents;

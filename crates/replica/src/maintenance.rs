@@ -8,7 +8,7 @@ use quorate_kv::{Alarm, AlarmAction, AlarmKind, Command, HashKv, NoRoom, ReadVie
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::replica::{Rows, blocking_read};
-use crate::{Caller, Error, Lifecycle, MemberInfo, Replica, Reply, space};
+use crate::{Caller, Code, Error, Lifecycle, MemberInfo, Replica, Reply, space};
 
 /// How often a defragmentation is tried. A full disk may have room for the copy a moment later, since the log
 /// removes what the last flush made durable.
@@ -40,6 +40,8 @@ pub struct SnapshotView {
     pub members: Vec<MemberInfo>,
     /// Hold this until the snapshot is sent. It limits the number of concurrent snapshots.
     pub permit: OwnedSemaphorePermit,
+    /// No leader has confirmed the view, so it may lack acknowledged writes.
+    pub is_stale: bool,
 }
 
 impl Replica {
@@ -139,14 +141,41 @@ impl Replica {
     /// snapshots too. Needs the `root` role.
     ///
     /// # Errors
-    /// See [`Error`].
+    /// See [`Error`]. A member refuses if it has restarted without a quorum and may lack writes that it had served.
     pub async fn snapshot(&self, caller: &Caller) -> Result<SnapshotView, Error> {
+        let snapshot = self.snapshot_even_if_incomplete(caller).await?;
+        // The log does not record that its last entries were committed. Only a leader can tell.
+        let node = self.handle.status();
+        if snapshot.is_stale && self.lifecycle() == Lifecycle::Stale && node.last_log.index > node.applied {
+            return Err(Error::Refused {
+                code: Code::Unavailable,
+                message: "etcdserver: this member restarted without a quorum and may lack its last writes; \
+                          use `quorate snapshot save` to accept that, or `quorate recover` to keep them"
+                    .into(),
+            });
+        }
+        Ok(snapshot)
+    }
+
+    /// Like [`snapshot`](Replica::snapshot), for a caller that tells its user if the view
+    /// [is stale](SnapshotView::is_stale).
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn snapshot_even_if_incomplete(&self, caller: &Caller) -> Result<SnapshotView, Error> {
         self.check_root(caller).await?;
         let permit = self.snapshots.clone().acquire_owned().await;
+        // Waiting longer would make the client time out, although a stale snapshot may be all that is left.
+        let synced = tokio::time::timeout(self.cut_off_after(), self.sync_if_led()).await;
+        let is_stale = !matches!(synced, Ok(Ok(true)));
+        if is_stale {
+            tracing::warn!("a snapshot was requested that no leader confirms: it may lack recent writes");
+        }
         Ok(SnapshotView {
             permit: permit.map_err(|_| Error::Stopped)?,
             view: self.view_for_root(caller).await?,
             members: self.members_unchecked(),
+            is_stale,
         })
     }
 

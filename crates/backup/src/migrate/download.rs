@@ -8,8 +8,12 @@ use std::path::{Path, PathBuf};
 use quorate_client::{Call, Cluster};
 use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use tonic::metadata::MetadataValue;
 
 use crate::{Snapshot, SnapshotError, Summary};
+
+/// In a request, this gRPC header accepts a snapshot that may lack acknowledged writes. In the response, it marks one.
+pub const STALE_SNAPSHOT_HEADER: &str = "quorate-stale";
 
 /// A snapshot that was saved.
 pub struct Downloaded {
@@ -47,19 +51,45 @@ pub async fn download_snapshot(
     file: &Path,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Downloaded, DownloadError> {
+    Ok(download(cluster, file, progress, false).await?.0)
+}
+
+/// Like [`download_snapshot`], but accepts any state that a member without a leader has. Also returns whether the
+/// snapshot is such a stale one, which may lack acknowledged writes.
+pub async fn download_snapshot_even_if_stale(
+    cluster: &Cluster,
+    file: &Path,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<(Downloaded, bool), DownloadError> {
+    download(cluster, file, progress, true).await
+}
+
+async fn download(
+    cluster: &Cluster,
+    file: &Path,
+    progress: &mut dyn FnMut(u64, u64),
+    accepts_stale: bool,
+) -> Result<(Downloaded, bool), DownloadError> {
     let cannot = |error| DownloadError::Write {
         file: file.to_owned(),
         error,
     };
     let truncated = |status: tonic::Status| DownloadError::Truncated(status.message().to_owned());
     let call = |channel| async move {
-        let answer = MaintenanceClient::new(channel).snapshot(SnapshotRequest {}).await;
-        answer.map(tonic::Response::into_inner)
+        let mut request = tonic::Request::new(SnapshotRequest {});
+        if accepts_stale {
+            request
+                .metadata_mut()
+                .insert(STALE_SNAPSHOT_HEADER, MetadataValue::from_static("true"));
+        }
+        MaintenanceClient::new(channel).snapshot(request).await
     };
-    let mut stream = cluster
+    let response = cluster
         .call(Call::Read, call)
         .await
         .map_err(DownloadError::Request)?;
+    let is_stale = response.metadata().contains_key(STALE_SNAPSHOT_HEADER);
+    let mut stream = response.into_inner();
     let mut part = Part::create(file).map_err(cannot)?;
     let (mut version, mut received) = (String::new(), 0);
     while let Some(chunk) = stream.message().await.map_err(truncated)? {
@@ -73,7 +103,7 @@ pub async fn download_snapshot(
     let summary = Snapshot::open(&part.path, false).and_then(|mut snapshot| snapshot.summary());
     let summary = summary.map_err(DownloadError::Invalid)?;
     part.finish(file).map_err(cannot)?;
-    Ok(Downloaded { summary, version })
+    Ok((Downloaded { summary, version }, is_stale))
 }
 
 /// A file that gets its name when it is whole, and is removed otherwise.

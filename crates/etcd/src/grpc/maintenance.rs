@@ -129,8 +129,7 @@ impl pb::maintenance_server::Maintenance for Api {
         &self,
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let responses = self.send_snapshot(&caller::split(request).1).await?;
-        Ok(Response::new(responses))
+        self.serve_snapshot(request).await
     }
 
     async fn move_leader(
