@@ -9,5 +9,6 @@ mod life_cycle;
 mod machines;
 mod memory;
 mod moves;
+mod released;
 mod sleep;
 mod support;
