@@ -25,8 +25,12 @@ pub(crate) async fn run(replica: Arc<Replica>) {
             }
         };
         if is_due {
-            // This fails while the disk is full, which is reported elsewhere. The entries are still in the log.
-            let _ = replica.handle.checkpoint().await;
+            // `Handle::checkpoint` asks for an urgent flush, which would keep the disk reserve from growing. If
+            // the state machine is too busy for this, the next pause in writes makes up for it.
+            let _ = replica
+                .handle
+                .local(|machine| machine.shared().write().request_flush())
+                .await;
             tokio::time::sleep(MIN_PAUSE).await;
         }
     }

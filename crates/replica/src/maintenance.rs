@@ -45,15 +45,16 @@ pub struct SnapshotView {
 }
 
 impl Replica {
-    /// The state of this member. Learners answer too, and so does a member without a leader. A member that does not
-    /// serve yet cannot identify the caller, and answers anybody: this is its own health, as in its metrics.
+    /// The state of this member. Learners answer too, and so does a member without a leader. It does not wait for
+    /// the member to serve: one that does not know yet whether authentication is on answers anybody, since this is its
+    /// own health, as in its metrics.
     ///
     /// # Errors
     /// See [`Error`].
     pub async fn status(&self, caller: &Caller) -> Result<MemberStatus, Error> {
         let lifecycle = self.lifecycle();
-        if lifecycle.is_serving() || (lifecycle == Lifecycle::Replaying && self.auth.is_enabled()) {
-            self.check_user(caller).await?;
+        if lifecycle != Lifecycle::Joining {
+            self.check_user_without_waiting(caller).await?;
         }
         let read = self
             .handle
@@ -147,6 +148,9 @@ impl Replica {
         // The log does not record that its last entries were committed. Only a leader can tell.
         let node = self.handle.status();
         if snapshot.is_stale && self.lifecycle() == Lifecycle::Stale && node.last_log.index > node.applied {
+            if node.leader.is_some() {
+                return Err(Error::Joining);
+            }
             return Err(Error::Refused {
                 code: Code::Unavailable,
                 message: "etcdserver: this member restarted without a quorum and may lack its last writes; \

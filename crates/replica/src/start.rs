@@ -78,10 +78,8 @@ impl Replica {
         let mut config = NodeConfig::of(&node);
         let store_options = budget.store_options(quorate_kv::Options::of_member(node.id.0));
         let mut at_open = None;
-        // If the identity is unreadable, the start below fails with the better message.
-        let is_new = matches!(quorate::owner(&node.data_dir), Ok(None));
         let (handle, node) = quorate::start(node, |disk| {
-            let marker = JoiningMarker::open(disk.clone(), is_new)?;
+            let marker = JoiningMarker::open(disk.clone())?;
             let machine = KvMachine::open(disk, store_options, observers)?;
             let (revision, compacted) = (machine.kv().revision(), machine.kv().compacted_revision());
             at_open = Some((revision, compacted, machine.shared(), marker));

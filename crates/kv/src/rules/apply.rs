@@ -154,7 +154,7 @@ impl Kv {
         }
         self.meta.compacted = revision;
         if physical {
-            self.store.compact_now();
+            self.store.request_flush();
         }
         Ok(())
     }

@@ -245,6 +245,16 @@ impl Kv {
         self.store.compacted_changes()
     }
 
+    /// Whether a store has been created on this disk.
+    pub fn exists(disk: &dyn Disk) -> io::Result<bool> {
+        Ok(disk.list()?.iter().any(|name| name == crate::store::file::FILE))
+    }
+
+    /// Makes the next job flush everything that is applied. Unlike an urgent job, it lets the disk reserve grow.
+    pub fn request_flush(&mut self) {
+        self.store.request_flush();
+    }
+
     /// Requests a rewrite of the store's file, which gives its free space back to the disk. The rewrite
     /// begins with the next job and takes several.
     pub fn defragment(&self) -> Defragmentation {

@@ -93,8 +93,8 @@ pub(crate) struct Store {
     waits_for_room: bool,
     /// The log is nearly out of space and the node takes no commands, so no flush may wait for a compaction.
     pub(crate) log_is_out_of_room: bool,
-    /// A client waits for physical compaction, so the next job begins it.
-    compact_now: bool,
+    /// The next job flushes, although the table is not full.
+    flush_requested: bool,
     /// The last entry applied when the driver last asked for a job.
     asked_at: Index,
     auto_rewrite: AutoRewrite,
@@ -163,7 +163,7 @@ impl Store {
             pause: false,
             waits_for_room: false,
             log_is_out_of_room: false,
-            compact_now: false,
+            flush_requested: false,
             asked_at: Index::ZERO,
             log_bytes: 0,
             auto_rewrite: AutoRewrite::default(),
@@ -297,9 +297,9 @@ impl Store {
         self.rewrite.is_some()
     }
 
-    /// The next job begins physical compaction.
-    pub(crate) fn compact_now(&mut self) {
-        self.compact_now = true;
+    /// The next job flushes, which also begins physical compaction.
+    pub(crate) fn request_flush(&mut self) {
+        self.flush_requested = true;
     }
 
     /// The next job for the current state. There is none while one runs.
@@ -336,7 +336,7 @@ impl Store {
                 .as_deref()
                 .is_some_and(|rewrite| matches!(*lock(rewrite), Rewrite::Due));
             let compacts = self.flushes_compaction(meta);
-            let asked = urgent || due || compacts || std::mem::take(&mut self.compact_now);
+            let asked = urgent || due || compacts || std::mem::take(&mut self.flush_requested);
             if !held_back && (full || asked && unflushed) {
                 self.log_bytes = 0;
                 let (table, written) = (std::mem::take(&mut self.active), self.file.backend.written());

@@ -18,6 +18,10 @@ impl Replica {
         if !self.auth.is_enabled() {
             return Ok(None);
         }
+        self.known_requester(caller).await
+    }
+
+    async fn known_requester(&self, caller: &Caller) -> Result<Option<Requester>, Error> {
         let signer = self.await_token(&caller.credentials).await?;
         Ok(self
             .auth
@@ -67,6 +71,16 @@ impl Replica {
     /// Refuses a request that comes from no user.
     pub(crate) async fn check_user(&self, caller: &Caller) -> Result<(), Error> {
         let who = self.requester(caller).await?;
+        Ok(self.auth.state().check_user(who.as_ref())?)
+    }
+
+    /// Like [`check_user`](Replica::check_user), against the users that this member has applied so far. Only for
+    /// what it may also tell anybody: its own health.
+    pub(crate) async fn check_user_without_waiting(&self, caller: &Caller) -> Result<(), Error> {
+        if !self.auth.is_enabled() {
+            return Ok(());
+        }
+        let who = self.known_requester(caller).await?;
         Ok(self.auth.state().check_user(who.as_ref())?)
     }
 

@@ -20,7 +20,7 @@ impl Replica {
     async fn ask_leader_about(&self, user: Option<String>) -> Result<(), Error> {
         let request = Request::CheckRoot(user.clone());
         let ask = async |leader| match peer_requests::send::<Bytes>(self, leader, &request).await {
-            // An earlier version cannot check. The linearizable check of this member stands.
+            // The leader has an earlier version, or takes no requests now. This member's linearizable check stands.
             Ok(_) | Err(Refusal::NotTaken) => Ok(()),
             Err(refusal) => Err(refusal),
         };
@@ -38,7 +38,7 @@ pub(crate) async fn check_root(replica: &Replica, user: Option<String>) -> Resul
     let who = user.map(|user| Requester { user, revision: 0 });
     let check = || Ok(replica.auth.state().check_root(who.as_ref())?);
     replica.ready().await.map_err(Refusal::Failed)?;
-    // It catches up only before a refusal: a leader whose store is stalled must still be removable.
+    // It catches up only before a refusal: another member must be able to remove a leader whose store is stalled.
     if check().is_err() {
         replica.sync().await.map_err(Refusal::Failed)?;
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate::CheckpointError;
 use quorate_base::Disk;
+use quorate_kv::Kv;
 
 use super::Lifecycle;
 use crate::Replica;
@@ -31,10 +32,10 @@ enum ClearError {
 }
 
 impl JoiningMarker {
-    /// Creates the marker in a new data directory, and looks for it in any other. Call this before the node
-    /// receives entries.
-    pub fn open(disk: Arc<dyn Disk>, is_new: bool) -> io::Result<JoiningMarker> {
-        if is_new {
+    /// Creates the marker if there is no store yet, and looks for it otherwise. Call this before the store is opened,
+    /// so that no crash leaves a new store without the marker.
+    pub fn open(disk: Arc<dyn Disk>) -> io::Result<JoiningMarker> {
+        if !Kv::exists(&*disk)? {
             disk.open(NAME, true)?;
             disk.sync_dir()?;
         }

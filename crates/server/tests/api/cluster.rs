@@ -18,7 +18,7 @@ use tonic::transport::Channel;
 use crate::gateway::metric;
 use crate::support::{
     Cluster, Kv, Lease, Maintenance, Scratch, Watch, channel, configure, free_ports, get, in_time, members,
-    next, ok, put, refused, serializable, status_when, wait_for_leader, watch_on,
+    next, ok, put, refused, serializable, status_when, wait_for_leader, wait_until_ready, watch_on,
 };
 
 pub struct Three {
@@ -59,7 +59,7 @@ impl Three {
         }
         let mut channels = Vec::new();
         for server in &servers {
-            wait_for_leader(server).await;
+            wait_until_ready(server).await;
             channels.push(channel(server.addresses()[0]).await);
         }
         Three {
@@ -410,10 +410,14 @@ async fn a_member_that_has_not_caught_up_serves_only_its_own_status() {
                 .await;
             assert_eq!(status.expect("a status").into_inner().leader, 0);
             let address = server.addresses()[0];
-            for page in ["/livez", "/health?serializable=true", "/metrics"] {
+            for (page, status) in [
+                ("/livez", 200),
+                ("/health?serializable=true", 503),
+                ("/metrics", 200),
+            ] {
                 assert_eq!(
                     crate::support::http(address, "GET", page, "").await.0,
-                    200,
+                    status,
                     "{page}"
                 );
             }

@@ -6,13 +6,13 @@ mod pair;
 mod routes;
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use quorate_server::Server;
 
 use crate::auth::{token, with};
-use crate::support::{Kv, channel, get, http, http_with, in_time, ok, serializable};
+use crate::support::{Kv, One, channel, get, http, http_with, ok, put, serializable};
 use crate::zookeeper::client::{Client as ZooKeeper, LONG_TIMEOUT_MS, Session, dial};
 use crate::zookeeper::eventually;
 use client::{Answer, User};
@@ -27,27 +27,30 @@ const SECRET_IN_BASE64: &str = "Y2xhc3NpZmllZC0x";
 enum State {
     /// The member lacks the cluster's state.
     Joining,
-    /// The member has restarted and has no leader. Requests that arrive while it replays its log get the same answers.
+    /// The member has just restarted without a leader. Requests wait until it is stale.
+    Replaying,
+    /// The member serves its own state after such a restart.
     Stale,
     Ready,
 }
 
 /// The answers that a route may give.
-fn allowed(access: Access, user: User<'_>, state: State) -> &'static [Answer] {
+fn allowed(route: &Route, user: User<'_>, state: State) -> &'static [Answer] {
     use Answer::*;
-    let is_anonymous = matches!(user, User::Anonymous);
-    match (access, state) {
-        (Access::Always, _) | (Access::Status, State::Joining) => &[Served],
-        (_, State::Joining) => &[Unavailable],
-        (Access::Status, _) if !is_anonymous => &[Served],
-        // Status is the member's own health until its log has enabled authentication.
-        (Access::Status, State::Stale) => &[Served, Denied],
-        (Access::Anybody, State::Ready) => &[Served],
-        (Access::AnyUser, State::Ready) if !is_anonymous => &[Served],
-        (Access::Anybody, _) => &[Served, Unavailable],
-        (Access::AnyUser, _) if !is_anonymous => &[Served, Unavailable],
-        (_, State::Ready) => &[Denied],
-        (_, State::Stale) => &[Denied, Unavailable],
+    let is_permitted = match route.access {
+        Access::Always => return &[Served],
+        Access::Status if state == State::Joining => return &[Served],
+        Access::Anybody => true,
+        Access::Status | Access::AnyUser => matches!(user, User::Ann(_)),
+        Access::Restricted => false,
+    };
+    match (state, is_permitted) {
+        (State::Joining, _) => &[Unavailable],
+        (State::Ready, true) => &[Served],
+        (State::Ready, false) => &[Denied],
+        (_, true) if route.needs_no_leader() => &[Served],
+        (_, true) => &[Served, Unavailable],
+        (_, false) => &[Denied, Unavailable],
     }
 }
 
@@ -61,21 +64,19 @@ async fn check_all_routes(server: &Server, state: State, ann: &str) {
         }
     }
     let check = async |(route, port, user): (&Route, &client::Port, User<'_>)| {
-        // A busy machine can cost a ready member its leader for a moment.
-        let (answer, text) = in_time(async {
-            loop {
-                let (answer, text) = port.call(route, user).await;
-                if state != State::Ready || answer != Answer::Unavailable {
-                    return (answer, text);
-                }
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        })
-        .await;
         let allowed = if port.serves(route) {
-            allowed(route.access, user, state)
+            allowed(route, user, state)
         } else {
             &[Answer::NoSuchRoute]
+        };
+        // On a busy machine any request can time out, and a ready member can lose its leader.
+        let deadline = Instant::now() + Duration::from_secs(100);
+        let (answer, text) = loop {
+            let (answer, text) = port.call(route, user).await;
+            if answer != Answer::Unavailable || allowed.contains(&answer) || Instant::now() > deadline {
+                break (answer, text);
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
         };
         let is_right =
             allowed.contains(&answer) && !text.contains(SECRET) && !text.contains(SECRET_IN_BASE64);
@@ -154,6 +155,7 @@ async fn no_route_serves_more_than_the_member_knows() {
     second.shutdown().await.expect("a clean shutdown");
     first.shutdown().await.expect("a clean shutdown");
     let second = pair.start_second(&joiner).await;
+    check_all_routes(&second, State::Replaying, &ann).await;
     check_all_routes(&second, State::Stale, &ann).await;
     let mut kv = Kv::new(channel(second.addresses()[0]).await);
     let read = ok(kv.range(with(&root, serializable(get("secret"))))).await;
@@ -161,4 +163,35 @@ async fn no_route_serves_more_than_the_member_knows() {
     let header = format!("authorization: {root}");
     let (status, text) = http_with(second.addresses()[0], &header, routes::DOCTOR, "{}").await;
     assert_eq!(status, 200, "{text}");
+}
+
+#[tokio::test]
+async fn an_empty_member_of_an_earlier_version_is_joining_too() {
+    let pair = Pair::new();
+    let alone = pair.start_one_of_two_founders().await;
+    alone.shutdown().await.expect("a clean shutdown");
+    pair.remove_joining_marker();
+    let alone = pair.start_one_of_two_founders().await;
+    let address = alone.addresses()[0];
+    eventually(async || http(address, "GET", "/health?serializable=true", "").await.0 == 503).await;
+    let mut kv = Kv::new(channel(address).await);
+    let read = kv.range(serializable(get("a"))).await;
+    assert_eq!(
+        read.expect_err("it has no state").code(),
+        tonic::Code::Unavailable
+    );
+}
+
+/// Otherwise a member that crashed and restarted without a quorum would serve with authentication off.
+#[tokio::test]
+async fn enabling_authentication_flushes_the_store_although_writes_go_on() {
+    let one = One::start_with(|config| config.auth.bcrypt_cost = 4).await;
+    crate::auth::set_up(&one.channel).await;
+    let enabled_at = one.server.node().status().last_log.index;
+    let root = token(&one.channel, "root").await;
+    eventually(async || {
+        ok(one.kv().put(with(&root, put("a", "")))).await;
+        one.server.node().status().durable >= enabled_at
+    })
+    .await;
 }

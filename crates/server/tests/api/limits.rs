@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 use tonic::Code;
 
 use crate::support::{
-    One, Scratch, channel, configure, free_ports, get, members, next, ok, post, put, refused,
+    One, Scratch, channel, configure, free_ports, get, members, next, ok, post, put, refused, status_when,
 };
 
 #[tokio::test]
@@ -99,28 +99,31 @@ async fn the_health_service_knows_only_the_whole_server() {
     assert_eq!(refused(health.check(other).await).0, Code::NotFound);
 }
 
-/// Clients that check the health would not send this member the reads that it can still serve.
+/// Clients that check the health would not send a member without a leader the reads that it can still serve.
 #[tokio::test]
-async fn a_member_without_a_leader_is_healthy_to_grpc() {
+async fn a_member_is_healthy_to_grpc_once_it_has_the_clusters_state() {
+    use hp::health_check_response::ServingStatus::{NotServing, Serving};
     use quorate_proto::health as hp;
     let scratch = Scratch::new();
-    let ports = free_ports(3);
-    let all = members(&[(1, ports[0]), (2, ports[1]), (3, ports[2])]);
-    let mut config = configure(NodeId(1), 77, all, scratch.0.join("data"));
-    config.listen_clients = vec![([127, 0, 0, 1], 0).into()];
-    config.listen_peers = vec![([127, 0, 0, 1], ports[0]).into()];
-    let server = quorate_server::start(config).await.expect("one of three");
+    let ports = free_ports(2);
+    let start = async |id: u64| {
+        let all = members(&[(1, ports[0]), (2, ports[1])]);
+        let mut config = configure(NodeId(id), 77, all, scratch.0.join(id.to_string()));
+        config.listen_clients = vec![([127, 0, 0, 1], 0).into()];
+        config.listen_peers = vec![([127, 0, 0, 1], ports[id as usize - 1]).into()];
+        quorate_server::start(config).await.expect("one of two")
+    };
+    let server = start(1).await;
     let channel = channel(server.addresses()[0]).await;
     let whole = hp::HealthCheckRequest::default();
     let mut health = hp::health_client::HealthClient::new(channel);
-    let checked = ok(health.check(whole.clone())).await;
-    let mut watched = ok(health.watch(whole)).await;
-    let serving = hp::health_check_response::ServingStatus::Serving as i32;
-    assert_eq!(
-        (checked.status, next(&mut watched).await.status),
-        (serving, serving)
-    );
-    assert_eq!(server.node().status().leader, None);
+    let mut watched = ok(health.watch(whole.clone())).await;
+    assert_eq!(next(&mut watched).await.status(), NotServing);
+    let other = start(2).await;
+    assert_eq!(next(&mut watched).await.status(), Serving);
+    other.shutdown().await.expect("a clean shutdown");
+    status_when(&server, |now| now.leader.is_none()).await;
+    assert_eq!(ok(health.check(whole)).await.status(), Serving);
     server.shutdown().await.expect("an end in order");
     assert_eq!(
         refused(watched.message().await).0,

@@ -8,7 +8,8 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Code;
 
 use crate::auth::{self, token, with};
-use crate::support::{One, http, in_time, next, ok, put, refused, with_lease};
+use crate::cluster::Three;
+use crate::support::{Cluster, Maintenance, One, http, in_time, next, ok, put, refused, with_lease};
 
 /// Blocks the state machine until the returned sender is dropped.
 async fn block(server: &Server) -> mpsc::Sender<()> {
@@ -39,6 +40,42 @@ async fn until_behind(server: &Server) {
         }
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_member_that_has_not_applied_auth_enable_forwards_no_anonymous_change() {
+    let three = Three::start().await;
+    let leader = three.leading().node().status().id;
+    let at = three
+        .servers
+        .iter()
+        .position(|server| server.node().status().id != leader);
+    let at = at.expect("a follower");
+    let (lagging, other) = (&three.channels[at], &three.channels[(at + 1) % 3]);
+    let _blocked = block(&three.servers[at]).await;
+    auth::set_up(other).await;
+
+    let (mut cluster, mut maintenance) = (Cluster::new(lagging.clone()), Maintenance::new(lagging.clone()));
+    let raise = pb::AlarmRequest {
+        action: pb::alarm_request::AlarmAction::Activate.into(),
+        member_id: leader.0,
+        alarm: pb::AlarmType::Corrupt.into(),
+    };
+    let remove = pb::MemberRemoveRequest { id: leader.0 };
+    let (removed, raised) = tokio::join!(cluster.member_remove(remove), maintenance.alarm(raise));
+    assert!(removed.is_err() && raised.is_err());
+
+    let root = token(other, "root").await;
+    let alarms = ok(Maintenance::new(other.clone()).alarm(with(&root, pb::AlarmRequest::default()))).await;
+    assert_eq!(alarms.alarms, []);
+    let list = pb::MemberListRequest { linearizable: true };
+    assert_eq!(
+        ok(Cluster::new(other.clone()).member_list(with(&root, list)))
+            .await
+            .members
+            .len(),
+        3
+    );
 }
 
 #[tokio::test]

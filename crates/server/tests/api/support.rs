@@ -64,7 +64,7 @@ impl One {
         let server = quorate_server::start_with(config, options)
             .await
             .expect("the server starts");
-        wait_for_leader(&server).await;
+        wait_until_ready(&server).await;
         let address = server.addresses()[0];
         One {
             server,
@@ -132,6 +132,21 @@ pub async fn join(member: u16, own: u16) -> quorate::Joined {
 
 pub async fn wait_for_leader(server: &Server) {
     status_when(server, |now| now.leader.is_some()).await;
+}
+
+/// Waits until the server has a leader and serves requests at once.
+pub async fn wait_until_ready(server: &Server) {
+    wait_for_leader(server).await;
+    in_time(async {
+        while http(server.addresses()[0], "GET", "/readyz/linearizable_read", "")
+            .await
+            .0
+            != 200
+        {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
 }
 
 /// Waits for a status of the server's node.

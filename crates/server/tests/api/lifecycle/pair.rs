@@ -64,6 +64,17 @@ impl Pair {
         self.start(config, self.listen[0]).await
     }
 
+    pub async fn start_one_of_two_founders(&self) -> Server {
+        let all = members(&[(1, self.advertised[0]), (2, self.advertised[1])]);
+        let config = configure(NodeId(1), 77, all, self.scratch.0.join("first"));
+        self.start(config, self.listen[0]).await
+    }
+
+    /// Makes the first member's directory look like one of version 0.1.2.
+    pub fn remove_joining_marker(&self) {
+        std::fs::remove_file(self.scratch.0.join("first/joining")).expect("a marker");
+    }
+
     pub async fn start_second(&self, joiner: &Joiner) -> Server {
         self.start(joiner.config.clone(), self.listen[1]).await
     }

@@ -50,6 +50,27 @@ pub struct Route {
     pub expected_error: Option<&'static str>,
 }
 
+impl Route {
+    /// Whether a member that is cut off must still serve it: stale reads and diagnostics.
+    pub fn needs_no_leader(&self) -> bool {
+        const LOCAL: [&str; 6] = [
+            "stale",
+            "serializable",
+            "admin",
+            "Maintenance/Status",
+            "MemberList",
+            "Health/",
+        ];
+        let request = format!(
+            "{} {} {}",
+            self.name,
+            self.path,
+            String::from_utf8_lossy(&self.body)
+        );
+        LOCAL.iter().any(|part| request.contains(part))
+    }
+}
+
 /// ZooKeeper's four-letter words, and whether they describe a serving member.
 pub const WORDS: [(&str, bool); 9] = [
     ("ruok", false),
