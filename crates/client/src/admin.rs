@@ -1,5 +1,6 @@
 //! Calls of the admin API. They travel over gRPC, and so share failover and token renewal with all other calls.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,9 +11,8 @@ use quorate_admin::{Call as _, Kind};
 use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 
-use crate::fault::LEARNER;
-use crate::login::AUTH_NOT_ENABLED;
-use crate::{Attempts, Call, Cluster, Connection, Error, Fault, Token};
+use crate::login::{AUTH_NOT_ENABLED, is_refused_token};
+use crate::{Attempts, Call, Cluster, Connection, Error, Fault, Login, Token};
 
 /// Receives the progress of a long call.
 pub type OnProgress<'a> = &'a (dyn Fn(Progress) + Sync);
@@ -52,22 +52,7 @@ impl Cluster {
         let send = |connection| exchange(connection, request.clone(), max_silence, on_progress);
         let mut attempts = Attempts::default();
         for endpoint in self.endpoints() {
-            let mut result = self.sign_in_as_operator(endpoint).await.map(|()| Bytes::new());
-            if result.is_ok() {
-                result = cluster.call_at(endpoint, call, send).await;
-            }
-            // The token has expired or is another member's, and etcd's login cannot renew it without a leader or
-            // on a learner.
-            if result.as_ref().is_err_and(is_failed_renewal)
-                && let Some(login) = self.login()
-                && login.forget_token().await
-            {
-                result = match self.sign_in_as_operator(endpoint).await {
-                    Ok(()) => cluster.call_at(endpoint, call, send).await,
-                    Err(fault) => Err(fault),
-                };
-            }
-            match result {
+            match self.call_as_operator(&cluster, endpoint, call, send).await {
                 Ok(response) => return Ok(response),
                 // In a rolling upgrade, another member may have the API already.
                 Err(Fault::Status(status)) if status.code() == Code::Unimplemented => {
@@ -83,34 +68,90 @@ impl Cluster {
         Err(Error::NoEndpoint(attempts))
     }
 
-    /// Gets a token, if one is needed, from the admin API's login. Unlike etcd's, that works without a leader.
-    async fn sign_in_as_operator(&self, endpoint: &str) -> Result<(), Fault> {
-        let Some(login) = self.login() else {
-            return Ok(());
-        };
-        let mut token = login.token_slot().await;
-        if let (None, Some((user, password))) = (&*token, login.credentials()) {
-            let json = serde_json::to_vec(&LoginRequest { user, password });
-            let request = GrpcRequest {
-                name: LoginRequest::NAME.to_owned(),
-                json: json.expect("requests are valid JSON").into(),
-            };
-            let send = |connection| log_in(connection, request.clone());
-            let issued = self.with_login(None).call_at(endpoint, Call::Read, send).await;
-            *token = Some(issued.map_err(|fault| match fault {
-                Fault::NotSent(_) => fault,
-                fault if fault.is_answer() => fault,
-                fault => Fault::NotSignedIn(fault.to_string()),
-            })?);
-        }
-        Ok(())
+    /// Like [`call_at`](Cluster::call_at), for a member's status, member list or hash. With a password, this
+    /// works without a leader too.
+    pub async fn diagnose_at<T, F>(&self, endpoint: &str, call: impl Fn(Connection) -> F) -> Result<T, Fault>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        self.call_as_operator(self, endpoint, Call::Read, call).await
     }
-}
 
-fn is_failed_renewal(fault: &Fault) -> bool {
-    match fault {
-        Fault::Status(status) => status.message() == LEARNER,
-        fault => matches!(fault, Fault::NotSignedIn(_)),
+    /// Like [`diagnose_at`](Cluster::diagnose_at), at the first endpoint that can serve the call.
+    pub async fn diagnose<T, F>(&self, call: impl Fn(Connection) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let mut attempts = Attempts::default();
+        for endpoint in self.endpoints() {
+            match self.diagnose_at(endpoint, &call).await {
+                Ok(answer) => return Ok(answer),
+                Err(fault) => attempts.record(endpoint, fault, Call::Read)?,
+            }
+        }
+        Err(Error::NoEndpoint(attempts))
+    }
+
+    /// Makes a call with the time limits of `limits`, and with a token from the admin API's login. Unlike etcd's,
+    /// that login works on a learner and without a leader.
+    async fn call_as_operator<T, F>(
+        &self,
+        limits: &Cluster,
+        endpoint: &str,
+        kind: Call,
+        call: impl Fn(Connection) -> F,
+    ) -> Result<T, Fault>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        if let Some(login) = self.login()
+            && let Some((user, password)) = login.credentials()
+        {
+            let request = LoginRequest { user, password };
+            // The first token may have expired, or be valid only at another member.
+            for _ in 0..2 {
+                let token = match self.operator_token(login, &request, endpoint).await {
+                    Err(Fault::Status(status)) if status.code() == Code::Unimplemented => break,
+                    token => token?,
+                };
+                let with_token = limits.with_login(Some(Arc::new(Login::fixed(token.clone()))));
+                match with_token.call_at(endpoint, kind, &call).await {
+                    Err(Fault::Status(status)) if is_refused_token(status.code(), status.message()) => {
+                        login.forget_token(&token).await;
+                    }
+                    result => return result,
+                }
+            }
+        }
+        // There is no password, the server lacks the admin API, or it wants a token from a leader for this call.
+        limits.call_at(endpoint, kind, call).await
+    }
+
+    /// The current token, or a new one from the admin API's login.
+    async fn operator_token(
+        &self,
+        login: &Login,
+        request: &LoginRequest,
+        endpoint: &str,
+    ) -> Result<Token, Fault> {
+        let mut current = login.token_slot().await;
+        if let Some(token) = &*current {
+            return Ok(token.clone());
+        }
+        let request = GrpcRequest {
+            name: LoginRequest::NAME.to_owned(),
+            json: serde_json::to_vec(request)
+                .expect("requests are valid JSON")
+                .into(),
+        };
+        let send = |connection| log_in(connection, request.clone());
+        let issued = self.with_login(None).call_at(endpoint, Call::Read, send).await;
+        let token = issued.map_err(|fault| match fault {
+            Fault::NotSent(_) => fault,
+            fault if fault.is_answer() => fault,
+            fault => Fault::NotSignedIn(fault.to_string()),
+        })?;
+        Ok(current.insert(token).clone())
     }
 }
 

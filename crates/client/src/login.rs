@@ -54,10 +54,7 @@ impl Login {
 
     /// Sends this token with every request. It is never renewed.
     pub fn with_token(token: AsciiMetadataValue) -> Login {
-        Login {
-            credentials: None,
-            token: Mutex::new(Some(Token(Some(token)))),
-        }
+        Login::fixed(Token(Some(token)))
     }
 
     /// The name and password, unless the caller supplied the token.
@@ -70,9 +67,17 @@ impl Login {
         self.token.lock().await
     }
 
-    /// Forgets a token that a password can replace. Returns whether there was one.
-    pub(crate) async fn forget_token(&self) -> bool {
-        self.credentials.is_some() && self.token.lock().await.take().is_some()
+    /// A login that sends this token, or none, and never renews it.
+    pub(crate) fn fixed(token: Token) -> Login {
+        Login {
+            credentials: None,
+            token: Mutex::new(Some(token)),
+        }
+    }
+
+    /// Forgets a token that a server has refused, unless another call has replaced it already.
+    pub(crate) async fn forget_token(&self, refused: &Token) {
+        self.token.lock().await.take_if(|token| token == refused);
     }
 
     /// The token for the next call. `refused` is one that the server has refused. Callers that meet the same

@@ -54,6 +54,14 @@ pub(crate) fn split<T>(request: Request<T>) -> (T, Caller) {
     (message, caller)
 }
 
+/// Like [`split`], for a request that changes nothing and reveals no keys. An operator needs these most when there
+/// is no leader, so they accept the token that the admin API's login issues then.
+pub(crate) fn split_diagnostic<T>(request: Request<T>) -> (T, Caller) {
+    let (message, mut caller) = split(request);
+    caller.credentials.accepts_local_token = true;
+    (message, caller)
+}
+
 /// A request on behalf of a known caller, for the gateway and for services that are built on others.
 pub(crate) fn request_from<T>(caller: &Caller, message: T) -> Request<T> {
     let mut request = Request::new(message);

@@ -1,5 +1,6 @@
 //! Who the members are and how each is: `member list`, and the status that other commands ask for.
 
+use quorate_client::Connection;
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{
@@ -12,11 +13,21 @@ use crate::output;
 
 /// The status of one endpoint.
 pub async fn status_at(cluster: &Cluster, endpoint: &str) -> Result<StatusResponse, Fault> {
-    let call = |channel| async move {
-        let answer = MaintenanceClient::new(channel).status(StatusRequest {}).await;
-        answer.map(tonic::Response::into_inner)
-    };
-    cluster.call_at(endpoint, Call::Read, call).await
+    cluster.call_at(endpoint, Call::Read, call_status).await
+}
+
+/// Like [`status_at`], but a password works without a quorum too.
+pub async fn local_status_at(cluster: &Cluster, endpoint: &str) -> Result<StatusResponse, Fault> {
+    cluster
+        .client()
+        .diagnose_at(endpoint, call_status)
+        .await
+        .map_err(Fault)
+}
+
+async fn call_status(connection: Connection) -> Result<StatusResponse, tonic::Status> {
+    let answer = MaintenanceClient::new(connection).status(StatusRequest {}).await;
+    answer.map(tonic::Response::into_inner)
 }
 
 /// A member's role in a word or two.
@@ -35,6 +46,11 @@ pub async fn listed(cluster: &Cluster) -> Result<MemberListResponse, Failure> {
     call_list(cluster, true).await
 }
 
+/// The members as the first responding endpoint knows them. This needs no quorum.
+pub async fn locally_listed(cluster: &Cluster) -> Result<MemberListResponse, Failure> {
+    call_list(cluster, false).await
+}
+
 async fn call_list(cluster: &Cluster, linearizable: bool) -> Result<MemberListResponse, Failure> {
     let call = |channel| async move {
         let answer = ClusterClient::new(channel)
@@ -42,7 +58,11 @@ async fn call_list(cluster: &Cluster, linearizable: bool) -> Result<MemberListRe
             .await;
         answer.map(tonic::Response::into_inner)
     };
-    cluster.call(Call::Read, call).await
+    if linearizable {
+        cluster.call(Call::Read, call).await
+    } else {
+        Ok(cluster.client().diagnose(call).await?)
+    }
 }
 
 /// `quorate member list`

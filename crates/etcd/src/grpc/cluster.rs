@@ -15,7 +15,7 @@ impl pb::cluster_server::Cluster for Api {
         &self,
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
-        let (request, caller) = caller::split(request);
+        let (request, caller) = caller::split_diagnostic(request);
         let members = self.replica().list_members(&caller, request.linearizable).await;
         Ok(Response::new(pb::MemberListResponse {
             header: self.header_at(0),

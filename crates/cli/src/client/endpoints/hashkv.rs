@@ -9,7 +9,7 @@ use super::{EndpointAnswer, ask_each, cluster_to_ask, print};
 use crate::args::cluster::HashArgs;
 use crate::client::etcdctl::json::{encode, quoted};
 use crate::client::etcdctl::text::Lines;
-use crate::client::{Call, Failure};
+use crate::client::{Failure, Fault};
 use crate::output;
 
 struct Hash {
@@ -25,10 +25,15 @@ pub async fn hashkv(args: HashArgs) -> Result<(), Failure> {
         let answer = MaintenanceClient::new(channel).hash_kv(request).await;
         answer.map(Response::into_inner)
     };
+    let waiting = cluster.waiting();
     let (answers, failed) = ask_each(&cluster, async |endpoint| {
         Ok(Hash {
             endpoint: cluster.as_written(endpoint).to_owned(),
-            answer: cluster.waiting().call_at(endpoint, Call::Read, call).await?,
+            answer: waiting
+                .client()
+                .diagnose_at(endpoint, call)
+                .await
+                .map_err(Fault)?,
         })
     })
     .await;

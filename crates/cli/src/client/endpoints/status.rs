@@ -48,14 +48,14 @@ pub async fn status(args: EndpointArgs) -> Result<(), Failure> {
         Ok(Status {
             url: endpoint.to_owned(),
             written: cluster.as_written(endpoint).to_owned(),
-            answer: members::status_at(&cluster, endpoint).await?,
+            answer: members::local_status_at(&cluster, endpoint).await?,
             behind: 0,
             members: Arc::default(),
         })
     })
     .await;
     if form == Form::People {
-        let ask_again = async |endpoint: &str| members::status_at(&cluster, endpoint).await.ok();
+        let ask_again = async |endpoint: &str| members::local_status_at(&cluster, endpoint).await.ok();
         measure_lag(&mut answers, &ask_again).await;
     }
     if !is_etcdctls && !answers.is_empty() {

@@ -8,7 +8,8 @@ use quorate_admin::cluster::{ClusterRequest, Member, MemberReport};
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::timeout;
 
-use crate::client::{Call, Cluster};
+use crate::client::Cluster;
+use crate::client::members::locally_listed;
 
 /// How long each of the two requests may delay the status. A member waits a second for a hung peer.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -20,13 +21,7 @@ pub(super) async fn members(cluster: &Cluster) -> Vec<Member> {
     if let Ok(Ok(reported)) = timeout(TIMEOUT, reported).await {
         return reported.members;
     }
-    let list = |channel| async move {
-        let request = pb::MemberListRequest { linearizable: false };
-        pb::cluster_client::ClusterClient::new(channel)
-            .member_list(request)
-            .await
-    };
-    let Ok(Ok(listed)) = timeout(TIMEOUT, cluster.call(Call::Read, list)).await else {
+    let Ok(Ok(listed)) = timeout(TIMEOUT, locally_listed(cluster)).await else {
         return Vec::new();
     };
     let member = |member: pb::Member| Member {
@@ -35,7 +30,7 @@ pub(super) async fn members(cluster: &Cluster) -> Vec<Member> {
         client_urls: member.client_ur_ls,
         ..Member::default()
     };
-    listed.into_inner().members.into_iter().map(member).collect()
+    listed.members.into_iter().map(member).collect()
 }
 
 /// The backup's health in a sentence or two. `None` if the reports do not tell.
