@@ -82,6 +82,13 @@ groups:
           summary: An alarm is on, and requests are refused.
           description: "`etcdctl alarm list` says which one {{ $labels.job }} has: NOSPACE, or CORRUPT."
 
+      - alert: QuorateStoreDamaged
+        expr: quorate_store_damaged{job=~".*quorate.*"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: A member's store has a corrupt block.
+          description: "{{ $labels.instance }} exits whenever it reads that block. Check its disk, and replace it."
+
       - alert: QuorateQuotaNearlyReached
         expr: >
           etcd_mvcc_db_total_size_in_bytes{job=~".*quorate.*"}

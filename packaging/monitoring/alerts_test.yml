@@ -264,6 +264,20 @@ tests:
                 `etcdctl alarm list` says which one quorate has: NOSPACE, or CORRUPT.
 
   - interval: 1m
+    name: a damaged store is reported for its member
+    input_series:
+      - {series: 'quorate_store_damaged{job="quorate", instance="n1"}', values: "0x10"}
+      - {series: 'quorate_store_damaged{job="quorate", instance="n2"}', values: "0 1x10"}
+    alert_rule_test:
+      - alertname: QuorateStoreDamaged
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate, instance: n2}
+            exp_annotations:
+              summary: A member's store has a corrupt block.
+              description: n2 exits whenever it reads that block. Check its disk, and replace it.
+
+  - interval: 1m
     name: a slow disk makes writes slow
     input_series:
       - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="quorate", instance="n1", le="0.512"}'

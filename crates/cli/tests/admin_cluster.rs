@@ -1,5 +1,7 @@
 //! Member reports, the leadership transfer, the list of backups, `quorate doctor` and `quorate status`.
 
+mod findings;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Output;
@@ -45,7 +47,8 @@ async fn until_cluster(server: &Server, what: &str, condition: impl Fn(&Value) -
     .await
 }
 
-/// Waits until doctor finds no problem. The disk of a busy machine is really slow, so that check is ignored.
+/// Waits until doctor finds no problem. A busy machine really has slow disks, slow requests and elections, so
+/// those checks are ignored.
 async fn until_healthy(server: &Server) {
     wait_for("a diagnosis without problems", async || {
         let diagnosis = server.admin("doctor", &json!({}));
@@ -53,7 +56,7 @@ async fn until_healthy(server: &Server) {
         let passes = |it: &Value| it["severity"] == "ok" || it["severity"] == "info";
         // Neither is the free space under the test's control.
         let is_about_host = |it: &Value| {
-            ["disk", "network", "space"]
+            ["disk", "network", "space", "elections", "requests"]
                 .iter()
                 .any(|name| it["check"] == *name)
         };

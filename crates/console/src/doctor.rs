@@ -1,52 +1,102 @@
-//! The checks of `quorate doctor`. Each is a pure function of the members' reports, and adds what it finds to a
-//! [`Check`]. `docs/operations/monitoring.md` lists the thresholds.
+//! The checks of `quorate doctor`. Each is a pure function of the [`Evidence`], and adds what it finds to a
+//! [`Check`]. `docs/operations/monitoring.md` lists the thresholds. Every alert rule and every condition on the
+//! troubleshooting page needs a check, which the tests in `conditions` enforce.
 
+mod clients;
+#[cfg(test)]
+mod conditions;
 mod consensus;
+mod history;
 mod latency;
+mod stability;
 mod storage;
 #[cfg(test)]
 mod tests;
 mod upkeep;
+mod vitals;
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
-use quorate_admin::cluster::{Cluster, ClusterRequest};
+use quorate_admin::Id;
+use quorate_admin::cluster::{Cluster, ClusterRequest, Member};
 use quorate_admin::doctor::{Diagnosis, DoctorRequest, Finding, Severity};
 
 use crate::cluster::health::{names, reports};
 use crate::{Context, Error};
+use history::History;
+use vitals::Vitals;
+pub(crate) use vitals::VitalsQuestion;
 
-type Rule = fn(&Cluster, &mut Check);
+/// What the checks judge.
+struct Evidence {
+    cluster: Cluster,
+    /// Of the members that have answered.
+    vitals: BTreeMap<Id, Vitals>,
+    history: History,
+}
 
-const CHECKS: [(&str, Rule); 12] = [
-    ("quorum", consensus::quorum),
-    ("connections", consensus::connections),
-    ("replication", consensus::replication),
-    ("disk", latency::disk),
-    ("network", latency::network),
-    ("space", storage::space),
-    ("history", storage::history),
-    ("backup", storage::backup),
-    ("certificates", upkeep::certificates),
-    ("versions", upkeep::versions),
-    ("settings", upkeep::settings),
-    ("clocks", upkeep::clocks),
+type Rule = fn(&Evidence, &mut Check);
+
+const CHECKS: &[(&str, Rule)] = &[
+    ("quorum", |it, check| consensus::quorum(&it.cluster, check)),
+    ("elections", stability::elections),
+    ("restarts", stability::restarts),
+    ("connections", |it, check| {
+        consensus::connections(&it.cluster, check)
+    }),
+    ("peers", stability::peers),
+    ("replication", |it, check| {
+        consensus::replication(&it.cluster, check)
+    }),
+    ("integrity", stability::integrity),
+    ("disk", |it, check| latency::disk(&it.cluster, check)),
+    ("network", |it, check| latency::network(&it.cluster, check)),
+    ("requests", clients::requests),
+    ("clients", clients::clients),
+    ("memory", clients::memory),
+    ("files", clients::files),
+    ("space", |it, check| storage::space(&it.cluster, check)),
+    ("history", history::history),
+    ("backup", |it, check| storage::backup(&it.cluster, check)),
+    ("certificates", |it, check| {
+        upkeep::certificates(&it.cluster, check)
+    }),
+    ("versions", |it, check| upkeep::versions(&it.cluster, check)),
+    ("settings", |it, check| upkeep::settings(&it.cluster, check)),
+    ("clocks", |it, check| upkeep::clocks(&it.cluster, check)),
 ];
 
 pub(crate) async fn doctor(ctx: &Context, _: DoctorRequest) -> Result<Diagnosis, Error> {
-    Ok(diagnose(&crate::cluster::cluster(ctx, ClusterRequest {}).await?))
+    let root = ctx.root().await?;
+    let (cluster, vitals) = tokio::join!(
+        crate::cluster::cluster(ctx, ClusterRequest {}),
+        ctx.console.ask_all(&root, VitalsQuestion {}),
+    );
+    let cluster = cluster?;
+    let answers = vitals.answers.into_iter();
+    let vitals: BTreeMap<Id, Vitals> = answers.map(|(member, it)| (Id(member.id.0), it)).collect();
+    let own = vitals.get(&cluster.responder);
+    let is_intact = own.is_some_and(|own| own.corrupt_block == Some(false));
+    let history = history::measure(ctx, &root, &cluster, is_intact).await;
+    Ok(diagnose(&Evidence {
+        cluster,
+        vitals,
+        history,
+    }))
 }
 
-fn diagnose(cluster: &Cluster) -> Diagnosis {
+fn diagnose(evidence: &Evidence) -> Diagnosis {
+    let cluster = &evidence.cluster;
     let mut findings = Vec::new();
-    for (name, rule) in CHECKS {
+    for &(name, rule) in CHECKS {
         let mut check = Check {
             name,
             findings: Vec::new(),
             unchecked: names(cluster, |member| member.report.is_none()),
         };
         if reports(cluster).next().is_some() {
-            rule(cluster, &mut check);
+            rule(evidence, &mut check);
         } else {
             let fix = "Run the command again, or give another member in `--endpoints`.";
             // Monitoring must not take silence for health.
@@ -84,21 +134,33 @@ impl Check {
         });
     }
 
-    /// Records that the check has passed, unless it has found something.
+    /// Selects a part of each member's vitals. The members that lack it count as unchecked.
+    fn inspect<'a, T>(
+        &mut self,
+        evidence: &'a Evidence,
+        select: impl Fn(&'a Vitals) -> Option<T>,
+    ) -> Vec<(&'a Member, T)> {
+        let of = |member: &Member| evidence.vitals.get(&member.id).and_then(&select);
+        self.unchecked = names(&evidence.cluster, |member| of(member).is_none());
+        let members = evidence.cluster.members.iter();
+        members.filter_map(|member| Some((member, of(member)?))).collect()
+    }
+
+    /// Records that the check has passed, unless it has found something or has not covered every member.
     fn pass(&mut self, message: impl Into<String>) {
-        if !self.findings.is_empty() {
-            return;
-        }
-        let mut message = message.into();
         if let Some(unchecked) = &self.unchecked {
-            message += &format!(" Not checked: {unchecked}.");
+            if self.findings.iter().all(|it| it.severity < Severity::Unknown) {
+                let fix = "Run the command again when all members respond and are upgraded.";
+                self.add(Severity::Unknown, format!("Not checked: {unchecked}."), fix);
+            }
+        } else if self.findings.is_empty() {
+            self.findings.push(Finding {
+                check: self.name.to_owned(),
+                severity: Severity::Ok,
+                message: message.into(),
+                fix: None,
+            });
         }
-        self.findings.push(Finding {
-            check: self.name.to_owned(),
-            severity: Severity::Ok,
-            message,
-            fix: None,
-        });
     }
 }
 

@@ -5,8 +5,9 @@ use std::time::{Duration, SystemTime};
 
 use quorate_backup::archive::Backup;
 use quorate_base::NodeId;
+use serde::{Deserialize, Serialize};
 
-/// The server process around a replica. Each method is called for every member report, and must be quick.
+/// The server process around a replica. Its methods must be quick, unless they say otherwise.
 pub trait Environment: Send + Sync {
     /// When the process started.
     fn started(&self) -> SystemTime;
@@ -31,4 +32,74 @@ pub trait Environment: Send + Sync {
 
     /// The settings that should be equal on all members, by flag name. They contain no secrets.
     fn settings(&self) -> Vec<(&'static str, String)>;
+
+    /// The counts of the last five minutes, if the process keeps them.
+    fn recent_counts(&self) -> Option<Counts> {
+        None
+    }
+
+    /// The use of file descriptors, if it is known. This may block.
+    fn open_files(&self) -> Option<OpenFiles> {
+        None
+    }
+}
+
+/// How often things have happened on one member in some period.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Counts {
+    /// The gRPC calls that have ended, by the name of their code in the metrics.
+    pub calls: BTreeMap<String, u64>,
+    /// Writes that were proposed here and applied.
+    pub writes: u64,
+    /// Those that took more than a second.
+    pub slow_writes: u64,
+    /// Requests refused and watchers canceled because of the memory limit.
+    pub memory_refusals: u64,
+    /// Client connections closed because a request or response made no progress.
+    pub stalled_connections: u64,
+    /// Peer connections refused because the member's data was lost, outdated or copied.
+    pub rejected_members: u64,
+    /// Peer connections refused for any reason.
+    pub rejected_peer_connections: u64,
+    /// Client connections that failed their TLS handshake or used the wrong scheme.
+    pub failed_handshakes: u64,
+    /// Requests of web pages that were refused because of their origin.
+    pub refused_origins: u64,
+}
+
+impl Counts {
+    /// What has been added to `earlier`.
+    pub fn since(&self, earlier: &Counts) -> Counts {
+        let added = |field: fn(&Counts) -> u64| field(self).saturating_sub(field(earlier));
+        let calls = self.calls.iter().map(|(code, count)| {
+            let before = earlier.calls.get(code).copied().unwrap_or(0);
+            (code.clone(), count.saturating_sub(before))
+        });
+        Counts {
+            calls: calls.collect(),
+            writes: added(|it| it.writes),
+            slow_writes: added(|it| it.slow_writes),
+            memory_refusals: added(|it| it.memory_refusals),
+            stalled_connections: added(|it| it.stalled_connections),
+            rejected_members: added(|it| it.rejected_members),
+            rejected_peer_connections: added(|it| it.rejected_peer_connections),
+            failed_handshakes: added(|it| it.failed_handshakes),
+            refused_origins: added(|it| it.refused_origins),
+        }
+    }
+}
+
+/// A process's use of file descriptors.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct OpenFiles {
+    /// The open descriptors.
+    pub open: u64,
+    /// The most that may be open.
+    pub limit: u64,
+    /// The client connections among them.
+    pub connections: u64,
+    /// The most client connections that the limit allows.
+    pub max_connections: u64,
 }

@@ -32,7 +32,7 @@ use std::sync::Arc;
 
 use quorate_replica::{Caller, Replica, Reporter, Root};
 
-pub use environment::Environment;
+pub use environment::{Counts, Environment, OpenFiles};
 use error::Error;
 
 /// Serves the admin API on one thread.

@@ -227,6 +227,17 @@ impl Calls {
         }
     }
 
+    /// The ended calls of all methods, by the name of their code.
+    pub fn by_code(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        CODES.into_iter().enumerate().map(|(at, code)| {
+            let counts = self
+                .methods
+                .values()
+                .map(|(_, counts)| counts.handled[at].load(Relaxed));
+            (code, counts.sum())
+        })
+    }
+
     /// Adds the series.
     pub fn render(&self, page: &mut MetricsText) {
         let labels = |method: &Method| {

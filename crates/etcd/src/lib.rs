@@ -103,6 +103,11 @@ impl Frontend {
         gateway::discard(body, &self.shared).await;
     }
 
+    /// How many gRPC calls have ended with each code. The codes have their names in the metrics.
+    pub fn calls_by_code(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        self.shared.calls.by_code()
+    }
+
     /// Adds the series about gRPC calls.
     pub fn render_metrics(&self, page: &mut MetricsText) {
         self.shared.calls.render(page);

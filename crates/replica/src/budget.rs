@@ -224,9 +224,24 @@ impl Budget {
         self.refusals.fetch_add(count as u64, Relaxed);
     }
 
-    fn is_contended(&self) -> bool {
+    /// How many requests were refused and watchers canceled because of the limit.
+    pub fn refusals(&self) -> u64 {
+        self.refusals.load(Relaxed)
+    }
+
+    /// How many connections were closed because they had stalled.
+    pub fn stalled_connections(&self) -> u64 {
+        self.stalls.load(Relaxed)
+    }
+
+    /// Whether any request waits for memory.
+    pub(crate) fn has_waiters(&self) -> bool {
         let pools = [&self.requests, &self.views, &self.responses];
-        pools.iter().any(|pool| pool.waiting() > 0) || self.events_are_full()
+        pools.iter().any(|pool| pool.waiting() > 0)
+    }
+
+    fn is_contended(&self) -> bool {
+        self.has_waiters() || self.events_are_full()
     }
 
     /// Completes when a transfer on `link` has stalled. The caller must then close the connection.

@@ -1,6 +1,8 @@
 //! What a member reports about its own health, and the leadership transfer of the admin API. A report needs no
 //! leader, and waits only briefly for the state machine. [`run`] samples what a single look cannot tell: recent
-//! log sync times, and whether entries are still being applied.
+//! log sync times, and for how long the member has been stuck, without a leader or short of memory.
+
+mod history;
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -32,11 +34,18 @@ pub struct Vitals {
     pub disk_stalls: u64,
     /// For how long committed entries have waited without any being applied.
     pub apply_stalled: Duration,
+    /// For how long the member has known no leader.
+    pub leaderless: Duration,
+    /// For how long there have always been requests that wait for memory.
+    pub memory_wait: Duration,
 }
 
 /// What [`run`] and earlier reports have seen.
 #[derive(Debug, Default)]
-pub(crate) struct Samples(Mutex<State>);
+pub(crate) struct Samples {
+    state: Mutex<State>,
+    history: history::LastMeasurement,
+}
 
 #[derive(Debug, Default)]
 struct State {
@@ -45,8 +54,24 @@ struct State {
     disk_free_bytes: Option<u64>,
     /// The applied index, and since when it has been that with more entries committed.
     waiting: Option<(Index, Instant)>,
+    leaderless: Streak,
+    memory_wait: Streak,
     /// The last successful reading.
     store: Store,
+}
+
+/// Since when a condition has held in every sample.
+#[derive(Debug, Default)]
+struct Streak(Option<Instant>);
+
+impl Streak {
+    fn sample(&mut self, holds: bool, now: Instant) {
+        self.0 = holds.then(|| self.0.unwrap_or(now));
+    }
+
+    fn duration(&self, now: Instant) -> Duration {
+        self.0.map_or(Duration::ZERO, |since| now - since)
+    }
 }
 
 /// Totals since the member's start.
@@ -86,6 +111,8 @@ impl State {
             sync_p99_ms: p99_ms(&totals.syncs, before.map(|before| &before.syncs)),
             disk_stalls: totals.stalls.saturating_sub(stalls_before),
             apply_stalled: self.waiting.map_or(Duration::ZERO, |(_, since)| now - since),
+            leaderless: self.leaderless.duration(now),
+            memory_wait: self.memory_wait.duration(now),
         }
     }
 }
@@ -112,7 +139,13 @@ pub(crate) async fn run(replica: Arc<Replica>) {
                 let status = replica.status.borrow();
                 (status.commit, status.applied)
             };
-            replica.samples().sample_applied(commit, applied, Instant::now());
+            let (has_leader, has_waiters) = (replica.leader().is_some(), replica.budget.has_waiters());
+            {
+                let (mut samples, now) = (replica.samples(), Instant::now());
+                samples.sample_applied(commit, applied, now);
+                samples.leaderless.sample(!has_leader, now);
+                samples.memory_wait.sample(has_waiters, now);
+            }
             tokio::time::sleep(APPLY_INTERVAL).await;
         }
     };
@@ -141,13 +174,19 @@ pub(crate) async fn run(replica: Arc<Replica>) {
 impl Replica {
     fn samples(&self) -> MutexGuard<'_, State> {
         let samples = &self.store_status.operations.samples;
-        samples.0.lock().unwrap_or_else(PoisonError::into_inner)
+        samples.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// How this member's disk and state machine have been doing.
     pub fn vitals(&self, _root: &Root) -> Vitals {
         let totals = DiskTotals::read(self.handle.metrics());
         self.samples().vitals(&totals, Instant::now())
+    }
+
+    /// Whether a read has hit a corrupt block of the store's present file. `None` if the store does not respond.
+    pub async fn has_corrupt_block(&self, _root: &Root) -> Option<bool> {
+        let read = self.read_unchecked(true, Kv::was_damaged);
+        tokio::time::timeout(2 * STORE_TIMEOUT, read).await.ok()?.ok()
     }
 
     /// The state of this member's store. If the state machine does not respond, the sizes are the last known.
@@ -257,6 +296,22 @@ mod tests {
         assert_eq!(recent(&state), (None, 0));
         syncs.observe(Duration::from_millis(1));
         assert_eq!(recent(&state), (Some(1.0), 0));
+    }
+
+    #[test]
+    fn a_streak_ends_with_the_first_sample_that_breaks_it() {
+        let (mut streak, start) = (Streak::default(), Instant::now());
+        for (second, holds, lasted) in [
+            (0, true, 0),
+            (4, true, 4),
+            (5, false, 0),
+            (6, true, 0),
+            (9, true, 3),
+        ] {
+            let now = start + Duration::from_secs(second);
+            streak.sample(holds, now);
+            assert_eq!(streak.duration(now).as_secs(), lasted, "at {second} s");
+        }
     }
 
     #[test]

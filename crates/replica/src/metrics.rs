@@ -137,10 +137,10 @@ async fn render_store(page: &mut MetricsText, replica: &Replica) {
     let store = replica.handle.local(|machine| {
         let kv = machine.kv();
         let revisions = (kv.revision(), kv.compacted_revision());
-        let counts = (kv.alarms(), kv.compacted_changes());
+        let counts = (kv.alarms(), kv.compacted_changes(), kv.was_damaged());
         (kv.size(), revisions, counts, kv.auth().revision())
     });
-    if let Ok((size, (revision, compacted), (alarms, removed), auth)) = store.await {
+    if let Ok((size, (revision, compacted), (alarms, removed, damaged), auth)) = store.await {
         page.counter(
             "etcd_debugging_mvcc_db_compaction_keys_total",
             "Changes of keys that compactions have removed.",
@@ -179,6 +179,11 @@ async fn render_store(page: &mut MetricsText, replica: &Replica) {
                 auth as i64,
             ),
             ("quorate_alarms", "Active alarms.", alarms.len() as i64),
+            (
+                "quorate_store_damaged",
+                "1 if a read has hit a corrupt block of this member's store.",
+                i64::from(damaged),
+            ),
         ] {
             page.gauge(name, help, value);
         }

@@ -10,6 +10,7 @@ mod environment;
 pub(crate) mod metrics;
 mod origins;
 mod probes;
+pub(crate) mod recent;
 mod variables;
 
 use std::sync::Arc;
@@ -53,6 +54,7 @@ pub(crate) struct Context {
     pub consul_responses: Arc<consul::ResponseCounts>,
     pub backup: Option<Backup>,
     pub round_trips: Arc<RoundTrips>,
+    pub recent: Arc<recent::Recent>,
     pub health_checks: Arc<HealthChecks>,
     pub started: SystemTime,
     /// Open client connections.

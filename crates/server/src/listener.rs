@@ -4,7 +4,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
@@ -67,15 +67,27 @@ pub(crate) struct Connections {
     /// Each connection holds a clone until it has ended. Nothing is ever sent.
     open: mpsc::Sender<()>,
     count: Arc<AtomicUsize>,
+    /// Counts the clients that fail their TLS handshake or use the wrong scheme.
+    failed_handshakes: Arc<AtomicU64>,
 }
 
 impl Connections {
     /// Allows `limit` connections and keeps their number in `count`. The receiver closes when all have ended and
     /// all clones of this are dropped.
-    pub fn new(limit: usize, count: Arc<AtomicUsize>) -> (Connections, mpsc::Receiver<()>) {
+    pub fn new(
+        limit: usize,
+        count: Arc<AtomicUsize>,
+        failed_handshakes: Arc<AtomicU64>,
+    ) -> (Connections, mpsc::Receiver<()>) {
         let (open, ended) = mpsc::channel(1);
         let slots = Arc::new(Semaphore::new(limit));
-        (Connections { slots, open, count }, ended)
+        let connections = Connections {
+            slots,
+            open,
+            count,
+            failed_handshakes,
+        };
+        (connections, ended)
     }
 }
 
@@ -207,6 +219,7 @@ pub(crate) async fn accept(
             schemes: listener.schemes.clone(),
             handler: worker.handler.clone(),
             slot: ConnectionSlot::new(permit, &connections, worker),
+            failed_handshakes: connections.failed_handshakes.clone(),
             stop: stop.clone(),
         };
         if at == 0 {
@@ -228,6 +241,7 @@ struct Accepted {
     schemes: Schemes,
     handler: Arc<dyn ConnectionHandler>,
     slot: ConnectionSlot,
+    failed_handshakes: Arc<AtomicU64>,
     stop: watch::Receiver<bool>,
 }
 
@@ -260,6 +274,7 @@ impl Accepted {
                 let from = address.map_or_else(String::new, |from| from.to_string());
                 // The handshake's state is large, and the task would keep its memory for the whole connection.
                 let Some(stream) = Box::pin(tls.accept(stream, from)).await else {
+                    self.failed_handshakes.fetch_add(1, Relaxed);
                     return;
                 };
                 let certificates = stream.get_ref().1.peer_certificates();
@@ -272,8 +287,13 @@ impl Accepted {
                 (Box::new(stream), name.map(Arc::from))
             }
             _ if self.schemes.plain && !is_tls => (stream, None),
-            _ if protocol == Protocol::Http => return refuse_scheme(stream, !is_tls).await,
-            _ => return self.schemes.mismatches.refuse(stream, address, !is_tls).await,
+            _ => {
+                self.failed_handshakes.fetch_add(1, Relaxed);
+                return match protocol {
+                    Protocol::Http => refuse_scheme(stream, !is_tls).await,
+                    Protocol::ZooKeeper => self.schemes.mismatches.refuse(stream, address, !is_tls).await,
+                };
+            }
         };
         let connection = Connection {
             stream,

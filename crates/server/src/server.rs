@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use crate::client_threads::Runtimes;
 use crate::config::{Address, Port, ServerConfig, ServerOptions, Serves};
 use crate::http::metrics::round_trips;
-use crate::http::{Context, HttpHandler};
+use crate::http::{Context, HttpHandler, recent};
 use crate::listener::{self, ConnectionHandler, Connections, Listener, Protocol, Worker};
 use crate::open_files::{max_connections, raise_descriptor_limit};
 use crate::sockets::Socket;
@@ -195,6 +195,7 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
         backup,
         consul_responses: Arc::default(),
         round_trips: Arc::default(),
+        recent: Arc::default(),
         health_checks: Arc::default(),
         started: SystemTime::now(),
         connections: Arc::default(),
@@ -203,13 +204,18 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
     running.spawn(supervise("round-trip metrics", move || {
         round_trips::measure(measured.clone())
     }));
+    let sampled = ctx.clone();
+    running.spawn(supervise("recent counts", move || {
+        recent::sample(sampled.clone())
+    }));
 
     let console = ctx.console();
     running.spawn(supervise("admin API", move || console.clone().answer_peers()));
 
     let threads = client_threads(&runtimes, &ctx);
     let (stop, stopped) = watch::channel(false);
-    let (open, connections) = Connections::new(max_connections, ctx.connections.clone());
+    let failed_handshakes = ctx.recent.failed_handshakes.clone();
+    let (open, connections) = Connections::new(max_connections, ctx.connections.clone(), failed_handshakes);
     let mut tasks = JoinSet::new();
     let mut accept = |listener, handler: &dyn Fn(&Arc<Context>) -> Arc<dyn ConnectionHandler>| {
         let workers = threads.iter().map(|thread| Worker {

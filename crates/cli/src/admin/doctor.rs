@@ -74,7 +74,15 @@ pub async fn run(args: Args) -> Result<(), Failure> {
 
 fn describe(diagnosis: &Diagnosis) -> String {
     let findings = &diagnosis.findings;
-    let mut text: String = findings.iter().map(describe_finding).collect();
+    // A member that is down leaves most checks incomplete, all with the same fix.
+    let groups = findings.chunk_by(|a, b| (a.severity, &a.fix) == (b.severity, &b.fix));
+    let mut text = String::new();
+    for group in groups {
+        text.extend(group.iter().map(describe_finding));
+        if let Some(fix) = &group[0].fix {
+            text += &paragraph(&format!("{:>23}", "Fix: "), fix);
+        }
+    }
     let count = |severity| findings.iter().filter(|it| it.severity == severity).count();
     let counts = [
         (Severity::Critical, "critical problem", "critical problems"),
@@ -103,11 +111,7 @@ fn describe_finding(finding: &Finding) -> String {
     };
     let check = output::elide(&output::readable(finding.check.as_bytes()), 12);
     let label = format!("{severity:<9}{check:<14}");
-    let mut text = paragraph(&label, &finding.message);
-    if let Some(fix) = &finding.fix {
-        text += &paragraph(&format!("{:>23}", "Fix: "), fix);
-    }
-    text
+    paragraph(&label, &finding.message)
 }
 
 /// Escapes a text and wraps it at 80 columns, with `label` before its first line and as much indentation before

@@ -7,15 +7,86 @@ use quorate_admin::cluster::{
 use quorate_admin::doctor::Severity::{self, Critical, Info, Ok, Unknown, Warning};
 use quorate_admin::doctor::{Diagnosis, Finding};
 
-use super::{CHECKS, diagnose};
+use super::history::History;
+use super::vitals::Vitals;
+use super::{CHECKS, Evidence, diagnose};
 use crate::cluster::health::assess;
 use crate::cluster::health::tests::{NOW, healthy, report, silence};
+use crate::{Counts, OpenFiles};
 
 const DAY: u64 = 86_400_000;
 
-/// Diagnoses a cluster, and checks what must hold for any diagnosis.
+/// A cluster to diagnose.
+pub(super) struct Scene {
+    pub members: Vec<Member>,
+    /// Those of n1. The other members that report have healthy ones.
+    pub vitals: Vitals,
+    pub history: History,
+}
+
+fn healthy_vitals() -> Vitals {
+    Vitals {
+        corrupt_block: Some(false),
+        recent: Some(Counts::default()),
+        files: Some(OpenFiles {
+            limit: 1000,
+            max_connections: 850,
+            ..OpenFiles::default()
+        }),
+        ..Vitals::default()
+    }
+}
+
+impl Scene {
+    fn of(members: &[Member]) -> Scene {
+        Scene {
+            members: members.to_vec(),
+            vitals: healthy_vitals(),
+            history: History::Small,
+        }
+    }
+
+    pub fn healthy() -> Scene {
+        Scene::of(&healthy(3))
+    }
+
+    pub fn recent(&mut self) -> &mut Counts {
+        self.vitals.recent.as_mut().unwrap()
+    }
+
+    pub fn files(&mut self) -> &mut OpenFiles {
+        self.vitals.files.as_mut().unwrap()
+    }
+
+    fn evidence(&self) -> Evidence {
+        let vitals = |id| {
+            if id == Id(1) {
+                self.vitals.clone()
+            } else {
+                healthy_vitals()
+            }
+        };
+        let reporting = self.members.iter().filter(|it| it.report.is_some());
+        Evidence {
+            cluster: assess(Id(7), Id(1), self.members.clone()),
+            vitals: reporting.map(|it| (it.id, vitals(it.id))).collect(),
+            history: self.history.clone(),
+        }
+    }
+
+    pub fn worst(&self, check: &str) -> Finding {
+        let mut findings = diagnosis_of(&self.evidence()).findings.into_iter();
+        findings.find(|finding| finding.check == check).unwrap()
+    }
+}
+
 fn diagnosis(members: &[Member]) -> Diagnosis {
-    let diagnosis = diagnose(&assess(Id(7), Id(1), members.to_vec()));
+    diagnosis_of(&Scene::of(members).evidence())
+}
+
+/// Diagnoses a cluster, and checks what must hold for any diagnosis.
+fn diagnosis_of(evidence: &Evidence) -> Diagnosis {
+    let diagnosis = diagnose(evidence);
     let findings = &diagnosis.findings;
     assert!(
         CHECKS
@@ -28,8 +99,7 @@ fn diagnosis(members: &[Member]) -> Diagnosis {
 }
 
 fn worst(check: &str, members: &[Member]) -> Finding {
-    let mut findings = diagnosis(members).findings.into_iter();
-    findings.find(|finding| finding.check == check).unwrap()
+    Scene::of(members).worst(check)
 }
 
 /// Changes the leader's report in a cluster of three, once for each value, and expects its severity.
@@ -39,10 +109,22 @@ fn expect<T: Copy + std::fmt::Debug>(
     cases: &[(T, Severity)],
     set: impl Fn(&mut MemberReport, T),
 ) {
+    expect_of_scene(check, cases, |scene, value| {
+        set(report(&mut scene.members, 1), value)
+    });
+}
+
+/// Like [`expect`], for any change.
+#[track_caller]
+fn expect_of_scene<T: Copy + std::fmt::Debug>(
+    check: &str,
+    cases: &[(T, Severity)],
+    set: impl Fn(&mut Scene, T),
+) {
     for &(value, severity) in cases {
-        let mut members = healthy(3);
-        set(report(&mut members, 1), value);
-        let finding = worst(check, &members);
+        let mut scene = Scene::healthy();
+        set(&mut scene, value);
+        let finding = scene.worst(check);
         assert_eq!(finding.severity, severity, "{value:?}: {finding:?}");
     }
 }
@@ -81,6 +163,118 @@ fn the_quorum_margin_shrinks_with_each_voter_that_is_down() {
             .message
             .ends_with("Not checked: n3, n4, n5.")
     );
+}
+
+#[test]
+fn no_check_of_all_members_passes_while_one_is_silent() {
+    let mut members = healthy(3);
+    silence(&mut members, 3, Contact::None);
+    let findings = diagnosis(&members).findings.into_iter();
+    let passed: Vec<_> = findings.filter(|it| it.severity == Ok).collect();
+    assert_eq!(passed, []);
+}
+
+#[test]
+fn a_member_that_sends_no_vitals_is_not_taken_for_healthy() {
+    let incomplete = |evidence: &Evidence| -> Vec<String> {
+        let findings = diagnosis_of(evidence).findings.into_iter();
+        findings
+            .filter(|it| it.severity == Unknown)
+            .map(|it| it.check)
+            .collect()
+    };
+    let mut evidence = Scene::healthy().evidence();
+    evidence.vitals.insert(Id(3), Vitals::default());
+    assert_eq!(
+        incomplete(&evidence),
+        ["peers", "integrity", "requests", "clients", "memory", "files"]
+    );
+    evidence.vitals.remove(&Id(3));
+    assert_eq!(incomplete(&evidence).len(), 8);
+    // Advice about one member does not hide that another was not checked.
+    let recent = evidence.vitals.get_mut(&Id(1)).unwrap().recent.as_mut().unwrap();
+    recent.refused_origins = 1;
+    assert_eq!(incomplete(&evidence).len(), 8);
+}
+
+#[test]
+fn elections_and_restarts() {
+    expect_of_scene("elections", &[(3, Ok), (4, Warning)], |it, count| {
+        it.vitals.failovers.extend(0..count)
+    });
+    let mut evidence = Scene::healthy().evidence();
+    evidence
+        .vitals
+        .values_mut()
+        .for_each(|it| it.failovers.extend([3, 4]));
+    assert_eq!(diagnosis_of(&evidence).severity, Info, "all know the same two");
+    let leaderless = [
+        ((9_999, 1000), Ok),
+        ((10_000, 1000), Critical),
+        ((14_999, 5000), Ok),
+    ];
+    expect_of_scene("elections", &leaderless, |it, (time, timeout)| {
+        (
+            it.vitals.leaderless_ms,
+            report(&mut it.members, 1).election_timeout_ms,
+        ) = (time, timeout);
+    });
+    expect_of_scene("restarts", &[(2, Ok), (3, Warning)], |it, crashes| {
+        it.vitals.crashes = crashes
+    });
+}
+
+#[test]
+fn a_rate_needs_enough_failures() {
+    let calls = [((9, 9), Ok), ((10, 200), Ok), ((10, 199), Warning)];
+    expect_of_scene("requests", &calls, |it, (failed, all)| {
+        it.recent().calls = [("Unavailable".into(), failed), ("Canceled".into(), all - failed)].into();
+    });
+    let writes = [((9, 9), Ok), ((10, 1000), Ok), ((10, 999), Warning)];
+    expect_of_scene("requests", &writes, |it, (slow, all)| {
+        (it.recent().slow_writes, it.recent().writes) = (slow, all);
+    });
+    expect_of_scene("clients", &[(0, Ok), (9, Info), (10, Warning)], |it, count| {
+        it.recent().failed_handshakes = count;
+    });
+}
+
+#[test]
+fn memory_and_open_files() {
+    expect_of_scene("memory", &[(9_999, Ok), (10_000, Warning)], |it, time| {
+        it.vitals.memory_wait_ms = time
+    });
+    expect_of_scene("files", &[(800, Ok), (801, Warning)], |it, open| {
+        it.files().open = open
+    });
+    let connections = [(680, Ok), (681, Warning), (849, Warning), (850, Critical)];
+    expect_of_scene("files", &connections, |it, count| it.files().connections = count);
+}
+
+#[test]
+fn history_is_compared_with_the_quota_and_the_live_data() {
+    const MB: u64 = 1_000_000;
+    let cases = [
+        ((1, 15, None, false), Ok),
+        ((1, 39, None, false), Info),
+        ((40, 39, None, false), Ok),
+        ((1, 1000, None, false), Warning),
+        ((1, 1000, None, true), Ok),
+        ((50, 24, Some(100), true), Ok),
+        ((50, 25, Some(100), true), Warning),
+    ];
+    expect_of_scene("history", &cases, |it, (live, history, quota, is_automatic)| {
+        let (live, history) = (live * MB, history * MB);
+        it.history = History::Measured { live, history };
+        for id in 1..=3 {
+            let store = &mut report(&mut it.members, id).store;
+            (store.quota_bytes, store.auto_compaction) = (quota.map(|quota| quota * MB), is_automatic);
+            store.compacted_revision = 1;
+        }
+    });
+    expect_of_scene("history", &[("busy", Unknown)], |it, why| {
+        it.history = History::Unmeasured(why.into())
+    });
 }
 
 #[test]
@@ -192,7 +386,7 @@ fn history_grows_without_compaction() {
     });
 }
 
-fn writing(age: u64) -> BackupState {
+pub(super) fn writing(age: u64) -> BackupState {
     BackupState {
         writing: true,
         writing_since: Some(NOW - age),
@@ -267,7 +461,7 @@ fn a_rolling_upgrade_is_only_a_version_skew() {
     (2..=3).for_each(|id| silence(&mut members, id, Contact::OlderVersion));
     let findings = diagnosis(&members).findings.into_iter();
     let problems: Vec<_> = findings
-        .filter(|it| it.severity > Info)
+        .filter(|it| it.severity > Unknown)
         .map(|it| it.message)
         .collect();
     assert_eq!(

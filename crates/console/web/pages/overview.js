@@ -106,11 +106,19 @@ function healthSummary(cluster) {
 
 /** @param {Diagnosis} diagnosis */
 function findingList({ findings }) {
-  const open = findings.filter(({ severity }) => severity !== "ok");
+  const open = findings.filter(({ severity }) => severity !== "ok" && severity !== "unknown");
+  const incomplete = findings.filter(({ severity }) => severity === "unknown");
   const passed = findings.filter(({ severity }) => severity === "ok");
   const summary = h("summary", "ok", icon("ok"), `${counted(passed.length, "check")} passed`);
   return [
     h("ul", "feed", open.map(findingItem)),
+    incomplete.length > 0 &&
+      h(
+        "details",
+        { class: "passed", open: open.length === 0 },
+        h("summary", "neutral", toneIcon("neutral"), counted(incomplete.length, "incomplete check")),
+        h("ul", "feed", incomplete.map(findingItem)),
+      ),
     passed.length > 0 &&
       h("details", { class: "passed", open: open.length === 0 }, summary, h("ul", "feed", passed.map(findingItem))),
   ];

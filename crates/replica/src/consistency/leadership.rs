@@ -15,13 +15,30 @@ use quorate_kv::{Alarm, AlarmKind};
 use tokio::time::Instant;
 
 use super::{ask_all, remedy};
-use crate::replica::Replica;
+use crate::{Error, Replica, Root};
 
 /// The marker in the data directory. It is empty, so that it can be created on a full disk.
 const MARKER: &str = "store.suspect";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A comparison reads all keys of all members, so the pause between two doubles up to this.
 const MAX_COMPARISON_PAUSE: Duration = Duration::from_secs(3600);
+
+impl Replica {
+    /// Whether a CORRUPT alarm has named this member, and no comparison has cleared it since.
+    ///
+    /// # Errors
+    /// If the data directory cannot be read in time.
+    pub async fn is_suspect(&self, _root: &Root) -> Result<bool, Error> {
+        let marker = self.config.data_dir.join(MARKER);
+        let exists = tokio::task::spawn_blocking(move || marker.try_exists());
+        match tokio::time::timeout(POLL_INTERVAL, exists).await {
+            Ok(Ok(Ok(exists))) => Ok(exists),
+            _ => Err(Error::Internal(format!(
+                "cannot look for {MARKER} in the data directory"
+            ))),
+        }
+    }
+}
 
 /// Runs until it is dropped.
 pub(super) async fn avoid_while_damaged(replica: &Arc<Replica>) {

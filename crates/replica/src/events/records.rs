@@ -22,6 +22,33 @@ pub struct Record {
     pub event: Event,
 }
 
+/// The key of an election that nobody asked for begins with this. Members compare keys only for equality, so
+/// those of any version keep and pass on these marks.
+pub(super) const FAILOVER: &str = "failover/";
+/// The same for a leadership transfer that a fault of the leader has caused.
+pub(super) const FORCED_TRANSFER: &str = "forced-transfer/";
+/// The same for a start after a crash or a fatal error.
+pub(super) const START_AFTER_CRASH: &str = "start-after-crash/";
+
+impl Record {
+    fn is_marked(&self, mark: &str) -> bool {
+        self.key.as_ref().is_some_and(|key| key.starts_with(mark))
+    }
+
+    /// The new leader's term, if this is an unplanned leader change.
+    pub fn failover_term(&self) -> Option<u64> {
+        if self.is_marked(FORCED_TRANSFER) {
+            return Some(self.event.term.saturating_add(1));
+        }
+        self.is_marked(FAILOVER).then_some(self.event.term)
+    }
+
+    /// Whether this is a start after a crash or a fatal error.
+    pub fn is_start_after_crash(&self) -> bool {
+        self.is_marked(START_AFTER_CRASH)
+    }
+}
+
 /// How many events of a kind a member keeps.
 fn capacity(kind: EventKind) -> usize {
     match kind {

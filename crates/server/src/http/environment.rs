@@ -6,10 +6,12 @@ use std::time::{Duration, SystemTime};
 
 use quorate_backup::archive::Backup;
 use quorate_base::NodeId;
-use quorate_console::Environment;
+use quorate_console::{Counts, Environment, OpenFiles};
 use quorate_replica::Retention;
+use rustix::process::{Resource, getrlimit};
 
-use super::Context;
+use super::{Context, recent};
+use crate::open_files::max_connections;
 
 impl Environment for Context {
     fn started(&self) -> SystemTime {
@@ -82,6 +84,20 @@ impl Environment for Context {
             settings.push(("consul-datacenter", self.options.consul.datacenter.clone()));
         }
         settings
+    }
+
+    fn recent_counts(&self) -> Option<Counts> {
+        Some(recent::counts(self))
+    }
+
+    fn open_files(&self) -> Option<OpenFiles> {
+        let limit = getrlimit(Resource::Nofile).current;
+        let mut files = OpenFiles::default();
+        files.open = std::fs::read_dir("/proc/self/fd").ok()?.count() as u64;
+        files.limit = limit.unwrap_or(u64::MAX);
+        files.connections = self.connections() as u64;
+        files.max_connections = max_connections(limit) as u64;
+        Some(files)
     }
 }
 

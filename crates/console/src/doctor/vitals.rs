@@ -1,0 +1,68 @@
+//! What only `doctor` needs to know about a member: damage, recent failures and resource limits. It is a question
+//! of its own, because the console polls the member report twice a second and this one costs more. Members of
+//! version 0.1.2 and earlier do not answer it, and their checks are then incomplete.
+
+use std::collections::BTreeSet;
+
+use quorate_replica::events::Record;
+use quorate_replica::{Root, now_millis};
+use serde::{Deserialize, Serialize};
+
+use crate::peers::Question;
+use crate::{Console, Counts, Error, OpenFiles};
+
+/// The period in which elections and crashes are counted.
+pub(super) const EVENT_WINDOW_MS: u64 = 15 * 60_000;
+
+/// Asks a member for its [`Vitals`].
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct VitalsQuestion {}
+
+/// `None` means that the member could not tell. A field that a later version adds must be an `Option` too, so that
+/// the silence of an older member does not read as zero.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Vitals {
+    /// Whether a read has hit a corrupt block of the present store file.
+    pub corrupt_block: Option<bool>,
+    /// Whether a CORRUPT alarm has named the member, and no comparison has cleared it since.
+    pub suspect: bool,
+    /// The recent terms that began with an unplanned leader change.
+    pub failovers: BTreeSet<u64>,
+    /// The member's recent starts after a crash or a fatal error.
+    pub crashes: u64,
+    /// For how long it has known no leader.
+    pub leaderless_ms: u64,
+    /// For how long there have always been requests that wait for memory.
+    pub memory_wait_ms: u64,
+    pub recent: Option<Counts>,
+    pub files: Option<OpenFiles>,
+}
+
+impl Question for VitalsQuestion {
+    const NAME: &'static str = "vitals";
+    type Answer = Vitals;
+
+    async fn answer(self, console: &Console, root: &Root) -> Result<Vitals, Error> {
+        let (replica, process) = (&console.replica, console.environment.clone());
+        let (corrupt_block, suspect, files) = tokio::join!(
+            replica.has_corrupt_block(root),
+            replica.is_suspect(root),
+            tokio::task::spawn_blocking(move || process.open_files()),
+        );
+        let now = now_millis();
+        let mut events = replica.recent_events(root, now.saturating_sub(EVENT_WINDOW_MS), usize::MAX);
+        // An event that a wrong clock has dated far ahead must not count until that date.
+        events.retain(|record| record.event.time <= now + EVENT_WINDOW_MS);
+        let sampled = replica.vitals(root);
+        Ok(Vitals {
+            corrupt_block,
+            suspect: suspect?,
+            failovers: events.iter().filter_map(Record::failover_term).collect(),
+            crashes: events.iter().filter(|it| it.is_start_after_crash()).count() as u64,
+            leaderless_ms: sampled.leaderless.as_millis() as u64,
+            memory_wait_ms: sampled.memory_wait.as_millis() as u64,
+            recent: console.environment.recent_counts(),
+            files: files.ok().flatten(),
+        })
+    }
+}

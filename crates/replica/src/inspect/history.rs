@@ -1,0 +1,101 @@
+//! The size of the store's history, for `doctor`. The store does not keep this number, and measuring it reads
+//! every version. So one measurement runs at a time, in the background, and its result is reused.
+
+use std::time::{Duration, Instant};
+
+use quorate_admin::keys::{Usage, UsageRequest, UsageRow};
+use tokio::sync::Mutex;
+
+use crate::{Caller, Error, Replica, Reporter, Root};
+
+/// A result is reused for this many times the duration of its measurement.
+const REUSE_FACTOR: u32 = 100;
+/// A result that arrived too late for its caller is kept at least this long, so that the next call gets it.
+const LATE_REUSE: Duration = Duration::from_secs(300);
+
+/// The last measurement. The lock is held while a new one runs.
+#[derive(Debug, Default)]
+pub(super) struct LastMeasurement(Mutex<Option<Measurement>>);
+
+#[derive(Debug)]
+struct Measurement {
+    usage: Usage,
+    expires: Instant,
+}
+
+impl Measurement {
+    /// A compaction ends its validity at once, because the operator wants to see whether that has helped.
+    fn is_valid(&self, revision: i64, compacted: i64, now: Instant) -> bool {
+        self.usage.compacted_revision == compacted && (self.usage.revision == revision || now < self.expires)
+    }
+}
+
+impl Replica {
+    /// The live bytes and history bytes of the whole store. `None` if the measurement takes longer than `wait`; it
+    /// then continues, for a later call.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub async fn total_usage(
+        &self,
+        _root: &Root,
+        caller: &Caller,
+        wait: Duration,
+    ) -> Result<Option<UsageRow>, Error> {
+        let (replica, caller) = (self.clone(), caller.clone());
+        let measured = tokio::spawn(async move { replica.measure(&caller, wait).await });
+        match tokio::time::timeout(wait, measured).await {
+            Ok(Ok(total)) => total,
+            Ok(Err(error)) => Err(Error::Internal(format!("the measurement failed: {error}"))),
+            Err(_) => Ok(None),
+        }
+    }
+
+    async fn measure(&self, caller: &Caller, wait: Duration) -> Result<Option<UsageRow>, Error> {
+        let asked = Instant::now();
+        let lock = self.store_status.operations.samples.history.0.lock();
+        let Ok(mut last) = tokio::time::timeout(wait, lock).await else {
+            return Ok(None);
+        };
+        let revisions = self.read_unchecked(true, |kv| (kv.revision(), kv.compacted_revision().max(0)));
+        let (revision, compacted) = revisions.await?;
+        let started = Instant::now();
+        if let Some(last) = last
+            .as_ref()
+            .filter(|it| it.is_valid(revision, compacted, started))
+        {
+            return Ok(Some(last.usage.total.clone()));
+        }
+        let request = UsageRequest {
+            limit: Some(1),
+            ..UsageRequest::default()
+        };
+        let usage = self.usage(caller, request, &Reporter::default()).await?;
+        let mut reuse = started.elapsed() * REUSE_FACTOR;
+        if asked.elapsed() >= wait {
+            reuse = reuse.max(LATE_REUSE);
+        }
+        let (total, expires) = (usage.total.clone(), Instant::now() + reuse);
+        *last = Some(Measurement { usage, expires });
+        Ok(Some(total))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_measurement_is_reused_until_a_compaction_or_until_it_expires_after_a_write() {
+        let now = Instant::now();
+        let usage = Usage {
+            revision: 9,
+            compacted_revision: 2,
+            ..Usage::default()
+        };
+        let expires = now + Duration::from_secs(1);
+        let last = Measurement { usage, expires };
+        assert!(last.is_valid(10, 2, now) && last.is_valid(9, 2, expires));
+        assert!(!last.is_valid(10, 2, expires) && !last.is_valid(9, 9, now));
+    }
+}

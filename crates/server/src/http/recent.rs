@@ -1,0 +1,127 @@
+//! What has happened on this member in the last five minutes, for `quorate doctor`. The counters are totals since
+//! the start, so [`sample`] records them regularly, and the result is the difference from the oldest sample.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use quorate_console::Counts;
+use quorate_replica::Caller;
+
+use super::Context;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// This many samples cover five minutes.
+const SAMPLES: usize = 60;
+/// A write is slow if it takes longer. This is the bound of a bucket.
+const SLOW_WRITE_SECONDS: f64 = 1.024;
+
+/// The samples, and the counters that have no other place.
+#[derive(Debug, Default)]
+pub(crate) struct Recent {
+    /// Client connections that failed their TLS handshake or used the wrong scheme.
+    pub failed_handshakes: Arc<AtomicU64>,
+    /// Requests that were refused because of their origin.
+    pub refused_origins: AtomicU64,
+    /// The totals when this member began to serve. Calls that fail while it starts or joins are not a fault.
+    at_start: OnceLock<Counts>,
+    /// The oldest first.
+    samples: Mutex<VecDeque<Counts>>,
+}
+
+impl Recent {
+    fn samples(&self) -> MutexGuard<'_, VecDeque<Counts>> {
+        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn record(&self, totals: Counts) {
+        let mut samples = self.samples();
+        if samples.len() == SAMPLES {
+            samples.pop_front();
+        }
+        samples.push_back(totals);
+    }
+
+    /// The recent part of these totals. In the first five minutes, that is all of them.
+    fn window(&self, totals: Counts) -> Counts {
+        let samples = self.samples();
+        match samples.front().filter(|_| samples.len() == SAMPLES) {
+            Some(oldest) => totals.since(oldest),
+            None => totals,
+        }
+    }
+}
+
+/// The counts of the last five minutes.
+pub(super) fn counts(ctx: &Context) -> Counts {
+    ctx.recent.window(totals_while_serving(ctx))
+}
+
+/// Samples until the server ends.
+pub(crate) async fn sample(ctx: Arc<Context>) {
+    let start = async {
+        while ctx.replica.admit_read(&Caller::default(), true).await.is_err() {
+            tokio::time::sleep(ctx.config.heartbeat).await;
+        }
+        ctx.recent.at_start.get_or_init(|| totals(&ctx));
+    };
+    let regularly = async {
+        loop {
+            ctx.recent.record(totals_while_serving(&ctx));
+            tokio::time::sleep(INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        _ = async { tokio::join!(start, regularly) } => {}
+        () = ctx.replica.stopping() => {}
+    }
+}
+
+fn totals_while_serving(ctx: &Context) -> Counts {
+    let mut totals = totals(ctx);
+    let served = totals.since(ctx.recent.at_start.get().unwrap_or(&totals));
+    (totals.calls, totals.writes, totals.slow_writes) = (served.calls, served.writes, served.slow_writes);
+    totals
+}
+
+fn totals(ctx: &Context) -> Counts {
+    let (node, budget) = (ctx.replica.node().metrics(), ctx.replica.budget());
+    let latency = node.commit_latency.read();
+    let mut buckets = latency.buckets.iter();
+    let fast = buckets.rfind(|(bound, _)| *bound <= SLOW_WRITE_SECONDS);
+    let calls = ctx.etcd.calls_by_code();
+    let mut totals = Counts::default();
+    totals.calls = calls.map(|(code, count)| (code.to_owned(), count)).collect();
+    totals.writes = latency.count;
+    totals.slow_writes = latency.count - fast.map_or(0, |(_, count)| *count);
+    totals.memory_refusals = budget.refusals();
+    totals.stalled_connections = budget.stalled_connections();
+    totals.rejected_members = node.impostors_refused.get();
+    totals.rejected_peer_connections = node.peer_refused.get();
+    totals.failed_handshakes = ctx.recent.failed_handshakes.load(Relaxed);
+    totals.refused_origins = ctx.recent.refused_origins.load(Relaxed);
+    totals
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_are_forgotten_after_five_minutes() {
+        let totals = |count| {
+            let mut totals = Counts::default();
+            totals.failed_handshakes = count;
+            totals.calls.insert("Unavailable".into(), count);
+            totals
+        };
+        let recent = Recent::default();
+        (1..SAMPLES).for_each(|_| recent.record(totals(3)));
+        assert_eq!(recent.window(totals(4)), totals(4));
+        recent.record(totals(4));
+        assert_eq!(recent.window(totals(4)), totals(1));
+        (1..SAMPLES).for_each(|_| recent.record(totals(4)));
+        assert_eq!(recent.window(totals(4)), totals(0));
+    }
+}
