@@ -36,7 +36,7 @@ export class Processes {
   directory = mkdtempSync(join(tmpdir(), "quorate-console-"));
   started = [];
 
-  /** The result has the end of the process's output, and `stop(signal)`. */
+  /** The result has the end of the process's output, the promise `exited`, and `stop(signal)`. */
   start(...args) {
     // The user's own settings must not point a test at another cluster.
     const child = spawn(process.env.QUORATE, args, { env: { PATH: process.env.PATH }, cwd: this.directory });
@@ -44,6 +44,7 @@ export class Processes {
     const running = {
       command: args.join(" "),
       output: "",
+      exited,
       async stop(signal) {
         child.kill(signal);
         await exited;

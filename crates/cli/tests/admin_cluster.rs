@@ -1,5 +1,6 @@
 //! Member reports, the leadership transfer, the list of backups, `quorate doctor` and `quorate status`.
 
+mod access;
 mod findings;
 
 use std::fs;

@@ -14,7 +14,7 @@ pub(crate) mod recent;
 mod variables;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::SystemTime;
 
 use axum::Router;
@@ -119,10 +119,17 @@ fn page<T: 'static>(handler: impl Handler<T, Arc<Context>>) -> MethodRouter<Arc<
 /// Refuses requests from web pages of other origins, and answers CORS preflight requests.
 async fn check_origin(State(ctx): Ctx, request: Request, next: Next) -> Response {
     let sender = origins::page_origin(&ctx.config, &request);
-    if let PageOrigin::Refused(origin) = sender {
-        ctx.etcd.discard_body(request.into_body()).await;
-        return refuse_origin(&origin);
+    let (parts, body) = request.into_parts();
+    if let PageOrigin::Refused(origin) = &sender
+        && let Err(refusal) = console::admit_page(&ctx, &parts, origin).await
+    {
+        ctx.etcd.discard_body(body).await;
+        if refusal.status() == StatusCode::FORBIDDEN {
+            ctx.recent.refused_origins.fetch_add(1, Relaxed);
+        }
+        return refusal;
     }
+    let request = Request::from_parts(parts, body);
     let mut response = if request.method() == Method::OPTIONS {
         ctx.etcd.discard_body(request.into_body()).await;
         // A browser asks what it may do. The headers added below tell it.

@@ -5,16 +5,17 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
+use axum::http::request::Parts;
 use axum::response::{Redirect, Response};
 use axum::routing::{any, get};
 use hyper::body::Incoming;
-use quorate_admin::wire::HTTP_PREFIX;
-use quorate_console::http::Client;
+use quorate_admin::wire::{Failure, HTTP_PREFIX};
+use quorate_console::http::{Client, failed};
 use quorate_console::{Console, pages};
 use quorate_etcd::{GrpcResponse, Peer};
-use quorate_replica::Caller;
+use quorate_replica::{Caller, Code};
 
-use super::{Context, Ctx, not_found, page};
+use super::{Context, Ctx, not_found, origins, page, refuse_origin};
 
 impl Context {
     /// The admin API on this thread.
@@ -32,6 +33,42 @@ pub(super) fn routes(ctx: &Arc<Context>) -> Router {
             .route("/ui/{*file}", page(file));
     }
     router.with_state(ctx.clone())
+}
+
+/// Decides on a request whose origin the general rules refuse. The console is usually reached under a name that the
+/// member does not know, such as that of a load balancer. It works there whenever DNS rebinding gains nothing.
+pub(super) async fn admit_page(ctx: &Context, request: &Parts, origin: &str) -> Result<(), Response> {
+    let path = request.uri.path();
+    // The files hold no data. A page that can load them can explain why its calls are refused.
+    if path.starts_with("/ui/") {
+        return Ok(());
+    }
+    if !path.starts_with(HTTP_PREFIX) {
+        return Err(refuse_origin(origin));
+    }
+    if origins::is_same_https_origin(&request.headers) {
+        return Ok(());
+    }
+    let Some(name) = origins::same_origin_name(request) else {
+        return Err(refuse_origin(origin));
+    };
+    let refuse = |code: Code, message| {
+        let code = code as u8;
+        failed(&Failure { code, message })
+    };
+    match ctx.replica.identify(&Caller::default()).await {
+        // A rebound page has no credentials: the token is stored for the real origin, and a certificate names no user.
+        Ok(identity) if identity.auth_enabled => Ok(()),
+        Ok(_) => Err(refuse(
+            Code::PermissionDenied,
+            format!(
+                "This member does not know the name `{name}`, so it cannot rule out a cross-origin attack by DNS \
+                 rebinding. Start the members with `--host-whitelist={name}`, enable authentication, or open the \
+                 console over HTTPS or by IP address."
+            ),
+        )),
+        Err(error) => Err(refuse(Code::Unavailable, error.to_string())),
+    }
 }
 
 async fn file(request: Request) -> Response {

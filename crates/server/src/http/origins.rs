@@ -2,7 +2,8 @@
 //! to servers on the user's own machine and network, and names the page's origin in a header. Other clients
 //! send no such header.
 
-use axum::http::{HeaderMap, HeaderValue, Request, header};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, Request, Uri, header};
 
 use crate::config::ServerConfig;
 
@@ -33,7 +34,7 @@ pub(super) fn page_origin<B>(config: &ServerConfig, request: &Request<B>) -> Pag
     {
         return PageOrigin::Allowed(origin.clone());
     }
-    let host = host(request).unwrap_or_default();
+    let host = host(request.headers(), request.uri()).unwrap_or_default();
     let page = name.split_once("://").map_or("", |(_, host)| host);
     match !host.is_empty() && page.eq_ignore_ascii_case(&host) && is_known(config, &host) {
         true => PageOrigin::Own,
@@ -52,35 +53,57 @@ pub(super) fn rebound_host<B>(config: &ServerConfig, request: &Request<B>) -> Op
     {
         return None;
     }
-    host(request).filter(|host| !is_known(config, host))
+    host(request.headers(), request.uri()).filter(|host| !is_known(config, host))
+}
+
+/// Whether the browser says that a page from `https://` sends this request to its own origin. The browser has then
+/// verified a certificate for that name, ours or a proxy's, which fails for a rebound name. Comparing `Origin` with
+/// `Host` would not do: a proxy may change `Host`, and an HTTPS page can post a form to plain HTTP at the same host.
+pub(super) fn is_same_https_origin(headers: &HeaderMap) -> bool {
+    let origin = headers.get(header::ORIGIN);
+    origin.is_some_and(|origin| origin.as_bytes().starts_with(b"https://"))
+        && headers
+            .get("sec-fetch-site")
+            .is_some_and(|site| site == "same-origin")
+}
+
+/// The host name of the request, if the page that sends it is at the same host and port.
+pub(super) fn same_origin_name(request: &Parts) -> Option<String> {
+    let (_, page) = request
+        .headers
+        .get(header::ORIGIN)?
+        .to_str()
+        .ok()?
+        .split_once("://")?;
+    let host = host(&request.headers, &request.uri)?;
+    (!host.is_empty() && page.eq_ignore_ascii_case(&host)).then(|| host_name(&host))
 }
 
 /// The `host:port` that the client asked for.
-fn host<B>(request: &Request<B>) -> Option<String> {
-    let named = request
-        .headers()
-        .get(header::HOST)
-        .and_then(|host| host.to_str().ok());
-    let named = named.or_else(|| request.uri().authority().map(|authority| authority.as_str()));
+fn host(headers: &HeaderMap, uri: &Uri) -> Option<String> {
+    let named = headers.get(header::HOST).and_then(|host| host.to_str().ok());
+    let named = named.or_else(|| uri.authority().map(|authority| authority.as_str()));
     named.map(str::to_owned)
+}
+
+/// The name or address in a URL or in `host:port`, in lower case.
+fn host_name(at: &str) -> String {
+    let at = at.split_once("://").map_or(at, |(_, rest)| rest);
+    let port = at
+        .rsplit_once(':')
+        .filter(|(_, port)| port.parse::<u16>().is_ok());
+    let name = port.map_or(at, |(name, _)| name);
+    name.trim_matches(['[', ']']).to_ascii_lowercase()
 }
 
 /// Whether a page at this host is one of this server's. An attacker can give any name of their own the
 /// address of this server, but no address and no name that is advertised here.
 fn is_known(config: &ServerConfig, host: &str) -> bool {
-    let bare = |at: &str| {
-        let at = at.split_once("://").map_or(at, |(_, rest)| rest);
-        let port = at
-            .rsplit_once(':')
-            .filter(|(_, port)| port.parse::<u16>().is_ok());
-        let name = port.map_or(at, |(name, _)| name);
-        name.trim_matches(['[', ']']).to_ascii_lowercase()
-    };
-    let name = bare(host);
+    let name = host_name(host);
     let mut known = config.host_whitelist.iter().chain(&config.advertise_clients);
     name == "localhost"
         || name.parse::<std::net::IpAddr>().is_ok()
-        || known.any(|at| at == "*" || bare(at) == name)
+        || known.any(|at| at == "*" || host_name(at) == name)
 }
 
 /// Lets the browser show the response to a page of this origin.
