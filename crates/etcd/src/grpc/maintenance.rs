@@ -44,7 +44,7 @@ impl pb::maintenance_server::Maintenance for Api {
         &self,
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        let (_, caller) = caller::split(request);
+        let (_, caller) = caller::split_diagnostic(request);
         let member = self.replica().status(&caller).await.map_err(status)?;
         let MemberStatus {
             node: now,
@@ -110,7 +110,7 @@ impl pb::maintenance_server::Maintenance for Api {
         &self,
         request: Request<pb::HashKvRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
-        let (pb::HashKvRequest { revision }, caller) = caller::split(request);
+        let (pb::HashKvRequest { revision }, caller) = caller::split_diagnostic(request);
         let hash = self.replica().hash_kv(&caller, revision).await.map_err(status)?;
         Ok(Response::new(pb::HashKvResponse {
             header: self.header(),

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use quorate::{EventKind as NodeEvent, StepDownCause};
+use quorate::{ElectionCause, EventKind as NodeEvent, StepDownCause, TransferReason};
 use quorate_admin::Millis;
 use quorate_admin::cluster::{Event, EventKind};
 use quorate_base::NodeId;
@@ -12,6 +12,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::file::{EventFile, Exit};
+use super::records::{FAILOVER, FORCED_TRANSFER, START_AFTER_CRASH};
 use super::{EventLog, Member, Record};
 use crate::Replica;
 use crate::peer_requests::{self, Request};
@@ -77,6 +78,8 @@ async fn persist(replica: &Replica, member: &Member) {
 }
 
 fn record_start(log: &EventLog, member: &Member, previous: Option<Exit>) {
+    let has_crashed = matches!(previous, Some(Exit::Failed | Exit::Running));
+    let key = has_crashed.then(|| format!("{START_AFTER_CRASH}{}/{}", member.name, log.started));
     let previous = match previous {
         None => "",
         Some(Exit::Clean) => " after a clean shutdown",
@@ -92,7 +95,7 @@ fn record_start(log: &EventLog, member: &Member, previous: Option<Exit>) {
         time: log.started,
         ..member.event(EventKind::Process, message)
     };
-    log.add(None, event);
+    log.add(key, event);
 }
 
 /// Records the node's events.
@@ -158,12 +161,21 @@ impl Recorder<'_> {
                 let due = Instant::now() + replica.config.election;
                 self.leader_lost = Some((due, of_kind(EventKind::Election)));
             }
-            NodeEvent::TransferStarted { to, .. } => {
-                let key = format!("transfer/{}/{:x}/{time}", event.term.0, to.0);
+            NodeEvent::TransferStarted { to, reason, .. } => {
+                use TransferReason::{Priority, Removed, Requested, Shutdown};
+                let mark = match reason {
+                    Requested | Shutdown | Priority | Removed => "transfer/",
+                    _ => FORCED_TRANSFER,
+                };
+                let key = format!("{mark}{}/{:x}/{time}", event.term.0, to.0);
                 self.add_and_share(key, of_kind(EventKind::Election));
             }
-            NodeEvent::Elected(_) => {
-                self.add_and_share(format!("elected/{}", event.term.0), of_kind(EventKind::Election));
+            NodeEvent::Elected(cause) => {
+                let mark = match cause {
+                    ElectionCause::Startup | ElectionCause::Transfer(_) => "elected/",
+                    _ => FAILOVER,
+                };
+                self.add_and_share(format!("{mark}{}", event.term.0), of_kind(EventKind::Election));
             }
             // The events of the transfer and of the successor say this.
             NodeEvent::SteppedDown(StepDownCause::Transfer { .. }) => {}
