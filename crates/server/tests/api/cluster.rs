@@ -18,7 +18,7 @@ use tonic::transport::Channel;
 use crate::gateway::metric;
 use crate::support::{
     Cluster, Kv, Lease, Maintenance, Scratch, Watch, channel, configure, free_ports, get, in_time, members,
-    next, ok, put, refused, serializable, status_when, wait_for_leader, wait_until_ready, watch_on,
+    next, ok, put, refused, serializable, status_when, wait_until_ready, watch_on,
 };
 
 pub struct Three {
