@@ -152,7 +152,8 @@ pub enum Fatal {
     #[error("this node is stopping: {0}")]
     Node(String),
     /// Another member refused this node for good. This data directory is not the one that the member knew,
-    /// has lost data, or was founded with other members than the cluster.
+    /// has lost data, or was founded with other members than the cluster. Or the node itself found that its data
+    /// was deleted, moved or replaced while it ran. It must not be restarted automatically.
     #[error("this node is stopping because it must not take part in the cluster: {0}")]
     Refused(String),
     /// This node was removed from the cluster for good. It has no more use for its data directory.

@@ -60,9 +60,11 @@ impl Future for Running {
 /// Starts a node from the current tokio runtime, which needs its I/O and time drivers. The node runs on an
 /// [`Executor`](crate::Executor), and ends if the current runtime does. `open` opens the state
 /// machine on the node's disk. The node itself uses the file names `wal-…`, `identity`, `boots`, `peers`,
-/// `whereabouts`, `refused`, `LOCK`, `incoming-snapshot`, `quorate-groups` and `quorate-unfinished` there,
-/// some of them also
-/// with `.new` at the end.
+/// `whereabouts`, `refused`, `LOCK`, `incoming-snapshot`, `quorate-groups`, `quorate-recovering` and
+/// `quorate-unfinished` there, some of them also with `.new` at the end.
+///
+/// The node ends with [`Fatal::Refused`] about a second after its data directory is deleted, moved or replaced.
+/// The same holds for its log, its identity, and a state machine's file named `store` or `checkpoint`.
 ///
 /// `open` runs on the calling task, since it may borrow from it. All other slow work runs on other threads.
 /// [`Builder::start_in_background`] moves `open` there too.
@@ -169,10 +171,14 @@ pub(crate) fn identity_in(dir: &Path) -> Result<Option<Identity>, StartError> {
 pub(crate) type Directory = (Arc<dyn Disk>, Option<Arc<DirLock>>);
 
 pub(crate) fn open_directory(dir: &Path) -> Result<Directory, StartError> {
+    let (disk, lock) = lock_directory(dir)?;
+    Ok((Arc::new(disk), Some(lock)))
+}
+
+fn lock_directory(dir: &Path) -> Result<(DirDisk, Arc<DirLock>), StartError> {
     let disk = DirDisk::open(dir).map_err(StartError::io(format!(
         "open the data directory {}",
         dir.display()
     )))?;
-    let lock = DirLock::take(dir)?;
-    Ok((Arc::new(disk), Some(Arc::new(lock))))
+    Ok((disk, Arc::new(DirLock::take(dir)?)))
 }

@@ -217,6 +217,19 @@ async fn a_node_without_its_log_does_not_start_as_a_new_one() {
 }
 
 #[tokio::test]
+async fn a_node_whose_log_is_deleted_stops() {
+    let dir = TempDir::new();
+    let (node, running) = start(alone(dir.path()), Sum::open).await.unwrap();
+    within(node.propose(add(1))).await.unwrap();
+    let segment = dir.path().join("wal-0000000000000001");
+    std::fs::remove_file(&segment).unwrap();
+    let fatal = fate(running).await;
+    let names_it = |why: &str| why.contains(segment.to_str().unwrap());
+    assert!(matches!(&fatal, Fatal::Refused(why) if names_it(why)), "{fatal}");
+    assert!(node.propose(add(1)).await.is_err());
+}
+
+#[tokio::test]
 async fn a_dropped_proposal_does_no_harm() {
     let dir = TempDir::new();
     let (node, _running) = start(alone(dir.path()), Sum::open).await.unwrap();

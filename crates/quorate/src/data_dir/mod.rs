@@ -7,3 +7,11 @@ pub(crate) mod identity;
 pub(crate) mod kind;
 pub(crate) mod lock;
 pub(crate) mod refused;
+pub(crate) mod watch;
+
+/// Whether this is the name of a segment of the log, and not an operator's file with a similar name.
+pub(crate) fn is_segment(name: &str) -> bool {
+    let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    name.strip_prefix("wal-")
+        .is_some_and(|number| number.len() == 16 && number.bytes().all(is_digit))
+}

@@ -117,6 +117,24 @@ impl DirDisk {
     pub fn dir(&self) -> &Path {
         &self.dir
     }
+
+    pub(crate) fn handle(&self) -> &File {
+        &self.handle
+    }
+
+    pub(crate) fn open_file(&self, name: &str, create: bool) -> io::Result<Arc<OpenFile>> {
+        let name = plain(name)?;
+        let mut flags = OFlags::RDWR | OFlags::CLOEXEC;
+        flags.set(OFlags::CREATE, create);
+        let mode = Mode::RUSR | Mode::WUSR;
+        let file = rustix::io::retry_on_intr(|| openat(&self.handle, name, flags, mode))?;
+        let file = make_private(file.into())?;
+        #[cfg(target_os = "linux")]
+        if create && let Err(error) = disable_copy_on_write(&file) {
+            tracing::warn!(%error, name, "cannot disable copy-on-write: a full disk may stop this node");
+        }
+        Ok(Arc::new(OpenFile(file)))
+    }
 }
 
 /// Refuses a name that could lead out of the directory.
@@ -134,17 +152,7 @@ fn plain(name: &str) -> io::Result<&str> {
 /// path while the node still runs.
 impl Disk for DirDisk {
     fn open(&self, name: &str, create: bool) -> io::Result<Arc<dyn DiskFile>> {
-        let name = plain(name)?;
-        let mut flags = OFlags::RDWR | OFlags::CLOEXEC;
-        flags.set(OFlags::CREATE, create);
-        let mode = Mode::RUSR | Mode::WUSR;
-        let file = rustix::io::retry_on_intr(|| openat(&self.handle, name, flags, mode))?;
-        let file = make_private(file.into())?;
-        #[cfg(target_os = "linux")]
-        if create && let Err(error) = disable_copy_on_write(&file) {
-            tracing::warn!(%error, name, "cannot disable copy-on-write: a full disk may stop this node");
-        }
-        Ok(Arc::new(OpenFile(file)))
+        Ok(self.open_file(name, create)?)
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -183,7 +191,7 @@ impl Disk for DirDisk {
 }
 
 #[derive(Debug)]
-struct OpenFile(File);
+pub(crate) struct OpenFile(pub(crate) File);
 
 impl DiskFile for OpenFile {
     fn len(&self) -> io::Result<u64> {

@@ -2,6 +2,7 @@
 //! when that driver has ended.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use quorate_base::StateMachine;
@@ -17,6 +18,7 @@ use super::founders::{Founders, note_service};
 use super::{Running, Site, watched_transport};
 use crate::config::Config;
 use crate::data_dir::refused;
+use crate::data_dir::watch::Watch;
 use crate::error::{Fatal, StartError};
 use crate::group::driver::{Attachment, DirectoryGuard, Driver, Machine, Parts, Root};
 use crate::group::handle::{Ending, Shared};
@@ -24,7 +26,7 @@ use crate::group::inbox::Done;
 use crate::host::disk_thread::{DiskThread, HostLog};
 use crate::host::flusher::Flusher;
 use crate::host::peer::{KnownPeersFile, Links, Network, Runtimes, Setup};
-use crate::host::work::{Reports, panic_text};
+use crate::host::work::{Report, Reports, panic_text};
 use crate::opened::Opened;
 
 /// What the other groups of a host add to group 0.
@@ -65,6 +67,8 @@ impl Site {
     ) -> Result<Launched, StartError> {
         let incarnation = opened.myself.info.incarnation;
         let reports = extension.intercept.unwrap_or_else(|| shared.reports());
+        let data_is_lost = Arc::new(AtomicBool::new(false));
+        let watch = self.watch_directory(shared.reports(), data_is_lost.clone())?;
         let transport_released;
         (self.transport, transport_released) = watched_transport::watch(self.transport);
         let Assembled {
@@ -98,6 +102,7 @@ impl Site {
         let end = async move {
             // This logs the result at once, since the rest may take long.
             let mut result = driver_result(task.join_next().await.expect("the driver was spawned"));
+            drop(watch);
             let released = async {
                 // The driver's end has closed the threads' queues. The threads finish their work and release the
                 // directory.
@@ -112,6 +117,8 @@ impl Site {
                 );
                 result = result.and(Err(Fatal::DiskHangs));
             } else if let Err(Fatal::Refused(why)) = &result
+            // A directory that was only moved is intact, and may be started again.
+            && !data_is_lost.load(Ordering::Acquire)
             // The node ends either way. Without the record it may start again, and is refused again. Only
             // after very many such starts do the peers no longer recognise it.
             && let Err(error) = refused::note(&*refusal_disk, incarnation, why)
@@ -137,6 +144,27 @@ impl Site {
             running: Running { ended },
             log,
         })
+    }
+
+    /// Ends the node when its data is gone. The error is one after which supervisors do not restart a node,
+    /// because a single node would come back as an empty cluster.
+    fn watch_directory(
+        &self,
+        reports: Reports,
+        is_lost: Arc<AtomicBool>,
+    ) -> Result<Option<Watch>, StartError> {
+        let watch = self.watched.clone().map(|disk| {
+            disk.watch(move |lost| {
+                is_lost.store(true, Ordering::Release);
+                reports(Report::Failed(Fatal::Refused(format!(
+                    "{} was deleted, moved or replaced while the node was running. Put it back, replace \
+                     this member, or restore a backup",
+                    lost.display()
+                ))));
+            })
+        });
+        let failed = StartError::io("start the thread that watches the data directory");
+        watch.transpose().map_err(failed)
     }
 
     /// Starts connections and threads, and makes the driver.

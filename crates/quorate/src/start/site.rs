@@ -11,11 +11,12 @@ use quorate_base::{Disk, StateMachine};
 use quorate_node::handshake::Gathering;
 use tracing::Span;
 
-use super::{Resources, open_directory};
+use super::{Resources, lock_directory};
 use crate::builder::Tuning;
 use crate::config::Config;
 use crate::data_dir::kind::Kind;
 use crate::data_dir::lock::DirLock;
+use crate::data_dir::watch::WatchedDisk;
 use crate::error::StartError;
 use crate::group::handle::Shared;
 use crate::host::executor::{Executor, Spawner};
@@ -36,6 +37,8 @@ pub(crate) struct Site {
     pub disk: Arc<dyn Disk>,
     pub lock: Option<Arc<DirLock>>,
     pub executor: Spawner,
+    /// The same disk, unless it is the application's own.
+    pub(super) watched: Option<Arc<WatchedDisk>>,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) own_executor: Option<Executor>,
     listens: bool,
@@ -59,11 +62,13 @@ impl Site {
                 "a custom transport does its own listening: do not also set listen addresses or sockets";
             return Err(StartError::Config(both.into()));
         }
-        let (disk, lock) = match resources.disk {
-            Some(disk) => (disk, None),
+        let (disk, lock, watched) = match resources.disk {
+            Some(disk) => (disk, None, None),
             None => {
                 let dir = config.data_dir.clone();
-                blocking(move || open_directory(&dir)).await?
+                let (disk, lock) = blocking(move || lock_directory(&dir)).await?;
+                let watched = Arc::new(WatchedDisk::new(disk));
+                (watched.clone() as Arc<dyn Disk>, Some(lock), Some(watched))
             }
         };
         let listens = !(config.listen_peers.is_empty() && resources.listeners.is_empty());
@@ -90,6 +95,7 @@ impl Site {
             disk,
             lock,
             executor,
+            watched,
             transport,
             own_executor,
             listens,

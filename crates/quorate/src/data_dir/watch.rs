@@ -1,0 +1,195 @@
+//! Notices when the data directory of a running node, or a file that a restart needs, is deleted, moved or
+//! replaced. Writes to an open file succeed after that, so the node would keep acknowledging entries that no
+//! restart can find.
+//!
+//! A thread compares names with open files once a second. Reads and writes do not pass through this module.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, Metadata};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use quorate_base::{Disk, DiskFile};
+
+use super::is_segment;
+use crate::host::disk::{DirDisk, OpenFile};
+use crate::host::work::spawn_thread;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Whether a restart needs this file. Others, such as the server's diagnostics, may be deleted at any time.
+fn is_essential(name: &str) -> bool {
+    matches!(name, "identity" | "store" | "checkpoint") || is_segment(name)
+}
+
+/// The file that a name stands for, as long as it is open. The outer pointer tells one use of a name from the
+/// next.
+type Named = Arc<Weak<OpenFile>>;
+
+/// A [`DirDisk`] that remembers which files it should contain.
+#[derive(Debug)]
+pub(crate) struct WatchedDisk {
+    disk: DirDisk,
+    /// Absolute, since the process may change its working directory.
+    path: PathBuf,
+    /// A name is taken out before the node itself renames, replaces or removes its file.
+    files: Mutex<BTreeMap<String, Named>>,
+}
+
+/// Dropping this ends the checks.
+pub(crate) struct Watch {
+    _stop: mpsc::Sender<()>,
+}
+
+impl WatchedDisk {
+    pub(crate) fn new(disk: DirDisk) -> WatchedDisk {
+        let path = std::path::absolute(disk.dir()).unwrap_or_else(|_| disk.dir().to_owned());
+        let files = Mutex::default();
+        WatchedDisk { disk, path, files }
+    }
+
+    /// Starts the checks. `on_loss` is called at most once, with the directory or file that is gone.
+    pub(crate) fn watch(
+        self: Arc<Self>,
+        on_loss: impl FnOnce(PathBuf) + Send + 'static,
+    ) -> io::Result<Watch> {
+        let (_stop, stopped) = mpsc::channel();
+        spawn_thread("quorate-watch", move || {
+            while stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                if let Some(lost) = self.find_loss() {
+                    return on_loss(lost);
+                }
+            }
+        })?;
+        Ok(Watch { _stop })
+    }
+
+    fn find_loss(&self) -> Option<PathBuf> {
+        if is_lost(&self.path, Some(self.disk.handle())) {
+            return Some(self.path.clone());
+        }
+        // The lock is not held during system calls, so that the log never waits for a check.
+        let essential: Vec<(String, Named)> = {
+            let files = self.files();
+            let essential = files.iter().filter(|(name, _)| is_essential(name));
+            essential
+                .map(|(name, file)| (name.clone(), file.clone()))
+                .collect()
+        };
+        essential.into_iter().find_map(|(name, named)| {
+            let (path, open) = (self.path.join(&name), named.upgrade());
+            let is_unchanged = || {
+                self.files()
+                    .get(&name)
+                    .is_some_and(|now| Arc::ptr_eq(now, &named))
+            };
+            (is_lost(&path, open.as_ref().map(|open| &open.0)) && is_unchanged()).then_some(path)
+        })
+    }
+
+    fn files(&self) -> MutexGuard<'_, BTreeMap<String, Named>> {
+        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Whether `path` is gone or no longer leads to `open`. Only open files are compared, because some file systems
+/// do not keep the inode numbers of others stable. Other errors prove no loss.
+fn is_lost(path: &Path, open: Option<&File>) -> bool {
+    let id = |about: &Metadata| (about.dev(), about.ino());
+    match fs::metadata(path) {
+        Ok(named) => open.is_some_and(|open| open.metadata().is_ok_and(|open| id(&open) != id(&named))),
+        Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
+    }
+}
+
+impl Disk for WatchedDisk {
+    fn open(&self, name: &str, create: bool) -> io::Result<Arc<dyn DiskFile>> {
+        let file = self.disk.open_file(name, create)?;
+        let mut files = self.files();
+        // A brief second use of a file must not displace the handle that is written to.
+        if files.get(name).is_none_or(|known| known.strong_count() == 0) {
+            files.insert(name.to_owned(), Arc::new(Arc::downgrade(&file)));
+        }
+        Ok(file)
+    }
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        self.disk.list()
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        let moved = self.files().remove(from);
+        self.files().remove(to);
+        self.disk.rename(from, to)?;
+        self.files().insert(to.to_owned(), moved.unwrap_or_default());
+        Ok(())
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.files().remove(name);
+        self.disk.remove(name)
+    }
+
+    fn sync_dir(&self) -> io::Result<()> {
+        self.disk.sync_dir()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::TempDir;
+
+    const SEGMENT: &str = "wal-0000000000000001";
+
+    /// What is found missing after `change`, relative to the parent of the directory `data`.
+    fn loss_after(change: impl FnOnce(&Path, &WatchedDisk) -> io::Result<()>) -> Option<String> {
+        let parent = TempDir::new();
+        let dir = parent.path().join("data");
+        let disk = WatchedDisk::new(DirDisk::open(&dir).unwrap());
+        let _open = ["wal-prepare", "store", "journal"].map(|name| disk.open(name, true).unwrap());
+        disk.rename("wal-prepare", SEGMENT).unwrap();
+        disk.open("store", false).unwrap();
+        disk.open("identity", true).unwrap();
+        assert_eq!(disk.find_loss(), None);
+        change(&dir, &disk).unwrap();
+        let lost = disk.find_loss()?;
+        Some(lost.strip_prefix(parent.path()).unwrap().display().to_string())
+    }
+
+    #[test]
+    fn a_lost_directory_is_noticed() {
+        let moved = |dir: &Path| fs::rename(dir, dir.with_extension("old"));
+        for lost in [
+            loss_after(|dir, _| fs::remove_dir_all(dir)),
+            loss_after(|dir, _| moved(dir)),
+            loss_after(|dir, _| moved(dir).and_then(|()| fs::create_dir(dir))),
+        ] {
+            assert_eq!(lost.as_deref(), Some("data"));
+        }
+    }
+
+    #[test]
+    fn a_lost_file_is_noticed() {
+        for name in [SEGMENT, "store", "identity"] {
+            let lost = loss_after(|dir, _| fs::remove_file(dir.join(name)));
+            assert_eq!(lost, Some(format!("data/{name}")));
+        }
+        for name in [SEGMENT, "store"] {
+            let lost = loss_after(|dir, _| fs::rename(dir.join("journal"), dir.join(name)));
+            assert_eq!(lost, Some(format!("data/{name}")));
+        }
+    }
+
+    #[test]
+    fn the_nodes_own_changes_and_optional_files_are_no_loss() {
+        assert_eq!(loss_after(|dir, _| fs::remove_file(dir.join("journal"))), None);
+        assert_eq!(loss_after(|_, disk| disk.remove(SEGMENT)), None);
+        assert_eq!(loss_after(|_, disk| disk.rename("journal", "store")), None);
+        assert_eq!(loss_after(|_, disk| disk.rename(SEGMENT, "wal-prepare")), None);
+    }
+}
