@@ -29,7 +29,7 @@ use crate::NodeConfigSource;
 use quorate_replica::Member;
 
 /// There must be room for further revisions.
-const MAX_REVISION: i64 = 1 << 62;
+pub(super) const MAX_REVISION: i64 = 1 << 62;
 
 /// The checksum behind the database.
 const DIGEST: u64 = 32;
@@ -39,8 +39,7 @@ const SECTOR: u64 = 512;
 /// Progress is shown after so many changes.
 const PROGRESS_EVERY: u64 = 10_000;
 
-/// The file in the new data directory to which the snapshot of a running cluster is copied. If the process is
-/// killed, the next attempt removes it as a part of the store.
+/// The file in the new data directory to which the snapshot of a running cluster is copied.
 const FETCHED: &str = "store.fetched";
 
 /// Why a snapshot cannot be used.
@@ -425,6 +424,11 @@ impl Snapshot {
         let config = config.node_config();
         let (file, options) = (config.data_dir.join(FETCHED), Options::of_member(config.id.0));
         let cluster = quorate::found(config, |disk, first| {
+            // The next attempt deletes only the files that were created through the disk.
+            for name in [FETCHED, &format!("{FETCHED}.part")] {
+                disk.open(name, true)?;
+                disk.remove(name)?;
+            }
             let summary = fetch(&file)?;
             let opened = Snapshot::open(&file, true);
             // The disk gets its space back when the snapshot is dropped.

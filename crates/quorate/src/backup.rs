@@ -107,8 +107,8 @@ impl<S: StateMachine> Handle<S> {
 /// # Errors
 /// As [`found`]. [`StartError::Machine`] if the backup cannot be read, an entry is missing, or the state machine
 /// fails or makes nothing durable for four times [`Config::timeout`]. No node starts on the directory then, and
-/// the call can be repeated. If the state machine has its own files, empty the directory first: a machine that
-/// opens with applied entries is refused.
+/// the call can be repeated. If the state machine writes files without its [`Disk`], delete them first: a machine
+/// that opens with applied entries is refused.
 pub fn restore<S: StateMachine>(
     config: Config,
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
@@ -146,7 +146,7 @@ pub fn restore<S: StateMachine>(
     })
 }
 
-fn replay(machine: &mut impl StateMachine, at: LogId, command: Option<&Bytes>) -> io::Result<()> {
+pub(crate) fn replay(machine: &mut impl StateMachine, at: LogId, command: Option<&Bytes>) -> io::Result<()> {
     let last = machine.applied();
     if at.index.0.checked_sub(1) != Some(last.index.0) || at.term < last.term {
         return Err(invalid(format!(
@@ -171,7 +171,7 @@ fn replay(machine: &mut impl StateMachine, at: LogId, command: Option<&Bytes>) -
 
 /// The new log begins after the last entry, so the state machine must not need any entry again.
 /// A machine may also flush in the background, so this polls until `patience` passes without progress.
-fn flush(machine: &mut impl StateMachine, patience: Duration) -> io::Result<()> {
+pub(crate) fn flush(machine: &mut impl StateMachine, patience: Duration) -> io::Result<()> {
     machine.batch_applied();
     let (mut durable, mut progressed) = (machine.durable(), Instant::now());
     let (mut attempts, mut pause) = (0, Duration::from_millis(1));

@@ -1,6 +1,8 @@
 //! Makes the data directory of a founder whose cluster begins with a given state, for example that of a
 //! backup.
 
+mod created;
+
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -15,12 +17,10 @@ use crate::data_dir::identity::{Claim, Identity};
 use crate::error::StartError;
 use crate::opened::{addresses, founding, random};
 use crate::start::{identity_in, open_directory};
+use created::RecordingDisk;
 
 /// This file marks a directory that [`found`] has not completed.
 const UNFINISHED: &str = "quorate-unfinished";
-
-/// The names of files that an interrupted attempt may have left begin with these.
-const OWN: [&str; 6] = ["store", "wal-", "identity", "boots", "peers", "checkpoint"];
 
 /// Whether [`found`] has begun to make this directory and has not completed it: it still runs, or was
 /// interrupted. No node starts on such a directory.
@@ -58,8 +58,8 @@ pub(crate) fn check_complete(disk: &dyn Disk, dir: &Path) -> Result<(), StartErr
 /// cluster's id, so that members with different states refuse each other.
 ///
 /// After a crash the directory is incomplete, and no node starts on it. Calling this once more begins again.
-/// That removes only the files of the node and of the built-in state machines, so `fill` may find other files of
-/// the earlier attempt.
+/// That removes exactly the files that the earlier attempt created through its [`Disk`], so `fill` may find
+/// those that it wrote by other means.
 ///
 /// # Errors
 /// If the directory is in use or not empty, or cannot be written.
@@ -82,7 +82,7 @@ pub fn found(
     if !is_unfinished(&dir) && identity_in(&dir)?.is_some() {
         return Err(used("it already contains a member's data"));
     }
-    begin_again(&*disk).map_err(cannot("write to"))?;
+    let disk: Arc<dyn Disk> = Arc::new(RecordingDisk::begin(disk).map_err(cannot("write to"))?);
     let (at, state) = fill(disk.clone(), FIRST).map_err(StartError::Machine)?;
     if config.token.is_some() {
         config.cluster = mixed(config.cluster, state);
@@ -119,16 +119,4 @@ fn mixed(cluster: u64, state: u64) -> u64 {
     mixed = (mixed ^ mixed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
     mixed ^ mixed >> 31
-}
-
-/// Removes what an earlier attempt has left.
-fn begin_again(disk: &dyn Disk) -> io::Result<()> {
-    disk.open(UNFINISHED, true)?.sync()?;
-    disk.sync_dir()?;
-    for file in disk.list()? {
-        if OWN.iter().any(|own| file.starts_with(own)) {
-            disk.remove(&file)?;
-        }
-    }
-    disk.sync_dir()
 }

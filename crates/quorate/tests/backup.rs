@@ -205,7 +205,10 @@ async fn a_machine_with_its_own_storage_is_restored_durably_or_not_at_all() {
     let target = TempDir::new();
     let error = restore(target.path(), u32::MAX).await.unwrap_err();
     assert!(error.to_string().contains("did not become durable"), "{error}");
-    // The failed attempt has left the machine's own file.
+    // The next attempt deletes the machine's own file, unless an earlier release has left no record of it.
+    let error = restore(target.path(), u32::MAX).await.unwrap_err();
+    assert!(error.to_string().contains("did not become durable"), "{error}");
+    std::fs::write(target.path().join("quorate-unfinished"), "").unwrap();
     let error = restore(target.path(), 4).await.unwrap_err();
     assert!(error.to_string().contains("empty the directory"), "{error}");
     for file in std::fs::read_dir(target.path()).unwrap() {
