@@ -6,6 +6,7 @@
 //! | `export`, `import` | Write a member's state as a snapshot; create a data directory from one |
 //! | `bbolt`, `buckets`, `log` | etcd's database and write-ahead log |
 //! | `replay` | Applies the requests that follow a snapshot |
+//! | `recover` | Raises the revision of a cluster that is recovered from one member |
 //! | `tree_check`, `consul_check` | Refuse a ZooKeeper tree or Consul rows that etcd has changed |
 //! | `live`, `hash` | Copy a cluster that still takes writes, and verify the copy |
 //! | [`migrate`] | Migration from a running etcd cluster |
@@ -24,6 +25,7 @@ mod import;
 mod live;
 mod log;
 pub mod migrate;
+mod recover;
 mod replay;
 mod tree_check;
 pub mod zookeeper;
@@ -31,6 +33,7 @@ pub mod zookeeper;
 pub use export::{Part, export};
 pub use import::{Bump, Restored, Snapshot, SnapshotError, Summary};
 pub use live::{Granted, LiveCopy};
+pub use recover::recover_with_bump;
 
 /// The etcd cluster and storage version that snapshots record and that clients are told.
 pub const CLUSTER_VERSION: &str = "3.6.0";

@@ -6,6 +6,7 @@ use std::io::{self, BufRead, IsTerminal, Write};
 use std::path::Path;
 
 use quorate::recover::{RecoverError, Recovered, Remains};
+use quorate_server::backup::{Bump, recover_with_bump};
 
 use crate::args::RecoverArgs;
 use crate::client::Failure;
@@ -16,6 +17,8 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
     let dir = &crate::data_dir::node_dir(&args.data_dir)?;
     let (remains, revision) = quorate_server::recover::inspect(dir).map_err(|error| failed(dir, &error))?;
     output::print(shown(dir, &remains, revision).as_bytes());
+    let bump = Bump::from(args.bump);
+    output::print(planned_bump(bump).as_bytes());
     if args.dry_run {
         output::print(b"Dry run: nothing was changed.\n");
         return Ok(());
@@ -24,8 +27,13 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
         Some(named) => named,
         None => ask(remains.cluster)?,
     };
-    let recovered = quorate_server::recover::recover(dir, confirmed).map_err(|error| failed(dir, &error))?;
-    output::print(done(&recovered).as_bytes());
+    let recovered = if bump == Bump::default() {
+        quorate_server::recover::recover(dir, confirmed).map(|recovered| (recovered, None))
+    } else {
+        recover_with_bump(dir, confirmed, bump).map(|(recovered, revision)| (recovered, Some(revision)))
+    };
+    let (recovered, raised_to) = recovered.map_err(|error| failed(dir, &error))?;
+    output::print(done(&recovered, raised_to).as_bytes());
     Ok(())
 }
 
@@ -56,6 +64,10 @@ pub fn force(dir: &Path) -> Result<(), Failure> {
         cluster = format!("{:x}", recovered.cluster),
         "created the new cluster; remove --force-new-cluster before adding members"
     );
+    tracing::warn!(
+        "the new cluster reuses the revisions of lost writes, so clients that resume a watch may miss \
+         changes: restart them. `quorate recover --bump-revision N --mark-compacted` avoids this"
+    );
     Ok(())
 }
 
@@ -83,6 +95,20 @@ fn shown(dir: &Path, remains: &Remains, revision: i64) -> String {
     )
 }
 
+fn planned_bump(bump: Bump) -> String {
+    if bump == Bump::default() {
+        return "\nWarning: the new cluster will reuse the revisions of lost writes, so a client\n\
+                that resumes a watch can miss changes without an error. To prevent that, add\n  \
+                --bump-revision 1000000000 --mark-compacted\n\n"
+            .to_owned();
+    }
+    format!(
+        "\nThe revision will be raised by {}.\n\
+         Watchers must then read again, and all ZooKeeper and Consul sessions end.\n\n",
+        bump.revisions
+    )
+}
+
 /// Asks for the cluster's id on the terminal.
 fn ask(cluster: u64) -> Result<u64, Failure> {
     if !io::stdin().is_terminal() {
@@ -103,11 +129,16 @@ fn ask(cluster: u64) -> Result<u64, Failure> {
         .ok_or_else(|| Failure::refused("recover: not confirmed; nothing was changed"))
 }
 
-fn done(recovered: &Recovered) -> String {
+fn done(recovered: &Recovered, raised_to: Option<i64>) -> String {
+    let revision = match raised_to {
+        Some(revision) => format!("Its revision was raised to {revision}; earlier ones are compacted."),
+        None => "Its revision was not raised: restart the clients that watch or cache keys.".to_owned(),
+    };
     let name = output::shell_word(&recovered.before.name);
     format!(
         "Done: member {:x} now forms cluster {:x}.\n\
-         Its log starts at entry {}.\n\n\
+         Its log starts at entry {}.\n\
+         {revision}\n\n\
          Next steps:\n  \
          1. Start it with its usual flags: quorate serve --name {name} ...\n  \
          2. Add the other members one at a time, each with an empty data directory:\n     \

@@ -7,7 +7,10 @@ use std::fs;
 
 use common::load::{Load, all_keys, check_order, check_stores};
 use common::{Cluster, Server, add_member, free_port, quorate, quorate_ok, quorate_until_ok, wait_for};
-use quorate_proto::etcdserverpb::ResponseHeader;
+use futures_util::StreamExt;
+use quorate_proto::etcdserverpb::watch_client::WatchClient;
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
 
 fn text(output: &std::process::Output) -> (Option<i32>, String) {
     let all = [&output.stdout[..], &output.stderr].concat();
@@ -51,6 +54,7 @@ async fn one_survivor_of_three_becomes_a_cluster_that_grows_again() {
         (&[], 2, "cannot ask for confirmation"),
         (&["--confirm", "1234"], 1, "not confirmed"),
         (&["--confirm", "yes"], 2, "hexadecimal"),
+        (&["--bump-revision", "5"], 2, "--mark-compacted"),
     ] {
         let args = [&["recover", "--data-dir", &dir], args].concat();
         let (code, said) = text(&quorate(&args, Some(b"yes\n")));
@@ -65,6 +69,7 @@ async fn one_survivor_of_three_becomes_a_cluster_that_grows_again() {
         "n1",
         "n2",
         "permanently lost",
+        "--bump-revision 1000000000 --mark-compacted",
         "is committed up to at least",
     ] {
         assert!(said.contains(part), "{part:?} in {said}");
@@ -117,4 +122,87 @@ async fn there_is_nothing_to_recover_in_an_empty_directory() {
         None,
     ));
     assert!(code == Some(1) && said.contains("no member data"), "{said}");
+}
+
+/// The first response with events or an error, for a watcher of `k` that has seen this revision.
+async fn resume_watch(server: &Server, seen: i64) -> WatchResponse {
+    let create = WatchCreateRequest {
+        key: "k".into(),
+        start_revision: seen + 1,
+        ..WatchCreateRequest::default()
+    };
+    let request = WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(create)),
+    };
+    let requests = futures_util::stream::iter([request]).chain(futures_util::stream::pending());
+    let channel = wait_for("a connection", async || server.try_channel().await).await;
+    let mut responses = WatchClient::new(channel)
+        .watch(requests)
+        .await
+        .expect("a watch")
+        .into_inner();
+    loop {
+        let response = tokio::time::timeout(common::WAIT_LIMIT, responses.message()).await;
+        let response = response.expect("a response").expect("no error").expect("no end");
+        if response.canceled || !response.events.is_empty() {
+            return response;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_raised_revision_tells_a_resumed_watcher_that_writes_were_lost() {
+    let mut cluster = Cluster::start("recover-bump", 3, &[]).await;
+    let put = async |server: &Server, value: &str| {
+        quorate_until_ok(&["put", "k", value, "--endpoints", &server.url()]).await;
+        all_keys(server).await["k"].mod_revision
+    };
+    // The survivor is killed, so this write may be only in its log.
+    let kept = put(&cluster.servers[0], "kept").await;
+    let old_cluster = format!("{:x}", header(&cluster.servers[0]).await.cluster_id);
+    cluster.servers[0].kill();
+    put(&cluster.servers[1], "lost").await;
+    let seen = put(&cluster.servers[1], "lost too").await;
+    cluster.servers.truncate(1);
+
+    let dir = cluster.servers[0].data_dir.display().to_string();
+    let recover = [
+        "recover",
+        "--data-dir",
+        &dir,
+        "--confirm",
+        &old_cluster,
+        "--mark-compacted",
+    ];
+    let too_much = format!("--bump-revision={}", (1_i64 << 62) - 1);
+    common::ends(
+        &quorate(&[&recover[..], &[&too_much]].concat(), None),
+        1,
+        &["too large"],
+    );
+    common::refuses(cluster.servers[0].flags(), 1, &["run the recovery again"]).await;
+    let said = quorate_ok(&[&recover[..], &["--bump-revision=1000"]].concat());
+
+    cluster.servers[0].start_and_serve().await;
+    let survivor = &cluster.servers[0];
+    assert_eq!(all_keys(survivor).await["k"].value, "kept");
+    let raised = header(survivor).await.revision;
+    assert!(raised >= kept + 1000, "{raised}");
+    common::says(&said, &[&format!("raised to {raised};")]);
+    for value in ["first", "second", "third"] {
+        put(survivor, value).await;
+    }
+    let resumed = resume_watch(survivor, seen).await;
+    assert_eq!(
+        (resumed.canceled, resumed.compact_revision),
+        (true, raised),
+        "{resumed:?}"
+    );
+
+    // A new member must not rebuild the state from the old log, which lacks the change.
+    let mut newcomer = cluster.newcomer("n4");
+    add_member("n4", &newcomer.peer_url(), &survivor.url()).await;
+    newcomer.start_and_serve().await;
+    assert_eq!(all_keys(&newcomer).await, all_keys(survivor).await);
+    assert_eq!(resume_watch(&newcomer, seen).await.compact_revision, raised);
 }

@@ -25,6 +25,7 @@ use crate::found::check_complete;
 use crate::group::driver::nanos;
 use crate::group::membership::Member;
 use crate::host::peer::Myself;
+use crate::recover::check_finished;
 
 /// The opened data of a node.
 pub(crate) struct Opened<S> {
@@ -231,6 +232,7 @@ fn claim_directory(
 ) -> Result<Identity, StartError> {
     let dir = &config.data_dir;
     check_complete(disk, dir)?;
+    check_finished(disk, dir)?;
     let known = Identity::read(disk, dir)?;
     let is_new = known.is_none();
     if known.is_none_or(|known| !known.founded())

@@ -21,12 +21,15 @@
 //! # }
 //! ```
 
+mod amend;
+
 use std::fmt;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use quorate_base::{Disk, Index, LogId, NodeId, StateMachine, Term};
+use quorate_node::event::MachineOp;
 use quorate_node::{NodeConfig, Survey};
 use thiserror::Error;
 
@@ -36,6 +39,7 @@ use crate::error::StartError;
 use crate::group::membership::Membership;
 use crate::opened::{open_log, random, unusable};
 use crate::start::open_directory;
+pub(crate) use amend::check_finished;
 
 /// The data that one member still has.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -204,55 +208,135 @@ pub fn recover_on<S: StateMachine>(
     cluster: u64,
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
 ) -> Result<Recovered, RecoverError> {
-    let Examined {
-        mut identity,
-        survey,
-        remains,
-    } = examine(&disk, dir, open)?;
-    if remains.cluster != cluster {
-        return Err(RecoverError::NotConfirmed {
-            found: remains.cluster,
-            named: cluster,
-        });
+    let mut examined = examine(&disk, dir, open)?;
+    examined.confirm(cluster)?;
+    let recovered = examined.replace_cluster(&*disk, dir)?;
+    open_log(&mut examined.identity, &disk, dir)?;
+    if examined.interrupted.is_some() {
+        amend::unmark(&*disk).map_err(cannot_write(dir))?;
     }
-    let (first, _) = survey.begin_alone(remains.id);
-    let new_cluster = random().map_err(StartError::io("generate a random number"))?;
-    // From this write on, the directory belongs to the new cluster. The records of peers name the old one, so
-    // the next start ignores them.
-    identity
-        .replace_cluster(&*disk, new_cluster, first, &mut random)
-        .map_err(StartError::io(format!(
-            "write the identity file in {}",
-            dir.display()
-        )))?;
-    open_log(&mut identity, &disk, dir)?;
-    Ok(Recovered {
-        cluster: new_cluster,
-        id: remains.id,
-        first,
-        before: remains,
-    })
+    Ok(recovered)
 }
 
-struct Examined {
+/// Like [`recover`], and also changes the state with which the new cluster begins. For example, it may raise a
+/// counter beyond the values that the lost members may have handed out.
+///
+/// `amend` gets the state machine after it has applied the whole log. It records its change as the effect of
+/// one or more further entries of the same term, makes them durable, and returns the last of them. The log then
+/// starts after that entry.
+///
+/// After a crash or an error while writing, no node starts on the directory until this function or [`recover`]
+/// has been called again, with the same `cluster`. `amend` may then find its earlier change.
+///
+/// # Errors
+/// As [`recover`], those of `amend`, and if the member was stopped while it installed a snapshot.
+pub fn recover_and_amend<S: StateMachine>(
+    dir: &Path,
+    cluster: u64,
+    open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+    amend: impl FnOnce(S) -> io::Result<LogId>,
+) -> Result<Recovered, RecoverError> {
+    if !dir.is_dir() {
+        return Err(RecoverError::Nothing);
+    }
+    let (disk, _lock) = open_directory(dir)?;
+    recover_and_amend_on(disk, dir, cluster, open, amend)
+}
+
+/// Like [`recover_and_amend`], for the application's own disk, which must not be in use. `dir` only appears in
+/// errors.
+///
+/// # Errors
+/// As [`recover_and_amend`].
+pub fn recover_and_amend_on<S: StateMachine>(
+    disk: Arc<dyn Disk>,
+    dir: &Path,
+    cluster: u64,
+    open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+    amend: impl FnOnce(S) -> io::Result<LogId>,
+) -> Result<Recovered, RecoverError> {
+    let mut examined = examine(&disk, dir, open)?;
+    examined.confirm(cluster)?;
+    let [MachineOp::Level(level)] = examined.first_ops[..] else {
+        return Err(RecoverError::Open(StartError::Boot {
+            dir: dir.to_owned(),
+            why: "the member was stopped while it installed a snapshot: start it so that it finishes, stop \
+                  it, and run the recovery again"
+                .into(),
+        }));
+    };
+    amend::mark(&*disk, cluster).map_err(cannot_write(dir))?;
+    let recovered = examined.replace_cluster(&*disk, dir)?;
+    let (mut wal, log) = open_log(&mut examined.identity, &disk, dir)?;
+    let log = log.survey().map_err(unusable(dir))?;
+    let mut machine = examined.machine;
+    let amended = amend::apply_log(&mut machine, &wal, log.last, level)
+        .and_then(|()| amend(machine))
+        .map_err(StartError::io(format!("change the state in {}", dir.display())))?;
+    amend::compact(&mut wal, &log, amended)
+        .and_then(|()| amend::unmark(&*disk))
+        .map_err(cannot_write(dir))?;
+    Ok(recovered)
+}
+
+fn cannot_write(dir: &Path) -> impl FnOnce(io::Error) -> StartError {
+    StartError::io(format!("write to {}", dir.display()))
+}
+
+struct Examined<S> {
     identity: Identity,
     survey: Survey,
     remains: Remains,
+    machine: S,
+    /// What a start would ask of the state machine before it applies entries.
+    first_ops: Vec<MachineOp>,
+    interrupted: Option<amend::Interrupted>,
 }
 
-/// Opens everything as a start would, checks that it fits together, and closes it again.
+impl<S> Examined<S> {
+    fn confirm(&self, named: u64) -> Result<(), RecoverError> {
+        let found = self.remains.cluster;
+        let earlier = self.interrupted.as_ref().and_then(|earlier| earlier.cluster);
+        if named != found && Some(named) != earlier {
+            return Err(RecoverError::NotConfirmed { found, named });
+        }
+        Ok(())
+    }
+
+    /// From this write on, the directory belongs to the new cluster. The records of peers name the old one, so
+    /// the next start ignores them.
+    fn replace_cluster(&mut self, disk: &dyn Disk, dir: &Path) -> Result<Recovered, StartError> {
+        let id = self.remains.id;
+        let (first, _) = self.survey.begin_alone(id);
+        let cluster = random().map_err(StartError::io("generate a random number"))?;
+        self.identity
+            .replace_cluster(disk, cluster, first, &mut random)
+            .map_err(StartError::io(format!(
+                "write the identity file in {}",
+                dir.display()
+            )))?;
+        Ok(Recovered {
+            cluster,
+            id,
+            first,
+            before: self.remains.clone(),
+        })
+    }
+}
+
+/// Opens everything as a start would, and checks that it fits together.
 fn examine<S: StateMachine>(
     disk: &Arc<dyn Disk>,
     dir: &Path,
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
-) -> Result<Examined, RecoverError> {
+) -> Result<Examined<S>, RecoverError> {
     let mut identity = Identity::read(&**disk, dir)?
         .filter(Identity::founded)
         .ok_or(RecoverError::Nothing)?;
     Kind::OneGroup.claim(&**disk, dir, false)?;
     let id = identity.member();
-    let (_wal, boot) = open_log(&mut identity, disk, dir)?;
-    let survey = boot.survey().map_err(unusable(dir))?;
+    let (mut wal, mut boot) = open_log(&mut identity, disk, dir)?;
+    let mut survey = boot.survey().map_err(unusable(dir))?;
     if survey.config.voters.is_empty() {
         return Err(match identity.joins() {
             true => RecoverError::NeverJoined(id),
@@ -260,11 +344,20 @@ fn examine<S: StateMachine>(
         });
     }
     let machine = open(disk.clone()).map_err(StartError::Machine)?;
+    let applied = machine.applied();
+    let interrupted = amend::interrupted(&**disk, dir)?;
+    if interrupted.is_some() && applied.index > survey.last.index {
+        // The state was amended, but the log does not show that yet.
+        amend::compact(&mut wal, &survey, applied).map_err(cannot_write(dir))?;
+        drop(wal);
+        boot = open_log(&mut identity, disk, dir)?.1;
+        survey = boot.survey().map_err(unusable(dir))?;
+    }
     // The node never runs. This is only for the checks.
     let config = NodeConfig::new(id, 1, 1);
-    boot.finish(config, None, machine.applied(), machine.durable())
+    let (_, first_ops) = boot
+        .finish(config, None, applied, machine.durable())
         .map_err(unusable(dir))?;
-    let applied = machine.applied();
     let remains = Remains {
         cluster: identity.cluster(),
         id,
@@ -280,5 +373,8 @@ fn examine<S: StateMachine>(
         identity,
         survey,
         remains,
+        machine,
+        first_ops,
+        interrupted,
     })
 }

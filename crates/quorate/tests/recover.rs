@@ -167,6 +167,54 @@ async fn a_crash_during_a_recovery_leaves_the_old_cluster_or_the_new() {
 }
 
 #[tokio::test]
+async fn after_a_crash_while_amending_no_node_starts_without_the_change() {
+    let (cluster, id) = remains().await;
+    let dir = cluster.dirs[&id].path();
+    let before = recover::inspect(dir, Sum::open).unwrap();
+    let amend = |mut machine: Sum| {
+        let last = machine.applied();
+        let at = LogId::new(last.term.0, last.index.0 + 1);
+        machine.apply(at, &add(1000));
+        machine.job(true).expect("there is something to save")().map(|()| at)
+    };
+    let recover = |disk| recover::recover_and_amend_on(disk, dir, CLUSTER, Sum::open, amend);
+    let mut refused = 0;
+    for operations in 0.. {
+        let medium = CrashDisk::over(copy(dir), operations);
+        medium.cut_power_after(operations);
+        let result = recover(medium.mount().unwrap());
+        let cut = medium.is_off();
+        assert!(cut || result.is_ok(), "{result:?}");
+        medium.power_off().unwrap();
+
+        let disk = medium.mount().unwrap();
+        if disk.list().unwrap().contains(&"quorate-recovering".to_owned()) {
+            assert!(cut, "what was reported done is undone");
+            let resources = Resources {
+                disk: Some(disk.clone()),
+                ..Resources::default()
+            };
+            let error = start_with(alone(dir), resources, Sum::open).await.unwrap_err();
+            assert!(error.to_string().contains("run the recovery again"), "{error}");
+            refused += 1;
+            recover(disk.clone()).unwrap();
+        }
+        let after = recover::inspect_on(disk.clone(), dir, Sum::open).unwrap();
+        if after.cluster == CLUSTER {
+            assert!(cut && after == before, "{after:?}");
+        } else {
+            assert_eq!((after.applied, after.uncommitted()), (after.last_log, 0));
+            let sum = Sum::open(disk).unwrap().sum;
+            assert!(sum == 1015 || (cut && sum == 2015), "{sum} after {operations}");
+        }
+        if !cut {
+            break;
+        }
+    }
+    assert!(refused > 10, "{refused}");
+}
+
+#[tokio::test]
 async fn a_directory_without_data_is_not_recovered() {
     let dir = TempDir::new();
     let nothing = recover::inspect(&dir.path().join("absent"), Sum::open).unwrap_err();

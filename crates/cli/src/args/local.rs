@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use crate::snapshot::args::BumpArgs;
+
 /// `quorate cert …`
 #[derive(Debug, Subcommand)]
 pub enum CertCommand {
@@ -71,13 +73,17 @@ pub enum DebugCommand {
 #[command(after_help = "\
 Examples:
   quorate recover --data-dir n1.data --dry-run
-  quorate recover --data-dir n1.data
+  quorate recover --data-dir n1.data \\
+    --bump-revision 1000000000 --mark-compacted
 
 Turns the data directory of a surviving member into a new single-member cluster. Stop the server first. \
 The command shows what the directory contains and asks you to confirm with the cluster ID.
 
 Writes that are missing from this member's log are lost permanently, even if they were acknowledged. The \
-other members must be added again with empty data directories.")]
+other members must be added again with empty data directories.
+
+If clients watch keys or cache revisions, as Kubernetes does, use --bump-revision and --mark-compacted. \
+Otherwise the new cluster reuses the revisions of lost writes, and those clients miss changes without an error.")]
 pub struct RecoverArgs {
     /// Data directory of a surviving member
     #[arg(long, value_name = "DIR")]
@@ -88,6 +94,9 @@ pub struct RecoverArgs {
     /// Skip the prompt by giving the current cluster ID, in hexadecimal
     #[arg(long, value_name = "CLUSTER_ID", value_parser = cluster_id)]
     pub confirm: Option<u64>,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub bump: BumpArgs,
 }
 
 /// `quorate demo`

@@ -28,7 +28,7 @@ pub const IDENTITY: &str = "identity";
 /// The file that a running server has locked.
 pub const LOCK: &str = "LOCK";
 /// The files that a server may write into the node's directory, besides the segments of the log.
-const NODE_FILES: [&str; 25] = [
+const NODE_FILES: [&str; 26] = [
     LOCK,
     IDENTITY,
     "identity.new",
@@ -41,6 +41,7 @@ const NODE_FILES: [&str; 25] = [
     "journal.old",
     "peers",
     "peers.new",
+    "quorate-recovering",
     "refused",
     "refused.new",
     "store",
