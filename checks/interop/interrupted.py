@@ -3,9 +3,9 @@
 
 Usage: interrupted.py [--required] QUORATE [ETCD] [--points N]
 A snapshot and a backup are restored, a data directory of ETCD is imported, and a live ETCD is copied and replaced. Each command is killed at
-one call after another, or finds the disk full from there on. Then the same command runs again, and must make what it makes undisturbed, or
-say that it was done already. Ends with exit code 1 if a member serves anything else, or if most faults hit nothing. With --required it also
-fails where nothing can be traced.
+one call after another, or finds the disk full from there on. No server may start on what it leaves, unless that is complete. Then the same
+command runs again, and must make what it makes undisturbed, or say that it was done already.
+Ends with exit code 1 if a member serves anything else, or if most faults hit nothing. With --required it also fails where nothing can be traced.
 """
 
 import argparse
@@ -28,6 +28,7 @@ from targets import Cluster
 CALLS = "mkdir,mkdirat,write,pwrite64,pwritev,fsync,fdatasync,ftruncate,fallocate,rename,renameat,renameat2,unlink,unlinkat"
 # Those that need room.
 ROOM = "mkdir,mkdirat,pwrite64,pwritev,ftruncate,fallocate"
+FAULTS = [("signal=SIGKILL", CALLS), ("error=ENOSPC", ROOM)]
 DONE_BEFORE = "already"
 # Seconds for one command.
 PATIENCE = 120
@@ -76,7 +77,7 @@ class Interrupted:
         self.quorate, self.scratch, self.points = quorate, scratch, points
         self.passed, self.failures = 0, []
 
-    def run(self, name: str, words: list[str], expected: dict[str, object]) -> None:
+    def run(self, name: str, words: list[str], expected: dict[str, object], faults: list[tuple[str, str]]) -> None:
         """Interrupts a command that takes `--data-dir`, with each fault at each point."""
         dir, trace = f"{self.scratch}/made", f"{self.scratch}/trace"
         command = [self.quorate, *words, "--data-dir", dir]
@@ -90,19 +91,19 @@ class Interrupted:
             shutil.rmtree(dir, ignore_errors=True)
             first = subprocess.run(["strace", "-f", *fault, "-o", trace, *command], capture_output=True, text=True, timeout=PATIENCE)
             with open(trace) as lines:
-                hit = "INJECTED" in lines.read() or first.returncode < 0
+                hit = "INJECTED" in lines.read() or first.returncode != 0
+            self.check_refused(where, dir)
             if hit and "ENOSPC" in where and (first.returncode == 0 or not re.search("full|space", first.stderr)):
                 self.failures.append(f"{where}: ended with {first.returncode}, {first.stderr.strip()}")
             else:
                 self.check(where, command, dir, expected)
             return hit
 
-        self.inject(name, trace, attempt)
+        self.inject(name, trace, attempt, faults)
 
-    def inject(self, name: str, trace: str, attempt: Callable[[str, list[str]], bool]) -> None:
+    def inject(self, name: str, trace: str, attempt: Callable[[str, list[str]], bool], faults: list[tuple[str, str]]) -> None:
         """Makes an attempt with each fault at each point of an undisturbed run. An attempt gets options of strace, and says whether the fault hit."""
-        faults = [(fault, kinds, calls(trace, kinds)) for fault, kinds in [("signal=SIGKILL", CALLS), ("error=ENOSPC", ROOM)]]
-        for fault, kinds, last in faults:
+        for fault, kinds, last in [(fault, kinds, calls(trace, kinds)) for fault, kinds in faults]:
             hits, points = 0, spread(last, self.points)
             for point in points:
                 when = f"{point}+" if "error" in fault else str(point)
@@ -111,6 +112,17 @@ class Interrupted:
             print(f"{name}, {fault}: {last} calls, hit at {hits} of {len(points)}", flush=True)
             if hits <= len(points) // 2:
                 self.failures.append(f"{name}, {fault}: most faults hit nothing")
+
+    def check_refused(self, where: str, dir: str) -> None:
+        """No server starts on an incomplete directory. The first call creates the directory, so a fault there leaves no trace."""
+        if " at call 1 of " in where or (os.path.exists(f"{dir}/identity") and not os.path.exists(f"{dir}/quorate-unfinished")):
+            return
+        try:
+            with member([self.quorate, "serve"], dir):
+                self.failures.append(f"{where}: a server starts on the incomplete directory")
+        except RuntimeError as error:
+            if "incomplete restore" not in str(error):
+                self.failures.append(f"{where}: {error}")
 
     def check(self, where: str, command: list[str], dir: str, expected: dict[str, object]) -> None:
         again = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)
@@ -177,11 +189,12 @@ class Moves:
         self.begin()
         if failure := self.start("-e", f"trace={CALLS}"):
             raise RuntimeError(f"migrate: {failure}")
-        self.every.inject("migrate", self.trace, self.attempt)
+        self.every.inject("migrate", self.trace, self.attempt, FAULTS)
 
     def attempt(self, where: str, fault: list[str]) -> bool:
         self.begin()
         first = self.start(*fault)
+        self.every.check_refused(where, self.dir)
         if first and "ENOSPC" in where and not re.search("full|space", first):
             self.every.failures.append(f"{where}: {first}")
         elif failure := self.start():
@@ -209,8 +222,9 @@ def main() -> None:
             fill(endpoint, random.Random(1), 300)
             expected = everything(endpoint)
             subprocess.run([quorate, "snapshot", "save", snapshot, "--endpoints", endpoint], check=True, capture_output=True)
-        every.run("snapshot restore", ["snapshot", "restore", snapshot], expected)
-        every.run("restore", ["restore", "--from", backups], expected)
+        every.run("snapshot restore", ["snapshot", "restore", snapshot], expected, FAULTS)
+        # Only this command handles the signal, to remove its download.
+        every.run("restore", ["restore", "--from", backups], expected, [*FAULTS, ("signal=SIGTERM", CALLS)])
         if args.etcd:
             with Cluster("etcd", [os.path.abspath(args.etcd)]) as cluster:
                 fill(cluster.endpoints[0], random.Random(2), 300)
@@ -219,7 +233,7 @@ def main() -> None:
                 for process in cluster.processes:
                     process.kill()
                     process.wait()
-                every.run("import", ["import", "--from-etcd", f"{cluster.dir}/n1"], expected)
+                every.run("import", ["import", "--from-etcd", f"{cluster.dir}/n1"], expected, FAULTS)
     print("\n".join(every.failures))
     print(f"{every.passed} passed, {len(every.failures)} failed")
     raise SystemExit(1 if every.failures else 0)

@@ -2,10 +2,12 @@
 //! may use it, and what must change in it before a server starts.
 
 mod convert;
+mod default;
 mod foreign;
 mod layout;
 mod nest;
 mod owner;
+pub mod pending;
 mod permissions;
 mod steps;
 
@@ -24,6 +26,7 @@ use crate::flags::{Program, Values};
 use crate::output::shell_word;
 use crate::settings::Settings;
 
+pub use default::{Elsewhere, find_elsewhere};
 pub use layout::Layout;
 pub use owner::reconcile;
 pub use permissions::restrict_permissions;
@@ -68,6 +71,13 @@ pub enum DataDirError {
         .0.display()
     )]
     Unfinished(PathBuf),
+    #[error(
+        "the data directory {} is reserved by an incomplete restore, import or migration; run that command \
+         again. To start without its data, delete {}",
+        dir.display(),
+        evidence.display()
+    )]
+    Pending { dir: PathBuf, evidence: PathBuf },
     #[error("cannot convert the etcd data in the data directory: {0}")]
     Convert(SnapshotError),
     #[error("the data directory {} contains etcd data. {how}", dir.display())]
@@ -126,12 +136,23 @@ pub fn node_dir(dir: &Path) -> Result<PathBuf, DataDirError> {
     Layout::of(dir)?.node_dir(dir, Program::Quorate)
 }
 
-/// Completes a change of the layout that a crash has interrupted. Returns the layout afterwards.
+/// Deals with whatever was interrupted, before a server starts: completes a change of the layout, and refuses a
+/// directory that a restore has not filled. Returns the layout afterwards.
 pub fn resume(dir: &Path) -> Result<Layout, DataDirError> {
-    match Layout::of(dir)? {
-        Layout::Moving | Layout::Converting => change(dir, Ok),
-        layout => Ok(layout),
+    let layout = Layout::of(dir)?;
+    match layout {
+        Layout::Moving | Layout::Converting => return change(dir, Ok),
+        Layout::Empty => {
+            if let Some(evidence) = pending::evidence(dir)? {
+                let dir = dir.to_owned();
+                return Err(DataDirError::Pending { dir, evidence });
+            }
+        }
+        // If the restore is unfinished, the node's directory has a marker of its own.
+        Layout::Flat | Layout::Nested => pending::unmark(dir),
+        Layout::Etcd => {}
     }
+    Ok(layout)
 }
 
 /// Makes the directory ready for a server with these settings. Returns the directory with the node's files.

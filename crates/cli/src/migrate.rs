@@ -7,6 +7,7 @@ mod report;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use quorate_backup::migrate::{Migration, Peer, SourceCluster, Target, check_source};
@@ -15,7 +16,8 @@ use quorate_server::{Address, ServerConfig, raise_descriptor_limit};
 
 use crate::args::ServerArgs;
 use crate::client::{Cluster, Failure};
-use crate::flags::Program;
+use crate::data_dir::pending;
+use crate::flags::{Action, Program, Values};
 use crate::gateway::without_scheme;
 use crate::serve::{self, Start};
 use args::MigrateArgs;
@@ -38,6 +40,13 @@ pub fn run(args: &MigrateArgs) -> Result<(), Failure> {
         .build()
         .map_err(|error| Failure::refused(format!("cannot start: {error}")))?;
     let mut problems = Problems::default();
+    // The server removes the marker after the switchover.
+    if let Ok(values) = Values::parse(args.serve.clone(), serve::environment()?)
+        && values.action == Action::Run
+        && !values.get("data-dir").is_empty()
+    {
+        problems.record(pending::mark(Path::new(values.get("data-dir"))).map_err(Failure::from));
+    }
     let founder = match problems.record(serve::start_of(args.serve.clone())) {
         Some(Start::Founder(config, peer_addresses)) => Some((target_of(&config), config, peer_addresses)),
         Some(start) => {

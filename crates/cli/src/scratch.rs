@@ -7,7 +7,6 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use quorate::DirDisk;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::client::{Failure, signals};
@@ -17,22 +16,20 @@ use crate::{data_dir, output};
 const PREFIX: &str = ".quorate-restore-";
 
 /// A new directory for this process alone. It is removed at the end, also by Ctrl-C.
-pub struct Scratch(pub PathBuf, Held);
+pub struct Scratch(pub PathBuf, #[expect(dead_code, reason = "only dropped")] Held);
 
 struct Held {
     /// Tells the directory from one that a killed process has left.
     _lock: File,
-    /// The data directory, if it was created for this one.
-    created: Option<PathBuf>,
 }
 
 impl Scratch {
-    /// Makes it in the data directory that a restore is about to fill, after checking that the restore may.
+    /// Makes it in the data directory that a restore is about to fill, after marking that directory and
+    /// checking that the restore may.
     pub fn in_data_dir(dir: &Path) -> Result<Scratch, Failure> {
+        data_dir::pending::mark(dir)?;
         data_dir::check_restore(dir)?;
-        let created = (!dir.exists()).then(|| dir.to_owned());
-        let made = DirDisk::open(dir).and_then(|_| Scratch::create(dir, created));
-        let scratch = made.map_err(|error| cannot_write(dir, &error))?;
+        let scratch = Scratch::in_directory(dir)?;
         remove_leftovers(dir);
         Ok(scratch)
     }
@@ -47,7 +44,7 @@ impl Scratch {
         };
         let others = [std::env::current_dir().ok(), std::env::home_dir()];
         for parent in others.into_iter().flatten() {
-            if let Ok(scratch) = Scratch::create(&parent, None) {
+            if let Ok(scratch) = Scratch::create(&parent) {
                 let shown = output::readable(parent.as_os_str().as_encoded_bytes());
                 eprintln!("quorate: {} is not writable: using {shown}", temp.display());
                 remove_leftovers(&parent);
@@ -62,28 +59,28 @@ impl Scratch {
 
     /// Makes it in `parent`.
     pub fn in_directory(parent: &Path) -> Result<Scratch, Failure> {
-        Scratch::create(parent, None).map_err(|error| cannot_write(parent, &error))
+        Scratch::create(parent).map_err(|error| cannot_write(parent, &error))
     }
 
-    fn create(parent: &Path, created: Option<PathBuf>) -> io::Result<Scratch> {
+    fn create(parent: &Path) -> io::Result<Scratch> {
         // In a container, process ids repeat.
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let (process, time) = (std::process::id(), since.unwrap_or_default().as_nanos());
         let path = parent.join(format!("{PREFIX}{process}-{time}"));
         fs::DirBuilder::new().mode(0o700).create(&path)?;
-        let _lock = lock(&path).inspect_err(|_| remove(&path, created.as_deref()))?;
-        let (scratch, data_dir) = (path.clone(), created.clone());
+        let _lock = lock(&path).inspect_err(|_| remove(&path))?;
+        let scratch = path.clone();
         signals::on_each(move |signal| {
-            remove(&scratch, data_dir.as_deref());
+            remove(&scratch);
             std::process::exit(128 + signal.as_raw_value());
         });
-        Ok(Scratch(path, Held { _lock, created }))
+        Ok(Scratch(path, Held { _lock }))
     }
 }
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        remove(&self.0, self.1.created.as_deref());
+        remove(&self.0);
     }
 }
 
@@ -96,22 +93,24 @@ pub fn leftovers(parent: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in entries {
         let entry = entry?;
-        if entry
-            .file_name()
-            .as_encoded_bytes()
-            .starts_with(PREFIX.as_bytes())
-        {
+        if entry.file_name().to_str().is_some_and(is_scratch) {
             found.push(entry.path());
         }
     }
     Ok(found)
 }
 
+/// Whether [`Scratch::create`] gives such names.
+fn is_scratch(name: &str) -> bool {
+    let numbers = name.strip_prefix(PREFIX);
+    numbers.is_some_and(|numbers| numbers.split('-').all(|number| number.parse::<u128>().is_ok()))
+}
+
 /// Frees the space of scratch directories whose processes were killed.
 fn remove_leftovers(parent: &Path) {
     for path in leftovers(parent).unwrap_or_default() {
         if let Ok(_lock) = lock(&path) {
-            remove(&path, None);
+            remove(&path);
         }
     }
 }
@@ -122,11 +121,9 @@ fn lock(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-fn remove(path: &Path, created: Option<&Path>) {
+fn remove(path: &Path) {
     // If it cannot be removed, its name tells the operator what it is.
     let _ = fs::remove_dir_all(path);
-    // This fails, as it should, if the restore has written something.
-    let _ = created.map(fs::remove_dir);
 }
 
 fn cannot_write(parent: &Path, error: &io::Error) -> Failure {

@@ -104,7 +104,7 @@ fn the_directory_with_the_most_recent_log_is_used() {
 }
 
 #[test]
-fn problems_are_reported_together_and_nothing_is_created() {
+fn problems_are_reported_together_and_nothing_is_imported() {
     let dir = fresh_dir("import-zookeeper-problems");
     let [data, logs] = split_copy(dir.path());
     let target = dir.path().join("target");
@@ -131,5 +131,5 @@ fn problems_are_reported_together_and_nothing_is_created() {
     fs::write(&log, bytes).unwrap();
     let parts = [text(&log), "offset 16", "checksum", "another server's directory"];
     ends(&import_with(&["--data-log-dir", text(&logs)]), 1, &parts);
-    assert!(!target.exists());
+    crate::snapshots::assert_only_marked(&target);
 }

@@ -4,6 +4,7 @@ use std::fs;
 use std::net::TcpListener;
 
 use crate::common::{self, Server, quorate};
+use crate::snapshots::assert_only_marked;
 
 /// Checks that `migrate` from one server to the other ends with this reason.
 fn refuses_to_move(old: &Server, new: &Server, why: &str) {
@@ -33,7 +34,7 @@ async fn a_cluster_of_quorate_is_moved_by_replacing_its_members() {
     let data = dir.path().join("new");
     new.add_flag(&format!("--data-dir={}", data.display()));
     refuses_to_move(&old, &new, "add the new members with `quorate member add`");
-    assert!(!data.exists(), "nothing was copied");
+    assert_only_marked(&data);
 }
 
 #[tokio::test]
@@ -45,7 +46,7 @@ async fn quorate_is_recognised_on_a_port_without_metrics() {
     let data = dir.path().join("new");
     new.add_flag(&format!("--data-dir={}", data.display()));
     refuses_to_move(&old, &new, "add the new members with `quorate member add`");
-    assert!(!data.exists(), "nothing was copied");
+    assert_only_marked(&data);
 }
 
 #[tokio::test]
@@ -89,7 +90,7 @@ async fn all_problems_of_a_migration_are_reported_at_once() {
 }
 
 #[test]
-fn what_cannot_work_is_said_before_anything_is_made() {
+fn what_cannot_work_is_said_before_anything_is_copied() {
     let dir = common::fresh_dir("no-migration");
     let (data, used) = (dir.path().join("data"), dir.path().join("used"));
     fs::create_dir(&used).expect("a directory");
@@ -129,7 +130,7 @@ fn what_cannot_work_is_said_before_anything_is_made() {
             "{args:?}: {said}"
         );
     }
-    assert!(!data.exists());
+    assert_only_marked(&data);
 }
 
 #[test]

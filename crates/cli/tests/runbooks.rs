@@ -453,9 +453,30 @@ async fn restores_write_only_inside_the_data_directory() {
     }
 
     ends(&run(&[&restore[..], &["--at", "1000"]].concat()), 1, &[]);
-    assert!(!data_dir.exists(), "a failed restore leaves nothing");
+    crate::snapshots::assert_only_marked(&data_dir);
+    copy(
+        &fixture("used/member/snap"),
+        &data_dir.join(".quorate-restore-notes"),
+    );
     copy(&fixture("used/member/snap"), &data_dir.join(".quorate-restore-1"));
     ends(&run(&restore), 0, &[]);
-    let left = names(&data_dir);
-    assert!(!left.iter().any(|name| name.starts_with('.')), "{left:?}");
+    let mut left = names(&data_dir);
+    left.retain(|name| name.starts_with('.'));
+    assert_eq!(left, [".quorate-restore-notes"]);
+}
+
+#[tokio::test]
+async fn a_member_whose_directory_is_moved_away_stops_and_is_not_restarted() {
+    let dir = fresh_dir("moved-away");
+    let mut server = Server::single(dir.path(), &[]);
+    serve_as_etcd(&mut server).await;
+    put(&server, "kept").await;
+    let (member, aside) = (server.data_dir.join("member"), dir.path().join("aside"));
+    fs::rename(&member, &aside).expect("moved away");
+    assert_eq!(server.wait_for_end().await.code(), Some(5));
+    says(&server.log_text(), &[text(&member), "deleted, moved or replaced"]);
+
+    fs::rename(&aside, &member).expect("put back");
+    serve_as_etcd(&mut server).await;
+    assert_eq!(value(&server).await, "kept");
 }

@@ -5,11 +5,14 @@ use crate::common;
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
 
 use common::load::all_keys;
-use common::{Cluster, Server, add_member, quorate, quorate_ok, wait_for};
+use common::{Cluster, Process, Server, add_member, quorate, quorate_ok, refuses, wait_for};
+use rustix::process::Signal;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_saved_cluster_begins_again_with_three_members_and_grows() {
@@ -148,12 +151,13 @@ fn restore<'a>(file: &'a str, server: &'a Server) -> Vec<&'a str> {
 }
 
 #[test]
-fn a_snapshot_that_cannot_be_used_is_refused_and_nothing_is_made() {
+fn a_snapshot_that_cannot_be_used_is_refused_and_nothing_is_restored() {
     let dir = common::fresh_dir("no-snapshot");
     let (file, data) = (dir.path().join("backup.db"), dir.path().join("data"));
     fs::write(&file, "not a database").expect("written");
     let (file, data_dir) = (file.to_str().expect("text"), data.to_str().expect("text"));
-    let restore = ["snapshot", "restore", file, "--data-dir", data_dir];
+    let target = format!("--data-dir={data_dir}");
+    let restore = ["snapshot", "restore", file, &target];
     for (args, code, why) in [
         (&restore[..], 1, "not an etcd database"),
         (&["snapshot", "status", "absent.db"], 1, "No such file"),
@@ -168,9 +172,18 @@ fn a_snapshot_that_cannot_be_used_is_refused_and_nothing_is_made() {
             2,
             "--mark-compacted",
         ),
-        (&["import", "--from-etcd", data_dir], 1, "No such file"),
+        (&["import", "--from-etcd", "absent", &target], 1, "No such file"),
         (
-            &["import", "--from-etcd", "a", "--from-etcd", "b", "--wal-dir", "c"],
+            &[
+                "import",
+                "--from-etcd",
+                "a",
+                "--from-etcd",
+                "b",
+                "--wal-dir",
+                "c",
+                &target,
+            ],
             2,
             "goes with one directory",
         ),
@@ -182,5 +195,92 @@ fn a_snapshot_that_cannot_be_used_is_refused_and_nothing_is_made() {
             "{args:?}: {said}"
         );
     }
-    assert!(!data.exists());
+    assert_only_marked(&data);
+}
+
+/// Checks that a failed command has left nothing in a data directory but the marker that keeps servers out.
+#[track_caller]
+pub fn assert_only_marked(dir: &Path) {
+    let entries = fs::read_dir(dir).expect("a directory");
+    let names: Vec<_> = entries
+        .map(|entry| entry.expect("an entry").file_name())
+        .collect();
+    assert_eq!(names, [".quorate-restore-pending"]);
+}
+
+#[tokio::test]
+async fn no_server_starts_after_a_failed_restore_until_one_succeeds() {
+    let dir = common::fresh_dir("failed-restore");
+    let mut server = Server::single(dir.path(), &[]);
+    server.start_and_serve().await;
+    quorate_ok(&["put", "a", "kept", "--endpoints", &server.url()]);
+    let [file, absent] = ["backup.db", "absent"].map(|name| dir.path().join(name).display().to_string());
+    quorate_ok(&["snapshot", "save", &file, "--endpoints", &server.url()]);
+    server.kill();
+
+    let (restore, closed) = (
+        restore(&file, &server),
+        format!("127.0.0.1:{}", common::free_port()),
+    );
+    let member = &restore[3..];
+    let flags: Vec<&str> = server.flags().iter().map(String::as_str).collect();
+    for (command, flags) in [
+        (&["snapshot", "restore", &absent][..], member),
+        (&["restore", "--from", &absent], member),
+        (&["import", "--from-etcd", &absent], member),
+        (&["import", "--from-zookeeper", &absent], member),
+        (&["migrate", "--from", &closed, "--"], &flags),
+    ] {
+        fs::remove_dir_all(&server.data_dir).expect("removed");
+        assert!(!quorate(&[command, flags].concat(), None).status.success());
+        refuses(
+            server.flags(),
+            1,
+            &["incomplete restore", ".quorate-restore-pending"],
+        )
+        .await;
+    }
+
+    quorate_ok(&restore);
+    assert!(!server.data_dir.join(".quorate-restore-pending").exists());
+    // The server's directory is in the volume, and the restore went to the volume itself.
+    let inside = [format!(
+        "--data-dir={}",
+        server.data_dir.join("quorate").display()
+    )];
+    refuses(
+        &[server.flags(), &inside].concat(),
+        1,
+        &["contains no member data, but"],
+    )
+    .await;
+    server.start_and_serve().await;
+    assert_eq!(all_keys(&server).await["a"].value, "kept");
+}
+
+#[tokio::test]
+async fn no_server_starts_after_a_signal_during_a_download() {
+    let dir = common::fresh_dir("interrupted-download");
+    let server = Server::single(dir.path(), &[]);
+    for signal in [Signal::TERM, Signal::INT, Signal::KILL] {
+        // An object store that never answers.
+        let store = TcpListener::bind("127.0.0.1:0").expect("a port");
+        store.set_nonblocking(true).expect("a socket");
+        let mut command = Command::new(common::QUORATE);
+        command
+            .args(["restore", "--from", "s3://bucket/path", "--data-dir"])
+            .arg(&server.data_dir)
+            .env_clear()
+            .env(
+                "AWS_ENDPOINT",
+                format!("http://{}", store.local_addr().expect("an address")),
+            )
+            .envs([("AWS_ACCESS_KEY_ID", "dummy"), ("AWS_SECRET_ACCESS_KEY", "dummy")]);
+        let mut restore = Process(command.spawn().expect("it starts"));
+        let _request = wait_for("a request", async || store.accept().ok()).await;
+        restore.signal(signal);
+        wait_for("its end", async || restore.0.try_wait().expect("a status")).await;
+        refuses(server.flags(), 1, &["incomplete restore"]).await;
+        fs::remove_dir_all(&server.data_dir).expect("removed");
+    }
 }

@@ -130,7 +130,8 @@ async fn the_command_that_a_server_prints_takes_over_the_data_of_etcd() {
     }
 
     let around = around.to_str().expect("text");
-    let refused = quorate(&["import", "--from-etcd", around], None);
+    let target = format!("--data-dir={}", dir.path().join("refused").display());
+    let refused = quorate(&["import", "--from-etcd", around, &target], None);
     let said = String::from_utf8_lossy(&refused.stderr);
     let right = format!("use {}", etcds.display());
     assert!(

@@ -3,11 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
-use super::DataDirError;
 use super::layout::{IDENTITY, Layout, MEMBER, NODE, is_segment};
+use super::{DataDirError, pending};
+use crate::etcd_dir;
 use crate::flags::{Program, Values};
 use crate::settings::Settings;
-use crate::{etcd_dir, scratch};
 
 /// Checks the directory of a server that has no data. Files that this server writes to (`--log-outputs`, or
 /// redirected standard output and standard error) do not count.
@@ -21,8 +21,8 @@ pub fn check_new(layout: Layout, values: &Values, settings: &Settings) -> Result
     if let Some(found) = etcd_dir::at(dir).map_err(unreadable())? {
         return Err(etcds(&found));
     }
-    if !scratch::leftovers(dir).map_err(unreadable())?.is_empty() {
-        return Err(DataDirError::Unfinished(dir.clone()));
+    if !settings.joins {
+        check_parent(dir)?;
     }
     let mut found = entries(dir, layout)?;
     let real = |path: &Path| path.canonicalize().ok();
@@ -73,6 +73,31 @@ pub fn check_new(layout: Layout, values: &Values, settings: &Settings) -> Result
         dir: dir.clone(),
         names: first_few(dir, &found),
     })
+}
+
+/// Refuses a new member inside the data directory of another. A restore to the mount point of a volume leads to
+/// that, if the server uses a directory in the volume.
+fn check_parent(dir: &Path) -> Result<(), DataDirError> {
+    let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) else {
+        return Ok(());
+    };
+    // The parent need not be readable, and may have unrelated files.
+    let has_member = |node_dir: PathBuf| {
+        [IDENTITY, "boots"]
+            .iter()
+            .all(|file| node_dir.join(file).exists())
+    };
+    if has_member(parent.to_owned()) || has_member(parent.join(MEMBER).join(NODE)) {
+        return Err(DataDirError::WrongLevel {
+            dir: dir.to_owned(),
+            data: parent.to_owned(),
+            meant: parent.to_owned(),
+        });
+    }
+    if quorate::is_unfinished(parent) || pending::is_marked(parent).unwrap_or(false) {
+        return Err(DataDirError::Unfinished(parent.to_owned()));
+    }
+    Ok(())
 }
 
 /// Refuses a path that is one level off: `dir` has the data directory of a member in it, or is its `member`.

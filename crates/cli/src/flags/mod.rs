@@ -15,10 +15,13 @@ pub mod value;
 mod yaml;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 pub use errors::FlagErrors;
 pub use help::help;
 use table::{Flag, TABLE};
+
+use crate::data_dir::{Elsewhere, find_elsewhere};
 
 /// Where a value came from. Messages name the flag accordingly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,18 +72,34 @@ impl Values {
     /// Gives the flags that were not set the defaults that they have under this name of the program.
     pub fn run_as(&mut self, program: Program) {
         self.program = program;
-        if program == Program::Quorate {
-            return;
-        }
-        if self.get("quota-backend-bytes").parse() == Ok(0) {
+        let as_etcd = program == Program::Etcd;
+        if as_etcd && self.get("quota-backend-bytes").parse() == Ok(0) {
             let etcds = (2_u64 << 30).to_string();
             self.set.insert("quota-backend-bytes", (etcds, Origin::Flag));
         }
-        if !self.is_set("data-dir") || self.get("data-dir").is_empty() {
-            let dir = format!("{}.etcd", self.get("name"));
-            self.remarks.push(format!("--data-dir is not set; using {dir}"));
-            self.set.insert("data-dir", (dir, Origin::Flag));
+        if !self.is_set("data-dir") || (as_etcd && self.get("data-dir").is_empty()) {
+            self.choose_data_dir();
         }
+    }
+
+    fn choose_data_dir(&mut self) {
+        let name = self.get("name");
+        let default = match self.program {
+            Program::Quorate => self.get("data-dir").to_owned(),
+            Program::Etcd => format!("{name}.etcd"),
+        };
+        let (dir, detail) = match find_elsewhere(Path::new("."), &default, name) {
+            None if self.program == Program::Quorate => return,
+            None => (default, String::new()),
+            Some(Elsewhere::Only(dir)) => (dir, format!(" because {default} contains no member data")),
+            Some(Elsewhere::Also(other)) => (
+                default,
+                format!(" and ignoring the data in {other}, which --data-dir {other} would select"),
+            ),
+        };
+        self.remarks
+            .push(format!("--data-dir is not set; using {dir}{detail}"));
+        self.set.insert("data-dir", (dir, Origin::Flag));
     }
 
     /// Whether the values come from a configuration file. Flags and variables do not count then.

@@ -14,7 +14,7 @@ use crate::args::{Form, WriteOut};
 use crate::client::etcdctl::text;
 use crate::client::progress::{Done, Progress};
 use crate::client::{Cluster, Failure};
-use crate::data_dir::{self, Layout};
+use crate::data_dir::{self, Layout, pending};
 use crate::flags::{Program, Values};
 use crate::migrate::preflight::open_import;
 use crate::program_name::{runs_as_etcd_tool, runs_as_etcdctl};
@@ -161,6 +161,7 @@ fn verify(args: &VerifyArgs) -> Result<(), Failure> {
 }
 
 fn restore(args: RestoreArgs) -> Result<(), Failure> {
+    pending::mark(&args.member.data_dir())?;
     if args.wal_dir.is_some() {
         eprintln!("quorate: --wal-dir has no effect: the write-ahead log is stored in the data directory");
     }
@@ -174,8 +175,11 @@ fn restore(args: RestoreArgs) -> Result<(), Failure> {
 
 /// `quorate import`
 pub fn import(args: ImportArgs) -> Result<(), Failure> {
+    let dir = args.member.data_dir();
+    let directory = pending::mark(&dir)
+        .and_then(|()| data_dir::check_restore(&dir))
+        .err();
     let flags = config_of(&args.member).err();
-    let directory = data_dir::check_restore(&args.member.data_dir()).err();
     let of_member = flags.into_iter().chain(directory.map(Failure::from));
     if !args.from_zookeeper.is_empty() {
         return zookeeper::import(&args, of_member);
@@ -237,7 +241,7 @@ pub fn config_of(args: &FounderArgs) -> Result<ServerConfig, Failure> {
     Ok(serve::server_config(settings, None))
 }
 
-/// Says what was made, and what comes next.
+/// Ends a restore that has succeeded: says what was made, and what comes next.
 pub fn print_restored(args: &FounderArgs, made: Restored) -> Result<(), Failure> {
     print_next_steps(args, made, ' ', "...")
 }
@@ -250,6 +254,7 @@ fn print_next_steps(
     more_flags: &str,
 ) -> Result<(), Failure> {
     let (id, name, data_dir) = (config_of(args)?.id.0, &args.name, args.data_dir());
+    pending::unmark(&data_dir);
     let (shown, data_dir) = (readable(&data_dir), data_dir.display());
     let state = format!("{shown} now has revision {}", made.revision);
     let identity = format!("(member {id:x} of cluster {:x}).", made.cluster);
