@@ -12,6 +12,6 @@ ENV PATH=/usr/local/bin
 # time, and a member takes up to 40 MiB more memory.
 ENV MIMALLOC_PURGE_DELAY=500
 EXPOSE 2379 2380
-# Whether the server answers. ETCDCTL_ENDPOINTS, ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY say how to ask it.
-HEALTHCHECK --interval=10s --timeout=10s --start-period=60s CMD ["quorate", "status"]
+# The check needs no user and no quorum. With TLS, set ETCDCTL_ENDPOINTS, ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY.
+HEALTHCHECK --interval=10s --timeout=10s --start-period=60s CMD ["quorate", "endpoint", "live"]
 CMD ["quorate", "serve"]

@@ -7,6 +7,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use common::certs::Certs;
 use common::{
     QUORATE, Server, free_port, fresh_dir, http_get, quorate_ok, quorate_until_ok, run_to_end, serve_command,
     wait_for,
@@ -116,8 +117,8 @@ impl Machines {
         let mut setting = setting
             .replace("http://0.0.0.0:2379", &own.url())
             .replace("http://0.0.0.0:2380", &own.peer_url())
-            .replace("/var/lib/quorate", &own.data_dir.display().to_string())
-            .replace("/data/", &format!("{}/", own.data_dir.display()));
+            .replace("/data/", "/var/lib/quorate/")
+            .replace("/var/lib/quorate", &own.data_dir.display().to_string());
         for (name, server) in self.names.iter().zip(&self.servers) {
             setting = setting
                 .replace(&format!("http://{name}:2379"), &server.url())
@@ -163,22 +164,91 @@ async fn the_compose_file_starts_a_cluster_whose_health_is_seen() {
     }
     machines.serve().await;
 
+    let is_healthy = |server: &Server| passes_health_check(&[("ETCDCTL_ENDPOINTS", server.url())]);
+    assert!(is_healthy(&machines.servers[1]));
+    machines.servers[1].kill();
+    assert!(!is_healthy(&machines.servers[1]));
+}
+
+/// Runs the image's health check with these variables.
+fn passes_health_check(variables: &[(&str, String)]) -> bool {
     let image = packaging("container/Dockerfile");
     let (_, check) = image.split_once("HEALTHCHECK ").expect("a health check");
     let (_, check) = check.split_once(" CMD ").expect("a command");
     let check: Vec<String> = serde_json::from_str(check.lines().next().expect("a line")).expect("a list");
     assert_eq!(check[0], "quorate");
-    let is_healthy = |server: &Server| {
-        let mut command = Command::new(QUORATE);
-        command
-            .args(&check[1..])
-            .env("ETCDCTL_ENDPOINTS", server.url())
-            .env_remove("QUORATE_ENDPOINTS");
-        command.output().expect("it ends").status.success()
+    let mut command = Command::new(QUORATE);
+    command
+        .args(&check[1..])
+        .env_clear()
+        .envs(variables.iter().cloned());
+    // The machine may be slow.
+    command.env("ETCDCTL_DIAL_TIMEOUT", "60s");
+    command.output().expect("it ends").status.success()
+}
+
+#[tokio::test]
+async fn the_health_check_needs_no_user_with_or_without_tls() {
+    let dir = fresh_dir("health-with-auth");
+    let certs = Certs::create(dir.path());
+    let (mut server, secure) = certs.server(dir.path());
+    server.add_flag("--bcrypt-cost=4");
+    server.add_flag("--client-cert-auth");
+    server.start_and_serve().await;
+    quorate_ok(&["user", "add", "root:secret", "--endpoints", &server.url()]);
+    quorate_ok(&["auth", "enable", "--endpoints", &server.url()]);
+    assert!(passes_health_check(&[("ETCDCTL_ENDPOINTS", server.url())]));
+    let with_tls = [
+        ("ETCDCTL_ENDPOINTS", secure),
+        ("ETCDCTL_CACERT", certs.file("ca.crt")),
+        ("ETCDCTL_CERT", certs.file("me.crt")),
+        ("ETCDCTL_KEY", certs.file("me.key")),
+    ];
+    assert!(passes_health_check(&with_tls));
+    assert!(!passes_health_check(&with_tls[..2]), "it has no certificate");
+}
+
+#[tokio::test]
+async fn the_image_serves_its_old_volume_and_one_that_was_restored() {
+    let dir = fresh_dir("image-restore");
+    let mut server = Server::single(dir.path(), &[]);
+    let (client, peer, image) = (server.url(), server.peer_url(), packaging("container/Dockerfile"));
+    common::says(
+        &image,
+        &["WORKDIR /var/lib/quorate\n", r#"CMD ["quorate", "serve"]"#],
+    );
+    let mut serve = async |volume: &Path| {
+        if server.is_running() {
+            server.kill();
+        }
+        let listen = [
+            format!("--listen-client-urls={client}"),
+            format!("--listen-peer-urls={peer}"),
+        ];
+        let mut command = serve_command(&listen);
+        let settings = image
+            .lines()
+            .filter_map(|line| line.strip_prefix("ENV ")?.split_once('='));
+        command.current_dir(volume).envs(settings);
+        server.start_by(command);
+        server.wait_until_led().await;
     };
-    assert!(is_healthy(&machines.servers[1]));
-    machines.servers[1].kill();
-    assert!(!is_healthy(&machines.servers[1]));
+    let [old, new, file] =
+        ["old", "new", "backup.db"].map(|name| dir.path().join(name).display().to_string());
+    fs::create_dir(&old).expect("a volume");
+    serve(Path::new(&old)).await;
+    assert!(Path::new(&old).join("quorate.data/identity").exists());
+    quorate_ok(&["put", "a", "precious", "--endpoints", &client]);
+    quorate_ok(&["snapshot", "save", &file, "--endpoints", &client]);
+    let cluster = format!("--initial-cluster=default={peer}");
+    quorate_ok(&["snapshot", "restore", &file, "--data-dir", &new, &cluster]);
+    for volume in [new, old] {
+        serve(Path::new(&volume)).await;
+        common::says(
+            &quorate_until_ok(&["get", "a", "--endpoints", &client]).await,
+            &["precious"],
+        );
+    }
 }
 
 #[tokio::test]

@@ -10,6 +10,7 @@
 //! | [`Fault`], [`Error`] | why a request failed at one endpoint, and overall |
 //! | [`follow()`] | a watch that resumes at another endpoint |
 //! | [`metric`] | one value from a server's `/metrics` |
+//! | [`liveness`] | a server's `/livez` check |
 //! | [`proxy`] | a TCP proxy to the members of a cluster |
 
 mod admin;
@@ -27,4 +28,4 @@ pub use dial::Dialer;
 pub use fault::{Attempts, Error, Fault};
 pub use follow::{WatchError, follow};
 pub use login::{Connection, Login, Token, is_refused_token};
-pub use metrics::{MetricError, metric, metrics_page};
+pub use metrics::{MetricError, liveness, metric, metrics_page};

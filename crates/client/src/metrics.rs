@@ -1,12 +1,12 @@
-//! Reads one value from a server's `/metrics`. The request uses HTTP/1.1 without TLS and HTTP/2 with it,
-//! which is what etcd offers.
+//! Reads the pages that need no login: a server's `/metrics` and `/livez`. The request uses HTTP/1.1 without TLS
+//! and HTTP/2 with it, which is what etcd offers.
 
 use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::HOST;
-use http::{Request, Uri};
+use http::{Request, StatusCode, Uri};
 use http_body_util::{BodyExt, Empty};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -41,10 +41,29 @@ pub enum MetricError {
 
 /// The whole page.
 pub async fn metrics_page(dialer: &Dialer, endpoint: &str) -> Result<String, MetricError> {
-    let url = format!("{endpoint}/metrics");
-    let page = tokio::time::timeout(PAGE_TIMEOUT, fetch(dialer, endpoint)).await;
+    Ok(page(dialer, endpoint, "/metrics", PAGE_TIMEOUT).await?.1)
+}
+
+/// Runs the server's liveness check. Returns the server's report if the check fails.
+pub async fn liveness(
+    dialer: &Dialer,
+    endpoint: &str,
+    timeout: Duration,
+) -> Result<Option<String>, MetricError> {
+    let (status, report) = page(dialer, endpoint, "/livez", timeout).await?;
+    Ok((status != StatusCode::OK).then(|| format!("{status}: {}", report.trim())))
+}
+
+async fn page(
+    dialer: &Dialer,
+    endpoint: &str,
+    path: &str,
+    timeout: Duration,
+) -> Result<(StatusCode, String), MetricError> {
+    let url = format!("{endpoint}{path}");
+    let page = tokio::time::timeout(timeout, fetch(dialer, endpoint, path)).await;
     match page.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-        Ok(page) => Ok(String::from_utf8_lossy(&page).into_owned()),
+        Ok((status, page)) => Ok((status, String::from_utf8_lossy(&page).into_owned())),
         Err(error) => Err(MetricError::Unreachable { url, error }),
     }
 }
@@ -59,10 +78,10 @@ pub async fn metric(dialer: &Dialer, endpoint: &str, name: &str) -> Result<f64, 
     value.ok_or(MetricError::Missing { url, name })
 }
 
-async fn fetch(dialer: &Dialer, endpoint: &str) -> io::Result<Bytes> {
+async fn fetch(dialer: &Dialer, endpoint: &str, path: &str) -> io::Result<(StatusCode, Bytes)> {
     let (server, dialer) = dialer.to(endpoint).map_err(io::Error::other)?;
     let stream = TokioIo::new(dialer.dial(&server).await?);
-    let request = request(&server).map_err(io::Error::other)?;
+    let request = request(&server, path).map_err(io::Error::other)?;
     // Dropping the set closes the connection, also after a timeout.
     let mut tasks = JoinSet::new();
     let exchange = async {
@@ -75,17 +94,19 @@ async fn fetch(dialer: &Dialer, endpoint: &str) -> io::Result<Bytes> {
             tasks.spawn(connection);
             sender.send_request(request).await?
         };
-        response.into_body().collect().await
+        let status = response.status();
+        let body = response.into_body().collect().await;
+        body.map(|body| (status, body.to_bytes()))
     };
-    Ok(exchange.await.map_err(io::Error::other)?.to_bytes())
+    exchange.await.map_err(io::Error::other)
 }
 
-fn request(server: &Uri) -> http::Result<Request<Empty<Bytes>>> {
+fn request(server: &Uri, path: &str) -> http::Result<Request<Empty<Bytes>>> {
     let host = server.authority().map_or("", |authority| authority.as_str());
     let request = if is_tls(server) {
-        Request::get(format!("https://{host}/metrics"))
+        Request::get(format!("https://{host}{path}"))
     } else {
-        Request::get("/metrics").header(HOST, host)
+        Request::get(path).header(HOST, host)
     };
     request.body(Empty::new())
 }

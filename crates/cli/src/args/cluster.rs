@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::ClientArgs;
 use super::keys::ConsistencyArgs;
+use super::{ClientArgs, ServerArgs, TlsArgs};
 
 /// `quorate member …`
 #[derive(Debug, Subcommand)]
@@ -122,6 +122,14 @@ Examples:
 An endpoint is healthy if it serves a linearizable read and reports no alarm. The exit code is 1 if an \
 endpoint is unhealthy, and 3 if one is unreachable.")]
     Health(EndpointArgs),
+    /// Check that each endpoint is running, without logging in
+    #[command(after_help = "\
+Example:
+  quorate endpoint live --endpoints 127.0.0.1:2379
+
+Requests /livez, which needs neither a user nor a quorum. The container image uses this as its health check. \
+The exit code is 1 if the check fails, and 3 if an endpoint is unreachable.")]
+    Live(LiveArgs),
     /// Show the role, term and lag of each endpoint
     #[command(after_help = "Example:\n  quorate endpoint status --cluster -w table")]
     Status(EndpointArgs),
@@ -142,6 +150,15 @@ pub struct EndpointArgs {
     pub cluster: bool,
     #[command(flatten)]
     pub client: ClientArgs,
+}
+
+/// `quorate endpoint live`
+#[derive(Debug, Args)]
+pub struct LiveArgs {
+    #[command(flatten)]
+    pub servers: ServerArgs,
+    #[command(flatten)]
+    pub tls: TlsArgs,
 }
 
 /// `quorate endpoint hashkv`

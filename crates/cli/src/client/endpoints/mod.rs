@@ -3,6 +3,7 @@
 
 mod hashkv;
 mod health;
+mod live;
 mod status;
 
 use super::etcdctl::text::{Lines, bordered, rows};
@@ -28,6 +29,7 @@ The exit code is 0 if every endpoint responds, even without a leader; 'quorate e
 pub async fn endpoint(command: EndpointCommand) -> Result<(), Failure> {
     match command {
         EndpointCommand::Health(args) => health::health(args).await,
+        EndpointCommand::Live(args) => live::live(args).await,
         EndpointCommand::Status(args) => status(args).await,
         EndpointCommand::Hashkv(args) => hashkv::hashkv(args).await,
     }
