@@ -351,3 +351,29 @@ fn a_taken_port_and_a_foreign_directory_are_reported() {
     let _taken = std::net::TcpListener::bind(("127.0.0.1", base + 101)).expect("a port to take");
     refuses(&[&format!("port {}", base + 101), "--base-port"]);
 }
+
+#[test]
+fn the_nodes_are_still_shown_once_authentication_is_enabled() {
+    let (dir, base) = (fresh_dir("demo-auth"), free_pairs(1));
+    let mut demo = Demo::start(&dir, base, &["--nodes=1"]);
+    demo.all_serve(1);
+    let endpoint = format!("127.0.0.1:{base}");
+    quorate_ok(&["user", "add", "root:secret", "--endpoints", &endpoint]);
+    quorate_ok(&["auth", "enable", "--endpoints", &endpoint]);
+    quorate_ok(&["put", "a", "b", "--user=root:secret", "--endpoints", &endpoint]);
+    let status = [
+        "status",
+        "-w",
+        "json",
+        "--user=root:secret",
+        "--endpoints",
+        &endpoint,
+    ];
+    let status: Value = serde_json::from_str(&quorate_ok(&status)).expect("JSON");
+    let index = &status[0]["Status"]["raftIndex"];
+    let line = demo.line("the write to be shown", |line| {
+        line.contains(" leader term ") && line.ends_with(&format!("commit {index} applied {index}"))
+    });
+    drop(demo);
+    wait_until_gone(&pids(&line));
+}

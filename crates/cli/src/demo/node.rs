@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use quorate_proto::etcdserverpb::StatusResponse;
+use quorate_client::metrics_page;
+use quorate_proto::etcdserverpb::{ResponseHeader, StatusResponse};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
@@ -268,10 +269,35 @@ pub fn cluster_of(
 async fn ask(plan: &Plan) -> Option<StatusResponse> {
     let url = &plan.client_url;
     let cluster = cluster_of(std::slice::from_ref(plan), ANSWER_TIMEOUT, Some(ANSWER_TIMEOUT)).ok()?;
-    timeout(ANSWER_TIMEOUT, members::status_at(&cluster, url))
-        .await
-        .ok()?
-        .ok()
+    let status = async {
+        match members::status_at(&cluster, url).await {
+            // Once authentication is enabled, the status needs a user. The metrics do not.
+            Err(fault) if fault.is_answer() => {
+                status_from_metrics(&metrics_page(cluster.client().dialer(), url).await.ok()?)
+            }
+            status => status.ok(),
+        }
+    };
+    timeout(ANSWER_TIMEOUT, status).await.ok()?
+}
+
+/// The parts of a status that the view shows.
+fn status_from_metrics(page: &str) -> Option<StatusResponse> {
+    let after = |prefix: &str| page.lines().find_map(|line| line.strip_prefix(prefix));
+    let number = |name: &str| after(&format!("{name} "))?.parse::<u64>().ok();
+    let id = |prefix: &str| u64::from_str_radix(after(prefix)?.split('"').next()?, 16).ok();
+    Some(StatusResponse {
+        header: Some(ResponseHeader {
+            member_id: id("etcd_server_id{server_id=\"")?,
+            ..ResponseHeader::default()
+        }),
+        leader: id("quorate_leader{member=\"").unwrap_or(0),
+        is_learner: number("etcd_server_is_learner")? == 1,
+        raft_term: number("quorate_term")?,
+        raft_index: number("quorate_commit_index")?,
+        raft_applied_index: number("quorate_applied_index")?,
+        ..StatusResponse::default()
+    })
 }
 
 /// Ends all nodes at once with SIGTERM, and kills those that do not end in time.
