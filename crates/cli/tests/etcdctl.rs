@@ -575,6 +575,21 @@ async fn scripts_may_abbreviate_commands_and_pipe_passwords() {
     // A new password comes before that of --user.
     ok("--user root user add u --interactive=false", "new\nsecret\n");
     ok("--user u:new user get u", "");
+    // A password file with a trailing blank serves both to set the password and to log in.
+    for set in ["user add v --interactive=false", "user passwd v"] {
+        ok(&format!("--user root:secret {set}"), "word \n");
+        ok("--user v user get v", "word \n");
+        ok("--user v:word user get v", "");
+    }
+    // Under its own name the program keeps the blank, as earlier releases did under both.
+    let as_quorate = |args: &[&str], stdin| ask(&one.endpoint(), args, stdin);
+    let set = as_quorate(&words("--user root:secret user passwd v"), Some(b"word \n"));
+    ends(&set, 0, &["white space"]);
+    ends(
+        &as_quorate(&["--user", "v:word ", "user", "get", "v"], None),
+        0,
+        &[],
+    );
     for (input, why) in [
         ("wrong\n", "invalid user ID or password"),
         ("", "no password for root"),

@@ -21,7 +21,7 @@ pub fn ask(user: &str) -> Result<String, Failure> {
     if runs_as_etcdctl() && !io::stdin().is_terminal() {
         // Scripts skip this line of etcdctl's output.
         output::print(b"Password: \n");
-        return match first_line(&mut unbuffered_stdin()?)?.trim() {
+        return match piped_password(&mut unbuffered_stdin()?)?.as_str() {
             "" => Err(Failure::usage(format!(
                 "no password for {user} on standard input; pipe it in or set ETCDCTL_PASSWORD"
             ))),
@@ -49,9 +49,9 @@ pub fn choose(user: &str, interactive: bool) -> Result<String, Failure> {
         first
     } else {
         let mut input = unbuffered_stdin()?;
-        let first = first_line(&mut input)?;
+        let first = piped_password(&mut input)?;
         let again = match interactive && runs_as_etcdctl() {
-            true => first_line(&mut input)?,
+            true => piped_password(&mut input)?,
             false => String::new(),
         };
         if !again.is_empty() && again != first {
@@ -64,7 +64,24 @@ pub fn choose(user: &str, interactive: bool) -> Result<String, Failure> {
     if password.is_empty() {
         return Err(Failure::usage(EMPTY));
     }
+    if password.trim() != password {
+        output::report(
+            "warning: the password begins or ends with white space. etcdctl removes that from a password on \
+             standard input, so this user must log in with --password or ETCDCTL_PASSWORD",
+        );
+    }
     Ok(password)
+}
+
+/// The next line as a password. etcdctl removes the white space around it, both when it creates a user and when
+/// it logs in. Under Quorate's own name the line is kept, as `ETCDCTL_PASSWORD=$(cat FILE)` keeps it.
+fn piped_password(input: &mut impl Read) -> Result<String, Failure> {
+    let line = first_line(input)?;
+    Ok(if runs_as_etcdctl() {
+        line.trim().to_owned()
+    } else {
+        line
+    })
 }
 
 /// What follows a password on standard input is for a transaction, or for the command that `lock` runs. A
