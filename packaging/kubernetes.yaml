@@ -81,6 +81,8 @@ spec:
             - --initial-advertise-peer-urls=http://$(POD_NAME).quorate-members:2380
             - --initial-cluster=quorate-0=http://quorate-0.quorate-members:2380,quorate-1=http://quorate-1.quorate-members:2380,quorate-2=http://quorate-2.quorate-members:2380
             - --initial-cluster-token=quorate
+            # With --backup-to, a member that has lost its volume does not bootstrap an empty cluster.
+            - --refuse-empty-start
           env:
             - name: POD_NAME
               valueFrom:

@@ -11,6 +11,8 @@ ENV PATH=/usr/local/bin
 # For how many milliseconds free memory is kept. Puts of 64 KiB and more then take a fifth less of the processor's
 # time, and a member takes up to 40 MiB more memory.
 ENV MIMALLOC_PURGE_DELAY=500
+# With --backup-to, a member that has lost its volume does not bootstrap an empty cluster.
+ENV ETCD_REFUSE_EMPTY_START=true
 EXPOSE 2379 2380
 # The check needs no user and no quorum. With TLS, set ETCDCTL_ENDPOINTS, ETCDCTL_CACERT, ETCDCTL_CERT and ETCDCTL_KEY.
 HEALTHCHECK --interval=10s --timeout=10s --start-period=60s CMD ["quorate", "endpoint", "live"]

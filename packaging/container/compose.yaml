@@ -11,6 +11,8 @@ x-member: &member
     ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
     ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
     ETCD_DATA_DIR: /var/lib/quorate
+    # With --backup-to, a member that has lost its volume does not bootstrap an empty cluster.
+    ETCD_REFUSE_EMPTY_START: "true"
 
 services:
   n1:

@@ -340,3 +340,22 @@ async fn the_unit_starts_a_member_with_the_settings_of_its_file() {
     assert!(not_again.contains(&&*code.to_string()), "{code}: {said}");
     assert!(not_again.contains(&"5"), "a member that was removed stays down");
 }
+
+#[test]
+fn every_package_refuses_an_empty_start() {
+    common::says(&quorate_ok(&["serve", "--help"]), &["--refuse-empty-start"]);
+    for (file, setting) in [
+        ("container/Dockerfile", "ENV ETCD_REFUSE_EMPTY_START=true"),
+        ("container/compose.yaml", r#"ETCD_REFUSE_EMPTY_START: "true""#),
+        (
+            "debian/quorate.service",
+            "Environment=ETCD_REFUSE_EMPTY_START=true",
+        ),
+        ("kubernetes.yaml", "- --refuse-empty-start"),
+    ] {
+        assert!(
+            packaging(file).lines().any(|line| line.trim() == setting),
+            "{file}"
+        );
+    }
+}
