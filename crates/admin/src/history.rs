@@ -61,7 +61,7 @@ requests! {
         pub through_revision: Option<i64>,
         /// At most 10,000 keys with the prefix.
         pub keys: Vec<Blob>,
-        /// At most 10,000 leases to which the caller wants to attach keys.
+        /// At most 10,000 leases that may have ended.
         pub leases: Vec<Id>,
     }
 }
@@ -72,7 +72,7 @@ choices! {
         /// The key was deleted, and is created again.
         #[default]
         Create,
-        /// The key gets its earlier value or lease.
+        /// The key gets its earlier value.
         Update,
         /// The key did not exist then, and is deleted.
         Delete,
@@ -128,7 +128,7 @@ records! {
         pub deletes: u64,
         /// Keys that are not restored, because the lease that they had has expired or was revoked.
         pub lease_gone: Skipped,
-        /// Keys that are left alone, because they now have a lease that they did not have then, like a held lock.
+        /// Keys that are left alone, because they have or had the lease of a running client, such as locks.
         pub leased: Skipped,
         /// Keys that differ and are left alone, because they hold the data of ZooKeeper or Consul clients.
         pub reserved: Skipped,
@@ -150,7 +150,7 @@ records! {
         pub restored: Option<Blob>,
         /// Whether a value was cut.
         pub truncated: bool,
-        /// Its lease afterwards.
+        /// Its lease afterwards. Only version 0.1.2 restores keys with a lease.
         pub lease: Option<Id>,
     }
 
@@ -182,7 +182,7 @@ records! {
         pub conflicts: Skipped,
         /// Keys whose lease has gone.
         pub lease_gone: Skipped,
-        /// Keys that are left alone, because they now have a lease that they did not have then, like a held lock.
+        /// Keys that are left alone, because they have or had the lease of a running client, such as locks.
         pub leased: Skipped,
         /// Keys that differ and are left alone, because they hold the data of ZooKeeper or Consul clients.
         pub reserved: Skipped,

@@ -50,6 +50,11 @@ fn ok_json(server: &Server, line: &str) -> Value {
     serde_json::from_str(&ok(server, &format!("{line} -o json"))).unwrap()
 }
 
+fn grant(server: &Server, ttl: u32) -> i64 {
+    let id = ok_json(server, &format!("lease grant {ttl}"))["ID"].take();
+    id.as_str().unwrap().parse().unwrap()
+}
+
 #[track_caller]
 fn fits_80_columns(text: &str) {
     assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
@@ -347,11 +352,7 @@ async fn a_mass_delete_is_logged_once_and_its_line_leads_to_the_revert() {
     fill(&server, "/app/", 300, 100).await;
     let before = state(&server).await;
     ok(&server, "del --prefix /app/");
-    let lease = ok_json(&server, "lease grant 600")["ID"]
-        .as_str()
-        .unwrap()
-        .parse::<i64>()
-        .unwrap();
+    let lease = grant(&server, 600);
     let leased = (0..100).map(|n| {
         Request::RequestPut(PutRequest {
             key: format!("/\x1b[31m/{n}").into(),
@@ -555,12 +556,11 @@ async fn a_user_sees_and_reverts_only_what_it_may() {
 }
 
 #[tokio::test]
-async fn a_revert_leaves_a_held_lock_alone_and_explains_an_empty_result() {
+async fn a_revert_leaves_locks_alone_and_explains_an_empty_result() {
     let server = single("revert-lock", &[]).await;
     let full = fill(&server, "/j/cfg", 3, 3).await;
     ok(&server, "del --prefix /j/");
-    let lease = ok_json(&server, "lease grant 6000")["ID"].take();
-    let lease: i64 = lease.as_str().unwrap().parse().unwrap();
+    let lease = grant(&server, 6000);
     ok(&server, &format!("put /j/lock holder --lease {lease:x}"));
     says(
         &ok(&server, "history --prefix /j/"),
@@ -574,6 +574,22 @@ async fn a_revert_leaves_a_held_lock_alone_and_explains_an_empty_result() {
         "{text}"
     );
     assert_eq!(state(&server).await["/j/lock"], "holder");
+
+    // The lock is handed over within its lease, and then released while the lease lives on.
+    let held = write(&server, [put("/j/cfg0000", "good")]).await;
+    for change in [
+        format!("put /j/lock next --lease {lease:x}"),
+        "del /j/lock".to_owned(),
+    ] {
+        ok(&server, &change);
+        let expected = state(&server).await;
+        write(&server, [put("/j/cfg0000", "bad")]).await;
+        let text = ok(&server, &format!("revert --prefix /j/ --to {held} --yes"));
+        says(&text, &["holds their lease (1):\n  /j/lock", "held or released"]);
+        fits_80_columns(&text);
+        assert_eq!(state(&server).await, expected);
+    }
+    write(&server, [put("/j/cfg0000", "v0")]).await;
 
     says(&ok(&server, "history /j/"), &["add --prefix"]);
     for (prefix, is_empty) in [("/typo/", true), ("/j/", false)] {

@@ -2,7 +2,10 @@
 //!
 //! A revert is defined by the earlier state and by the *preview revision*: it writes the difference between the
 //! two, except for keys that have changed since the preview. It keeps no other state, so repeating an interrupted
-//! revert continues it, on any member. It never writes [reserved](quorate_kv::reserved) keys.
+//! revert continues it, on any member.
+//!
+//! It never writes a key that has or had a lease, nor a [reserved](quorate_kv::reserved) key. Such a key may stand
+//! for ownership, and its owner would not learn that it has lost a lock, or holds one again.
 //!
 //! [`preview`] and [`apply`] are the engine. A [`Backend`] gives it the two states and the cluster: `live` does
 //! so inside a member, and the command line does so for a backup, through the calls in `requests`.

@@ -35,7 +35,8 @@ Examples:
   quorate revert --prefix /app/ --to 2026-12-24T18:00:00Z --from /backups
 
 The difference is written as new revisions, so watchers see it. A key that
-changes after the preview is never overwritten; the exit code is then 1.")]
+changes after the preview is never overwritten; the exit code is then 1.
+Keys that have or had a lease, such as locks, are listed and left alone.")]
 pub struct Args {
     /// Prefix of the keys to revert ('' selects every key)
     #[arg(long)]
@@ -92,6 +93,12 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         Some(backup) => backup.preview(&cluster, &prefix, args.resume).await?,
         None => preview_live(&cluster, &prefix, &args).await?,
     };
+    if preview.sample.iter().any(|difference| difference.lease.is_some()) {
+        return Err(Failure::refused(
+            "this member's version would restore keys with a lease, which can hand out a lock\n\
+             Upgrade the member, or revert a prefix without such keys.",
+        ));
+    }
 
     let writes = !args.dry_run && preview.creates + preview.updates + preview.deletes > 0;
     let text = report::preview(&preview, &prefix, backup.is_some(), args.resume.is_some());
@@ -101,9 +108,10 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         eprint!("{text}");
     }
     if !writes {
+        let skipped = preview.lease_gone.count + preview.leased.count + preview.reserved.count;
         if json {
             super::print_json(&serde_json::json!({ "preview": preview, "result": null }));
-        } else if preview.creates + preview.updates + preview.lease_gone.count + preview.reserved.count == 0
+        } else if preview.creates + preview.updates + skipped == 0
             && is_empty(&cluster, &prefix, preview.preview_revision).await?
         {
             output::print(b"No key has this prefix, now or at that revision.\n");

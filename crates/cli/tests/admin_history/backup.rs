@@ -2,7 +2,8 @@
 
 use serde_json::Value;
 
-use super::{delete, fill, ok, ok_json, put, run, single, state, suggested, write};
+use super::{delete, fill, grant, ok, ok_json, put, run, single, state, suggested, write};
+use crate::common::admin::blob;
 use crate::common::{ends, fresh_dir, quorate, quorate_ok, says, wait_for};
 
 #[tokio::test]
@@ -25,7 +26,10 @@ async fn a_backup_has_the_history_and_the_keys_that_were_compacted() {
     for n in 0..6 {
         write(&server, [put(&format!("/app/large/{n}"), &large)]).await;
     }
+    let lease = grant(&server, 6000);
+    ok(&server, &format!("put /app/held holder --lease {lease:x}"));
     let full = fill(&server, "/app/k", 150, 50).await;
+    ok(&server, "del /app/held");
     let mut expected = state(&server).await;
     ok(&server, "del --prefix /app/k");
     write(&server, [delete("/app/large/1"), put("/app/large/4", "changed")]).await;
@@ -75,6 +79,7 @@ async fn a_backup_has_the_history_and_the_keys_that_were_compacted() {
     let result = output["result"].take();
     let counts = ["created", "updated", "deleted"].map(|field| result[field].clone());
     assert_eq!(counts, [151, 1, 6]);
+    assert_eq!(result["leased"]["keys"][0], blob("/app/held"));
     assert!(state(&server).await == expected);
     ends(
         &run(&server, &format!("{revert} --from {archive} --backup 1")),

@@ -1,15 +1,16 @@
 //! Cuts the differences of a revert into batches that fit into a transaction, and builds these transactions.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use quorate_admin::history::{Action, Check, Skipped};
+use quorate_admin::Id;
+use quorate_admin::history::{Action, Check, CheckRequest, RevertRequest, Skipped};
 use quorate_kv::reserved;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
-use super::engine::skip;
+use super::engine::{check_request, skip};
 use super::{Backend, Content, Pair, Refusal};
 use crate::history::MASS_DELETE;
 
@@ -17,6 +18,8 @@ use crate::history::MASS_DELETE;
 const WRITE_OVERHEAD: usize = 64;
 /// An error shows this much of a key.
 const MAX_SHOWN_BYTES: usize = 200;
+/// One check asks for this many leases. It is small because the check runs on the node's thread.
+const CHECK_LEASES: usize = 512;
 
 /// The write that restores one key.
 #[derive(Clone, Debug)]
@@ -24,7 +27,7 @@ pub(super) struct Write {
     pub key: Bytes,
     /// The mod revision that the key must have; 0 if it must not exist.
     pub expected: i64,
-    /// `None` deletes the key.
+    /// `None` deletes the key. It has no lease.
     pub content: Option<Content>,
 }
 
@@ -35,11 +38,6 @@ impl Write {
             (0, _) => Action::Create,
             _ => Action::Update,
         }
-    }
-
-    /// 0 for none.
-    pub fn lease(&self) -> i64 {
-        self.content.as_ref().map_or(0, |content| content.lease)
     }
 
     fn size(&self) -> usize {
@@ -60,10 +58,9 @@ impl Write {
     fn operation(&self) -> RequestOp {
         let key = self.key.clone();
         let request = match self.content.clone() {
-            Some(Content { value, lease }) => Request::RequestPut(PutRequest {
+            Some(Content { value, .. }) => Request::RequestPut(PutRequest {
                 key,
                 value,
-                lease,
                 ..PutRequest::default()
             }),
             None => Request::RequestDeleteRange(DeleteRangeRequest {
@@ -86,14 +83,24 @@ pub(super) fn transaction(writes: &[Write]) -> TxnRequest {
     }
 }
 
-/// Whether restoring a key would take it from its lease. That would release a lock behind its holder's back.
-fn has_new_lease(pair: &Pair) -> bool {
-    let lease = pair.previewed.as_ref().map_or(0, |(_, content)| content.lease);
-    lease != 0 && pair.earlier.as_ref().is_none_or(|earlier| earlier.lease != lease)
+/// Why a key may stand for ownership. The store cannot tell a lock from other keys with a lease.
+enum Lease {
+    /// It has a lease. A write could release a lock, or change the owner that its value names.
+    Current,
+    /// It had this lease. A write could give a lock back to a client that has released it.
+    Earlier(Id),
+}
+
+fn lease_of(pair: &Pair) -> Option<Lease> {
+    match (&pair.previewed, &pair.earlier) {
+        (Some((_, current)), _) if current.lease != 0 => Some(Lease::Current),
+        (_, earlier) => Id::of_lease(earlier.as_ref()?.lease).map(Lease::Earlier),
+    }
 }
 
 /// The writes of a revert in key order, a transaction's worth at a time.
-pub(super) struct Batches {
+pub(super) struct Batches<'a> {
+    revert: &'a RevertRequest,
     max_keys: usize,
     max_bytes: usize,
     has_reserved_keys: bool,
@@ -105,15 +112,18 @@ pub(super) struct Batches {
     is_first: bool,
     /// The number of keys compared so far.
     pub compared: u64,
-    /// The keys so far that get no write, because they belong to a running client.
+    /// The keys so far that get no write, because they have or had a lease that still exists.
     pub leased: Skipped,
+    /// The keys so far that get no write, because they had a lease that has ended.
+    pub lease_gone: Skipped,
     /// The keys so far that differ and get no write, because they are reserved.
     pub reserved: Skipped,
 }
 
-impl Batches {
-    pub fn new(limits: &Check) -> Batches {
+impl<'a> Batches<'a> {
+    pub fn new(revert: &'a RevertRequest, limits: &Check) -> Batches<'a> {
         Batches {
+            revert,
             max_keys: (limits.max_keys as usize).max(1),
             max_bytes: limits.max_bytes as usize,
             has_reserved_keys: limits.has_reserved_keys,
@@ -124,6 +134,7 @@ impl Batches {
             is_first: true,
             compared: 0,
             leased: Skipped::default(),
+            lease_gone: Skipped::default(),
             reserved: Skipped::default(),
         }
     }
@@ -150,19 +161,21 @@ impl Batches {
             (self.is_read, self.start) = (next.is_none(), next);
             self.compared += pairs.len() as u64;
             on_page(self.compared);
+            let mut leased = Vec::new();
             for pair in pairs {
                 if pair.earlier.as_ref() == pair.previewed.as_ref().map(|(_, content)| content) {
                     continue;
                 }
                 if self.has_reserved_keys && reserved::is_key(&pair.key) {
                     skip(&mut self.reserved, pair.key);
-                } else if has_new_lease(&pair) {
-                    skip(&mut self.leased, pair.key);
+                } else if let Some(lease) = lease_of(&pair) {
+                    leased.push((pair.key, lease));
                 } else {
                     inspect(&pair);
                     self.push(pair)?;
                 }
             }
+            self.skip_leased(backend, leased).await?;
         }
         // A long revert must not flood the log with reports of mass deletes.
         let is_whole = std::mem::take(&mut self.is_first) && self.fits();
@@ -180,6 +193,33 @@ impl Batches {
         }
         self.queued_bytes -= bytes;
         Ok(batch)
+    }
+
+    /// Counts keys that are left alone because of their leases.
+    async fn skip_leased<B: Backend>(
+        &mut self,
+        backend: &B,
+        keys: Vec<(Bytes, Lease)>,
+    ) -> Result<(), B::Error> {
+        let earlier = keys.iter().filter_map(|(_, lease)| match lease {
+            Lease::Current => None,
+            Lease::Earlier(id) => Some(*id),
+        });
+        let mut missing = BTreeSet::new();
+        for leases in Vec::from_iter(BTreeSet::from_iter(earlier)).chunks(CHECK_LEASES) {
+            let request = CheckRequest {
+                leases: leases.to_vec(),
+                ..check_request(self.revert)
+            };
+            missing.extend(backend.check(request).await?.missing_leases);
+        }
+        for (key, lease) in keys {
+            match lease {
+                Lease::Earlier(id) if missing.contains(&id) => skip(&mut self.lease_gone, key),
+                _ => skip(&mut self.leased, key),
+            }
+        }
+        Ok(())
     }
 
     fn push(&mut self, pair: Pair) -> Result<(), Refusal> {

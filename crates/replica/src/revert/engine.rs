@@ -5,13 +5,13 @@
 //! the changes of a batch's keys before it writes them, and for the keys that it created it asks again
 //! afterwards. In the rare case that one came and went in between, it deletes that key again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorate_admin::Blob;
 use quorate_admin::history::{
     Action, Check, CheckRequest, Difference, Preview, RevertRequest, Reverted, Skipped,
 };
-use quorate_admin::{Blob, Id};
 use ring::digest::{Context, SHA256};
 
 use super::batch::{Batches, Write, transaction};
@@ -30,51 +30,36 @@ const MAX_UNEXPLAINED: u32 = 3;
 /// # Errors
 /// Those of the backend, and [`Refusal::TooLarge`].
 pub async fn preview<B: Backend>(backend: &B, revert: &RevertRequest) -> Result<Preview, B::Error> {
-    let mut batches = Batches::new(&backend.check(check_request(revert)).await?);
+    let mut batches = Batches::new(revert, &backend.check(check_request(revert)).await?);
     let mut preview = Preview {
         to_revision: revert.to_revision,
         preview_revision: revert.preview_revision,
         ..Preview::default()
     };
-    // Differences that were read, in key order, but whose leases have not been checked yet.
-    let mut candidates = BTreeMap::new();
     let mut count = 0;
     while !batches.is_empty() {
-        let wants_sample = has_room(preview.sample.iter().map(|difference| &difference.key));
         let inspect = |pair: &Pair| {
-            if wants_sample {
-                candidates.insert(pair.key.clone(), difference(pair));
+            if has_room(preview.sample.iter().map(|difference| &difference.key)) {
+                preview.sample.push(difference(pair));
             }
         };
         let on_page = |compared| backend.progress("comparing keys", compared);
-        let writes = batches.next(backend, inspect, on_page).await?;
-        count += 1;
-        let mut request = check_request(revert);
-        request.leases = leases(&writes);
-        let missing = if request.leases.is_empty() {
-            Vec::new()
-        } else {
-            backend.check(request).await?.missing_leases
-        };
-        for write in writes {
-            let candidate = candidates.remove(&write.key);
-            if has_lost_lease(&write, &missing) {
-                skip(&mut preview.lease_gone, write.key);
-                continue;
-            }
+        for write in batches.next(backend, inspect, on_page).await? {
             match write.action() {
                 Action::Create => preview.creates += 1,
                 Action::Update => preview.updates += 1,
                 Action::Delete => preview.deletes += 1,
             }
-            if candidate.is_some() && has_room(preview.sample.iter().map(|difference| &difference.key)) {
-                preview.sample.extend(candidate);
-            }
         }
+        count += 1;
     }
-    preview.atomic = count == 1;
-    (preview.leased, preview.reserved) = (batches.leased, batches.reserved);
-    Ok(preview)
+    Ok(Preview {
+        atomic: count == 1,
+        leased: batches.leased,
+        lease_gone: batches.lease_gone,
+        reserved: batches.reserved,
+        ..preview
+    })
 }
 
 /// Writes the difference between the two states of `backend`. After an error, calling this again continues.
@@ -83,7 +68,7 @@ pub async fn preview<B: Backend>(backend: &B, revert: &RevertRequest) -> Result<
 /// Those of the backend, and a [`Refusal`].
 pub async fn apply<B: Backend>(backend: &B, revert: &RevertRequest) -> Result<Reverted, B::Error> {
     let limits = backend.check(check_request(revert)).await?;
-    let mut batches = Batches::new(&limits);
+    let mut batches = Batches::new(revert, &limits);
     let mut run = Run {
         backend,
         revert,
@@ -103,8 +88,12 @@ pub async fn apply<B: Backend>(backend: &B, revert: &RevertRequest) -> Result<Re
         handled += writes.len() as u64;
         run.write(writes).await?;
         if batches.is_empty() {
-            (run.result.leased, run.result.reserved) = (batches.leased, batches.reserved);
-            return Ok(run.result);
+            return Ok(Reverted {
+                leased: batches.leased,
+                lease_gone: batches.lease_gone,
+                reserved: batches.reserved,
+                ..run.result
+            });
         }
         backend.progress("reverting keys", handled);
         writes = batches.next(backend, |_| (), |_| ()).await?;
@@ -124,7 +113,6 @@ impl<B: Backend> Run<'_, B> {
         while !writes.is_empty() {
             let check = self.backend.check(CheckRequest {
                 keys: keys(&writes),
-                leases: leases(&writes),
                 ..check_request(self.revert)
             });
             let (check, before) = (check.await?, writes.len());
@@ -144,7 +132,7 @@ impl<B: Backend> Run<'_, B> {
         Ok(())
     }
 
-    /// Removes and counts the keys that have changed since the preview or have lost their lease.
+    /// Removes and counts the keys that have changed since the preview.
     fn writable(&mut self, mut writes: Vec<Write>, check: &Check) -> Vec<Write> {
         let changed = check
             .changed
@@ -155,9 +143,6 @@ impl<B: Backend> Run<'_, B> {
             match changed.get(&write.key) {
                 Some(now) if **now == write.content.as_ref().map(digest) => self.result.already_restored += 1,
                 Some(_) => skip(&mut self.result.conflicts, write.key.clone()),
-                None if has_lost_lease(write, &check.missing_leases) => {
-                    skip(&mut self.result.lease_gone, write.key.clone());
-                }
                 None => return true,
             }
             false
@@ -217,7 +202,7 @@ pub(super) fn digest(content: &Content) -> Blob {
     context.finish().as_ref().to_vec().into()
 }
 
-fn check_request(revert: &RevertRequest) -> CheckRequest {
+pub(super) fn check_request(revert: &RevertRequest) -> CheckRequest {
     CheckRequest {
         prefix: revert.prefix.clone(),
         preview_revision: revert.preview_revision,
@@ -227,18 +212,6 @@ fn check_request(revert: &RevertRequest) -> CheckRequest {
 
 fn keys(writes: &[Write]) -> Vec<Blob> {
     writes.iter().map(|write| write.key.clone().into()).collect()
-}
-
-fn leases(writes: &[Write]) -> Vec<Id> {
-    let leases: BTreeSet<Id> = writes
-        .iter()
-        .filter_map(|write| Id::of_lease(write.lease()))
-        .collect();
-    leases.into_iter().collect()
-}
-
-fn has_lost_lease(write: &Write, missing: &[Id]) -> bool {
-    Id::of_lease(write.lease()).is_some_and(|lease| missing.contains(&lease))
 }
 
 fn has_room<'a>(listed: impl ExactSizeIterator<Item = &'a Blob>) -> bool {
@@ -270,6 +243,6 @@ fn difference(pair: &Pair) -> Difference {
         current: current.map(cut),
         restored: restored.map(cut),
         truncated: current.is_some_and(is_long) || restored.is_some_and(is_long),
-        lease: restored.and_then(|content| Id::of_lease(content.lease)),
+        lease: None,
     }
 }

@@ -120,7 +120,7 @@ impl Replica {
     /// It opens no scan and waits for no memory, because a revert calls it while it holds a scan.
     ///
     /// # Errors
-    /// As for [`revert_keys`](Replica::revert_keys), and if the caller may not attach keys to one of the leases.
+    /// As for [`revert_keys`](Replica::revert_keys).
     pub async fn revert_check(&self, caller: &Caller, request: CheckRequest) -> Result<Check, Error> {
         let CheckRequest {
             prefix,
@@ -177,12 +177,11 @@ impl Replica {
             for lease in leases {
                 // For etcd clients, the leases of sessions do not exist.
                 let is_session = |id| has_reserved_keys && reserved::is_lease(id);
-                match kv
+                if kv
                     .lease(lease.0.cast_signed())?
-                    .filter(|found| !is_session(found.id))
+                    .is_none_or(|found| is_session(found.id))
                 {
-                    Some(found) => kv.check_lease_keys(who, Access::Write, found.id)?,
-                    None => missing.push(lease),
+                    missing.push(lease);
                 }
             }
             Ok((missing, who.map_or(0, |who| who.user.len())))

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::FutureExt;
 use quorate_admin::Id;
-use quorate_admin::history::{Changed, RevertRequest};
+use quorate_admin::history::{Changed, RevertRequest, Skipped};
 use quorate_kv::{CompareTarget, RequestOp, convert};
 use quorate_testkit::Random;
 
@@ -167,8 +167,7 @@ impl Backend for Model {
             .compare
             .iter()
             .all(|it| it.target == CompareTarget::Mod(modified(&it.key)));
-        let lacks_lease = |op: &RequestOp| matches!(op, RequestOp::Put(put) if put.lease != 0 && !store.leases.contains(&put.lease));
-        if !holds || txn.success.iter().any(lacks_lease) {
+        if !holds {
             return Ok(None);
         }
         store.revision += 1;
@@ -176,6 +175,7 @@ impl Backend for Model {
             match op {
                 RequestOp::Put(put) => {
                     let (value, lease) = (put.value, put.lease);
+                    assert_eq!(lease, 0, "a revert must not hand out ownership");
                     store.set(put.key, Some(Content { value, lease }));
                 }
                 RequestOp::DeleteRange(delete) => store.set(delete.key, None),
@@ -231,17 +231,27 @@ fn a_revert_restores_everything_but_later_changes() {
         for key in (0..KEYS).map(key) {
             let previewed = store.content(&key, model.revert.preview_revision);
             let earlier = store.content(&key, to_revision);
-            let listed = |keys: &[quorate_admin::Blob]| keys.iter().any(|listed| listed.0 == key);
+            let listed = |skipped: &Skipped| skipped.keys.iter().any(|listed| listed.0 == key);
             let lease = |content: &Option<Content>| content.as_ref().map_or(0, |it| it.lease);
-            let is_leased = lease(&previewed) != 0 && lease(&previewed) != lease(&earlier);
-            assert_eq!(
-                [listed(&shown.leased.keys), listed(&result.leased.keys)],
-                [is_leased; 2],
-                "seed {seed}"
-            );
+            let is_leased = previewed != earlier && (lease(&previewed) != 0 || lease(&earlier) != 0);
+            for (leased, gone) in [
+                (&shown.leased, &shown.lease_gone),
+                (&result.leased, &result.lease_gone),
+            ] {
+                let lists = u8::from(listed(leased)) + u8::from(listed(gone));
+                assert_eq!(lists, u8::from(is_leased), "seed {seed}");
+                assert!(
+                    !(listed(gone) && store.leases.contains(&lease(&earlier))),
+                    "seed {seed}"
+                );
+                assert!(
+                    listed(gone) || lease(&earlier) != 3 || lease(&previewed) != 0,
+                    "seed {seed}"
+                );
+            }
             let expected = match store.foreign.get(&key) {
                 Some(foreign) => foreign.clone(),
-                None if is_aborted || is_leased || listed(&result.lease_gone.keys) => previewed,
+                None if is_aborted || is_leased => previewed,
                 None => earlier.clone(),
             };
             assert_eq!(
@@ -250,17 +260,15 @@ fn a_revert_restores_everything_but_later_changes() {
                 "seed {seed}, key {key:?}"
             );
             assert!(
-                !listed(&result.conflicts.keys) || store.foreign.contains_key(&key),
+                !listed(&result.conflicts) || store.foreign.contains_key(&key),
                 "seed {seed}"
             );
-            let has_lease = earlier.is_none_or(|it| it.lease == 0 || store.leases.contains(&it.lease));
-            assert!(!(listed(&result.lease_gone.keys) && has_lease), "seed {seed}");
         }
         if !is_aborted {
             let written = result.created + result.updated + result.deleted + result.already_restored;
             assert_eq!(
-                written + result.conflicts.count + result.lease_gone.count,
-                shown.creates + shown.updates + shown.deletes + shown.lease_gone.count,
+                written + result.conflicts.count,
+                shown.creates + shown.updates + shown.deletes,
                 "seed {seed}"
             );
         }

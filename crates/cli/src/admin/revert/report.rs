@@ -130,8 +130,7 @@ fn difference(difference: &Difference) -> String {
         Action::Update => "  update  ",
         Action::Delete => "  delete  ",
     };
-    let lease = difference.lease.map(|lease| format!(" (lease {lease})"));
-    let mut out = hanging(action, &(readable(&difference.key) + &lease.unwrap_or_default()));
+    let mut out = hanging(action, &readable(&difference.key));
     let [now, after] =
         [&difference.current, &difference.restored].map(|value| value.as_deref().map(readable));
     let common = now
@@ -198,10 +197,15 @@ pub fn result(result: &Reverted, is_continued: bool, is_resumed: bool) -> String
 }
 
 fn leases(gone: &Skipped, leased: &Skipped) -> String {
-    skipped(
+    let mut out = skipped(
         "Not restored, because their lease has expired or was revoked",
         gone,
-    ) + &skipped("Left alone, because a running client holds their lease", leased)
+    );
+    out += &skipped("Left alone, because a running client holds their lease", leased);
+    if leased.count > 0 {
+        out += "These may be locks, held or released. Only their owners can safely write them.\n";
+    }
+    out
 }
 
 /// These keys are not listed, because there is nothing to do about any one of them.
