@@ -178,7 +178,8 @@ records! {
         /// Everything under the requested prefix.
         pub total: UsageRow,
         /// The folders and keys down to the requested depth, largest first. A folder includes its contents, and
-        /// precedes them.
+        /// precedes them. Keys that are in no folder are grouped by the part before an ID, such as `session:`. Such a
+        /// row is at level 1, does not end with a separator, and has no rows below it.
         pub rows: Vec<UsageRow>,
         /// Whether smaller rows were left out.
         pub truncated: bool,
@@ -190,7 +191,7 @@ records! {
         pub prefix: Blob,
         /// How many levels it is below the requested prefix.
         pub level: u32,
-        /// Whether this is a single key rather than a folder. The key may have been deleted.
+        /// Whether this is a single key rather than a folder or a group. The key may have been deleted.
         pub is_key: bool,
         /// The keys that exist now.
         pub keys: u64,

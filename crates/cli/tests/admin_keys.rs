@@ -401,3 +401,34 @@ async fn reads_continue_without_a_quorum_and_say_so() {
     ends(&du, 0, &["may be out of date"]);
     says(&String::from_utf8_lossy(&du.stdout), &["/a/"]);
 }
+
+#[tokio::test]
+async fn du_groups_keys_without_slashes() {
+    let server = single("admin-keys-flat", &[]).await;
+    let keys = [
+        "job1",
+        "job2",
+        "jobs/a",
+        "session:001",
+        "session:002",
+        "session:003",
+    ];
+    put_all(&server, &keys.map(|key| (key, "value"))).await;
+    let rows = |line| {
+        let table = run(&server, line);
+        let rows = table.lines().skip(1).take_while(|row| !row.ends_with("(total)"));
+        let cells = |row: &str| {
+            format!(
+                "{} {}",
+                row.split_whitespace().next().unwrap(),
+                row.rsplit(' ').next().unwrap()
+            )
+        };
+        rows.map(cells).collect::<Vec<_>>()
+    };
+    assert_eq!(
+        rows("du --depth 2"),
+        ["3 session:*", "2 job*", "1 jobs/", "1 jobs/a"]
+    );
+    assert_eq!(rows("du job"), ["1 jobs/", "1 job1", "1 job2"]);
+}

@@ -10,7 +10,7 @@
 //! | `sketch`, `window` | The heaviest names of the last minute |
 
 mod foreign;
-mod prefix;
+pub(crate) mod prefix;
 mod requests;
 mod sampler;
 mod sketch;

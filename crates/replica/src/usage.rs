@@ -1,6 +1,7 @@
 //! What fills the store: the keys, live bytes and history bytes under a prefix, by folder. It reads every version
 //! under the prefix that the caller may read, from one view.
 
+mod groups;
 mod tally;
 
 use quorate_admin::keys::{Usage, UsageRequest};

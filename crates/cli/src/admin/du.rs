@@ -18,7 +18,8 @@ Examples:
   quorate du
   quorate du /registry/ --depth 2
 
-Keys are grouped at each '/'. LIVE is the size of the current keys and values. HISTORY is the size of the \
+Keys are grouped at each '/'. Keys without one are grouped by the part before an ID, such as 'session:*'; give that \
+part as PREFIX to look inside. LIVE is the size of the current keys and values. HISTORY is the size of the \
 superseded versions and deletions that 'quorate compaction' would discard. Neither includes the store's \
 overhead. Only keys that you may read are counted.")]
 pub struct Args {
@@ -64,8 +65,13 @@ fn push_children(lines: &mut Vec<(UsageRow, String)>, rows: &[&UsageRow], parent
     let under_parent = |row: &&UsageRow| row.level > parent.level && row.prefix.starts_with(&parent.prefix);
     let rows: Vec<&UsageRow> = rows.iter().copied().filter(under_parent).collect();
     for row in rows.iter().copied().filter(|row| row.level == parent.level + 1) {
-        lines.push((row.clone(), indent.clone() + &output::readable(&row.prefix)));
-        if !row.is_key {
+        let is_folder = !row.is_key && matches!(row.prefix.last(), Some(b'/' | 0));
+        let wildcard = if row.is_key || is_folder { "" } else { "*" };
+        lines.push((
+            row.clone(),
+            indent.clone() + &output::readable(&row.prefix) + wildcard,
+        ));
+        if is_folder {
             push_children(lines, &rows, row);
         }
         rest.keys = rest.keys.saturating_sub(row.keys);

@@ -35,7 +35,9 @@ fn is_id(name: &[u8]) -> bool {
     digits >= 4 || (digits > 0 && digits == name.len())
 }
 
-fn of_flat_name(key: &[u8]) -> &[u8] {
+/// The part of a name without directories that precedes an ID, or the whole name if it has none.
+pub(crate) fn of_flat_name(key: &[u8]) -> &[u8] {
+    let key = &key[..key.len().min(MAX_BYTES)];
     let text = key.utf8_chunks().next().map_or(0, |chunk| chunk.valid().len());
     let ends_name = |byte: &u8| byte.is_ascii_digit() || byte.is_ascii_control() || *byte == b':';
     let end = key[..text].iter().position(ends_name).unwrap_or(text);

@@ -1,5 +1,6 @@
 //! Sums the usage of keys by folder, in bounded memory. Keys arrive in order, so only the folders around the
 //! current key are open. A folder's sum is exact when it closes, and it is kept only while it is among the largest.
+//! Keys without a folder are summed by [group](super::groups) instead.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,6 +9,7 @@ use quorate_admin::Blob;
 use quorate_admin::keys::{Usage, UsageRow};
 use quorate_kv::KeyUsage;
 
+use super::groups::{self, Groups};
 use crate::browse::levels::folder_len;
 
 /// The most bytes of names in a report, unless a single name is longer.
@@ -37,6 +39,7 @@ pub(super) struct Tally {
     key: Vec<u8>,
     /// One for each level, outermost first.
     open: Vec<Open>,
+    groups: Groups,
     largest: Largest,
 }
 
@@ -51,7 +54,7 @@ struct Largest {
 }
 
 impl Largest {
-    fn offer(&mut self, name: &[u8], level: usize, Open { is_key, usage, .. }: Open) {
+    fn offer(&mut self, name: &[u8], level: usize, is_key: bool, usage: KeyUsage) {
         let bytes = Reverse(usage.live_bytes + usage.history_bytes);
         if let Some(cutoff) = &self.cutoff
             && (bytes, name, is_key) > (cutoff.bytes, &cutoff.name[..], cutoff.is_key)
@@ -88,6 +91,7 @@ impl Tally {
             total: KeyUsage::default(),
             key: Vec::new(),
             open: Vec::new(),
+            groups: Groups::default(),
             largest: Largest {
                 limit,
                 rows: BTreeMap::new(),
@@ -108,6 +112,11 @@ impl Tally {
             |open: &&Open| key.starts_with(&self.key[..open.len]) && (!open.is_key || key.len() == open.len);
         let still_open = self.open.iter().take_while(contains_key).count();
         self.close_below(still_open);
+        self.close_groups_before(key);
+        self.total += usage;
+        if let Some(name) = groups::name_of(key, self.prefix.len()) {
+            return self.groups.add(name, key, usage);
+        }
         self.key.clear();
         self.key.extend_from_slice(key);
         while self.open.len() < self.depth && !self.open.last().is_some_and(|open| open.is_key) {
@@ -119,7 +128,6 @@ impl Tally {
                 usage: KeyUsage::default(),
             });
         }
-        self.total += usage;
         for open in &mut self.open {
             open.usage += usage;
         }
@@ -127,13 +135,22 @@ impl Tally {
 
     fn close_below(&mut self, level: usize) {
         for (level, open) in (level + 1..).zip(self.open.drain(level..)) {
-            self.largest.offer(&self.key[..open.len], level, open);
+            self.largest
+                .offer(&self.key[..open.len], level, open.is_key, open.usage);
+        }
+    }
+
+    fn close_groups_before(&mut self, key: &[u8]) {
+        for group in self.groups.close_before(key) {
+            let name = group.only_key.as_ref().unwrap_or(&group.name);
+            self.largest.offer(name, 1, group.only_key.is_some(), group.usage);
         }
     }
 
     /// The report, without its revisions.
     pub fn finish(mut self) -> Usage {
         self.close_below(0);
+        self.close_groups_before(&[]);
         let rows = self.largest.rows.into_iter();
         let rows = rows.map(|(rank, (level, usage))| row(rank.name.into(), level, rank.is_key, usage));
         Usage {
@@ -198,6 +215,45 @@ mod tests {
             assert_eq!(report.rows, expected);
             assert_eq!(report.total.live_bytes, 2 * keys.values().sum::<u64>());
         }
+    }
+
+    #[test]
+    fn keys_without_a_folder_are_grouped_although_the_groups_interleave() {
+        let keys = [
+            "/1",
+            "/jobs/a1",
+            "/jobs/a2",
+            "17",
+            "job-a1",
+            "job-bx1",
+            "job-bx2",
+            "job-c1",
+            "only1",
+            "user:ann:a",
+            "user:ann:b",
+            "user:b/c",
+            "user:cy",
+        ];
+        let report = |prefix: &'static str| {
+            let mut tally = Tally::new(prefix.into(), 1, 100);
+            for key in keys.iter().filter(|key| key.starts_with(prefix)) {
+                // Each key arrives in two parts.
+                tally.add(key.as_bytes(), live(1));
+                tally.add(key.as_bytes(), KeyUsage::default());
+            }
+            let shown = |row: &UsageRow| {
+                let suffix = if row.is_key { "" } else { "*" };
+                format!("{}{suffix}={}", row.prefix.escape_ascii(), row.keys)
+            };
+            Vec::from_iter(tally.finish().rows.iter().map(shown)).join(" ")
+        };
+        assert_eq!(
+            report(""),
+            "user:*=3 /jobs/*=2 job-*=2 job-bx*=2 /1=1 17=1 only1=1 user:b/*=1"
+        );
+        assert_eq!(report("user:"), "user:ann:*=2 user:b/*=1 user:cy=1");
+        assert_eq!(report("job-bx"), "job-bx1=1 job-bx2=1");
+        assert_eq!(report("/jobs/"), "/jobs/a1=1 /jobs/a2=1");
     }
 
     #[test]

@@ -108,6 +108,8 @@ function summary(prefix, { total, rows, revision }) {
       "a",
       { href: href("keys", row.is_key ? { prefix, key } : { prefix: key }) },
       keyText(key.slice(prefix.length) || key),
+      // A group of keys without a folder, such as "session:".
+      !row.is_key && !key.endsWith("/") && !key.endsWith("\0") && "*",
     );
   }
   const largest = table(
