@@ -96,7 +96,13 @@ test("activity shows requests, watchers, leases and locks, and backups show thei
     await cluster.put(...Array.from({ length: 20 }, (_, index) => [`/busy/${index}`, "x"]));
     await expect(region(page, "Busiest prefixes")).toContainText("/busy/", { timeout: 200 });
   }).toPass({ timeout: 60_000, intervals: [50] });
+  await expect(async () => {
+    const put = JSON.stringify({ key: base64("/denied/a") });
+    await fetch(`${url}/v3/kv/put`, { method: "POST", body: put }).then((response) => response.text());
+    await expect(region(page, "Failed requests")).toContainText("user name is empty", { timeout: 200 });
+  }).toPass({ timeout: 60_000, intervals: [50] });
   await link(page, "Watchers").click();
+  await expect(region(page, "Watching clients")).toContainText("root at 127.0.0.1");
   await expect(region(page, "Watchers").getByRole("row", { name: "prefix /watched/" })).toContainText("via n2");
   await watch.body.cancel();
   await link(page, "Leases").click();

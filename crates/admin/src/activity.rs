@@ -9,6 +9,12 @@ requests! {
         pub limit: Option<u32>,
     }
 
+    /// The same call as [`TopRequest`], with the fields that its response has gained since version 0.1.2.
+    "top" Read: ActivityRequest -> Activity {
+        /// The most rows in each list; 10 by default, at most 100.
+        pub limit: Option<u32>,
+    }
+
     /// Lists leases with their keys. Needs `root`.
     "leases" LongRead: LeasesRequest -> Leases {
         /// The `next` of the previous page.
@@ -26,8 +32,129 @@ requests! {
     }
 }
 
+choices! {
+    /// The protocol of a client.
+    #[non_exhaustive]
+    Protocol {
+        /// etcd's, over gRPC or JSON.
+        #[default]
+        Etcd,
+        /// ZooKeeper's.
+        Zookeeper,
+        /// Consul's.
+        Consul,
+        /// One that a later version has added.
+        #[serde(other)]
+        Unknown,
+    }
+}
+
+impl From<Top> for Activity {
+    fn from(top: Top) -> Activity {
+        let traffic = |load| Traffic {
+            load,
+            ..Traffic::default()
+        };
+        let rows = |loads: Vec<Load>| loads.into_iter().map(traffic).collect();
+        Activity {
+            window_seconds: top.window_seconds,
+            total: traffic(top.total),
+            prefixes: rows(top.prefixes),
+            clients: rows(top.clients),
+            users: rows(top.users),
+            slow_requests: top.slow_requests,
+            watcher_count: top.watcher_count,
+            watchers: top.watchers,
+            missing: top.missing,
+            ..Activity::default()
+        }
+    }
+}
+
+impl From<Activity> for Top {
+    fn from(activity: Activity) -> Top {
+        let loads = |rows: Vec<Traffic>| rows.into_iter().map(|row| row.load).collect();
+        Top {
+            window_seconds: activity.window_seconds,
+            total: activity.total.load,
+            prefixes: loads(activity.prefixes),
+            clients: loads(activity.clients),
+            users: loads(activity.users),
+            slow_requests: activity.slow_requests,
+            watcher_count: activity.watcher_count,
+            watchers: activity.watchers,
+            missing: activity.missing,
+        }
+    }
+}
+
 records! {
     /// Recent activity. Rates are estimates from a sample of the requests.
+    #[non_exhaustive]
+    Activity {
+        /// The rates are averages over this many seconds.
+        pub window_seconds: f64,
+        /// All requests. Its `name` is empty.
+        pub total: Traffic,
+        /// The busiest key prefixes.
+        pub prefixes: Vec<Traffic>,
+        /// The busiest client addresses.
+        pub clients: Vec<Traffic>,
+        /// The busiest users.
+        pub users: Vec<Traffic>,
+        /// The most frequent errors, by client.
+        pub errors: Vec<ClientError>,
+        /// The most recent slow requests, newest first.
+        pub slow_requests: Vec<SlowRequest>,
+        /// The number of etcd watchers.
+        pub watcher_count: u64,
+        /// etcd watchers, those that lag most first.
+        pub watchers: Vec<Watcher>,
+        /// The clients with the most watchers.
+        pub watching_clients: Vec<WatchingClient>,
+        /// Members whose activity is not included.
+        pub missing: Vec<Missing>,
+    }
+
+    /// The requests for one prefix, or from one client or user, including those that failed.
+    #[non_exhaustive]
+    Traffic {
+        /// The name and the successful requests.
+        #[serde(flatten)]
+        pub load: Load,
+        /// Requests per second that failed, were denied, or were canceled.
+        pub failures: f64,
+        /// Keys per second that reads counted or filtered, but did not return.
+        pub scanned_keys: f64,
+    }
+
+    /// The requests of one client that fail with one error.
+    #[non_exhaustive]
+    ClientError {
+        /// The error. It contains no values or passwords.
+        pub error: String,
+        /// The client's address.
+        pub client: Option<String>,
+        /// The user, if the credentials were valid.
+        pub user: Option<String>,
+        /// Requests per second.
+        pub failures: f64,
+    }
+
+    /// The watchers of one client.
+    #[non_exhaustive]
+    WatchingClient {
+        /// The client's address.
+        pub client: Option<String>,
+        /// The user.
+        pub user: Option<String>,
+        /// Its protocol.
+        pub protocol: Protocol,
+        /// The number of its etcd watchers, ZooKeeper watches or blocked Consul queries.
+        pub watchers: u64,
+    }
+
+    /// The fields of [`Activity`] that version 0.1.2 has.
     Top {
         /// The rates are averages over this many seconds.
         pub window_seconds: f64,

@@ -1,4 +1,4 @@
-//! `top` against real servers: request rates, slow requests, lagging watchers and the terminal. `locks` has the tests
+//! `top` against real servers: request rates, failed and slow requests, lagging watchers and the terminal. `locks` has the tests
 //! of locks and leases.
 
 #[path = "admin_activity/locks.rs"]
@@ -165,6 +165,204 @@ async fn every_kind_of_request_is_counted_exactly_at_a_low_rate() {
     redraws_within_a_small_terminal(&server).await;
 }
 
+/// One field of a row, as an amount in the member's window.
+fn amount(top: &Value, row: &Value, field: &str) -> u64 {
+    (row[field].as_f64().unwrap() * top["window_seconds"].as_f64().unwrap()).round() as u64
+}
+
+/// Repeats `send` until a report has this error of this user, and returns the report.
+async fn fails_with(
+    server: &Server,
+    token: &str,
+    error: &str,
+    user: Option<&str>,
+    send: impl AsyncFn(),
+) -> Value {
+    wait_for(error, async || {
+        send().await;
+        let top = server
+            .admin_as(Some(token), "top", &json!({ "limit": 100 }))
+            .unwrap();
+        let is_expected = |row: &Value| {
+            row["error"].as_str().unwrap().contains(error)
+                && row["client"] == "127.0.0.1"
+                && row["user"] == json!(user)
+        };
+        top["errors"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(is_expected)
+            .then_some(top)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn every_kind_of_failure_is_shown_with_its_client() {
+    let server = common::single("top-failures", &["--bcrypt-cost=4"]).await;
+    let address = format!("127.0.0.1:{}", server.client_port);
+    let post = |path: &str, token: &str, body: Value| {
+        let header = format!("Authorization: {token}");
+        http(
+            &address,
+            &format!("POST /v3/{path}"),
+            &[&header],
+            &body.to_string(),
+        )
+        .0
+    };
+    let failures = |top: &Value, prefix: &str| {
+        let row = top["prefixes"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|row| row["name"] == blob(prefix));
+        row.map_or(0, |row| amount(top, row, "failures"))
+    };
+    let top = fails_with(&server, "", "lease not found", None, async || {
+        let request = pb::PutRequest {
+            lease: 7,
+            ..put("/grpc/a", 1)
+        };
+        server.kv().await.put(request).await.unwrap_err();
+    })
+    .await;
+    assert!(failures(&top, "/grpc/") > 0, "{top}");
+    assert_eq!(top["clients"][0]["failures"], top["total"]["failures"]);
+    assert_eq!(top["total"]["writes"], 0.0);
+
+    let top = fails_with(&server, "", "future revision", None, async || {
+        post("kv/range", "", json!({ "key": blob("/json/a"), "revision": 99 }));
+    })
+    .await;
+    assert!(failures(&top, "/json/") > 0, "{top}");
+    let top = fails_with(&server, "", "invalid argument", None, async || {
+        post("kv/put", "", json!({ "value": "secret!" }));
+    })
+    .await;
+    assert!(!top.to_string().contains("secret"), "{top}");
+    fails_with(&server, "", "exhausted", None, async || {
+        server.kv().await.put(put("large", 3 << 20)).await.unwrap_err();
+    })
+    .await;
+
+    // The watcher is created, and then canceled.
+    for _ in 0..2 {
+        server.kv().await.put(put("old", 1)).await.unwrap();
+    }
+    run(&server, "compaction 3");
+    fails_with(&server, "", "has been compacted", None, async || {
+        let create = pb::WatchCreateRequest {
+            key: "old".into(),
+            start_revision: 1,
+            ..Default::default()
+        };
+        let request_union = Some(RequestUnion::CreateRequest(create));
+        let requests = tokio_stream::once(pb::WatchRequest { request_union }).chain(tokio_stream::pending());
+        let mut client = WatchClient::connect(server.url()).await.unwrap();
+        let mut responses = client.watch(requests).await.unwrap().into_inner();
+        while !responses.message().await.unwrap().unwrap().canceled {}
+    })
+    .await;
+
+    for line in [
+        "user add root:pw",
+        "user grant-role root root",
+        "user add app:pw",
+        "auth enable",
+    ] {
+        run(&server, line);
+    }
+    let (root, app) = (server.admin_login("root", "pw"), server.admin_login("app", "pw"));
+    fails_with(&server, &root, "permission denied", Some("app"), async || {
+        post("kv/put", &app, json!({ "key": blob("k") }));
+    })
+    .await;
+    fails_with(
+        &server,
+        &root,
+        "admin API: etcdserver: permission",
+        Some("app"),
+        async || {
+            server.admin_as(Some(&app), "top", &json!({})).unwrap_err();
+        },
+    )
+    .await;
+    fails_with(&server, &root, "lease not found", Some("app"), async || {
+        post("lease/keepalive", &app, json!({ "ID": 7 }));
+    })
+    .await;
+    fails_with(&server, &root, "user name is empty", None, async || {
+        let request = pb::CompactionRequest::default();
+        server.kv().await.compact(request).await.unwrap_err();
+    })
+    .await;
+    let text = run(&server, "top --user root:pw");
+    says(&text, &["Failed: ", "FAILED/S", "etcdserver: user name is empty"]);
+    assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
+}
+
+#[tokio::test]
+async fn a_count_is_ranked_by_the_keys_that_it_scans() {
+    let server = common::single("top-scans", &["--max-txn-ops=3000"]).await;
+    let op = |n| pb::RequestOp {
+        request: Some(request_op::Request::RequestPut(put(&format!("/many/{n:04}"), 0))),
+    };
+    let txn = pb::TxnRequest {
+        success: (0..3000).map(op).collect(),
+        ..Default::default()
+    };
+    let revision = server
+        .kv()
+        .await
+        .txn(txn)
+        .await
+        .unwrap()
+        .into_inner()
+        .header
+        .unwrap()
+        .revision;
+    // The ranges begin before the keys, so that each has a row of its own.
+    let range = |from: &str, to: &str, limit, revision| pb::RangeRequest {
+        key: from.to_owned().into(),
+        range_end: to.to_owned().into(),
+        count_only: limit == 0,
+        limit,
+        revision,
+        ..Default::default()
+    };
+    let mut attempt = 0;
+    wait_for("a window with all requests", async || {
+        attempt += 1;
+        let [all, first, few, later, gets] =
+            ["all", "first", "few", "later", "gets"].map(|name| format!("/a{attempt}/{name}/"));
+        let mut requests = vec![
+            range(&all, "/many0", 0, 0),
+            range(&first, "/many0", 1, 0),
+            range(&few, "/many/0500", 0, 0),
+            range(&later, "/many0", 1, revision),
+        ];
+        requests.extend(vec![range(&gets, "", 1, 0); 5]);
+        let mut kv = server.kv().await;
+        for request in requests {
+            kv.range(request).await.unwrap();
+        }
+        let top = server.admin("top", &json!({ "limit": 100 }));
+        let name = |row: &Value| {
+            [&all, &first, &few, &gets, &later]
+                .iter()
+                .position(|name| row["name"] == blob(name))
+        };
+        let rows = top["prefixes"].as_array().unwrap().iter();
+        let rows = rows.filter_map(|row| Some((name(row)?, amount(&top, row, "scanned_keys"))));
+        rows.eq([(0, 3000), (1, 2999), (2, 500), (3, 0), (4, 0)])
+            .then_some(())
+    })
+    .await;
+    says(&run(&server, "top"), &["SCANNED/S"]);
+}
+
 async fn redraws_within_a_small_terminal(server: &Server) {
     let screen = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
     grantpt(&screen).and_then(|()| unlockpt(&screen)).unwrap();
@@ -267,9 +465,13 @@ async fn only_a_watcher_with_undelivered_events_lags() {
         (&top["watcher_count"], &top["watchers"][1]["lag"]),
         (&json!(2502), &json!(0))
     );
+    assert_eq!(
+        top["watching_clients"],
+        json!([{ "client": "127.0.0.1", "user": null, "protocol": "etcd", "watchers": 2502 }])
+    );
     says(
         &run(&server, "top"),
-        &["2502 watchers", "LAGGING WATCHER", "\nbusy "],
+        &["2502 watchers", "WATCHING CLIENT", "LAGGING WATCHER", "\nbusy "],
     );
 
     let mut events = 0;
@@ -317,9 +519,12 @@ async fn all_members_are_merged_and_no_leader_is_needed() {
             .put(request)
             .await
             .expect_err("there is no quorum");
-        let slow = server.admin("top", &json!({}))["slow_requests"].to_string();
-        slow.contains(r#"/first/stuck\", 1 bytes (cancelled)"#)
-            .then_some(())
+        let top = server.admin("top", &json!({}));
+        let (slow, errors) = (
+            top["slow_requests"].to_string(),
+            top["errors"].to_string().to_lowercase(),
+        );
+        (slow.contains(r#"/first/stuck\", 1 bytes (cancelled)"#) && errors.contains("deadline")).then_some(())
     })
     .await;
     says(&run(server, "top"), &["Not included: n2", "Not included: n3"]);

@@ -1,8 +1,8 @@
 //! The `top` call: asks every member for its recent activity and merges the reports.
 
-use quorate_admin::activity::{Top, TopRequest};
+use quorate_admin::activity::{Activity, ActivityRequest};
 use quorate_replica::Root;
-use quorate_replica::activity::{MAX_ROWS, merge, row_limit};
+use quorate_replica::activity::{MAX_ROWS, merge_reports, row_limit};
 use serde::{Deserialize, Serialize};
 
 use crate::peers::Question;
@@ -16,21 +16,20 @@ pub(crate) struct TopQuestion {
 
 impl Question for TopQuestion {
     const NAME: &'static str = "top";
-    type Answer = Top;
+    type Answer = Activity;
 
-    async fn answer(self, console: &Console, root: &Root) -> Result<Top, Error> {
-        Ok(console.replica.recent_activity(root, self.limit).await?)
+    async fn answer(self, console: &Console, root: &Root) -> Result<Activity, Error> {
+        Ok(console.replica.activity_report(root, self.limit).await?)
     }
 }
 
-pub(crate) async fn top(ctx: &Context, request: TopRequest) -> Result<Top, Error> {
+pub(crate) async fn top(ctx: &Context, request: ActivityRequest) -> Result<Activity, Error> {
     let root = ctx.root().await?;
     let limit = row_limit(request.limit, 10, MAX_ROWS)?;
     let asked = ctx.console.ask_all(&root, TopQuestion { limit }).await;
     let missing = asked.missing();
-    let reports: Vec<Top> = asked.answers.into_iter().map(|(_, report)| report).collect();
-    Ok(Top {
-        missing,
-        ..merge(&reports, limit)
-    })
+    let reports: Vec<Activity> = asked.answers.into_iter().map(|(_, report)| report).collect();
+    let mut merged = merge_reports(&reports, limit);
+    merged.missing = missing;
+    Ok(merged)
 }

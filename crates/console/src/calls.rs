@@ -59,7 +59,7 @@ calls! {
     admin::history::RevertRequest => history::revert,
     admin::history::KeysRequest => history::keys,
     admin::history::CheckRequest => history::check,
-    admin::activity::TopRequest => activity::top,
+    admin::activity::ActivityRequest => activity::top,
     admin::activity::LeasesRequest => leases::leases,
     admin::activity::LocksRequest => leases::locks,
     admin::cluster::MemberRequest => cluster::member,
@@ -93,7 +93,8 @@ impl Console {
         task.spawn(async move {
             let (json, _memory) = (request.bytes, request.memory);
             let json = if json.is_empty() { &b"{}"[..] } else { &json };
-            let json = dispatch(&ctx, &name, json).await?;
+            let json = dispatch(&ctx, &name, json).await;
+            let json = json.inspect_err(|error| record_failure(&ctx, error))?;
             Ok::<_, Error>(Payload::charged(json, ctx.replica().budget(), &link))
         });
         let frames = stream::unfold((task, progress), move |(mut task, progress)| async move {
@@ -111,6 +112,16 @@ impl Console {
         });
         frames.boxed()
     }
+}
+
+/// Shows a failed call in `top`. Other texts than the store's may quote the request, including a password.
+fn record_failure(ctx: &Context, error: &Error) {
+    let text = match error {
+        Error::Replica(quorate_replica::Error::Store(error)) => error.to_string(),
+        _ => "the call was refused or failed".to_owned(),
+    };
+    ctx.replica()
+        .record_failure(&ctx.caller, &format_args!("admin API: {text}"), || None);
 }
 
 fn internal(panic: &tokio::task::JoinError) -> quorate_replica::Error {

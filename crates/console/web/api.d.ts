@@ -218,9 +218,11 @@ export interface Top {
   prefixes: Load[];
   clients: Load[];
   users: Load[];
+  errors: ClientError[];
   slow_requests: SlowRequest[];
   watcher_count: number;
   watchers: Watcher[];
+  watching_clients: WatchingClient[];
   missing: Missing[];
 }
 export interface Load {
@@ -229,6 +231,20 @@ export interface Load {
   writes: number;
   read_bytes: number;
   written_bytes: number;
+  failures: number;
+  scanned_keys: number;
+}
+export interface ClientError {
+  error: string;
+  client: string | null;
+  user: string | null;
+  failures: number;
+}
+export interface WatchingClient {
+  client: string | null;
+  user: string | null;
+  protocol: "etcd" | "zookeeper" | "consul";
+  watchers: number;
 }
 export interface SlowRequest {
   time: Millis;

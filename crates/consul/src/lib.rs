@@ -7,11 +7,13 @@
 //! | `kv`, `txn`, `session`, `cluster` | The handlers |
 //! | `request`, `body`, `object`, `duration`, `text` | Decoding: the URL, the body, and Go's conventions for JSON, time and text |
 //! | `response`, `json`, `error` | Encoding |
+//! | `failures` | Reports failed requests for `quorate top` |
 
 mod body;
 mod cluster;
 mod duration;
 mod error;
+mod failures;
 mod json;
 mod kv;
 mod object;
@@ -27,7 +29,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use futures_util::future::BoxFuture;
 use quorate_replica::Replica;
 use quorate_replica::budget::Link;
@@ -77,8 +79,13 @@ impl Frontend {
     pub fn serve(&self, peer: Peer, request: http::Request<Body>) -> BoxFuture<'static, Response> {
         let frontend = self.clone();
         Box::pin(async move {
-            let served = async { routes::serve(&Request::receive(frontend, peer, request).await?).await };
-            served.await.unwrap_or_else(IntoResponse::into_response)
+            let address = peer.address;
+            let request = match Request::receive(frontend.clone(), peer, request).await {
+                Ok(request) => request,
+                Err(error) => return failures::unreadable(&frontend.replica, address, error),
+            };
+            let attempt = failures::Attempt::begin(&request);
+            attempt.end(routes::serve(&request).await)
         })
     }
 }

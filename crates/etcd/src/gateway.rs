@@ -15,12 +15,14 @@ use bytes::Bytes;
 use http_body::Body as _;
 use http_body_util::BodyExt;
 use prost::{Message, Name};
-use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::etcdserverpb::auth_server::Auth;
 use quorate_proto::etcdserverpb::cluster_server::Cluster;
 use quorate_proto::etcdserverpb::kv_server::Kv;
 use quorate_proto::etcdserverpb::lease_server::Lease;
 use quorate_proto::etcdserverpb::maintenance_server::Maintenance;
+use quorate_proto::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, SnapshotRequest, TxnRequest,
+};
 use quorate_proto::json;
 use quorate_proto::v3electionpb::LeaderRequest;
 use quorate_proto::v3electionpb::election_server::Election;
@@ -36,6 +38,7 @@ use tonic::{Code, Status};
 
 use crate::caller::{self, Peer, request_from};
 use crate::errors;
+use crate::grpc::failures::{Attempt, FindKey, HasKey};
 use crate::grpc::unary::nested_too_deep;
 use crate::grpc::{Api, FramedResponse, Reply, Shared, slow};
 use crate::time_limit::{self, UntilDeadline};
@@ -112,26 +115,43 @@ fn takes_many(call: &str) -> bool {
 async fn serve(api: Api, call: &str, request: Request<Body>) -> Response<Body> {
     let limit = limit(&api.shared);
     let (parts, body) = request.into_parts();
-    if parts.method == Method::POST {
-        let deadline = match time_limit::deadline(&parts.headers) {
-            Ok(deadline) => deadline,
-            Err(status) => {
-                body::discard(body, limit).await;
-                return failed(&status);
+    let caller = identify(&parts);
+    let mut attempt = Attempt::begin(&api.shared.replica, &caller);
+    let deadline = match parts.method {
+        Method::POST => time_limit::deadline(&parts.headers),
+        _ if is_known(call) => Err(Status::unimplemented("Method Not Allowed")),
+        _ => Err(Status::not_found("Not Found")),
+    };
+    let mut response = match deadline {
+        Ok(deadline) => {
+            let served = dispatch(api.clone(), call, &mut attempt, body, limit, deadline);
+            match deadline {
+                Some(at) => timeout_at(at, served)
+                    .await
+                    .unwrap_or_else(|_| failed(&time_limit::exceeded())),
+                None => served.await,
             }
-        };
-        let served = dispatch(api, call, identify(&parts), body, limit, deadline);
-        return match deadline {
-            Some(at) => timeout_at(at, served)
-                .await
-                .unwrap_or_else(|_| failed(&time_limit::exceeded())),
-            None => served.await,
-        };
+        }
+        Err(status) => {
+            body::discard(body, limit).await;
+            failed(&status)
+        }
+    };
+    attempt.end(response.extensions_mut().remove::<Status>().as_ref());
+    response
+}
+
+/// How to find the key of a call that has one.
+fn key_finder(call: &str) -> Option<FindKey> {
+    fn find<M: Message + Name + Default + HasKey + 'static>(body: Bytes) -> Option<Bytes> {
+        json::decode::<M>(&body).ok()?.first_key()
     }
-    body::discard(body, limit).await;
-    failed(&match is_known(call) {
-        true => Status::unimplemented("Method Not Allowed"),
-        false => Status::not_found("Not Found"),
+    Some(match call {
+        "kv/range" => find::<RangeRequest>,
+        "kv/put" => find::<PutRequest>,
+        "kv/deleterange" => find::<DeleteRangeRequest>,
+        "kv/txn" => find::<TxnRequest>,
+        _ => return None,
     })
 }
 
@@ -221,12 +241,12 @@ fn identify(parts: &Parts) -> Caller {
 async fn dispatch(
     api: Api,
     call: &str,
-    caller: Caller,
+    attempt: &mut Attempt<'_>,
     body: Body,
     limit: usize,
     deadline: Option<Instant>,
 ) -> Response<Body> {
-    let upload = SharedUpload::new(&api);
+    let (caller, upload) = (attempt.caller, SharedUpload::new(&api));
     let length = body
         .size_hint()
         .exact()
@@ -241,7 +261,7 @@ async fn dispatch(
         "watch" => match api
             .open_watch(
                 messages(body, limit, upload),
-                caller::without_leader_check(&caller),
+                caller::without_leader_check(caller),
             )
             .await
         {
@@ -254,23 +274,24 @@ async fn dispatch(
         "lease/keepalive" => {
             match body::first(api.keep_alive(
                 messages(body, limit, upload),
-                caller::without_leader_check(&caller),
+                caller::without_leader_check(caller),
             ))
             .await
             {
                 Ok(responses) => streamed(responses, deadline),
-                Err(status) => stream_failed(&status),
+                // The stream has reported its failure itself.
+                Err(status) => text(http_status(status.code()), JSON, body::only_error(&status)),
             }
         }
         "maintenance/snapshot" => match collected::<SnapshotRequest>(&api, body, upload).await {
-            Ok(_) => match api.send_snapshot(&caller).await {
+            Ok(_) => match api.send_snapshot(caller).await {
                 Ok(responses) => streamed(responses, deadline),
                 Err(status) => stream_failed(&status),
             },
             Err(status) => stream_failed(&status),
         },
         "election/observe" => match collected::<LeaderRequest>(&api, body, upload).await {
-            Ok(request) => match body::first(api.observe_leader(request.name, caller)).await {
+            Ok(request) => match body::first(api.observe_leader(request.name, caller.clone())).await {
                 Ok(responses) => streamed(responses, deadline),
                 Err(status) => stream_failed(&status),
             },
@@ -280,14 +301,9 @@ async fn dispatch(
             let result = match receive(&api, body, upload).await {
                 Ok((body, _memory)) => {
                     let begun = std::time::Instant::now();
-                    let result = unary(&api, call, &caller, body, deadline).await;
-                    slow::check(
-                        &api,
-                        &caller,
-                        begun,
-                        &format!("/v3/{call}"),
-                        result.as_ref().err(),
-                    );
+                    attempt.request = key_finder(call).map(|find_key| (body.clone(), find_key));
+                    let result = unary(&api, call, caller, body, deadline).await;
+                    slow::check(&api, caller, begun, &format!("/v3/{call}"), result.as_ref().err());
                     result
                 }
                 Err(status) => Err(status),
@@ -412,11 +428,18 @@ fn with_grpc_header(mut response: Response<Body>) -> Response<Body> {
 }
 
 fn failed(status: &Status) -> Response<Body> {
-    text(http_status(status.code()), JSON, body::error(status))
+    failure(status, body::error(status))
 }
 
 fn stream_failed(status: &Status) -> Response<Body> {
-    text(http_status(status.code()), JSON, body::only_error(status))
+    failure(status, body::only_error(status))
+}
+
+/// An error response. It carries its status, which [`serve`] reports.
+fn failure(status: &Status, content: impl Into<Bytes>) -> Response<Body> {
+    let mut response = text(http_status(status.code()), JSON, content);
+    response.extensions_mut().insert(status.clone());
+    response
 }
 
 /// The HTTP status of a gRPC code, as the gateway of etcd 3.6 maps it.

@@ -6,6 +6,7 @@ mod cluster;
 mod concurrency;
 mod downgrade;
 mod encoder;
+pub(crate) mod failures;
 mod health;
 mod kv;
 mod lease;
@@ -181,6 +182,7 @@ pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request
         Ok(deadline) => deadline,
         Err(status) => {
             call.end(status.code());
+            failures::record(api.replica(), &caller, &status);
             return Box::pin(std::future::ready(Ok(status.into_http())));
         }
     };
@@ -188,6 +190,7 @@ pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request
     let answer = routes.clone().call(request);
     let begun = Instant::now();
     Box::pin(async move {
+        let mut attempt = failures::Attempt::begin(api.replica(), &caller);
         let answer = pin!(async { answer.await.map_err(|never| match never {}) });
         let answer = api.shared.timers.until(deadline, answer).await;
         let response = name_unknown(
@@ -199,6 +202,7 @@ pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request
         let response =
             response.map(|body| Body::new(Outgoing::new(body, &api).charged(is_charged).until(deadline)));
         let error = Status::from_header_map(response.headers());
+        attempt.end(error.as_ref().filter(|status| status.code() != tonic::Code::Ok));
         slow::check(&api, &caller, begun, uri.path(), error.as_ref());
         Ok(calls.response(call, response).map(AxumBody::new))
     })

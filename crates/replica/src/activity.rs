@@ -1,14 +1,16 @@
-//! What this member's clients are doing: the busiest prefixes, addresses and users, slow requests and lagging
-//! watchers. All of it is in bounded memory, and none of it needs a leader.
+//! What this member's clients are doing: the busiest prefixes, addresses and users, failed and slow requests,
+//! and watchers. All of it is in bounded memory, and none of it needs a leader.
 //!
 //! | | |
 //! | --- | --- |
 //! | `sampler` | Counts all requests, and chooses those that are recorded |
 //! | `requests` | Records a chosen request |
 //! | `tree` | The same for the requests of ZooKeeper clients |
+//! | `failures` | The same for requests that failed |
 //! | `prefix` | Groups keys |
 //! | `sketch`, `window` | The heaviest names of the last minute |
 
+mod failures;
 mod foreign;
 pub(crate) mod prefix;
 mod requests;
@@ -24,7 +26,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
-use quorate_admin::activity::{Load, SlowRequest, Top};
+use quorate_admin::activity::{Activity as Report, Protocol, SlowRequest, Top, Traffic, WatchingClient};
 use quorate_admin::cluster::Counters;
 
 use crate::{Caller, Code, Error, Replica, Root, now_millis};
@@ -41,6 +43,8 @@ use window::Window;
 
 /// The most rows in a list. With the limits on names, it keeps a member's report within one peer message.
 pub const MAX_ROWS: usize = 100;
+/// The most errors and watching clients that one member reports, for the same reason.
+const MAX_MEMBER_ROWS: usize = 30;
 const MAX_SLOW_REQUESTS: usize = 50;
 /// Longer user names and request descriptions are cut.
 const MAX_USER_BYTES: usize = 64;
@@ -56,7 +60,7 @@ pub(crate) struct Activity {
 }
 
 /// Who sent a request, as far as that is known.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Client {
     address: Option<IpAddr>,
     user: Option<String>,
@@ -113,27 +117,49 @@ pub(crate) async fn run(replica: Arc<Replica>) {
 }
 
 impl Replica {
-    /// This member's activity, with at most `limit` watchers and slow requests. The other lists have up to
-    /// [`MAX_ROWS`] rows, so that [`merge`] finds names that are busy only in the sum.
+    /// This member's activity, with at most `limit` watchers and slow requests. The other lists may have more rows,
+    /// so that [`merge_reports`] finds names that are busy only in the sum.
     ///
     /// # Errors
     /// If the member is stopping.
-    pub async fn recent_activity(&self, _root: &Root, limit: usize) -> Result<Top, Error> {
+    pub async fn activity_report(&self, _root: &Root, limit: usize) -> Result<Report, Error> {
         let limit = limit.min(MAX_ROWS);
-        let watchers = self.hub.slowest_watchers(self.name(), limit).await?;
+        let (slowest, by_client) = self.hub.survey_watchers(self.name(), limit).await?;
         let (synced, unsynced) = self.hub.watchers();
         let window = lock(&self.activity.window).clone();
-        let slow_requests = lock(&self.activity.slow_requests)
+        let mut report = window.report(Instant::now());
+        report.slow_requests = lock(&self.activity.slow_requests)
             .iter()
             .take(limit)
             .cloned()
             .collect();
-        Ok(Top {
-            slow_requests,
-            watcher_count: (synced + unsynced) as u64,
-            watchers,
-            ..window.report(Instant::now())
-        })
+        report.watcher_count = (synced + unsynced) as u64;
+        report.watchers = slowest;
+        report.watching_clients = self.watching_clients(by_client);
+        Ok(report)
+    }
+
+    /// Like [`activity_report`](Replica::activity_report), with the fields that version 0.1.2 has.
+    ///
+    /// # Errors
+    /// If the member is stopping.
+    pub async fn recent_activity(&self, root: &Root, limit: usize) -> Result<Top, Error> {
+        Ok(self.activity_report(root, limit).await?.into())
+    }
+
+    fn watching_clients(&self, etcd: HashMap<Client, u64>) -> Vec<WatchingClient> {
+        let tree = self.tree_observer.get().map(|tree| tree.watches());
+        let by_address = [
+            (Protocol::Zookeeper, tree.unwrap_or_default()),
+            (Protocol::Consul, self.consul.waiters.by_client()),
+        ];
+        let others = by_address.into_iter().flat_map(|(protocol, counts)| {
+            let row = move |(address, count)| ((Client::new(address, None).address(), None, protocol), count);
+            counts.into_iter().map(row)
+        });
+        let etcd = etcd.into_iter();
+        let etcd = etcd.map(|(client, count)| ((client.address(), client.user, Protocol::Etcd), count));
+        most_watchers(etcd.chain(others), MAX_MEMBER_ROWS)
     }
 
     /// The requests that have succeeded since the start. The counts are exact, and the times are estimated from the
@@ -185,39 +211,66 @@ impl Replica {
     }
 }
 
+/// The address, user and protocol of a client that watches.
+type Watching = (Option<String>, Option<String>, Protocol);
+
+/// Sums the watchers of each client, and keeps the `limit` clients that have the most.
+fn most_watchers(counts: impl Iterator<Item = (Watching, u64)>, limit: usize) -> Vec<WatchingClient> {
+    let mut sums: HashMap<Watching, u64> = HashMap::new();
+    counts.for_each(|(client, count)| *sums.entry(client).or_default() += count);
+    let mut sums = Vec::from_iter(sums);
+    sums.sort_unstable_by(|a, b| b.1.cmp(&a.1).then(a.0.cmp(&b.0)));
+    let row = |(client, count)| {
+        let mut row = WatchingClient::default();
+        ((row.client, row.user, row.protocol), row.watchers) = (client, count);
+        row
+    };
+    sums.into_iter().take(limit).map(row).collect()
+}
+
 /// Combines the reports of members, and keeps `limit` rows of each list. Rates add up even if the members' windows
 /// differ in length.
-pub fn merge(reports: &[Top], limit: usize) -> Top {
-    let sum = |rows: fn(&Top) -> &[Load]| {
+pub fn merge_reports(reports: &[Report], limit: usize) -> Report {
+    let sum = |rows: fn(&Report) -> &[Traffic]| {
         let mut sums: HashMap<&[u8], Tally> = HashMap::new();
-        for load in reports.iter().flat_map(rows) {
-            *sums.entry(&load.name[..]).or_default() += Tally::of(load);
+        for row in reports.iter().flat_map(rows) {
+            *sums.entry(&row.load.name[..]).or_default() += Tally::of(row);
         }
         sketch::busiest(sums, limit, 1.0)
     };
-    let mut slow_requests: Vec<_> = reports.iter().flat_map(|top| top.slow_requests.clone()).collect();
-    slow_requests.sort_by_key(|slow| Reverse(slow.time));
-    slow_requests.truncate(limit);
-    let mut watchers: Vec<_> = reports.iter().flat_map(|top| top.watchers.clone()).collect();
-    watchers.sort_by_key(|watcher| Reverse(watcher.lag));
-    watchers.truncate(limit);
-    Top {
-        window_seconds: reports.iter().map(|top| top.window_seconds).fold(0.0, f64::max),
-        total: sum(|top| std::slice::from_ref(&top.total))
-            .pop()
-            .unwrap_or_default(),
-        prefixes: sum(|top| &top.prefixes),
-        clients: sum(|top| &top.clients),
-        users: sum(|top| &top.users),
-        slow_requests,
-        watcher_count: reports.iter().map(|top| top.watcher_count).sum(),
-        watchers,
-        missing: Vec::new(),
+    let mut merged = Report::default();
+    for report in reports {
+        merged.window_seconds = merged.window_seconds.max(report.window_seconds);
+        merged.watcher_count += report.watcher_count;
+        merged.slow_requests.extend_from_slice(&report.slow_requests);
+        merged.watchers.extend_from_slice(&report.watchers);
     }
+    merged.slow_requests.sort_by_key(|slow| Reverse(slow.time));
+    merged.slow_requests.truncate(limit);
+    merged.watchers.sort_by_key(|watcher| Reverse(watcher.lag));
+    merged.watchers.truncate(limit);
+    merged.total = sum(|report| std::slice::from_ref(&report.total))
+        .pop()
+        .unwrap_or_default();
+    merged.prefixes = sum(|report| &report.prefixes);
+    merged.clients = sum(|report| &report.clients);
+    merged.users = sum(|report| &report.users);
+    merged.errors = failures::merge(reports.iter().flat_map(|report| &report.errors), limit);
+    let watching = reports.iter().flat_map(|report| &report.watching_clients);
+    let watching = watching.map(|row| ((row.client.clone(), row.user.clone(), row.protocol), row.watchers));
+    merged.watching_clients = most_watchers(watching, limit);
+    merged
+}
+
+/// Like [`merge_reports`], with the fields that version 0.1.2 has.
+pub fn merge(reports: &[Top], limit: usize) -> Top {
+    merge_reports(&Vec::from_iter(reports.iter().cloned().map(Report::from)), limit).into()
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_admin::activity::Load;
+
     use super::*;
 
     #[test]

@@ -13,6 +13,7 @@ use quorate_kv::AuthError;
 use quorate_kv::watch::{StreamId, WatchRequest, WatchResponse};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::activity::{Activity, Client};
 use crate::hub::queue::{self, queue};
 use crate::hub::{HubRequest, Outlet, Signal};
 use crate::{Caller, Credentials, Error, Replica};
@@ -84,6 +85,8 @@ impl Replica {
             out,
             ending: ending.clone(),
             recent: VecDeque::new(),
+            activity: self.activity.clone(),
+            client: self.client(&caller),
         });
         let (reply, id) = oneshot::channel();
         let address = caller.address;
@@ -121,6 +124,19 @@ struct SinkOutlet<S: WatchSink> {
     ending: Ending,
     /// The watch ID and first revision (0 without events) of the latest messages, including all that are in `out`.
     recent: VecDeque<(i64, i64)>,
+    activity: Arc<Activity>,
+    client: Client,
+}
+
+/// Counts a watcher that was refused or canceled as a failed request, unless its client canceled it.
+#[cold]
+fn record_cancellation(activity: &Activity, client: &Client, response: &WatchResponse) {
+    let describe = || (client.clone(), None);
+    if response.compact_revision != 0 {
+        activity.add_failure(&quorate_kv::Error::Compacted, describe);
+    } else if !response.cancel_reason.is_empty() {
+        activity.add_failure(&response.cancel_reason, describe);
+    }
 }
 
 impl<S: WatchSink> Outlet for SinkOutlet<S> {
@@ -133,6 +149,9 @@ impl<S: WatchSink> Outlet for SinkOutlet<S> {
                 return None;
             }
             let response = next()?;
+            if response.canceled {
+                record_cancellation(&self.activity, &self.client, &response);
+            }
             if self.recent.len() == STREAM_QUEUE {
                 self.recent.pop_front();
             }
@@ -159,6 +178,9 @@ impl<S: WatchSink> Outlet for SinkOutlet<S> {
     }
 
     fn end(self: Box<Self>, error: Option<Error>) {
+        if let Some(error) = &error {
+            self.activity.add_failure(error, || (self.client.clone(), None));
+        }
         // The queue closes after this, when `self` is dropped.
         self.ending.get_or_init(|| error);
     }

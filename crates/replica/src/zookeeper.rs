@@ -3,6 +3,7 @@
 
 pub(crate) mod sweeper;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -23,6 +24,10 @@ pub trait TreeObserver: Send + Sync {
     fn store_replaced(&self);
     /// Whether clients are connected. Their reads are local, so this member should not lag then.
     fn has_clients(&self) -> bool;
+    /// The address of each connection that has watches, with their number.
+    fn watches(&self) -> Vec<(Option<IpAddr>, u64)> {
+        Vec::new()
+    }
 }
 
 impl Replica {

@@ -34,7 +34,7 @@ mod wire;
 pub use connection::{CloseReason, ConnectionId, Entropy};
 pub use identities::Credentials;
 pub use liveness::TICK_MS;
-pub use read::{LongRead, Reads};
+pub use read::{LongRead, ReadSummary, Reads};
 pub use sasl::SaslError;
 pub use sessions::{
     Config, ConnectionInfo, Job, MIN_TIMEOUT_MS, Outcome, Progress, Renewal, Sessions, Statistics,

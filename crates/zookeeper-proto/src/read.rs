@@ -49,6 +49,34 @@ pub struct LongRead {
     zxid: i64,
 }
 
+/// What monitoring learns about a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReadSummary<'a> {
+    /// Its first path.
+    pub path: &'a [u8],
+    /// The size of its reply; 0 if it continues as a [`LongRead`].
+    pub reply_bytes: usize,
+    /// The error in its reply.
+    pub error: Option<ErrorCode>,
+    /// The number of nodes that it has counted.
+    pub counted: u32,
+}
+
+impl<'a> ReadSummary<'a> {
+    fn of(read: &'a Read, reply: &[u8]) -> Option<ReadSummary<'a>> {
+        // The error follows the length, the xid and the zxid. The body follows the error.
+        let int = |at: usize| Some(i32::from_be_bytes(*reply.get(at..)?.first_chunk()?));
+        let counted = matches!(read, Read::Descendants(_)).then(|| int(20)).flatten();
+        Some(ReadSummary {
+            path: first_path(read)?,
+            reply_bytes: reply.len(),
+            error: int(16).filter(|code| *code != 0).and_then(ErrorCode::from_number),
+            counted: counted.map_or(0, i32::unsigned_abs),
+        })
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
     pub session: i64,
@@ -124,6 +152,19 @@ impl Reads {
         limit: Limit,
         observe: &mut dyn FnMut(&[u8], usize),
     ) -> Result<(), Error> {
+        self.execute_observed(tree, limit, &mut |read| observe(read.path, read.reply_bytes))
+    }
+
+    /// Like [`execute`](Reads::execute), and shows `observe` a summary of each read.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn execute_observed(
+        &mut self,
+        tree: Tree<'_>,
+        limit: Limit,
+        observe: &mut dyn FnMut(ReadSummary<'_>),
+    ) -> Result<(), Error> {
         self.zxid = tree.zxid();
         let mut reader = Reader::new(tree, &self.client, limit);
         let mut restore_rows = RESTORE_ROWS;
@@ -140,8 +181,10 @@ impl Reads {
             }
             let start = self.output.len();
             let answer = reader.answer(xid, &read, &mut self.output);
-            if let Some(path) = first_path(&read).filter(|_| answer.is_ok() || self.answered == 0) {
-                observe(path, self.output.len() - start);
+            if (answer.is_ok() || self.answered == 0)
+                && let Some(summary) = ReadSummary::of(&read, &self.output[start..])
+            {
+                observe(summary);
             }
             match answer {
                 Ok(()) => self.watches.append(&mut reader.watches),
@@ -185,6 +228,11 @@ impl LongRead {
             Err(ListError::Interrupted) if is_capped => Ok(self.refusal()),
             answered => answered.map(|()| reply),
         }
+    }
+
+    /// Summarizes the read, given its reply.
+    pub fn summary(&self, reply: &[u8]) -> Option<ReadSummary<'_>> {
+        ReadSummary::of(&self.read, reply)
     }
 
     /// The reply to use if the result does not fit in memory.

@@ -84,6 +84,13 @@ impl Watches {
         self.by_connection.len()
     }
 
+    /// The connections that have a watch, with the number of paths that each watches.
+    pub fn counts(&self) -> impl Iterator<Item = (ConnectionId, usize)> {
+        self.by_connection
+            .iter()
+            .map(|(id, watcher)| (*id, watcher.paths.len()))
+    }
+
     fn is_watched(&self, path: &Bytes) -> bool {
         self.watchers(path.clone(), Kinds::ALL).next().is_some()
     }

@@ -93,6 +93,10 @@ pub(crate) async fn serve(
     };
     if let Err(end) = result {
         frontend.shared.disconnected(end.kind(), peer.address, &end);
+        if !end.kind().is_routine() {
+            let address = peer.address.map(|address| address.ip());
+            frontend.replica.record_tree_disconnect(address, &end);
+        }
     }
 }
 
@@ -192,6 +196,7 @@ impl<'a> Connection<'a> {
             Task {
                 waker,
                 address: peer.address,
+                results: Vec::new(),
             },
         );
         frontend.shared.connected.notify_one();

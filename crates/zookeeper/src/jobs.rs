@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate::Reason;
+use quorate_kv::zookeeper::ErrorCode;
 use quorate_replica::activity::TreeClient;
 use quorate_replica::budget::{MemoryError, Reservation};
-use quorate_replica::{Error, PinnedView};
-use quorate_zookeeper_proto::{ConnectionId, Job, LongRead, Outcome, Reads, TICK_MS};
+use quorate_replica::{Error, PinnedView, Replica};
+use quorate_zookeeper_proto::{ConnectionId, Job, LongRead, Outcome, ReadSummary, Reads, TICK_MS};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
@@ -68,10 +69,7 @@ fn client(frontend: &Frontend, id: ConnectionId) -> TreeClient {
 async fn propose(frontend: &Frontend, id: ConnectionId, command: Bytes) -> Done {
     let client = client(frontend, id);
     let outcome = match frontend.replica.propose_to_tree(command.clone()).await {
-        Ok(()) => {
-            frontend.replica.record_tree_writes(client, &command);
-            Outcome::Applied
-        }
+        Ok(()) => Outcome::Applied,
         Err(Error::OutcomeUnknown(_)) => Outcome::Unknown,
         Err(Error::NotExecuted(
             Reason::NoLeader | Reason::LeaderChanged | Reason::LinkDown | Reason::Timeout | Reason::Busy,
@@ -81,8 +79,33 @@ async fn propose(frontend: &Frontend, id: ConnectionId, command: Bytes) -> Done 
         }
         Err(error) => return Err(error),
     };
-    frontend.shared.lock().sessions.proposed(id, outcome);
+    let is_applied = matches!(outcome, Outcome::Applied);
+    let mut state = frontend.shared.lock();
+    state.sessions.proposed(id, outcome);
+    let results = state
+        .tasks
+        .get_mut(&id)
+        .map(|task| std::mem::take(&mut task.results));
+    drop(state);
+    if is_applied {
+        frontend
+            .replica
+            .record_tree_results(client, &command, &results.unwrap_or_default());
+    }
     Ok(None)
+}
+
+fn record_read(replica: &Replica, client: TreeClient, read: ReadSummary<'_>) {
+    match read.error {
+        // A long read is recorded when it has its reply.
+        _ if read.reply_bytes == 0 => {}
+        // As in the other protocols, a missing node is a result.
+        None | Some(ErrorCode::NoNode) => replica.record_tree_read(client, read.path, read.reply_bytes),
+        Some(code) => replica.record_tree_error(client, code, Some(read.path)),
+    }
+    if read.counted > 0 {
+        replica.record_tree_scan(client, read.path, read.counted);
+    }
 }
 
 async fn read(frontend: &Frontend, id: ConnectionId, mut reads: Reads) -> Done {
@@ -92,8 +115,8 @@ async fn read(frontend: &Frontend, id: ConnectionId, mut reads: Reads) -> Done {
         client(frontend, id),
     );
     let quick = frontend.replica.read_tree(move |latest| {
-        let mut record = |path: &[u8], bytes| replica.record_tree_read(client, path, bytes);
-        reads.execute_with(latest.tree(), latest.limit(), &mut record)?;
+        let mut record = |read: ReadSummary<'_>| record_read(&replica, client, read);
+        reads.execute_observed(latest.tree(), latest.limit(), &mut record)?;
         let view = match reads.is_long().then(|| latest.view()) {
             Some(None) => return Ok(Rest::Postponed),
             view => view.flatten(),
@@ -116,16 +139,20 @@ async fn read(frontend: &Frontend, id: ConnectionId, mut reads: Reads) -> Done {
             return Ok(None);
         }
     };
-    let refusal = long.refusal();
+    let long = Arc::new(long);
+    let shared_long = long.clone();
     let (reply, memory) = match frontend
         .replica
-        .read_tree_view(view, move |tree, limit| long.execute(tree, limit))
+        .read_tree_view(view, move |tree, limit| shared_long.execute(tree, limit))
         .await
     {
         Ok((reply, memory)) => (reply, Some(memory)),
-        Err(Error::Memory(MemoryError::Response(_))) => (refusal, None),
+        Err(Error::Memory(MemoryError::Response(_))) => (long.refusal(), None),
         Err(error) => return Err(error),
     };
+    if let Some(read) = long.summary(&reply) {
+        record_read(&frontend.replica, client, read);
+    }
     frontend
         .shared
         .lock()

@@ -3,12 +3,12 @@
 
 use std::collections::HashMap;
 use std::fmt::Display;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Mutex, MutexGuard};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
-use quorate_kv::zookeeper::Effect;
+use quorate_kv::zookeeper::{ChangeKind, Effect};
 use quorate_replica::TreeObserver;
 use quorate_zookeeper_proto::{Config, ConnectionId, Sessions};
 use tokio::sync::Notify;
@@ -45,9 +45,29 @@ pub(crate) struct State {
 pub(crate) struct Task {
     pub waker: Waker,
     pub address: Option<SocketAddr>,
+    /// The results of its last batch of writes, if one of them has failed or deleted a node.
+    pub results: Vec<Effect>,
 }
 
 impl State {
+    /// Keeps the results of an entry for the job that proposed it, which reports failures and deletes.
+    fn keep_results(&mut self, effects: &[Effect]) {
+        let is_reported = |effect: &Effect| match effect {
+            Effect::Written { result, .. } => result.is_err(),
+            Effect::Changed(change) => change.kind == ChangeKind::Deleted,
+            _ => false,
+        };
+        if let Some(Effect::Written { connection, .. }) = effects.last()
+            && effects.iter().any(is_reported)
+            && let Some(task) = self.tasks.get_mut(&ConnectionId(*connection))
+        {
+            let results = effects
+                .iter()
+                .filter(|effect| matches!(effect, Effect::Written { .. }));
+            task.results = results.cloned().collect();
+        }
+    }
+
     /// Wakes the connections that have something to do, except one that will look anyway.
     pub fn wake(&mut self, except: Option<ConnectionId>) {
         for id in self.sessions.take_woken() {
@@ -115,7 +135,9 @@ impl Shared {
 
 impl TreeObserver for Shared {
     fn applied(&self, effects: &[Effect]) {
-        self.lock().sessions.applied(effects, self.now());
+        let mut state = self.lock();
+        state.keep_results(effects);
+        state.sessions.applied(effects, self.now());
     }
 
     fn batch_applied(&self) {
@@ -124,6 +146,13 @@ impl TreeObserver for Shared {
 
     fn has_clients(&self) -> bool {
         !self.lock().tasks.is_empty()
+    }
+
+    fn watches(&self) -> Vec<(Option<IpAddr>, u64)> {
+        let state = self.lock();
+        let address = |id| Some(state.tasks.get(&id)?.address?.ip());
+        let counts = state.sessions.watch_counts();
+        counts.map(|(id, count)| (address(id), count as u64)).collect()
     }
 
     fn store_replaced(&self) {

@@ -1,4 +1,4 @@
-//! `quorate top`: the busiest prefixes, clients and users, lagging watchers and slow requests of all members.
+//! `quorate top`: the busiest prefixes, clients and users, failed and slow requests, and watchers of all members.
 //!
 //! On a terminal it draws over the previous frame. It changes no terminal mode, so there is nothing to restore
 //! however it ends.
@@ -9,7 +9,9 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use clap::value_parser;
-use quorate_admin::activity::{Load, SlowRequest, Top, TopRequest, Watcher};
+use quorate_admin::activity::{
+    Activity, ActivityRequest, ClientError, Protocol, SlowRequest, Traffic, Watcher, WatchingClient,
+};
 
 use crate::args::ClientArgs;
 use crate::client::{Cluster, Failure, signals};
@@ -22,7 +24,8 @@ Examples:
   quorate top
   quorate top --once --limit 20
 
-Rates are averages over about the last minute, and are estimated from a sample when they are high. LAG is the \
+Rates are averages over about the last minute, and are estimated from a sample when they are high. SCANNED/S \
+is the rate of keys that reads count or filter but do not return. LAG is the \
 number of revisions since a watcher's first undelivered event. On a terminal the report is redrawn until you press \
 Ctrl-C; otherwise it is printed once. The command needs the root role, but no leader.")]
 pub struct Args {
@@ -43,7 +46,7 @@ pub struct Args {
 pub async fn run(args: Args) -> Result<(), Failure> {
     let json = super::wants_json(&args.client)?;
     let cluster = Cluster::new(&args.client)?;
-    let request = TopRequest {
+    let request = ActivityRequest {
         limit: Some(args.limit),
     };
     let top = super::call(&cluster, &request).await?;
@@ -65,7 +68,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     }
 }
 
-fn draw(latest: &Result<Top, Failure>) {
+fn draw(latest: &Result<Activity, Failure>) {
     let size = rustix::termios::tcgetwinsize(io::stdout()).ok();
     let rows = size.map(|size| usize::from(size.ws_row)).filter(|rows| *rows > 0);
     // The cursor needs a line. After a full line, erasing to its end would erase the last character.
@@ -92,8 +95,8 @@ fn line(text: &str, width: usize) -> String {
 }
 
 /// The report in at most `height` lines, as far as each table can keep one row.
-fn report(top: &Top, width: usize, height: usize) -> String {
-    let total = &top.total;
+fn report(top: &Activity, width: usize, height: usize) -> String {
+    let total = &top.total.load;
     let summary = format!(
         "Last {:.0}s: {} reads/s ({}/s), {} writes/s ({}/s), {}",
         top.window_seconds,
@@ -104,21 +107,28 @@ fn report(top: &Top, width: usize, height: usize) -> String {
         output::counted(top.watcher_count, "watcher", "watchers"),
     );
     let mut text = line(&summary, width);
+    if top.total.failures > 0.0 {
+        text += &line(&format!("Failed: {} requests/s", rate(top.total.failures)), width);
+    }
     for missing in &top.missing {
         text += &line(
             &format!("Not included: {}: {}", missing.member, missing.error),
             width,
         );
     }
-    let loads = |name, loads: &[Load]| {
-        let headings = vec![name, "READS/S", "WRITES/S", "READ/S", "WRITTEN/S"];
-        (headings, loads.iter().map(load_row).collect::<Vec<_>>())
-    };
     let lagging = top.watchers.iter().filter(|watcher| watcher.lag > 0);
     let mut tables = vec![
-        loads("PREFIX", &top.prefixes),
-        loads("CLIENT", &top.clients),
-        loads("USER", &top.users),
+        traffic_table("PREFIX", &top.prefixes),
+        traffic_table("CLIENT", &top.clients),
+        traffic_table("USER", &top.users),
+        (
+            vec!["ERROR", "FAILED/S", "CLIENT"],
+            top.errors.iter().map(error_row).collect(),
+        ),
+        (
+            vec!["WATCHING CLIENT", "WATCHERS", "PROTOCOL"],
+            top.watching_clients.iter().map(watching_row).collect(),
+        ),
         (
             vec!["LAGGING WATCHER", "LAG", "QUEUED", "CLIENT", "MEMBER"],
             lagging.map(watcher_row).collect(),
@@ -158,19 +168,46 @@ fn bytes(bytes: f64) -> String {
     output::size(bytes.ceil() as i64)
 }
 
-fn load_row(load: &Load) -> Vec<String> {
-    let name = if load.name.is_empty() {
-        &b"(other)"[..]
-    } else {
-        &load.name[..]
+/// The headings and rows of a table. It has columns for failures and scans only if there are any.
+fn traffic_table<'a>(heading: &'a str, rows: &[Traffic]) -> (Vec<&'a str>, Vec<Vec<String>>) {
+    type Cell = fn(&Traffic) -> String;
+    let mut columns: Vec<(&str, Cell)> = vec![
+        (heading, |row| match &row.load.name[..] {
+            [] => "(other)".to_owned(),
+            name => output::readable(name),
+        }),
+        ("READS/S", |row| rate(row.load.reads)),
+        ("WRITES/S", |row| rate(row.load.writes)),
+        ("READ/S", |row| bytes(row.load.read_bytes)),
+        ("WRITTEN/S", |row| bytes(row.load.written_bytes)),
+    ];
+    if rows.iter().any(|row| row.failures > 0.0) {
+        columns.push(("FAILED/S", |row| rate(row.failures)));
+    }
+    if rows.iter().any(|row| row.scanned_keys > 0.0) {
+        columns.push(("SCANNED/S", |row| rate(row.scanned_keys)));
+    }
+    let cells = |row| columns.iter().map(|(_, cell)| cell(row)).collect();
+    (
+        columns.iter().map(|(heading, _)| *heading).collect(),
+        rows.iter().map(cells).collect(),
+    )
+}
+
+fn error_row(row: &ClientError) -> Vec<String> {
+    let client = table::client(row.client.as_deref(), row.user.as_deref());
+    vec![row.error.clone(), rate(row.failures), client]
+}
+
+fn watching_row(row: &WatchingClient) -> Vec<String> {
+    let protocol = match row.protocol {
+        Protocol::Etcd => "etcd",
+        Protocol::Zookeeper => "ZooKeeper",
+        Protocol::Consul => "Consul",
+        _ => "-",
     };
-    vec![
-        output::readable(name),
-        rate(load.reads),
-        rate(load.writes),
-        bytes(load.read_bytes),
-        bytes(load.written_bytes),
-    ]
+    let client = table::client(row.client.as_deref(), row.user.as_deref());
+    vec![client, row.watchers.to_string(), protocol.to_owned()]
 }
 
 fn watcher_row(watcher: &Watcher) -> Vec<String> {
@@ -215,12 +252,11 @@ mod tests {
     #[test]
     fn a_full_report_fits_a_small_terminal_and_keeps_every_table() {
         let hostile = format!("\x1b]0;x\n{}", "名".repeat(90));
-        let load = Load {
-            name: hostile.clone().into(),
-            reads: 1e6,
-            read_bytes: 1e10,
-            ..Load::default()
-        };
+        let mut row = Traffic::default();
+        (row.load.name, row.load.reads, row.load.read_bytes) = (hostile.clone().into(), 1e6, 1e10);
+        (row.failures, row.scanned_keys) = (1e5, 1e8);
+        let (mut error, mut watching) = (ClientError::default(), WatchingClient::default());
+        (error.error, watching.user) = (hostile.clone(), Some(hostile.clone()));
         let watcher = Watcher {
             key: "/a/".into(),
             range_end: "/a0".into(),
@@ -233,14 +269,12 @@ mod tests {
             member: hostile,
             ..SlowRequest::default()
         };
-        let top = Top {
-            prefixes: vec![load.clone(); 10],
-            clients: vec![load.clone(); 10],
-            users: vec![load; 10],
-            watchers: vec![watcher; 10],
-            slow_requests: vec![slow; 10],
-            ..Top::default()
-        };
+        let mut top = Activity::default();
+        top.total = row.clone();
+        (top.prefixes, top.clients, top.users) =
+            (vec![row.clone(); 10], vec![row.clone(); 10], vec![row; 10]);
+        (top.errors, top.watching_clients) = (vec![error; 10], vec![watching; 10]);
+        (top.watchers, top.slow_requests) = (vec![watcher; 10], vec![slow; 10]);
         let text = report(&top, 79, 23).replace("\x1b[1m", "").replace("\x1b[0m", "");
         assert_eq!(text.lines().count(), 23, "{text}");
         let columns = |line: &str| line.chars().count() + line.matches('名').count();

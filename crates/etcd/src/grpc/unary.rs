@@ -15,14 +15,15 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http_body::Frame;
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use quorate_replica::Chunks;
 use quorate_replica::budget::UNACCOUNTED_BYTES;
-use quorate_replica::{Caller, Chunks};
 use tokio_stream::Stream;
 use tonic::Status;
 use tonic::codegen::StdError;
 use tonic::codegen::http::{HeaderMap, HeaderValue, Method, Request, Response, header};
 
 use super::encoder::GrpcEncoder;
+use super::failures::{Attempt, HasKey};
 use super::{Api, Reply, slow};
 use crate::transfer::{self, Outgoing, Upload};
 use crate::{caller, errors, time_limit};
@@ -82,33 +83,38 @@ where
     let mut caller = caller::from_metadata(request.headers(), peer);
     caller.address = api.remote.map(|remote| remote.ip());
     let caller = &caller;
-    let served = pin!(async {
-        match call {
-            Call::Range => {
-                let start = |range| api.start_range(caller, range);
-                unary(call, request, &api, caller, slow::range, start).await
+    let mut attempt = Attempt::begin(api.replica(), caller);
+    let response = {
+        let (api, attempt) = (&api, &mut attempt);
+        let served = pin!(async {
+            match call {
+                Call::Range => {
+                    let start = |range| api.start_range(caller, range);
+                    unary(call, request, api, attempt, slow::range, start).await
+                }
+                Call::Put => {
+                    let start = |put| api.start_put(caller, put);
+                    unary(call, request, api, attempt, slow::put, start).await
+                }
+                Call::DeleteRange => {
+                    let start = |delete| api.start_delete_range(caller, delete);
+                    unary(call, request, api, attempt, slow::delete, start).await
+                }
+                Call::Txn => {
+                    let start = |txn| api.start_txn(caller, txn);
+                    unary(call, request, api, attempt, slow::txn, start).await
+                }
             }
-            Call::Put => {
-                let start = |put| api.start_put(caller, put);
-                unary(call, request, &api, caller, slow::put, start).await
+        });
+        match deadline {
+            Ok(deadline) => {
+                let response = api.shared.timers.until(deadline, served).await;
+                response.map(|body| into_response(body, api, deadline))
             }
-            Call::DeleteRange => {
-                let start = |delete| api.start_delete_range(caller, delete);
-                unary(call, request, &api, caller, slow::delete, start).await
-            }
-            Call::Txn => {
-                let start = |txn| api.start_txn(caller, txn);
-                unary(call, request, &api, caller, slow::txn, start).await
-            }
+            Err(status) => Err(status),
         }
-    });
-    let response = match deadline {
-        Ok(deadline) => {
-            let response = api.shared.timers.until(deadline, served).await;
-            response.map(|body| into_response(body, &api, deadline))
-        }
-        Err(status) => Err(status),
     };
+    attempt.end(response.as_ref().err());
     counted.end(response.as_ref().map_or_else(Status::code, |_| tonic::Code::Ok));
     response.unwrap_or_else(Status::into_http)
 }
@@ -118,14 +124,14 @@ async fn unary<B, Q, A, F>(
     kind: Call,
     request: Request<B>,
     api: &Api,
-    caller: &Caller,
+    attempt: &mut Attempt<'_>,
     describe: impl Fn(Q) -> String,
     call: impl FnOnce(Q) -> F,
 ) -> Result<ResponseBody, Status>
 where
     B: http_body::Body<Data = Bytes>,
     B::Error: Into<StdError>,
-    Q: Message + Default + 'static,
+    Q: Message + Default + HasKey + 'static,
     A: Message,
     F: Future<Output = Result<Reply<A>, Status>>,
 {
@@ -167,6 +173,10 @@ where
     };
     let message = message.map_err(|error| undecodable(&error.to_string()))?;
     drop(head);
+    let caller = attempt.caller;
+    let (received, _) = &*attempt
+        .request
+        .insert((received, |bytes| Q::decode(bytes).ok()?.first_key()));
     let what = || {
         let described = (decoded_bytes <= MAX_INLINE_DECODED).then(|| Q::decode(received.clone()).ok());
         described

@@ -18,6 +18,13 @@ pub(crate) struct ForeignClient<'a> {
     pub begun: Instant,
 }
 
+/// The prefix of a key that is stored under `table`.
+pub(super) fn prefix_in(table: &[u8], key: &[u8]) -> Vec<u8> {
+    let mut prefix = [table, prefix::of(key)].concat();
+    prefix.truncate(prefix::MAX_BYTES);
+    prefix
+}
+
 impl Replica {
     /// Records a request whose keys are stored under `table`.
     pub(crate) fn record_foreign<'a>(
@@ -33,12 +40,7 @@ impl Replica {
         let Some(weight) = ticket.weight(bytes) else {
             return;
         };
-        let prefix_of = |touch: Touch<'_>| {
-            let mut prefix = [table, prefix::of(touch.key)].concat();
-            prefix.truncate(prefix::MAX_BYTES);
-            prefix
-        };
-        let prefixes: Vec<_> = touches.clone().map(prefix_of).collect();
+        let prefixes: Vec<_> = touches.clone().map(|touch| prefix_in(table, touch.key)).collect();
         let touches = touches.zip(&prefixes).map(|(touch, key)| Touch { key, ..touch });
         let client = Client::new(client.address, client.user);
         self.activity

@@ -1,11 +1,13 @@
 //! Records requests that have succeeded. A request counts once for its client and its user, and once for each
-//! prefix that it touches. Its bytes are those of the keys and values that it writes or returns.
+//! prefix that it touches. Its bytes are those of the keys and values that it writes or returns. Its
+//! scanned keys are those that it counts but does not return.
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use quorate_kv::{
-    Command, KeyValue, RangeRequest, RangeResponse, RequestOp, Response, ResponseOp, TxnRequest, TxnResponse,
+    Command, KeyValue, RangeRequest, RangeResponse, RequestOp, Response, ResponseOp, SortTarget, TxnRequest,
+    TxnResponse,
 };
 
 use super::sampler::{Kind, Ticket};
@@ -46,7 +48,38 @@ fn response_size(response: &ResponseOp) -> usize {
     }
 }
 
+/// The keys that the ranges in a response have counted but not returned.
+fn scanned(response: &ResponseOp) -> i64 {
+    match response {
+        ResponseOp::Range(range) => range.count - range.kvs.len() as i64,
+        ResponseOp::Txn(txn) => txn.responses.iter().map(scanned).sum(),
+        ResponseOp::Put(_) | ResponseOp::DeleteRange(_) => 0,
+    }
+}
+
 impl<'a> Served<'a> {
+    /// Whether this looks like a later page of a list. The store remembers its count, and so does not scan.
+    fn is_later_page(self) -> bool {
+        matches!(self, Served::Range(range, _)
+            if range.limit > 0 && range.revision > 0 && !range.count_only && range.sort_target == SortTarget::Key)
+    }
+
+    fn scanned(self) -> i64 {
+        match self {
+            Served::Range(_, Some(found)) if !self.is_later_page() => found.count - found.kvs.len() as i64,
+            Served::ReadTxn(_, Some(txn)) | Served::Write(_, Some(Response::Txn(txn))) => {
+                txn.responses.iter().map(scanned).sum()
+            }
+            _ => 0,
+        }
+    }
+
+    fn first_prefix(self) -> &'a [u8] {
+        let mut first = None;
+        self.visit(&mut |touch| first = first.or(Some(touch.key)));
+        prefix::of(first.unwrap_or_default())
+    }
+
     #[inline]
     fn visit(self, visit: &mut impl FnMut(Touch<'a>)) {
         let (key, read, written) = match self {
@@ -112,6 +145,18 @@ impl Activity {
             touches.push(Touch { key, ..touch });
         });
         self.add_touches(client, kind, touches, weight);
+        self.add_scanned(client, served.first_prefix(), weight * served.scanned() as f64);
+    }
+
+    /// Adds keys that a read has counted but not returned.
+    pub(super) fn add_scanned(&self, client: &Client, prefix: &[u8], scanned_keys: f64) {
+        if scanned_keys > 0.0 {
+            let tally = Tally {
+                scanned_keys,
+                ..Tally::default()
+            };
+            lock(&self.window).add(Instant::now(), client, tally, &[(prefix, tally)]);
+        }
     }
 
     /// Like [`add`](Activity::add), for operations whose keys are cut to their prefixes.
@@ -121,6 +166,7 @@ impl Activity {
             writes: if kind == Kind::Write { weight } else { 0.0 },
             read_bytes: weight * touches.iter().map(|touch| touch.read).sum::<usize>() as f64,
             written_bytes: weight * touches.iter().map(|touch| touch.written).sum::<usize>() as f64,
+            ..Tally::default()
         };
         touches.sort_unstable_by_key(|touch| touch.key);
         let by_prefix = touches.chunk_by(|a, b| a.key == b.key);
@@ -130,7 +176,7 @@ impl Activity {
 }
 
 impl Replica {
-    /// A request begins. If it fails, drop the ticket.
+    /// A request begins. If it fails, drop the ticket: the front end reports the failure.
     #[inline]
     pub(crate) fn begin_request(&self, kind: Kind) -> Ticket {
         // Each client thread has its own `Replica`.
@@ -158,13 +204,12 @@ impl Replica {
     pub(crate) fn record_streamed(&self, ticket: &Ticket, caller: &Caller, served: Served<'_>) -> Arc<Meter> {
         let client = self.client(caller);
         self.activity.add(&client, ticket.kind, served, 1.0);
-        let mut first = None;
-        served.visit(&mut |touch| first = first.or(Some(touch.key)));
         Arc::new(Meter {
             activity: self.activity.clone(),
             ticket: *ticket,
             client,
-            prefix: prefix::of(first.unwrap_or_default()).into(),
+            prefix: served.first_prefix().into(),
+            is_later_page: served.is_later_page(),
         })
     }
 }
@@ -176,6 +221,7 @@ pub(crate) struct Meter {
     ticket: Ticket,
     client: Client,
     prefix: Box<[u8]>,
+    is_later_page: bool,
 }
 
 impl Meter {
@@ -194,6 +240,13 @@ impl Meter {
 
     pub fn add_response(&self, response: &ResponseOp) {
         self.add_bytes(response_size(response));
+        self.add_scanned(scanned(response));
+    }
+
+    pub fn add_scanned(&self, keys: i64) {
+        if !self.is_later_page {
+            self.activity.add_scanned(&self.client, &self.prefix, keys as f64);
+        }
     }
 }
 

@@ -26,19 +26,22 @@ const CERTAIN_BYTES: u64 = 512 << 10;
 const DRAWS: u64 = 1 << 32;
 const SHARDS: usize = 16;
 
-/// Reads and writes are sampled separately, so that a flood of one does not hide the other.
+/// The kinds are sampled separately, so that a flood of one does not hide the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Read,
     Write,
+    Failure,
 }
+
+const KINDS: [Kind; 3] = [Kind::Read, Kind::Write, Kind::Failure];
 
 #[derive(Debug)]
 pub(super) struct Sampler {
     shards: [Shard; SHARDS],
     /// For each kind, the highest draw that is chosen.
-    limits: [AtomicU32; 2],
-    samples: Mutex<[Samples; 2]>,
+    limits: [AtomicU32; KINDS.len()],
+    samples: Mutex<[Samples; KINDS.len()]>,
 }
 
 /// Counters on a cache line of their own, which threads seldom share.
@@ -46,7 +49,7 @@ pub(super) struct Sampler {
 #[repr(align(128))]
 struct Shard {
     draws: AtomicU64,
-    served: [AtomicU64; 2],
+    served: [AtomicU64; KINDS.len()],
 }
 
 #[derive(Debug, Default)]
@@ -107,7 +110,7 @@ impl Default for Sampler {
     fn default() -> Sampler {
         Sampler {
             shards: Default::default(),
-            limits: [u32::MAX; 2].map(AtomicU32::new),
+            limits: KINDS.map(|_| AtomicU32::new(u32::MAX)),
             samples: Mutex::default(),
         }
     }
@@ -130,7 +133,7 @@ impl Sampler {
         }
     }
 
-    /// A request has succeeded.
+    /// A request has ended as its kind says.
     #[inline]
     pub fn finish(&self, ticket: &Ticket) {
         self.shards[usize::from(ticket.shard)].served[ticket.kind as usize].fetch_add(1, Relaxed);
@@ -165,7 +168,7 @@ impl Sampler {
 
     /// Sets the probabilities for the rates of the period that ends.
     pub fn next_period(&self) {
-        for kind in [Kind::Read, Kind::Write] {
+        for kind in KINDS {
             let samples = &mut lock(&self.samples)[kind as usize];
             let served = self.served(kind);
             samples.extrapolate(served);

@@ -7,12 +7,14 @@
 use std::collections::HashMap;
 use std::ops::AddAssign;
 
-use quorate_admin::activity::Load;
+use quorate_admin::activity::{Load, Traffic};
 
 /// The most names in a sketch.
 const CAPACITY: usize = 512;
 /// In the ranking, this many bytes count as one request.
 const BYTES_PER_REQUEST: f64 = 10_000.0;
+/// So do this many scanned keys.
+const SCANNED_PER_REQUEST: f64 = 50.0;
 
 /// An amount of requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -21,31 +23,41 @@ pub(super) struct Tally {
     pub writes: f64,
     pub read_bytes: f64,
     pub written_bytes: f64,
+    pub failures: f64,
+    pub scanned_keys: f64,
 }
 
 impl Tally {
     /// The amount in one second.
-    pub fn of(load: &Load) -> Tally {
+    pub fn of(row: &Traffic) -> Tally {
         Tally {
-            reads: load.reads,
-            writes: load.writes,
-            read_bytes: load.read_bytes,
-            written_bytes: load.written_bytes,
+            reads: row.load.reads,
+            writes: row.load.writes,
+            read_bytes: row.load.read_bytes,
+            written_bytes: row.load.written_bytes,
+            failures: row.failures,
+            scanned_keys: row.scanned_keys,
         }
     }
 
-    pub fn over(self, seconds: f64, name: &[u8]) -> Load {
-        Load {
+    pub fn over(self, seconds: f64, name: &[u8]) -> Traffic {
+        let mut row = Traffic::default();
+        row.load = Load {
             name: name.to_vec().into(),
             reads: self.reads / seconds,
             writes: self.writes / seconds,
             read_bytes: self.read_bytes / seconds,
             written_bytes: self.written_bytes / seconds,
-        }
+        };
+        row.failures = self.failures / seconds;
+        row.scanned_keys = self.scanned_keys / seconds;
+        row
     }
 
     fn score(&self) -> f64 {
-        self.reads + self.writes + (self.read_bytes + self.written_bytes) / BYTES_PER_REQUEST
+        let requests = self.reads + self.writes + self.failures;
+        let bytes = self.read_bytes + self.written_bytes;
+        requests + bytes / BYTES_PER_REQUEST + self.scanned_keys / SCANNED_PER_REQUEST
     }
 }
 
@@ -55,11 +67,13 @@ impl AddAssign for Tally {
         self.writes += other.writes;
         self.read_bytes += other.read_bytes;
         self.written_bytes += other.written_bytes;
+        self.failures += other.failures;
+        self.scanned_keys += other.scanned_keys;
     }
 }
 
 /// The rates of the `limit` heaviest names, heaviest first.
-pub(super) fn busiest(tallies: HashMap<&[u8], Tally>, limit: usize, seconds: f64) -> Vec<Load> {
+pub(super) fn busiest(tallies: HashMap<&[u8], Tally>, limit: usize, seconds: f64) -> Vec<Traffic> {
     let mut rows: Vec<_> = tallies.into_iter().collect();
     rows.sort_unstable_by(|a, b| b.1.score().total_cmp(&a.1.score()).then(a.0.cmp(b.0)));
     let rows = rows.into_iter().take(limit);
@@ -132,10 +146,13 @@ mod tests {
         writes: 1.0,
         read_bytes: 0.0,
         written_bytes: 0.0,
+        failures: 0.0,
+        scanned_keys: 0.0,
     };
 
     fn top(sketch: &Sketch) -> Vec<Load> {
-        busiest(sketch.iter().collect(), usize::MAX, 1.0)
+        let rows = busiest(sketch.iter().collect(), usize::MAX, 1.0);
+        rows.into_iter().map(|row| row.load).collect()
     }
 
     #[test]

@@ -1,15 +1,16 @@
 //! Records the requests of ZooKeeper clients. A node counts under the prefix of the key that holds its data, which
 //! the key browser can show. These clients have no etcd user.
 
+use std::fmt::Display;
 use std::net::IpAddr;
 use std::time::Instant;
 
 use bytes::Bytes;
-use quorate_kv::zookeeper::{Command, DATA_PREFIX, Op};
+use quorate_kv::zookeeper::{Command, DATA_PREFIX, Effect, ErrorCode, Op};
 
-use super::ForeignClient;
 use super::requests::Touch;
 use super::sampler::Kind;
+use super::{Client, ForeignClient, foreign};
 use crate::Replica;
 
 /// The sender of consecutive ZooKeeper requests that were executed together.
@@ -35,13 +36,53 @@ fn touch(op: &Op) -> Option<Touch<'_>> {
 }
 
 impl Replica {
-    /// Records the writes in an encoded [`Command`] that was applied, including those that failed.
+    /// Records the writes in an encoded [`Command`] that was applied, as if all had succeeded.
     pub fn record_tree_writes(&self, client: TreeClient, command: &Bytes) {
-        if let Ok(Command::Write(batch)) = Command::decode(command) {
-            for ops in &batch.requests {
-                self.record_tree_request(client, Kind::Write, ops.iter().filter_map(touch));
+        self.record_tree_results(client, command, &[]);
+    }
+
+    /// Records the writes in an encoded [`Command`] that was applied. `results` has the [`Effect::Written`] of each
+    /// request. It may be empty if none of them has failed or deleted a node.
+    pub fn record_tree_results(&self, client: TreeClient, command: &Bytes, results: &[Effect]) {
+        let Ok(Command::Write(batch)) = Command::decode(command) else {
+            return;
+        };
+        for (at, ops) in batch.requests.iter().enumerate() {
+            if let Some(Effect::Written {
+                result: Err(failure), ..
+            }) = results.get(at)
+            {
+                let path = ops.get(failure.at).and_then(touch).map(|touch| touch.key);
+                self.record_tree_error(client, failure.code, path);
+                continue;
             }
+            self.record_tree_request(client, Kind::Write, ops.iter().filter_map(touch));
         }
+    }
+
+    /// Records a request that got an error reply.
+    pub fn record_tree_error(&self, client: TreeClient, code: ErrorCode, path: Option<&[u8]>) {
+        self.activity
+            .add_failure(&format_args!("ZooKeeper: {code:?}"), || {
+                let prefix = path.map(|path| foreign::prefix_in(DATA_PREFIX, path));
+                (Client::new(client.address, None), prefix)
+            });
+    }
+
+    /// Records a connection that was refused, or closed because of an error.
+    pub fn record_tree_disconnect(&self, address: Option<IpAddr>, reason: &dyn Display) {
+        let error = format_args!("ZooKeeper: {reason}");
+        self.activity
+            .add_failure(&error, || (Client::new(address, None), None));
+    }
+
+    /// Records that a read has counted this many descendants of the node at `path`.
+    pub fn record_tree_scan(&self, client: TreeClient, path: &[u8], nodes: u32) {
+        let (client, prefix) = (
+            Client::new(client.address, None),
+            foreign::prefix_in(DATA_PREFIX, path),
+        );
+        self.activity.add_scanned(&client, &prefix, nodes.into());
     }
 
     /// Records a read of the node at `path` whose reply has this size.

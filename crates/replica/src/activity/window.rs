@@ -5,10 +5,10 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
-use quorate_admin::activity::Top;
+use quorate_admin::activity::Activity as Report;
 
 use super::sketch::{self, Sketch, Tally};
-use super::{Client, MAX_ROWS, prefix};
+use super::{Client, MAX_MEMBER_ROWS, MAX_ROWS, failures, prefix};
 
 const SLOT_SECONDS: u64 = 10;
 /// Including the slot that is being filled.
@@ -29,6 +29,7 @@ struct Slot {
     prefixes: Sketch,
     clients: Sketch,
     users: Sketch,
+    errors: Sketch,
 }
 
 impl Default for Window {
@@ -52,8 +53,7 @@ impl Window {
         first
     }
 
-    /// Adds the load of a request, and its share for each prefix.
-    pub fn add(&mut self, now: Instant, client: &Client, total: Tally, prefixes: &[(&[u8], Tally)]) {
+    fn slot(&mut self, now: Instant) -> &mut Slot {
         let number = self.slot_at(now);
         if self.slots.back().is_none_or(|slot| slot.number < number) {
             self.expire(now);
@@ -62,7 +62,17 @@ impl Window {
                 ..Slot::default()
             }));
         }
-        let slot = Arc::make_mut(self.slots.back_mut().expect("a slot was just added"));
+        Arc::make_mut(self.slots.back_mut().expect("a slot was just added"))
+    }
+
+    /// Adds failures under the name of their error and client.
+    pub fn add_error(&mut self, now: Instant, name: &[u8], tally: Tally) {
+        self.slot(now).errors.add(name, tally, |_| None);
+    }
+
+    /// Adds the load of a request, and its share for each prefix.
+    pub fn add(&mut self, now: Instant, client: &Client, total: Tally, prefixes: &[(&[u8], Tally)]) {
+        let slot = self.slot(now);
         slot.total += total;
         for (name, tally) in prefixes {
             slot.prefixes.add(name, *tally, prefix::parent);
@@ -76,7 +86,7 @@ impl Window {
     }
 
     /// The average rates. In the first minute, the window reaches back only to the start.
-    pub fn report(mut self, now: Instant) -> Top {
+    pub fn report(mut self, now: Instant) -> Report {
         let skipped = self.expire(now) * SLOT_SECONDS;
         let seconds = (now.duration_since(self.start).as_secs_f64() - skipped as f64).max(1.0);
         let busiest = |sketch: fn(&Slot) -> &Sketch| {
@@ -88,14 +98,15 @@ impl Window {
         };
         let mut total = Tally::default();
         self.slots.iter().for_each(|slot| total += slot.total);
-        Top {
-            window_seconds: seconds,
-            total: total.over(seconds, b""),
-            prefixes: busiest(|slot| &slot.prefixes),
-            clients: busiest(|slot| &slot.clients),
-            users: busiest(|slot| &slot.users),
-            ..Top::default()
-        }
+        let mut report = Report::default();
+        report.window_seconds = seconds;
+        report.total = total.over(seconds, b"");
+        report.prefixes = busiest(|slot| &slot.prefixes);
+        report.clients = busiest(|slot| &slot.clients);
+        report.users = busiest(|slot| &slot.users);
+        let errors = busiest(|slot| &slot.errors).into_iter().take(MAX_MEMBER_ROWS);
+        report.errors = errors.map(failures::error_row).collect();
+        report
     }
 }
 
@@ -118,14 +129,14 @@ mod tests {
         for second in 0..200 {
             window.add(at(second * 1000 + 500), &client, tally, &[(b"/a/", tally)]);
             let top = window.clone().report(at(second * 1000 + 1000));
-            for load in [&top.total, &top.prefixes[0], &top.clients[0], &top.users[0]] {
-                assert_eq!(load.reads, 7.0, "after {second} s");
+            for row in [&top.total, &top.prefixes[0], &top.clients[0], &top.users[0]] {
+                assert_eq!(row.load.reads, 7.0, "after {second} s");
             }
             assert!(top.window_seconds >= (second + 1).min(50) as f64 && top.window_seconds <= 60.0);
             assert!(window.slots.len() <= SLOTS as usize);
         }
-        assert!(window.clone().report(at(249_000)).total.reads > 0.0);
+        assert!(window.clone().report(at(249_000)).total.load.reads > 0.0);
         let top = window.report(at(260_000));
-        assert!(top.total.reads == 0.0 && top.prefixes.is_empty());
+        assert!(top.total.load.reads == 0.0 && top.prefixes.is_empty());
     }
 }

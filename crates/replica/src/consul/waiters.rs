@@ -2,6 +2,7 @@
 //! matches. They then read again, so they need no events and no history.
 
 use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -27,6 +28,8 @@ struct Table {
     prefixes: HashMap<Bytes, watch::Sender<()>>,
     /// How many of `prefixes` have each length. A change is looked up once for each length.
     lengths: BTreeMap<usize, usize>,
+    /// The number of queries of each client that has any.
+    clients: HashMap<IpAddr, u64>,
 }
 
 /// A registered query.
@@ -34,6 +37,7 @@ pub(crate) struct Waiter<'a> {
     waiters: &'a Waiters,
     row: Bytes,
     is_prefix: bool,
+    client: Option<IpAddr>,
     /// `None` only while this is dropped.
     changes: Option<watch::Receiver<()>>,
 }
@@ -65,6 +69,16 @@ impl Waiters {
         self.count.load(Relaxed)
     }
 
+    /// The address of each client that has blocked queries, with their number.
+    pub fn by_client(&self) -> Vec<(Option<IpAddr>, u64)> {
+        let table = self.lock();
+        table
+            .clients
+            .iter()
+            .map(|(client, count)| (Some(*client), *count))
+            .collect()
+    }
+
     pub fn register(&self, (row, is_prefix): (Bytes, bool)) -> Waiter<'_> {
         let mut table = self.lock();
         let sender = table.senders(is_prefix).entry(row.clone()).or_default();
@@ -77,6 +91,7 @@ impl Waiters {
             waiters: self,
             row,
             is_prefix,
+            client: None,
             changes,
         }
     }
@@ -109,6 +124,15 @@ impl Waiters {
 }
 
 impl Waiter<'_> {
+    /// Counts the query for a client.
+    pub fn of_client(mut self, client: Option<IpAddr>) -> Self {
+        if let Some(client) = client {
+            *self.waiters.lock().clients.entry(client).or_default() += 1;
+        }
+        self.client = client;
+        self
+    }
+
     /// Completes if something has changed since the registration or the last call.
     pub async fn changed(&mut self) {
         let changes = self.changes.as_mut().expect("it is registered");
@@ -121,6 +145,13 @@ impl Drop for Waiter<'_> {
         let mut table = self.waiters.lock();
         self.changes = None;
         self.waiters.count.fetch_sub(1, Relaxed);
+        if let Some(client) = self.client {
+            let count = table.clients.get_mut(&client).expect("each client is counted");
+            *count -= 1;
+            if *count == 0 {
+                table.clients.remove(&client);
+            }
+        }
         let senders = table.senders(self.is_prefix);
         if !senders[&self.row].is_closed() {
             return;

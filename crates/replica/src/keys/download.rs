@@ -504,6 +504,8 @@ struct Job<E> {
     meter: Arc<Meter>,
     /// The size of the keys and values that were encoded in this step.
     unmetered: usize,
+    /// The number of keys that the current operation has returned, if it is a range.
+    returned: Option<i64>,
 }
 
 impl<E: Encoder> Job<E> {
@@ -523,6 +525,7 @@ impl<E: Encoder> Job<E> {
             sent: 0,
             meter,
             unmetered: 0,
+            returned: None,
         }
     }
 
@@ -632,14 +635,21 @@ impl<E: Encoder> Job<E> {
                     let kv = kvs.pop_front().expect("not empty");
                     reading.buffered -= kv.memory();
                     self.unmetered += kv.key.len() + kv.value.len();
+                    self.returned = self.returned.map(|keys| keys + 1);
                     self.encoder.key(kv, &mut out);
                     continue;
                 }
                 Some(Part::Keys(_)) => {}
                 Some(&mut Part::Begin { operation, revision }) => {
+                    self.returned = (operation == Operation::Range).then_some(0);
                     self.encoder.begin(operation, revision, &mut out)
                 }
-                Some(&mut Part::End { more, count }) => self.encoder.end(more, count, &mut out),
+                Some(&mut Part::End { more, count }) => {
+                    if let Some(returned) = self.returned.take() {
+                        self.meter.add_scanned(count - returned);
+                    }
+                    self.encoder.end(more, count, &mut out)
+                }
                 None if reading.response.is_none() => break,
                 None => {
                     let room = reading.room();

@@ -121,13 +121,13 @@ async fn stream_range(
         range.key = [&last.key[..], &[0]].concat().into();
         if sent == limit {
             range.count_only = true;
-            page.count = sent + count(replica, range).await?.count;
+            page.count = sent + count(replica, range, meter).await?.count;
             return send_piece(out, meter, Some(now), page).await;
         }
         page.more = false;
         send_piece(out, meter, None, page).await?;
     }
-    send_piece(out, meter, Some(now), count(replica, range).await?).await
+    send_piece(out, meter, Some(now), count(replica, range, meter).await?).await
 }
 
 /// Answers a request with a sort target but no order, which means ascending. etcd sorts each piece separately,
@@ -148,9 +148,11 @@ async fn sorted_piece(replica: &Replica, range: RangeRequest) -> Result<RangeRes
     sorted.await?.ok_or(UnpageableRange::Sorted.into())
 }
 
-async fn count(replica: &Replica, range: RangeRequest) -> Result<RangeResponse, Error> {
+async fn count(replica: &Replica, range: RangeRequest, meter: &Meter) -> Result<RangeResponse, Error> {
     let view = replica.read_unchecked(true, Kv::read_view).await?;
-    blocking_read(move || view.range(&range)).await
+    let counted = blocking_read(move || view.range(&range)).await?;
+    meter.add_scanned(counted.count);
+    Ok(counted)
 }
 
 /// Fails if the receiver is gone, which ends the read. Nobody sees that error.

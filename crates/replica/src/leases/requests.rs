@@ -155,6 +155,13 @@ impl LeaseRenewer {
         let client = self
             .client
             .get_or_init(|| Arc::new(self.replica.client(&self.caller)));
+        for _ in ttls.iter().filter(|ttl| ttl.is_none()) {
+            // etcd's API reports this as a TTL of 0.
+            let describe = || (Client::clone(client), None);
+            self.replica
+                .activity
+                .add_failure(&quorate_kv::Error::LeaseNotFound, describe);
+        }
         let renewed = ids.iter().zip(&ttls).filter_map(|(id, ttl)| ttl.map(|_| *id));
         self.replica.leases.owners.record(client, renewed);
         Ok(Renewed {

@@ -89,6 +89,11 @@ impl Sessions {
         }
     }
 
+    /// The connections that have a watch, with the number of paths that each watches.
+    pub fn watch_counts(&self) -> impl Iterator<Item = (ConnectionId, usize)> {
+        self.watches.counts()
+    }
+
     /// Describes a connection.
     pub fn connection_info(&self, id: ConnectionId) -> Option<ConnectionInfo> {
         self.connections.get(&id).map(|connection| ConnectionInfo {

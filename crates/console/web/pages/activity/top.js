@@ -1,4 +1,4 @@
-// The busiest prefixes, clients and users, slow requests and watchers: what `quorate top` shows.
+// The busiest prefixes, clients and users, failed and slow requests, and watchers: what `quorate top` shows.
 
 import { call } from "../../core/api.js";
 import { decode } from "../../core/bytes.js";
@@ -7,7 +7,7 @@ import { count, counted, duration, latency, rounded, size } from "../../core/for
 import { live, missingNotice, state } from "../../ui/states.js";
 import { keyText, prefixLink, rangeText, time, unknown } from "../../ui/text.js";
 import { badge, bar, card, stats, table } from "../../ui/widgets.js";
-/** @import { Load, SlowRequest, Top, Watcher } from "../../api.js" */
+/** @import { ClientError, Load, SlowRequest, Top, Watcher, WatchingClient } from "../../api.js" */
 /** @import { Bytes } from "../../core/bytes.js" */
 /** @import { Child } from "../../core/dom.js" */
 
@@ -33,6 +33,7 @@ export function requestsTab(signal) {
     const totals = stats([
       ["Writes/s", rounded(total.writes), `${size(total.written_bytes)}/s`],
       ["Reads/s", rounded(total.reads), `${size(total.read_bytes)}/s`],
+      ["Failed/s", rounded(total.failures)],
       ["Watchers", count(top.watcher_count)],
       ["Window", duration(top.window_seconds), "sampled"],
     ]);
@@ -45,9 +46,19 @@ export function requestsTab(signal) {
         card("Busiest clients", loadTable("Address", top.clients, total, keyText)),
         card("Busiest users", loadTable("User", top.users, total, keyText)),
       ),
+      top.errors.length > 0 && card("Failed requests", errorTable(top.errors)),
       card("Slow requests", slowTable(top.slow_requests)),
     ];
   });
+}
+
+/**
+ * The weight by which the server orders rows.
+ * @param {Load} load
+ */
+function weight(load) {
+  const bytes = load.read_bytes + load.written_bytes;
+  return load.reads + load.writes + load.failures + bytes / 10_000 + load.scanned_keys / 50;
 }
 
 /**
@@ -58,16 +69,21 @@ export function requestsTab(signal) {
  */
 function loadTable(title, loads, total, label) {
   if (loads.length === 0) return state("activity", `No recent requests by ${title.toLowerCase()}`);
+  /**
+   * A column that appears only if a row has a value for it.
+   * @param {string} heading
+   * @param {(load: Load) => number} rate
+   */
+  const ifAny = (heading, rate) =>
+    loads.some(rate) ? [{ title: heading, class: "number", cell: (/** @type {Load} */ load) => rounded(rate(load)) }] : [];
   return table(
     [
       { title, cell: ({ name }) => (name === "" ? h("span", "muted", "(other)") : label(decode(name))) },
-      {
-        title: "Share",
-        class: "share optional",
-        cell: (load) => bar((load.reads + load.writes) / (total.reads + total.writes)),
-      },
+      { title: "Share", class: "share optional", cell: (load) => bar(weight(load) / weight(total)) },
       { title: "Writes/s", class: "number", cell: ({ writes }) => rounded(writes) },
       { title: "Reads/s", class: "number", cell: ({ reads }) => rounded(reads) },
+      ...ifAny("Failed/s", (load) => load.failures),
+      ...ifAny("Scanned/s", (load) => load.scanned_keys),
       { title: "Written/s", class: "number optional", cell: (load) => size(load.written_bytes) },
       { title: "Read/s", class: "number optional", cell: (load) => size(load.read_bytes) },
     ],
@@ -84,6 +100,21 @@ export function originText(origin) {
   if (!origin) return unknown();
   const who = [origin.user, origin.client].filter(Boolean).join(" at ");
   return [who, h("span", "muted", `${who && " "}via ${origin.member}`)];
+}
+
+/** @param {{ client: string | null, user: string | null }} origin */
+const clientText = ({ client, user }) => [user, client].filter(Boolean).join(" at ") || unknown();
+
+/** @param {ClientError[]} errors */
+function errorTable(errors) {
+  return table(
+    [
+      { title: "Error", cell: ({ error }) => h("span", "bytes", error) },
+      { title: "Client", cell: clientText },
+      { title: "Failed/s", class: "number", cell: ({ failures }) => rounded(failures) },
+    ],
+    errors,
+  );
 }
 
 /** @param {SlowRequest[]} requests */
@@ -104,11 +135,28 @@ function slowTable(requests) {
 
 /** @param {AbortSignal} signal */
 export function watchersTab(signal) {
-  return topView(signal, 100, ({ watchers, watcher_count: total }) => {
+  return topView(signal, 100, ({ watchers, watcher_count: total, watching_clients: clients }) => {
     const shown =
       total > watchers.length ? `The ${watchers.length} that lag most, of ${count(total)}` : counted(total, "watcher");
-    return card("Watchers", watcherTable(watchers), h("span", "muted", shown));
+    return [
+      clients.length > 0 && card("Watching clients", watchingTable(clients)),
+      card("Watchers", watcherTable(watchers), h("span", "muted", shown)),
+    ];
   });
+}
+
+const PROTOCOLS = { etcd: "etcd", zookeeper: "ZooKeeper", consul: "Consul" };
+
+/** @param {WatchingClient[]} clients */
+function watchingTable(clients) {
+  return table(
+    [
+      { title: "Client", cell: clientText },
+      { title: "Protocol", cell: ({ protocol }) => PROTOCOLS[protocol] },
+      { title: "Watchers", class: "number", cell: ({ watchers }) => count(watchers) },
+    ],
+    clients,
+  );
 }
 
 /** @param {Watcher[]} watchers */

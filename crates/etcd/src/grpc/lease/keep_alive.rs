@@ -10,7 +10,7 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 
 use crate::errors::status;
-use crate::grpc::{Api, ResponseStream};
+use crate::grpc::{Api, ResponseStream, failures};
 
 /// How many requests of a stream may wait, and how many responses. Beyond that the client's requests are not
 /// read.
@@ -51,6 +51,7 @@ impl Api {
                 () = out.closed() => return,
             };
             if let Err(status) = ended {
+                failures::record(api.replica(), &caller, &status);
                 // This fails only if the client has hung up.
                 let _ = out.send(Err(status)).await;
             }

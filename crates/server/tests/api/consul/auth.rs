@@ -2,12 +2,13 @@
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::client::{Client, op, set};
 use super::{options, start_with, until_blocked};
 use crate::auth::{revoke, set_up, token, with};
-use crate::support::{One, ok};
+use crate::support::{One, http_with, ok};
+use crate::zookeeper::eventually;
 
 /// A server with the keys `a/1`, `a/2` and `b/1`, and a client without a token.
 async fn start() -> (One, Client) {
@@ -158,4 +159,52 @@ async fn a_blocked_query_shows_nothing_after_its_permission_is_revoked() {
     assert!(user(&consul, "root").put("kv/a/1", "secret").await);
     assert_eq!(key.await.unwrap().status, 403);
     assert_eq!(list.await.unwrap().status, 404);
+}
+
+async fn admin(one: &One, call: &str, request: Value) -> Value {
+    let header = format!("authorization: {}", token(&one.channel, "root").await);
+    let (_, body) = http_with(
+        one.address,
+        &header,
+        &format!("/admin/v1/{call}"),
+        &request.to_string(),
+    )
+    .await;
+    serde_json::from_str(body.lines().last().unwrap()).unwrap()
+}
+
+#[tokio::test]
+async fn top_shows_denied_requests_and_blocked_queries() {
+    let (one, consul) = start().await;
+    let ann = user(&consul, "ann");
+    let (blocked, _) = ann.block("kv/a/1").await;
+    until_blocked(&one.server, 1).await;
+    let mut top = Value::Null;
+    eventually(async || {
+        assert_eq!(ann.get("kv/b/1").await.status, 403);
+        assert_eq!(ann.get("kv/a/missing").await.status, 404);
+        assert_eq!(consul.call("PUT", "kv/a/1?flags=secret", "").await.status, 400);
+        top = admin(&one, "top", json!({})).await;
+        top["errors"].as_array().unwrap().len() >= 2
+    })
+    .await;
+    let errors = top["errors"].as_array().unwrap().iter();
+    let mut errors: Vec<_> = errors
+        .map(|row| json!([row["error"], row["user"], row["client"]]))
+        .collect();
+    errors.sort_by_key(Value::to_string);
+    assert_eq!(
+        errors,
+        [
+            json!(["Consul: 400 Bad Request", null, "127.0.0.1"]),
+            json!(["Consul: permission denied", "ann", "127.0.0.1"])
+        ]
+    );
+    assert_eq!(
+        top["watching_clients"],
+        json!([{ "client": "127.0.0.1", "user": null, "protocol": "consul", "watchers": 1 }])
+    );
+    assert!(ann.put("kv/a/1", "new").await);
+    blocked.await.unwrap();
+    assert_eq!(admin(&one, "top", json!({})).await["watching_clients"], json!([]));
 }

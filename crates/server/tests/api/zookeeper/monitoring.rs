@@ -1,9 +1,12 @@
-//! The four-letter words and the metrics.
+//! The four-letter words, the metrics, and what the admin API shows of clients.
 
 use std::collections::BTreeMap;
 
+use serde_json::{Value, json};
+
 use super::client::*;
 use super::{disconnects, eventually, metric_becomes, options, start_one};
+use crate::support::post;
 
 /// The lines of a response, each of which must have a name and a value.
 fn fields<'a>(text: &'a str, separator: &str) -> BTreeMap<&'a str, &'a str> {
@@ -129,4 +132,38 @@ async fn words_and_metrics_report_the_state() {
     for (name, value) in [("connections", 1), ("watches", 1), (&disconnects("client"), 1)] {
         metric_becomes(&one.server, name, value).await;
     }
+}
+
+#[tokio::test]
+async fn top_shows_errors_counts_and_watches() {
+    let (one, address) = start_one(options()).await;
+    let mut client = Client::connect(address).await;
+    client
+        .ok(create_for(("ip", "127.0.0.2"), "/locked", "", PERSISTENT))
+        .await;
+    client.ok(create("/a", "", PERSISTENT)).await;
+    client.ok(create("/a/b", "", PERSISTENT)).await;
+    let mut top = Value::Null;
+    eventually(async || {
+        assert_eq!(client.call(get_data("/locked", false)).await.error, NO_AUTH);
+        assert_ne!(client.call(create("/a", "", PERSISTENT)).await.error, 0);
+        assert_eq!(client.call(exists("/missing", true)).await.error, NO_NODE);
+        client.ok(exists("/a", true)).await;
+        // getAllChildrenNumber
+        client.ok(Record::request(104).string("/a")).await;
+        let mut unknown = Session::new(LONG_TIMEOUT_MS);
+        unknown.id = 77;
+        assert!(Client::handshake(dial(address).await, unknown).await.is_none());
+        top = serde_json::from_str(&post(one.address, "/admin/v1/top", "").await.1).unwrap();
+        let errors = top["errors"].to_string();
+        let has_errors = ["NoAuth", "NodeExists", "session has expired"].map(|error| errors.contains(error));
+        has_errors == [true; 3] && top["total"]["scanned_keys"].as_f64() > Some(0.0)
+    })
+    .await;
+    assert!(!top["errors"].to_string().contains("NoNode"), "{top}");
+    assert_eq!(top["clients"][0]["failures"], top["total"]["failures"]);
+    assert_eq!(
+        top["watching_clients"],
+        json!([{ "client": "127.0.0.1", "user": null, "protocol": "zookeeper", "watchers": 2 }])
+    );
 }
