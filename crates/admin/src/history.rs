@@ -1,6 +1,6 @@
 //! The history of keys, and reverting a prefix to an earlier state.
 
-use crate::{Blob, Id, Millis};
+use crate::{Blob, Call, Id, Kind, Millis, Missing};
 
 requests! {
     /// Lists the changes of a key or prefix that the caller may read, newest first.
@@ -66,7 +66,66 @@ requests! {
     }
 }
 
+/// The same call as [`HistoryRequest`], with the fields that its response has gained since version 0.1.2.
+#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+#[serde(transparent)]
+pub struct DetailedHistoryRequest(pub HistoryRequest);
+
+impl Call for DetailedHistoryRequest {
+    const NAME: &'static str = HistoryRequest::NAME;
+    const KIND: Kind = HistoryRequest::KIND;
+    type Response = DetailedHistory;
+}
+
+impl From<History> for DetailedHistory {
+    fn from(history: History) -> DetailedHistory {
+        DetailedHistory {
+            history,
+            ..DetailedHistory::default()
+        }
+    }
+}
+
+impl Cause {
+    /// Whether a client has asked for it.
+    pub fn has_client(self) -> bool {
+        matches!(
+            self,
+            Cause::Request | Cause::Revert | Cause::LeaseRevoked | Cause::SessionClosed
+        )
+    }
+
+    /// Whether the keys were deleted with their lease or session.
+    pub fn ends_lease(self) -> bool {
+        use Cause::*;
+        matches!(self, LeaseRevoked | LeaseExpired | SessionClosed | SessionExpired)
+    }
+}
+
 choices! {
+    /// Why a revision has deleted keys.
+    #[non_exhaustive]
+    Cause {
+        /// A client deleted them, directly or in a transaction.
+        #[default]
+        Request,
+        /// A revert deleted them.
+        Revert,
+        /// A client revoked their lease.
+        LeaseRevoked,
+        /// Their lease expired.
+        LeaseExpired,
+        /// A ZooKeeper or Consul client ended their session.
+        SessionClosed,
+        /// Their ZooKeeper or Consul session expired.
+        SessionExpired,
+        /// The leader deleted empty ZooKeeper containers, expired TTL nodes or elapsed Consul lock-delays.
+        Cleanup,
+        /// One that a later version has added.
+        #[serde(other)]
+        Unknown,
+    }
+
     /// What a revert does to a key.
     Action {
         /// The key was deleted, and is created again.
@@ -92,6 +151,33 @@ records! {
         pub changes: Vec<Change>,
         /// The `before_revision` of the next page, if there may be one.
         pub next: Option<i64>,
+    }
+
+    /// A page of history, with who or what deleted its keys.
+    #[non_exhaustive]
+    DetailedHistory {
+        /// The page.
+        #[serde(flatten)]
+        pub history: History,
+        /// What is known about its revisions with deletes, newest first.
+        pub deletions: Vec<Deletion>,
+        /// Members that did not respond, if the client of some delete is unknown.
+        pub missing: Vec<Missing>,
+    }
+
+    /// Who or what deleted the keys of one revision.
+    #[non_exhaustive]
+    Deletion {
+        /// The revision.
+        pub revision: i64,
+        /// Why.
+        pub cause: Cause,
+        /// The lease that was revoked or has expired.
+        pub lease: Option<Id>,
+        /// The client's address, if known. Only `root` sees it.
+        pub client: Option<String>,
+        /// The member that served that client.
+        pub member: Option<String>,
     }
 
     /// A put or a delete. More than ten of one kind in one revision, such as a mass delete, are one change.

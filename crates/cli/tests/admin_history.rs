@@ -17,7 +17,9 @@ use serde_json::{Value, json};
 use tokio_stream::StreamExt;
 
 use crate::common::admin::blob;
-use crate::common::{Process, QUORATE, Server, ends, quorate, quorate_ok, random, says, wait_for, words};
+use crate::common::{
+    Cluster, Process, QUORATE, Server, ends, quorate, quorate_ok, random, says, wait_for, words,
+};
 
 type State = BTreeMap<String, String>;
 
@@ -501,6 +503,105 @@ async fn a_time_survives_a_restart_or_becomes_unknown() {
     );
 }
 
+/// The cause, client and member of each revision that has deleted keys under `/d/`, oldest first.
+fn deletions(server: &Server) -> Option<Vec<String>> {
+    let request = json!({ "key": blob("/d/"), "prefix": true });
+    let page = server.admin_as(None, "history", &request).ok()?;
+    let text = |it: &Value| {
+        ["cause", "client", "member"]
+            .map(|field| it[field].as_str().unwrap_or("-"))
+            .join(" ")
+    };
+    Some(page["deletions"].as_array()?.iter().rev().map(text).collect())
+}
+
+#[tokio::test]
+async fn the_history_says_who_or_what_deleted_a_key_also_after_a_restart() {
+    let mut server = single("history-causes", &[]).await;
+    let before = fill(&server, "/d/", 4, 4).await;
+    ok(&server, "del /d/0000");
+    ok(&server, "del --prefix --prev-kv /d/0001");
+    write(&server, [delete("/d/0002")]).await;
+    let lease = grant(&server, 6000);
+    for key in ["/d/a", "/d/b"] {
+        ok(&server, &format!("put {key} 1 --lease {lease:x}"));
+    }
+    ok(&server, &format!("lease revoke {lease:x}"));
+    write(&server, [put("/d/new", "1")]).await;
+    ok(&server, &format!("revert --prefix /d/ --to {before} --yes"));
+    let [request, revoked, revert] =
+        ["request", "lease_revoked", "revert"].map(|cause| format!("{cause} 127.0.0.1 n1"));
+    let expected = Some(vec![request.clone(), request.clone(), request, revoked, revert]);
+    assert_eq!(deletions(&server), expected);
+    let text = ok(&server, "history --prefix /d/");
+    says(
+        &text,
+        &[&format!(
+            "deleted by the revocation of lease {lease:016x} from 127.0.0.1 via n1"
+        )],
+    );
+    assert!(
+        !text.contains("undo:"),
+        "a revert does not restore leased keys: {text}"
+    );
+    fits_80_columns(&text);
+
+    // Each save takes all notes so far, and at most two appends.
+    let journal = server.data_dir.join("journal");
+    let size = || std::fs::metadata(&journal).map_or(0, |file| file.len());
+    for _ in 0..3 {
+        let before = size();
+        write(&server, [put("/later", "")]).await;
+        wait_for("a longer journal", async || (size() > before).then_some(())).await;
+    }
+    server.kill();
+    server.start_and_serve().await;
+    wait_for("the saved clients", async || {
+        (deletions(&server) == expected).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn any_member_names_the_client_of_a_delete_and_an_expiry() {
+    let mut cluster = Cluster::start("history-members", 3, &[]).await;
+    let (asked, serving) = (&cluster.servers[0], &cluster.servers[1]);
+    let has = |expected: &str| deletions(asked).is_some_and(|all| all.iter().any(|it| it == expected));
+    wait_for("the client", async || {
+        write(serving, [put("/d/a", "1")]).await;
+        write(serving, [delete("/d/a")]).await;
+        // This deletes nothing, so its revision is that of the other member's request.
+        write(asked, [delete("/d/a")]).await;
+        has("request 127.0.0.1 n2").then_some(())
+    })
+    .await;
+    assert!(!has("request 127.0.0.1 n1"));
+    wait_for("a leased key", async || {
+        let granted = run(serving, "lease grant 2 -o json").stdout;
+        let lease: i64 = serde_json::from_slice::<Value>(&granted).ok()?["ID"]
+            .as_str()?
+            .parse()
+            .ok()?;
+        run(serving, &format!("put /d/b 1 --lease {lease:x}"))
+            .status
+            .success()
+            .then_some(())
+    })
+    .await;
+    wait_for("the expiry", async || has("lease_expired - -").then_some(())).await;
+
+    cluster.servers[1].kill();
+    let text = ok(&cluster.servers[0], "history --prefix /d/");
+    says(
+        &text,
+        &[
+            "deleted by the expiry of lease",
+            "Member n2 may know who deleted keys",
+        ],
+    );
+    fits_80_columns(&text);
+}
+
 #[tokio::test]
 async fn a_user_sees_and_reverts_only_what_it_may() {
     let server = single("revert-users", &["--bcrypt-cost=4"]).await;
@@ -521,6 +622,14 @@ async fn a_user_sees_and_reverts_only_what_it_may() {
     }
     let history = ok(&server, "history --prefix / --user app:pw");
     says(&history, &["root", "delete 20 keys /t/mine/00*", "--user app\n"]);
+    assert!(
+        !history.contains("from 127.0.0.1"),
+        "only root sees clients: {history}"
+    );
+    says(
+        &ok(&server, "history --prefix / --user root:pw"),
+        &["deleted by a request from 127.0.0.1 via n1"],
+    );
     assert!(
         !history.contains("secret") && !history.contains("50 keys"),
         "{history}"

@@ -54,7 +54,7 @@ calls! {
     admin::keys::DeleteRequest => keys::delete,
     admin::keys::WaitRequest => keys::wait,
     admin::keys::UsageRequest => keys::usage,
-    admin::history::HistoryRequest => history::history,
+    admin::history::DetailedHistoryRequest => history::history,
     admin::history::PreviewRequest => history::preview,
     admin::history::RevertRequest => history::revert,
     admin::history::KeysRequest => history::keys,

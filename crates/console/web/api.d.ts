@@ -161,6 +161,15 @@ export interface History {
   stale: boolean;
   changes: Change[];
   next: number | null;
+  deletions: Deletion[];
+  missing: Missing[];
+}
+export interface Deletion {
+  revision: number;
+  cause: "request" | "revert" | "lease_revoked" | "lease_expired" | "session_closed" | "session_expired" | "cleanup";
+  lease: Id | null;
+  client: string | null;
+  member: string | null;
 }
 export interface Change {
   revision: number;

@@ -1,15 +1,19 @@
-//! The history of a key or prefix, newest first, with the times and users that the journal knows. `pager` reads
-//! the changes, and `page` condenses them to bounded size. The command line uses both for backups, too.
+//! The history of a key or prefix, newest first, with the times, users and causes that the journal knows. `pager`
+//! reads the changes, `page` condenses them to bounded size, and `cause` explains deletes. The command line uses them
+//! for backups, too.
 
+mod cause;
 mod page;
 mod pager;
 
 use bytes::Bytes;
-use quorate_admin::history::{Change, History, HistoryRequest};
+use quorate_admin::history::{Deletion, DetailedHistory, History, HistoryRequest};
 use quorate_kv::{AuthError, Command, ReadView};
 
 use crate::scan::{Length, Span};
-use crate::{Caller, Code, Error, Replica, Reporter};
+use crate::{Caller, Code, Error, Replica, Reporter, Root};
+pub(crate) use cause::cause_of;
+pub use cause::deletion_by;
 pub use page::Page;
 use pager::Pager;
 
@@ -115,6 +119,20 @@ impl Replica {
         request: &HistoryRequest,
         progress: &Reporter,
     ) -> Result<History, Error> {
+        Ok(self.detailed_history(caller, request, progress).await?.history)
+    }
+
+    /// Like [`history`](Replica::history), with the causes of deletes that this member knows. Their clients need
+    /// [`known_deletions`](Replica::known_deletions).
+    ///
+    /// # Errors
+    /// As for [`history`](Replica::history).
+    pub async fn detailed_history(
+        &self,
+        caller: &Caller,
+        request: &HistoryRequest,
+        progress: &Reporter,
+    ) -> Result<DetailedHistory, Error> {
         let query = Query::new(request)?;
         let length = if query.is_prefix {
             Length::Long
@@ -133,15 +151,27 @@ impl Replica {
         let (mut page, journal) = (pager.into_page(), self.journal.clone());
         let described = scan.step(move |_| {
             page.describe(|revision| journal.describe(revision));
-            Ok(page.into_changes())
+            page.describe_deletes(|revision| Some(journal.deletion(revision)?.describe()));
+            Ok(page)
         });
-        let (changes, next): (Vec<Change>, _) = described.await?;
-        Ok(History {
+        let history = History {
             revision: scan.revision,
             compacted_revision: scan.compacted.max(0),
             stale: scan.stale,
-            changes,
-            next,
-        })
+            ..History::default()
+        };
+        Ok(described.await?.complete(history))
+    }
+
+    /// What this member knows about the deletes at these revisions, including the clients that it has served.
+    pub fn known_deletions(&self, _root: &Root, revisions: &[i64]) -> Vec<Deletion> {
+        let known = |revision: &i64| {
+            let note = self.journal.deletion(*revision)?;
+            let mut deletion = note.describe();
+            deletion.client = note.client.map(|client| client.to_string());
+            deletion.member = note.client.map(|_| self.name().to_owned());
+            Some(deletion)
+        };
+        revisions.iter().filter_map(known).collect()
     }
 }

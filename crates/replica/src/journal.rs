@@ -1,5 +1,5 @@
-//! The revision journal: when this member applied each revision, and for which user. The store has neither, so
-//! this is local knowledge, of bounded size, that a member may lose at any time.
+//! The revision journal: when this member applied each revision, for which user, and who or what deleted keys.
+//! The store has none of that, so this is local knowledge, of bounded size, that a member may lose at any time.
 //!
 //! The time at which a member applies an entry is close to the time of its commit only if the member keeps up.
 //! So it makes a linearizable read twice a second. Whatever it applies after such a read was committed after
@@ -7,11 +7,13 @@
 //! This covers replay after a restart, catching up, partitions and a paused process alike.
 
 mod block;
+mod deletions;
 mod file;
 mod log;
 mod recorder;
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -22,9 +24,10 @@ use tokio::sync::watch;
 
 use crate::{Replica, now_millis};
 use block::Stamp;
+use deletions::{Deletions, Note};
 use file::Files;
 use log::Log;
-pub(crate) use recorder::Recorder;
+pub(crate) use recorder::{Recorder, deleted_by};
 
 /// A known time is at most this much later than the commit.
 const MAX_DELAY: Millis = 2000;
@@ -35,6 +38,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
     log: Mutex<Log>,
+    deletions: Mutex<Deletions>,
     /// Entries that are applied from now on were committed after this time. 0 until the first read.
     current_at: AtomicU64,
     /// The data directory. Its path may come to name another directory while the member runs.
@@ -49,6 +53,26 @@ impl Journal {
 
     fn log(&self) -> MutexGuard<'_, Log> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn deletions(&self) -> MutexGuard<'_, Deletions> {
+        self.deletions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes the client whose request has deleted keys at this revision.
+    pub(crate) fn note_client(&self, revision: i64, client: Option<IpAddr>) {
+        if let Some(client) = client {
+            self.deletions().add(Note {
+                revision,
+                client: Some(client.to_canonical()),
+                ..Note::default()
+            });
+        }
+    }
+
+    /// What this member knows about the deletes of a revision.
+    pub(crate) fn deletion(&self, revision: i64) -> Option<Note> {
+        self.deletions().get(revision)
     }
 
     fn current_at(&self) -> Millis {
@@ -138,17 +162,19 @@ async fn persist(replica: &Replica, mut first_read: watch::Receiver<Option<i64>>
     };
     let (journal, last_index) = (&replica.journal, replica.status.borrow().last_log.index.0);
     let loaded = on_disk(&files, move |files| files.load(last_index)).await;
-    let loaded = loaded.unwrap_or_else(|error| {
+    let (loaded, deletions) = loaded.unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read the revision journal: the times of earlier revisions are unknown");
-        Log::default()
+        Default::default()
     });
     let mut saved = loaded.last();
     journal.restore(loaded);
+    journal.deletions().restore(deletions);
 
     let current = first_read.wait_for(Option::is_some).await.map(|first| *first);
     if current.is_ok_and(|current| current < Some(saved)) {
         // The cluster was rolled back, and will use these revisions again.
         (*journal.log(), saved) = (Log::default(), 0);
+        *journal.deletions() = Deletions::default();
         if let Err(error) = on_disk(&files, Files::discard).await {
             tracing::warn!(%error, "cannot delete the revision journal");
         }
@@ -159,11 +185,18 @@ async fn persist(replica: &Replica, mut first_read: watch::Receiver<Option<i64>>
         let is_stopping = tokio::time::timeout(SAVE_INTERVAL, replica.stopping())
             .await
             .is_ok();
+        let last = journal.log().last();
+        // A note must not be saved before its record, from which a rollback is detected.
+        let notes = journal.deletions().take_unsaved(last);
         // On a full disk, the remaining space is needed for deletions.
-        if journal.log().last() > saved && !replica.disk_full() {
+        if (last > saved || !notes.is_empty()) && !replica.disk_full() {
             let (log, index) = (journal.log().clone(), replica.status.borrow().applied.0);
             let last = log.last();
-            let appended = on_disk(&files, move |files| files.append(&log, saved, index)).await;
+            let append = move |files: &Files| {
+                files.append(&log, saved, index)?;
+                files.append_notes(&notes, index)
+            };
+            let appended = on_disk(&files, append).await;
             match &appended {
                 Ok(()) => saved = last,
                 Err(error) if !is_failing => tracing::warn!(%error, "cannot write the revision journal"),

@@ -10,16 +10,17 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_kv::{
     Access, Command, DeleteRangeRequest, DeleteRangeResponse, KeyValue, Kv, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, ReadView, Response, ResponseOp, TxnRequest, TxnResponse,
+    RangeRequest, RangeResponse, ReadView, RequestOp, Response, ResponseOp, TxnRequest, TxnResponse,
 };
 
 use crate::activity::{Kind, Served};
 use crate::auth::USERS_LEVEL;
 use crate::budget::{Budget, Lane, MemoryError, Reservation, UNACCOUNTED_BYTES};
+use crate::journal::deleted_by;
 use crate::replica::Rows;
 use crate::{Caller, Error, Replica};
 
-pub(crate) use deferred::{Deferred, Written};
+pub(crate) use deferred::{Deferred, Written, uncancellable};
 use download::Source;
 pub use download::{Chunks, Download, Encoder};
 pub use pages::{Page, UnpageableRange};
@@ -81,6 +82,29 @@ fn read_txn_memory(txn: &TxnResponse) -> usize {
         ResponseOp::Put(_) | ResponseOp::DeleteRange(_) => 0,
     };
     txn.responses.iter().map(of_op).sum()
+}
+
+fn may_delete(command: &Command) -> bool {
+    fn has_delete(txn: &TxnRequest) -> bool {
+        txn.success.iter().chain(&txn.failure).any(|op| match op {
+            RequestOp::DeleteRange(_) => true,
+            RequestOp::Txn(nested) => has_delete(nested),
+            _ => false,
+        })
+    }
+    match command {
+        Command::DeleteRange(_) => true,
+        Command::Txn(txn) => has_delete(txn),
+        _ => false,
+    }
+}
+
+fn has_deleted(response: &Response) -> bool {
+    match response {
+        Response::DeleteRange(delete) => delete.deleted > 0,
+        Response::Txn(txn) => deleted_by(&txn.responses) > 0,
+        _ => false,
+    }
 }
 
 impl Replica {
@@ -276,18 +300,24 @@ impl Replica {
             // A small response is built when the command is applied, where nothing can wait. So this waits before.
             Box::pin(self.unless_stopping(self.budget.responses.reserve(Lane::Small, 0))).await?;
         }
-        if max_keys <= 1 {
+        if max_keys <= 1 && !may_delete(command) {
             let response = self.propose(command, caller).await?.response;
             self.record(&ticket, caller, Served::Write(command, Some(&response)));
             return Ok(Answer::Ready(response, None));
         }
         let encoded = command.encode_from(self.requester(caller).await?.as_ref());
-        let (handle, registration) = (self.handle.clone(), self.deferred.register(encoded.clone()));
+        let registration = (max_keys > 1).then(|| self.deferred.register(encoded.clone()));
+        let (handle, journal, client) = (self.handle.clone(), self.journal.clone(), caller.address);
+        // This continues if the client gives up, as it may during a large delete.
         let proposal = Box::pin(async move {
             let applied = handle.propose(encoded).await??;
-            Ok::<_, Error>((registration.take(&applied), applied))
+            if has_deleted(&applied.response) {
+                journal.note_client(applied.revision, client);
+            }
+            let written = registration.and_then(|registration| registration.take(&applied));
+            Ok::<_, Error>((written, applied))
         });
-        match deferred::uncancellable(proposal).await? {
+        match uncancellable(proposal).await? {
             (None, applied) => {
                 self.record(&ticket, caller, Served::Write(command, Some(&applied.response)));
                 Ok(Answer::Ready(applied.response, None))

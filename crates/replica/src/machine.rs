@@ -140,8 +140,10 @@ impl KvMachine {
         let timings = &self.observers.store_status.operations.timings;
         timings.applied(command, &output, started);
         self.note_for_backup(&kv);
-        if let Some((id, outcome)) = kv.take_consul_outcome() {
-            self.observers.consul.outcomes.deliver(id, outcome);
+        if let Some((id, outcome)) = kv.take_consul_outcome()
+            && let Some(client) = self.observers.consul.outcomes.deliver(id, outcome)
+        {
+            self.recorder.note_client(&kv, client);
         }
         if let Ok(applied) = &output {
             self.observers.store_status.operations.applied(applied);

@@ -6,7 +6,9 @@ pub(super) mod text;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
-use quorate_admin::history::{Change, History, HistoryRequest};
+use quorate_admin::history::{
+    Cause, Change, Deletion, DetailedHistory, DetailedHistoryRequest, History, HistoryRequest,
+};
 
 use super::revert::CommandLine;
 use crate::args::ClientArgs;
@@ -26,7 +28,8 @@ Examples:
   quorate history --prefix /app/ --from /backups
 
 Changes are listed newest first. Times are in UTC; '-' means that the member
-does not know the time or the user. To print a value, use
+does not know the time or the user. A delete is followed by who or what caused
+it; only root sees a client's address. To print a value, use
 'quorate get KEY --rev REVISION'.")]
 pub struct Args {
     /// Key, or with --prefix, the prefix
@@ -66,27 +69,28 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         before_revision: args.before,
         limit: Some(args.limit),
     };
-    let history = match &args.source.from {
+    let page = match &args.source.from {
         Some(location) => {
             let (history, timeline) = backup::read(location, args.source.backup, &request).await?;
             args.source.backup = Some(timeline);
             if args.before.is_none() {
                 eprintln!("The backup ends at revision {}.", history.revision);
             }
-            history
+            DetailedHistory::from(history)
         }
-        None => super::call(&Cluster::new(&args.client)?, &request).await?,
+        None => super::call(&Cluster::new(&args.client)?, &DetailedHistoryRequest(request)).await?,
     };
-    super::warn_if_stale(history.stale);
+    super::warn_if_stale(page.history.stale);
     if json {
-        super::print_json(&history);
+        super::print_json(&page);
     } else {
-        output::print((table(&history, &args) + &footer(&history, &args)).as_bytes());
+        output::print((table(&page, &args) + &footer(&page.history, &args)).as_bytes());
     }
     Ok(())
 }
 
-fn table(history: &History, args: &Args) -> String {
+fn table(page: &DetailedHistory, args: &Args) -> String {
+    let history = &page.history;
     if history.changes.is_empty() {
         let advice = if args.prefix {
             ""
@@ -132,14 +136,48 @@ fn table(history: &History, args: &Args) -> String {
         for (change, row) in group.iter().zip(&mut rows) {
             out += &text::hanging(&start(row), &describe(change));
         }
-        if group[0].deleted && (group.len() > 1 || group[0].count > 1) {
+        if !group[0].deleted {
+            continue;
+        }
+        let deletion = page
+            .deletions
+            .iter()
+            .find(|deletion| deletion.revision == group[0].revision);
+        out.extend(deletion.map(|deletion| text::hanging("  deleted by ", &deleted_by(deletion))));
+        // A revert does not restore keys that had a lease.
+        let had_lease = deletion.is_some_and(|deletion| deletion.cause.ends_lease());
+        if !had_lease && (group.len() > 1 || group[0].count > 1) {
             out += &undo_hint(group, history, args);
         }
     }
     if args.source.from.is_none() && history.changes.iter().any(|change| change.time.is_none()) {
         out += "\nThis member does not know some of the times. Another endpoint may know them.\n";
     }
+    for missing in &page.missing {
+        let text = format!(
+            "Member {} may know who deleted keys, but did not answer: {}.",
+            missing.member, missing.error
+        );
+        out += &format!("\n{}", text::hanging("", &readable(text.as_bytes())));
+    }
     out
+}
+
+fn deleted_by(deletion: &Deletion) -> String {
+    let lease = deletion.lease.map_or_else(String::new, |lease| lease.to_string());
+    let mut text = match deletion.cause {
+        Cause::Request => "a request".to_owned(),
+        Cause::Revert => "a revert".to_owned(),
+        Cause::LeaseRevoked => format!("the revocation of lease {lease}"),
+        Cause::LeaseExpired => format!("the expiry of lease {lease}"),
+        Cause::SessionClosed => "the end of a session".to_owned(),
+        Cause::SessionExpired => "the expiry of a session".to_owned(),
+        Cause::Cleanup => "the server's cleanup".to_owned(),
+        _ => "an unknown cause".to_owned(),
+    };
+    text.extend(deletion.client.iter().map(|client| format!(" from {client}")));
+    text.extend(deletion.member.iter().map(|member| format!(" via {member}")));
+    readable(text.as_bytes())
 }
 
 fn describe(change: &Change) -> String {
@@ -182,8 +220,7 @@ fn undo_hint(deletes: &[Change], history: &History, args: &Args) -> String {
     } else {
         "the prefix"
     };
-    // The history does not tell the end of a lease from other deletes.
-    let limits = format!("    (also undoes later changes to {scope}; skips keys whose lease has gone)\n");
+    let limits = format!("    (also undoes later changes to {scope}; skips keys with a lease)\n");
     CommandLine::new(prefix, target, &source, &args.client).format("  undo: ") + &limits
 }
 

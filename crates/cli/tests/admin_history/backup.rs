@@ -29,9 +29,10 @@ async fn a_backup_has_the_history_and_the_keys_that_were_compacted() {
     let lease = grant(&server, 6000);
     ok(&server, &format!("put /app/held holder --lease {lease:x}"));
     let full = fill(&server, "/app/k", 150, 50).await;
-    ok(&server, "del /app/held");
     let mut expected = state(&server).await;
     ok(&server, "del --prefix /app/k");
+    ok(&server, "del /app/held");
+    expected.remove("/app/held");
     write(&server, [delete("/app/large/1"), put("/app/large/4", "changed")]).await;
     for n in 0..6 {
         write(&server, [put(&format!("/app/l{n}"), &large)]).await;

@@ -48,13 +48,15 @@ impl Replica {
             return;
         };
         for (at, ops) in batch.requests.iter().enumerate() {
-            if let Some(Effect::Written {
-                result: Err(failure), ..
-            }) = results.get(at)
-            {
-                let path = ops.get(failure.at).and_then(touch).map(|touch| touch.key);
-                self.record_tree_error(client, failure.code, path);
-                continue;
+            if let Some(Effect::Written { zxid, result, .. }) = results.get(at) {
+                if let Err(failure) = result {
+                    let path = ops.get(failure.at).and_then(touch).map(|touch| touch.key);
+                    self.record_tree_error(client, failure.code, path);
+                    continue;
+                }
+                if ops.iter().any(|op| matches!(op, Op::Delete { .. })) {
+                    self.journal.note_client(*zxid, client.address);
+                }
             }
             self.record_tree_request(client, Kind::Write, ops.iter().filter_map(touch));
         }

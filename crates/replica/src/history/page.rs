@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quorate_admin::Millis;
-use quorate_admin::history::Change;
+use quorate_admin::history::{Change, Deletion, DetailedHistory, History};
 
 use super::common_length;
 
@@ -51,11 +51,12 @@ impl Group {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Revision {
     number: i64,
     /// The puts, then the deletes.
     groups: [Group; 2],
+    deletion: Option<Deletion>,
 }
 
 impl Revision {
@@ -89,8 +90,10 @@ impl Page {
     /// Adds a change that is not older than any on the page.
     pub(super) fn add(&mut self, number: i64, key: &[u8], value_len: Option<usize>) {
         if self.revisions.back().is_none_or(|last| last.number != number) {
-            let groups = Default::default();
-            self.revisions.push_back(Revision { number, groups });
+            self.revisions.push_back(Revision {
+                number,
+                ..Revision::default()
+            });
         }
         let last = self.revisions.back_mut().expect("it was just added");
         self.key_bytes -= last.key_bytes();
@@ -139,6 +142,25 @@ impl Page {
                 (change.time, change.user) = (time, user.clone());
             }
         }
+    }
+
+    /// Sets who or what deleted the keys of each revision that has deletes.
+    pub fn describe_deletes(&mut self, describe: impl Fn(i64) -> Option<Deletion>) {
+        let has_deletes = |revision: &&mut Revision| !revision.groups[1].0.is_empty();
+        for revision in self.revisions.iter_mut().filter(has_deletes) {
+            revision.deletion = describe(revision.number);
+        }
+    }
+
+    /// Adds the changes and what is known about their deletes to a response.
+    pub fn complete(mut self, history: History) -> DetailedHistory {
+        let mut detailed = DetailedHistory::from(history);
+        let newest_first = self.revisions.iter_mut().rev();
+        detailed.deletions = newest_first
+            .filter_map(|revision| revision.deletion.take())
+            .collect();
+        (detailed.history.changes, detailed.history.next) = self.into_changes();
+        detailed
     }
 
     /// The changes, newest first, and the revision before which the next page begins.

@@ -6,9 +6,9 @@
 //! | 4 | `QJN` and the format version, 1 |
 //! | 8, 8 | The IDs of the cluster and the member |
 //! | 8 | A log index that the member had applied when it wrote the frame |
-//! | 8 | The revision before the first record |
+//! | 8 | The revision before the first record; 0 with notes |
 //! | 4 | The length of the records |
-//! | length | The records, encoded as a [block](super::block) |
+//! | length | The records, encoded as a [block](super::block), or [notes on deletes](super::deletions) |
 //! | 8 | The start of the SHA-256 of all preceding fields |
 
 use std::io::{self, ErrorKind};
@@ -19,6 +19,7 @@ use quorate_base::Disk;
 use ring::digest::{SHA256, digest};
 
 use super::block::{self, Block};
+use super::deletions::{self, Deletions, Note};
 use super::log::Log;
 
 const CURRENT: &str = "journal";
@@ -27,6 +28,7 @@ const MAGIC: &[u8] = b"QJN\x01";
 const CHECKSUM_BYTES: usize = 8;
 /// No file grows beyond this.
 const MAX_FILE_BYTES: u64 = 4 << 20;
+const NOTES_PER_FRAME: usize = 1024;
 
 /// The journal's files in one member's data directory.
 #[derive(Clone, Debug)]
@@ -46,8 +48,8 @@ struct Frame<'a> {
 impl Files {
     /// Reads both files, and truncates each after its last valid frame. Deletes them if they describe another
     /// history: that of another cluster or member, or one that went beyond `last_index`, the end of the log.
-    pub fn load(&self, last_index: u64) -> io::Result<Log> {
-        let mut log = Log::default();
+    pub fn load(&self, last_index: u64) -> io::Result<(Log, Deletions)> {
+        let (mut log, mut deletions) = (Log::default(), Deletions::default());
         for name in [PREVIOUS, CURRENT] {
             let file = match self.disk.open(name, false) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
@@ -59,9 +61,10 @@ impl Files {
             while let Some(frame) = take_frame(&mut rest) {
                 if frame.owner != (self.cluster, self.member) || frame.index > last_index {
                     self.discard()?;
-                    return Ok(Log::default());
+                    return Ok(Default::default());
                 }
                 log.extend(frame.after, block::decode(frame.after, frame.records));
+                deletions::decode(frame.records).for_each(|note| deletions.merge(note));
             }
             if !rest.is_empty() {
                 let offset = bytes.len() - rest.len();
@@ -73,7 +76,7 @@ impl Files {
                 file.set_len(offset as u64)?;
             }
         }
-        Ok(log)
+        Ok((log, deletions))
     }
 
     /// Deletes files that describe another history.
@@ -94,19 +97,25 @@ impl Files {
             let mut unsaved = Block::new(block.after.max(saved));
             let records = block.records().filter(|record| record.last > saved);
             records.for_each(|record| unsaved.push(record));
-            self.write(&self.frame(&unsaved, index))?;
+            self.write(&self.frame(unsaved.after, &unsaved.bytes, index))?;
         }
         Ok(())
     }
 
-    fn frame(&self, block: &Block, index: u64) -> Vec<u8> {
+    /// Appends notes that are in the order of their revisions.
+    pub fn append_notes(&self, notes: &[Note], index: u64) -> io::Result<()> {
+        let mut frames = notes.chunks(NOTES_PER_FRAME);
+        frames.try_for_each(|notes| self.write(&self.frame(0, &deletions::encode(notes), index)))
+    }
+
+    fn frame(&self, after: i64, records: &[u8], index: u64) -> Vec<u8> {
         let mut frame = MAGIC.to_vec();
         frame.put_u64_le(self.cluster);
         frame.put_u64_le(self.member);
         frame.put_u64_le(index);
-        frame.put_i64_le(block.after);
-        frame.put_u32_le(block.bytes.len() as u32);
-        frame.put_slice(&block.bytes);
+        frame.put_i64_le(after);
+        frame.put_u32_le(records.len() as u32);
+        frame.put_slice(records);
         let checksum = digest(&SHA256, &frame);
         frame.put_slice(&checksum.as_ref()[..CHECKSUM_BYTES]);
         frame
@@ -193,9 +202,9 @@ mod tests {
             for damaged in [&flipped[..], &intact[..offset]] {
                 fs::write(&path, damaged).expect("written");
                 let kept = (offset / (intact.len() / 3)) as i64;
-                assert_eq!(files.load(9).expect("loaded").last(), kept);
+                assert_eq!(files.load(9).expect("loaded").0.last(), kept);
                 save(&files, 8..=9, b"u");
-                let log = files.load(9).expect("loaded");
+                let (log, _) = files.load(9).expect("loaded");
                 assert_eq!((log.revision_at(7), log.revision_at(9)), (None, Some(9)));
             }
         }
@@ -206,14 +215,46 @@ mod tests {
         let (dir, files) = files("journal-foreign");
         for (cluster, last_index) in [(7, 3), (1, 2)] {
             save(&files, 1..=3, b"");
-            assert_eq!(files.load(3).expect("loaded").last(), 3);
+            assert_eq!(files.load(3).expect("loaded").0.last(), 3);
             let other = Files {
                 cluster,
                 ..files.clone()
             };
-            assert_eq!(other.load(last_index).expect("loaded").last(), 0);
+            assert_eq!(other.load(last_index).expect("loaded").0.last(), 0);
             assert!(!dir.path().join(CURRENT).exists());
         }
+    }
+
+    /// The released binary of version 0.1.2 wrote this file. The times and users are those that it reported.
+    #[test]
+    fn a_released_journal_opens_whole_and_takes_notes() {
+        let (dir, mut files) = files("journal-released");
+        (files.cluster, files.member) = (0x5dd8_e996_8cff_283d, 0x52ed_e351_c984_2ea5);
+        fs::write(dir.path().join(CURRENT), include_bytes!("fixtures/journal-0.1.2")).expect("written");
+        let note = Note {
+            revision: 6,
+            client: "10.0.0.1".parse().ok(),
+            ..Note::default()
+        };
+        files.append_notes(&[note], 12).expect("written");
+        save(&files, 7..=7, b"new");
+        let (log, deletions) = files.load(12).expect("loaded");
+        let records = log
+            .blocks()
+            .flat_map(Block::records)
+            .filter(|record| record.stamp.late.is_none());
+        assert_eq!(
+            Vec::from_iter(records.map(|record| (record.last, record.stamp.time, record.user))),
+            [
+                (2, 1_798_355_207_442, &b""[..]),
+                (3, 1_798_355_207_537, b""),
+                (4, 1_798_355_209_131, b""),
+                (5, 1_798_355_209_473, b"root"),
+                (6, 1_798_355_211_052, b"root"),
+                (7, 7, b"new"),
+            ]
+        );
+        assert_eq!((deletions.get(4), deletions.get(6)), (None, Some(note)));
     }
 
     #[test]
@@ -225,7 +266,7 @@ mod tests {
         fs::write(dir.path().join(CURRENT), &full).expect("written");
         save(&files, 2..=2, b"");
         assert!(fs::read(dir.path().join(PREVIOUS)).expect("a file") == full);
-        let log = files.load(2).expect("loaded");
+        let (log, _) = files.load(2).expect("loaded");
         assert_eq!((log.revision_at(1), log.revision_at(2)), (Some(1), Some(2)));
     }
 }

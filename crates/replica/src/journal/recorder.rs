@@ -1,18 +1,22 @@
 //! The journal's hook in the state machine. It runs for every command, so it only compares the revision and the
-//! user; the clock is read and a record is written once per batch. It also reports mass deletes.
+//! user; the clock is read and a record is written once per batch. It also notes the causes of deletes, and
+//! reports mass deletes.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_admin::cluster::EventKind;
+use quorate_admin::history::Cause;
 use quorate_kv::consul::{DELAY_PREFIX, Proposal, SESSION_PREFIX};
 use quorate_kv::zookeeper::{self, ChangeKind, Effect};
 use quorate_kv::{Applied, Command, Kv, Response, ResponseOp};
 
 use super::Journal;
 use super::block::{Record, Stamp};
+use super::deletions::Note;
 use crate::events::EventLog;
-use crate::history::{MASS_DELETE, author, common_length, is_expiry};
+use crate::history::{MASS_DELETE, author, cause_of, common_length, is_expiry};
 use crate::now_millis;
 
 /// A log line has at most this much of a prefix or a user name.
@@ -64,6 +68,13 @@ impl Recorder {
         }
     }
 
+    /// Notes the client of a command if that has deleted keys. Call this before [`applied`](Recorder::applied).
+    pub fn note_client(&self, kv: &Kv, client: IpAddr) {
+        if kv.revision() > self.revision && kv.just_deleted().next().is_some() {
+            self.journal.note_client(kv.revision(), Some(client));
+        }
+    }
+
     /// Notes an applied command. If it returns true, call [`report_deletes`](Recorder::report_deletes).
     #[inline]
     pub fn applied(&mut self, command: &Bytes, applied: &Applied) -> bool {
@@ -86,7 +97,7 @@ impl Recorder {
             // These responses say nothing about what was deleted.
             Response::Txn(_) if zookeeper::Command::is_encoded_in(command) => true,
             Response::Txn(_) if Proposal::is_encoded_in(command) => true,
-            Response::Txn(txn) => deleted_by(&txn.responses) >= MASS_DELETE as i64,
+            Response::Txn(txn) => deleted_by(&txn.responses) > 0,
             _ => is_revoke,
         }
     }
@@ -107,15 +118,35 @@ impl Recorder {
         }
     }
 
-    /// Logs the mass deletes of the command that was just applied, unless the member is replaying its log.
+    /// Notes why the command that was just applied has deleted keys. Logs its mass deletes, unless the member is
+    /// replaying its log.
     pub fn report_deletes(&self, kv: &Kv, command: &Bytes) {
+        let effects = kv.zookeeper_effects();
+        match effects.last() {
+            None if kv.just_deleted().next().is_none() => return,
+            None | Some(Effect::Changed(_) | Effect::Ended { .. }) => self.note_cause(kv, command),
+            // The requests of a ZooKeeper client are not worth decoding again.
+            Some(_) => {}
+        }
         if self.journal.current_at() == 0 {
             return;
         }
-        match kv.zookeeper_effects() {
+        match effects {
             [] => self.report_keys(kv, command),
             effects if effects.len() as u64 >= MASS_DELETE => self.report_nodes(effects),
             _ => {}
+        }
+    }
+
+    fn note_cause(&self, kv: &Kv, command: &Bytes) {
+        let (cause, lease) = cause_of(kv, command);
+        if cause != Cause::Request {
+            self.journal.deletions().add(Note {
+                revision: self.revision,
+                cause,
+                lease,
+                client: None,
+            });
         }
     }
 
@@ -172,7 +203,8 @@ fn mass_delete<'a>(mut names: impl Iterator<Item = &'a [u8]>) -> Option<(u64, St
     (count >= MASS_DELETE).then(|| (count, escaped(&first[..length])))
 }
 
-fn deleted_by(responses: &[ResponseOp]) -> i64 {
+/// The number of keys that the operations of a transaction have deleted.
+pub(crate) fn deleted_by(responses: &[ResponseOp]) -> i64 {
     let deleted = |response: &ResponseOp| match response {
         ResponseOp::DeleteRange(delete) => delete.deleted,
         ResponseOp::Txn(txn) => deleted_by(&txn.responses),

@@ -11,6 +11,7 @@ use ring::rand::{SystemRandom, generate};
 
 use super::Remaining;
 use crate::activity::{Client, Kind, Served};
+use crate::keys::uncancellable;
 use crate::replica::{Rows, blocking_read};
 use crate::{Caller, Error, Replica, Reply};
 
@@ -54,9 +55,24 @@ impl Replica {
         self.check_user(caller).await?;
         let command = Command::LeaseRevoke { id, expiry: None };
         let ticket = self.begin_request(Kind::Write);
-        let applied = self.propose(&command, caller).await?;
+        let encoded = command.encode_from(self.requester(caller).await?.as_ref());
+        let (handle, journal, client) = (self.handle.clone(), self.journal.clone(), caller.address);
+        let before = self.revision();
+        let proposal = Box::pin(async move {
+            let revision = handle.propose(encoded).await??.revision;
+            // A lease without keys makes no revision, so this may be that of another command.
+            if revision > before
+                && journal
+                    .deletion(revision)
+                    .is_some_and(|note| note.is_revocation_of(id))
+            {
+                journal.note_client(revision, client);
+            }
+            Ok::<_, Error>(revision)
+        });
+        let revision = uncancellable(proposal).await?;
         self.record(&ticket, caller, Served::Write(&command, None));
-        Ok(applied.revision)
+        Ok(revision)
     }
 
     /// The remaining time of a lease, with its keys if `keys` is set. `None` if there is no such lease.

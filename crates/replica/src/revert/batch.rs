@@ -79,8 +79,17 @@ pub(super) fn transaction(writes: &[Write]) -> TxnRequest {
     TxnRequest {
         compare: writes.iter().map(Write::guard).collect(),
         success: writes.iter().map(Write::operation).collect(),
-        failure: Vec::new(),
+        failure: vec![RequestOp {
+            request: Some(Request::RequestTxn(TxnRequest::default())),
+        }],
     }
+}
+
+/// Whether this is the [`transaction`] of a revert. Its failure branch is one empty transaction, which does nothing
+/// on any version, and lets the history name the revert on every member and in a backup.
+pub(crate) fn is_revert(txn: &quorate_kv::TxnRequest) -> bool {
+    matches!(&txn.failure[..], [quorate_kv::RequestOp::Txn(marker)]
+        if marker.compare.is_empty() && marker.success.is_empty() && marker.failure.is_empty())
 }
 
 /// Why a key may stand for ownership. The store cannot tell a lock from other keys with a lease.

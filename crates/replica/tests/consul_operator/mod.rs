@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_admin::activity::LeasesRequest;
-use quorate_admin::history::{Change, HistoryRequest, RevertRequest};
+use quorate_admin::history::{Cause, Change, HistoryRequest, RevertRequest};
 use quorate_admin::keys::{GetRequest, UsageRequest};
 use quorate_kv::Requester;
 use quorate_kv::consul::{Behavior, Command, FEATURE_LEVEL, Op, Proposal, Session, SessionId, Verb};
@@ -105,6 +105,12 @@ async fn the_history_names_the_user_of_a_write_and_nobody_for_an_expiry() {
     assert_eq!(
         Vec::from_iter(one.changes(root, row).await[..2].iter().map(summary)),
         [(4, true, None), (3, false, by_root)]
+    );
+    let proof = one.replica.authorize_root(root).await.unwrap();
+    let causes = one.replica.known_deletions(&proof, &[created + 2, created + 4]);
+    assert_eq!(
+        Vec::from_iter(causes.iter().map(|deletion| deletion.cause)),
+        [Cause::SessionClosed, Cause::SessionExpired]
     );
     one.stop().await;
 }

@@ -5,14 +5,28 @@ import { decode, encode } from "../../core/bytes.js";
 import { h } from "../../core/dom.js";
 import { count, counted, size } from "../../core/format.js";
 import { scopes } from "../../core/poll.js";
-import { live, state } from "../../ui/states.js";
+import { live, missingNotice, state } from "../../ui/states.js";
 import { keyLink, prefixLink, time } from "../../ui/text.js";
 import { badge, button } from "../../ui/widgets.js";
-/** @import { Change, History } from "../../api.js" */
+/** @import { Change, Deletion, History } from "../../api.js" */
 /** @import { Bytes } from "../../core/bytes.js" */
 /** @import { Child } from "../../core/dom.js" */
 
 const PAGE_SIZE = 10;
+
+/** @param {Deletion} deletion */
+function deletedBy({ cause, lease, client, member }) {
+  const causes = {
+    request: "a request",
+    revert: "a revert",
+    lease_revoked: `the revocation of lease ${lease}`,
+    lease_expired: `the expiry of lease ${lease}`,
+    session_closed: "the end of a session",
+    session_expired: "the expiry of a session",
+    cleanup: "the server's cleanup",
+  };
+  return `by ${causes[cause] ?? "an unknown cause"}${client === null ? "" : ` from ${client} via ${member}`}`;
+}
 
 /**
  * @param {HTMLElement} body
@@ -43,20 +57,26 @@ export function historyList(body, key, isPrefix, signal, action) {
   }
 
   /** @param {History} history */
-  function render({ changes, next, compacted_revision: compacted }) {
+  function render({ changes, next, compacted_revision: compacted, deletions, missing }) {
     const buttons = (next !== null || pages.length > 0) && [
       button("Newer", () => turn(null), { class: "small", disabled: pages.length === 0 }),
       button("Older", () => turn(next), { class: "small", disabled: next === null }),
     ];
     const horizon = compacted > 0 && `History before revision ${count(compacted)} was compacted.`;
+    const causes = new Map(deletions.map((deletion) => [deletion.revision, deletedBy(deletion)]));
+    const items = changes.map((change) => item(change, causes.get(change.revision)));
     return [
-      changes.length > 0 ? h("ul", "feed", changes.map(item)) : state("clock", "No changes"),
+      missingNotice(missing),
+      changes.length > 0 ? h("ul", "feed", items) : state("clock", "No changes"),
       (buttons || horizon) && h("footer", "pager", h("span", "muted", horizon), h("div", "actions", buttons)),
     ];
   }
 
-  /** @param {Change} change */
-  function item(change) {
+  /**
+   * @param {Change} change
+   * @param {string | undefined} cause of the deletes in its revision
+   */
+  function item(change, cause) {
     const { revision, deleted, user } = change;
     const name = decode(change.key);
     const keys = change.count === 1 ? keyLink(name) : [`${counted(change.count, "key")} in `, prefixLink(name)];
@@ -65,7 +85,7 @@ export function historyList(body, key, isPrefix, signal, action) {
       isPrefix && label,
       change.time !== null && time(change.time),
       user,
-      !deleted && size(change.value_bytes),
+      deleted ? cause : size(change.value_bytes),
     ];
     const line = details.filter(Boolean).map((detail, index) => [index > 0 && " · ", detail]);
     return h(

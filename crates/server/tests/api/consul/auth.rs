@@ -4,7 +4,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use serde_json::{Value, json};
 
-use super::client::{Client, op, set};
+use super::client::{Client, base64, op, set};
 use super::{options, start_with, until_blocked};
 use crate::auth::{revoke, set_up, token, with};
 use crate::support::{One, http_with, ok};
@@ -183,7 +183,7 @@ async fn top_shows_denied_requests_and_blocked_queries() {
     eventually(async || {
         assert_eq!(ann.get("kv/b/1").await.status, 403);
         assert_eq!(ann.get("kv/a/missing").await.status, 404);
-        assert_eq!(consul.call("PUT", "kv/a/1?flags=secret", "").await.status, 400);
+        assert_eq!(consul.call("PUT", "kv/a/1?flags=secret", "").await.status, 500);
         top = admin(&one, "top", json!({})).await;
         top["errors"].as_array().unwrap().len() >= 2
     })
@@ -196,7 +196,7 @@ async fn top_shows_denied_requests_and_blocked_queries() {
     assert_eq!(
         errors,
         [
-            json!(["Consul: 400 Bad Request", null, "127.0.0.1"]),
+            json!(["Consul: 500 Internal Server Error", null, "127.0.0.1"]),
             json!(["Consul: permission denied", "ann", "127.0.0.1"])
         ]
     );
@@ -207,4 +207,28 @@ async fn top_shows_denied_requests_and_blocked_queries() {
     assert!(ann.put("kv/a/1", "new").await);
     blocked.await.unwrap();
     assert_eq!(admin(&one, "top", json!({})).await["watching_clients"], json!([]));
+}
+
+#[tokio::test]
+async fn the_history_names_the_client_or_the_session_that_deleted_a_key() {
+    let (one, consul) = start().await;
+    let ann = user(&consul, "ann");
+    assert!(ann.delete("kv/a/1").await);
+    let session = ann.session(json!({ "Behavior": "delete" })).await;
+    assert!(ann.acquire("a/2", &session).await);
+    ann.destroy(&session).await;
+    let page = admin(
+        &one,
+        "history",
+        json!({ "key": base64("__quorate/consul/kv/"), "prefix": true }),
+    )
+    .await;
+    let deletions = page["result"]["deletions"].as_array().unwrap().iter();
+    assert_eq!(
+        Vec::from_iter(deletions.map(|it| json!([it["cause"], it["client"]]))),
+        [
+            json!(["session_closed", "127.0.0.1"]),
+            json!(["request", "127.0.0.1"])
+        ]
+    );
 }

@@ -153,7 +153,8 @@ async fn top_shows_errors_counts_and_watches() {
         client.ok(Record::request(104).string("/a")).await;
         let mut unknown = Session::new(LONG_TIMEOUT_MS);
         unknown.id = 77;
-        assert!(Client::handshake(dial(address).await, unknown).await.is_none());
+        let refused = Client::handshake(dial(address).await, unknown).await.unwrap();
+        assert_eq!(refused.session.timeout_ms, 0);
         top = serde_json::from_str(&post(one.address, "/admin/v1/top", "").await.1).unwrap();
         let errors = top["errors"].to_string();
         let has_errors = ["NoAuth", "NodeExists", "session has expired"].map(|error| errors.contains(error));
@@ -165,5 +166,27 @@ async fn top_shows_errors_counts_and_watches() {
     assert_eq!(
         top["watching_clients"],
         json!([{ "client": "127.0.0.1", "user": null, "protocol": "zookeeper", "watchers": 2 }])
+    );
+}
+
+#[tokio::test]
+async fn the_history_names_the_client_or_the_session_that_deleted_a_node() {
+    let (one, address) = start_one(options()).await;
+    let mut client = Client::connect(address).await;
+    client.ok(create("/a", "", PERSISTENT)).await;
+    client.ok(create("/b", "", EPHEMERAL)).await;
+    let deleted = client.ok(Record::request(2).string("/a").int(-1)).await.zxid;
+    // The reply may precede the record, but this request waits for it.
+    client.ok(set_data("/b", "")).await;
+    client.ok(close_session()).await;
+    let (_, body) = post(one.address, "/admin/v1/history", r#"{"prefix":true}"#).await;
+    let page: Value = serde_json::from_str(body.lines().last().unwrap()).unwrap();
+    let deletions = page["result"]["deletions"].as_array().unwrap().iter();
+    assert_eq!(
+        Vec::from_iter(deletions.map(|it| json!([it["revision"], it["cause"], it["client"]]))),
+        [
+            json!([deleted + 2, "session_closed", null]),
+            json!([deleted, "request", "127.0.0.1"])
+        ]
     );
 }
