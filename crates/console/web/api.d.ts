@@ -161,6 +161,15 @@ export interface History {
   stale: boolean;
   changes: Change[];
   next: number | null;
+  deletions: Deletion[];
+  missing: Missing[];
+}
+export interface Deletion {
+  revision: number;
+  cause: "request" | "revert" | "lease_revoked" | "lease_expired" | "session_closed" | "session_expired" | "cleanup";
+  lease: Id | null;
+  client: string | null;
+  member: string | null;
 }
 export interface Change {
   revision: number;
@@ -218,9 +227,11 @@ export interface Top {
   prefixes: Load[];
   clients: Load[];
   users: Load[];
+  errors: ClientError[];
   slow_requests: SlowRequest[];
   watcher_count: number;
   watchers: Watcher[];
+  watching_clients: WatchingClient[];
   missing: Missing[];
 }
 export interface Load {
@@ -229,6 +240,20 @@ export interface Load {
   writes: number;
   read_bytes: number;
   written_bytes: number;
+  failures: number;
+  scanned_keys: number;
+}
+export interface ClientError {
+  error: string;
+  client: string | null;
+  user: string | null;
+  failures: number;
+}
+export interface WatchingClient {
+  client: string | null;
+  user: string | null;
+  protocol: "etcd" | "zookeeper" | "consul";
+  watchers: number;
 }
 export interface SlowRequest {
   time: Millis;
