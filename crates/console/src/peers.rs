@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 
-use crate::{Console, Error, activity, cluster, doctor, events, leases};
+use crate::{Console, Error, activity, cluster, doctor, events, history, leases};
 
 /// Something that each member knows only about itself.
 pub(crate) trait Question: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
@@ -122,6 +122,9 @@ impl Console {
             doctor::VitalsQuestion::NAME => self.answer_as::<doctor::VitalsQuestion>(root, json).await,
             events::EventsQuestion::NAME => self.answer_as::<events::EventsQuestion>(root, json).await,
             activity::TopQuestion::NAME => self.answer_as::<activity::TopQuestion>(root, json).await,
+            history::DeletionsQuestion::NAME => {
+                self.answer_as::<history::DeletionsQuestion>(root, json).await
+            }
             leases::OwnersQuestion::NAME => self.answer_as::<leases::OwnersQuestion>(root, json).await,
             _ => None,
         }

@@ -10,6 +10,7 @@ pub(crate) mod delays;
 mod outcomes;
 pub(crate) mod waiters;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,7 +86,12 @@ impl Replica {
         self.admit_read(caller, options.stale).await?;
         let deadline = Instant::now() + options.wait;
         // It is registered before the read, so no change is missed.
-        let mut waiter = (options.index > 0).then(|| self.consul.waiters.register(query.rows()));
+        let mut waiter = (options.index > 0).then(|| {
+            self.consul
+                .waiters
+                .register(query.rows())
+                .of_client(caller.address)
+        });
         let (query, mut is_local) = (Arc::new(query), options.stale);
         loop {
             let (begun, shared) = (std::time::Instant::now(), query.clone());
@@ -276,13 +282,19 @@ impl Replica {
                 return Err(quorate_kv::Error::NoSpace.into());
             }
             self.flow_control.admit().await;
-            self.propose_consul(who, command.clone()).await
+            self.propose_consul(who, caller.address, command.clone()).await
         };
         self.as_user(caller, write).await
     }
 
-    async fn propose_consul(&self, who: Option<Requester>, command: Command) -> Result<Outcome, Error> {
+    async fn propose_consul(
+        &self,
+        who: Option<Requester>,
+        client: Option<IpAddr>,
+        command: Command,
+    ) -> Result<Outcome, Error> {
         let expected = self.consul.outcomes.expect();
+        expected.note_client(client, &command);
         let id = expected.id;
         self.handle
             .propose(Proposal { who, id, command }.encode())

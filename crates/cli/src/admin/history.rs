@@ -71,12 +71,12 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     };
     let page = match &args.source.from {
         Some(location) => {
-            let (history, timeline) = backup::read(location, args.source.backup, &request).await?;
+            let (page, timeline) = backup::read(location, args.source.backup, &request).await?;
             args.source.backup = Some(timeline);
             if args.before.is_none() {
-                eprintln!("The backup ends at revision {}.", history.revision);
+                eprintln!("The backup ends at revision {}.", page.history.revision);
             }
-            DetailedHistory::from(history)
+            page
         }
         None => super::call(&Cluster::new(&args.client)?, &DetailedHistoryRequest(request)).await?,
     };

@@ -77,7 +77,7 @@ async fn end_due(replica: &Replica, deadlines: &mut Deadlines) -> Result<(), Err
     let max_bytes = COMMAND_BYTES.min(replica.max_request_bytes() / 4);
     for batch in batches(due, max_bytes, |(key, _)| key.len() + 12) {
         replica
-            .propose_consul(None, Command::EndDelays(batch.clone()))
+            .propose_consul(None, None, Command::EndDelays(batch.clone()))
             .await?;
         for id in &batch {
             deadlines.remove(id);

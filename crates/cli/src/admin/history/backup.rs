@@ -4,8 +4,8 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quorate_admin::history::{History, HistoryRequest};
-use quorate_replica::history::{Page, Query, author};
+use quorate_admin::history::{DetailedHistory, History, HistoryRequest};
+use quorate_replica::history::{Page, Query, author, deletion_by};
 use quorate_server::backup::archive::{Moment, Observer};
 
 use crate::backup::Opened;
@@ -21,7 +21,7 @@ pub async fn read(
     location: &str,
     mut timeline: Option<u64>,
     request: &HistoryRequest,
-) -> Result<(History, u64), Failure> {
+) -> Result<(DetailedHistory, u64), Failure> {
     let query = Query::new(request).map_err(|error| Failure::usage(error.to_string()))?;
     let scratch = Scratch::temporary()?;
     let (mut history, mut page) = (History::default(), query.page());
@@ -45,8 +45,7 @@ pub async fn read(
             history.compacted_revision = oldest;
         }
         if is_oldest || first <= 1 || page.has_more() {
-            (history.changes, history.next) = page.into_changes();
-            return Ok((history, state.timeline));
+            return Ok((page.complete(history), state.timeline));
         }
         (timeline, moment) = (Some(state.timeline), Moment::Revision(first));
     }
@@ -60,6 +59,7 @@ fn observer(query: Query, page: Arc<Mutex<Page>>) -> Observer {
             let user = Some(author(command)).filter(|user| !user.is_empty());
             (time, user.map(|user| String::from_utf8_lossy(user).into_owned()))
         });
+        changes.describe_deletes(|revision| Some(deletion_by(kv, command, revision)));
         page.lock()
             .unwrap_or_else(PoisonError::into_inner)
             .append(changes);
