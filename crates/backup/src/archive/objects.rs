@@ -5,9 +5,11 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use object_store::aws::AmazonS3;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
@@ -16,6 +18,7 @@ use quorate_archive::{Error, Object, Store};
 use thiserror::Error;
 
 use super::s3;
+use super::status::redact;
 
 /// Why an archive cannot be used.
 #[derive(Debug, Error)]
@@ -108,6 +111,15 @@ pub struct Archive {
     prefix: Path,
     /// Where the objects are files.
     directory: Option<PathBuf>,
+    single_deletes: Option<Arc<SingleDeletes>>,
+}
+
+/// The fallback for S3 stores without `DeleteObjects`. They refuse it with various errors, so any error counts.
+#[derive(Debug)]
+struct SingleDeletes {
+    store: AmazonS3,
+    /// Set once it has succeeded where `DeleteObjects` failed.
+    is_needed: AtomicBool,
 }
 
 /// The directory that a URL means, if it means one.
@@ -132,8 +144,8 @@ impl Archive {
     pub fn open(url: &str) -> Result<Archive, ArchiveError> {
         if let Some(rest) = url.strip_prefix("s3://") {
             let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
-            let store = s3::open(bucket, &s3::environment()).map_err(|error| wrong(url, error))?;
-            return Ok(Archive::in_store(Arc::new(store), Path::from(path)));
+            let bucket = s3::open(bucket, &s3::environment()).map_err(|error| wrong(url, error))?;
+            return Ok(Archive::in_bucket(bucket, Path::from(path)));
         }
         let path = directory(url).ok_or_else(|| wrong(url, "it must be a directory or s3://BUCKET/PATH"))?;
         if !std::path::Path::new(path).is_dir() {
@@ -144,14 +156,19 @@ impl Archive {
             store: Arc::new(store.with_fsync(true).with_automatic_cleanup(true)),
             prefix: Path::default(),
             directory: Some(path.into()),
+            single_deletes: None,
         })
     }
 
-    pub(super) fn in_store(store: Arc<dyn ObjectStore>, prefix: Path) -> Archive {
+    pub(super) fn in_bucket(bucket: s3::Bucket, prefix: Path) -> Archive {
         Archive {
-            store,
+            store: Arc::new(bucket.client),
             prefix,
             directory: None,
+            single_deletes: Some(Arc::new(SingleDeletes {
+                store: bucket.single_deletes,
+                is_needed: AtomicBool::new(false),
+            })),
         }
     }
 
@@ -232,14 +249,37 @@ impl Store for Objects<'_> {
     }
 
     async fn delete(&self, paths: Vec<String>) -> Result<(), Error> {
-        let paths: Vec<_> = paths.iter().map(|path| Ok(self.0.location(path))).collect();
-        let mut results = self.0.store.delete_stream(stream::iter(paths).boxed());
-        while let Some(result) = results.next().await {
-            match result {
-                Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
-                Err(error) => return Err(failed(error)),
-            }
+        let paths: Vec<Path> = paths.iter().map(|path| self.0.location(path)).collect();
+        let Some(single) = &self.0.single_deletes else {
+            return delete_existing(&*self.0.store, paths).await;
+        };
+        if single.is_needed.load(Relaxed) {
+            return delete_existing(&single.store, paths).await;
+        }
+        let bulk = self
+            .0
+            .store
+            .delete_stream(stream::iter(paths.clone()).map(Ok).boxed());
+        if let Err(error) = bulk.try_collect::<Vec<_>>().await {
+            delete_existing(&single.store, paths).await?;
+            single.is_needed.store(true, Relaxed);
+            let error = redact(&error.to_string());
+            tracing::info!(
+                error,
+                "a bulk delete failed: deleting backup objects one at a time"
+            );
         }
         Ok(())
     }
+}
+
+async fn delete_existing(store: &dyn ObjectStore, paths: Vec<Path>) -> Result<(), Error> {
+    let mut results = store.delete_stream(stream::iter(paths).map(Ok).boxed());
+    while let Some(result) = results.next().await {
+        match result {
+            Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
+            Err(error) => return Err(failed(error)),
+        }
+    }
+    Ok(())
 }

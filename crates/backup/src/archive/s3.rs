@@ -40,7 +40,15 @@ pub(super) fn environment() -> Vec<(String, String)> {
         .collect()
 }
 
-pub(super) fn open(bucket: &str, variables: &[(String, String)]) -> Result<AmazonS3, SettingError> {
+/// The clients of a bucket.
+#[derive(Debug)]
+pub(super) struct Bucket {
+    pub client: AmazonS3,
+    /// Deletes with one request per object, for stores without `DeleteObjects`.
+    pub single_deletes: AmazonS3,
+}
+
+pub(super) fn open(bucket: &str, variables: &[(String, String)]) -> Result<Bucket, SettingError> {
     if !is_name(bucket) {
         return Err(SettingError::Bucket(bucket.to_owned()));
     }
@@ -65,7 +73,10 @@ pub(super) fn open(bucket: &str, variables: &[(String, String)]) -> Result<Amazo
         // Counts only where the address begins with http://.
         .with_allow_http(true)
         .with_http_connector(Connector { roots });
-    Ok(builder.build()?)
+    Ok(Bucket {
+        single_deletes: builder.clone().with_disable_bulk_delete(true).build()?,
+        client: builder.build()?,
+    })
 }
 
 fn is_name(text: &str) -> bool {
@@ -119,7 +130,7 @@ pub(super) mod tests {
     use super::*;
 
     /// A client with dummy credentials. `variables` must not remove the loopback endpoint.
-    pub fn client(endpoint: &str, variables: &[(&str, &str)]) -> Result<AmazonS3, SettingError> {
+    pub fn client(endpoint: &str, variables: &[(&str, &str)]) -> Result<Bucket, SettingError> {
         let usual = [
             ("AWS_ACCESS_KEY_ID", "dummy"),
             ("AWS_SECRET_ACCESS_KEY", "dummy"),

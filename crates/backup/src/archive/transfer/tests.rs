@@ -15,9 +15,11 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use object_store::path::Path;
+use quorate_archive::Store;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
+use super::super::objects::Objects;
 use super::super::s3::tests::client;
 use super::*;
 
@@ -48,7 +50,7 @@ where
         }
     });
     let store = client(&endpoint, &[("AWS_TIMEOUT", "1s")]).unwrap();
-    (Archive::in_store(Arc::new(store), Path::default()), log)
+    (Archive::in_bucket(store, Path::default()), log)
 }
 
 fn reply(status: u16, body: &'static str) -> Reply {
@@ -74,6 +76,33 @@ fn count(log: &Log, method: Method) -> usize {
         .iter()
         .filter(|request| request.0 == method)
         .count()
+}
+
+#[tokio::test]
+async fn objects_are_deleted_one_at_a_time_only_if_bulk_deletes_fail() {
+    for (bulk, single, expected) in [
+        (200, 204, (true, 2, 0)),
+        (400, 204, (true, 1, 2)),
+        (404, 404, (true, 1, 2)),
+        (403, 403, (false, 2, 2)),
+    ] {
+        let (archive, log) = archive(move |request: Request<Incoming>| async move {
+            let status = if request.method() == Method::POST {
+                bulk
+            } else {
+                single
+            };
+            let deleted = "<DeleteResult><Deleted><Key>a</Key></Deleted></DeleteResult>";
+            Some(reply(status, if status == 200 { deleted } else { "" }))
+        })
+        .await;
+        let mut succeeds = true;
+        for _ in 0..2 {
+            succeeds &= Objects(&archive).delete(vec!["a".into()]).await.is_ok();
+        }
+        let found = (succeeds, count(&log, Method::POST), count(&log, Method::DELETE));
+        assert_eq!(found, expected, "{bulk}");
+    }
 }
 
 #[tokio::test]
