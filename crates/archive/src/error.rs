@@ -69,9 +69,24 @@ pub enum Error {
     /// The writer did not know when it first applied the entries around the target time.
     #[error(
         "the changes after revision {0} have no timestamps, because the member that archived them was \
-         catching up: specify a revision instead"
+         catching up or its clock had jumped: specify a revision instead"
     )]
     TimeUnknown(i64),
+    /// The recorded times around the target contradict each other, or the store's clock.
+    #[error(
+        "the timestamps near revision {0} are unreliable, because a clock was wrong: specify a revision \
+         instead, which `quorate history --from` helps to find"
+    )]
+    ClockWrong(i64),
+    /// A timeline ends before the position that a writer had reached.
+    #[error("changes that were saved in timeline {0:016x} are missing from the archive")]
+    Lost(u64),
+    /// The store lacks the timeline that the cluster has been writing.
+    #[error(
+        "timeline {0:016x}, which this cluster has written, is not in this member's backup location: it \
+         was deleted, or the members do not share one location"
+    )]
+    NotShared(u64),
     /// The last pieces are missing, as in an incomplete copy of the archive.
     #[error(
         "the changes after revision {0} are missing from the backup: use --at {0} to restore up to that \

@@ -1,12 +1,16 @@
 //! Plans a restore, and downloads the entries between its snapshot and its target.
 
+use std::ops::RangeInclusive;
+
 use futures_util::{StreamExt, stream};
 
 use crate::choose::Target;
+use crate::clock::TOLERANCE;
 use crate::names::{Check, Snapshot};
 use crate::piece::Entry;
 use crate::replay::Replay;
 use crate::run::Step;
+use crate::stamps::{Stamp, Stamps};
 use crate::timeline::{Span, Timeline};
 use crate::{Error, Millis, Store};
 
@@ -25,6 +29,10 @@ pub struct Plan {
     is_followed: bool,
     /// The damaged piece that follows the span.
     damaged_end: Option<String>,
+    /// If the target is a time, the end of the last piece before it.
+    last_before: Option<Stamp>,
+    /// The entries whose times are unreliable, in order.
+    mistimed: Vec<RangeInclusive<u64>>,
 }
 
 impl Plan {
@@ -47,12 +55,24 @@ impl Plan {
 
     fn with_start(timeline: &Timeline, target: Target, prefers_replay: bool) -> Result<Plan, Error> {
         let spans = timeline.spans();
+        let stamps = Stamps::of(timeline);
         let at = spans.iter().rposition(|span| target.is_after_start_of(span));
         let at = at.ok_or(Error::TooEarly)?;
+        let last_before = match target {
+            Target::Time(time) => match stamps.last_until(time)? {
+                Some(stamp) if stamp.run == Some(at) => Some(stamp),
+                // The time is between the last entry of a gap and the snapshot that ends the gap.
+                Some(stamp) if stamp.run > Some(at) => return Err(Error::TimeNotSaved),
+                _ => return Err(Error::ClockWrong(spans[at].first_revision)),
+            },
+            Target::Latest | Target::Revision(_) => None,
+        };
         let (run, is_last) = (&timeline.runs[at], at + 1 == spans.len());
         let is_before = |snapshot: &&Snapshot| match target {
             Target::Latest => true,
-            Target::Time(time) => snapshot.time <= time,
+            Target::Time(time) => {
+                snapshot.time <= time && last_before.is_some_and(|it| snapshot.at.index <= it.index)
+            }
             Target::Revision(revision) => snapshot.revision <= revision,
         };
         let revision = match target {
@@ -78,16 +98,21 @@ impl Plan {
             span: spans[at],
             is_followed: !is_last || timeline.lacks_end(),
             damaged_end: timeline.damaged().last().filter(|_| has_damaged_end).cloned(),
+            last_before,
+            mistimed: stamps.unreliable(),
         };
         plan.refusal().map_or(Ok(plan), Err)
     }
 
     fn refusal(&self) -> Option<Error> {
         let nearest = self.span.last_revision;
+        let end = self.steps.last().map_or(self.snapshot.at.index, |step| step.last);
         let error = match self.target {
             Target::Latest if self.is_followed => Error::EndMissing(nearest),
             Target::Revision(wanted) if wanted > nearest => Error::RevisionNotSaved { wanted, nearest },
-            Target::Time(time) if self.is_followed && time >= self.span.last_change => Error::TimeNotSaved,
+            Target::Time(_) if self.is_followed && self.last_before.is_some_and(|it| it.index >= end) => {
+                Error::TimeNotSaved
+            }
             _ => return None,
         };
         Some(match &self.damaged_end {
@@ -111,6 +136,16 @@ impl Plan {
         self.span.complete_until
     }
 
+    /// Whether the time of a fetched entry is when it was committed, as far as the archive shows.
+    pub fn has_reliable_time(&self, entry: &Entry) -> bool {
+        let next = self.mistimed.partition_point(|range| *range.end() < entry.index);
+        let is_mistimed = self
+            .mistimed
+            .get(next)
+            .is_some_and(|it| it.contains(&entry.index));
+        !entry.is_replayed && !is_mistimed
+    }
+
     /// Passes the entries after the snapshot to `keep`, in order, until they reach the target. The result
     /// applies them.
     ///
@@ -128,35 +163,36 @@ impl Plan {
         let downloads =
             stream::iter(self.steps.clone()).map(|step| async move { (step, step.piece.read(store).await) });
         let mut downloads = downloads.buffered(DOWNLOADS);
+        let mut cut = match (self.target, self.last_before) {
+            (Target::Time(time), Some(last_before)) => Some(Cut::new(time, last_before)),
+            _ => None,
+        };
         'pieces: while !is_reached(revision)
             && let Some((step, entries)) = downloads.next().await
         {
-            let entries = entries.map_err(|error| match error {
+            let mut entries = entries.map_err(|error| match error {
                 Error::Damaged(_) | Error::Missing(_) => interrupted(error, revision),
                 other => other,
             })?;
             is_chained &= step.piece.to.hash.is_some();
-            let start = index;
-            for entry in entries
-                .into_iter()
-                .filter(|it| start < it.index && it.index <= step.last)
-            {
-                if matches!(self.target, Target::Time(time) if entry.time > time) {
-                    // An entry without a command changes nothing, so its time does not matter.
-                    if !entry.has_command() {
-                        continue;
-                    }
-                    if entry.is_replayed {
-                        return Err(Error::TimeUnknown(revision));
-                    }
-                    break 'pieces;
-                }
+            entries.retain(|it| index < it.index && it.index <= step.last);
+            let ends = match &mut cut {
+                Some(cut) => cut.trim(&mut entries, revision)?,
+                None => false,
+            };
+            for entry in entries {
                 (index, revision) = (entry.index, revision.max(entry.revision));
                 keep(entry)?;
                 if is_reached(revision) {
                     break 'pieces;
                 }
             }
+            if ends {
+                break;
+            }
+        }
+        if let Some(revision) = cut.and_then(|cut| cut.unknown_after) {
+            return Err(Error::TimeUnknown(revision));
         }
         // If the target is inside the last entry, the state after that entry is never reached.
         if matches!(self.target, Target::Revision(wanted) if revision > wanted) {
@@ -172,6 +208,61 @@ impl Plan {
             check.copied(),
             is_chained,
         ))
+    }
+}
+
+/// Finds the last entry before a time, piece by piece.
+struct Cut {
+    time: Millis,
+    last_before: Stamp,
+    /// The revision after which commands were kept that may be later than `time`. Their times are upper
+    /// bounds, so a following entry can still show that they are earlier.
+    unknown_after: Option<i64>,
+}
+
+impl Cut {
+    fn new(time: Millis, last_before: Stamp) -> Cut {
+        Cut {
+            time,
+            last_before,
+            unknown_after: None,
+        }
+    }
+
+    /// Removes the entries after the time from a piece that begins at `revision`. Returns whether it is the
+    /// last piece that is needed.
+    fn trim(&mut self, entries: &mut Vec<Entry>, revision: i64) -> Result<bool, Error> {
+        let earlier = entries.iter().rposition(|it| it.time <= self.time);
+        let earlier = earlier.map_or(0, |last| last + 1);
+        if earlier > 0 {
+            self.unknown_after = None;
+        }
+        let reached = entries[..earlier]
+            .iter()
+            .map(|it| it.revision)
+            .fold(revision, i64::max);
+        // An entry without a command changes nothing, so its time does not matter.
+        let next = entries[earlier..].iter().find(|it| it.has_command());
+        if entries.last().is_none_or(|it| it.index <= self.last_before.index) {
+            self.unknown_after = self.unknown_after.or(next.map(|_| reached));
+            return Ok(false);
+        }
+        if next.is_some_and(|it| it.is_replayed) {
+            return Err(Error::TimeUnknown(self.unknown_after.unwrap_or(reached)));
+        }
+        // The name of a piece does not show a step of the clock inside it.
+        let mut latest = self.last_before.time;
+        for entry in entries.iter() {
+            if latest.saturating_sub(entry.time) > TOLERANCE {
+                return Err(Error::ClockWrong(revision));
+            }
+            if !entry.is_replayed {
+                latest = latest.max(entry.time);
+            }
+        }
+        let ends = next.is_some();
+        entries.truncate(earlier);
+        Ok(ends)
     }
 }
 

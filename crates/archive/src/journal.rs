@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use crate::Millis;
+use crate::clock::{Clock, Reading, TOLERANCE};
 use crate::piece::Entry;
 
 /// The journal keeps at most this many records, 32 MiB. Older entries are archived without a revision, and
@@ -36,17 +37,20 @@ pub struct Journal {
     records: VecDeque<Record>,
     /// Entries that are applied from now on were committed after this time.
     current_at: Option<Millis>,
+    clock: Clock,
 }
 
 impl Journal {
     /// The journal of a member that starts with the state after the entry `index`, and now replays its log.
     pub fn new(index: u64, revision: i64, now: Millis) -> Journal {
-        let mut journal = Journal {
-            records: VecDeque::new(),
-            current_at: None,
-        };
+        let mut journal = Journal::default();
         journal.record(index, revision, now);
         journal
+    }
+
+    /// Compares the wall clock with a monotonic one, to notice steps. Call this every few seconds.
+    pub fn read_clock(&mut self, wall: Millis, steady: Millis) -> Reading {
+        self.clock.read(wall, steady)
     }
 
     /// A linearizable read that began at `began` has completed. Call this every few seconds.
@@ -54,12 +58,21 @@ impl Journal {
         self.current_at = Some(began);
     }
 
-    /// Records an applied entry, or the last entry of an installed snapshot.
+    /// Like [`record_at`](Journal::record_at), for a clock that is never stepped.
     pub fn record(&mut self, index: u64, revision: i64, now: Millis) {
-        let is_replayed = self.current_at.is_none_or(|time| now.abs_diff(time) > MAX_LAG);
+        self.record_at(index, revision, Reading::exact(now));
+    }
+
+    /// Records an applied entry, or the last entry of an installed snapshot.
+    pub fn record_at(&mut self, index: u64, revision: i64, now: Reading) {
+        let may_lag = self
+            .current_at
+            .is_none_or(|time| now.time.abs_diff(time) > MAX_LAG);
+        let is_replayed = may_lag || !now.is_settled;
         let last = self.records.back();
-        // Restores look for the first entry after a time, so time must not go back.
-        let time = last.map_or(now, |last| last.time.max(now));
+        // Only jitter is evened out. One wrong time must not be carried over to later entries.
+        let previous = last.filter(|it| it.time.abs_diff(now.latest) <= TOLERANCE);
+        let time = previous.map_or(now.latest, |it| it.time.max(now.latest));
         if last.is_some_and(|it| {
             (it.time, it.is_replayed, it.revision_at(index)) == (time, is_replayed, revision)
         }) {

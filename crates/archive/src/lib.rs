@@ -11,10 +11,14 @@
 //! | --- | --- |
 //! | the format (see `docs/internals/archive.md`) | `names`, `piece`, `manifest`, `hash` |
 //! | what an archive can restore | `listing`, `run`, `timeline`, `gaps` |
-//! | point-in-time recovery | `choose`, `fetch`, `replay` |
-//! | writing | `writer`, `takeover`, `journal`, `prune` |
+//! | point-in-time recovery | `choose`, `stamps`, `fetch`, `replay` |
+//! | writing | `writer`, `takeover`, `journal`, `clock`, `prune` |
+//! | noticing losses | `audit`, `abandoned` |
 
+mod abandoned;
+mod audit;
 mod choose;
+mod clock;
 mod error;
 mod fetch;
 mod gaps;
@@ -28,12 +32,16 @@ mod piece;
 mod prune;
 mod replay;
 mod run;
+mod stamps;
 mod store;
 mod takeover;
 mod timeline;
 mod writer;
 
+pub use abandoned::timelines_of_cluster;
+pub use audit::check_destination;
 pub use choose::{Target, choose};
+pub use clock::Reading;
 pub use error::Error;
 pub use fetch::Plan;
 pub use gaps::Gap;

@@ -120,6 +120,12 @@ pub(crate) struct Manifest {
     /// The forks in its ancestry, oldest first. They outlive the timelines in between.
     #[prost(message, repeated, tag = "9")]
     pub forks: Vec<Fork>,
+    /// The timelines with this cluster's ID that existed when it was bootstrapped empty, the latest first.
+    #[prost(fixed64, repeated, tag = "10")]
+    pub abandoned: Vec<u64>,
+    /// See [`Member::bootstrap_cluster`](crate::Member::bootstrap_cluster). Zero up to version 0.1.2.
+    #[prost(fixed64, tag = "11")]
+    pub bootstrap_cluster: u64,
 }
 
 /// A history left a branch at this time.

@@ -1,5 +1,6 @@
 //! What the writer needs from the cluster member that it runs on.
 
+use crate::clock::Reading;
 use crate::hash::Hash;
 use crate::manifest::Parent;
 use crate::names::Point;
@@ -39,6 +40,11 @@ pub struct Position {
 }
 
 impl Position {
+    /// The timeline that is being written.
+    pub fn timeline(&self) -> u64 {
+        self.timeline
+    }
+
     /// The log must keep the entries after this index. They include the last archived command, with which a
     /// successor proves that the archive is a prefix of its log.
     pub fn retain_after(&self) -> u64 {
@@ -91,11 +97,23 @@ pub trait Member {
     /// The wall clock.
     fn now(&self) -> Millis;
 
+    /// The clocks, [as the journal reads them](crate::Journal::read_clock). The default suits a wall clock that
+    /// is never stepped.
+    fn clock(&self) -> Reading {
+        Reading::exact(self.now())
+    }
+
     /// A random number.
     fn random(&self) -> Result<u64, Error>;
 
     /// The cluster's id.
     fn cluster(&self) -> u64;
+
+    /// The ID that the cluster would get if it were bootstrapped again with this member's configuration. A
+    /// restore or a recovery gives the cluster another ID.
+    fn bootstrap_cluster(&self) -> u64 {
+        self.cluster()
+    }
 
     /// The timeline from which this cluster was restored, if the member knows.
     fn restored_from(&self) -> Option<Parent>;
@@ -109,6 +127,10 @@ pub trait Member {
 
     /// Takes a report.
     fn report(&self, report: Report);
+
+    /// Learns whether the cluster was bootstrapped empty although the archive had a history with its ID.
+    /// `timeline` is the latest of that history, until the operator has removed them all.
+    fn report_abandoned(&self, _timeline: Option<u64>) {}
 
     /// Waits between two rounds.
     fn pause(&self) -> impl Future<Output = ()>;

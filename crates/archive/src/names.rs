@@ -42,6 +42,8 @@ pub(crate) struct Piece {
     /// When the last entry was applied.
     pub time: Millis,
     pub bytes: u64,
+    /// By the store's clock.
+    pub modified: i64,
 }
 
 /// The state after an entry, as a database of etcd.
@@ -112,6 +114,7 @@ impl Piece {
             revision,
             time: time.parse().ok()?,
             bytes: object.bytes,
+            modified: object.modified,
         };
         (from.index < to.index && piece.path() == object.path).then_some(piece)
     }

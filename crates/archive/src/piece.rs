@@ -109,6 +109,7 @@ impl Piece {
         from: Point,
         durable: u64,
         revision: i64,
+        now: Millis,
         entries: Vec<Entry>,
     ) -> (Piece, Bytes) {
         let last = entries.last().expect("a piece has entries");
@@ -116,7 +117,13 @@ impl Piece {
             index: last.index,
             hash: from.hash.map(|previous| chain(previous, &entries)),
         };
-        let (revision, time) = (revision.max(last.revision), last.time);
+        let revision = revision.max(last.revision);
+        // After a step of the clock, an upper bound may be far in the future.
+        let time = if last.is_replayed {
+            last.time.min(now)
+        } else {
+            last.time
+        };
         let content = seal(&Entries { entries });
         let bytes = content.len() as u64;
         (
@@ -128,6 +135,7 @@ impl Piece {
                 revision,
                 time,
                 bytes,
+                modified: 0,
             },
             content,
         )

@@ -1,5 +1,5 @@
 //! Deletes what the retention no longer needs, and whole timelines on request. Ages come from the store's
-//! clock, so that a jump of a member's clock cannot delete anything.
+//! clock. For a local directory that is the member's clock, so no single date is trusted.
 //!
 //! Snapshots are deleted before pieces. An interrupted deletion then leaves pieces that nobody uses, and not
 //! a snapshot that seems to be followed by a gap.
@@ -24,18 +24,16 @@ pub(crate) async fn expire(
 ) -> Result<bool, Error> {
     let snapshots = own.runs.iter().flat_map(|run| &run.snapshots);
     let snapshots: Vec<&Snapshot> = snapshots.filter(|it| it.timeline == own.id).collect();
-    // The retention is counted back from the last snapshot but one, so one wrong date has no effect.
-    let [.., end, _] = snapshots[..] else {
+    let dates: Vec<i64> = snapshots.iter().map(|it| it.modified).collect();
+    let Some((cutoff, oldest)) = oldest_needed(&dates, retention) else {
         return Ok(false);
     };
-    let cutoff = end.modified.saturating_sub_unsigned(retention);
-    let Some(oldest) = snapshots.iter().rfind(|it| it.modified <= cutoff) else {
-        return Ok(false);
-    };
+    let oldest = snapshots[oldest];
     let (listing, first) = (&own.listing, oldest.at.index);
     store.delete(listing.snapshots_before(first)).await?;
     let checks = listing.checks.iter().filter(|it| it.at.index <= first);
     let pieces = listing.pieces.iter();
+    // The last command stays, however old: a successor needs it to prove that it may continue the timeline.
     let pieces = pieces.filter(|it| it.to.index <= first.min(position.retain_after));
     store
         .delete(checks.map(Check::path).chain(pieces.map(Piece::path)).collect())
@@ -62,6 +60,22 @@ pub(crate) async fn expire(
         has_deleted = true;
     }
     Ok(has_deleted)
+}
+
+/// Given the dates of the snapshots in log order, returns the start of the retention period and the position
+/// of the last snapshot before it.
+fn oldest_needed(dates: &[i64], retention: Millis) -> Option<(i64, usize)> {
+    let &[.., a, b] = dates else { return None };
+    let cutoff = a.min(b).saturating_sub_unsigned(retention);
+    let (mut oldest, mut reached) = (None, i64::MIN);
+    // A date in the future must not stop pruning forever, and one that goes back must not count as old.
+    for (at, &date) in dates.iter().enumerate().filter(|(_, date)| **date <= a.max(b)) {
+        if (reached..=cutoff).contains(&date) {
+            oldest = Some((cutoff, at));
+        }
+        reached = reached.max(date);
+    }
+    oldest
 }
 
 /// A child that could restore nothing without this timeline. One whose manifest is lost may be any
@@ -121,4 +135,23 @@ async fn delete_objects(store: &impl Store, timeline: &Timeline) -> Result<(), E
     store
         .delete([HEAD, MANIFEST].map(|name| names::path(timeline.id, name)).into())
         .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_wrong_date_neither_deletes_early_nor_stops_pruning() {
+        let oldest = |dates: &[i64]| oldest_needed(dates, 100).map(|(_, at)| at);
+        let right = [1000, 1050, 1100, 1150, 1200, 1250];
+        assert_eq!(oldest(&right), Some(2));
+        for (at, wrong) in (0..right.len()).flat_map(|at| [(at, 0), (at, 9000)]) {
+            let mut dates = right.to_vec();
+            dates[at] = wrong;
+            assert!(oldest(&dates) <= Some(2), "{dates:?}");
+            dates.extend([1300, 1350, 1400, 1450]);
+            assert_eq!(oldest(&dates), Some(6), "{dates:?}");
+        }
+    }
 }

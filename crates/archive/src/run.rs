@@ -55,8 +55,11 @@ impl Run {
 
     /// When the last entry was applied.
     pub(crate) fn last_time(&self) -> Millis {
-        let last = self.steps.last().map_or(0, |step| step.piece.time);
-        last.max(self.last_snapshot().time)
+        let snapshot = self.last_snapshot();
+        match self.steps.last() {
+            Some(step) if step.last > snapshot.at.index => step.piece.time,
+            step => step.map_or(0, |step| step.piece.time).max(snapshot.time),
+        }
     }
 
     fn push(&mut self, piece: Piece) {

@@ -13,7 +13,7 @@ use crate::member::{Applied, LogRead, Member, Position, Report};
 use crate::names::{Piece, Point};
 use crate::piece::Entry;
 use crate::timeline::{Scope, Timeline, read_timelines};
-use crate::{Error, Store};
+use crate::{Error, Store, abandoned};
 
 /// Where a writer appends.
 pub(crate) struct Takeover {
@@ -21,6 +21,8 @@ pub(crate) struct Takeover {
     pub history: u64,
     /// The timeline, unless it is new.
     pub continued: Option<Timeline>,
+    /// What the archive lacks, although it was written.
+    pub loss: Option<Error>,
 }
 
 /// The last entries that a timeline shares with the log.
@@ -57,6 +59,7 @@ pub(crate) async fn take_over(store: &impl Store, member: &impl Member) -> Resul
     let is_known = |it: &Timeline| known.is_some_and(|known| known.timeline == it.id);
     all.retain(|it| is_known(it) || !it.chain.is_empty() || !it.runs.is_empty());
     all.sort_by_key(|it| Reverse((is_known(it), is_of_cluster(it, member), it.tip())));
+    let loss = find_loss(&all, known);
 
     let mut compared: Vec<(Timeline, Comparison)> = Vec::new();
     for timeline in all {
@@ -71,11 +74,15 @@ pub(crate) async fn take_over(store: &impl Store, member: &impl Member) -> Resul
             && has_entries_after(member, position.tip.index, &own).await?
         {
             member.report(Report::Gaps(timeline.gaps().len()));
+            if let Some(manifest) = &timeline.manifest {
+                member.report_abandoned(abandoned::remaining(store, manifest).await?);
+            }
             let continued = Some(timeline);
             return Ok(Takeover {
                 position,
                 history,
                 continued,
+                loss,
             });
         }
         let has_diverged = comparison.has_diverged || is_taken;
@@ -100,6 +107,7 @@ pub(crate) async fn take_over(store: &impl Store, member: &impl Member) -> Resul
         )
     };
     let manifest = new_manifest(store, member, &own, compared.iter().max_by_key(rank)).await?;
+    member.report_abandoned(abandoned::remaining(store, &manifest).await?);
     manifest.write(store).await?;
     announce(&manifest);
     // The first audit counts exactly, but only after a snapshot, which may take long.
@@ -117,7 +125,25 @@ pub(crate) async fn take_over(store: &impl Store, member: &impl Member) -> Resul
         position,
         history,
         continued: None,
+        loss,
     })
+}
+
+/// `all` begins with the timeline that this cluster has most likely written last.
+fn find_loss(all: &[Timeline], known: Option<Position>) -> Option<Error> {
+    // The known piece itself may have been pruned, or be on the branch of a deposed leader.
+    let is_reached = |known: &Position| {
+        let mut tips = all.iter().filter_map(Timeline::tip);
+        tips.any(|tip| tip.index >= known.tip.index)
+    };
+    match known.filter(|known| !is_reached(known)) {
+        Some(known) if all.iter().any(|it| it.id == known.timeline) => Some(Error::Lost(known.timeline)),
+        Some(known) => Some(Error::NotShared(known.timeline)),
+        None => all
+            .first()
+            .filter(|it| it.lacks_end())
+            .map(|it| Error::Lost(it.id)),
+    }
 }
 
 /// False for format 1, which is never continued.
@@ -233,7 +259,8 @@ async fn new_manifest(
 ) -> Result<Manifest, Error> {
     let mut manifest = Manifest::new(member.random()?);
     (manifest.history, manifest.branch) = (own.history, own.history);
-    (manifest.cluster, manifest.began) = (member.cluster(), member.now());
+    (manifest.cluster, manifest.began) = (member.cluster(), member.clock().time);
+    manifest.bootstrap_cluster = member.bootstrap_cluster();
     let mut first_command = None;
     if let Some((timeline, comparison)) = parent {
         let cause = match &timeline.manifest {
@@ -260,12 +287,20 @@ async fn new_manifest(
             manifest.began = next.first().map_or(manifest.began, |entry| entry.time);
         }
         manifest.descend_from(timeline.id, timeline.manifest.as_ref(), cause.is_fork());
+        manifest.abandoned = timeline
+            .manifest
+            .iter()
+            .flat_map(|it| &it.abandoned)
+            .copied()
+            .collect();
     } else if let Some(parent) = member.restored_from() {
         // The parent may be unreadable, or in another archive. The timeline does not depend on it.
         let origin = Manifest::read(store, parent.timeline).await.ok().flatten();
         manifest.descend_from(parent.timeline, origin.as_ref(), true);
         // Two writers that start at once must agree on the branch.
         (manifest.branch, manifest.parent) = (own.history, Some(parent));
+    } else {
+        manifest.abandoned = abandoned::find(store, member, own.history).await?;
     }
     let first_command = match first_command {
         Some(index) => index,

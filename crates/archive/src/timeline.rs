@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::gaps::{Gap, find_gaps};
 use crate::listing::Listing;
-use crate::manifest::{HEAD, MANIFEST, Manifest, Parent};
+use crate::manifest::{Cause, HEAD, MANIFEST, Manifest, Parent};
 use crate::names::{self, Piece, Point, SNAPSHOTS, Snapshot};
 use crate::run::{Run, runs_by_hash, runs_by_index};
 use crate::{Error, Millis, Store};
@@ -34,6 +34,8 @@ pub struct Timeline {
     pub(crate) runs: Vec<Run>,
     /// The pieces that a writer would continue, in order.
     pub(crate) chain: Vec<Piece>,
+    /// The last piece of the parent, if this timeline continues it after a gap.
+    pub(crate) before: Option<Piece>,
     pub(crate) gaps: Vec<Gap>,
     damaged: Vec<String>,
     /// The last piece is damaged, and was left out of the runs.
@@ -82,19 +84,24 @@ pub(crate) async fn read_timelines(store: &impl Store, scope: Scope) -> Result<V
     Ok(all)
 }
 
-/// The manifests in scope, with the paths of those that are damaged.
-async fn read_manifests(
-    store: &impl Store,
-    scope: Scope,
-) -> Result<BTreeMap<u64, (Option<Manifest>, Vec<String>)>, Error> {
+/// The folders that are named like a timeline.
+pub(crate) async fn timeline_ids(store: &impl Store) -> Result<Vec<u64>, Error> {
     let parse = |folder: &String| {
         u64::from_str_radix(folder, 16)
             .ok()
             .filter(|id| names::folder(*id) == *folder)
     };
+    Ok(store.folders().await?.iter().filter_map(parse).collect())
+}
+
+/// The manifests in scope, with the paths of those that are damaged.
+async fn read_manifests(
+    store: &impl Store,
+    scope: Scope,
+) -> Result<BTreeMap<u64, (Option<Manifest>, Vec<String>)>, Error> {
     let mut ids: Vec<u64> = match scope {
         Scope::Lineage(id) => vec![id],
-        Scope::All | Scope::History(_) => store.folders().await?.iter().filter_map(parse).collect(),
+        Scope::All | Scope::History(_) => timeline_ids(store).await?,
     };
     let mut found = BTreeMap::new();
     while let Some(id) = ids.pop() {
@@ -130,12 +137,23 @@ async fn read_once(store: &impl Store, scope: Scope) -> Result<Vec<Timeline>, Er
             std::iter::successors(Some(first), |id| parent(id).filter(|it| pending.contains_key(it)));
         let id = ancestors.take(pending.len()).last().unwrap_or(first);
         let (manifest, damaged) = pending.remove(&id).expect("it is pending");
+        let parent = manifest.as_ref().and_then(|manifest| manifest.parent.as_ref());
+        let before = parent
+            .filter(|parent| parent.cause() == Cause::Gap)
+            .and_then(|parent| {
+                all.iter()
+                    .find(|it| it.id == parent.timeline)?
+                    .chain
+                    .last()
+                    .copied()
+            });
         let mut timeline = Timeline {
             id,
             manifest,
             listing: Listing::read(store, id).await?,
             runs: Vec::new(),
             chain: Vec::new(),
+            before,
             gaps: Vec::new(),
             damaged,
             has_damaged_end: false,

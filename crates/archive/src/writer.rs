@@ -1,5 +1,5 @@
 //! Keeps the archive up to date, on the leader. Each round appends the entries that were applied since the
-//! last one. Snapshots, state hashes and pruning are background jobs, one at a time, which never delay the
+//! last one. Snapshots, state hashes and audits are background jobs, one at a time, which never delay the
 //! pieces.
 
 use std::future::poll_fn;
@@ -9,13 +9,14 @@ use std::task::Poll;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
+use crate::audit::{Audit, Audited};
+use crate::clock::Reading;
 use crate::manifest::{Head, Manifest};
 use crate::member::{Applied, LogRead, Member, Position, Report};
 use crate::names::{self, Check, Piece, SNAPSHOTS, Snapshot};
 use crate::piece::Entry;
 use crate::takeover::{Takeover, take_over};
-use crate::timeline::{Scope, Timeline, read_timelines};
-use crate::{Error, Millis, Store, prune};
+use crate::{Error, Millis, Store};
 
 /// Pieces that are uploaded at the same time.
 const UPLOADS: usize = 4;
@@ -27,8 +28,8 @@ const HASH_PAUSE_FACTOR: u64 = 50;
 const JOB_RETRY: Millis = 5_000;
 /// The pause before an audit after any failed job.
 const AUDIT_RETRY: Millis = 20_000;
-/// The interval between two audits, which prune the archive and check that it has what was written.
-const AUDIT_INTERVAL: Millis = 3_600_000;
+/// The longest pause between two audits, and the interval at which they prune unless there is a new snapshot.
+const PRUNE_INTERVAL: Millis = 3_600_000;
 
 /// Sizes and times of an archive.
 #[derive(Clone, Copy, Debug)]
@@ -68,6 +69,8 @@ struct Session {
     bytes: u64,
     /// The last entry with a state hash.
     hashed: u64,
+    /// See [`Audit::read_until`].
+    read_until: u64,
 }
 
 impl Session {
@@ -76,6 +79,7 @@ impl Session {
             position,
             history,
             continued,
+            ..
         } = takeover;
         let run = continued.as_ref().and_then(|timeline| timeline.runs.last());
         let snapshot = run.map(|run| *run.last_snapshot());
@@ -97,6 +101,7 @@ impl Session {
                 .and_then(|run| run.checks.last())
                 .map_or(0, |it| it.at.index)
                 .max(start),
+            read_until: 0,
         }
     }
 }
@@ -112,11 +117,8 @@ enum Done {
         check: Check,
         took: Millis,
     },
-    /// The last snapshot on the chain, or `Err` if the archive lacks what was written.
-    Audit(Position, Result<Option<Snapshot>, Lost>),
+    Audit(Audit, Option<Audited>),
 }
-
-struct Lost;
 
 type Job<'a> = Pin<Box<dyn Future<Output = Result<Done, Error>> + 'a>>;
 
@@ -158,9 +160,11 @@ struct Appender<'a, S, M> {
     member: &'a M,
     limits: Limits,
     session: Option<Session>,
+    // These are by the monotonic clock.
     next_job: Millis,
     next_hash: Millis,
     next_audit: Millis,
+    next_prune: Millis,
 }
 
 impl<'a, S: Store, M: Member> Writer<'a, S, M> {
@@ -174,6 +178,7 @@ impl<'a, S: Store, M: Member> Writer<'a, S, M> {
             next_job: 0,
             next_hash: 0,
             next_audit: 0,
+            next_prune: 0,
         };
         Writer {
             appender,
@@ -242,22 +247,29 @@ impl<'a, S: Store, M: Member> Appender<'a, S, M> {
         let session = match &mut self.session {
             Some(session) => session,
             None => {
-                let takeover = take_over(store, member).await?;
+                let mut takeover = take_over(store, member).await?;
                 member.report(Report::Position(takeover.position));
-                self.next_audit = 0;
-                self.session.insert(Session::new(takeover))
+                (self.next_audit, self.next_prune) = (0, 0);
+                let loss = takeover.loss.take();
+                let session = self.session.insert(Session::new(takeover));
+                if let Some(loss) = loss {
+                    member.report(Report::Failed(loss));
+                    // A store that has lost one object gets a new base, even if the log can fill the hole.
+                    session.snapshot = None;
+                }
+                session
             }
         };
-        let began = member.now();
+        let (began, clock) = (member.now(), member.clock());
         // A deposed leader lacks what its successor commits. It may append, but must not claim completeness.
         let is_current = member.catch_up().await.is_ok();
 
-        let may_start = is_idle && began >= self.next_job;
-        let wants_audit = may_start && began >= self.next_audit && session.snapshot.is_some();
-        let wants_snapshot = may_start && !wants_audit && is_snapshot_due(session, &self.limits, began);
-        let wants_hash = may_start && began >= self.next_hash && member.applied() > session.hashed;
+        let may_start = is_idle && clock.steady >= self.next_job;
+        let wants_audit = may_start && clock.steady >= self.next_audit && session.snapshot.is_some();
+        let wants_snapshot = may_start && !wants_audit && is_snapshot_due(session, &self.limits, clock);
+        let wants_hash = may_start && clock.steady >= self.next_hash && member.applied() > session.hashed;
         let view = if wants_snapshot || (wants_hash && !wants_audit) {
-            Some((member.view().await?, member.now()))
+            Some((member.view().await?, member.clock().latest))
         } else {
             None
         };
@@ -269,14 +281,14 @@ impl<'a, S: Store, M: Member> Appender<'a, S, M> {
 
         let head_is_due = session
             .head
-            .is_none_or(|head| began.abs_diff(head.time) >= HEAD_INTERVAL);
+            .is_none_or(|head| clock.time.abs_diff(head.time) >= HEAD_INTERVAL);
         if is_current && (head_is_due || !session.has_written_head) {
-            write_head(store, session, began).await?;
+            write_head(store, session, clock.time).await?;
         }
         if is_current && session.snapshot.is_some() {
             member.report(Report::Complete(began));
         }
-        let (position, retention) = (session.position, self.limits.retention);
+        let position = session.position;
         let job: Option<Job<'a>> = match view {
             Some(((view, state), time)) if wants_snapshot => Some(Box::pin(save_snapshot(
                 member,
@@ -287,13 +299,17 @@ impl<'a, S: Store, M: Member> Appender<'a, S, M> {
                 session.bytes,
             ))),
             Some(((view, _), _)) => Some(Box::pin(save_hash(store, member, view, position))),
-            None if wants_audit => Some(Box::pin(audit(
-                store,
-                member,
-                session.history,
-                position,
-                retention,
-            ))),
+            None if wants_audit => {
+                let audit = Audit {
+                    history: session.history,
+                    position,
+                    read_until: session.read_until,
+                    retention: (clock.steady >= self.next_prune).then_some(self.limits.retention),
+                };
+                Some(Box::pin(async move {
+                    Ok(Done::Audit(audit, audit.run(store, member).await?))
+                }))
+            }
             None => None,
         };
         Ok((job, bytes >= self.limits.piece_bytes as u64))
@@ -319,7 +335,7 @@ impl<'a, S: Store, M: Member> Appender<'a, S, M> {
     }
 
     fn finish_job(&mut self, result: Result<Done, Error>) {
-        let now = self.member.now();
+        let now = self.member.clock().steady;
         let done = match result {
             Ok(done) => done,
             Err(error) => {
@@ -332,7 +348,7 @@ impl<'a, S: Store, M: Member> Appender<'a, S, M> {
         let timeline = match &done {
             Done::Snapshot { snapshot, .. } => snapshot.timeline,
             Done::Hash { check, .. } => check.timeline,
-            Done::Audit(position, _) => position.timeline,
+            Done::Audit(audit, _) => audit.position.timeline,
         };
         let Some(session) = self
             .session
@@ -346,20 +362,24 @@ impl<'a, S: Store, M: Member> Appender<'a, S, M> {
                 (session.snapshot, session.hashed) = (Some(snapshot), snapshot.at.index);
                 session.bytes = session.bytes.saturating_sub(bytes);
                 // The audit finds out the snapshot's size, and whether it is on the chain that counts.
-                self.next_audit = 0;
+                (self.next_audit, self.next_prune) = (0, 0);
             }
             Done::Hash { check, took } => {
                 session.hashed = check.at.index;
                 self.next_hash = now + HEAD_INTERVAL.max(took * HASH_PAUSE_FACTOR);
             }
-            Done::Audit(_, Ok(snapshot)) => {
-                session.snapshot = snapshot;
-                self.next_audit = now + AUDIT_INTERVAL;
+            Done::Audit(audit, Some(audited)) => {
+                // A new base that became due during the audit stays due.
+                session.snapshot = session.snapshot.and(audited.base);
+                session.read_until = audited.read_until;
+                self.next_audit = now + audited.pause.min(PRUNE_INTERVAL);
+                if audit.retention.is_some() {
+                    self.next_prune = now + PRUNE_INTERVAL;
+                }
             }
-            Done::Audit(_, Err(Lost)) => {
-                tracing::warn!(
-                    "pieces that this member wrote are missing from the backup: rescanning the archive"
-                );
+            // The takeover tells a loss from another writer's longer chain.
+            Done::Audit(_, None) => {
+                tracing::debug!("the backup does not end with this member's pieces: rescanning the archive");
                 self.session = None;
             }
         }
@@ -367,10 +387,12 @@ impl<'a, S: Store, M: Member> Appender<'a, S, M> {
 }
 
 /// Replaying many entries takes long, and old ones can only be deleted after a later snapshot.
-fn is_snapshot_due(session: &Session, limits: &Limits, now: Millis) -> bool {
+fn is_snapshot_due(session: &Session, limits: &Limits, now: Reading) -> bool {
     session.snapshot.is_none_or(|snapshot| {
         let is_outgrown = session.bytes >= snapshot.bytes.max(limits.snapshot_after_bytes);
-        is_outgrown || (session.bytes > 0 && now.saturating_sub(snapshot.time) >= limits.retention / 2)
+        // A snapshot with a time in the future must not put off the next one until then.
+        let is_old = session.bytes > 0 && now.time.abs_diff(snapshot.time) >= limits.retention / 2;
+        now.is_settled && (is_outgrown || is_old)
     })
 }
 
@@ -393,7 +415,9 @@ async fn append(
             if let Some(last) = entries.iter().rfind(|entry| entry.has_command()) {
                 position.retain_after = last.index - 1;
             }
-            let (piece, content) = Piece::build(position.timeline, position.tip, durable, revision, entries);
+            let now = member.clock().time;
+            let (piece, content) =
+                Piece::build(position.timeline, position.tip, durable, revision, now, entries);
             (position.tip, revision) = (piece.to, piece.revision);
             pieces.push((piece.path(), content));
         }
@@ -481,10 +505,10 @@ async fn save_hash<M: Member>(
     view: M::View,
     position: Position,
 ) -> Result<Done, Error> {
-    let began = member.now();
+    let began = member.clock().steady;
     let state = member.hash(&view).await?;
     drop(view);
-    let took = member.now().saturating_sub(began);
+    let took = member.clock().steady.saturating_sub(began);
     let check = Check {
         timeline: position.timeline,
         at: position.tip,
@@ -492,42 +516,4 @@ async fn save_hash<M: Member>(
     };
     store.put(&check.path(), Bytes::new()).await?;
     Ok(Done::Hash { check, took })
-}
-
-async fn audit(
-    store: &impl Store,
-    member: &impl Member,
-    history: u64,
-    position: Position,
-    retention: Millis,
-) -> Result<Done, Error> {
-    let mut all = read_timelines(store, Scope::History(history)).await?;
-    let has_position = |it: &&Timeline| it.chain.iter().any(|piece| piece.to == position.tip);
-    let Some(own) = all
-        .iter()
-        .filter(|it| it.id == position.timeline)
-        .find(has_position)
-    else {
-        return Ok(Done::Audit(position, Err(Lost)));
-    };
-    let snapshot = own.runs.last().map(|run| *run.last_snapshot());
-    let (snapshot, branch) = (snapshot.filter(|it| it.timeline == own.id), own.branch());
-    let report_gaps = |all: &[Timeline]| {
-        let gaps = all
-            .iter()
-            .filter(|it| it.branch() == branch)
-            .map(|it| it.gaps().len());
-        member.report(Report::Gaps(gaps.sum()));
-    };
-    report_gaps(&all);
-    match prune::expire(store, &all, own, &position, retention).await {
-        Ok(true) => {
-            all = read_timelines(store, Scope::History(history)).await?;
-            report_gaps(&all);
-        }
-        Ok(false) => {}
-        // A store that refuses deletions must not keep the writer from its other jobs.
-        Err(error) => member.report(Report::Failed(error)),
-    }
-    Ok(Done::Audit(position, Ok(snapshot)))
 }

@@ -21,5 +21,5 @@ pub use quorate_archive::{Cause, Gap, Parent, Proof, Span, Timeline};
 pub use restore::{Fetched, Moment, MomentError, Observer, Recovery, fetch, next_saved_revision};
 pub use status::{
     Health, Saved, cause_names, delete_timeline, describe_gap, describe_parent, redact, redact_urls, status,
-    timelines,
+    timelines, timelines_of_cluster,
 };

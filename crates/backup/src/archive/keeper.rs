@@ -1,6 +1,6 @@
 //! Runs the backup on a thread of its own, so that hashing, TLS and a slow store never delay Raft. The leader
 //! writes the archive. A follower only learns from the leader how far the archive is, and keeps the later
-//! entries in its log in case it has to take over.
+//! entries in its log in case it has to take over. It also checks that it could: that it sees the same archive.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorate::{LogReader, MetricsText, Status};
-use quorate_archive::{Limits, Position, Writer};
+use quorate_archive::{Error, Limits, Position, Writer, check_destination};
 use quorate_replica::supervise::supervise;
 use quorate_replica::{Archiver, Replica};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::member::{Failures, Leader, PAUSE};
 use super::objects::{Archive, ArchiveError, Objects, Place};
@@ -22,6 +22,8 @@ use super::state::{BackupState, MAX_RETAINED_BYTES, SLOW, now};
 const LAST_ENTRIES: Duration = Duration::from_secs(4);
 /// How long it then waits for cancelled uploads to be aborted.
 const LAST_ABORTS: Duration = Duration::from_millis(900);
+/// The interval at which a follower checks its destination, unless the timeline changes.
+const DESTINATION_CHECK: Duration = Duration::from_secs(20);
 
 /// How a server keeps an archive.
 #[derive(Clone, Debug)]
@@ -44,6 +46,14 @@ impl Backup {
     pub fn new(options: BackupOptions) -> Backup {
         let state = Arc::default();
         Backup { options, state }
+    }
+
+    /// Sets the cluster ID that the member's configuration gives a new cluster. A restored cluster has another
+    /// ID, so the archive records both, to recognize a bootstrap after the data was lost.
+    #[must_use]
+    pub fn with_bootstrap_cluster(self, id: u64) -> Backup {
+        self.state.bootstrap_cluster.get_or_init(|| id);
+        self
     }
 
     /// The value for `quorate_replica::Options::archiver`.
@@ -142,7 +152,7 @@ impl Keeper {
                 biased;
                 _ = status.wait_for(Status::is_leader) => {}
                 () = self.log.stopped() => return,
-                () = self.follow() => {}
+                () = self.follow(&failures) => {}
             }
             // After a panic, the age counts on from before it.
             let _ = self
@@ -163,16 +173,10 @@ impl Keeper {
         archive.await.map_err(std::io::Error::other)?
     }
 
-    async fn follow(&self) {
+    async fn follow(&self, failures: &Failures) {
         self.state.leading_since.store(0, Relaxed);
         self.state.saved.store(0, Relaxed);
         self.state.gaps.store(0, Relaxed);
-        let check = async {
-            // Otherwise a mistake would show only when this member leads.
-            if let Err(error) = self.open().await {
-                tracing::warn!(%error, "the backup destination is not usable; writes are not affected");
-            }
-        };
         let poll = async {
             loop {
                 // A leader of an earlier release refuses the request. The log then keeps up to its limit.
@@ -185,7 +189,35 @@ impl Keeper {
                 sleep(PAUSE).await;
             }
         };
-        tokio::join!(check, poll);
+        tokio::join!(self.check_destination(failures), poll);
+    }
+
+    /// Without this, a mistake would show only when this member leads.
+    async fn check_destination(&self, failures: &Failures) -> ! {
+        let mut archive = None;
+        let mut checked: Option<(Option<u64>, Instant)> = None;
+        loop {
+            let position = self.state.position();
+            let timeline = position.map(|it| it.timeline());
+            if checked.is_none_or(|(last, at)| last != timeline || at.elapsed() >= DESTINATION_CHECK) {
+                let check = async {
+                    let archive = match &mut archive {
+                        Some(archive) => archive,
+                        none => none.insert(self.open().await.map_err(Error::io)?),
+                    };
+                    if let Some(position) = position {
+                        let abandoned = check_destination(&Objects(archive), position).await?;
+                        self.state.set_abandoned(abandoned);
+                    }
+                    Ok(())
+                };
+                if let Err(error) = check.await {
+                    failures.report(&self.state, &error);
+                }
+                checked = Some((timeline, Instant::now()));
+            }
+            sleep(PAUSE).await;
+        }
     }
 
     /// Writes the archive until the node has stopped.
@@ -230,7 +262,7 @@ impl Keeper {
     /// Tells the journal that this member applies entries as they are committed, so that its times hold.
     async fn confirm_current(&self) {
         loop {
-            let began = now();
+            let began = self.state.clock().time();
             if self.replica.node().catch_up().await.is_ok() {
                 self.state.journal().confirm_current(began);
             }

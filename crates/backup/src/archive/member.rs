@@ -3,11 +3,11 @@
 use std::cell::Cell;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate::{Index, LogReadError, LogReader, StateMachine};
 use quorate_archive::{
-    Applied, Entry, Error, Hash, LogRead, Member, Millis, Parent, Position, Report, state_hash,
+    Applied, Entry, Error, Hash, LogRead, Member, Millis, Parent, Position, Reading, Report, state_hash,
 };
 use quorate_kv::{Kv, ReadView};
 use quorate_replica::Replica;
@@ -37,14 +37,41 @@ impl Failures {
         state.failures.fetch_add(1, Relaxed);
         let failure = Some((now(), redact(&error.to_string())));
         *state.last_failure.lock().unwrap_or_else(PoisonError::into_inner) = failure;
-        if self
-            .logged
-            .get()
-            .is_none_or(|logged| now().abs_diff(logged) >= LOG_INTERVAL)
-        {
-            self.logged.set(Some(now()));
+        if self.should_log() {
             tracing::warn!(%error, "cannot write the backup: retrying; writes are not affected");
         }
+    }
+
+    /// Like [`add`](Failures::add), but keeps a loss visible after the backup has recovered from it.
+    pub fn report(&self, state: &BackupState, error: &Error) {
+        if !matches!(
+            error,
+            Error::Lost(_) | Error::NotShared(_) | Error::Missing(_) | Error::Damaged(_)
+        ) {
+            return self.add(state, error);
+        }
+        state.failures.fetch_add(1, Relaxed);
+        state.losses.fetch_add(1, Relaxed);
+        let text = redact(&error.to_string());
+        let mut last = state.last_loss.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_new = last
+            .replace((Instant::now(), text.clone()))
+            .is_none_or(|(_, last)| last != text);
+        drop(last);
+        if self.should_log() || is_new {
+            tracing::error!(error = text, "the backup is incomplete; writes are not affected");
+        }
+    }
+
+    fn should_log(&self) -> bool {
+        let is_due = self
+            .logged
+            .get()
+            .is_none_or(|logged| now().abs_diff(logged) >= LOG_INTERVAL);
+        if is_due {
+            self.logged.set(Some(now()));
+        }
+        is_due
     }
 }
 
@@ -73,6 +100,10 @@ impl Member for Leader<'_> {
         now()
     }
 
+    fn clock(&self) -> Reading {
+        self.state.clock()
+    }
+
     fn random(&self) -> Result<u64, Error> {
         let mut bytes = [0; 8];
         let filled = SystemRandom::new().fill(&mut bytes);
@@ -82,6 +113,11 @@ impl Member for Leader<'_> {
 
     fn cluster(&self) -> u64 {
         self.replica.cluster_id()
+    }
+
+    fn bootstrap_cluster(&self) -> u64 {
+        let configured = self.state.bootstrap_cluster.get().copied();
+        configured.unwrap_or_else(|| self.cluster())
     }
 
     fn restored_from(&self) -> Option<Parent> {
@@ -105,8 +141,12 @@ impl Member for Leader<'_> {
                 self.state.saved.store(time, Relaxed);
             }
             Report::Gaps(gaps) => self.state.gaps.store(gaps as u64, Relaxed),
-            Report::Failed(error) => self.failures.add(self.state, &error),
+            Report::Failed(error) => self.failures.report(self.state, &error),
         }
+    }
+
+    fn report_abandoned(&self, timeline: Option<u64>) {
+        self.state.set_abandoned(timeline);
     }
 
     async fn pause(&self) {

@@ -181,7 +181,9 @@ impl Recovery {
         let mut spool = BufWriter::new(create(copy)?);
         fs::remove_file(copy)?;
         let mut count = 0;
-        let keep = |entry: Entry| {
+        let keep = |mut entry: Entry| {
+            // The observer must not be shown a wrong time.
+            entry.is_replayed = !plan.has_reliable_time(&entry);
             count += 1;
             write_entry(&mut spool, &entry).map_err(Error::io)
         };

@@ -2,11 +2,11 @@
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use quorate::{Index, LogRetention, MetricsText};
-use quorate_archive::{Journal, Millis, Parent, Position};
+use quorate_archive::{Journal, Millis, Parent, Position, Reading};
 use quorate_replica::Archiver;
 
 /// The log keeps at most this many bytes of entries that are not archived yet.
@@ -19,6 +19,8 @@ pub(super) const SLOW: Millis = 20_000;
 #[derive(Debug)]
 pub(crate) struct BackupState {
     journal: Mutex<Journal>,
+    /// The origin of the monotonic clock.
+    created: Instant,
     position: Mutex<Option<Position>>,
     /// Zero until the member learns how far the archive is: the log keeps everything meanwhile.
     retain_after: AtomicU64,
@@ -35,10 +37,16 @@ pub(crate) struct BackupState {
     pub(super) failures: AtomicU64,
     /// The time and the redacted text of the last failure.
     pub(super) last_failure: Mutex<Option<(Millis, String)>>,
+    pub(super) losses: AtomicU64,
+    /// When the archive was last found to lack something, and what. The text is redacted.
+    pub(super) last_loss: Mutex<Option<(Instant, String)>>,
+    /// The latest timeline that this cluster abandoned when it started empty.
+    abandoned: Mutex<Option<u64>>,
     /// Held while the archive is listed for an operator.
     pub(super) listing: Arc<tokio::sync::Mutex<()>>,
     pub(super) gaps: AtomicU64,
     pub(super) restored_from: OnceLock<Parent>,
+    pub(super) bootstrap_cluster: OnceLock<u64>,
 }
 
 pub(super) fn now() -> Millis {
@@ -50,6 +58,7 @@ impl Default for BackupState {
     fn default() -> BackupState {
         BackupState {
             journal: Mutex::default(),
+            created: Instant::now(),
             position: Mutex::default(),
             retain_after: AtomicU64::new(0),
             retain_bytes: AtomicU64::new(MAX_RETAINED_BYTES),
@@ -60,9 +69,13 @@ impl Default for BackupState {
             saved_revision: AtomicI64::new(0),
             failures: AtomicU64::new(0),
             last_failure: Mutex::default(),
+            losses: AtomicU64::new(0),
+            last_loss: Mutex::default(),
+            abandoned: Mutex::default(),
             listing: Arc::default(),
             gaps: AtomicU64::new(0),
             restored_from: OnceLock::new(),
+            bootstrap_cluster: OnceLock::new(),
         }
     }
 }
@@ -76,7 +89,9 @@ impl Archiver for BackupState {
     }
 
     fn applied(&self, index: Index, revision: i64) {
-        self.journal().record(index.0, revision, now());
+        let mut journal = self.journal();
+        let now = self.read_clock(&mut journal);
+        journal.record_at(index.0, revision, now);
     }
 
     fn log_retention(&self) -> LogRetention {
@@ -97,6 +112,32 @@ impl Archiver for BackupState {
 impl BackupState {
     pub(super) fn journal(&self) -> MutexGuard<'_, Journal> {
         self.journal.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn read_clock(&self, journal: &mut Journal) -> Reading {
+        journal.read_clock(now(), self.created.elapsed().as_millis() as Millis)
+    }
+
+    pub(super) fn clock(&self) -> Reading {
+        self.read_clock(&mut self.journal())
+    }
+
+    pub(super) fn abandoned(&self) -> Option<u64> {
+        *self.abandoned.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn set_abandoned(&self, timeline: Option<u64>) {
+        let mut abandoned = self.abandoned.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_changed = std::mem::replace(&mut *abandoned, timeline) != timeline;
+        drop(abandoned);
+        if let Some(timeline) = timeline.filter(|_| has_changed) {
+            let timeline = format!("{timeline:016x}");
+            tracing::error!(
+                timeline,
+                "this cluster started empty, but its backup has earlier data: stop it and run `quorate \
+                 restore --backup {timeline}`, or discard that data with `quorate backup prune`"
+            );
+        }
     }
 
     /// How far the archive is, as far as this member knows.
@@ -133,6 +174,14 @@ impl BackupState {
             "quorate_backup_failures_total",
             about,
             self.failures.load(Relaxed),
+        );
+        let about = "Times that this member found saved objects missing from the backup, or corrupt.";
+        page.counter("quorate_backup_losses_total", about, self.losses.load(Relaxed));
+        let about = "1 if the cluster started empty although its backup has earlier data.";
+        page.gauge(
+            "quorate_backup_empty_start",
+            about,
+            u64::from(self.abandoned().is_some()),
         );
         let about = "Revision ranges that cannot be restored, as seen by the member that writes the backup.";
         page.gauge("quorate_backup_gaps", about, self.gaps.load(Relaxed));

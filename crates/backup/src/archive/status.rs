@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use quorate_archive::{Cause, Gap, Millis, Parent, Timeline};
 use tokio::sync::oneshot;
@@ -13,6 +14,8 @@ use super::state::now;
 
 /// A failure is reported for this long, which is longer than the pause before any retry.
 const FAILURE_LASTS: Millis = 30_000;
+/// A loss is reported for this long, although the writer repairs the backup at once.
+const LOSS_LASTS: Duration = Duration::from_secs(600);
 /// The length of the longest error text that is reported, in characters.
 const MAX_ERROR_CHARS: usize = 500;
 
@@ -26,8 +29,12 @@ pub struct Health {
     pub complete: Option<(Millis, i64)>,
     /// The number of gaps that the writer has found.
     pub gaps: u64,
-    /// The last failure, if it is recent or nothing has been archived since. It has no credentials.
+    /// The last failure, if it is recent or nothing has been archived since, or else what this member has
+    /// recently found missing from the archive. It has no credentials.
     pub error: Option<String>,
+    /// Set if the cluster started empty although the archive had data of its cluster ID: the latest timeline
+    /// with that data.
+    pub abandoned: Option<u64>,
 }
 
 impl Backup {
@@ -47,11 +54,17 @@ impl Backup {
         };
         let failure = state.last_failure.lock().unwrap_or_else(PoisonError::into_inner);
         let failure = failure.clone().filter(|(at, _)| is_current(*at));
+        let loss = state.last_loss.lock().unwrap_or_else(PoisonError::into_inner);
+        let loss = loss
+            .clone()
+            .filter(|(at, _)| at.elapsed() < LOSS_LASTS)
+            .map(|(_, text)| text);
         Health {
             writing_since,
             complete: (saved > 0).then(|| (saved, state.saved_revision.load(Relaxed))),
             gaps: state.gaps.load(Relaxed),
-            error: failure.map(|(_, text)| text),
+            error: failure.map(|(_, text)| text).or(loss),
+            abandoned: state.abandoned(),
         }
     }
 
@@ -211,6 +224,15 @@ pub async fn timelines(archive: &Archive) -> Result<Vec<Timeline>, ArchiveError>
     quorate_archive::timelines(&Objects(archive))
         .await
         .map_err(ArchiveError::of)
+}
+
+/// The IDs of the timelines with a snapshot that a cluster with this ID has written, the latest first.
+///
+/// # Errors
+/// If the archive cannot be read.
+pub async fn timelines_of_cluster(archive: &Archive, cluster: u64) -> Result<Vec<u64>, ArchiveError> {
+    let found = quorate_archive::timelines_of_cluster(&Objects(archive), cluster).await;
+    found.map_err(ArchiveError::of)
 }
 
 /// Summaries of the timelines that can restore something, the latest last.

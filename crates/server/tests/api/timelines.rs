@@ -517,3 +517,35 @@ async fn an_archive_that_the_last_release_has_mixed_is_refused() {
     }
     assert_eq!(site.keys(None, Moment::Revision(12)).await, "common:5 lost:6");
 }
+
+#[tokio::test]
+async fn an_archive_of_version_0_1_2_is_restored_with_a_proof() {
+    let site = Site::fixture("format-2-intact");
+    let (keys, proof) = site.restore(None, Moment::Latest).await.expect("intact");
+    assert_eq!(keys, "after:1 before:1");
+    assert_eq!(
+        (proof.revision, proof.state_hash_at, proof.is_chained),
+        (5, Some(5), true)
+    );
+    assert_eq!(site.keys(None, Moment::Revision(2)).await, "before:1");
+    assert_eq!(site.keys(None, Moment::Time(1_798_355_389_682)).await, "before:2");
+}
+
+#[tokio::test]
+async fn times_that_version_0_1_2_recorded_with_a_wrong_clock_are_refused() {
+    // By the true clock: shortly after `before-1`, `during-1` and `after-2`, and before `during-1`.
+    let (before, during, after) = (1_798_355_386_200, 1_798_355_395_800, 1_798_355_405_400);
+    let shortly_before = 1_798_355_389_500;
+    let (ahead, behind) = (
+        Site::fixture("format-2-clock-ahead"),
+        Site::fixture("format-2-clock-behind"),
+    );
+    for (site, time) in [(&ahead, during), (&ahead, after), (&behind, shortly_before)] {
+        let error = site.keys(None, Moment::Time(time)).await;
+        assert!(error.contains("a clock was wrong: specify a revision"), "{error}");
+    }
+    assert_eq!(ahead.keys(None, Moment::Time(before)).await, "before:1");
+    let expected = "after:2 before:2 during:1";
+    assert_eq!(behind.keys(None, Moment::Time(after)).await, expected);
+    assert_eq!(ahead.keys(None, Moment::Revision(6)).await, expected);
+}
