@@ -1,6 +1,8 @@
 //! `quorate serve`: starts a server from checked settings, and shuts it down on a signal. The server itself
 //! is in `quorate-server`.
 
+mod empty_start;
+
 use std::fmt::Display;
 use std::io::{BufRead, Read};
 use std::net::TcpListener;
@@ -226,6 +228,9 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
     crate::block_on(async {
         let partition = Partition::of_this_process();
         let transport = transport(&settings, &peer_tls, partition.as_ref())?;
+        if !returns && !settings.joins && values.is_true("refuse-empty-start") {
+            empty_start::check(&settings, values.get("backup-to"), transport.clone()).await?;
+        }
         let joined = match owner {
             // As in etcd, a member that was started before continues, whatever the flag says.
             None if settings.joins => Some(join(&settings, transport.clone()).await?),
@@ -316,22 +321,31 @@ pub fn bind(addresses: &[Address]) -> Result<Listening, Failure> {
     Ok((ports, sockets))
 }
 
+fn peer_addresses(member: &settings::Member) -> Vec<String> {
+    let urls = member.peer_urls.iter();
+    urls.map(|url| peer_address(&url.to_string())).collect()
+}
+
+fn own_addresses(settings: &Settings) -> Vec<String> {
+    let own = settings.members.get(&settings.id);
+    own.map(peer_addresses).unwrap_or_default()
+}
+
 /// Asks the members named by the flags for this member's id and the cluster's members.
-async fn join(settings: &Settings, transport: Option<Arc<dyn Transport>>) -> Result<Joined, Failure> {
-    let addresses = |member: &settings::Member| -> Vec<String> {
-        let urls = member.peer_urls.iter();
-        urls.map(|url| peer_address(&url.to_string())).collect()
-    };
-    let own = settings
-        .members
-        .get(&settings.id)
-        .map(addresses)
-        .unwrap_or_default();
-    let others: Vec<String> = settings.members.values().flat_map(addresses).collect();
-    let joined = match transport {
+async fn ask_members(
+    settings: &Settings,
+    transport: Option<Arc<dyn Transport>>,
+) -> Result<Joined, JoinError> {
+    let own = own_addresses(settings);
+    let others: Vec<String> = settings.members.values().flat_map(peer_addresses).collect();
+    match transport {
         Some(transport) => quorate::join_over(transport, &others, &own).await,
         None => quorate::join(&others, &own).await,
-    };
+    }
+}
+
+async fn join(settings: &Settings, transport: Option<Arc<dyn Transport>>) -> Result<Joined, Failure> {
+    let (own, joined) = (own_addresses(settings), ask_members(settings, transport).await);
     let joined = joined.map_err(|error| {
         let how = match error {
             JoinError::NotMember { .. } => format!(

@@ -1,10 +1,12 @@
-//! `quorate backup` as an operator sees it.
+//! `quorate backup`, and what a member does about its backup, as an operator sees it.
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::common::{ends, fresh_dir, quorate, quorate_ok, says};
+use crate::common::{
+    Cluster, Server, ends, fresh_dir, http_get, quorate, quorate_ok, run_to_end, says, wait_for,
+};
 
 const TIMELINE: &str = "afbd1738f5c83899";
 
@@ -109,4 +111,139 @@ fn prune_deletes_only_the_named_timeline_and_only_when_told() {
     assert!(folder.exists());
     ends(&prune(&[TIMELINE, "--yes"]), 0, &[]);
     assert!(!folder.exists() && other.join("snapshots").exists());
+}
+
+#[test]
+fn history_omits_the_times_of_a_wrong_clock() {
+    let fixture = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../server/tests/archives/format-2-clock-ahead"
+    );
+    let has_time = |key| quorate_ok(&["history", key, "--from", fixture, "-o", "json"]).contains("179835");
+    assert_eq!((has_time("before-2"), has_time("after-1")), (true, false));
+}
+
+async fn wait_for_metric(server: &Server, name: &str, holds: impl Fn(f64) -> bool) {
+    wait_for(name, async || {
+        let page = http_get(server.client_port, "/metrics")?;
+        let value = page
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+        value.filter(|value| holds(*value))
+    })
+    .await;
+}
+
+/// Waits until the server leads and has a restorable timeline.
+async fn wait_for_backup(server: &Server) {
+    wait_for_metric(server, "quorate_backup_seconds_behind", |seconds| seconds < 15.0).await;
+}
+
+#[tokio::test]
+async fn a_member_that_has_lost_its_volume_reports_it_or_refuses_to_start() {
+    let dir = fresh_dir("backup-lost-volume");
+    let archive = dir.0.join("archive").display().to_string();
+    let mut server = Server::single(
+        &dir.0,
+        &[&format!("--backup-to={archive}"), "--refuse-empty-start"],
+    );
+    let data_dir = server.data_dir.display().to_string();
+    let lose_volume = |server: &mut Server| {
+        server.kill();
+        fs::remove_dir_all(&server.data_dir).unwrap();
+    };
+    server.start();
+    wait_for_backup(&server).await;
+    lose_volume(&mut server);
+    let timeline = fs::read_dir(&archive)
+        .unwrap()
+        .next()
+        .unwrap()
+        .unwrap()
+        .file_name();
+    let timeline = timeline.to_str().unwrap();
+    for _ in 0..2 {
+        let (code, log) = run_to_end(server.flags()).await;
+        assert_eq!(code, 1, "{log}");
+        says(
+            &log,
+            &["refusing to start empty", "quorate restore --from", timeline],
+        );
+    }
+
+    let cluster = format!("n1={}", server.peer_url());
+    let member = [
+        "--name",
+        "n1",
+        "--data-dir",
+        &data_dir,
+        "--initial-cluster",
+        &cluster,
+    ];
+    quorate_ok(&[&["restore", "--from", &archive][..], &member].concat());
+    server.start();
+    wait_for_backup(&server).await;
+    assert!(!server.log_text().contains("started empty"));
+
+    // The restored cluster has another ID, and is recognized even without its parent timeline.
+    lose_volume(&mut server);
+    fs::remove_dir_all(Path::new(&archive).join(timeline)).unwrap();
+    says(&run_to_end(server.flags()).await.1, &["refusing to start empty"]);
+    server.add_flag("--refuse-empty-start=false");
+    for _ in 0..2 {
+        server.start();
+        wait_for_metric(&server, "quorate_backup_empty_start", |value| value == 1.0).await;
+        wait_for_backup(&server).await;
+        server.kill();
+    }
+    says(&server.log_text(), &["this cluster started empty"]);
+}
+
+#[tokio::test]
+async fn an_unusable_backup_stops_only_a_member_without_data() {
+    let dir = fresh_dir("backup-unusable");
+    let mut server = Server::single(&dir.0, &["--refuse-empty-start"]);
+    server.start_and_serve().await;
+    server.kill();
+    fs::write(dir.0.join("file"), "").unwrap();
+    server.add_flag(&format!("--backup-to={}", dir.0.join("file/archive").display()));
+    server.start_and_serve().await;
+    server.kill();
+    fs::remove_dir_all(&server.data_dir).unwrap();
+    says(
+        &run_to_end(server.flags()).await.1,
+        &["cannot check whether the backup has data"],
+    );
+}
+
+#[tokio::test]
+async fn a_late_initial_member_starts_and_one_with_another_directory_reports_it() {
+    let mut cluster = Cluster::new("backup-late-member", 3, &["--refuse-empty-start"]);
+    let location = |name| format!("--backup-to={}", cluster.dir.path().join(name).display());
+    let (shared, own) = (location("shared"), location("own"));
+    for server in &mut cluster.servers {
+        server.add_flag(&shared);
+    }
+    cluster.servers[..2].iter_mut().for_each(Server::start);
+    let archive = shared.split_once('=').unwrap().1;
+    let has_backup = async || {
+        quorate(&["backup", "status", "--from", archive], None)
+            .status
+            .success()
+            .then_some(())
+    };
+    wait_for("a backup", has_backup).await;
+    let late = &mut cluster.servers[2];
+    late.start_and_serve().await;
+
+    late.kill();
+    late.add_flag(&own);
+    late.start();
+    wait_for_metric(late, "quorate_backup_losses_total", |count| count > 0.0).await;
+    wait_for("a log line", async || {
+        late.log_text()
+            .contains("do not share one location")
+            .then_some(())
+    })
+    .await;
 }

@@ -210,6 +210,7 @@ pub const TABLE: &[Flag] = &[
     as_etcd(Section::Storage, "auto-compaction-retention", Text, "0", "History to keep: hours (8) or a duration (30m) in periodic mode, or a number of revisions in revision mode. 0 disables automatic compaction."),
     as_etcd(Section::Storage, "backup-to", Text, "", "Location for continuous backups: a directory shared by all members, or s3://BUCKET/PATH (configured with the AWS_* variables). Set the same value on all members; one of them writes the backup, seconds behind the cluster."),
     as_etcd(Section::Storage, "backup-retention", Duration, "168h", "Length of the point-in-time recovery window of --backup-to."),
+    as_etcd(Section::Storage, "refuse-empty-start", Bool, "false", "Refuse to bootstrap a cluster on an empty data directory if --backup-to has data of this cluster or cannot be read. No effect without --backup-to."),
     as_etcd(Section::Consistency, "feature-gates", List, "", "Comma-separated NAME=BOOL pairs. InitialCorruptCheck=true compares this member's data with its peers' at startup. CompactHashCheck=true compares the members' data after each compaction."),
     as_etcd(Section::Consistency, "corrupt-check-time", Duration, "0s", "Interval at which the leader compares the members' data. Each check reads all keys. 0 disables it."),
     as_etcd(Section::Consistency, "compact-hash-check-time", Duration, "1m0s", "Interval at which the leader looks for a new compaction to verify, if CompactHashCheck is enabled."),
@@ -390,6 +391,7 @@ mod tests {
                 "lease-reads",
                 "backup-to",
                 "backup-retention",
+                "refuse-empty-start",
             ]
             .contains(&flag.name)
                 || matches!(flag.section, Section::ZooKeeper | Section::Consul);
