@@ -1,6 +1,6 @@
 //! The backup archive under simulation: see `quorate_sim::backups`.
 
-use quorate_sim::backups::{Coverage, run};
+use quorate_sim::backups::{Coverage, run, scripts};
 use quorate_testkit::campaign::{is_full, short_or_full};
 
 /// The environment variable with other seeds to run, such as `100..1000`.
@@ -42,6 +42,8 @@ fn every_offered_revision_restores_the_state_that_its_cluster_had() {
             "gap",
             "pruning",
             "restore by time",
+            "clock ahead",
+            "clock behind",
             "timeline: Recovered",
             "timeline: Diverged",
             "timeline: Gap",
@@ -61,4 +63,36 @@ fn a_deposed_leader_starts_no_timeline() {
 #[test]
 fn a_seed_is_one_run() {
     assert_eq!(run(1), run(1));
+}
+
+#[test]
+fn a_clock_step_costs_only_the_times_around_it() {
+    for error in [600_000, -600_000] {
+        scripts::clock_step(error).expect("the right states");
+    }
+}
+
+#[test]
+fn a_lost_or_corrupt_piece_is_reported_and_followed_by_a_new_base() {
+    scripts::damaged_pieces().expect("a repaired backup");
+}
+
+#[test]
+fn members_with_stores_of_their_own_report_it() {
+    scripts::unshared_stores().expect("reports");
+}
+
+#[test]
+fn a_cluster_that_starts_empty_reports_its_former_timeline() {
+    scripts::empty_start().expect("a report");
+}
+
+#[test]
+fn pruning_keeps_the_last_command_of_an_idle_cluster() {
+    scripts::idle_pruning().expect("one timeline");
+}
+
+#[test]
+fn pruning_keeps_a_timeline_that_a_fork_depends_on() {
+    scripts::dependent_fork().expect("a restorable fork");
 }

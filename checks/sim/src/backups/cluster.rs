@@ -34,6 +34,8 @@ pub(super) enum Input {
     Position(NodeId, Position),
     /// The wall clock jumps by the time for which the copy was not running.
     Clock(Millis),
+    /// The wall clock of a machine is wrong by this much from now on.
+    Step(NodeId, i64),
 }
 
 pub(super) struct Cluster {
@@ -46,6 +48,10 @@ pub(super) struct Cluster {
     seed: u64,
     retain_bytes: u64,
     inputs: Vec<Input>,
+    /// The times that a writer has reported something missing from the archive, or corrupt.
+    pub losses: u64,
+    /// What a writer has last reported as abandoned.
+    pub abandoned: Option<u64>,
     /// The furthest position that a writer has reported.
     archived: u64,
 }
@@ -74,6 +80,7 @@ impl Cluster {
         world.backup = Some(BackupSetup {
             retain_bytes,
             clock_offset: EPOCH,
+            clock_errors: [0; 3],
         });
         Cluster {
             id: 1,
@@ -83,6 +90,8 @@ impl Cluster {
             seed,
             retain_bytes,
             inputs: Vec::new(),
+            losses: 0,
+            abandoned: None,
             archived: 0,
         }
     }
@@ -136,6 +145,10 @@ impl Cluster {
                 .backup
                 .iter_mut()
                 .for_each(|setup| setup.clock_offset = offset),
+            Input::Step(node, error) => {
+                let setup = self.world.backup.as_mut().expect("this world has backups");
+                setup.clock_errors[node.0 as usize - 1] = error;
+            }
         }
         Ok(call)
     }
@@ -157,15 +170,18 @@ impl Cluster {
         let (now, revision) = (self.wall_clock(), self.revision());
         self.revisions.insert(now, revision);
         for node in Cluster::NODES {
+            let (wall, steady) = self.world.clocks(node);
             if let Some(Process {
                 backup: Some(backup),
                 kv,
-                has_been_led: true,
+                has_been_led,
                 ..
             }) = self.world.process(node)
-                && kv.revision() == revision
             {
-                backup.journal.confirm_current(now);
+                backup.clock = backup.journal.read_clock(wall, steady);
+                if *has_been_led && kv.revision() == revision {
+                    backup.journal.confirm_current(backup.clock.time());
+                }
             }
         }
         Ok(())
@@ -239,12 +255,20 @@ impl Cluster {
 }
 
 impl World {
+    /// The wall clock and the monotonic clock of a machine.
+    pub(super) fn clocks(&self, node: NodeId) -> (Millis, Millis) {
+        let setup = self.backup.expect("this world has backups");
+        let (steady, error) = (self.now / MS, setup.clock_errors[node.0 as usize - 1]);
+        ((steady + setup.clock_offset).strict_add_signed(error), steady)
+    }
+
     /// Prepares a process that starts, if this world has backups.
     pub(crate) fn start_backup(&self, process: &mut Process) {
         let Some(setup) = self.backup else { return };
-        let now = self.now / MS + setup.clock_offset;
-        let journal = Journal::new(process.kv.applied().index.0, process.kv.revision(), now);
+        let (wall, steady) = self.clocks(process.node.raft().id());
+        let mut journal = Journal::new(process.kv.applied().index.0, process.kv.revision(), wall);
         process.backup = Some(BackupProcess {
+            clock: journal.read_clock(wall, steady),
             journal,
             position: None,
         });
@@ -255,15 +279,20 @@ impl World {
 
     /// Records the entry or snapshot that a store has just applied.
     pub(crate) fn note_for_backup(&mut self, id: NodeId) {
-        let Some(setup) = self.backup else { return };
-        let now = self.now / MS + setup.clock_offset;
+        if self.backup.is_none() {
+            return;
+        }
+        let (wall, steady) = self.clocks(id);
         if let Some(Process {
             backup: Some(backup),
             kv,
             ..
         }) = self.process(id)
         {
-            backup.journal.record(kv.applied().index.0, kv.revision(), now);
+            backup.clock = backup.journal.read_clock(wall, steady);
+            backup
+                .journal
+                .record_at(kv.applied().index.0, kv.revision(), backup.clock);
         }
     }
 }

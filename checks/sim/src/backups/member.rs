@@ -6,7 +6,8 @@ use std::rc::Rc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_archive::{
-    Applied, Entry, Error, Hash, LogRead, Member, Millis, Parent, Position, Report, Store, state_hash,
+    Applied, Entry, Error, Hash, LogRead, Member, Millis, Parent, Position, Reading, Report, Store,
+    state_hash,
 };
 use quorate_base::{Index, NodeId, StateMachine};
 use quorate_kv::{Command, Kv, PutRequest, RangeRequest};
@@ -121,7 +122,11 @@ impl Member for SimMember {
     type View = (Hash, Bytes);
 
     fn now(&self) -> Millis {
-        self.store.now()
+        self.cluster.borrow().world.clocks(self.node).0
+    }
+
+    fn clock(&self) -> Reading {
+        self.with(|process| process.backup.as_ref().expect("it has backups").clock)
     }
 
     fn random(&self) -> Result<u64, Error> {
@@ -145,14 +150,22 @@ impl Member for SimMember {
     }
 
     fn report(&self, report: Report) {
-        if let Report::Position(position) = report {
-            self.input(Input::Position(self.node, position));
+        match report {
+            Report::Position(position) => drop(self.input(Input::Position(self.node, position))),
+            Report::Failed(Error::Lost(_) | Error::NotShared(_) | Error::Missing(_) | Error::Damaged(_)) => {
+                self.cluster.borrow_mut().losses += 1;
+            }
+            Report::Failed(_) | Report::Complete(_) | Report::Gaps(_) => {}
         }
     }
 
+    fn report_abandoned(&self, timeline: Option<u64>) {
+        self.cluster.borrow_mut().abandoned = timeline;
+    }
+
     async fn pause(&self) {
-        let end = self.now() + PAUSE;
-        until(|| self.now() >= end).await;
+        let end = self.store.now() + PAUSE;
+        until(|| self.store.now() >= end).await;
     }
 
     async fn catch_up(&self) -> Result<Applied, Error> {
@@ -210,8 +223,8 @@ impl Member for SimMember {
     }
 
     async fn upload(&self, view: Self::View, path: &str) -> Result<(), Error> {
-        let end = self.now() + self.rng.borrow_mut().within(0..3_000);
-        until(|| self.now() >= end).await;
+        let end = self.store.now() + self.rng.borrow_mut().within(0..3_000);
+        until(|| self.store.now() >= end && !self.store.stalls_snapshots()).await;
         self.store.put(path, view.1).await
     }
 }

@@ -1,16 +1,17 @@
 //! Runs the backup archive's writer and reader on simulated clusters, under leader changes, writers that
-//! overlap, snapshot installs, write bursts, a failing store, and forks of the whole cluster.
+//! overlap, snapshot installs, write bursts, a failing store, clock steps, and forks of the whole cluster.
 //!
 //! The invariant: every revision that the archive offers restores to exactly the state that its cluster had
 //! at that revision. In the end, every live cluster's latest state can be restored, and there is no gap
 //! unless a log really lost entries that were not archived.
 //!
 //! `cluster` is a simulated cluster that can be forked, `member` and `store` are what the writer sees, and
-//! `oracle` restores and compares.
+//! `oracle` restores and compares. [`scripts`] has the situations that random faults do not reach.
 
 mod cluster;
 mod member;
 mod oracle;
+pub mod scripts;
 mod store;
 
 use std::cell::{Cell, RefCell};
@@ -20,7 +21,7 @@ use std::rc::Rc;
 use std::task::{Context, Waker};
 
 use bytes::Bytes;
-use quorate_archive::{Journal, Limits, Millis, Position, Writer};
+use quorate_archive::{Journal, Limits, Millis, Position, Reading, Writer};
 use quorate_base::NodeId;
 use quorate_kv::{Command, DeleteRangeRequest, PutRequest};
 
@@ -39,10 +40,14 @@ const STORM: Millis = 90_000;
 const CALM: Millis = 40_000;
 /// The wall clock at the start.
 const EPOCH: Millis = 1_000_000;
+/// The size of a clock step. It is longer than a run, so that a time before `EPOCH` shows a slow clock.
+const STEPS: std::ops::Range<u64> = 150_000..900_000;
 
 /// What a process keeps in memory for the backup.
 pub(crate) struct BackupProcess {
     pub journal: Journal,
+    /// The last reading of the journal's clock.
+    pub clock: Reading,
     pub position: Option<Position>,
 }
 
@@ -53,6 +58,8 @@ pub(crate) struct BackupSetup {
     pub retain_bytes: u64,
     /// The wall clock minus the world's time.
     pub clock_offset: Millis,
+    /// How far the wall clock of each machine is ahead.
+    pub clock_errors: [i64; 3],
 }
 
 /// What happened in a run, by name. A campaign checks that everything happened somewhere.
@@ -72,6 +79,10 @@ struct Run {
     rng: Rng,
     now: Rc<Cell<Millis>>,
     bucket: Rc<Bucket>,
+    /// The machines that have a store of their own instead.
+    unshared: BTreeMap<NodeId, Rc<Bucket>>,
+    /// Draws the clock steps, if the run has any.
+    steps: Option<Rng>,
     clusters: Vec<Rc<RefCell<Cluster>>>,
     /// The clusters that were not lost.
     live: BTreeSet<usize>,
@@ -86,8 +97,8 @@ struct Run {
     has_excuse: bool,
     /// Clients write at many times the usual rate until then.
     burst_until: Millis,
-    /// The time of the first state of each timeline, at the last check.
-    starts: BTreeMap<u64, Millis>,
+    /// The first revision of each timeline, at the last check.
+    starts: BTreeMap<u64, i64>,
     coverage: Coverage,
 }
 
@@ -97,38 +108,48 @@ struct Run {
 /// If an invariant of the archive or of a cluster is broken.
 pub fn run(seed: u64) -> Result<Coverage, Failure> {
     let mut rng = Rng::new(seed ^ 0x6261_636b_7570);
-    let now = Rc::new(Cell::new(EPOCH));
     let is_tight = rng.below(4) == 0;
-    let retain_bytes = if is_tight { 4 << 10 } else { u64::MAX };
     let mut limits = Limits::new(rng.pick(&[20_000, 3_600_000]));
     limits.piece_bytes = rng.log_within(256..8 << 10) as usize;
     limits.snapshot_after_bytes = rng.log_within(4 << 10..64 << 10);
-    let mut run = Run {
-        bucket: Rc::new(Bucket::new(rng.fork(), now.clone())),
-        clusters: vec![Rc::new(RefCell::new(Cluster::new(seed, retain_bytes)))],
-        live: BTreeSet::from([0]),
-        max_clusters: rng.pick(&[1, 3, 3]),
-        tasks: Vec::new(),
-        rng,
-        now,
-        limits,
-        is_tight,
-        has_excuse: false,
-        burst_until: 0,
-        starts: BTreeMap::new(),
-        coverage: Coverage::new(),
-    };
+    let mut run = Run::new(seed, rng, limits, is_tight);
+    run.max_clusters = run.rng.pick(&[1, 3, 3]);
+    let mut steps = Rng::new(seed ^ 0x0063_6c6f_636b);
+    run.steps = (steps.below(3) > 0).then_some(steps);
     catch(|| run.play()).map_err(Failure::Crash)??;
     Ok(run.coverage)
 }
 
 impl Run {
+    fn new(seed: u64, mut rng: Rng, limits: Limits, is_tight: bool) -> Run {
+        let now = Rc::new(Cell::new(EPOCH));
+        let retain_bytes = if is_tight { 4 << 10 } else { u64::MAX };
+        Run {
+            bucket: Rc::new(Bucket::new(rng.fork(), now.clone())),
+            unshared: BTreeMap::new(),
+            steps: None,
+            clusters: vec![Rc::new(RefCell::new(Cluster::new(seed, retain_bytes)))],
+            live: BTreeSet::from([0]),
+            max_clusters: 1,
+            tasks: Vec::new(),
+            rng,
+            now,
+            limits,
+            is_tight,
+            has_excuse: false,
+            burst_until: 0,
+            starts: BTreeMap::new(),
+            coverage: Coverage::new(),
+        }
+    }
+
     fn play(&mut self) -> Result<(), Failure> {
         while self.now.get() < EPOCH + STORM {
             self.write()?;
             if self.rng.below(60) == 0 {
                 self.strike()?;
             }
+            self.step_clock()?;
             self.tick()?;
             if self.rng.below(100) == 0 {
                 self.check_some()?;
@@ -210,6 +231,29 @@ impl Run {
             _ => return Ok(()),
         };
         cluster.borrow_mut().apply(input).map(drop)
+    }
+
+    /// Now and then, sets the clock of any machine forward or back, or corrects it.
+    fn step_clock(&mut self) -> Result<(), Failure> {
+        let Some(rng) = &mut self.steps else {
+            return Ok(());
+        };
+        if rng.below(100) > 0 {
+            return Ok(());
+        }
+        let (at, node) = (
+            rng.pick(&Vec::from_iter(self.live.iter().copied())),
+            rng.pick(&Cluster::NODES),
+        );
+        let size = rng.within(STEPS).cast_signed();
+        let (error, what) = match rng.below(4) {
+            0 => (size, "clock ahead"),
+            1 => (-size, "clock behind"),
+            _ => (0, "clock corrected"),
+        };
+        self.clusters[at].borrow_mut().apply(Input::Step(node, error))?;
+        self.note(what);
+        Ok(())
     }
 
     /// Starts a copy of a cluster as it was up to ten seconds ago. The original may be lost or live on.
@@ -298,7 +342,7 @@ impl Run {
             if self.tasks.iter().any(|task| task.cluster == at) {
                 self.note("two writers");
             }
-            let store = Client::new(self.bucket.clone(), at);
+            let store = Client::new(self.unshared.get(&node).unwrap_or(&self.bucket).clone(), at);
             let member = SimMember::new(cluster, node, store.clone(), self.rng.fork());
             let limits = self.limits;
             let future = Box::pin(async move { Writer::new(&store, &member, limits).run().await });

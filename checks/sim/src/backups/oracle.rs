@@ -4,19 +4,19 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Buf;
-use quorate_archive::{Error, Plan, Proof, Store, Target, Timeline, choose, timelines};
+use quorate_archive::{Error, Millis, Plan, Proof, Store, Target, Timeline, choose, timelines};
 use quorate_base::{LogId, StateMachine};
 use quorate_kv::{Kv, Options};
 use quorate_testkit::disk::MemDisk;
 
 use super::cluster::digest;
 use super::store::Client;
-use super::{EPOCH, Run, TICK};
+use super::{EPOCH, Run, STORM, TICK};
 use crate::coverage::Kind;
 use crate::failure::Failure;
 
 /// Runs a future whose requests all succeed at once.
-fn complete<T>(future: impl Future<Output = T>) -> T {
+pub(super) fn complete<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     loop {
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -52,16 +52,20 @@ async fn restore(store: &Client, timeline: &Timeline, target: Target) -> Result<
     Ok((digest(&kv, 0), replay.finish(&kv)?))
 }
 
-fn wrong(what: String) -> Failure {
+pub(super) fn wrong(what: String) -> Failure {
     Failure::Correctness(format!("backup: {what}"))
 }
 
 impl Run {
-    fn timelines(&self) -> Result<Vec<Timeline>, Failure> {
+    pub(super) fn timelines(&self) -> Result<Vec<Timeline>, Failure> {
         complete(timelines(&Client::reliable(self.bucket.clone()))).map_err(|error| wrong(error.to_string()))
     }
 
-    fn restore(&self, timeline: &Timeline, target: Target) -> Result<(Option<u64>, Proof), Failure> {
+    pub(super) fn restore(
+        &self,
+        timeline: &Timeline,
+        target: Target,
+    ) -> Result<(Option<u64>, Proof), Failure> {
         complete(restore(&Client::reliable(self.bucket.clone()), timeline, target))
             .map_err(|error| wrong(format!("{:016x} offers {target:?}, but: {error}", timeline.id())))
     }
@@ -98,6 +102,9 @@ impl Run {
 
     /// Checks the ends of every span, and one revision in between.
     pub(super) fn check_some(&mut self) -> Result<(), Failure> {
+        if self.clusters.len() == 1 && self.clusters[0].borrow().losses > 0 {
+            return Err(wrong("a loss was reported, but nothing was lost".to_owned()));
+        }
         for timeline in self.timelines()? {
             for span in timeline.spans() {
                 let (first, last) = (span.first_revision, span.last_revision);
@@ -108,23 +115,39 @@ impl Run {
             self.check_retention(&timeline)?;
         }
         if self.clusters.len() == 1 {
-            self.check_time()?;
+            let time = self.rng.within(EPOCH..self.now.get());
+            self.check_time(time)?;
             self.check_holes()?;
         }
         Ok(())
     }
 
-    /// A restore to a time is refused, or gives a state of at most ten seconds before.
-    fn check_time(&mut self) -> Result<(), Failure> {
-        let (all, time) = (self.timelines()?, self.rng.within(EPOCH..self.now.get()));
+    /// A restore to a time is refused, or gives a state of at most ten seconds before. Returns whether it
+    /// gives one.
+    pub(super) fn check_time(&mut self, time: Millis) -> Result<bool, Failure> {
+        let all = self.timelines()?;
         let (store, target) = (Client::reliable(self.bucket.clone()), Target::Time(time));
         let Ok(timeline) = choose(&all, None, target) else {
-            return Ok(());
+            return Ok(false);
         };
         let (_, proof) = match complete(restore(&store, timeline, target)) {
-            Err(Error::TimeUnknown(_) | Error::TimeNotSaved | Error::TooEarly) => return Ok(()),
+            Err(Error::TimeUnknown(_) | Error::TimeNotSaved | Error::TooEarly) => return Ok(false),
+            Err(Error::ClockWrong(_)) if self.steps.is_some() => {
+                self.note("time refused for a wrong clock");
+                return Ok(false);
+            }
             result => result.map_err(|error| wrong(format!("{target:?}: {error}")))?,
         };
+        // If the very first time is too early, nothing contradicts it: it looks like a delayed upload.
+        if all
+            .iter()
+            .flat_map(Timeline::spans)
+            .map(|span| (span.first_revision, span.first_time))
+            .min()
+            .is_some_and(|(_, time)| time < EPOCH)
+        {
+            return Ok(false);
+        }
         let end = timeline.spans().last().map_or(0, |span| span.complete_until);
         let at = |time| {
             let cluster = self.clusters[0].borrow();
@@ -142,7 +165,7 @@ impl Run {
             )));
         }
         self.note("restore by time");
-        Ok(())
+        Ok(true)
     }
 
     /// Without pruning, every revision between two spans is in a reported gap.
@@ -170,18 +193,21 @@ impl Run {
 
     /// Pruning may move the start of a timeline only to a time before the retention period.
     fn check_retention(&mut self, timeline: &Timeline) -> Result<(), Failure> {
-        let Some(first) = timeline.spans().first().map(|span| span.first_time) else {
+        let Some(first) = timeline.spans().first().map(|span| span.first_revision) else {
             return Ok(());
         };
         // Without a fork or a gap, nothing else changes where the first timeline begins.
         let is_plain = self.clusters.len() == 1 && timeline.parent().is_none();
         let before = self.starts.insert(timeline.id(), first);
+        // The recorded time may be wrong, so this takes the last time at which the cluster had less.
+        let revisions = &self.clusters[0].borrow().revisions;
+        let earlier = revisions.iter().rfind(|(_, revision)| **revision < first);
         if is_plain
             && before.is_some_and(|before| before < first)
-            && first + self.limits.retention > self.now.get()
+            && earlier.is_some_and(|(time, _)| time + self.limits.retention > self.now.get())
         {
             return Err(wrong(format!(
-                "states within the retention were pruned, up to {first}"
+                "states within the retention were pruned, up to revision {first}"
             )));
         }
         Ok(())
@@ -242,6 +268,9 @@ impl Run {
                 return Err(wrong("the default restore is not the latest state".to_owned()));
             }
             self.check_holes()?;
+            for time in (EPOCH..EPOCH + STORM).step_by(4_000) {
+                self.check_time(time)?;
+            }
         }
         let installs = self
             .clusters

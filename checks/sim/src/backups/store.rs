@@ -37,6 +37,10 @@ pub(super) struct Bucket {
     /// The clusters that have written to each folder.
     pub writers: RefCell<BTreeMap<String, BTreeSet<usize>>>,
     pub deletions: Cell<u64>,
+    /// The requests of all writers.
+    pub requests: Cell<u64>,
+    /// The cluster whose snapshot uploads never complete.
+    pub stalled: Cell<Option<usize>>,
 }
 
 fn folder_of(path: &str) -> String {
@@ -53,6 +57,8 @@ impl Bucket {
             trouble: Cell::default(),
             writers: RefCell::default(),
             deletions: Cell::default(),
+            requests: Cell::default(),
+            stalled: Cell::default(),
         }
     }
 
@@ -62,6 +68,26 @@ impl Bucket {
 
     pub fn heal(&self) {
         self.fail(0, 0);
+    }
+
+    /// The paths with this part, in order.
+    pub fn paths(&self, part: &str) -> Vec<String> {
+        let objects = self.objects.borrow();
+        objects
+            .keys()
+            .filter(|path| path.contains(part))
+            .cloned()
+            .collect()
+    }
+
+    pub fn lose(&self, path: &str) {
+        self.objects.borrow_mut().remove(path);
+    }
+
+    pub fn corrupt(&self, path: &str) {
+        let mut objects = self.objects.borrow_mut();
+        let (content, _) = objects.get_mut(path).expect("an object");
+        *content = content.slice(1..);
     }
 
     pub fn land_writes(&self) {
@@ -79,6 +105,7 @@ impl Bucket {
     fn draw(&self) -> (Millis, bool) {
         let (mut rng, now, (until, per_million)) =
             (self.rng.borrow_mut(), self.now.get(), self.trouble.get());
+        self.requests.set(self.requests.get() + 1);
         let latency = if rng.below(3) == 0 { rng.within(1..200) } else { 0 };
         (now + latency, now < until && rng.chance(per_million))
     }
@@ -109,6 +136,10 @@ impl Client {
 
     pub fn now(&self) -> Millis {
         self.bucket.now.get()
+    }
+
+    pub fn stalls_snapshots(&self) -> bool {
+        self.bucket.stalled.get() == self.cluster
     }
 
     async fn request(&self) -> Result<(), Error> {
