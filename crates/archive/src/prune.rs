@@ -149,7 +149,8 @@ mod tests {
         for (at, wrong) in (0..right.len()).flat_map(|at| [(at, 0), (at, 9000)]) {
             let mut dates = right.to_vec();
             dates[at] = wrong;
-            assert!(oldest(&dates) <= Some(2), "{dates:?}");
+            // The retention period begins with the snapshot of 1150.
+            assert!(oldest(&dates) <= Some(3), "{dates:?}");
             dates.extend([1300, 1350, 1400, 1450]);
             assert_eq!(oldest(&dates), Some(6), "{dates:?}");
         }

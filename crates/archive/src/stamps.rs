@@ -97,6 +97,8 @@ impl Stamps {
 
     fn new(mut all: Vec<Stamp>, head: Option<(u64, Millis)>) -> Stamps {
         mark_refuted_by_store(&mut all);
+        // The head has its time from the same clock as the last piece.
+        let has_right_clock = all.last().is_none_or(|it| !it.is_wrong);
         mark_frozen(&mut all);
         mark_out_of_order(&mut all);
         if let Some((index, time)) = head {
@@ -108,7 +110,7 @@ impl Stamps {
         let end = head.filter(|&(index, time)| all.iter().all(|it| it.index <= index && it.time <= time));
         Stamps {
             all,
-            end: end.map(|(_, time)| time),
+            end: end.filter(|_| has_right_clock).map(|(_, time)| time),
         }
     }
 
