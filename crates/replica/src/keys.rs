@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_kv::{
-    Access, Command, DeleteRangeRequest, DeleteRangeResponse, KeyValue, Kv, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, ReadView, RequestOp, Response, ResponseOp, TxnRequest, TxnResponse,
+    Access, Applied, Command, DeleteRangeRequest, DeleteRangeResponse, KeyValue, Kv, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, ReadView, Response, ResponseOp, TxnRequest, TxnResponse,
 };
 
 use crate::activity::{Kind, Served};
@@ -20,7 +20,7 @@ use crate::journal::deleted_by;
 use crate::replica::Rows;
 use crate::{Caller, Error, Replica};
 
-pub(crate) use deferred::{Deferred, Written, uncancellable};
+pub(crate) use deferred::{Deferred, Written};
 use download::Source;
 pub use download::{Chunks, Download, Encoder};
 pub use pages::{Page, UnpageableRange};
@@ -82,21 +82,6 @@ fn read_txn_memory(txn: &TxnResponse) -> usize {
         ResponseOp::Put(_) | ResponseOp::DeleteRange(_) => 0,
     };
     txn.responses.iter().map(of_op).sum()
-}
-
-fn may_delete(command: &Command) -> bool {
-    fn has_delete(txn: &TxnRequest) -> bool {
-        txn.success.iter().chain(&txn.failure).any(|op| match op {
-            RequestOp::DeleteRange(_) => true,
-            RequestOp::Txn(nested) => has_delete(nested),
-            _ => false,
-        })
-    }
-    match command {
-        Command::DeleteRange(_) => true,
-        Command::Txn(txn) => has_delete(txn),
-        _ => false,
-    }
 }
 
 fn has_deleted(response: &Response) -> bool {
@@ -300,13 +285,16 @@ impl Replica {
             // A small response is built when the command is applied, where nothing can wait. So this waits before.
             Box::pin(self.unless_stopping(self.budget.responses.reserve(Lane::Small, 0))).await?;
         }
-        if max_keys <= 1 && !may_delete(command) {
-            let response = self.propose(command, caller).await?.response;
+        if max_keys <= 1 {
+            let Applied { revision, response } = self.propose(command, caller).await?;
+            if has_deleted(&response) {
+                self.journal.note_client(revision, caller.address);
+            }
             self.record(&ticket, caller, Served::Write(command, Some(&response)));
             return Ok(Answer::Ready(response, None));
         }
         let encoded = command.encode_from(self.requester(caller).await?.as_ref());
-        let registration = (max_keys > 1).then(|| self.deferred.register(encoded.clone()));
+        let registration = self.deferred.register(encoded.clone());
         let (handle, journal, client) = (self.handle.clone(), self.journal.clone(), caller.address);
         // This continues if the client gives up, as it may during a large delete.
         let proposal = Box::pin(async move {
@@ -314,10 +302,9 @@ impl Replica {
             if has_deleted(&applied.response) {
                 journal.note_client(applied.revision, client);
             }
-            let written = registration.and_then(|registration| registration.take(&applied));
-            Ok::<_, Error>((written, applied))
+            Ok::<_, Error>((registration.take(&applied), applied))
         });
-        match uncancellable(proposal).await? {
+        match deferred::uncancellable(proposal).await? {
             (None, applied) => {
                 self.record(&ticket, caller, Served::Write(command, Some(&applied.response)));
                 Ok(Answer::Ready(applied.response, None))

@@ -11,7 +11,6 @@ use ring::rand::{SystemRandom, generate};
 
 use super::Remaining;
 use crate::activity::{Client, Kind, Served};
-use crate::keys::uncancellable;
 use crate::replica::{Rows, blocking_read};
 use crate::{Caller, Error, Replica, Reply};
 
@@ -55,22 +54,17 @@ impl Replica {
         self.check_user(caller).await?;
         let command = Command::LeaseRevoke { id, expiry: None };
         let ticket = self.begin_request(Kind::Write);
-        let encoded = command.encode_from(self.requester(caller).await?.as_ref());
-        let (handle, journal, client) = (self.handle.clone(), self.journal.clone(), caller.address);
         let before = self.revision();
-        let proposal = Box::pin(async move {
-            let revision = handle.propose(encoded).await??.revision;
-            // A lease without keys makes no revision, so this may be that of another command.
-            if revision > before
-                && journal
-                    .deletion(revision)
-                    .is_some_and(|note| note.is_revocation_of(id))
-            {
-                journal.note_client(revision, client);
-            }
-            Ok::<_, Error>(revision)
-        });
-        let revision = uncancellable(proposal).await?;
+        let revision = self.propose(&command, caller).await?.revision;
+        // A lease without keys makes no revision, so this may be that of another command.
+        if revision > before
+            && self
+                .journal
+                .deletion(revision)
+                .is_some_and(|note| note.is_revocation_of(id))
+        {
+            self.journal.note_client(revision, caller.address);
+        }
         self.record(&ticket, caller, Served::Write(&command, None));
         Ok(revision)
     }
