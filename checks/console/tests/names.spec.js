@@ -7,7 +7,7 @@ import { request } from "node:http";
 import { createServer } from "node:https";
 import { join } from "node:path";
 
-import { button, expect, open, region, test } from "../support/fixtures.js";
+import { expect, region, test } from "../support/fixtures.js";
 import { freeBasePort } from "../support/processes.js";
 
 /** Starts a member without authentication, and returns its client port. */
@@ -28,13 +28,7 @@ async function single(processes, ...flags) {
   return port;
 }
 
-test("with authentication, the console works under any name", async ({ page, cluster }) => {
-  await open(page, { url: cluster.members[0].url.replace("127.0.0.1", "console.test") }, "overview");
-  await expect(page.getByText("3 of 3 members up")).toBeVisible();
-  await expect(button(page, "Log out")).toBeVisible();
-});
-
-test("without authentication, the console names the flag, and works with it", async ({ page, processes }) => {
+test("over plain HTTP, the console names the flag, and works with it", async ({ page, processes }) => {
   await page.goto(`http://console.test:${await single(processes)}/ui/`);
   await expect(page.getByRole("main")).toContainText("--host-whitelist=console.test");
   // This is what a rebound page would try.

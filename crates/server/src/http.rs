@@ -121,12 +121,10 @@ async fn check_origin(State(ctx): Ctx, request: Request, next: Next) -> Response
     let sender = origins::page_origin(&ctx.config, &request);
     let (parts, body) = request.into_parts();
     if let PageOrigin::Refused(origin) = &sender
-        && let Err(refusal) = console::admit_page(&ctx, &parts, origin).await
+        && let Some(refusal) = console::refuse_page(&parts, origin)
     {
         ctx.etcd.discard_body(body).await;
-        if refusal.status() == StatusCode::FORBIDDEN {
-            ctx.recent.refused_origins.fetch_add(1, Relaxed);
-        }
+        ctx.recent.refused_origins.fetch_add(1, Relaxed);
         return refusal;
     }
     let request = Request::from_parts(parts, body);

@@ -69,7 +69,7 @@ async fn a_password_shows_the_survivors_without_a_quorum() {
 }
 
 #[tokio::test]
-async fn the_console_works_under_an_unknown_name_only_where_rebinding_gains_nothing() {
+async fn the_console_works_under_an_unknown_name_only_over_https() {
     let server = single(
         "console-name",
         &["--bcrypt-cost=4", "--host-whitelist=listed.example"],
@@ -88,7 +88,7 @@ async fn the_console_works_under_an_unknown_name_only_where_rebinding_gains_noth
     assert_eq!(send("GET /ui/main.js", &named).0, 200);
     let (status, why) = users(&named);
     assert_eq!(status, 403);
-    says(&why, &["--host-whitelist=lb.example`", "authentication", "HTTPS"]);
+    says(&why, &["--host-whitelist=lb.example`", "HTTPS"]);
     assert_eq!(
         users(&["Host: listed.example", "Origin: http://listed.example"]).0,
         200
@@ -106,12 +106,9 @@ async fn the_console_works_under_an_unknown_name_only_where_rebinding_gains_noth
     }
 
     enable_auth(&server.url()).await;
-    let token = format!("Authorization: {}", server.admin_login("root", "secret"));
-    assert_eq!(users(&[named[0], named[1], &token]).0, 200);
-    says(&users(&named).1, &["user name is empty"]);
-    assert_eq!(users(&["Origin: http://other.example", &token]).0, 403);
     assert_eq!(
-        send("POST /v3/lease/leases", &[named[0], named[1], &token]).0,
-        403
+        send("POST /admin/v1/login", &named).0,
+        403,
+        "a rebound page must not guess passwords"
     );
 }

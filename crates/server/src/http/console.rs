@@ -35,40 +35,33 @@ pub(super) fn routes(ctx: &Arc<Context>) -> Router {
     router.with_state(ctx.clone())
 }
 
-/// Decides on a request whose origin the general rules refuse. The console is usually reached under a name that the
-/// member does not know, such as that of a load balancer. It works there whenever DNS rebinding gains nothing.
-pub(super) async fn admit_page(ctx: &Context, request: &Parts, origin: &str) -> Result<(), Response> {
+/// The refusal of a request whose origin the general rules refuse, unless it is served anyway.
+/// The console is usually reached under a name that the member does not know, such as that of a load balancer. It
+/// works there over HTTPS, which DNS rebinding cannot imitate.
+pub(super) fn refuse_page(request: &Parts, origin: &str) -> Option<Response> {
     let path = request.uri.path();
     // The files hold no data. A page that can load them can explain why its calls are refused.
     if path.starts_with("/ui/") {
-        return Ok(());
+        return None;
     }
     if !path.starts_with(HTTP_PREFIX) {
-        return Err(refuse_origin(origin));
+        return Some(refuse_origin(origin));
     }
     if origins::is_same_https_origin(&request.headers) {
-        return Ok(());
+        return None;
     }
     let Some(name) = origins::same_origin_name(request) else {
-        return Err(refuse_origin(origin));
+        return Some(refuse_origin(origin));
     };
-    let refuse = |code: Code, message| {
-        let code = code as u8;
-        failed(&Failure { code, message })
-    };
-    match ctx.replica.identify(&Caller::default()).await {
-        // A rebound page has no credentials: the token is stored for the real origin, and a certificate names no user.
-        Ok(identity) if identity.auth_enabled => Ok(()),
-        Ok(_) => Err(refuse(
-            Code::PermissionDenied,
-            format!(
-                "This member does not know the name `{name}`, so it cannot rule out a cross-origin attack by DNS \
-                 rebinding. Start the members with `--host-whitelist={name}`, enable authentication, or open the \
-                 console over HTTPS or by IP address."
-            ),
-        )),
-        Err(error) => Err(refuse(Code::Unavailable, error.to_string())),
-    }
+    // Authentication does not make this safe: a rebound page could guess passwords.
+    Some(failed(&Failure {
+        code: Code::PermissionDenied as u8,
+        message: format!(
+            "This member does not know the name `{name}`, so it cannot rule out a cross-origin attack by DNS \
+             rebinding. Start the members with `--host-whitelist={name}`, or open the console over HTTPS or by IP \
+             address."
+        ),
+    }))
 }
 
 async fn file(request: Request) -> Response {
