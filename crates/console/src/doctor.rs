@@ -47,6 +47,7 @@ const CHECKS: &[(&str, Rule)] = &[
     }),
     ("peers", stability::peers),
     ("replication", |it, check| {
+        stability::joining(it, check);
         consensus::replication(&it.cluster, check)
     }),
     ("integrity", stability::integrity),

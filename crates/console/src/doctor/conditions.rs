@@ -109,6 +109,12 @@ const CONDITIONS: &[Condition] = &[
     (&["QuorateMemberBehind"], "replication", Warning, |it| {
         leader(it).raft.commit = 10_001
     }),
+    (
+        &["`has not caught up with the cluster`"],
+        "replication",
+        Warning,
+        |it| it.vitals.is_joining = true,
+    ),
     (&["state machine is stuck"], "replication", Critical, |it| {
         leader(it).apply_stalled_ms = 15_000
     }),
@@ -121,7 +127,7 @@ const CONDITIONS: &[Condition] = &[
         },
     ),
     (&["The `CORRUPT` alarm"], "integrity", Critical, |it| {
-        it.vitals.suspect = true
+        it.vitals.suspect = Some(true)
     }),
     (&["QuorateDiskStalls", "Disks stall"], "disk", Warning, |it| {
         leader(it).disk_stalls = 1

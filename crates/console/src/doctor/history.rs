@@ -28,6 +28,11 @@ pub(super) enum History {
         live: u64,
         history: u64,
     },
+    /// An earlier measurement, while a new one runs. Without it, a check that runs hourly would never see a result.
+    AtLeast {
+        live: u64,
+        history: u64,
+    },
     /// The reason.
     Unmeasured(String),
 }
@@ -65,7 +70,13 @@ pub(super) async fn measure(ctx: &Context, root: &Root, cluster: &Cluster, is_in
             live: total.live_bytes,
             history: total.history_bytes,
         },
-        Ok(None) => History::Unmeasured("it is still being measured".into()),
+        Ok(None) => match ctx.replica().earlier_total_usage(root).await {
+            Some(total) => History::AtLeast {
+                live: total.live_bytes,
+                history: total.history_bytes,
+            },
+            None => History::Unmeasured("it is still being measured".into()),
+        },
         Err(error) => History::Unmeasured(error.to_string()),
     }
 }
@@ -79,6 +90,11 @@ pub(super) fn history(evidence: &Evidence, check: &mut Check) {
     match &evidence.history {
         History::Small => {}
         History::Measured { live, history } => judge(cluster, *live, *history, check),
+        History::AtLeast { live, history } => {
+            judge(cluster, *live, *history, check);
+            let message = "The size of the history is from an earlier run, and is being measured again.";
+            check.add(Unknown, message, "Run the command again later.");
+        }
         History::Unmeasured(why) => {
             let fix = "Run the command again later, or measure it with `quorate du`.";
             check.add(

@@ -60,9 +60,11 @@ pub(super) fn restarts(evidence: &Evidence, check: &mut Check) {
 
 pub(super) fn integrity(evidence: &Evidence, check: &mut Check) {
     let known = check.inspect(evidence, |vitals| {
-        // A suspect member is reported even if its store is too busy to answer.
-        let corrupt_block = vitals.corrupt_block.or(vitals.suspect.then_some(false))?;
-        Some((corrupt_block, vitals.suspect))
+        // One kind of damage is reported even if the other could not be checked.
+        match (vitals.corrupt_block, vitals.suspect) {
+            (None | Some(false), None) | (None, Some(false)) => None,
+            (corrupt_block, suspect) => Some((corrupt_block == Some(true), suspect == Some(true))),
+        }
     });
     for (member, (corrupt_block, suspect)) in known {
         let name = &member.name;
@@ -109,4 +111,20 @@ pub(super) fn peers(evidence: &Evidence, check: &mut Check) {
         }
     }
     check.pass("No peer connection was rejected recently.");
+}
+
+/// A joining member can have a leader and little lag, and still serve no client.
+pub(super) fn joining(evidence: &Evidence, check: &mut Check) {
+    for member in &evidence.cluster.members {
+        if evidence
+            .vitals
+            .get(&member.id)
+            .is_some_and(|vitals| vitals.is_joining)
+        {
+            let message = format!("{} has never caught up, and serves no clients.", member.name);
+            let fix = "Wait for its first catch-up. If `quorate status` shows no progress, check its log and its \
+                       connection to the leader.";
+            check.add(Warning, message, fix);
+        }
+    }
 }

@@ -27,6 +27,7 @@ pub(super) struct Scene {
 fn healthy_vitals() -> Vitals {
     Vitals {
         corrupt_block: Some(false),
+        suspect: Some(false),
         recent: Some(Counts::default()),
         files: Some(OpenFiles {
             limit: 1000,
@@ -249,6 +250,18 @@ fn memory_and_open_files() {
     });
     let connections = [(680, Ok), (681, Warning), (849, Warning), (850, Critical)];
     expect_of_scene("files", &connections, |it, count| it.files().connections = count);
+}
+
+#[test]
+fn an_earlier_measurement_of_the_history_can_warn_but_not_pass() {
+    expect_of_scene(
+        "history",
+        &[(1, Unknown), (2_000_000_000, Warning)],
+        |it, history| {
+            it.history = History::AtLeast { live: 1, history };
+            report(&mut it.members, 1).store.auto_compaction = false;
+        },
+    );
 }
 
 #[test]

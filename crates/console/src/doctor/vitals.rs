@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use quorate_replica::events::Record;
-use quorate_replica::{Root, now_millis};
+use quorate_replica::{Lifecycle, Root, now_millis};
 use serde::{Deserialize, Serialize};
 
 use crate::peers::Question;
@@ -22,10 +22,12 @@ pub(crate) struct VitalsQuestion {}
 /// the silence of an older member does not read as zero.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Vitals {
+    /// Whether it has never caught up with the cluster.
+    pub is_joining: bool,
     /// Whether a read has hit a corrupt block of the present store file.
     pub corrupt_block: Option<bool>,
     /// Whether a CORRUPT alarm has named the member, and no comparison has cleared it since.
-    pub suspect: bool,
+    pub suspect: Option<bool>,
     /// The recent terms that began with an unplanned leader change.
     pub failovers: BTreeSet<u64>,
     /// The member's recent starts after a crash or a fatal error.
@@ -55,8 +57,9 @@ impl Question for VitalsQuestion {
         events.retain(|record| record.event.time <= now + EVENT_WINDOW_MS);
         let sampled = replica.vitals(root);
         Ok(Vitals {
+            is_joining: replica.lifecycle() == Lifecycle::Joining,
             corrupt_block,
-            suspect: suspect?,
+            suspect: suspect.ok(),
             failovers: events.iter().filter_map(Record::failover_term).collect(),
             crashes: events.iter().filter(|it| it.is_start_after_crash()).count() as u64,
             leaderless_ms: sampled.leaderless.as_millis() as u64,

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use quorate_admin::keys::{Usage, UsageRequest, UsageRow};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 
 use crate::{Caller, Error, Replica, Reporter, Root};
 
@@ -13,9 +13,13 @@ const REUSE_FACTOR: u32 = 100;
 /// A result that arrived too late for its caller is kept at least this long, so that the next call gets it.
 const LATE_REUSE: Duration = Duration::from_secs(300);
 
-/// The last measurement. The lock is held while a new one runs.
 #[derive(Debug, Default)]
-pub(super) struct LastMeasurement(Mutex<Option<Measurement>>);
+pub(super) struct LastMeasurement {
+    /// The lock is held while a new measurement runs.
+    current: Mutex<Option<Measurement>>,
+    /// A copy that can be read meanwhile.
+    earlier: watch::Sender<Option<Usage>>,
+}
 
 #[derive(Debug)]
 struct Measurement {
@@ -51,10 +55,24 @@ impl Replica {
         }
     }
 
+    /// The result of the last complete measurement, unless there was a compaction since. The history can only have
+    /// grown then.
+    pub async fn earlier_total_usage(&self, _root: &Root) -> Option<UsageRow> {
+        let compacted = self
+            .read_unchecked(true, |kv| kv.compacted_revision().max(0))
+            .await
+            .ok()?;
+        let earlier = self.store_status.operations.samples.history.earlier.borrow();
+        let earlier = earlier
+            .as_ref()
+            .filter(|usage| usage.compacted_revision == compacted)?;
+        Some(earlier.total.clone())
+    }
+
     async fn measure(&self, caller: &Caller, wait: Duration) -> Result<Option<UsageRow>, Error> {
         let asked = Instant::now();
-        let lock = self.store_status.operations.samples.history.0.lock();
-        let Ok(mut last) = tokio::time::timeout(wait, lock).await else {
+        let kept = &self.store_status.operations.samples.history;
+        let Ok(mut last) = tokio::time::timeout(wait, kept.current.lock()).await else {
             return Ok(None);
         };
         let revisions = self.read_unchecked(true, |kv| (kv.revision(), kv.compacted_revision().max(0)));
@@ -76,6 +94,7 @@ impl Replica {
             reuse = reuse.max(LATE_REUSE);
         }
         let (total, expires) = (usage.total.clone(), Instant::now() + reuse);
+        kept.earlier.send_replace(Some(usage.clone()));
         *last = Some(Measurement { usage, expires });
         Ok(Some(total))
     }
