@@ -32,6 +32,7 @@ mod runbooks;
 mod setups;
 mod snapshots;
 mod starting;
+mod survivor;
 mod tls;
 mod ui;
 mod users;

@@ -28,7 +28,7 @@ pub const IDENTITY: &str = "identity";
 /// The file that a running server has locked.
 pub const LOCK: &str = "LOCK";
 /// The files that a server may write into the node's directory, besides the segments of the log.
-const NODE_FILES: [&str; 26] = [
+const NODE_FILES: [&str; 27] = [
     LOCK,
     IDENTITY,
     "identity.new",
@@ -37,6 +37,7 @@ const NODE_FILES: [&str; 26] = [
     "events",
     "events.new",
     "incoming-snapshot",
+    "joining",
     "journal",
     "journal.old",
     "peers",

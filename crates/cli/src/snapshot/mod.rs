@@ -6,7 +6,7 @@ mod zookeeper;
 
 use std::path::Path;
 
-use quorate_backup::migrate::{DownloadError, Downloaded, download_snapshot};
+use quorate_backup::migrate::{DownloadError, Downloaded, download_snapshot_even_if_stale};
 use quorate_server::ServerConfig;
 use quorate_server::backup::{Bump, Restored, Snapshot, SnapshotError, Summary};
 
@@ -59,11 +59,19 @@ fn readable(path: &Path) -> String {
 async fn fetch(cluster: &Cluster, file: &Path) -> Result<Downloaded, Failure> {
     let mut progress = Progress::new();
     let mut show = |done, all| progress.show("saving", Some(Done { done, all }));
-    let saved = download_snapshot(cluster.client(), file, &mut show).await;
-    saved.map_err(|error| match error {
+    let saved = download_snapshot_even_if_stale(cluster.client(), file, &mut show).await;
+    drop(progress);
+    let (downloaded, is_stale) = saved.map_err(|error| match error {
         DownloadError::Request(error) => error.into(),
         error => Failure::refused(error.to_string()),
-    })
+    })?;
+    if is_stale {
+        eprintln!(
+            "quorate: warning: no leader confirmed this snapshot, so it may lack writes.\n\
+             If the majority is lost, `quorate recover` keeps this member's whole log."
+        );
+    }
+    Ok(downloaded)
 }
 
 /// Opens a snapshot for a restore. With `skip_checksum` a wrong checksum is no error, as in etcd, but a

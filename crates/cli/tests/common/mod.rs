@@ -164,12 +164,14 @@ impl Server {
         self.wait_until_led().await;
     }
 
-    /// Waits until the server answers and knows a leader.
+    /// Waits until the server answers, knows a leader and has the cluster's state.
     pub async fn wait_until_led(&mut self) {
         let what = format!("{} to know a leader", self.name);
         let deadline = Instant::now() + WAIT_LIMIT;
         loop {
-            if self.status().await.is_some_and(|status| status.leader != 0) {
+            let is_joining = |error: &String| error.contains("has not caught up");
+            let is_led = |status: StatusResponse| status.leader != 0 && !status.errors.iter().any(is_joining);
+            if self.status().await.is_some_and(is_led) {
                 return;
             }
             if let Some(status) = self.ended() {
