@@ -19,7 +19,7 @@ const ROUND: Millis = 30_000;
 /// The time of the entry `index`, which is the last of a piece or a snapshot.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Stamp {
-    /// The position of its run. `None` in the parent timeline.
+    /// The position of its run. `None` in an earlier timeline.
     pub run: Option<usize>,
     pub index: u64,
     pub time: Millis,

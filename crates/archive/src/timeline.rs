@@ -34,8 +34,8 @@ pub struct Timeline {
     pub(crate) runs: Vec<Run>,
     /// The pieces that a writer would continue, in order.
     pub(crate) chain: Vec<Piece>,
-    /// The last piece of the parent, if this timeline continues it after a gap.
-    pub(crate) before: Option<Piece>,
+    /// If this timeline continues others after a gap, their piece with the latest time and their last piece.
+    pub(crate) before: Vec<Piece>,
     pub(crate) gaps: Vec<Gap>,
     damaged: Vec<String>,
     /// The last piece is damaged, and was left out of the runs.
@@ -138,15 +138,21 @@ async fn read_once(store: &impl Store, scope: Scope) -> Result<Vec<Timeline>, Er
         let id = ancestors.take(pending.len()).last().unwrap_or(first);
         let (manifest, damaged) = pending.remove(&id).expect("it is pending");
         let parent = manifest.as_ref().and_then(|manifest| manifest.parent.as_ref());
-        let before = parent
-            .filter(|parent| parent.cause() == Cause::Gap)
-            .and_then(|parent| {
-                all.iter()
-                    .find(|it| it.id == parent.timeline)?
-                    .chain
-                    .last()
-                    .copied()
-            });
+        let parent = parent.filter(|parent| parent.cause() == Cause::Gap);
+        let parent = parent.and_then(|parent| all.iter().find(|it| it.id == parent.timeline));
+        let earlier = || {
+            parent
+                .into_iter()
+                .flat_map(|it| it.before.iter().chain(&it.chain))
+                .copied()
+        };
+        let mut before = Vec::from_iter(
+            earlier()
+                .max_by_key(|it| it.time)
+                .into_iter()
+                .chain(earlier().next_back()),
+        );
+        before.dedup();
         let mut timeline = Timeline {
             id,
             manifest,
