@@ -229,7 +229,7 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
         let partition = Partition::of_this_process();
         let transport = transport(&settings, &peer_tls, partition.as_ref())?;
         if !returns && !settings.joins && values.is_true("refuse-empty-start") {
-            empty_start::check(&settings, values.get("backup-to"), transport.clone()).await?;
+            empty_start::check(&settings, values, transport.clone()).await?;
         }
         let joined = match owner {
             // As in etcd, a member that was started before continues, whatever the flag says.
@@ -326,26 +326,28 @@ fn peer_addresses(member: &settings::Member) -> Vec<String> {
     urls.map(|url| peer_address(&url.to_string())).collect()
 }
 
+/// Asks some members for this member's id and the cluster's members.
+async fn ask_members(
+    others: &[String],
+    own: &[String],
+    transport: Option<Arc<dyn Transport>>,
+) -> Result<Joined, JoinError> {
+    match transport {
+        Some(transport) => quorate::join_over(transport, others, own).await,
+        None => quorate::join(others, own).await,
+    }
+}
+
 fn own_addresses(settings: &Settings) -> Vec<String> {
     let own = settings.members.get(&settings.id);
     own.map(peer_addresses).unwrap_or_default()
 }
 
-/// Asks the members named by the flags for this member's id and the cluster's members.
-async fn ask_members(
-    settings: &Settings,
-    transport: Option<Arc<dyn Transport>>,
-) -> Result<Joined, JoinError> {
+/// Joins through the members named by the flags.
+async fn join(settings: &Settings, transport: Option<Arc<dyn Transport>>) -> Result<Joined, Failure> {
     let own = own_addresses(settings);
     let others: Vec<String> = settings.members.values().flat_map(peer_addresses).collect();
-    match transport {
-        Some(transport) => quorate::join_over(transport, &others, &own).await,
-        None => quorate::join(&others, &own).await,
-    }
-}
-
-async fn join(settings: &Settings, transport: Option<Arc<dyn Transport>>) -> Result<Joined, Failure> {
-    let (own, joined) = (own_addresses(settings), ask_members(settings, transport).await);
+    let joined = ask_members(&others, &own, transport).await;
     let joined = joined.map_err(|error| {
         let how = match error {
             JoinError::NotMember { .. } => format!(

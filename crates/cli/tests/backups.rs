@@ -233,6 +233,10 @@ async fn a_late_initial_member_starts_and_one_with_another_directory_reports_it(
             .then_some(())
     };
     wait_for("a backup", has_backup).await;
+    cluster.servers[1].kill();
+    let (_, log) = run_to_end(cluster.servers[2].flags()).await;
+    says(&log, &["refusing to start empty", "start them first"]);
+    cluster.servers[1].start_and_serve().await;
     let late = &mut cluster.servers[2];
     late.start_and_serve().await;
 

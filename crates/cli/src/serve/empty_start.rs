@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use quorate::{JoinError, Transport};
 use quorate_server::backup::archive::{BackupOptions, redact, timelines_of_cluster};
+use tokio::task::JoinSet;
 
-use super::ask_members;
+use super::{ask_members, own_addresses, peer_addresses};
 use crate::client::Failure;
+use crate::flags::Values;
 use crate::output::shell_word;
 use crate::settings::Settings;
 
@@ -36,10 +38,10 @@ enum Refusal {
     Unchecked(String),
 }
 
-/// Checks that an initial member without data may start. `location` is the value of `--backup-to`.
+/// Checks that an initial member without data may start.
 pub(super) async fn check(
     settings: &Settings,
-    location: &str,
+    values: &Values,
     transport: Option<Arc<dyn Transport>>,
 ) -> Result<(), Failure> {
     let Some(backup) = &settings.backup else {
@@ -48,18 +50,30 @@ pub(super) async fn check(
     let refusal = match latest_timeline(backup, settings.cluster_id).await {
         Ok(None) => return Ok(()),
         Ok(Some(timeline)) => Refusal::Saved {
-            dir: settings.data_dir.display().to_string(),
-            location: shell_word(&redact(location)).to_string(),
+            dir: values.get("data-dir").to_owned(),
+            location: shell_word(&redact(values.get("backup-to"))).to_string(),
             timeline,
         },
         Err(refusal) => refusal,
     };
     // If the cluster is running, this is a late initial member, or one whose peers will reject it for having
     // lost its data. They are asked after the backup, which they may have begun a moment ago.
-    match ask_members(settings, transport).await {
-        Err(JoinError::Votes(id)) if id == settings.id => Ok(()),
-        _ => Err(Failure::refused(refusal.to_string())),
+    if is_majority_running(settings, transport).await {
+        return Ok(());
     }
+    Err(Failure::refused(refusal.to_string()))
+}
+
+/// Fewer members prove nothing: they may be empty too, and wait for this one to bootstrap the cluster.
+async fn is_majority_running(settings: &Settings, transport: Option<Arc<dyn Transport>>) -> bool {
+    let mut asking = JoinSet::new();
+    for (_, member) in settings.members.iter().filter(|(id, _)| **id != settings.id) {
+        let (other, own, transport) = (peer_addresses(member), own_addresses(settings), transport.clone());
+        asking.spawn(async move { ask_members(&other, &own, transport).await });
+    }
+    let answers = asking.join_all().await;
+    let lists_this_member = |answer: &&_| **answer == Err(JoinError::Votes(settings.id));
+    answers.iter().filter(lists_this_member).count() > settings.members.len() / 2
 }
 
 async fn latest_timeline(backup: &BackupOptions, cluster: u64) -> Result<Option<u64>, Refusal> {
