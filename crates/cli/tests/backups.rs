@@ -134,6 +134,21 @@ async fn wait_for_metric(server: &Server, name: &str, holds: impl Fn(f64) -> boo
     .await;
 }
 
+async fn wait_for_finding(server: &Server, severity: &str, part: &str) {
+    wait_for(part, async || {
+        let diagnosis = server.admin_as(None, "doctor", &serde_json::json!({})).ok()?;
+        let is_wanted = |it: &serde_json::Value| {
+            it["severity"] == severity && it["message"].as_str().is_some_and(|text| text.contains(part))
+        };
+        diagnosis["findings"]
+            .as_array()?
+            .iter()
+            .any(is_wanted)
+            .then_some(())
+    })
+    .await;
+}
+
 /// Waits until the server leads and has a restorable timeline.
 async fn wait_for_backup(server: &Server) {
     wait_for_metric(server, "quorate_backup_seconds_behind", |seconds| seconds < 15.0).await;
@@ -194,6 +209,7 @@ async fn a_member_that_has_lost_its_volume_reports_it_or_refuses_to_start() {
         server.start();
         wait_for_metric(&server, "quorate_backup_empty_start", |value| value == 1.0).await;
         wait_for_backup(&server).await;
+        wait_for_finding(&server, "critical", "started empty").await;
         server.kill();
     }
     says(&server.log_text(), &["this cluster started empty"]);
@@ -250,4 +266,5 @@ async fn a_late_initial_member_starts_and_one_with_another_directory_reports_it(
             .then_some(())
     })
     .await;
+    wait_for_finding(late, "warning", "n3 could not use the backup").await;
 }

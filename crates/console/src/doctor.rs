@@ -59,7 +59,10 @@ const CHECKS: &[(&str, Rule)] = &[
     ("files", clients::files),
     ("space", |it, check| storage::space(&it.cluster, check)),
     ("history", history::history),
-    ("backup", |it, check| storage::backup(&it.cluster, check)),
+    ("backup", |it, check| {
+        storage::empty_start(it.vitals.values().find_map(|it| it.abandoned_timeline), check);
+        storage::backup(&it.cluster, check);
+    }),
     ("certificates", |it, check| {
         upkeep::certificates(&it.cluster, check)
     }),

@@ -164,6 +164,7 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
     let max_connections = max_connections(raise_descriptor_limit());
 
     let backup = config.backup.clone().map(Backup::new);
+    let backup = backup.map(|backup| backup.with_bootstrap_cluster(config.cluster));
     let mut node = config.node_config();
     node.peer_runtime = runtimes.for_peers();
     let mut options = config.replica_options();

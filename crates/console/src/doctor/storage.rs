@@ -121,6 +121,20 @@ pub(super) fn history(cluster: &Cluster, check: &mut Check) {
     }
 }
 
+/// `abandoned` is the latest timeline that the cluster's ID had before the cluster started empty.
+pub(super) fn empty_start(abandoned: Option<u64>, check: &mut Check) {
+    if let Some(timeline) = abandoned {
+        let message = format!(
+            "This cluster started empty, but its backup has earlier data in timeline {timeline:016x}."
+        );
+        let fix = format!(
+            "Stop all members and run `quorate restore --from LOCATION --backup {timeline:016x}`. To keep the \
+             cluster as it is, delete that timeline with `quorate backup prune`, or move it out of the archive."
+        );
+        check.add(Critical, message, fix);
+    }
+}
+
 pub(super) fn backup(cluster: &Cluster, check: &mut Check) {
     let configured = || reports(cluster).filter_map(|(member, it)| Some((member, it, it.backup.as_ref()?)));
     if configured().next().is_none() {
@@ -135,6 +149,13 @@ pub(super) fn backup(cluster: &Cluster, check: &mut Check) {
     }
     let writers = configured().filter(|(_, _, backup)| backup.writing);
     if let Some((member, report, backup)) = writers.max_by_key(|(_, report, _)| report.raft.term) {
+        for (other, _, backup) in configured().filter(|(_, _, backup)| !backup.writing) {
+            if let Some(error) = &backup.error {
+                let message = format!("{} could not use the backup: {error}", other.name);
+                let fix = "Give all members the same `--backup-to`, and check that it is mounted on each.";
+                check.add(Warning, message, fix);
+            }
+        }
         return written_backup(&member.name, report.time, backup, check);
     }
     let leader = cluster.leader.filter(|_| cluster.has_quorum);

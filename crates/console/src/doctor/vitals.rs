@@ -38,6 +38,8 @@ pub(crate) struct Vitals {
     pub memory_wait_ms: u64,
     pub recent: Option<Counts>,
     pub files: Option<OpenFiles>,
+    /// The backup timeline with the data that the cluster had before it started empty, if the member knows one.
+    pub abandoned_timeline: Option<u64>,
 }
 
 impl Question for VitalsQuestion {
@@ -66,6 +68,7 @@ impl Question for VitalsQuestion {
             memory_wait_ms: sampled.memory_wait.as_millis() as u64,
             recent: console.environment.recent_counts(),
             files: files.ok().flatten(),
+            abandoned_timeline: console.environment.backup().and_then(|it| it.health().abandoned),
         })
     }
 }
