@@ -4,7 +4,7 @@
 #   docker compose --file packaging/container/compose.yaml exec n1 quorate put greeting hello
 x-member: &member
   image: quorate
-  # A member that must not run again (exit code 5) is started in vain, which harms nobody.
+  # Docker also restarts a member after exit code 5. If its data was deleted, it then starts without it.
   restart: unless-stopped
   environment:
     ETCD_INITIAL_CLUSTER: n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380

@@ -230,6 +230,21 @@ async fn a_node_whose_log_is_deleted_stops() {
 }
 
 #[tokio::test]
+async fn a_write_that_fails_in_a_deleted_directory_is_reported_as_lost_data() {
+    let parent = TempDir::new();
+    let dir = parent.path().join("data");
+    let (node, running) = start(alone(&dir), Sum::open).await.unwrap();
+    within(node.propose(add(1))).await.unwrap();
+    until(|| std::fs::remove_dir_all(&dir).is_ok()).await;
+    let _ = within(node.checkpoint()).await;
+    let fatal = fate(running).await;
+    assert!(
+        matches!(&fatal, Fatal::Refused(why) if why.contains("was deleted")),
+        "{fatal}"
+    );
+}
+
+#[tokio::test]
 async fn a_dropped_proposal_does_no_harm() {
     let dir = TempDir::new();
     let (node, _running) = start(alone(dir.path()), Sum::open).await.unwrap();

@@ -68,7 +68,8 @@ impl WatchedDisk {
         Ok(Watch { _stop })
     }
 
-    fn find_loss(&self) -> Option<PathBuf> {
+    /// The directory or file that is gone, if any.
+    pub(crate) fn find_loss(&self) -> Option<PathBuf> {
         if is_lost(&self.path, Some(self.disk.handle())) {
             return Some(self.path.clone());
         }
@@ -125,7 +126,8 @@ impl Disk for WatchedDisk {
         let moved = self.files().remove(from);
         self.files().remove(to);
         self.disk.rename(from, to)?;
-        self.files().insert(to.to_owned(), moved.unwrap_or_default());
+        let file = moved.as_deref().cloned().unwrap_or_default();
+        self.files().insert(to.to_owned(), Arc::new(file));
         Ok(())
     }
 
@@ -191,5 +193,29 @@ mod tests {
         assert_eq!(loss_after(|_, disk| disk.remove(SEGMENT)), None);
         assert_eq!(loss_after(|_, disk| disk.rename("journal", "store")), None);
         assert_eq!(loss_after(|_, disk| disk.rename(SEGMENT, "wal-prepare")), None);
+    }
+
+    #[test]
+    fn the_nodes_own_changes_during_a_check_are_no_loss() {
+        let dir = TempDir::new();
+        let disk = WatchedDisk::new(DirDisk::open(dir.path()).unwrap());
+        // These are checked before the store, which widens the window for a change.
+        for name in ["checkpoint", "identity"] {
+            disk.open(name, true).unwrap();
+        }
+        std::thread::scope(|scope| {
+            let changes = scope.spawn(|| {
+                for _ in 0..2000 {
+                    let _open = disk.open("store.new", true).unwrap();
+                    disk.rename("store.new", "store").unwrap();
+                    disk.rename("store", SEGMENT).unwrap();
+                    disk.rename(SEGMENT, "store").unwrap();
+                    disk.remove("store").unwrap();
+                }
+            });
+            while !changes.is_finished() {
+                assert_eq!(disk.find_loss(), None);
+            }
+        });
     }
 }

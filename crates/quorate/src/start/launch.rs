@@ -1,9 +1,10 @@
 //! The second half of a start: connections, threads and the driver of group 0. It also ends them all, in order,
 //! when that driver has ended.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quorate_base::StateMachine;
 use quorate_node::Node;
@@ -18,7 +19,7 @@ use super::founders::{Founders, note_service};
 use super::{Running, Site, watched_transport};
 use crate::config::Config;
 use crate::data_dir::refused;
-use crate::data_dir::watch::Watch;
+use crate::data_dir::watch::{Watch, WatchedDisk};
 use crate::error::{Fatal, StartError};
 use crate::group::driver::{Attachment, DirectoryGuard, Driver, Machine, Parts, Root};
 use crate::group::handle::{Ending, Shared};
@@ -85,6 +86,7 @@ impl Site {
             lock,
             executor,
             own_executor,
+            watched,
             ..
         } = self;
         let shutdown_timeout = config.shutdown_timeout();
@@ -103,6 +105,11 @@ impl Site {
             // This logs the result at once, since the rest may take long.
             let mut result = driver_result(task.join_next().await.expect("the driver was spawned"));
             drop(watch);
+            if let Some(loss) = loss_behind(&result, watched, shutdown_timeout).await {
+                tracing::error!(fatal = %loss, "the failure was caused by lost data");
+                data_is_lost.store(true, Ordering::Release);
+                result = Err(loss);
+            }
             let released = async {
                 // The driver's end has closed the threads' queues. The threads finish their work and release the
                 // directory.
@@ -156,11 +163,7 @@ impl Site {
         let watch = self.watched.clone().map(|disk| {
             disk.watch(move |lost| {
                 is_lost.store(true, Ordering::Release);
-                reports(Report::Failed(Fatal::Refused(format!(
-                    "{} was deleted, moved or replaced while the node was running. Put it back, replace \
-                     this member, or restore a backup",
-                    lost.display()
-                ))));
+                reports(Report::Failed(data_loss(&lost)));
             })
         });
         let failed = StartError::io("start the thread that watches the data directory");
@@ -284,4 +287,30 @@ fn driver_result(driver: Result<Result<(), Fatal>, JoinError>) -> Result<(), Fat
         Err(fatal) => tracing::error!(%fatal, "stopped"),
     }
     result
+}
+
+fn data_loss(lost: &Path) -> Fatal {
+    Fatal::Refused(format!(
+        "{} was deleted, moved or replaced while the node was running. Put it back, replace this member, or \
+         restore a backup",
+        lost.display()
+    ))
+}
+
+/// The loss of data that explains a disk error. A write can fail before the watch's next check.
+async fn loss_behind(
+    result: &Result<(), Fatal>,
+    disk: Option<Arc<WatchedDisk>>,
+    limit: Duration,
+) -> Option<Fatal> {
+    let (
+        Err(Fatal::Log(_) | Fatal::Stage(_) | Fatal::Peers(_) | Fatal::Machine(_) | Fatal::Node(_)),
+        Some(disk),
+    ) = (result, disk)
+    else {
+        return None;
+    };
+    // The disk may be stalled.
+    let check = tokio::time::timeout(limit, tokio::task::spawn_blocking(move || disk.find_loss()));
+    check.await.ok()?.ok()?.as_deref().map(data_loss)
 }
