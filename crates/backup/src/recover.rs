@@ -5,9 +5,9 @@
 use std::io;
 use std::path::Path;
 
-use quorate::StateMachine;
 use quorate::recover::{RecoverError, Recovered, recover_and_amend};
-use quorate_kv::{Kv, Options};
+use quorate::{StartError, StateMachine};
+use quorate_kv::{Alarm, AlarmAction, Command, Kv, Options};
 
 use crate::Bump;
 use crate::import::MAX_REVISION;
@@ -17,20 +17,37 @@ use crate::replay::Replay;
 /// after the member's whole log. Also returns the new revision.
 ///
 /// # Errors
-/// See [`recover_and_amend`].
+/// As [`recover_and_amend`], and if the revision would become too large.
 pub fn recover_with_bump(dir: &Path, cluster: u64, bump: Bump) -> Result<(Recovered, i64), RecoverError> {
     let mut revision = 0;
-    let open = |disk| Kv::open(disk, Options::default());
+    let mut is_too_large = false;
+    // This runs before anything changes. The rest of the log cannot use up the room above the maximum.
+    let open = |disk| {
+        let kv = Kv::open(disk, Options::default())?;
+        is_too_large = kv.revision() >= MAX_REVISION - bump.revisions;
+        if is_too_large {
+            return Err(io::ErrorKind::InvalidInput.into());
+        }
+        Ok(kv)
+    };
     let recovered = recover_and_amend(dir, cluster, open, |kv| {
         let mut store = Replay(kv);
-        if store.revision() > MAX_REVISION - bump.revisions {
-            let why = "the revision would become too large: choose a smaller amount";
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
-        }
+        // Ending sessions clears the alarms. Unlike in a restore, the member that they concern lives on.
+        let alarms = store.0.alarms();
         store.bump(bump)?;
+        for Alarm { member, kind } in alarms {
+            let (action, kind) = (AlarmAction::Activate, Some(kind));
+            store
+                .apply_next(&Command::Alarm { action, member, kind }, None)?
+                .map_err(io::Error::other)?;
+        }
         store.flush()?;
         revision = store.revision();
         Ok(store.0.applied())
-    })?;
-    Ok((recovered, revision))
+    });
+    if is_too_large {
+        let why = "the revision would become too large: choose a smaller amount";
+        return Err(StartError::Config(why.into()).into());
+    }
+    Ok((recovered?, revision))
 }

@@ -33,6 +33,7 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
         recover_with_bump(dir, confirmed, bump).map(|(recovered, revision)| (recovered, Some(revision)))
     };
     let (recovered, raised_to) = recovered.map_err(|error| failed(dir, &error))?;
+    let raised_to = raised_to.filter(|_| bump.revisions > 0);
     output::print(done(&recovered, raised_to).as_bytes());
     Ok(())
 }
@@ -96,7 +97,7 @@ fn shown(dir: &Path, remains: &Remains, revision: i64) -> String {
 }
 
 fn planned_bump(bump: Bump) -> String {
-    if bump == Bump::default() {
+    if bump.revisions == 0 {
         return "\nWarning: the new cluster will reuse the revisions of lost writes, so a client\n\
                 that resumes a watch can miss changes without an error. To prevent that, add\n  \
                 --bump-revision 1000000000 --mark-compacted\n\n"

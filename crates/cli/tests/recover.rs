@@ -8,9 +8,13 @@ use std::fs;
 use common::load::{Load, all_keys, check_order, check_stores};
 use common::{Cluster, Server, add_member, free_port, quorate, quorate_ok, quorate_until_ok, wait_for};
 use futures_util::StreamExt;
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
+use quorate_proto::etcdserverpb::{
+    AlarmRequest, AlarmType, ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse,
+};
 
 fn text(output: &std::process::Output) -> (Option<i32>, String) {
     let all = [&output.stdout[..], &output.stderr].concat();
@@ -174,13 +178,15 @@ async fn a_raised_revision_tells_a_resumed_watcher_that_writes_were_lost() {
         &old_cluster,
         "--mark-compacted",
     ];
+    let identity = || fs::read(format!("{dir}/identity")).expect("an identity");
+    let before = identity();
     let too_much = format!("--bump-revision={}", (1_i64 << 62) - 1);
     common::ends(
         &quorate(&[&recover[..], &[&too_much]].concat(), None),
         1,
         &["too large"],
     );
-    common::refuses(cluster.servers[0].flags(), 1, &["run the recovery again"]).await;
+    assert_eq!(identity(), before);
     let said = quorate_ok(&[&recover[..], &["--bump-revision=1000"]].concat());
 
     cluster.servers[0].start_and_serve().await;
@@ -205,4 +211,40 @@ async fn a_raised_revision_tells_a_resumed_watcher_that_writes_were_lost() {
     newcomer.start_and_serve().await;
     assert_eq!(all_keys(&newcomer).await, all_keys(survivor).await);
     assert_eq!(resume_watch(&newcomer, seen).await.compact_revision, raised);
+}
+
+#[tokio::test]
+async fn ending_sessions_keeps_the_survivors_alarm_and_a_bump_of_zero_warns() {
+    let consul = format!("127.0.0.1:{}", free_port());
+    let mut server = common::single(
+        "recover-alarm",
+        &[&format!("--listen-consul-urls=http://{consul}")],
+    )
+    .await;
+    let put = async || (common::admin::http(&consul, "PUT /v1/kv/a", &[], "b").0 == 200).then_some(());
+    wait_for("a Consul key", put).await;
+    let ids = header(&server).await;
+    let raise = AlarmRequest {
+        action: AlarmAction::Activate.into(),
+        member_id: ids.member_id,
+        alarm: AlarmType::Corrupt.into(),
+    };
+    let channel = wait_for("a connection", async || server.try_channel().await).await;
+    MaintenanceClient::new(channel)
+        .alarm(raise)
+        .await
+        .expect("an alarm");
+    server.kill();
+
+    let said = quorate_ok(&[
+        "recover",
+        &format!("--data-dir={}", server.data_dir.display()),
+        &format!("--confirm={:x}", ids.cluster_id),
+        "--bump-revision=0",
+        "--mark-compacted",
+    ]);
+    common::says(&said, &["will reuse the revisions", "was not raised"]);
+    server.start_and_serve().await;
+    let alarms = quorate_until_ok(&["alarm", "list", "--endpoints", &server.url()]).await;
+    common::says(&alarms, &["CORRUPT"]);
 }
