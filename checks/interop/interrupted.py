@@ -13,6 +13,7 @@ import os
 import random
 import re
 import shutil
+import signal
 import subprocess
 import tempfile
 import time
@@ -91,7 +92,10 @@ class Interrupted:
             shutil.rmtree(dir, ignore_errors=True)
             first = subprocess.run(["strace", "-f", *fault, "-o", trace, *command], capture_output=True, text=True, timeout=PATIENCE)
             with open(trace) as lines:
-                hit = "INJECTED" in lines.read() or first.returncode != 0
+                # A handler of the signal exits with 128 plus its number.
+                hit = "INJECTED" in lines.read() or any(first.returncode in (-number, 128 + number) for number in (signal.SIGKILL, signal.SIGTERM))
+            if first.returncode != 0 and not hit:
+                self.failures.append(f"{where}: ended with {first.returncode} without a fault, {first.stderr.strip()}")
             self.check_refused(where, dir)
             if hit and "ENOSPC" in where and (first.returncode == 0 or not re.search("full|space", first.stderr)):
                 self.failures.append(f"{where}: ended with {first.returncode}, {first.stderr.strip()}")
@@ -201,7 +205,7 @@ class Moves:
             self.every.failures.append(f"{where}: the same command again: {failure}")
         else:
             self.every.passed += 1
-        return bool(first)
+        return bool(re.search("full|space", first)) if "ENOSPC" in where else first.startswith(f"it has ended with -{signal.SIGKILL:d}:")
 
 
 def main() -> None:

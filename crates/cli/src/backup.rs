@@ -190,6 +190,7 @@ fn describe_proof(proof: &Proof) -> String {
 
 /// `quorate restore`
 pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
+    crate::data_dir::pending::mark(&args.member.data_dir())?;
     if args.moment.at.is_none() && config_of(&args.member)?.members.len() > 1 {
         return Err(Failure::usage(
             "--at is required for a multi-member cluster, so that all members restore the same state \

@@ -116,6 +116,13 @@ pub enum DataDirError {
     Occupied(PathBuf),
     #[error("cannot create a cluster in {}: the directory is not empty", .0.display())]
     NotEmpty(PathBuf),
+    #[error(
+        "cannot create a cluster in {}: the directory is not empty. Move its files away and run this command \
+         again. Until then, {} keeps servers from starting empty there; delete that file if the path was wrong",
+        dir.display(),
+        marker.display()
+    )]
+    NotEmptyAndMarked { dir: PathBuf, marker: PathBuf },
 }
 
 impl DataDirError {
@@ -197,8 +204,14 @@ pub fn check_restore(dir: &Path) -> Result<(), DataDirError> {
         Layout::Flat | Layout::Nested if quorate::is_unfinished(&layout.node_dir(dir, Program::Quorate)?) => {
             Ok(())
         }
-        Layout::Empty if foreign::entries(dir, layout)?.is_empty() => Ok(()),
-        Layout::Empty | Layout::Etcd => Err(DataDirError::NotEmpty(dir.to_owned())),
+        Layout::Empty if quorate::pending::accepts(dir, &foreign::entries(dir, layout)?) => Ok(()),
+        Layout::Empty | Layout::Etcd => {
+            let dir = dir.to_owned();
+            Err(match pending::marker(&dir)? {
+                Some(marker) => DataDirError::NotEmptyAndMarked { dir, marker },
+                None => DataDirError::NotEmpty(dir),
+            })
+        }
         _ => Err(DataDirError::Occupied(dir.to_owned())),
     }
 }

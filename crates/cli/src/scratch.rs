@@ -24,10 +24,8 @@ struct Held {
 }
 
 impl Scratch {
-    /// Makes it in the data directory that a restore is about to fill, after marking that directory and
-    /// checking that the restore may.
+    /// Makes it in the data directory that a restore is about to fill, after checking that it may.
     pub fn in_data_dir(dir: &Path) -> Result<Scratch, Failure> {
-        data_dir::pending::mark(dir)?;
         data_dir::check_restore(dir)?;
         let scratch = Scratch::in_directory(dir)?;
         remove_leftovers(dir);

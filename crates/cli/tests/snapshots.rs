@@ -208,6 +208,47 @@ pub fn assert_only_marked(dir: &Path) {
     assert_eq!(names, [".quorate-restore-pending"]);
 }
 
+fn without_data_dir(server: &Server) -> Vec<String> {
+    let flags = server
+        .flags()
+        .iter()
+        .filter(|flag| !flag.starts_with("--data-dir"));
+    flags.cloned().collect()
+}
+
+/// The log of a server that must refuse to start.
+async fn refusal_of(command: Command, log_dir: &Path) -> String {
+    let mut server = Server::single(log_dir, &[]);
+    let earlier = server.log_text().len();
+    server.start_by(command);
+    assert_eq!(server.wait_for_end().await.code(), Some(1));
+    server.log_text().split_off(earlier)
+}
+
+#[tokio::test]
+async fn a_joining_member_ignores_an_old_restore() {
+    let cluster = Cluster::start("join-beside-restore", 1, &[]).await;
+    let url = cluster.servers[0].url();
+    let mut newcomer = cluster.newcomer("n2");
+    let volume = newcomer.data_dir.clone();
+    let file = volume.with_extension("db").display().to_string();
+    quorate_ok(&["snapshot", "save", &file, "--endpoints", &url]);
+    quorate_ok(&[
+        "snapshot",
+        "restore",
+        &file,
+        &format!("--data-dir={}", volume.display()),
+    ]);
+    quorate_ok(&["put", "a", "later", "--endpoints", &url]);
+
+    add_member("n2", &newcomer.peer_url(), &url).await;
+    let mut serve = common::serve_command(&without_data_dir(&newcomer));
+    serve.current_dir(&volume);
+    newcomer.start_by(serve);
+    newcomer.wait_until_led().await;
+    assert_eq!(all_keys(&newcomer).await["a"].value, "later");
+}
+
 #[tokio::test]
 async fn no_server_starts_after_a_failed_restore_until_one_succeeds() {
     let dir = common::fresh_dir("failed-restore");
@@ -222,11 +263,15 @@ async fn no_server_starts_after_a_failed_restore_until_one_succeeds() {
         restore(&file, &server),
         format!("127.0.0.1:{}", common::free_port()),
     );
-    let member = &restore[3..];
+    let (member, data_dir) = (&restore[3..], server.data_dir.display().to_string());
     let flags: Vec<&str> = server.flags().iter().map(String::as_str).collect();
     for (command, flags) in [
         (&["snapshot", "restore", &absent][..], member),
         (&["restore", "--from", &absent], member),
+        (
+            &["restore", "--from", &absent, "--initial-cluster=mistyped"],
+            &["--data-dir", &data_dir],
+        ),
         (&["import", "--from-etcd", &absent], member),
         (&["import", "--from-zookeeper", &absent], member),
         (&["migrate", "--from", &closed, "--"], &flags),
@@ -241,8 +286,39 @@ async fn no_server_starts_after_a_failed_restore_until_one_succeeds() {
         .await;
     }
 
+    // A file that was there before the first attempt is refused, however often it is repeated.
+    let copy = server.data_dir.join("backup.db");
+    fs::remove_file(server.data_dir.join(".quorate-restore-pending")).expect("removed");
+    fs::copy(&file, &copy).expect("copied");
+    for _ in 0..2 {
+        common::ends(
+            &quorate(&restore, None),
+            1,
+            &["not empty", ".quorate-restore-pending"],
+        );
+    }
+    for default in [&[][..], &["--data-dir=quorate.data".to_owned()]] {
+        let mut serve = common::serve_command(&[&without_data_dir(&server), default].concat());
+        serve.current_dir(&server.data_dir);
+        common::says(
+            &refusal_of(serve, dir.path()).await,
+            &["./.quorate-restore-pending"],
+        );
+    }
+
+    // One that is added later is kept, unless the restore needs its name.
+    fs::remove_file(&copy).expect("removed");
+    assert!(
+        !quorate(&[&["snapshot", "restore", &absent], member].concat(), None)
+            .status
+            .success()
+    );
+    let store = server.data_dir.join("store");
+    fs::copy(&file, &store).expect("copied");
+    common::ends(&quorate(&restore, None), 1, &["not empty"]);
+    fs::rename(&store, &copy).expect("renamed");
     quorate_ok(&restore);
-    assert!(!server.data_dir.join(".quorate-restore-pending").exists());
+    assert!(copy.exists() && !server.data_dir.join(".quorate-restore-pending").exists());
     // The server's directory is in the volume, and the restore went to the volume itself.
     let inside = [format!(
         "--data-dir={}",

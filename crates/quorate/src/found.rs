@@ -16,8 +16,10 @@ use crate::data_dir::foreign::foreign;
 use crate::data_dir::identity::{Claim, Identity};
 use crate::error::StartError;
 use crate::opened::{addresses, founding, random};
+use crate::pending;
 use crate::start::{identity_in, open_directory};
 use created::RecordingDisk;
+pub(crate) use created::is_restore_file;
 
 /// This file marks a directory that [`found`] has not completed.
 const UNFINISHED: &str = "quorate-unfinished";
@@ -62,7 +64,7 @@ pub(crate) fn check_complete(disk: &dyn Disk, dir: &Path) -> Result<(), StartErr
 /// those that it wrote by other means.
 ///
 /// # Errors
-/// If the directory is in use or not empty, or cannot be written.
+/// If the directory is in use or not empty (see [`pending::accepts`]), or cannot be written.
 pub fn found(
     mut config: Config,
     fill: impl FnOnce(Arc<dyn Disk>, LogId) -> io::Result<(LogId, u64)>,
@@ -75,7 +77,7 @@ pub fn found(
     let used =
         |what: &str| cannot("bootstrap a cluster in")(io::Error::new(io::ErrorKind::AlreadyExists, what));
     // This comes before the lock, which would leave its file in a directory of another program.
-    if !is_unfinished(&dir) && !foreign(&dir).map_err(cannot("read"))?.is_empty() {
+    if !is_unfinished(&dir) && !pending::accepts(&dir, &foreign(&dir).map_err(cannot("read"))?) {
         return Err(used("it is not empty"));
     }
     let (disk, _lock) = open_directory(&dir)?;

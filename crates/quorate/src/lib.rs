@@ -80,6 +80,7 @@ mod host;
 mod join;
 mod metrics;
 mod opened;
+pub mod pending;
 mod prometheus;
 pub mod recover;
 mod start;

@@ -20,15 +20,16 @@ pub enum Elsewhere {
 
 /// Looks in the working directory `base`, and in the default directory of a restore for the member `name`.
 pub fn find_elsewhere(base: &Path, default: &str, name: &str) -> Option<Elsewhere> {
-    let is_used = |dir: &str| {
-        let dir = base.join(dir);
-        match Layout::of(&dir) {
-            Ok(Layout::Empty) => pending::evidence(&dir).is_ok_and(|found| found.is_some()),
-            // Other programs have files named `identity`, too.
-            Ok(Layout::Flat) => dir.join("boots").exists() || quorate::is_unfinished(&dir),
-            Ok(_) => true,
-            Err(_) => false,
-        }
+    let is_used = |name: &str| {
+        let dir = base.join(name);
+        // Other commands than a restore keep their scratch directories in the working directory.
+        let evidence = if name == "." {
+            pending::marker
+        } else {
+            pending::evidence
+        };
+        has_data(&dir)
+            || (matches!(Layout::of(&dir), Ok(Layout::Empty)) && matches!(evidence(&dir), Ok(Some(_))))
     };
     let candidates = [".".to_owned(), format!("{name}.data")];
     let found = candidates
@@ -39,6 +40,20 @@ pub fn find_elsewhere(base: &Path, default: &str, name: &str) -> Option<Elsewher
         Ok(Layout::Empty) if !is_used(default) => Elsewhere::Only(found),
         _ => Elsewhere::Also(found),
     })
+}
+
+/// Whether `dir` has a member's data, and a name that a server uses without `--data-dir`.
+pub fn is_default_with_data(dir: &Path) -> bool {
+    dir.extension().is_some_and(|end| end == "data" || end == "etcd") && has_data(dir)
+}
+
+fn has_data(dir: &Path) -> bool {
+    match Layout::of(dir) {
+        Ok(Layout::Empty) | Err(_) => false,
+        // Other programs have files named `identity`, too.
+        Ok(Layout::Flat) => dir.join("boots").exists() || quorate::is_unfinished(dir),
+        Ok(_) => true,
+    }
 }
 
 #[cfg(test)]
@@ -60,6 +75,8 @@ mod tests {
             ("quorate-unfinished", only(".")),
             (".quorate-restore-pending", only(".")),
             ("n1.data/identity n1.data/boots", only("n1.data")),
+            (".quorate-restore-1-2/snapshot.db", None),
+            ("n1.data/.quorate-restore-1-2/snapshot.db", only("n1.data")),
             ("n2.data/identity n2.data/boots", None),
             (
                 "identity boots quorate.data/identity",

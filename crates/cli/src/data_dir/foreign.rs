@@ -78,8 +78,10 @@ pub fn check_new(layout: Layout, values: &Values, settings: &Settings) -> Result
 /// Refuses a new member inside the data directory of another. A restore to the mount point of a volume leads to
 /// that, if the server uses a directory in the volume.
 fn check_parent(dir: &Path) -> Result<(), DataDirError> {
-    let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) else {
-        return Ok(());
+    let parent = match dir.file_name().and(dir.parent()) {
+        None => return Ok(()),
+        Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
+        Some(parent) => parent,
     };
     // The parent need not be readable, and may have unrelated files.
     let has_member = |node_dir: PathBuf| {
@@ -94,8 +96,12 @@ fn check_parent(dir: &Path) -> Result<(), DataDirError> {
             meant: parent.to_owned(),
         });
     }
-    if quorate::is_unfinished(parent) || pending::is_marked(parent).unwrap_or(false) {
+    if quorate::is_unfinished(parent) {
         return Err(DataDirError::Unfinished(parent.to_owned()));
+    }
+    if let Ok(Some(evidence)) = pending::marker(parent) {
+        let dir = parent.to_owned();
+        return Err(DataDirError::Pending { dir, evidence });
     }
     Ok(())
 }

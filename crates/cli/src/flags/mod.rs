@@ -88,7 +88,10 @@ impl Values {
             Program::Quorate => self.get("data-dir").to_owned(),
             Program::Etcd => format!("{name}.etcd"),
         };
-        let (dir, detail) = match find_elsewhere(Path::new("."), &default, name) {
+        // A member that joins starts no empty cluster, and must not serve an old restore instead.
+        let joins = self.get("initial-cluster-state") == "existing";
+        let elsewhere = find_elsewhere(Path::new("."), &default, name).filter(|_| !joins);
+        let (dir, detail) = match elsewhere {
             None if self.program == Program::Quorate => return,
             None => (default, String::new()),
             Some(Elsewhere::Only(dir)) => (dir, format!(" because {default} contains no member data")),

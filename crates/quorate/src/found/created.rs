@@ -36,6 +36,11 @@ const UNLISTED: [&str; 4] = [
     "store.fetched.part",
 ];
 
+/// Whether a restore may write or delete a file of this name.
+pub(crate) fn is_restore_file(name: &str) -> bool {
+    RESERVED.contains(&name) || UNLISTED.contains(&name) || is_segment(name)
+}
+
 /// A disk that lists the files that are created through it.
 #[derive(Debug)]
 pub(super) struct RecordingDisk {
@@ -54,7 +59,7 @@ impl RecordingDisk {
         let is_reserved = |name: &str| RESERVED.contains(&name) || is_segment(name);
         let was_created = |name: &str| {
             if listed.is_empty() {
-                return is_reserved(name) || UNLISTED.contains(&name);
+                return is_restore_file(name);
             }
             // A torn name has no terminator, and its file was not created.
             let mut names = listed.split_inclusive(|byte| *byte == 0);
