@@ -144,13 +144,13 @@ pub fn node_dir(dir: &Path) -> Result<PathBuf, DataDirError> {
 }
 
 /// Deals with whatever was interrupted, before a server starts: completes a change of the layout, and refuses a
-/// directory that a restore has not filled. Returns the layout afterwards.
-pub fn resume(dir: &Path) -> Result<Layout, DataDirError> {
+/// directory that a restore has not filled, unless the member `joins` a cluster. Returns the layout afterwards.
+pub fn resume(dir: &Path, joins: bool) -> Result<Layout, DataDirError> {
     let layout = Layout::of(dir)?;
     match layout {
         Layout::Moving | Layout::Converting => return change(dir, Ok),
         Layout::Empty => {
-            if let Some(evidence) = pending::evidence(dir)? {
+            if !joins && let Some(evidence) = pending::evidence(dir)? {
                 let dir = dir.to_owned();
                 return Err(DataDirError::Pending { dir, evidence });
             }

@@ -206,7 +206,8 @@ fn has_membership(layout: Layout, values: &Values) -> Result<bool, DataDirError>
 }
 
 fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), Failure> {
-    let layout = data_dir::resume(Path::new(values.get("data-dir")))?;
+    let joins = values.get("initial-cluster-state") == "existing";
+    let layout = data_dir::resume(Path::new(values.get("data-dir")), joins)?;
     let returns = has_membership(layout, values)?;
     let mut settings = settings_of(values, returns)?;
     // Earlier releases cannot use a directory after its move to `member`, so a start that is bound to fail

@@ -38,6 +38,21 @@ async fn a_cluster_of_quorate_is_moved_by_replacing_its_members() {
 }
 
 #[tokio::test]
+async fn a_member_joins_in_the_directory_of_a_refused_migration() {
+    let cluster = common::Cluster::start("join-after-migrate", 1, &[]).await;
+    let (old, mut new) = (&cluster.servers[0], cluster.newcomer("n2"));
+    let (url, flags) = (old.url(), new.flags().iter().map(String::as_str));
+    let args: Vec<_> = ["migrate", "--from", &url, "--"]
+        .into_iter()
+        .chain(flags)
+        .collect();
+    common::ends(&quorate(&args, None), 2, &["start it with `quorate serve`"]);
+    assert_only_marked(&new.data_dir);
+    common::add_member("n2", &new.peer_url(), &old.url()).await;
+    new.start_and_serve().await;
+}
+
+#[tokio::test]
 async fn quorate_is_recognised_on_a_port_without_metrics() {
     let dir = common::fresh_dir("grpc-only");
     let (mut old, mut new) = (Server::single(dir.path(), &[]), Server::single(dir.path(), &[]));
