@@ -70,7 +70,7 @@ mod tests {
         for (id, address) in (1..).zip(addresses) {
             let name = format!("n{id}");
             let mut node = quorate::Config::new(NodeId(id), 1, &name, members.clone(), dir.join(&name));
-            node.listen = vec![address];
+            node.listen_peers = vec![address];
             node.timeout *= 20;
             started.push(Replica::start(node, Options::default()).await.unwrap());
         }
