@@ -7,10 +7,14 @@ the defining crate, which cargo-semver-checks cannot do, and a type that has mov
 Signatures are compared as text, so a compatible generalization is reported too. `accepted.txt` lists the known differences.
 """
 
+import contextlib
+import json
+import lzma
 import re
 from collections import defaultdict
 from collections.abc import Iterator
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from pathlib import Path
 
 from signatures import Formatter, Json, variant
 
@@ -20,13 +24,43 @@ Definition = tuple[str, ...]
 UNSTABLE_TRAITS = {"core::Freeze", "core::StructuralPartialEq", "core::TrivialClone", "core::UnsafeUnpin"}
 
 
+class Hidden(Exception):
+    """An item of a hidden module, which a release's documentation does not describe. What mentions it is not compared."""
+
+
 def definition(crate: Json, item: int) -> Definition:
-    summary = crate["paths"][str(item)]
+    if (summary := crate["paths"].get(str(item))) is None:
+        raise Hidden
     return (summary["kind"], *summary["path"])
 
 
+@dataclass
+class Promise:
+    """What the comparison needs of a release's API. It is kept as a fixture, so that the check builds no release."""
+
+    crates: list[str]
+    facts: dict[str, str]
+    exhaustive: dict[str, set[str]]
+    name_at: dict[tuple[str, str], str]
+
+    @staticmethod
+    def of(api: "Api") -> "Promise":
+        return Promise(list(api.crates), api.facts, api.exhaustive, api.name_at)
+
+    def save(self, file: Path) -> None:
+        exhaustive = {name: sorted(members) for name, members in self.exhaustive.items()}
+        names = sorted([*key, name] for key, name in self.name_at.items())
+        file.write_bytes(lzma.compress(json.dumps([self.crates, self.facts, exhaustive, names], indent=0, sort_keys=True).encode()))
+
+    @staticmethod
+    def load(file: Path) -> "Promise":
+        crates, facts, exhaustive, names = json.loads(lzma.decompress(file.read_bytes()))
+        sets = {name: set(members) for name, members in exhaustive.items()}
+        return Promise(crates, facts, sets, {(kind, path): name for kind, path, name in names})
+
+
 class Api:
-    def __init__(self, crates: dict[str, Json], released: "Api | None" = None) -> None:
+    def __init__(self, crates: dict[str, Json], released: Promise | None = None) -> None:
         self.crates = crates
         self.facts: dict[str, str] = {}
         # For each exhaustive type its variants or fields, and for each trait its required items.
@@ -76,7 +110,8 @@ class Api:
             elif use["is_glob"]:
                 yield from self.children(definition(crate, use["id"]))
             else:
-                yield use["name"], definition(crate, use["id"])
+                with contextlib.suppress(Hidden):
+                    yield use["name"], definition(crate, use["id"])
 
     def resolve_alias(self, found: Definition) -> Definition:
         """An alias that only renames one of our types counts as another path to it."""
@@ -147,7 +182,8 @@ class Api:
     def add_members(self, prefix: str, crate: Json, ids: list[int], formatter: Formatter) -> list[Json]:
         members = [crate["index"][str(member)] for member in ids]
         for member in members:
-            self.add_item(prefix + member["name"], crate, member, formatter)
+            with contextlib.suppress(Hidden):
+                self.add_item(prefix + member["name"], crate, member, formatter)
         return members
 
     def add_impl(self, crate: Json, impl: Json) -> None:
@@ -171,7 +207,7 @@ def is_required(trait_item: Json) -> bool:
     return not it[{"function": "has_body", "assoc_const": "value", "assoc_type": "type"}[kind]]
 
 
-def removals(released: Api, current: Api) -> Iterator[str]:
+def removals(released: Promise, current: Api) -> Iterator[str]:
     """The facts that are gone, without those that follow from another one, such as the methods of a removed type."""
     removed = {name: name.removeprefix("module ").removesuffix("()") for name in released.facts if name not in current.facts}
     gone = set(removed.values())
@@ -182,7 +218,7 @@ def removals(released: Api, current: Api) -> Iterator[str]:
             yield name
 
 
-def breaking_changes(released: Api, current: Api) -> list[str]:
+def breaking_changes(released: Promise, current: Api) -> list[str]:
     changes = [f"removed: {name}" for name in removals(released, current)]
     for name, fact in released.facts.items():
         if current.facts.get(name, fact) != fact:

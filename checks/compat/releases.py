@@ -1,7 +1,7 @@
 """The released versions, and builds of them and of the working tree.
 
-All builds share one target directory and an unoptimized profile, so that they share their dependencies. The results for a release
-are kept, and its source is deleted again.
+The releases share one target directory and an unoptimized profile, so that they share their dependencies. A release's binary is kept,
+and its source is deleted again. The working tree uses its own target directory, where most of the work is usually done already.
 """
 
 import contextlib
@@ -13,24 +13,28 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-RELEASES = {"0.1.0": "4e30b4e", "0.1.1": "b916fb8"}
+RELEASES = {"0.1.0": "4e30b4e", "0.1.1": "b916fb8", "0.1.2": "ab9a9ff"}
 
 ROOT = Path(__file__).resolve().parents[2]
 OUTPUT = ROOT / "target" / "compat"
 BUILD = OUTPUT / "build"
 PROFILE = {"inherits": '"release"', "opt-level": "0", "debug": "false", "debug-assertions": "true"}
-# Without this, stable rustdoc refuses to write JSON. It is set for every build, because build scripts depend on it.
-ENVIRONMENT = {"RUSTC_BOOTSTRAP": "1", "CARGO_TARGET_DIR": str(BUILD)}
+RUSTDOC = Path(__file__).resolve().with_name("rustdoc")
 
 
 def output_of(tree: Path, *command: str) -> bytes:
     return subprocess.run(command, cwd=tree, check=True, stdout=subprocess.PIPE).stdout
 
 
+def target_of(tree: Path) -> Path:
+    return ROOT / "target" if tree == ROOT else BUILD
+
+
 def cargo(tree: Path, command: str, *arguments: str, **environment: str) -> None:
-    profile = [f"--config=profile.compat.{name}={value}" for name, value in PROFILE.items()]
-    line = ["cargo", command, "--quiet", "--locked", "--profile=compat", *profile, *arguments]
-    subprocess.run(line, cwd=tree, check=True, env=os.environ | ENVIRONMENT | environment)
+    settings = [f"--config=profile.compat.{name}={value}" for name, value in PROFILE.items()]
+    profile = [] if tree == ROOT else ["--profile=compat", *settings]
+    line = ["cargo", command, "--quiet", "--locked", f"--target-dir={target_of(tree)}", *profile, *arguments]
+    subprocess.run(line, cwd=tree, check=True, env=os.environ | environment)
 
 
 def packages(tree: Path) -> list[dict[str, Any]]:
@@ -54,22 +58,19 @@ def checkout(version: str) -> Iterator[Path]:
         shutil.rmtree(tree)
 
 
-def build_binary(tree: Path, destination: Path) -> Path:
-    print(f"building {destination.relative_to(ROOT)}", flush=True)
-    cargo(tree, "build", "--package=quorate-cli", "--bin=quorate")
-    destination.parent.mkdir(parents=True, exist_ok=True)
-    return (BUILD / "compat" / "quorate").replace(destination)
-
-
 def current_binary() -> Path:
-    return build_binary(ROOT, OUTPUT / "current" / "quorate")
+    print("building the working tree", flush=True)
+    cargo(ROOT, "build", "--package=quorate-cli", "--bin=quorate")
+    return ROOT / "target" / "debug" / "quorate"
 
 
 def released_binary(version: str) -> Path:
     binary = OUTPUT / version / "quorate"
     if not binary.exists():
+        print(f"building {version}", flush=True)
         with checkout(version) as tree:
-            build_binary(tree, binary)
+            cargo(tree, "build", "--package=quorate-cli", "--bin=quorate")
+            (BUILD / "compat" / "quorate").replace(binary)
     return binary
 
 
@@ -83,12 +84,14 @@ def document(tree: Path, *options: str) -> dict[str, Any]:
         for target in package["targets"]
         if "lib" in target["kind"] and package["name"] not in tools
     }
-    shutil.rmtree(BUILD / "doc", ignore_errors=True)
+    output = target_of(tree) / "doc"
+    shutil.rmtree(output, ignore_errors=True)
     # The server turns on the features that add public items: `tls` and `services`.
     selected = [f"--package={package['name']}" for package in libraries.values()]
-    cargo(tree, "doc", "--no-deps", "--lib", *selected, RUSTDOCFLAGS=" ".join(["-Zunstable-options", "--output-format=json", *options]))
+    flags = " ".join(["-Zunstable-options", "--output-format=json", *options])
+    cargo(tree, "doc", "--no-deps", "--lib", *selected, RUSTDOC=str(RUSTDOC), RUSTDOCFLAGS=flags)
     return {
-        name: json.loads((BUILD / "doc" / f"{name}.json").read_bytes()) | {"features": list(package["features"])}
+        name: json.loads((output / f"{name}.json").read_bytes()) | {"features": list(package["features"])}
         for name, package in libraries.items()
     }
 
@@ -100,11 +103,6 @@ def current_documentation() -> dict[str, Any]:
 
 
 def released_documentation(version: str) -> dict[str, Any]:
-    # The JSON format depends on the compiler.
-    compiler = output_of(ROOT, "rustc", "--version").decode().split()[1]
-    file = OUTPUT / version / f"rustdoc-{compiler}.json"
-    if not file.exists():
-        print(f"documenting {version}", flush=True)
-        with checkout(version) as tree:
-            file.write_text(json.dumps(document(tree)))
-    return dict(json.loads(file.read_bytes()))
+    print(f"documenting {version}", flush=True)
+    with checkout(version) as tree:
+        return document(tree)

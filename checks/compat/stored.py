@@ -1,0 +1,196 @@
+"""Checks that what a release stored opens whole: a data directory after a crash, its backup archive and a snapshot.
+
+`record` runs a released binary with data of all three protocols, and packs those files together with the responses that it gave.
+`check` starts the current binary on each of them and expects the same responses.
+"""
+
+import contextlib
+import json
+import os
+import subprocess
+import tarfile
+import tempfile
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from backups import b64, wait_for
+from ports import free_ports
+from wire import Connection, Op, Reply, Request
+
+ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD", "QUORATE"))}
+EVERYTHING = {"key": b64("app/"), "range_end": b64("app0")}
+YEAR = 365 * 24 * 3600
+OPEN_ACL = [(31, "world", "anyone")]
+# Only the data directory has these, since they are not replicated.
+LOCAL = ("history", "events")
+
+
+class Member:
+    """A cluster of one. Its paths are relative, so that the fixture has none of this machine."""
+
+    def __init__(self, binary: Path, home: Path) -> None:
+        self.binary, self.home, self.token = binary, home, ""
+        self.client, self.peer, self.zookeeper, self.consul = (f"127.0.0.1:{port}" for port in free_ports(4))
+
+    def identity(self, data: str) -> list[str]:
+        peer = f"http://{self.peer}"
+        return ["--name=n1", f"--data-dir={data}", f"--initial-cluster=n1={peer}", f"--initial-advertise-peer-urls={peer}"]
+
+    def run(self, *arguments: str) -> str:
+        done = subprocess.run([self.binary, *arguments], cwd=self.home, env=ENVIRONMENT, capture_output=True, text=True, timeout=300)
+        if done.returncode != 0:
+            raise RuntimeError(f"quorate {' '.join(arguments)}: {done.stderr}")
+        return done.stdout
+
+    def run_as_root(self, *arguments: str) -> str:
+        return self.run(*arguments, f"--endpoints={self.client}", "--user=root:secret", "--command-timeout=60s")
+
+    @contextlib.contextmanager
+    def serving(self, data: str, *flags: str) -> Iterator[None]:
+        """The process is killed at the end of the block."""
+        ports = [f"--listen-client-urls=http://{self.client}", f"--listen-peer-urls=http://{self.peer}"]
+        ports += [f"--listen-zookeeper-urls=tcp://{self.zookeeper}", f"--listen-consul-urls=http://{self.consul}"]
+        command = [str(self.binary), "serve", *self.identity(data), *ports, "--bcrypt-cost=4", *flags]
+        with tempfile.TemporaryFile("w+") as log:
+            process = subprocess.Popen(command, cwd=self.home, env=ENVIRONMENT, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            try:
+                wait_for(f"a member on {data}", lambda: process.poll() is not None or self.http("GET", f"{self.client}/health"))
+                if process.poll() is not None:
+                    log.seek(0)
+                    raise RuntimeError(f"no member starts on {data}: {log.read()[-2000:]}")
+                yield
+            finally:
+                process.kill()
+                process.wait()
+
+    def http(self, method: str, url: str, body: Any = None) -> Any:
+        headers = {"Authorization": self.token, "X-Consul-Token": "root:secret"} if self.token else {}
+        data = None if body is None else json.dumps(body).encode()
+        with urllib.request.urlopen(urllib.request.Request(f"http://{url}", data, headers, method=method), timeout=60) as response:
+            # A long admin call ends with its result.
+            return json.loads(response.read().splitlines()[-1])
+
+    def etcd(self, call: str, **request: Any) -> dict[str, Any]:
+        response = dict(self.http("POST", f"{self.client}/v3/{call}", request))
+        return {name: value for name, value in response.items() if name != "header"}
+
+    def log_in(self) -> None:
+        self.token = ""
+        self.token = self.etcd("auth/authenticate", name="root", password="secret")["token"]
+
+    def tree(self, *requests: Request) -> list[Any]:
+        with contextlib.closing(Connection(self.zookeeper)) as connection:
+            if connection.handshake(40_000, 0, bytes(16), 0, b"\0") is None:
+                raise ConnectionError("no ZooKeeper session")
+            connection.send([*requests, (Op.CLOSE,)])
+            replies = [connection.receive() for _ in range(len(requests) + 1)]
+        bodies = [reply.body for reply in replies if isinstance(reply, Reply) and reply.error == 0]
+        if len(bodies) != len(replies):
+            raise RuntimeError(f"a ZooKeeper request failed: {replies}")
+        return list(json.loads(json.dumps(bodies, default=bytes.hex)))
+
+
+def write(member: Member) -> None:
+    def put(key: str, value: str, lease: int = 0) -> None:
+        member.etcd("kv/put", key=b64(f"app/{key}"), value=b64(value), lease=lease)
+
+    for serial in range(40):
+        put(f"k{serial % 15}", str(serial) * (3000 if serial % 7 == 0 else 3))
+    member.etcd("kv/compaction", revision=10, physical=True)
+    member.etcd("lease/grant", ID=7, TTL=YEAR)
+    put("leased", "v", lease=7)
+    wait_for("the feature level", lambda: member.tree((Op.CREATE, "/a", b"one", OPEN_ACL, 0)))
+    member.tree((Op.CREATE, "/a/s-", b"", OPEN_ACL, 2), (Op.CREATE, "/a/s-", b"x", [(1, "world", "anyone")], 2))
+    session = member.http("PUT", f"{member.consul}/v1/session/create", {"Name": "holder"})["ID"]
+    member.http("PUT", f"{member.consul}/v1/kv/lock?acquire={session}&flags=5", "held")
+    for command in ["user add root:secret", "user add ann:other", "role add r", "role grant-permission r read app/ --prefix"]:
+        member.run(*command.split(), f"--endpoints={member.client}")
+    for command in ["user grant-role ann r", "auth enable"]:
+        member.run(*command.split(), f"--endpoints={member.client}")
+    member.log_in()
+    # This flushes the store. What follows is only in the log.
+    member.etcd("maintenance/defragment")
+    member.etcd("kv/deleterange", key=b64("app/k3"))
+    put("k4", "last")
+    member.http("PUT", f"{member.consul}/v1/kv/dir/late", "late")
+    member.tree((Op.SET_DATA, "/a", b"two", -1))
+
+
+def read(member: Member) -> dict[str, Any]:
+    member.log_in()
+    admin = f"{member.client}/admin/v1"
+    return {
+        "keys": member.etcd("kv/range", **EVERYTHING),
+        "old keys": member.etcd("kv/range", **EVERYTHING, revision=10),
+        "lease": member.etcd("lease/timetolive", ID=7, keys=True) | {"TTL": None},
+        "users": member.http("POST", f"{admin}/users", {}),
+        "password": bool(member.etcd("auth/authenticate", name="ann", password="other")["token"]),
+        "Consul's keys": member.http("GET", f"{member.consul}/v1/kv/?recurse"),
+        "Consul's sessions": member.http("GET", f"{member.consul}/v1/session/list"),
+        "ZooKeeper": member.tree((Op.GET_DATA, "/a", False), (Op.GET_CHILDREN, "/a", False), (Op.GET_ACL, "/a/s-0000000001")),
+        "history": member.http("POST", f"{admin}/history", {"key": b64("app/"), "prefix": True})["result"]["changes"],
+        "events": member.http("POST", f"{admin}/events", {"limit": 1000})["events"],
+    }
+
+
+def record(binary: Path, fixture: Path) -> None:
+    with tempfile.TemporaryDirectory() as name:
+        home = Path(name)
+        member = Member(binary, home)
+        with member.serving("data", "--backup-to=archive"):
+            write(member)
+            expected = read(member)
+            revision = member.http("POST", f"{member.client}/v3/kv/range", EVERYTHING)["header"]["revision"]
+            member.run_as_root("snapshot", "save", "snapshot.db")
+
+            def is_archived() -> bool:
+                with contextlib.suppress(RuntimeError):
+                    return f"revision {revision} " in member.run("backup", "verify", "--from=archive").replace("\n", " ")
+                return False
+
+            wait_for("the archive", is_archived)
+            wait_for("the event log", lambda: len(json.loads((home / "data/events").read_text())["records"]) >= len(expected["events"]))
+            wait_for("the journal", (home / "data/journal").exists)
+        (home / "expected.json").write_text(json.dumps(expected, indent=1))
+        with tarfile.open(fixture, "w:xz") as packed:
+            for entry in sorted(home.iterdir()):
+                packed.add(entry, entry.name)
+
+
+def contains(found: Any, expected: Any) -> bool:
+    """Equality, except that a later version may add fields."""
+    if isinstance(expected, dict) and isinstance(found, dict):
+        return all(name in found and contains(found[name], value) for name, value in expected.items())
+    if isinstance(expected, list) and isinstance(found, list):
+        return len(found) == len(expected) and all(map(contains, found, expected))
+    return bool(found == expected)
+
+
+def check(fixture: Path, binary: Path) -> tuple[str, list[str]]:
+    """Returns a summary and the problems. Raises `RuntimeError` if a command fails."""
+    problems = []
+    with tempfile.TemporaryDirectory() as name:
+        home = Path(name)
+        subprocess.run(["tar", "-xf", fixture, "--no-same-owner", "-C", home], check=True)
+        expected = json.loads((home / "expected.json").read_text())
+        member = Member(binary, home)
+        member.run("restore", "--from=archive", *member.identity("from-archive"))
+        member.run("snapshot", "restore", "snapshot.db", *member.identity("from-snapshot"))
+        for data in ["data", "from-archive", "from-snapshot"]:
+            with member.serving(data):
+                if data == "data":
+                    # The member loads its diagnostics in the background.
+                    with contextlib.suppress(RuntimeError):
+                        wait_for("the diagnostics", lambda: not differences(read(member), expected, LOCAL))
+                subjects = tuple(subject for subject in expected if data == "data" or subject not in LOCAL)
+                problems += [f"{data}: {difference}" for difference in differences(read(member), expected, subjects)]
+    return f"{len(expected)} responses from the data directory, {len(expected) - len(LOCAL)} from each backup", problems
+
+
+def differences(found: dict[str, Any], expected: dict[str, Any], subjects: tuple[str, ...]) -> list[str]:
+    # A start adds events.
+    found = found | {"events": [event for event in found["events"] if any(contains(event, old) for old in expected["events"])]}
+    wrong = (subject for subject in subjects if not contains(found[subject], expected[subject]))
+    return [f"{subject}: expected {expected[subject]!r:.300}, found {found[subject]!r:.300}" for subject in wrong]
