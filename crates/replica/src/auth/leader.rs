@@ -18,13 +18,15 @@ impl Replica {
     }
 
     async fn ask_leader_about(&self, user: Option<String>) -> Result<(), Error> {
-        let request = Request::CheckRoot(user.clone());
-        let ask = async |leader| match peer_requests::send::<Bytes>(self, leader, &request).await {
-            // The leader has an earlier version, or takes no requests now. This member's linearizable check stands.
-            Ok(_) | Err(Refusal::NotTaken) => Ok(()),
-            Err(refusal) => Err(refusal),
+        let request = &Request::CheckRoot(user.clone());
+        let ask = |leader| async move {
+            match peer_requests::send::<Bytes>(self, leader, request).await {
+                // The leader has an earlier version, or takes no requests now. This member's linearizable check stands.
+                Ok(_) | Err(Refusal::NotTaken) => Ok(()),
+                Err(refusal) => Err(refusal),
+            }
         };
-        match on_leader(self, || check_root(self, user.clone()), |leader| ask(leader)).await {
+        match on_leader(self, || check_root(self, user.clone()), ask).await {
             // The change itself has not been sent.
             Err(Error::OutcomeUnknown(reason)) => Err(Error::NotExecuted(reason)),
             checked => checked,
