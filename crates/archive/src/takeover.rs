@@ -59,7 +59,7 @@ pub(crate) async fn take_over(store: &impl Store, member: &impl Member) -> Resul
     let is_known = |it: &Timeline| known.is_some_and(|known| known.timeline == it.id);
     all.retain(|it| is_known(it) || !it.chain.is_empty() || !it.runs.is_empty());
     all.sort_by_key(|it| Reverse((is_known(it), is_of_cluster(it, member), it.tip())));
-    let loss = find_loss(&all, known);
+    let loss = find_loss(&all, known, &own);
 
     let mut compared: Vec<(Timeline, Comparison)> = Vec::new();
     for timeline in all {
@@ -130,10 +130,19 @@ pub(crate) async fn take_over(store: &impl Store, member: &impl Member) -> Resul
 }
 
 /// `all` begins with the timeline that this cluster has most likely written last.
-fn find_loss(all: &[Timeline], known: Option<Position>) -> Option<Error> {
+fn find_loss(all: &[Timeline], known: Option<Position>, own: &Applied) -> Option<Error> {
     // The known piece itself may have been pruned, or be on the branch of a deposed leader.
     let is_reached = |known: &Position| {
-        let mut tips = all.iter().filter_map(Timeline::tip);
+        let branch = all
+            .iter()
+            .find(|it| it.id == known.timeline)
+            .map(Timeline::branch);
+        // Indexes are comparable only within a branch: the history before a fork may have gone further.
+        let is_comparable = |it: &&Timeline| match branch {
+            Some(branch) => it.branch() == branch,
+            None => it.tip().is_some_and(|tip| tip.index <= own.index),
+        };
+        let mut tips = all.iter().filter(is_comparable).filter_map(Timeline::tip);
         tips.any(|tip| tip.index >= known.tip.index)
     };
     match known.filter(|known| !is_reached(known)) {
