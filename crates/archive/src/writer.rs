@@ -60,6 +60,8 @@ struct Session {
     history: u64,
     /// A revision that was reached at the tip.
     revision: i64,
+    /// The time of the piece that ends at the tip, or 0.
+    time: Millis,
     /// The head as last read or written. Any other head is from another writer.
     head: Option<Head>,
     has_written_head: bool,
@@ -86,10 +88,12 @@ impl Session {
         let snapshot = snapshot.filter(|snapshot| snapshot.timeline == position.timeline);
         let start = snapshot.map_or(0, |snapshot| snapshot.at.index);
         let steps = run.into_iter().flat_map(|run| &run.steps);
+        let last = continued.as_ref().and_then(|timeline| timeline.chain.last());
         Session {
             position,
             history,
             revision: run.map_or(0, |run| run.last_revision),
+            time: last.map_or(0, |piece| piece.time),
             head: continued.as_ref().and_then(|timeline| timeline.listing.head),
             has_written_head: false,
             snapshot,
@@ -326,10 +330,11 @@ impl<'a, S: Store, M: Member> Appender<'a, S, M> {
             };
         };
         append(store, member, session, member.applied(), self.limits.piece_bytes).await?;
-        // Without a quorum the time of the last head is all that is known. A successor's head stays.
+        // Without a quorum the present time cannot be claimed. But a head that is much older than its last
+        // piece would look like a clock that went back. A successor's head stays.
         let head = Head::read(store, session.position.timeline).await?;
         match head.filter(|head| head.last.index < session.position.tip.index) {
-            Some(head) => write_head(store, session, head.time).await,
+            Some(head) => write_head(store, session, head.time.max(session.time)).await,
             None => Ok(()),
         }
     }
@@ -407,7 +412,7 @@ async fn append(
 ) -> Result<u64, Error> {
     let mut written = 0;
     while session.position.tip.index < goal {
-        let (mut position, mut revision) = (session.position, session.revision);
+        let (mut position, mut revision, mut time) = (session.position, session.revision, session.time);
         let durable = position.tip.index;
         let mut pieces: Vec<(String, Bytes)> = Vec::new();
         while pieces.len() < UPLOADS && position.tip.index < goal {
@@ -418,7 +423,7 @@ async fn append(
             let now = member.clock().time;
             let (piece, content) =
                 Piece::build(position.timeline, position.tip, durable, revision, now, entries);
-            (position.tip, revision) = (piece.to, piece.revision);
+            (position.tip, revision, time) = (piece.to, piece.revision, piece.time);
             pieces.push((piece.path(), content));
         }
         let uploads = pieces
@@ -426,7 +431,7 @@ async fn append(
             .map(|(path, content)| store.put(path, content.clone()));
         join_all(uploads).await.into_iter().collect::<Result<(), _>>()?;
         let bytes: u64 = pieces.iter().map(|(_, content)| content.len() as u64).sum();
-        (session.position, session.revision) = (position, revision);
+        (session.position, session.revision, session.time) = (position, revision, time);
         session.bytes += bytes;
         written += bytes;
         member.report(Report::Position(position));
