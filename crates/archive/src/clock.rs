@@ -9,6 +9,8 @@ use crate::Millis;
 pub(crate) const TOLERANCE: Millis = 2_000;
 /// A step that lasts this long is taken for a correction.
 const SETTLE: Millis = 60_000;
+/// A step that lasts this long is about to settle. The rest of the time covers several rounds of the writer.
+const SETTLING: Millis = 45_000;
 
 /// A reading of a member's clocks, from [`Journal::read_clock`](crate::Journal::read_clock).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +22,8 @@ pub struct Reading {
     pub(crate) steady: Millis,
     /// False shortly after a step.
     pub(crate) is_settled: bool,
+    /// `time` is about to jump to the wall clock.
+    pub(crate) is_settling: bool,
 }
 
 impl Reading {
@@ -30,6 +34,7 @@ impl Reading {
             latest: now,
             steady: now,
             is_settled: true,
+            is_settling: false,
         }
     }
 
@@ -68,6 +73,7 @@ impl Clock {
             latest: time.max(wall),
             steady,
             is_settled: false,
+            is_settling: steady.saturating_sub(since) >= SETTLING,
         }
     }
 }

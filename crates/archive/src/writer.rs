@@ -164,6 +164,8 @@ struct Appender<'a, S, M> {
     member: &'a M,
     limits: Limits,
     session: Option<Session>,
+    /// The last marker was committed while a clock step was about to settle.
+    is_marking_step: bool,
     // These are by the monotonic clock.
     next_job: Millis,
     next_hash: Millis,
@@ -179,6 +181,7 @@ impl<'a, S: Store, M: Member> Writer<'a, S, M> {
             member,
             limits,
             session: None,
+            is_marking_step: false,
             next_job: 0,
             next_hash: 0,
             next_audit: 0,
@@ -242,6 +245,7 @@ impl<'a, S: Store, M: Member> Appender<'a, S, M> {
     /// Returns a new job if `is_idle`, and whether the next round should follow at once.
     async fn round(&mut self, is_idle: bool) -> Result<(Option<Job<'a>>, bool), Error> {
         let (store, member) = (self.store, self.member);
+        self.mark_clock_step().await;
         if let Some(session) = &self.session
             && Head::read(store, session.position.timeline).await? != session.head
         {
@@ -317,6 +321,21 @@ impl<'a, S: Store, M: Member> Appender<'a, S, M> {
             None => None,
         };
         Ok((job, bytes >= self.limits.piece_bytes as u64))
+    }
+
+    /// A reader sees a clock step only in the times of entries, and an idle cluster has none. So this commits
+    /// a marker in each round shortly before a step settles, and one more after it.
+    async fn mark_clock_step(&mut self) {
+        let is_settling = self.member.clock().is_settling;
+        if let Some(session) = &self.session
+            && (is_settling || self.is_marking_step)
+        {
+            match self.member.mark(session.history).await {
+                Ok(_) => self.is_marking_step = is_settling,
+                // Entries that are already committed must be archived even without a quorum.
+                Err(error) => self.member.report(Report::Failed(error)),
+            }
+        }
     }
 
     async fn append_last(&mut self) -> Result<(), Error> {
