@@ -211,3 +211,20 @@ groups:
           summary: Some revisions cannot be restored.
           description: >-
             Gaps in the backup of {{ $labels.job }}: {{ $value }}. `quorate backup status` lists them.
+
+      # Followers count too: one whose share is not mounted does not find the leader's timeline.
+      - alert: QuorateBackupLoss
+        expr: increase(quorate_backup_losses_total{job=~".*quorate.*"}[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Objects are missing from the backup, or corrupt.
+          description: >-
+            The log of {{ $labels.instance }} has the error. Check that its --backup-to is mounted, and run
+            `quorate backup verify`.
+
+      - alert: QuorateEmptyStart
+        expr: max by (job, cluster) (quorate_backup_empty_start{job=~".*quorate.*"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: The cluster started empty, but its backup has earlier data.
+          description: "{{ $labels.job }} may have lost its volumes. `quorate doctor` says how to restore the data."

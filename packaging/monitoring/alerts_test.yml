@@ -54,6 +54,8 @@ tests:
       - {series: 'quorate_backup_failures_total{job="quorate", instance="n1"}', values: "3x30"}
       - {series: 'quorate_backup_failures_total{job="quorate", instance="n2"}', values: "0x30"}
       - {series: 'quorate_backup_gaps{job="quorate", instance="n1"}', values: "0x30"}
+      - {series: 'quorate_backup_losses_total{job="quorate", instance="n1"}', values: "2x30"}
+      - {series: 'quorate_backup_empty_start{job="quorate", instance="n1"}', values: "0x30"}
     promql_expr_test:
       # No alert is even pending, at any time.
       - {expr: "count_over_time(ALERTS[30m])", eval_time: 30m}
@@ -400,3 +402,37 @@ tests:
               summary: Some revisions cannot be restored.
               description: >-
                 Gaps in the backup of quorate: 2. `quorate backup status` lists them.
+
+  - interval: 1m
+    name: a member finds an object missing from the backup once
+    input_series:
+      - {series: 'quorate_backup_losses_total{job="quorate", instance="n1"}', values: "0 0 1x20"}
+      - {series: 'quorate_backup_losses_total{job="quorate", instance="n2"}', values: "0x22"}
+    alert_rule_test:
+      - {alertname: QuorateBackupLoss, eval_time: 1m}
+      - alertname: QuorateBackupLoss
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: n1}
+            exp_annotations:
+              summary: Objects are missing from the backup, or corrupt.
+              description: >-
+                The log of n1 has the error. Check that its --backup-to is mounted, and run `quorate backup verify`.
+      - {alertname: QuorateBackupLoss, eval_time: 13m}
+
+  - interval: 1m
+    name: one cluster has started empty, until its earlier timeline is removed
+    input_series:
+      - {series: 'quorate_backup_empty_start{job="quorate", cluster="a", instance="n1"}', values: "1x20 0"}
+      - {series: 'quorate_backup_empty_start{job="quorate", cluster="a", instance="n2"}', values: "0 1x19 0"}
+      - {series: 'quorate_backup_empty_start{job="quorate", cluster="b", instance="m1"}', values: "0x21"}
+    alert_rule_test:
+      - alertname: QuorateEmptyStart
+        eval_time: 0m
+        exp_alerts: &empty_start
+          - exp_labels: {severity: critical, job: quorate, cluster: a}
+            exp_annotations:
+              summary: The cluster started empty, but its backup has earlier data.
+              description: quorate may have lost its volumes. `quorate doctor` says how to restore the data.
+      - {alertname: QuorateEmptyStart, eval_time: 20m, exp_alerts: *empty_start}
+      - {alertname: QuorateEmptyStart, eval_time: 21m}

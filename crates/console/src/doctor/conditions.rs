@@ -255,6 +255,14 @@ const CONDITIONS: &[Condition] = &[
             leader(it).backup.insert(writing(0)).gaps = 1;
         },
     ),
+    (&["QuorateBackupLoss"], "backup", Warning, |it| {
+        leader(it).backup = Some(writing(0));
+        let follower = &mut report(&mut it.members, 2).backup;
+        follower.insert(BackupState::default()).error = Some("the timeline is missing".into());
+    }),
+    (&["QuorateEmptyStart"], "backup", Critical, |it| {
+        it.vitals.abandoned_timeline = Some(1)
+    }),
     (
         &["QuorateCertificateExpires", "`has expired`"],
         "certificates",
