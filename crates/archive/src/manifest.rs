@@ -120,7 +120,7 @@ pub(crate) struct Manifest {
     /// The forks in its ancestry, oldest first. They outlive the timelines in between.
     #[prost(message, repeated, tag = "9")]
     pub forks: Vec<Fork>,
-    /// The timelines with this cluster's ID that existed when it was bootstrapped empty, the latest first.
+    /// What [`timelines_of_cluster`](crate::timelines_of_cluster) found when this cluster was bootstrapped empty.
     #[prost(fixed64, repeated, tag = "10")]
     pub abandoned: Vec<u64>,
     /// See [`Member::bootstrap_cluster`](crate::Member::bootstrap_cluster). Zero up to version 0.1.2.

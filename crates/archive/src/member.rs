@@ -129,7 +129,7 @@ pub trait Member {
     fn report(&self, report: Report);
 
     /// Learns whether the cluster was bootstrapped empty although the archive had a history with its ID.
-    /// `timeline` is the latest of that history, until the operator has removed them all.
+    /// `timeline` is the one most likely to have the lost data, until the operator has removed them all.
     fn report_abandoned(&self, _timeline: Option<u64>) {}
 
     /// Waits between two rounds.

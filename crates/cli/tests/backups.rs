@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::common::{
-    Cluster, Server, ends, fresh_dir, http_get, quorate, quorate_ok, run_to_end, says, wait_for,
+    Cluster, Server, ends, fresh_dir, http_get, quorate, quorate_ok, refuses, run_to_end, says, wait_for,
 };
 
 const TIMELINE: &str = "afbd1738f5c83899";
@@ -154,29 +154,32 @@ async fn wait_for_backup(server: &Server) {
     wait_for_metric(server, "quorate_backup_seconds_behind", |seconds| seconds < 15.0).await;
 }
 
+fn lose_volume(server: &mut Server) {
+    server.kill();
+    fs::remove_dir_all(&server.data_dir).unwrap();
+}
+
+fn folders(archive: impl AsRef<Path>) -> Vec<String> {
+    let entries = fs::read_dir(archive).unwrap();
+    entries
+        .map(|it| it.unwrap().file_name().into_string().unwrap())
+        .collect()
+}
+
 #[tokio::test]
 async fn a_member_that_has_lost_its_volume_reports_it_or_refuses_to_start() {
     let dir = fresh_dir("backup-lost-volume");
     let archive = dir.0.join("archive").display().to_string();
+    fs::create_dir(&archive).unwrap();
     let mut server = Server::single(
         &dir.0,
         &[&format!("--backup-to={archive}"), "--refuse-empty-start"],
     );
     let data_dir = server.data_dir.display().to_string();
-    let lose_volume = |server: &mut Server| {
-        server.kill();
-        fs::remove_dir_all(&server.data_dir).unwrap();
-    };
     server.start();
     wait_for_backup(&server).await;
     lose_volume(&mut server);
-    let timeline = fs::read_dir(&archive)
-        .unwrap()
-        .next()
-        .unwrap()
-        .unwrap()
-        .file_name();
-    let timeline = timeline.to_str().unwrap();
+    let timeline = &folders(&archive)[0];
     for _ in 0..2 {
         let (code, log) = run_to_end(server.flags()).await;
         assert_eq!(code, 1, "{log}");
@@ -216,6 +219,99 @@ async fn a_member_that_has_lost_its_volume_reports_it_or_refuses_to_start() {
 }
 
 #[tokio::test]
+async fn a_second_lost_volume_does_not_hide_the_first_timeline() {
+    let dir = fresh_dir("backup-lost-twice");
+    let archive = dir.0.join("archive");
+    let mut server = Server::single(&dir.0, &[&format!("--backup-to={}", archive.display())]);
+    let mut timelines: Vec<String> = Vec::new();
+    for _ in 0..2 {
+        server.start();
+        wait_for_backup(&server).await;
+        lose_volume(&mut server);
+        timelines.extend(folders(&archive).into_iter().find(|it| !timelines.contains(it)));
+    }
+    let flags = [server.flags(), &["--refuse-empty-start".into()]].concat();
+    refuses(&flags, 1, &[&timelines.join(", "), "quorate backup status"]).await;
+    server.start();
+    wait_for_backup(&server).await;
+    wait_for_finding(&server, "critical", &timelines[0]).await;
+}
+
+#[tokio::test]
+async fn a_timeline_without_a_manifest_may_be_the_lost_one() {
+    let dir = fresh_dir("backup-no-manifest");
+    let archive = copy_archive(&dir.0);
+    let mut server = Server::single(&dir.0, &[&format!("--backup-to={archive}")]);
+    let refusing = [server.flags(), &["--refuse-empty-start".into()]].concat();
+    refuses(&refusing, 1, &["refusing to start empty", TIMELINE]).await;
+    server.start();
+    wait_for_backup(&server).await;
+    wait_for_finding(&server, "critical", TIMELINE).await;
+    server.kill();
+
+    // A running cluster does not mistake its own timeline for a former one.
+    fs::remove_dir_all(Path::new(&archive).join(TIMELINE)).unwrap();
+    let own = &folders(&archive)[0];
+    fs::remove_file(Path::new(&archive).join(own).join("timeline")).unwrap();
+    server.start();
+    wait_for_backup(&server).await;
+    wait_for_metric(&server, "quorate_backup_empty_start", |value| value == 0.0).await;
+    lose_volume(&mut server);
+    refuses(&refusing, 1, &[own]).await;
+}
+
+#[tokio::test]
+async fn an_upgrade_shows_whose_timeline_of_format_1_it_is() {
+    let dir = fresh_dir("backup-upgraded-owner");
+    let archive = dir.0.join("shared");
+    let mut server = Server::single(&dir.0, &[&format!("--backup-to={}", archive.display())]);
+    server.start();
+    wait_for_backup(&server).await;
+    lose_volume(&mut server);
+    // Format 1 names the folder after the history, which is the third field of the manifest.
+    let manifest = fs::read(archive.join(&folders(&archive)[0]).join("timeline")).unwrap();
+    let history = format!(
+        "{:016x}",
+        u64::from_le_bytes(manifest[12..20].try_into().unwrap())
+    );
+    fs::rename(
+        Path::new(&copy_archive(&dir.0)).join(TIMELINE),
+        archive.join(&history),
+    )
+    .unwrap();
+
+    server.add_flag("--refuse-empty-start");
+    refuses(server.flags(), 1, &[&history]).await;
+    server.add_flag("--initial-cluster-token=another");
+    server.start_and_serve().await;
+}
+
+#[tokio::test]
+async fn a_missing_backup_directory_may_be_a_share_that_is_not_mounted() {
+    let dir = fresh_dir("backup-not-mounted");
+    let archive = dir.0.join("archive");
+    let mut server = Server::single(&dir.0, &[&format!("--backup-to={}", archive.display())]);
+    let refusing = [server.flags(), &["--refuse-empty-start".into()]].concat();
+    refuses(&refusing, 1, &["does not exist", "mount", "create the directory"]).await;
+    assert!(!archive.exists());
+    server.start();
+    wait_for_backup(&server).await;
+    says(&server.log_text(), &["created the backup directory"]);
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_first_start_creates_the_backup_directory_on_a_mounted_volume() {
+    let dir = fresh_dir("backup-new-volume");
+    let archive = quorate_testkit::TempDir::within(Path::new("/dev/shm"), "quorate-backup");
+    fs::remove_dir(&archive.0).unwrap();
+    let location = format!("--backup-to={}", archive.0.display());
+    let mut server = Server::single(&dir.0, &[&location, "--refuse-empty-start"]);
+    server.start();
+    wait_for_backup(&server).await;
+}
+
+#[tokio::test]
 async fn an_unusable_backup_stops_only_a_member_without_data() {
     let dir = fresh_dir("backup-unusable");
     let mut server = Server::single(&dir.0, &["--refuse-empty-start"]);
@@ -240,8 +336,9 @@ async fn a_late_initial_member_starts_and_one_with_another_directory_reports_it(
     for server in &mut cluster.servers {
         server.add_flag(&shared);
     }
-    cluster.servers[..2].iter_mut().for_each(Server::start);
     let archive = shared.split_once('=').unwrap().1;
+    fs::create_dir(archive).unwrap();
+    cluster.servers[..2].iter_mut().for_each(Server::start);
     let has_backup = async || {
         quorate(&["backup", "status", "--from", archive], None)
             .status

@@ -92,13 +92,25 @@ impl Place {
         Ok(Place(url.to_owned()))
     }
 
+    /// The directory, unless the archive is in an object store.
+    pub fn directory(&self) -> Option<&std::path::Path> {
+        directory(&self.0).map(std::path::Path::new)
+    }
+
     /// Opens the archive. If its directory is missing, makes it, for its owner alone.
     ///
     /// # Errors
     /// If there can be no archive now.
     pub fn open(&self) -> Result<Archive, ArchiveError> {
-        if let Some(path) = directory(&self.0) {
+        if let Some(path) = self.directory() {
+            let is_new = !path.exists();
             DirDisk::open(path).map_err(|error| wrong(&self.0, error))?;
+            if is_new {
+                tracing::warn!(
+                    directory = %path.display(),
+                    "created the backup directory; if it should exist already, check that its share is mounted"
+                );
+            }
         }
         Archive::open(&self.0)
     }

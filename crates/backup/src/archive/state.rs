@@ -40,7 +40,7 @@ pub(crate) struct BackupState {
     pub(super) losses: AtomicU64,
     /// When the archive was last found to lack something, and what. The text is redacted.
     pub(super) last_loss: Mutex<Option<(Instant, String)>>,
-    /// The latest timeline that this cluster abandoned when it started empty.
+    /// A timeline that this cluster abandoned when it started empty.
     abandoned: Mutex<Option<u64>>,
     /// Held while the archive is listed for an operator.
     pub(super) listing: Arc<tokio::sync::Mutex<()>>,
@@ -134,8 +134,9 @@ impl BackupState {
             let timeline = format!("{timeline:016x}");
             tracing::error!(
                 timeline,
-                "this cluster started empty, but its backup has earlier data: stop it and run `quorate \
-                 restore --backup {timeline}`, or discard that data with `quorate backup prune`"
+                "this cluster started empty, but its backup has earlier data: stop it, choose a timeline \
+                 with `quorate backup status` and run `quorate restore --backup ID`, or discard that data \
+                 with `quorate backup prune`"
             );
         }
     }

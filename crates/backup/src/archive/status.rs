@@ -32,8 +32,8 @@ pub struct Health {
     /// The last failure, if it is recent or nothing has been archived since, or else what this member has
     /// recently found missing from the archive. It has no credentials.
     pub error: Option<String>,
-    /// Set if the cluster started empty although the archive had data of its cluster ID: the latest timeline
-    /// with that data.
+    /// Set if the cluster started empty although the archive had data of its cluster ID: the timeline
+    /// most likely to have the lost data.
     pub abandoned: Option<u64>,
 }
 
@@ -226,7 +226,8 @@ pub async fn timelines(archive: &Archive) -> Result<Vec<Timeline>, ArchiveError>
         .map_err(ArchiveError::of)
 }
 
-/// The IDs of the timelines with a snapshot that a cluster with this ID has written, the latest first.
+/// The IDs of the timelines with a snapshot that a cluster with this ID may have written, in the order of
+/// [`quorate_archive::timelines_of_cluster`].
 ///
 /// # Errors
 /// If the archive cannot be read.

@@ -1,11 +1,15 @@
 //! `--refuse-empty-start`: keeps a member without data from bootstrapping a cluster whose data is in the backup.
-//! The check writes nothing to the data directory, so the next start is refused as well.
+//! The check writes nothing to the data directory and creates no backup directory, so the next start is refused
+//! as well.
 
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::{JoinError, Transport};
-use quorate_server::backup::archive::{BackupOptions, redact, timelines_of_cluster};
+use quorate_server::backup::archive::{Archive, Place, redact, timelines_of_cluster};
 use tokio::task::JoinSet;
 
 use super::{ask_members, own_addresses, peer_addresses};
@@ -21,16 +25,24 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, thiserror::Error)]
 enum Refusal {
     #[error(
-        "refusing to start empty: the data directory {dir} has no data, but the backup has data of this \
-         cluster. Mount the right volume, or run `quorate restore --from {location} --backup \
-         {timeline:016x}` with this member's --name, --data-dir and --initial-cluster. If other members \
-         still have their data, start them first. To start an empty cluster, use --refuse-empty-start=false"
+        "refusing to start empty: the data directory {dir} has no data, but the backup has timelines that may \
+         be this cluster's: {ids}. If other members still have their data, start them first. Otherwise mount \
+         the right volume, or choose a timeline with `quorate backup status --from {location}` and run \
+         `quorate restore --from {location} --backup ID` with this member's --name, --data-dir and \
+         --initial-cluster. To start an empty cluster, use another --backup-to or --refuse-empty-start=false",
+        ids = .timelines.iter().map(|id| format!("{id:016x}")).collect::<Vec<_>>().join(", ")
     )]
     Saved {
         dir: String,
         location: String,
-        timeline: u64,
+        timelines: Vec<u64>,
     },
+    #[error(
+        "refusing to start empty: this member has no data, and the backup directory {0} does not exist. If it \
+         is on a share, mount that. If this is a new cluster, create the directory and let this user write to \
+         it, or use --refuse-empty-start=false"
+    )]
+    NoDirectory(String),
     #[error(
         "refusing to start empty: cannot check whether the backup has data of this cluster: {0}. Make the \
          location in --backup-to available, or use --refuse-empty-start=false"
@@ -47,12 +59,13 @@ pub(super) async fn check(
     let Some(backup) = &settings.backup else {
         return Ok(());
     };
-    let refusal = match latest_timeline(backup, settings.cluster_id).await {
-        Ok(None) => return Ok(()),
-        Ok(Some(timeline)) => Refusal::Saved {
+    let url = values.get("backup-to");
+    let refusal = match timelines(&backup.place, url, settings.cluster_id).await {
+        Ok(timelines) if timelines.is_empty() => return Ok(()),
+        Ok(timelines) => Refusal::Saved {
             dir: values.get("data-dir").to_owned(),
-            location: shell_word(&redact(values.get("backup-to"))).to_string(),
-            timeline,
+            location: shell_word(&redact(url)).to_string(),
+            timelines,
         },
         Err(refusal) => refusal,
     };
@@ -76,16 +89,40 @@ async fn is_majority_running(settings: &Settings, transport: Option<Arc<dyn Tran
     answers.iter().filter(lists_this_member).count() > settings.members.len() / 2
 }
 
-async fn latest_timeline(backup: &BackupOptions, cluster: u64) -> Result<Option<u64>, Refusal> {
-    let unchecked = |error: &dyn std::error::Error| Refusal::Unchecked(redact(&error.to_string()));
-    let place = backup.place.clone();
+async fn timelines(place: &Place, url: &str, cluster: u64) -> Result<Vec<u64>, Refusal> {
+    let (place, url) = (place.clone(), url.to_owned());
     let search = async {
-        let opened = tokio::task::spawn_blocking(move || place.open()).await;
-        let archive = opened.map_err(|error| unchecked(&error))?;
-        let archive = archive.map_err(|error| unchecked(&error))?;
-        let found = timelines_of_cluster(&archive, cluster).await;
-        Ok(found.map_err(|error| unchecked(&error))?.first().copied())
+        let opened = tokio::task::spawn_blocking(move || open(&place, &url)).await;
+        match opened.map_err(unchecked)?? {
+            Some(archive) => timelines_of_cluster(&archive, cluster).await.map_err(unchecked),
+            None => Ok(Vec::new()),
+        }
     };
-    let found = tokio::time::timeout(TIMEOUT, search).await;
-    found.map_err(|error| unchecked(&error))?
+    tokio::time::timeout(TIMEOUT, search).await.map_err(unchecked)?
+}
+
+/// `None` if the archive has yet to be created.
+fn open(place: &Place, url: &str) -> Result<Option<Archive>, Refusal> {
+    match place.directory() {
+        Some(path) if !path.try_exists().map_err(unchecked)? => {
+            // A first installation on a new volume, where a container has no shell to create the directory.
+            if !path.is_symlink() && path.parent().is_some_and(is_mount_point) {
+                return Ok(None);
+            }
+            Err(Refusal::NoDirectory(
+                shell_word(&redact(&path.to_string_lossy())).to_string(),
+            ))
+        }
+        _ => Archive::open(url).map(Some).map_err(unchecked),
+    }
+}
+
+/// False for the root, and for a bind mount within one file system.
+fn is_mount_point(path: &Path) -> bool {
+    let device = |path: &Path| fs::metadata(path).map(|it| it.dev());
+    matches!((device(path), device(&path.join(".."))), (Ok(own), Ok(above)) if own != above)
+}
+
+fn unchecked(error: impl std::error::Error) -> Refusal {
+    Refusal::Unchecked(redact(&error.to_string()))
 }

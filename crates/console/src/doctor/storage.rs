@@ -121,16 +121,16 @@ pub(super) fn history(cluster: &Cluster, check: &mut Check) {
     }
 }
 
-/// `abandoned` is the latest timeline that the cluster's ID had before the cluster started empty.
+/// `abandoned` is a timeline that the cluster's ID had before the cluster started empty.
 pub(super) fn empty_start(abandoned: Option<u64>, check: &mut Check) {
     if let Some(timeline) = abandoned {
         let message = format!(
             "This cluster started empty, but its backup has earlier data in timeline {timeline:016x}."
         );
-        let fix = format!(
-            "Stop all members and run `quorate restore --from LOCATION --backup {timeline:016x}`. To keep the \
-             cluster as it is, delete that timeline with `quorate backup prune`, or move it out of the archive."
-        );
+        let fix = "Run `quorate backup status --from LOCATION`: other timelines may have earlier data too. Then \
+                   stop all members and run `quorate restore --from LOCATION --backup ID`. To keep the cluster \
+                   as it is, move the earlier timelines out of the archive, or delete them with `quorate backup \
+                   prune`.";
         check.add(Critical, message, fix);
     }
 }
