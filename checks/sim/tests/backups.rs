@@ -73,6 +73,36 @@ fn a_clock_step_costs_only_the_times_around_it() {
 }
 
 #[test]
+fn a_step_forward_is_noticed_without_writes() {
+    scripts::idle_clock_step(100_000, true).expect("the right states");
+}
+
+#[test]
+fn a_step_back_is_noticed_without_writes() {
+    scripts::idle_clock_step(-100_000, true).expect("the right states");
+}
+
+#[test]
+fn a_step_back_of_less_than_a_minute_is_noticed_without_writes() {
+    scripts::idle_clock_step(-30_000, false).expect("the right states");
+}
+
+#[test]
+fn a_shutdown_after_an_outage_keeps_its_times_restorable() {
+    scripts::shutdown_after_outage().expect("the right states");
+}
+
+#[test]
+fn a_loss_after_a_recovery_is_reported() {
+    scripts::loss_after_fork(true).expect("reports");
+}
+
+#[test]
+fn a_loss_after_a_rollback_is_reported() {
+    scripts::loss_after_fork(false).expect("reports");
+}
+
+#[test]
 fn a_lost_or_corrupt_piece_is_reported_and_followed_by_a_new_base() {
     scripts::damaged_pieces().expect("a repaired backup");
 }

@@ -16,9 +16,10 @@ mod store;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::pin::Pin;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
-use std::task::{Context, Waker};
+use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use quorate_archive::{Journal, Limits, Millis, Position, Reading, Writer};
@@ -89,6 +90,8 @@ struct Run {
     /// Some checks need a run without forks.
     max_clusters: usize,
     tasks: Vec<Task>,
+    /// The writers archive their last entries and stop, as in a clean shutdown.
+    is_stopping: Rc<Cell<bool>>,
     limits: Limits,
     /// The log's retention is so small that outages exceed it.
     is_tight: bool,
@@ -132,6 +135,7 @@ impl Run {
             live: BTreeSet::from([0]),
             max_clusters: 1,
             tasks: Vec::new(),
+            is_stopping: Rc::default(),
             rng,
             now,
             limits,
@@ -159,7 +163,19 @@ impl Run {
         while self.now.get() < EPOCH + STORM + CALM {
             self.tick()?;
         }
+        // A clock step that settles now makes the writer commit markers, which are revisions here.
+        while self.now.get() < EPOCH + STORM + 2 * CALM && self.has_recent_revision() {
+            self.tick()?;
+        }
         self.check_all()
+    }
+
+    fn has_recent_revision(&self) -> bool {
+        self.live.iter().any(|at| {
+            let cluster = self.clusters[*at].borrow();
+            let mut recent = cluster.revisions.range(self.now.get() - 2 * member::PAUSE..);
+            recent.any(|(_, revision)| *revision < cluster.revision())
+        })
     }
 
     fn note(&mut self, what: &str) {
@@ -344,8 +360,7 @@ impl Run {
             }
             let store = Client::new(self.unshared.get(&node).unwrap_or(&self.bucket).clone(), at);
             let member = SimMember::new(cluster, node, store.clone(), self.rng.fork());
-            let limits = self.limits;
-            let future = Box::pin(async move { Writer::new(&store, &member, limits).run().await });
+            let future = Box::pin(run_writer(store, member, self.limits, self.is_stopping.clone()));
             self.tasks.push(Task {
                 cluster: at,
                 node,
@@ -355,4 +370,26 @@ impl Run {
             });
         }
     }
+}
+
+async fn run_writer(
+    store: Client,
+    member: SimMember,
+    limits: Limits,
+    is_stopping: Rc<Cell<bool>>,
+) -> std::convert::Infallible {
+    let mut writer = Writer::new(&store, &member, limits);
+    {
+        let mut running = pin!(writer.run());
+        poll_fn(|context| {
+            if is_stopping.get() {
+                Poll::Ready(())
+            } else {
+                running.as_mut().poll(context).map(drop)
+            }
+        })
+        .await;
+    }
+    writer.finish().await.expect("the store is available");
+    std::future::pending().await
 }

@@ -36,9 +36,7 @@ pub fn clock_step(error: i64) -> Result<(), Failure> {
         undisturbed.push(run.now.get());
         run.work(6_000)?;
         for error in [error, 0] {
-            for node in Cluster::NODES {
-                run.apply(0, Input::Step(node, error))?;
-            }
+            run.set_clocks(error)?;
             if restarts {
                 run.apply(0, Input::Restart { salt: 1 << 10 })?;
             }
@@ -52,6 +50,93 @@ pub fn clock_step(error: i64) -> Result<(), Failure> {
         require(run.check_time(time)?, "a time with the right clock is restored")?;
     }
     Ok(())
+}
+
+/// The clock of an idle cluster is wrong by `error` for more than a minute before clients write, and is
+/// corrected in the same way. Every time restores the right state or is refused. If `is_copy`, the restores
+/// read a copy of the archive, so the store's clock does not help.
+pub fn idle_clock_step(error: i64, is_copy: bool) -> Result<(), Failure> {
+    let mut run = Run::scripted(LONG_RETENTION, false)?;
+    run.steps = Some(Rng::new(0));
+    let revision = |run: &Run| run.clusters[0].borrow().revision();
+    let before = revision(&run);
+    for error in [error, 0] {
+        run.set_clocks(error)?;
+        run.idle(25_000)?;
+    }
+    require(revision(&run) == before, "a brief step commits nothing")?;
+    for error in [error, 0] {
+        run.set_clocks(error)?;
+        run.idle(68_000)?;
+        run.work(4_000)?;
+        run.idle(1_000)?;
+        let before = revision(&run);
+        run.idle(14_000)?;
+        require(revision(&run) == before, "a settled step commits nothing")?;
+        run.bucket.is_copy.set(is_copy);
+        for time in (EPOCH..run.now.get()).step_by(3_000) {
+            run.check_time(time)?;
+        }
+        run.bucket.is_copy.set(false);
+    }
+    require(
+        run.check_time(run.now.get() - 12_000)?,
+        "a time after the correction is restored",
+    )
+}
+
+/// The store is unavailable for a while, and returns just before the cluster shuts down. The times of the
+/// outage can be restored.
+pub fn shutdown_after_outage() -> Result<(), Failure> {
+    let mut run = Run::scripted(LONG_RETENTION, false)?;
+    let began = run.now.get();
+    run.bucket.fail(Millis::MAX, 1_000_000);
+    run.work(40_000)?;
+    run.bucket.heal();
+    run.is_stopping.set(true);
+    run.idle(2_000)?;
+    for time in (began..run.now.get()).step_by(5_000) {
+        require(run.check_time(time)?, "a time of the outage is restored")?;
+    }
+    Ok(())
+}
+
+/// A cluster is recovered or rolled back to an earlier state, so its former timeline has higher indexes than
+/// its new one. The store loses the end of the new timeline, and later all of it. The writer reports both.
+pub fn loss_after_fork(is_recovery: bool) -> Result<(), Failure> {
+    let mut run = Run::scripted(LONG_RETENTION, false)?;
+    let parent = format!("{:016x}", run.timelines()?[0].id());
+    run.burst_until = run.now.get() + 1_000;
+    run.work(4_000)?;
+    let mut copy = run.clusters[0].borrow().copy(4_000, run.now.get())?;
+    copy.apply(Input::Restart { salt: 1 << 10 })?;
+    copy.id += u64::from(is_recovery);
+    run.clusters.push(Rc::new(RefCell::new(copy)));
+    run.live = [1].into();
+    let own = |run: &Run, part: &str| {
+        let mut paths = run.bucket.paths(part);
+        paths.retain(|path| !path.starts_with(&parent));
+        paths
+    };
+    run.wait_for("the fork has a snapshot", 20_000, |run| {
+        !own(run, "/snapshots/").is_empty()
+    })?;
+    run.work(4_000)?;
+    run.idle(3_000)?;
+    require(run.clusters[1].borrow().losses == 0, "a fork is no loss")?;
+
+    let mut end = [own(&run, "/complete-until"), own(&run, "/hashes/")].concat();
+    end.extend(own(&run, "/changes/").pop());
+    end.iter().for_each(|path| run.bucket.lose(path));
+    run.wait_for("the lost end is reported", 20_000, |run| {
+        run.clusters[1].borrow().losses > 0
+    })?;
+    run.idle(10_000)?;
+    let losses = run.clusters[1].borrow().losses;
+    own(&run, "/").iter().for_each(|path| run.bucket.lose(path));
+    run.wait_for("the lost timeline is reported", 20_000, |run| {
+        run.clusters[1].borrow().losses > losses
+    })
 }
 
 /// The store loses a piece, and later corrupts one. Each time the writer reports it, and the latest state is
@@ -219,6 +304,11 @@ impl Run {
 
     fn apply(&self, cluster: usize, input: Input) -> Result<(), Failure> {
         self.clusters[cluster].borrow_mut().apply(input).map(drop)
+    }
+
+    fn set_clocks(&self, error: i64) -> Result<(), Failure> {
+        let mut nodes = Cluster::NODES.into_iter();
+        nodes.try_for_each(|node| self.apply(0, Input::Step(node, error)))
     }
 
     fn leader_and_follower(&self) -> (NodeId, NodeId) {

@@ -41,6 +41,8 @@ pub(super) struct Bucket {
     pub requests: Cell<u64>,
     /// The cluster whose snapshot uploads never complete.
     pub stalled: Cell<Option<usize>>,
+    /// Listings show the dates of a copy that was made much later.
+    pub is_copy: Cell<bool>,
 }
 
 fn folder_of(path: &str) -> String {
@@ -59,6 +61,7 @@ impl Bucket {
             deletions: Cell::default(),
             requests: Cell::default(),
             stalled: Cell::default(),
+            is_copy: Cell::default(),
         }
     }
 
@@ -177,10 +180,11 @@ impl Store for Client {
         self.request().await?;
         let objects = self.bucket.objects.borrow();
         let found = objects.range(format!("{folder}/")..format!("{folder}0"));
+        let copied = self.bucket.is_copy.get().then(|| self.now() + 86_400_000);
         let object = |(path, (content, modified)): (&String, &(Bytes, Millis))| Object {
             path: path.clone(),
             bytes: content.len() as u64,
-            modified: *modified as i64,
+            modified: copied.unwrap_or(*modified) as i64,
         };
         Ok(found.rev().map(object).collect())
     }
