@@ -274,6 +274,7 @@ impl Host {
             .finish(config, founding, kv.applied(), kv.durable())
             .map_err(|error| StartFailure::Refused(error.to_string()))?;
         node.set_conflict_key(quorate_kv::Command::conflict_key);
+        node.set_finalize_after(Some(params.election));
         identity.start = (node.raft().term(), node.raft().last().index);
         let contacts = node.raft().config().members();
         let reported_durable = kv.durable().0;

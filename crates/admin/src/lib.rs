@@ -50,6 +50,7 @@ pub mod history;
 pub mod keys;
 mod scalars;
 pub mod session;
+pub mod upgrade;
 pub mod wire;
 
 use serde::Serialize;

@@ -8,6 +8,7 @@ pub mod history;
 pub mod locks;
 pub mod revert;
 pub mod top;
+pub mod upgrade;
 
 use std::sync::{Mutex, PoisonError};
 
@@ -23,7 +24,15 @@ use crate::client::{Cluster, Failure};
 use crate::output;
 
 /// The calls for which no permission on keys suffices.
-const NEED_ROOT: [&str; 5] = ["cluster", "doctor", "events", "leases", "top"];
+const NEED_ROOT: &[&str] = &[
+    "cluster",
+    "doctor",
+    "events",
+    "leases",
+    "top",
+    "upgrade",
+    "upgrade/finalize",
+];
 
 /// Makes a call. The progress of a long one goes to standard error.
 pub async fn call<C: Call>(cluster: &Cluster, request: &C) -> Result<C::Response, Failure> {

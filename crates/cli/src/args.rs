@@ -209,6 +209,12 @@ unchanged. Leases are not copied.")]
         #[command(subcommand)]
         command: AlarmCommand,
     },
+    /// Show or finalize a rolling upgrade
+    Upgrade {
+        /// What to do.
+        #[command(subcommand)]
+        command: admin::upgrade::Command,
+    },
     /// Prepare an etcd cluster for a downgrade
     Downgrade {
         /// What to do.

@@ -239,6 +239,7 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
         };
         let mut options = ServerOptions::default();
         options.memory_limit = settings.memory_limit;
+        options.finalize_after = settings.finalize_after;
         options.console = values.is_true("enable-console");
         options.zookeeper_ports = settings.zookeeper_ports.clone();
         options.zookeeper = settings.zookeeper.clone();

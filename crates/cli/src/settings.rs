@@ -28,8 +28,8 @@ use quorate_server::{
 pub use addresses::Listen;
 use addresses::{TakenAddresses, advertised, flag_of, peer_addresses, ports, urls};
 use limits::{
-    auto_compaction, backup, client_threads, keep_alive, max_concurrent_streams, max_learners,
-    max_request_bytes, memory_limit, progress_interval, slow_request, timing,
+    auto_compaction, backup, client_threads, finalize_after, keep_alive, max_concurrent_streams,
+    max_learners, max_request_bytes, memory_limit, progress_interval, slow_request, timing,
 };
 pub use members::Member;
 use members::{Founders, founders, returning};
@@ -118,6 +118,8 @@ pub struct Settings {
     pub client_threads: usize,
     /// `None`: the server derives it.
     pub memory_limit: Option<MemoryLimit>,
+    /// `None`: upgrades are finalized only on request.
+    pub finalize_after: Option<Duration>,
 }
 
 /// Why the flags are not accepted.
@@ -201,6 +203,7 @@ impl Settings {
         let max_concurrent_streams = errors.or_nothing(max_concurrent_streams(values));
         let client_threads = errors.or_nothing(client_threads(values));
         let memory_limit = errors.or_nothing(memory_limit(values));
+        let finalize_after = errors.or_nothing(finalize_after(values));
         let auto_compaction = errors.or_nothing(auto_compaction(values));
         let backup = errors.or_nothing(backup(values));
         let auth = errors.or_nothing(auth::options(values));
@@ -271,6 +274,7 @@ impl Settings {
             extensive_metrics: values.get("metrics") == "extensive",
             client_threads,
             memory_limit,
+            finalize_after,
         })
     }
 }

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use crate::http::Client;
 use crate::transfer::{Payload, Received};
 use crate::{Console, Context, Error};
-use crate::{activity, backups, cluster, doctor, events, history, keys, leases, session};
+use crate::{activity, backups, cluster, doctor, events, history, keys, leases, session, upgrade};
 
 /// How often a long call reports its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
@@ -66,6 +66,8 @@ calls! {
     admin::cluster::ClusterRequest => cluster::cluster,
     admin::cluster::TransferRequest => cluster::transfer,
     admin::cluster::EventsRequest => events::events,
+    admin::upgrade::UpgradeRequest => upgrade::upgrade,
+    admin::upgrade::FinalizeRequest => upgrade::finalize,
     admin::cluster::BackupsRequest => backups::backups,
     admin::doctor::DoctorRequest => doctor::doctor,
 }

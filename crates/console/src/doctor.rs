@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 use quorate_admin::Id;
 use quorate_admin::cluster::{Cluster, ClusterRequest, Member};
 use quorate_admin::doctor::{Diagnosis, DoctorRequest, Finding, Severity};
+use quorate_admin::upgrade::{Upgrade, UpgradeRequest};
 
 use crate::cluster::health::{names, reports};
 use crate::{Context, Error};
@@ -34,6 +35,7 @@ struct Evidence {
     /// Of the members that have answered.
     vitals: BTreeMap<Id, Vitals>,
     history: History,
+    upgrade: Option<Upgrade>,
 }
 
 type Rule = fn(&Evidence, &mut Check);
@@ -67,15 +69,17 @@ const CHECKS: &[(&str, Rule)] = &[
         upkeep::certificates(&it.cluster, check)
     }),
     ("versions", |it, check| upkeep::versions(&it.cluster, check)),
+    ("upgrade", |it, check| upkeep::upgrade(it.upgrade.as_ref(), check)),
     ("settings", |it, check| upkeep::settings(&it.cluster, check)),
     ("clocks", |it, check| upkeep::clocks(&it.cluster, check)),
 ];
 
 pub(crate) async fn doctor(ctx: &Context, _: DoctorRequest) -> Result<Diagnosis, Error> {
     let root = ctx.root().await?;
-    let (cluster, vitals) = tokio::join!(
+    let (cluster, vitals, upgrade) = tokio::join!(
         crate::cluster::cluster(ctx, ClusterRequest {}),
         ctx.console.ask_all(&root, VitalsQuestion {}),
+        crate::upgrade::upgrade(ctx, UpgradeRequest {}),
     );
     let cluster = cluster?;
     let answers = vitals.answers.into_iter();
@@ -87,6 +91,7 @@ pub(crate) async fn doctor(ctx: &Context, _: DoctorRequest) -> Result<Diagnosis,
         cluster,
         vitals,
         history,
+        upgrade: upgrade.ok(),
     }))
 }
 
@@ -183,7 +188,7 @@ fn counted(count: u64, noun: &str) -> String {
 }
 
 /// A duration, rounded down to a convenient unit.
-fn duration(millis: u64) -> String {
+pub(crate) fn duration(millis: u64) -> String {
     match millis / 1000 {
         seconds @ ..120 => format!("{seconds} s"),
         seconds @ ..7200 => format!("{} minutes", seconds / 60),

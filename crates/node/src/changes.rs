@@ -1,5 +1,5 @@
 //! Membership changes from the request to the answer (§4), for clients here and for followers that forward
-//! them. This file also raises the feature level on the leader, and reports the configuration and this node's
+//! them. This file also raises the feature level when [`Levels`] says so, and reports the configuration and this node's
 //! removal to the driver. The core decides what a change does.
 //!
 //! A change that may have begun is never sent again. If there is no leader, or another change is under way,
@@ -16,6 +16,7 @@ use crate::event::{ChangeError, ChangeRefusal, Nanos, Reason, Token};
 use crate::message::{PeerMessage, RequestId};
 use crate::outbox::Outbox;
 use crate::seen::Seen;
+use crate::upgrade::Levels;
 
 /// The feature level from which on the members understand membership changes.
 pub const MEMBERSHIP_LEVEL: u32 = 2;
@@ -36,8 +37,7 @@ pub(crate) struct Changes {
     done: BTreeSet<(Index, u64)>,
     retry_at: Option<Nanos>,
     seen: Seen,
-    /// The feature levels of the peers.
-    known: BTreeMap<NodeId, u32>,
+    pub(crate) levels: Levels,
     /// The leader does not try to raise the level before this time.
     raise_at: Nanos,
     /// The configuration that the driver has.
@@ -90,7 +90,7 @@ impl Changes {
             done: BTreeSet::new(),
             retry_at: None,
             seen: Seen::default(),
-            known: BTreeMap::new(),
+            levels: Levels::new(config),
             raise_at: 0,
             reported: None,
             compared_at: None,
@@ -128,6 +128,12 @@ impl Changes {
             .live
             .get_mut(&id)
             .expect("a change is known until it is answered");
+        // A leader of an earlier release would not check this.
+        if let Some(member) = self.levels.locked_out_by(raft.config(), &pending.changes) {
+            reached!("node.level.would_lock_out");
+            let why = ChangeRefusal::NotCaughtUp(member);
+            return self.finish(id, Err(ChangeError::NotDone(why)), out);
+        }
         if raft.role() == RoleKind::Leader {
             pending.state = State::InCore;
             let (changes, force) = (pending.changes.clone(), pending.force);
@@ -189,6 +195,11 @@ impl Changes {
         if raft.role() != RoleKind::Leader || raft.term() != term || raft.config().level < MEMBERSHIP_LEVEL {
             reached!("node.change.to_no_leader");
             let end = ChangeEnd::Refused(ChangeRefused::NotLeader(raft.leader()));
+            return out.send(from, PeerMessage::Reconfigured { request, end });
+        }
+        if let Some(member) = self.levels.locked_out_by(raft.config(), &changes) {
+            reached!("node.level.leader_would_lock_out");
+            let end = ChangeEnd::Refused(ChangeRefused::NotCaughtUp(member));
             return out.send(from, PeerMessage::Reconfigured { request, end });
         }
         self.give_to_core(Requester::Peer(from, request), changes, force, out);
@@ -299,11 +310,6 @@ impl Changes {
         }
     }
 
-    /// A handshake showed the feature level of a peer.
-    pub(crate) fn on_features(&mut self, peer: NodeId, features: u32) {
-        self.known.insert(peer, features);
-    }
-
     /// Called after the core's effects were taken: term, leader, commit index and configuration may have
     /// changed.
     pub(crate) fn update(&mut self, now: Nanos, raft: &Raft, out: &mut Outbox) {
@@ -322,8 +328,8 @@ impl Changes {
         if self.retry_at.is_none() && raft.leader().is_some() {
             self.route_waiting(raft, out);
         }
+        self.report(now, raft, out);
         self.raise_level(now, raft, out);
-        self.report(raft, out);
     }
 
     fn route_waiting(&mut self, raft: &Raft, out: &mut Outbox) {
@@ -334,34 +340,20 @@ impl Changes {
         }
     }
 
-    /// The leader raises the feature level as soon as all members are known to support a higher one.
     fn raise_level(&mut self, now: Nanos, raft: &Raft, out: &mut Outbox) {
-        let config = raft.config();
-        if raft.role() != RoleKind::Leader
-            || self.features <= config.level
-            || self.features < MEMBERSHIP_LEVEL
-            || now < self.raise_at
-        {
+        if raft.role() != RoleKind::Leader || self.features <= raft.config().level || now < self.raise_at {
             return;
         }
-        let features = |id| match id == self.me {
-            true => Some(self.features),
-            false => self.known.get(&id).copied(),
-        };
-        let common = config.members().into_iter().map(features).min().flatten();
-        let asked = self
-            .in_core
-            .values()
-            .any(|requester| matches!(requester, Requester::Level));
-        if let Some(level) = common.filter(|level| *level > config.level && *level >= MEMBERSHIP_LEVEL)
-            && !asked
+        let is_level = |requester: &Requester| matches!(requester, Requester::Level);
+        if let Some(level) = self.levels.due(now, raft.config())
+            && !self.in_core.values().any(is_level)
         {
             reached!("node.level.raises");
             self.give_to_core(Requester::Level, vec![Change::RaiseLevel(level)], false, out);
         }
     }
 
-    fn report(&mut self, raft: &Raft, out: &mut Outbox) {
+    fn report(&mut self, now: Nanos, raft: &Raft, out: &mut Outbox) {
         let config = raft.config();
         // With the same index and epoch it is still the same configuration.
         let at = (raft.log().epoch(), raft.log().config_index());
@@ -375,6 +367,7 @@ impl Changes {
                     config.level, self.features
                 ));
             }
+            self.levels.review(now, config);
             self.reported = Some(config.clone());
             out.effects.membership = Some(config.clone());
         }

@@ -111,8 +111,7 @@ impl From<ChangeRefused> for ChangeRefusal {
                 BadChange::WasRemoved(id) => ChangeRefusal::WasRemoved(id),
                 BadChange::NotLearner(id) => ChangeRefusal::NotLearner(id),
                 BadChange::NoVoters => ChangeRefusal::NoVoters,
-                // Only the leader's own node raises the level, so a lower one means that there is nothing to
-                // do.
+                // The level never falls, so there is nothing to do.
                 BadChange::Nothing | BadChange::LowerLevel => ChangeRefusal::Nothing,
             },
         }

@@ -56,6 +56,7 @@ mod status;
 pub mod stored;
 mod tail;
 mod timers;
+mod upgrade;
 pub mod wire;
 mod writes;
 
@@ -76,3 +77,4 @@ pub use snapshot::staging;
 pub use snapshot::staging::Staging;
 pub use snapshot::transfer_in;
 pub use status::Status;
+pub use upgrade::{FINALIZE_AFTER, Upgrade};

@@ -1,6 +1,7 @@
 //! The step function: events in, effects out. It connects the parts of a node, each of which has its own
 //! file.
 
+mod levels;
 mod sharing;
 
 use std::collections::BTreeSet;
@@ -139,17 +140,23 @@ impl Node {
             }
             Event::LinkUp(peer) => {
                 self.disconnected.remove(&peer);
+                self.changes.levels.set_connected(peer, true);
                 self.full_disk.link_up(peer);
                 self.outgoing.link_up(self.now, peer, &mut self.out);
                 self.raft.step(Input::Reachable(peer));
             }
             Event::LinkDown(peer) => {
                 self.disconnected.insert(peer);
+                self.changes.levels.set_connected(peer, false);
                 self.full_disk.link_down(peer);
                 self.on_link_down(peer);
             }
             Event::Gone(peer) => self.on_gone(peer),
-            Event::Met { peer, features } => self.changes.on_features(peer, features),
+            Event::Met { peer, features } => {
+                self.changes
+                    .levels
+                    .met(self.now, self.raft.config(), peer, features);
+            }
             Event::Dropped { to, message } => self.on_dropped(to, message),
             Event::Propose { token, .. } if self.full_disk.is_out() => {
                 self.out.answer(token, Failure::NotDone(Reason::NoSpace));

@@ -5,6 +5,7 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_base::{Disk, GroupId, NodeId, StateMachine};
 use tokio::runtime::{Handle as Runtime, RuntimeFlavor};
@@ -31,6 +32,7 @@ pub(crate) struct Tuning {
     pub retention: Option<(u64, u64)>,
     pub memory: usize,
     pub log_budget: u64,
+    pub finalize_after: Option<Duration>,
 }
 
 /// Configures and starts a node.
@@ -70,6 +72,7 @@ impl Builder {
             retention: None,
             memory: 256 << 20,
             log_budget: 256 << 20,
+            finalize_after: Some(Duration::from_nanos(quorate_node::FINALIZE_AFTER)),
         };
         Builder {
             config,
@@ -184,6 +187,14 @@ impl Builder {
     /// 50,000 entries and 16 MiB, and 1,000 entries and 256 KiB for each of [many groups](Builder::start_groups).
     pub fn log_retention(mut self, entries: u64, bytes: u64) -> Builder {
         self.tuning.retention = Some((entries, bytes));
+        self
+    }
+
+    /// How long all members must have run a new release before this node, if it leads, finalizes the upgrade. Until
+    /// then, members can return to the previous release. With `None`, only [`Handle::finalize_upgrade`] does that.
+    /// The default is a day.
+    pub fn finalize_after(mut self, period: Option<Duration>) -> Builder {
+        self.tuning.finalize_after = period;
         self
     }
 

@@ -63,8 +63,8 @@ pub struct Config {
     /// trip to a majority and do not depend on clocks.
     pub leases: bool,
     /// The feature level that this node claims to support. The cluster uses the highest level that all
-    /// members support, and never goes back to a lower one. Set it lower than the default only to delay an
-    /// upgrade. With level 1 the membership cannot change.
+    /// members support, once the upgrade is [finalized](crate::Builder::finalize_after), and never goes back to a
+    /// lower one. With level 1 the membership cannot change.
     pub features: u32,
     /// Whether a new data directory joins a running cluster instead of founding one. The member must have
     /// been [added](crate::MemberChange::AddLearner) before. [`join`](crate::join) returns the values for

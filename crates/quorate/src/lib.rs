@@ -108,6 +108,7 @@ pub use group::session::{
 };
 pub use group::status::{PeerStatus, Role, Space, Status};
 pub use group::subscription::{CommittedEntries, SubscriptionError};
+pub use group::upgrade::FinalizeError;
 pub use groups::Groups;
 pub use groups::error::{CatalogError, GroupError};
 pub use groups::events::{GroupEvent, GroupEvents, GroupStats};
@@ -127,6 +128,7 @@ pub use prometheus::MetricsText;
 pub use quorate_base::{
     Disk, DiskFile, GroupId, Index, Job, LogId, LogRetention, NodeId, SnapshotReader, StateMachine, Term,
 };
+pub use quorate_node::Upgrade;
 pub use quorate_raft::{Priority, Promote};
 pub use start::{Owner, Resources, Running, awaits_founding, owner, rename_owner, start, start_with};
 

@@ -134,9 +134,10 @@ pub(crate) fn open_node<S: StateMachine>(
     let refounds = log.is_fresh() && !identity.joins();
     let node = node_config(config, tuning, NodeConfig::new(config.id, nonce, seed));
     let initial = (!identity.joins()).then(|| founding(config));
-    let (node, first) = log
+    let (mut node, first) = log
         .finish(node, initial, machine.applied(), machine.durable())
         .map_err(unusable(&dir))?;
+    node.set_finalize_after(tuning.finalize_after.map(nanos));
     if refounds {
         // If the node was started before, its log was empty. So the present configuration counts.
         identity

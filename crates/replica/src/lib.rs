@@ -82,6 +82,7 @@ mod shared_kv;
 mod space;
 mod start;
 pub mod supervise;
+mod upgrade;
 mod urls;
 mod usage;
 mod watch;

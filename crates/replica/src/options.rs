@@ -39,6 +39,8 @@ pub struct Options {
     pub memory_limit: Option<MemoryLimit>,
     /// How long a client may take for one piece of a request or response before its connection is closed.
     pub stall_timeout: Duration,
+    /// How long all members must have run this version before the upgrade is finalized. `None`: only on request.
+    pub finalize_after: Option<Duration>,
 }
 
 impl Default for Options {
@@ -57,6 +59,7 @@ impl Default for Options {
             watch_runtime: None,
             memory_limit: None,
             stall_timeout: Duration::from_secs(30),
+            finalize_after: Some(Duration::from_secs(24 * 3600)),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
-use quorate::{Fatal, Handle, StartError};
+use quorate::{Builder, Fatal, Handle, StartError};
 use quorate_kv::watch::{Hub, HubOptions};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -78,14 +78,16 @@ impl Replica {
         let mut config = NodeConfig::of(&node);
         let store_options = budget.store_options(quorate_kv::Options::of_member(node.id.0));
         let mut at_open = None;
-        let (handle, node) = quorate::start(node, |disk| {
-            let marker = JoiningMarker::open(disk.clone())?;
-            let machine = KvMachine::open(disk, store_options, observers)?;
-            let (revision, compacted) = (machine.kv().revision(), machine.kv().compacted_revision());
-            at_open = Some((revision, compacted, machine.shared(), marker));
-            Ok(machine)
-        })
-        .await?;
+        let builder = Builder::from(node).finalize_after(options.finalize_after);
+        let (handle, node) = builder
+            .start(|disk| {
+                let marker = JoiningMarker::open(disk.clone())?;
+                let machine = KvMachine::open(disk, store_options, observers)?;
+                let (revision, compacted) = (machine.kv().revision(), machine.kv().compacted_revision());
+                at_open = Some((revision, compacted, machine.shared(), marker));
+                Ok(machine)
+            })
+            .await?;
         // The IDs in the data directory count. Those in the configuration may date from before this member's
         // cluster changed.
         let owner = handle.status();
@@ -151,6 +153,7 @@ impl Replica {
         ));
         tasks.spawn(optional(&replica, "member publication", members::publish));
         tasks.spawn(optional(&replica, "replication batching", crate::lag::run));
+        tasks.spawn(optional(&replica, "finalization event", crate::upgrade::announce));
         tasks.spawn(optional(&replica, "flow control", flow_control::run));
         tasks.spawn(optional(&replica, "activity", crate::activity::run));
         tasks.spawn(optional(&replica, "health sampling", crate::inspect::run));

@@ -177,6 +177,8 @@ pub struct ServerOptions {
     pub consul_ports: Vec<ConsulPort>,
     /// The settings of their front end.
     pub consul: ConsulOptions,
+    /// How long all members must have run this version before the upgrade is finalized. `None`: only on request.
+    pub finalize_after: Option<Duration>,
 }
 
 impl Default for ServerOptions {
@@ -185,6 +187,7 @@ impl Default for ServerOptions {
         ServerOptions {
             memory_limit: replica.memory_limit,
             stall_timeout: replica.stall_timeout,
+            finalize_after: replica.finalize_after,
             console: true,
             zookeeper_ports: Vec::new(),
             zookeeper: ZooKeeperOptions::default(),

@@ -28,6 +28,7 @@ pub const GROUPS: [(&str, &[&str]); 9] = [
             "endpoint",
             "member",
             "move-leader",
+            "upgrade",
             "compaction",
             "defrag",
             "alarm",

@@ -77,6 +77,19 @@ pub(super) fn client_threads(values: &Values) -> Result<usize> {
     }
 }
 
+/// 0 is refused, because it turns other periods off, whereas here it would rule out a rollback at once.
+pub(super) fn finalize_after(values: &Values) -> Result<Option<Duration>> {
+    match values.get("finalize-upgrade-after") {
+        "never" => Ok(None),
+        given => match parse_duration(given).filter(|period| !period.is_zero()) {
+            Some(period) => Ok(Some(period)),
+            None => wrong(format!(
+                "--finalize-upgrade-after must be a positive duration such as 24h, or 'never', not {given:?}"
+            )),
+        },
+    }
+}
+
 /// A whole number with an optional unit. Kubernetes' units, such as `Mi` and `G`, are accepted too.
 pub(super) fn memory_limit(values: &Values) -> Result<Option<MemoryLimit>> {
     let given = values.get("memory-limit");

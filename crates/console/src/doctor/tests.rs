@@ -6,6 +6,7 @@ use quorate_admin::cluster::{
 };
 use quorate_admin::doctor::Severity::{self, Critical, Info, Ok, Unknown, Warning};
 use quorate_admin::doctor::{Diagnosis, Finding};
+use quorate_admin::upgrade::{Upgrade, UpgradeState};
 
 use super::history::History;
 use super::vitals::Vitals;
@@ -22,6 +23,7 @@ pub(super) struct Scene {
     /// Those of n1. The other members that report have healthy ones.
     pub vitals: Vitals,
     pub history: History,
+    pub upgrade: Upgrade,
 }
 
 fn healthy_vitals() -> Vitals {
@@ -44,6 +46,10 @@ impl Scene {
             members: members.to_vec(),
             vitals: healthy_vitals(),
             history: History::Small,
+            upgrade: Upgrade {
+                state: UpgradeState::Finalized,
+                ..Upgrade::default()
+            },
         }
     }
 
@@ -72,6 +78,7 @@ impl Scene {
             cluster: assess(Id(7), Id(1), self.members.clone()),
             vitals: reporting.map(|it| (it.id, vitals(it.id))).collect(),
             history: self.history.clone(),
+            upgrade: Some(self.upgrade.clone()),
         }
     }
 

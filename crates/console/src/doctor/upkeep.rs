@@ -1,9 +1,11 @@
-//! The checks of what an operator must keep current or equal: certificates, versions, settings and clocks.
+//! The checks of what an operator must keep current or equal: certificates, versions, upgrades, settings and
+//! clocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_admin::cluster::{Cluster, Contact};
-use quorate_admin::doctor::Severity::Warning;
+use quorate_admin::doctor::Severity::{Info, Unknown, Warning};
+use quorate_admin::upgrade::{Upgrade, UpgradeState};
 
 use super::{Check, duration, grade};
 use crate::cluster::health::{name, names, reports};
@@ -59,6 +61,25 @@ pub(super) fn versions(cluster: &Cluster, check: &mut Check) {
     if let Some((_, version)) = versions.first() {
         check.pass(format!("The members run version {version}."));
     }
+}
+
+pub(super) fn upgrade(upgrade: Option<&Upgrade>, check: &mut Check) {
+    let retry = "Run the command again when there is a leader.";
+    let Some(upgrade) = upgrade else {
+        return check.add(Unknown, "The state of the upgrade is not known.", retry);
+    };
+    // The feature level is the cluster's, so members that are down do not matter.
+    check.unchecked = None;
+    let (severity, fix) = match upgrade.state {
+        UpgradeState::Finalized => return check.pass("No upgrade is in progress."),
+        _ if upgrade.stale => (Unknown, retry),
+        UpgradeState::Mixed => (Info, "Upgrade the remaining members, or roll the others back."),
+        UpgradeState::Reversible => (
+            Info,
+            "When you no longer want to roll back, run `quorate upgrade finalize`.",
+        ),
+    };
+    check.add(severity, &upgrade.summary, fix);
 }
 
 pub(super) fn settings(cluster: &Cluster, check: &mut Check) {

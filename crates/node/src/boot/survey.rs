@@ -7,7 +7,7 @@ use quorate_wal::Record;
 
 use super::{Boot, BootError, check_terms};
 use crate::entry::{Content, Entry};
-use crate::handshake::FEATURE_LEVEL;
+use crate::handshake::AUTOMATIC_LEVEL;
 use crate::stored::state_record;
 
 /// What a log holds at its end.
@@ -72,8 +72,8 @@ impl Survey {
         if let Some(about) = self.config.about.get(&me) {
             config.about.insert(me, about.clone());
         }
-        // There are no other members with an older release.
-        config.level = self.config.level.max(FEATURE_LEVEL);
+        // There are no other members with an older release, but this one may still be rolled back.
+        config.level = self.config.level.max(AUTOMATIC_LEVEL);
         let content = Content::Config(config);
         let entry = Record::Entry {
             index: at.index,
@@ -142,7 +142,7 @@ mod tests {
         assert_eq!(config.voters, [NodeId(2)].into());
         assert_eq!(config.removed, [1, 3, 7].map(NodeId).into());
         assert_eq!(config.about.len(), 1);
-        assert_eq!(config.level, FEATURE_LEVEL);
+        assert_eq!(config.level, AUTOMATIC_LEVEL);
         // The only voter elects itself at once.
         assert_eq!(
             (node.raft().term(), node.raft().vote()),

@@ -2,6 +2,7 @@
 //! answers. The driver carries them out.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -32,6 +33,8 @@ use crate::prometheus::MetricsText;
 pub(crate) struct Shared<S: StateMachine> {
     pub inbox: Inbox<S>,
     pub status: watch::Sender<Status>,
+    /// The committed feature level.
+    pub level: AtomicU32,
     pub events: Publisher,
     /// Becomes true when the node has ended and has released its directory.
     pub ended: watch::Sender<bool>,
@@ -66,6 +69,7 @@ impl<S: StateMachine> Shared<S> {
         Arc::new(Shared {
             inbox: Inbox::new(),
             status: watch::Sender::default(),
+            level: AtomicU32::new(0),
             events: Publisher::new(share.is_some()),
             ended: watch::Sender::default(),
             metrics,

@@ -12,3 +12,4 @@ pub(crate) mod raft_state;
 pub(crate) mod session;
 pub(crate) mod status;
 pub(crate) mod subscription;
+pub(crate) mod upgrade;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_base::{Index, LogId, NodeId, Term};
+use quorate_node::Upgrade;
 use quorate_raft::Log;
 
 use crate::group::status::Status;
@@ -26,6 +27,8 @@ pub struct RaftState {
     pub config_index: Index,
     /// On a leader, the progress of every other member. Otherwise empty.
     pub followers: BTreeMap<NodeId, Progress>,
+    /// The state of a rolling upgrade.
+    pub upgrade: Upgrade,
 }
 
 /// The leader's view of another member.

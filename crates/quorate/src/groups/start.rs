@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quorate_base::{Disk, GroupId, StateMachine};
 use quorate_node::Boot;
 use quorate_node::groups::{Label, Presence};
-use quorate_node::handshake::FEATURE_LEVEL;
+use quorate_node::handshake::AUTOMATIC_LEVEL;
 use quorate_raft::Priority;
 use quorate_wal::Wal;
 use tokio::sync::{Semaphore, mpsc};
@@ -71,12 +71,12 @@ pub(crate) async fn start<S: StateMachine>(
     })
     .await?;
 
-    // Priorities and feature levels concern group 0. The catalog places the other groups' leaders.
+    // Priorities and finalization concern group 0. The catalog places the other groups' leaders.
     let config = Arc::new(Config {
         members: BTreeMap::new(),
         transport: None,
         priority: Priority::Normal,
-        features: FEATURE_LEVEL,
+        features: AUTOMATIC_LEVEL,
         ..site.config.clone()
     });
     let (shared, links) = site.share(&opened);

@@ -70,6 +70,12 @@ impl Environment for Context {
             ("backup-to", location.unwrap_or_default()),
             ("corrupt-check-time", duration(corrupt_check)),
             ("election-timeout", config.election.as_millis().to_string()),
+            (
+                "finalize-upgrade-after",
+                self.options
+                    .finalize_after
+                    .map_or_else(|| "never".to_owned(), duration),
+            ),
             ("heartbeat-interval", config.heartbeat.as_millis().to_string()),
             ("lease-reads", config.lease_reads.to_string()),
             ("max-learners", config.max_learners.to_string()),

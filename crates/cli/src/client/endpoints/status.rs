@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_admin::cluster::{Member, MemberReport};
+use quorate_admin::upgrade::Upgrade;
 use quorate_proto::etcdserverpb::StatusResponse;
 use serde_json::json;
 
@@ -32,6 +33,7 @@ struct Status {
     behind: u64,
     /// All members of the cluster, if they are known.
     members: Arc<[Member]>,
+    upgrade: Option<Upgrade>,
 }
 
 /// `quorate endpoint status`, and `quorate status`.
@@ -51,6 +53,7 @@ pub async fn status(args: EndpointArgs) -> Result<(), Failure> {
             answer: members::local_status_at(&cluster, endpoint).await?,
             behind: 0,
             members: Arc::default(),
+            upgrade: None,
         })
     })
     .await;
@@ -60,9 +63,12 @@ pub async fn status(args: EndpointArgs) -> Result<(), Failure> {
     }
     if !is_etcdctls && !answers.is_empty() {
         let responding: Vec<String> = answers.iter().map(|status| status.url.clone()).collect();
-        let members: Arc<[Member]> = details::members(&cluster.at(&responding)).await.into();
+        let responding = cluster.at(&responding);
+        let (members, upgrade) = tokio::join!(details::members(&responding), details::upgrade(&responding));
+        let members: Arc<[Member]> = members.into();
         for status in &mut answers {
             status.members = members.clone();
+            status.upgrade.clone_from(&upgrade);
         }
     }
     if args.cluster && form == Form::People {
@@ -207,6 +213,9 @@ impl EndpointAnswer for Status {
             let (quota, backup) = (json!(report.store.quota_bytes), json!(report.backup));
             json += &format!(",\"Quota\":{quota},\"Backup\":{backup}");
         }
+        if let Some(upgrade) = &self.upgrade {
+            json += &format!(",\"Upgrade\":{}", json!(upgrade));
+        }
         json + "}"
     }
 }
@@ -237,6 +246,7 @@ mod tests {
             answer: answer(committed, applied),
             behind: 0,
             members: Arc::default(),
+            upgrade: None,
         });
         let ask_again = async |endpoint: &str| match endpoint {
             "leader" => Some(answer(30, 29)),

@@ -165,6 +165,7 @@ impl<S: StateMachine> Driver<S> {
             hashes: StateHashes::default(),
             again: false,
         });
+        driver.publish_level();
         driver.shared.status.send_replace(driver.status());
         driver
     }

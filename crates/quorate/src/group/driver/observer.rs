@@ -208,7 +208,17 @@ impl<S: StateMachine> Driver<S> {
             terms: term_starts(raft.log()),
             config_index: raft.log().config_index(),
             followers: raft.peers().map(progress).collect(),
+            upgrade: self.upgrade(),
         }
+    }
+
+    fn upgrade(&self) -> quorate_node::Upgrade {
+        let mut upgrade = self.node.upgrade(self.now());
+        // Only group 0 sees handshakes.
+        if self.attachment.seat().is_some() {
+            upgrade.unreachable.clear();
+        }
+        upgrade
     }
 }
 

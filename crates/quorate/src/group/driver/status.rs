@@ -1,6 +1,7 @@
 //! Publishes the status and the gauges, and logs each change of leader or role.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use quorate_base::{NodeId, StateMachine, Term};
 use quorate_node::event::Event;
@@ -154,9 +155,17 @@ impl<S: StateMachine> Driver<S> {
         changed
     }
 
+    pub(super) fn publish_level(&self) {
+        let level = &self.shared.level;
+        if level.load(Ordering::Relaxed) < self.node.raft().config().level {
+            level.fetch_max(self.node.committed_level(), Ordering::Release);
+        }
+    }
+
     /// Publishes the status. New indexes alone are frequent, and do not wake its receivers.
     pub(super) fn publish_status(&mut self) {
         self.replies.publish_pending();
+        self.publish_level();
         let mut changed = true;
         self.shared.status.send_if_modified(|before| {
             if self.is_current(before) {

@@ -270,6 +270,8 @@ const ADMIN: [(&str, Access, &str); 24] = [
     ("member", Restricted, NONE),
     ("cluster", Restricted, NONE),
     ("events", Restricted, NONE),
+    ("upgrade", Restricted, NONE),
+    ("upgrade/finalize", Restricted, NONE),
     ("leader/transfer", Restricted, r#"{"to":"1"}"#),
     ("backups", Restricted, NONE),
     ("doctor", Restricted, NONE),

@@ -1,17 +1,19 @@
-//! What `quorate status` adds to etcd's status: names, quotas and the backup's health. All of it is optional,
-//! since etcd, earlier versions and users without the `root` role provide only the names.
+//! What `quorate status` adds to etcd's status: names, quotas, the backup's health and the upgrade. All of it is
+//! optional, since etcd, earlier versions and users without the `root` role provide only the names.
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quorate_admin::Id;
 use quorate_admin::cluster::{ClusterRequest, Member, MemberReport};
+use quorate_admin::upgrade::{Upgrade, UpgradeRequest};
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::timeout;
 
 use crate::client::Cluster;
 use crate::client::members::locally_listed;
 
-/// How long each of the two requests may delay the status. A member waits a second for a hung peer.
+/// How long each request may delay the status. A member waits a second for a hung peer.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The members as the first responding endpoint knows them, with their reports if those are available. It needs
@@ -31,6 +33,19 @@ pub(super) async fn members(cluster: &Cluster) -> Vec<Member> {
         ..Member::default()
     };
     listed.members.into_iter().map(member).collect()
+}
+
+/// The state of the upgrade, from any endpoint that knows it. During a rolling upgrade, some do not.
+pub(super) async fn upgrade(cluster: &Cluster) -> Option<Upgrade> {
+    let ask = async |endpoint: &String| {
+        let member = cluster.at(std::slice::from_ref(endpoint));
+        timeout(TIMEOUT, member.client().admin(&UpgradeRequest {}, &|_| ()))
+            .await
+            .ok()?
+            .ok()
+    };
+    let answers = join_all(cluster.endpoints().iter().map(ask)).await;
+    answers.into_iter().flatten().min_by_key(|upgrade| upgrade.stale)
 }
 
 /// The backup's health in a sentence or two. `None` if the reports do not tell.

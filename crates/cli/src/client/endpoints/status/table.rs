@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_admin::cluster::Member;
+use quorate_admin::upgrade::UpgradeState;
 
 use super::{Status, details};
 use crate::admin::doctor::paragraph;
@@ -89,6 +90,10 @@ pub(super) fn describe(answers: &[Status], room: usize) -> String {
     if let Some(backup) = details::backup(members) {
         text += &paragraph("Backup: ", &backup);
     }
+    let upgrade = answers.first().and_then(|status| status.upgrade.as_ref());
+    if let Some(upgrade) = upgrade.filter(|upgrade| upgrade.state != UpgradeState::Finalized) {
+        text += &paragraph("", &upgrade.summary);
+    }
     text
 }
 
@@ -108,6 +113,7 @@ mod tests {
         Status {
             url: format!("http://{host}"),
             written: String::new(),
+            upgrade: None,
             answer: StatusResponse {
                 header: Some(ResponseHeader {
                     member_id: 17,

@@ -1,0 +1,93 @@
+//! The calls about a rolling upgrade. The leader's view counts, since it is the leader that finalizes.
+
+use std::collections::BTreeSet;
+
+use quorate_admin::upgrade::{FinalizeRequest, Upgrade, UpgradeRequest, UpgradeState};
+use quorate_base::NodeId;
+use quorate_replica::{Root, Unanswered};
+use serde::{Deserialize, Serialize};
+
+use crate::doctor::duration;
+use crate::peers::Question;
+use crate::{Console, Context, Error};
+
+pub(crate) async fn upgrade(ctx: &Context, _: UpgradeRequest) -> Result<Upgrade, Error> {
+    let root = ctx.root().await?;
+    let mut upgrade = UpgradeQuestion {}.answer(&ctx.console, &root).await?;
+    if upgrade.state != UpgradeState::Finalized {
+        let leaders = match ctx.replica().leader() {
+            Some(leader) => Some(ctx.console.ask(&root, leader, UpgradeQuestion {}).await),
+            None => None,
+        };
+        match leaders {
+            Some(Ok(leaders)) => upgrade = leaders,
+            // A leader of an older version proves that the upgrade is not finalized.
+            Some(Err(Error::Unanswered(Unanswered::Unsupported))) => {}
+            _ => upgrade.stale = true,
+        }
+    }
+    upgrade.summary = summary(&upgrade);
+    Ok(upgrade)
+}
+
+pub(crate) async fn finalize(ctx: &Context, _: FinalizeRequest) -> Result<Upgrade, Error> {
+    ctx.root().await?;
+    ctx.replica().finalize_upgrade(&ctx.caller).await?;
+    upgrade(ctx, UpgradeRequest {}).await
+}
+
+fn summary(upgrade: &Upgrade) -> String {
+    let mut text = match upgrade.state {
+        UpgradeState::Finalized => {
+            return "The upgrade is finalized, so members cannot be rolled back.".into();
+        }
+        _ if upgrade.stale => {
+            "Without a leader, it is not known whether the upgrade is finalized.".to_owned()
+        }
+        _ => "The upgrade is not finalized, so members can be rolled back.".to_owned(),
+    };
+    if !upgrade.older.is_empty() {
+        text += &format!(" Not upgraded: {}.", upgrade.older.join(", "));
+    }
+    if !upgrade.unreachable.is_empty() {
+        text += &format!(" Finalization waits for {}.", upgrade.unreachable.join(", "));
+    }
+    if let Some(left) = upgrade.finalizes_in_ms.filter(|left| *left > 0 && !upgrade.stale) {
+        text += &format!(" It is finalized automatically in {}.", duration(left));
+    }
+    text
+}
+
+/// Asks a member for its view of the upgrade, without the summary.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct UpgradeQuestion {}
+
+impl Question for UpgradeQuestion {
+    const NAME: &'static str = "upgrade";
+    type Answer = Upgrade;
+
+    async fn answer(self, console: &Console, root: &Root) -> Result<Upgrade, Error> {
+        let upgrade = console.replica.upgrade(root).await?;
+        let state = if upgrade.is_finalized() {
+            UpgradeState::Finalized
+        } else if upgrade.older.is_empty() {
+            UpgradeState::Reversible
+        } else {
+            UpgradeState::Mixed
+        };
+        let names = |ids: &BTreeSet<NodeId>| -> Vec<String> {
+            let ids = ids.iter().filter(|_| !upgrade.is_finalized());
+            let names: BTreeSet<String> = ids.map(|id| console.replica.member_name(*id)).collect();
+            names.into_iter().collect()
+        };
+        Ok(Upgrade {
+            state,
+            level: upgrade.level,
+            supported_level: upgrade.supported,
+            older: names(&upgrade.older),
+            unreachable: names(&upgrade.unreachable),
+            finalizes_in_ms: upgrade.finalizes_in.map(|left| left.as_millis() as u64),
+            ..Upgrade::default()
+        })
+    }
+}
