@@ -1,4 +1,4 @@
-"""Runs the soak test; see `campaign.py`. Usage: python3 checks/soak QUORATE [--minutes 30] [--seed S] [--released PATH]"""
+"""Runs the soak test; see `campaign.py`. Usage: python3 checks/soak QUORATE [--scenario NAME] [--minutes 30] [--seed S] [--released PATH]"""
 
 import importlib
 import signal
@@ -10,4 +10,5 @@ if __name__ == "__main__":
     sys.path += [str(checks / directory) for directory in ("interop/faults", "interop", "compat", "zookeeper")]
     # Unwind on SIGTERM too, so that no server or network namespace outlives the check.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
-    sys.exit(importlib.import_module("campaign").main())
+    campaign = importlib.import_module("campaign")
+    sys.exit(campaign.main({"soak": campaign.Campaign, "rollback": importlib.import_module("rollback").Rollback}))

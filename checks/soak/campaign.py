@@ -1,6 +1,6 @@
 """A soak test that combines the features on real processes, and then checks the backup against every write.
 
-Three members of the last release start with TLS, users, backups, automatic compaction and a quota. They are upgraded under load,
+Three members of an earlier release start with TLS, users, backups, automatic compaction and a quota. They are upgraded under load,
 and gain a memory limit and the ZooKeeper and Consul ports. Clients of all three protocols then work through kills, pauses, partitions, a
 member replacement and a full quota. The seed fixes the order and length of the faults and the clients' choices, but not their timing.
 
@@ -34,7 +34,6 @@ from store_etcd import ALL_KEYS, Etcd, decode
 from store_zookeeper import ZooKeeper
 from workloads import COUNTER, REGISTERS, Holders, Load, Locker, Writer
 
-RELEASE = "0.1.1"
 # In a shorter run, a period is too short to span the cycles of the log and of compaction.
 LEVELLING_MINUTES = 20
 # The share of the run in which one process stays alive.
@@ -59,13 +58,16 @@ class Verdicts:
 
 
 class Campaign:
+    # The version with which the cluster starts, and whether it has the ZooKeeper and Consul ports.
+    release, has_all_ports = "0.1.1", False
+
     def __init__(self, arguments: argparse.Namespace, directory: Path, network: Network, verdicts: Verdicts) -> None:
         self.binary, self.minutes, self.verdicts = arguments.quorate.resolve(), arguments.minutes, verdicts
         self.archive = Archive(self.binary, directory, network)
         flags = [f"--backup-to={self.archive.path}", "--auto-compaction-retention=1m", f"--quota-backend-bytes={QUOTA_BYTES}"]
         flags += ["--bcrypt-cost=4", "--log-format=json"]
         places = network.places(str(directory))
-        self.cluster = Deployment(arguments.released.resolve(), directory, places, flags, current=False, spare=1)
+        self.cluster = Deployment(arguments.released.resolve(), directory, places, flags, current=self.has_all_ports, spare=1)
         self.load = Load(arguments.seed)
         self.disruptions = Disruptions(self.cluster, network, self.load, longest=min(max(self.minutes, 2), 30))
         self.watcher = EtcdWatcher(self.load, Etcd(self.cluster.target, self.load.rng()))
@@ -101,7 +103,7 @@ class Campaign:
         self.disruptions.await_recovery()
         self.disruptions.rng.seed(self.load.seed)
         self.disruptions.upgrade(self.binary)
-        self.verdicts.add(True, f"rolling upgrade from {RELEASE} under load")
+        self.verdicts.add(True, f"rolling upgrade from {self.release} under load")
 
     def soak(self) -> None:
         script, seconds = self.disruptions, 60 * self.minutes
@@ -191,16 +193,18 @@ def enter(namespace: str) -> None:
             raise OSError(ctypes.get_errno(), f"cannot enter the network namespace {namespace}")
 
 
-def main() -> int:
+def main(scenarios: dict[str, type[Campaign]]) -> int:
     parser = argparse.ArgumentParser(prog="checks/soak", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("quorate", type=Path, help="the binary to test")
+    parser.add_argument("--scenario", choices=list(scenarios), default="soak", help="each other scenario is described in its module")
     parser.add_argument("--minutes", type=float, default=30, help="duration of the load; extended until every kind of fault has occurred")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
-    parser.add_argument("--released", type=Path, help=f"a binary of version {RELEASE} (default: built from the git history)")
+    parser.add_argument("--released", type=Path, help="a binary of the scenario's first version (default: built from the git history)")
     arguments = parser.parse_args()
     if reason := missing():
         parser.error(reason)
-    arguments.released = arguments.released or released_binary(RELEASE)
+    scenario = scenarios[arguments.scenario]
+    arguments.released = arguments.released or released_binary(scenario.release)
     for name in [name for name in os.environ if name.startswith(("ETCD", "QUORATE_ENDPOINTS"))]:
         del os.environ[name]
     Patience.seconds = 180
@@ -211,7 +215,7 @@ def main() -> int:
     try:
         with Network("soak", 4) as network:
             enter(network.hub)
-            Campaign(arguments, directory, network, verdicts).run()
+            scenario(arguments, directory, network, verdicts).run()
     except Exception as error:
         verdicts.add(False, str(error) if isinstance(error, Failed) else traceback.format_exc())
     if verdicts.failed:

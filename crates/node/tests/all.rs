@@ -13,4 +13,5 @@ mod staging;
 mod transfers;
 mod unlikely;
 mod unlikely_snapshots;
+mod upgrades;
 mod wire;

@@ -31,3 +31,4 @@ mod subscription;
 mod tls;
 mod transport;
 mod typed;
+mod upgrades;

@@ -528,3 +528,15 @@ fn nothing_passes_without_any_report() {
             .all(|it| it.severity == if it.check == "quorum" { Critical } else { Unknown })
     );
 }
+
+#[test]
+fn an_upgrade_is_reported_until_it_is_finalized() {
+    let mut scene = Scene::healthy();
+    assert_eq!(scene.worst("upgrade").severity, Ok);
+    scene.upgrade.state = UpgradeState::Reversible;
+    let finding = scene.worst("upgrade");
+    assert_eq!(finding.severity, Info);
+    assert!(finding.fix.unwrap().contains("quorate upgrade finalize"));
+    scene.upgrade.stale = true;
+    assert_eq!(scene.worst("upgrade").severity, Unknown);
+}

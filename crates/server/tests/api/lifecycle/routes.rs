@@ -248,7 +248,7 @@ fn grpc_extras() -> Vec<Route> {
 }
 
 #[rustfmt::skip]
-const ADMIN: [(&str, Access, &str); 24] = [
+const ADMIN: [(&str, Access, &str); 26] = [
     ("session", Anybody, NONE),
     ("login", Anybody, r#"{"user":"ann","password":"ann's password"}"#),
     ("users", Restricted, NONE),

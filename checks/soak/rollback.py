@@ -1,0 +1,108 @@
+"""Upgrades a cluster from the last release and rolls it back, by rolling restarts under load. Then upgrades and finalizes it.
+
+Clients of all three protocols work throughout, and leaders are killed in between. The history that the older
+version reads from the backup must have every acknowledged write.
+"""
+
+import json
+import subprocess
+from pathlib import Path
+
+import audit
+from campaign import Campaign
+from deployment import COMMAND_TIMEOUT, run
+from recovery import STORES
+
+
+class Rollback(Campaign):
+    release, has_all_ports = "0.1.2", True
+
+    def run(self) -> None:
+        cluster, script = self.cluster, self.disruptions
+        released = Path(cluster.programs.server[0])
+        with cluster:
+            try:
+                self.begin_load()
+                self.roll(self.binary, "upgrade")
+                self.expect_state("reversible")
+                self.roll(released, "roll back")
+                self.verdicts.add(True, f"from {self.release} to this version and back, with progress of all clients at every step")
+                self.check_released_backup(released)
+                self.roll(self.binary, "upgrade")
+                self.finalize(released)
+            finally:
+                self.load.stopped.set()
+            script.wait("the clients to stop", lambda: not any(thread.is_alive() for thread in self.load.threads))
+            self.load.check()
+            for kind in STORES:
+                print(f"{kind.protocol} writes: {self.load.ledger.summary(kind.protocol)}")
+            revision, live = self.settle()
+        self.check_backup(revision, live)
+
+    def begin_load(self) -> None:
+        self.cluster.add_users()
+        self.disruptions.wait("the first snapshot", lambda: any(line["snapshots"] for line in self.archive.timelines()))
+        for kind in STORES:
+            self.start_clients(kind)
+        self.load.start("watch", self.watcher.store, self.watcher.step, pause=0.1)
+        self.start_watchers()
+        self.disruptions.rng.seed(self.load.seed)
+        self.disruptions.await_recovery()
+
+    def roll(self, binary: Path, verb: str) -> None:
+        """Restarts each member with `binary`. The leader is killed after the first and after the last."""
+        cluster, script = self.cluster, self.disruptions
+        for step, member in enumerate(script.rng.sample(cluster.members, len(cluster.members))):
+            script.say(f"{verb} {member.name}")
+            if step == 1:
+                # The next version must also open a directory that was not shut down cleanly.
+                member.kill()
+            else:
+                cluster.shut_down(member)
+            member.command[0] = str(binary)
+            member.start()
+            script.await_recovery()
+            if step != 1:
+                script.kill("leader")
+                script.await_recovery()
+
+    def command(self, *words: str) -> list[str]:
+        self.cluster.programs.server[0] = str(self.binary)
+        return self.cluster.cli("upgrade", *words, "-o", "json")
+
+    def expect_state(self, state: str) -> None:
+        def has_state() -> bool:
+            upgrade = json.loads(run(*self.command("status")))
+            return bool(upgrade["state"] == state and not upgrade["stale"] and not upgrade["unreachable"])
+
+        self.disruptions.wait(f"the upgrade to be {state}", has_state)
+
+    def check_released_backup(self, released: Path) -> None:
+        """The older version must be able to restore what the newer one has archived."""
+        writes = [write for write in self.load.ledger.writes if write.answered]
+        revision = int(self.cluster.call("kv/range", {"key": "AA=="})["header"]["revision"])
+        self.archive.await_revision(revision)
+        self.archive.binary = released
+        history = self.archive.history(1, revision)
+        self.archive.binary = self.binary
+        sent = {write.value for write in writes}
+        history = [change for change in history if change.value in sent]
+        self.verdicts.expect_none(f"{self.release} restores every put that was acknowledged so far", audit.puts(writes, history))
+
+    def finalize(self, released: Path) -> None:
+        cluster, script = self.cluster, self.disruptions
+        member = script.choose("follower")
+        cluster.shut_down(member)
+        refused = subprocess.run(self.command("finalize"), capture_output=True, text=True, timeout=COMMAND_TIMEOUT)
+        self.verdicts.add(refused.returncode == 1 and member.name in refused.stderr, "finalization is refused while a member is down")
+        member.start()
+        script.await_recovery()
+        self.expect_state("reversible")
+        run(*self.command("finalize"))
+        self.expect_state("finalized")
+        script.await_recovery()
+        cluster.shut_down(member)
+        older = subprocess.run([*member.place.prefix, str(released), *member.command[1:]], capture_output=True, text=True, timeout=COMMAND_TIMEOUT)
+        self.verdicts.add(older.returncode != 0 and "feature level" in older.stderr, f"{self.release} refuses a finalized directory")
+        member.start()
+        script.await_recovery()
