@@ -69,7 +69,7 @@ pub enum Error {
     /// The writer did not know when it first applied the entries around the target time.
     #[error(
         "the changes after revision {0} have no timestamps, because the member that archived them was \
-         catching up or its clock had jumped: specify a revision instead"
+         catching up, was replacing lost objects, or its clock had jumped: specify a revision instead"
     )]
     TimeUnknown(i64),
     /// The recorded times around the target contradict each other, or the store's clock.

@@ -135,7 +135,7 @@ impl BackupState {
             tracing::error!(
                 timeline,
                 "this cluster started empty, but its backup has earlier data: stop it, choose a timeline \
-                 with `quorate backup status` and run `quorate restore --backup ID`, or discard that data \
+                 with `quorate backup status` and run `quorate restore --from LOCATION --backup ID`, or discard that data \
                  with `quorate backup prune`"
             );
         }

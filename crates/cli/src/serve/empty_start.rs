@@ -28,8 +28,8 @@ enum Refusal {
         "refusing to start empty: the data directory {dir} has no data, but the backup has timelines that may \
          be this cluster's: {ids}. If other members still have their data, start them first. Otherwise mount \
          the right volume, or choose a timeline with `quorate backup status --from {location}` and run \
-         `quorate restore --from {location} --backup ID` with this member's --name, --data-dir and \
-         --initial-cluster. To start an empty cluster, use another --backup-to or --refuse-empty-start=false",
+         `quorate restore --from {location} --backup ID --at REVISION` with this member's --name, \
+         --data-dir and --initial-cluster. To start an empty cluster, use another --backup-to or --refuse-empty-start=false",
         ids = .timelines.iter().map(|id| format!("{id:016x}")).collect::<Vec<_>>().join(", ")
     )]
     Saved {

@@ -204,7 +204,7 @@ fn written_backup(writer: &str, now: u64, backup: &BackupState, check: &mut Chec
         ),
     };
     let fix = "Check that the location in `--backup-to` is reachable, writable and not full. The writer's log \
-               has the details.";
+               has the details, and `quorate backup status` shows what can be restored.";
     let severity = grade(
         age > BACKUP_WARNING_MS || backup.error.is_some(),
         age > BACKUP_CRITICAL_MS,
