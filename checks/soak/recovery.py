@@ -74,13 +74,13 @@ class Archive:
         return " ".join(run(self.binary, "backup", "verify", f"--from={self.path}").splitlines())
 
     def restore(self, name: str, size: int, revision: int, *options: str) -> Deployment:
-        """A cluster that is not running yet."""
+        """A cluster that is not running yet. A single member gets the spare host, so that it can run beside the original."""
         covering = [line for line in self.timelines() if any(r["fromRevision"] <= revision <= r["lastRevision"] for r in line["ranges"])]
         if not covering:
             raise Failed(f"no timeline has revision {revision}: {self.timelines()}")
         directory = self.directory / name
         shutil.rmtree(directory, ignore_errors=True)
-        cluster = Deployment(self.binary, directory, self.network.places(str(directory))[:size], [], current=True)
+        cluster = Deployment(self.binary, directory, self.network.places(str(directory))[-size:], [], current=True)
         cluster.administrator = "root"
         source = [f"--from={self.path}", f"--backup={covering[-1]['backup']}", f"--at={revision}"]
         for member in cluster.members:
