@@ -4,6 +4,8 @@
 mod opened;
 mod status;
 
+use std::path::{Path, PathBuf};
+
 use chrono::SecondsFormat;
 use clap::{Args, Subcommand};
 use quorate_server::backup::archive::{Archive, Moment, Proof, Recovery};
@@ -11,6 +13,7 @@ use quorate_server::backup::{Bump, Restored};
 
 use crate::args::Output;
 use crate::client::Failure;
+use crate::data_dir::{DataDirError, check_restore};
 use crate::scratch::Scratch;
 use crate::snapshot::args::{BumpArgs, FounderArgs};
 use crate::snapshot::{config_of, print_restored, show_progress};
@@ -111,6 +114,10 @@ pub struct RestoreArgs {
     /// Restore even if the state differs from the recorded hashes
     #[arg(long)]
     pub skip_hash_check: bool,
+    /// Succeed without restoring unless this file exists and the data directory has no member's data. For
+    /// init containers, which run at every start
+    #[arg(long, value_name = "FILE")]
+    pub only_if: Option<PathBuf>,
 }
 
 /// Parses the ID of a timeline.
@@ -190,6 +197,12 @@ fn describe_proof(proof: &Proof) -> String {
 
 /// `quorate restore`
 pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
+    if let Some(request) = &args.only_if
+        && let Some(reason) = reason_to_skip(request, &args.member.data_dir())?
+    {
+        output::print(format!("Not restoring: {}.\n", output::readable(reason.as_bytes())).as_bytes());
+        return Ok(());
+    }
     crate::data_dir::pending::mark(&args.member.data_dir())?;
     if args.moment.at.is_none() && config_of(&args.member)?.members.len() > 1 {
         return Err(Failure::usage(
@@ -202,6 +215,16 @@ pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     let (made, proof) = restored(args.moment, &args.member, &scratch, bump, compares_hashes).await?;
     eprint!("{}", describe_proof(&proof));
     print_restored(&args.member, made)
+}
+
+/// Why `--only-if` prevents the restore, if it does.
+fn reason_to_skip(request: &Path, dir: &Path) -> Result<Option<String>, Failure> {
+    let (file, exists) = (request.display(), request.try_exists());
+    if !exists.map_err(|error| Failure::refused(format!("cannot read {file}: {error}")))? {
+        return Ok(Some(format!("{file} does not exist")));
+    }
+    let has_data = matches!(check_restore(dir), Err(DataDirError::Occupied(_)));
+    Ok(has_data.then(|| format!("{} already has a member's data", dir.display())))
 }
 
 /// Makes the data directory.

@@ -133,6 +133,7 @@ fn run(command: Command) -> Result<(), Failure> {
             MemberCommand::Promote(args) => block_on(client::membership::promote(args)),
             MemberCommand::Update(args) => block_on(client::membership::update(args)),
             MemberCommand::Replace(args) => block_on(client::replace::replace(args)),
+            MemberCommand::Sync(args) => block_on(client::sync::sync(args)),
         },
         Command::User { command } => block_on(client::users::user(command)),
         Command::Role { command } => block_on(client::roles::role(command)),

@@ -35,4 +35,5 @@ mod starting;
 mod survivor;
 mod tls;
 mod ui;
+mod unattended;
 mod users;

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 
 use super::keys::ConsistencyArgs;
 use super::{ClientArgs, ServerArgs, TlsArgs};
+use crate::urls::Url;
 
 /// `quorate member …`
 #[derive(Debug, Subcommand)]
@@ -45,6 +46,15 @@ Adds the new member as a learner, prints the command to start it, waits until it
 it and removes the old member. The cluster keeps its quorum at every step. It is safe to interrupt the \
 command; run it again to resume.")]
     Replace(ReplaceArgs),
+    /// Add and remove members until the cluster matches a list
+    #[command(after_help = "\
+Example:
+  quorate member sync n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380
+
+A member matches an entry if it has its name or peer URL. Missing members are added first; start them \
+meanwhile. The other members are removed once all listed members have started and a majority of them votes. \
+The command waits for a quorum, and is safe to interrupt and to repeat.")]
+    Sync(SyncArgs),
 }
 
 /// `quorate member add`
@@ -99,6 +109,29 @@ pub struct ReplaceArgs {
     pub dry_run: bool,
     #[command(flatten)]
     pub client: ClientArgs,
+}
+
+/// `quorate member sync`
+#[derive(Debug, Args)]
+pub struct SyncArgs {
+    /// Desired members, as in --initial-cluster
+    #[arg(value_name = "NAME=URL,...", required = true, value_delimiter = ',', value_parser = named_url)]
+    pub members: Vec<(String, String)>,
+    /// Previous list. Add no members, and contact the cluster only if a name was dropped from this list
+    #[arg(long, value_name = "NAME=URL,...", value_delimiter = ',', value_parser = named_url)]
+    pub shrink_from: Vec<(String, String)>,
+    /// Give up after this time
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = super::duration)]
+    pub timeout: Duration,
+    #[command(flatten)]
+    pub client: ClientArgs,
+}
+
+fn named_url(text: &str) -> Result<(String, String), String> {
+    let entry = text.trim().split_once('=').filter(|(name, _)| !name.is_empty());
+    let (name, url) = entry.ok_or("expected NAME=PEER_URL")?;
+    let url = Url::parse_with_sockets(url).map_err(|error| error.to_string())?;
+    Ok((name.to_owned(), url.to_string()))
 }
 
 /// `quorate member list`

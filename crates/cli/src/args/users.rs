@@ -86,12 +86,23 @@ Example:
   quorate user add root
   quorate auth enable
 
-The user 'root' must exist. It has full access.")]
-    Enable(ClientArgs),
+The user 'root' has full access. It must exist, unless you use --create-root.")]
+    Enable(EnableArgs),
     /// Disable authentication, keeping users and roles
     Disable(ClientArgs),
     /// Show whether authentication is enabled
     Status(ClientArgs),
+}
+
+/// `quorate auth enable`
+#[derive(Debug, Args)]
+pub struct EnableArgs {
+    /// First create root, or set its password, from the credentials of '--user root'. If authentication is
+    /// already enabled, only check them
+    #[arg(long)]
+    pub create_root: bool,
+    #[command(flatten)]
+    pub client: ClientArgs,
 }
 
 /// `quorate user add`

@@ -16,7 +16,8 @@ pub fn from_args(args: &LoginArgs) -> Result<Option<Login>, Failure> {
     Ok(name_and_password(args)?.map(|(name, password)| Login::with_password(name, password)))
 }
 
-fn name_and_password(args: &LoginArgs) -> Result<Option<(String, String)>, Failure> {
+/// The user and password that the options give, if any. Prompts for a missing password.
+pub fn name_and_password(args: &LoginArgs) -> Result<Option<(String, String)>, Failure> {
     let Some(user) = given(&args.user) else {
         return Ok(None);
     };

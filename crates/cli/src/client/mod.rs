@@ -22,6 +22,7 @@ pub mod roles;
 mod session;
 pub mod signals;
 mod srv_names;
+pub mod sync;
 pub mod txn;
 pub mod users;
 pub mod watch;

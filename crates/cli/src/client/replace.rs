@@ -40,7 +40,7 @@ const CAUGHT_UP: u64 = 1000;
 
 /// These errors say that the cluster has changed since it was observed. Another client changes it, or an
 /// earlier attempt of this command did the step although its answer was lost.
-const CLUSTER_CHANGED: [&str; 4] = [
+pub(super) const CLUSTER_CHANGED: [&str; 4] = [
     "Peer URLs already exists",
     "can only promote a learner member",
     "member not found",
@@ -48,7 +48,7 @@ const CLUSTER_CHANGED: [&str; 4] = [
 ];
 
 /// This error says that the leader hears from too few voters. That happens to every new leader for a moment.
-const UNHEALTHY: &str = "unhealthy cluster";
+pub(super) const UNHEALTHY: &str = "unhealthy cluster";
 
 /// `quorate member replace`
 pub async fn replace(args: ReplaceArgs) -> Result<(), Failure> {

@@ -11,12 +11,12 @@ use serde_json::{Value, json};
 use tonic::{Response, Status};
 
 use super::etcdctl::{self, Answer, print, print_as, print_done};
-use super::login::Connection;
+use super::login::{self, Connection};
 use super::{Call, Cluster, Failure, password, roles};
 use crate::args::users::{
-    AuthCommand, PasswdArgs, UserAddArgs, UserArgs, UserCommand, UserGetArgs, UserRoleArgs,
+    AuthCommand, EnableArgs, PasswdArgs, UserAddArgs, UserArgs, UserCommand, UserGetArgs, UserRoleArgs,
 };
-use crate::args::{ClientArgs, Form, WriteOut};
+use crate::args::{ClientArgs, Form, Secret, WriteOut};
 use crate::output;
 use crate::program_name::runs_as_etcdctl;
 
@@ -255,8 +255,16 @@ async fn revoke_role(args: UserRoleArgs) -> Result<(), Failure> {
 }
 
 /// Enables authentication. As etcdctl does, this gives the user `root` the role of that name if it lacks it.
-async fn enable(args: ClientArgs) -> Result<(), Failure> {
+async fn enable(args: EnableArgs) -> Result<(), Failure> {
+    let (creates_root, mut args) = (args.create_root, args.client);
+    let password = creates_root.then(|| root_password(&mut args)).transpose()?;
     let cluster = Cluster::new(&args)?;
+    if let Some(password) = password {
+        let call = async |mut auth: Auth| auth.auth_status(AuthStatusRequest {}).await;
+        if !ask(&cluster, Call::Read, call).await?.enabled {
+            create_root(&cluster, password).await?;
+        }
+    }
     let call = async |mut auth: Auth| auth.auth_enable(AuthEnableRequest {}).await;
     let answer = match ask(&cluster, Call::Write, call).await {
         Err(failure) if failure.message.contains("root user does not have root role") => {
@@ -276,4 +284,38 @@ async fn enable(args: ClientArgs) -> Result<(), Failure> {
     let text = "Authentication enabled: requests now require a user (--user)";
     print_as(&args, &answer, text, "Authentication Enabled");
     Ok(())
+}
+
+/// The password of `--user root`. It is stored in `args`, so that a prompt appears only once.
+fn root_password(args: &mut ClientArgs) -> Result<String, Failure> {
+    let login = &mut args.tls.login;
+    match login::name_and_password(login)? {
+        Some((name, password)) if name == ROOT && !password.is_empty() => {
+            (login.user, login.password) = (Some(Secret(name)), Some(Secret(password.clone())));
+            Ok(password)
+        }
+        _ => Err(Failure::usage("--create-root needs --user root and a password")),
+    }
+}
+
+/// Creates the user `root`. If it exists, its password is replaced, since the caller could not log in otherwise.
+async fn create_root(cluster: &Cluster, password: String) -> Result<(), Failure> {
+    let request = AuthUserAddRequest {
+        name: ROOT.to_owned(),
+        password: password.clone(),
+        ..AuthUserAddRequest::default()
+    };
+    let add = async |mut auth: Auth| auth.user_add(request.clone()).await;
+    match ask(cluster, Call::Write, add).await {
+        Err(failure) if failure.message.contains("user name already exists") => {
+            let request = AuthUserChangePasswordRequest {
+                name: ROOT.to_owned(),
+                password,
+                ..AuthUserChangePasswordRequest::default()
+            };
+            let change = async |mut auth: Auth| auth.user_change_password(request.clone()).await;
+            ask(cluster, Call::Write, change).await.map(drop)
+        }
+        added => added.map(drop),
+    }
 }
