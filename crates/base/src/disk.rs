@@ -6,6 +6,8 @@ use std::fmt::Debug;
 use std::io;
 use std::sync::Arc;
 
+use crate::Damage;
+
 /// Whether an error means that the disk is full or a quota is used up. The disk still works, and freeing
 /// space helps. A file that has reached its largest size (`EFBIG`) does not count, since free space does not
 /// help it.
@@ -52,6 +54,15 @@ pub trait Disk: Send + Sync + Debug + 'static {
     /// Whether this is one group's part of a directory that many groups share. The log is then not among its
     /// files, and a state machine should neither keep files open nor sync when it is opened.
     fn is_shared(&self) -> bool {
+        false
+    }
+
+    /// Asks the node to rebuild a state machine that has found damage while it is being opened.
+    ///
+    /// If this returns true, open an empty machine. It gets no commands, reads or jobs before
+    /// [`rebuild`](crate::StateMachine::rebuild). Otherwise no repair is possible, so return the error.
+    fn request_repair(&self, damage: &Damage) -> bool {
+        let _ = damage;
         false
     }
 }

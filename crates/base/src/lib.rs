@@ -2,19 +2,22 @@
 //!
 //! - [`ids`]: [`Term`], [`Index`], [`NodeId`], [`LogId`], the vocabulary of the Raft paper as newtypes;
 //!   [`GroupId`].
+//! - [`damage`]: [`Damage`], the error that makes a member rebuild its state from a peer.
 //! - [`disk`]: [`Disk`] and [`DiskFile`], the few disk operations the log and the store are built on, and
 //!   which errors of theirs mean that there is no room ([`disk::is_full`]).
 //! - [`machine`]: [`StateMachine`], what an application implements to be replicated.
 //! - [`parts`]: copies a small part out of a large buffer, so that keeping the part does not keep the buffer.
 
+pub mod damage;
 pub mod disk;
 pub mod ids;
 pub mod machine;
 pub mod parts;
 
+pub use damage::{Damage, DamageKind};
 pub use disk::{Disk, DiskFile};
 pub use ids::{GroupId, Index, LogId, NodeId, Term};
-pub use machine::{Job, LogRetention, SnapshotReader, StateMachine};
+pub use machine::{Digest, Job, LogRetention, SnapshotReader, StateMachine};
 
 /// What to do about a member whose data must not be used. Error messages end with this. With its old id and
 /// without its data, the member could vote twice.

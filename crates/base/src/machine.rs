@@ -8,8 +8,12 @@ use crate::{Index, LogId};
 
 /// Work that a state machine wants done on another thread, such as flushing to disk. The driver runs one job
 /// at a time, in the order in which it got them; the simulator runs it at any later step. The job reports
-/// through state that it shares with its machine. After an error the process must end.
+/// through state that it shares with its machine. An error ends the node, unless it reports
+/// [`Damage`](crate::Damage) that can be repaired.
 pub type Job = Box<dyn FnOnce() -> io::Result<()> + Send>;
+
+/// Hashes a view of a state, on another thread. See [`StateMachine::digest`].
+pub type Digest = Box<dyn FnOnce() -> io::Result<u64> + Send>;
 
 /// Entries that the log keeps although the state machine has made them durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +59,9 @@ pub trait StateMachine: Send + 'static {
     /// Reports that the machine cannot continue, for example after an error of its own storage. The driver asks
     /// after each command. If there is an error, it discards that command's output and stops the node. The
     /// command is applied again after a restart, so the machine must not count it as durable.
+    ///
+    /// If the error reports [`Damage`](crate::Damage) and there is another voter, the node continues, and
+    /// [rebuilds](StateMachine::rebuild) the state from a peer.
     fn failure(&mut self) -> Option<io::Error> {
         None
     }
@@ -157,6 +164,47 @@ pub trait StateMachine: Send + 'static {
     /// Replaces the whole state by a snapshot taken at `at`, durably. After a crash this may be called again
     /// with the same snapshot, and must then end in the same state.
     fn restore(&mut self, at: LogId, source: &mut dyn io::Read) -> io::Result<()>;
+
+    /// Takes a view of the state at [`applied`](StateMachine::applied), and returns the work of hashing it. A
+    /// repair uses only a state whose digest a majority of the voters has. So equal states must have equal
+    /// digests, whatever was flushed, and also in different releases of the application.
+    ///
+    /// The default is the [`state_hash`](StateMachine::state_hash), or else a hash of the
+    /// [`snapshot`](StateMachine::snapshot)'s bytes.
+    fn digest(&self) -> io::Result<Digest> {
+        if let Some(hash) = self.state_hash() {
+            return Ok(Box::new(move || Ok(hash)));
+        }
+        let mut snapshot = self.snapshot()?;
+        Ok(Box::new(move || fnv1a(&mut *snapshot)))
+    }
+
+    /// Like [`restore`](StateMachine::restore), which is the default, but for a damaged machine. It must not
+    /// depend on the old state, and must clear its [`failure`](StateMachine::failure). It should move its damaged
+    /// files aside, unless it has such a copy already: this is called again, with another snapshot, after a crash
+    /// or a failed attempt.
+    fn rebuild(&mut self, at: LogId, source: &mut dyn io::Read) -> io::Result<()> {
+        self.restore(at, source)
+    }
+
+    /// The rebuilt state is verified and has caught up, so the damaged copy can be deleted. An error is only
+    /// logged.
+    fn repaired(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The 64-bit FNV-1a hash, which does not depend on where the pieces end.
+fn fnv1a(snapshot: &mut dyn SnapshotReader) -> io::Result<u64> {
+    let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+    let mut hash = 0xcbf2_9ce4_8422_2325;
+    loop {
+        let piece = snapshot.read_chunk(256 << 10)?;
+        if piece.is_empty() {
+            return Ok(hash);
+        }
+        hash = piece.iter().fold(hash, mix);
+    }
 }
 
 /// Reads a snapshot piece by piece.

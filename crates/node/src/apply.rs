@@ -25,6 +25,10 @@ pub(crate) struct Applier {
     handed: Index,
     /// Entries up to here are committed, so the driver may get them.
     target: Index,
+    /// The driver gets no entries after this one, until a repair has opened its view.
+    pause: Index,
+    /// The state machine is damaged, and gets nothing.
+    is_stopped: bool,
     /// The last index and the bytes of each batch that the driver has not reported as applied.
     outstanding: VecDeque<(Index, usize)>,
     /// The read of the log that has not been answered yet.
@@ -41,6 +45,8 @@ impl Applier {
             applied,
             handed: applied,
             target: applied,
+            pause: Index(u64::MAX),
+            is_stopped: false,
             outstanding: VecDeque::new(),
             reading: None,
             restoring: None,
@@ -55,6 +61,39 @@ impl Applier {
     /// The last index that the driver was given.
     pub(crate) fn handed(&self) -> Index {
         self.handed
+    }
+
+    /// Entries up to here are committed, and durable in the log.
+    pub(crate) fn target(&self) -> Index {
+        self.target
+    }
+
+    pub(crate) fn pause_at(&mut self, index: Option<Index>) {
+        self.pause = index.unwrap_or(Index(u64::MAX));
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.is_stopped
+    }
+
+    /// The state machine is damaged, and will not finish its work.
+    pub(crate) fn stop(&mut self) {
+        (self.is_stopped, self.reading, self.restoring) = (true, None, None);
+        self.outstanding.clear();
+    }
+
+    /// The state machine was rebuilt up to `index`.
+    pub(crate) fn resume(&mut self, index: Index) {
+        assert!(
+            (self.handed..=self.target).contains(&index),
+            "a rebuilt state is committed, and not older than the damaged one"
+        );
+        (self.is_stopped, self.handed) = (false, index);
+    }
+
+    /// The last entry that may be handed out now.
+    fn end(&self) -> Index {
+        self.target.min(self.pause)
     }
 
     pub(crate) fn is_restoring(&self) -> bool {
@@ -114,10 +153,10 @@ impl Applier {
     pub(crate) fn pump(&mut self, log: &Log, tail: &Tail, proposals: &mut Proposals, out: &mut Outbox) {
         while self.may_go_on(log) {
             let first = self.handed.next();
-            let bodies = tail.run(first, self.target, self.batch_bytes);
+            let bodies = tail.run(first, self.end(), self.batch_bytes);
             if bodies.is_empty() {
                 reached!("node.apply.not_in_memory");
-                self.reading = Some(out.read_log(first, self.target, self.batch_bytes));
+                self.reading = Some(out.read_log(first, self.end(), self.batch_bytes));
                 return;
             }
             self.hand_out(log, &bodies, proposals, out);
@@ -126,7 +165,8 @@ impl Applier {
 
     fn may_go_on(&self, log: &Log) -> bool {
         let bytes: usize = self.outstanding.iter().map(|batch| batch.1).sum();
-        self.handed < self.target
+        self.handed < self.end()
+            && !self.is_stopped
             && self.reading.is_none()
             && self.restoring.is_none()
             && !self.is_overtaken(log)
@@ -156,9 +196,12 @@ impl Applier {
             reached!("node.apply.read_overtaken_by_install");
             return true;
         }
+        if self.handed >= self.end() {
+            return true;
+        }
         let why = match bodies {
             Ok(bodies) => {
-                let bodies = matching_bodies(log, self.handed, self.target, bodies.clone());
+                let bodies = matching_bodies(log, self.handed, self.end(), bodies.clone());
                 if !bodies.is_empty() {
                     self.hand_out(log, &bodies, proposals, out);
                     return true;

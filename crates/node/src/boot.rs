@@ -2,7 +2,7 @@
 //! against the state machine. Nothing is written here; a fresh log gets its first mark with the first write.
 
 use bytes::Bytes;
-use quorate_base::{Index, LogId, REJOIN, Term};
+use quorate_base::{Damage, DamageKind, Index, LogId, NodeId, REJOIN, Term};
 use quorate_marks::reached;
 use quorate_raft::{EntryShape, HardState, Membership, Raft, Restored, SnapMeta};
 use quorate_wal::Record;
@@ -14,6 +14,7 @@ use crate::config::NodeConfig;
 use crate::entry;
 use crate::event::MachineOp;
 use crate::node::{Node, Start};
+use crate::repair::{RepairSetup, other_voters};
 use crate::stored::{LogStart, Origin, decode_state};
 
 mod begun;
@@ -118,6 +119,7 @@ pub struct Boot {
     hard: HardState,
     entries: Vec<EntryShape>,
     failed: Option<BootError>,
+    repair: Option<RepairSetup>,
 }
 
 impl Boot {
@@ -187,6 +189,23 @@ impl Boot {
             && self.hard == HardState::default()
     }
 
+    /// Whether the log names a voter besides `me`, which a repair needs.
+    pub fn has_other_voter(&self, me: NodeId) -> bool {
+        let latest = self
+            .entries
+            .iter()
+            .rev()
+            .find_map(|entry| entry.config.as_deref());
+        let config = latest.or(self.mark.as_ref().map(|mark| &mark.meta.config));
+        config.is_some_and(|config| other_voters(config, me).next().is_some())
+    }
+
+    /// Lets the node [repair](crate::repair) its state machine. With another voter, a machine that lacks
+    /// compacted entries is then no error.
+    pub fn enable_repair(&mut self, setup: RepairSetup) {
+        self.repair = Some(setup);
+    }
+
     /// Makes the node. The driver carries out the returned operations before all others.
     ///
     /// With a fresh log, `initial` founds the cluster at this node's feature level. Without `initial` the
@@ -202,6 +221,7 @@ impl Boot {
         applied: LogId,
         durable: Index,
     ) -> Result<(Node, Vec<MachineOp>), BootError> {
+        let has_other_voter = self.has_other_voter(config.id);
         if let Some(failed) = self.failed {
             return Err(failed);
         }
@@ -230,7 +250,12 @@ impl Boot {
                 last: last.index,
             });
         }
-        let restore = check_machine(&mark, &self.entries, applied, last)?;
+        let mut repair = self.repair;
+        let mut restore = check_machine(&mark, &self.entries, applied, last);
+        if let Some(setup) = repair.as_mut().filter(|_| has_other_voter) {
+            restore = check_for_repair(restore, setup, applied, mark.meta.last);
+        }
+        let restore = restore?;
         let raft = Raft::new(Restored {
             id: config.id,
             hard: self.hard,
@@ -251,7 +276,12 @@ impl Boot {
         let start = Start {
             first_mark: founded.then(|| mark.record()),
             restore: restore.then(|| mark.meta.clone()),
-            applied: applied.index,
+            // A machine that is before the log's base is restored or rebuilt.
+            applied: if restore {
+                applied.index
+            } else {
+                applied.index.max(mark.meta.last.index)
+            },
             durable,
         };
         let ops = match &start.restore {
@@ -259,9 +289,41 @@ impl Boot {
                 let level = meta.config.level;
                 vec![MachineOp::Restore(meta.clone()), MachineOp::Level(level)]
             }
-            None => vec![MachineOp::Level(raft.log().config_at(applied.index).level)],
+            None => vec![MachineOp::Level(raft.log().config_at(start.applied).level)],
         };
-        Ok((Node::new(config, raft, start), ops))
+        let mut node = Node::new(config, raft, start);
+        repair.into_iter().for_each(|setup| node.enable_repair(setup));
+        let ops = if node.is_machine_stopped() {
+            Vec::new()
+        } else {
+            ops
+        };
+        Ok((node, ops))
+    }
+}
+
+/// Amends the result of [`check_machine`]: a machine that is behind the log is repaired, unless the staging file
+/// has what it lacks. One that is ahead of the log or has another history shows that the log has lost entries, so
+/// those errors remain.
+fn check_for_repair(
+    checked: Result<bool, BootError>,
+    setup: &mut RepairSetup,
+    machine: LogId,
+    base: LogId,
+) -> Result<bool, BootError> {
+    let is_damaged = setup.damage.is_some() || setup.ledger.damage().is_some();
+    match checked {
+        Ok(true) if !is_damaged && setup.staged == Some(base) => Ok(true),
+        Ok(true) | Err(BootError::MachineBehind { .. }) => {
+            reached!("node.boot.repairs_missing_state");
+            let why = format!(
+                "the state was lost or replaced: it ends at entry {}, but the log starts after entry {}",
+                machine.index, base.index
+            );
+            setup.damage.get_or_insert(Damage::new(DamageKind::Missing, why));
+            Ok(false)
+        }
+        checked => checked,
     }
 }
 

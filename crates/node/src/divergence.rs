@@ -17,6 +17,8 @@ pub struct StateHashes {
     ahead: BTreeMap<NodeId, VecDeque<(Index, u64)>>,
     /// The peers whose latest comparison failed, each with the first entry at which one did.
     differing: BTreeMap<NodeId, Index>,
+    /// The hashes of those peers that differed.
+    others: BTreeMap<NodeId, VecDeque<(Index, u64)>>,
 }
 
 impl StateHashes {
@@ -36,6 +38,11 @@ impl StateHashes {
 
     /// Compares a peer's hash now or later. Returns whether the peer has begun to differ.
     pub fn compare(&mut self, peer: NodeId, index: Index, hash: u64) -> bool {
+        match self.own(index) {
+            Some(own) if own == hash => drop(self.others.remove(&peer)),
+            Some(_) => push(self.others.entry(peer).or_default(), (index, hash)),
+            None => {}
+        }
         match self.own(index) {
             Some(own) if own == hash => drop(self.differing.remove(&peer)),
             Some(_) if self.differing.contains_key(&peer) => {}
@@ -60,6 +67,18 @@ impl StateHashes {
         let agrees = |id| !self.differing.contains_key(&id);
         let is_outvoted = !self.differing.is_empty() && !quorum::has_quorum(config, agrees);
         is_outvoted.then_some(&self.differing)
+    }
+
+    /// Whether the peers that differ from this member may be a quorum with one state, from which it can be
+    /// repaired. They are not if they are known to differ from each other.
+    pub fn may_have_majority(&self, config: &Membership) -> bool {
+        let differ = |a: &VecDeque<(Index, u64)>, b: &VecDeque<(Index, u64)>| {
+            a.iter().any(|a| b.iter().any(|b| a.0 == b.0 && a.1 != b.1))
+        };
+        self.others.values().any(|one| {
+            let may_agree = |id| self.others.get(&id).is_some_and(|other| !differ(one, other));
+            quorum::has_quorum(config, may_agree)
+        })
     }
 }
 
@@ -92,6 +111,12 @@ mod tests {
         assert!(hashes.compare(PEERS[1], Index(8), 2));
         let both = BTreeMap::from(PEERS.map(|peer| (peer, Index(8))));
         assert_eq!(hashes.outvoted_by(&config), Some(&both));
+
+        assert!(hashes.may_have_majority(&config));
+        hashes.record(Index(12), 1);
+        hashes.compare(PEERS[0], Index(12), 2);
+        hashes.compare(PEERS[1], Index(12), 3);
+        assert!(!hashes.may_have_majority(&config), "all three differ");
 
         hashes.record(Index(16), 5);
         assert!(

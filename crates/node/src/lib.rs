@@ -22,6 +22,7 @@
 //! | what the peers have shown of their data directories, and which are refused | [`known_peers`] |
 //! | client sessions, for the state machines of both drivers | [`session`] |
 //! | comparing the members' states | [`divergence`] |
+//! | rebuilding a damaged state machine from a peer | [`repair`] |
 //! | many groups on one host | [`groups`] |
 
 pub mod about;
@@ -47,6 +48,7 @@ mod node;
 mod outbox;
 mod proposals;
 mod reads;
+pub mod repair;
 mod retention;
 mod seen;
 pub mod session;

@@ -2,6 +2,7 @@
 //! file.
 
 mod levels;
+mod repair;
 mod sharing;
 
 use std::collections::BTreeSet;
@@ -9,9 +10,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quorate_base::{Index, LogId, LogRetention, NodeId, Term};
 use quorate_marks::reached;
-use quorate_raft::{
-    self as raft, Body, Input, Message, Note, Outgoing, Placed, Priority, Raft, RoleKind, SnapMeta,
-};
+use quorate_raft::{self as raft, Body, Input, Message, Note, Outgoing, Placed, Raft, RoleKind, SnapMeta};
 use quorate_wal::Record;
 
 use crate::apply::Applier;
@@ -29,12 +28,13 @@ use crate::outbox::Outbox;
 use crate::proposals::Proposals;
 use crate::reads::Reads;
 use crate::retention;
-use crate::snapshot::{incoming, outgoing};
+use crate::snapshot::{REPAIR_TERM, incoming, outgoing};
 use crate::stalled_machine::StalledMachine;
 use crate::status::Status;
 use crate::tail::Tail;
 use crate::timers::Timers;
 use crate::writes::Writes;
+use repair::{Repairs, UNDER_REPAIR};
 
 /// One member of one Raft group. It is deterministic: the same events at the same times give the same
 /// effects.
@@ -62,6 +62,9 @@ pub struct Node {
     changes: Changes,
     incoming: incoming::Incoming,
     outgoing: outgoing::Outgoing,
+    repairs: Repairs,
+    /// See [`Event::AvoidLeading`].
+    avoids_leading: bool,
     /// The state machine keeps everything up to here in a crash.
     machine_durable: Index,
     retention: Option<LogRetention>,
@@ -109,6 +112,8 @@ impl Node {
             changes: Changes::new(&config),
             incoming: incoming::Incoming::new(start.restore.is_some()),
             outgoing: outgoing::Outgoing::new(&config),
+            repairs: Repairs::default(),
+            avoids_leading: false,
             machine_durable: start.durable,
             retention: None,
             compact_through: Index::ZERO,
@@ -158,6 +163,11 @@ impl Node {
                     .met(self.now, self.raft.config(), peer, features);
             }
             Event::Dropped { to, message } => self.on_dropped(to, message),
+            Event::Propose { token, .. } if self.repairs.is_repairing => self.out.answer(token, UNDER_REPAIR),
+            Event::Read { token, .. } if self.repairs.is_repairing => {
+                reached!("node.repair.refuses_read");
+                self.out.effects.reads.push((token, Err(UNDER_REPAIR)));
+            }
             Event::Propose { token, .. } if self.full_disk.is_out() => {
                 self.out.answer(token, Failure::NotDone(Reason::NoSpace));
             }
@@ -190,13 +200,8 @@ impl Node {
             }
             Event::Transfer(to) => self.raft.step(Input::Transfer(to)),
             Event::AvoidLeading(avoid) => {
-                let priority = if avoid {
-                    Priority::Low
-                } else {
-                    self.config.priority
-                };
-                self.raft.set_priority(priority);
-                self.timers.set_priority(priority);
+                self.avoids_leading = avoid;
+                self.update_priority();
                 if avoid && self.raft.role() == RoleKind::Leader {
                     self.raft.step(Input::Transfer(None));
                 }
@@ -219,10 +224,7 @@ impl Node {
                 self.compact();
             }
             Event::Restored(at) => self.on_restored(at),
-            Event::SnapshotOpened { stream, at } => {
-                self.outgoing
-                    .opened(self.now, self.raft.log(), stream, at, &mut self.out);
-            }
+            Event::SnapshotOpened { stream, at } => self.on_snapshot_opened(stream, at),
             Event::SnapshotChunk { stream, chunk } => {
                 self.outgoing.chunk(self.now, stream, chunk, &mut self.out);
             }
@@ -235,7 +237,7 @@ impl Node {
                 len,
                 finished,
             } => self.on_staged(stream, len, finished),
-            Event::StageFailed { stream } => self.incoming.stage_failed(stream, &mut self.out),
+            Event::StageFailed { stream } => self.on_stage_failed(stream),
         }
         if !self.full_disk.has_room()
             && let Some(successor) = self.full_disk.transfer_target(self.now, &self.raft)
@@ -254,7 +256,9 @@ impl Node {
     /// Like an [`Event::Read`] that is not forwarded, except that the answer waits only until the commands with
     /// one of these conflict keys, and those of earlier terms, are applied.
     pub fn confirm(&mut self, now: Nanos, token: Token, keys: Vec<u64>, deadline: Nanos) {
-        self.reads.restrict_next(keys);
+        if !self.repairs.is_repairing {
+            self.reads.restrict_next(keys);
+        }
         let forward = false;
         self.step(
             now,
@@ -292,6 +296,7 @@ impl Node {
             self.changes.next_deadline(),
             self.hanging.due(&self.writes, &self.raft),
             self.outgoing.next_deadline(),
+            self.repairs.deadline,
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -361,6 +366,9 @@ impl Node {
             self.outgoing.update(&self.raft, &mut self.out);
             self.incoming.update(&self.raft, &mut self.out);
             self.step_inputs();
+        }
+        if self.repairs.is_active {
+            self.update_repairs();
         }
         self.applier
             .pump(self.raft.log(), &self.tail, &mut self.proposals, &mut self.out);
@@ -543,6 +551,14 @@ impl Node {
             PeerMessage::Reconfigured { request, end } => {
                 self.changes
                     .answered(self.now, &self.raft, (from, request, end), &mut self.out);
+            }
+            PeerMessage::SnapshotBegin { stream, term, meta } if term == REPAIR_TERM => {
+                self.on_pull_begin(incoming::Identity {
+                    from,
+                    stream,
+                    term,
+                    meta,
+                });
             }
             PeerMessage::SnapshotBegin { stream, term, meta } => {
                 // The core checks first whether the sender leads, as with every message of a leader.
@@ -738,7 +754,7 @@ impl Node {
         let log = self.raft.log();
         let base = log.base().last.index;
         let covered = self.machine_durable.min(self.raft.applied());
-        if covered <= base {
+        if covered <= base || self.applier.is_stopped() {
             return;
         }
         // On a full disk the log needs the space more than slow followers need the entries.

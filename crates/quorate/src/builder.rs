@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::{Disk, GroupId, NodeId, StateMachine};
+use quorate_node::repair::RepairLimit;
 use tokio::runtime::{Handle as Runtime, RuntimeFlavor};
 use tracing::{Instrument, Span};
 
@@ -33,6 +34,7 @@ pub(crate) struct Tuning {
     pub memory: usize,
     pub log_budget: u64,
     pub finalize_after: Option<Duration>,
+    pub repair_limit: RepairLimit,
 }
 
 /// Configures and starts a node.
@@ -73,6 +75,7 @@ impl Builder {
             memory: 256 << 20,
             log_budget: 256 << 20,
             finalize_after: Some(Duration::from_nanos(quorate_node::FINALIZE_AFTER)),
+            repair_limit: RepairLimit::new(3, 3600),
         };
         Builder {
             config,
@@ -195,6 +198,15 @@ impl Builder {
     /// The default is a day.
     pub fn finalize_after(mut self, period: Option<Duration>) -> Builder {
         self.tuning.finalize_after = period;
+        self
+    }
+
+    /// How often a [damaged](crate::Damage) state machine is rebuilt from a peer. A member that needs more than
+    /// `count` repairs within `period`, also across restarts, probably has failing hardware, and ends with
+    /// [`Fatal::Machine`](crate::Fatal::Machine). The default is 3 per hour, and 0 turns repair off.
+    /// [Many groups](Builder::start_groups) are not repaired.
+    pub fn repair_limit(mut self, count: u32, period: Duration) -> Builder {
+        self.tuning.repair_limit = RepairLimit::new(count, period.as_secs());
         self
     }
 

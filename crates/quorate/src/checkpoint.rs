@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use quorate_base::disk::is_full;
-use quorate_base::{Disk, Index, Job, LogId, SnapshotReader, StateMachine};
+use quorate_base::{Damage, Disk, Index, Job, LogId, SnapshotReader, StateMachine};
 
 use crate::host::work::explain_panic;
 
@@ -41,7 +41,8 @@ pub trait State: Send + 'static {
     /// indexes. So the index is a good source of unique numbers.
     fn apply(&mut self, at: LogId, command: &Bytes) -> Self::Output;
 
-    /// Returns the whole state as bytes. Equal states should give equal bytes.
+    /// Returns the whole state as bytes. Equal states must give equal bytes, unless there is a
+    /// [`state_hash`](State::state_hash): a repair compares the members' states by one or the other.
     fn save(&self) -> Vec<u8>;
 
     /// Replaces the whole state by one that [`save`](State::save) has returned, here or on another node.
@@ -134,7 +135,8 @@ impl<S: State> Checkpointed<S> {
     /// ```
     ///
     /// # Errors
-    /// If the disk fails or the checkpoint is damaged. The error says what to do.
+    /// If the disk fails, or the checkpoint is damaged and the node cannot rebuild it from a peer. The error says
+    /// what to do.
     pub fn open(disk: Arc<dyn Disk>, initial: S) -> io::Result<Checkpointed<S>> {
         let mut machine = Checkpointed {
             state: initial,
@@ -145,7 +147,14 @@ impl<S: State> Checkpointed<S> {
             refused_at: None,
             progress: Arc::default(),
         };
-        let saved = file::read(&*machine.disk)?;
+        let saved = match file::read(&*machine.disk) {
+            Ok(saved) => saved,
+            Err(error) => match Damage::of(&error) {
+                Some(damage) if machine.disk.request_repair(damage) => return Ok(machine),
+                Some(damage) => return Err(beyond_repair(damage)),
+                None => return Err(error),
+            },
+        };
         let has_commands = saved.as_ref().is_some_and(|(at, _)| *at != LogId::ZERO);
         // Creating thousands of groups must not take thousands of syncs.
         let saves_initial = !has_commands && !machine.disk.is_shared();
@@ -204,6 +213,14 @@ impl<S: State> Checkpointed<S> {
         }
         urgent
     }
+}
+
+fn beyond_repair(damage: &Damage) -> io::Error {
+    let why = format!(
+        "{damage}. The log before it may have been compacted, so this member cannot continue: remove it from the \
+         cluster and add it again with an empty data directory"
+    );
+    Damage::new(damage.kind(), why).into()
 }
 
 /// The error for a saved state that [`State::load`] refuses. Its checksum was right.
@@ -310,6 +327,15 @@ impl<S: State> StateMachine for Checkpointed<S> {
         self.progress.size.store(body.len() as u64, Ordering::SeqCst);
         self.progress.durable.store(at.index.0, Ordering::SeqCst);
         Ok(())
+    }
+
+    fn rebuild(&mut self, at: LogId, source: &mut dyn io::Read) -> io::Result<()> {
+        file::move_aside(&*self.disk)?;
+        self.restore(at, source)
+    }
+
+    fn repaired(&mut self) -> io::Result<()> {
+        file::remove_damaged(&*self.disk)
     }
 }
 

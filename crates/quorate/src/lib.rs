@@ -83,6 +83,7 @@ mod opened;
 pub mod pending;
 mod prometheus;
 pub mod recover;
+mod repair;
 mod start;
 #[cfg(test)]
 mod testing;
@@ -126,10 +127,12 @@ pub use join::{JoinError, Joined, join, join_over};
 pub use metrics::{BUCKETS, Counter, Gauge, Histogram, HistogramReading, Metrics, PeerMetrics};
 pub use prometheus::MetricsText;
 pub use quorate_base::{
-    Disk, DiskFile, GroupId, Index, Job, LogId, LogRetention, NodeId, SnapshotReader, StateMachine, Term,
+    Damage, DamageKind, Digest, Disk, DiskFile, GroupId, Index, Job, LogId, LogRetention, NodeId,
+    SnapshotReader, StateMachine, Term,
 };
 pub use quorate_node::Upgrade;
 pub use quorate_raft::{Priority, Promote};
+pub use repair::{Repair, RepairObstacle, RepairPhase, RepairStatus};
 pub use start::{Owner, Resources, Running, awaits_founding, owner, rename_owner, start, start_with};
 
 /// The former name of [`PeerRequest`].
@@ -149,6 +152,8 @@ mod guide {
     struct Cluster;
     #[doc = include_str!("../../../docs/library/state-machine.md")]
     struct StateMachine;
+    #[doc = include_str!("../../../docs/library/repair.md")]
+    struct Repair;
     #[doc = include_str!("../../../docs/library/requests.md")]
     struct Requests;
     #[doc = include_str!("../../../docs/library/sessions.md")]

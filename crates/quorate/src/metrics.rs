@@ -177,6 +177,14 @@ pub struct Metrics {
     /// Frames of members that were skipped, since this process does not have their Raft group, or since too
     /// many entries of its groups wait for the disk.
     pub frames_skipped: Counter,
+    /// Repairs of the state machine that began, or continued after a restart.
+    pub repairs_started: Counter,
+    /// Repairs of the state machine that were completed.
+    pub repairs_completed: Counter,
+    /// 1 while the state machine is under repair.
+    pub repairing: Gauge,
+    /// 1 while that repair cannot make progress.
+    pub repair_blocked: Gauge,
     peers: Mutex<BTreeMap<NodeId, Arc<PeerMetrics>>>,
 }
 

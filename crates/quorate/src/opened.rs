@@ -12,6 +12,7 @@ use quorate_base::{Disk, Index, NodeId, StateMachine};
 use quorate_node::event::MachineOp;
 use quorate_node::handshake::{NodeInfo, Served};
 use quorate_node::known_peers::KnownPeers;
+use quorate_node::repair::RepairSetup;
 use quorate_node::{Boot, BootError, MEMBERSHIP_LEVEL, Node, NodeConfig};
 use quorate_wal::{Options, Wal};
 
@@ -48,6 +49,16 @@ pub(crate) struct Stored {
     log: Boot,
     seed: u64,
     nonce: u64,
+}
+
+impl Stored {
+    pub(crate) fn has_other_voter(&self, me: NodeId) -> bool {
+        self.log.has_other_voter(me)
+    }
+
+    pub(crate) fn enable_repair(&mut self, setup: RepairSetup) {
+        self.log.enable_repair(setup);
+    }
 }
 
 /// Opens the node's own files, and sets cluster and id in `config` to those of the directory. `listens` says

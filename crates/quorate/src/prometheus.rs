@@ -243,6 +243,16 @@ impl MetricsText {
         self.one("quorate_peer_refused_total", metrics.peer_refused.get());
         self.one("quorate_impostors_refused_total", metrics.impostors_refused.get());
         self.one("quorate_frames_skipped_total", metrics.frames_skipped.get());
+        self.one(
+            "quorate_state_repairs_started_total",
+            metrics.repairs_started.get(),
+        );
+        self.one(
+            "quorate_state_repairs_completed_total",
+            metrics.repairs_completed.get(),
+        );
+        self.one("quorate_state_repair_in_progress", metrics.repairing.get());
+        self.one("quorate_state_repair_blocked", metrics.repair_blocked.get());
         self.histogram("quorate_commit_latency_seconds", &metrics.commit_latency);
         self.describe("quorate_peer_connected");
         for (id, peer) in &status.peers {

@@ -60,11 +60,12 @@ impl Future for Running {
 /// Starts a node from the current tokio runtime, which needs its I/O and time drivers. The node runs on an
 /// [`Executor`](crate::Executor), and ends if the current runtime does. `open` opens the state
 /// machine on the node's disk. The node itself uses the file names `wal-…`, `identity`, `boots`, `peers`,
-/// `whereabouts`, `refused`, `LOCK`, `incoming-snapshot`, `quorate-groups`, `quorate-recovering` and
+/// `whereabouts`, `refused`, `LOCK`, `incoming-snapshot`, `repairs`, `quorate-groups`, `quorate-recovering` and
 /// `quorate-unfinished` there, some of them also with `.new` at the end.
 ///
 /// The node ends with [`Fatal::Refused`] about a second after its data directory is deleted, moved or replaced.
-/// The same holds for its log, its identity, and a state machine's file named `store` or `checkpoint`.
+/// The same holds for its log, its identity, and a state machine's file named `store` or `checkpoint`, unless that
+/// can be [repaired](Builder::repair_limit).
 ///
 /// `open` runs on the calling task, since it may borrow from it. All other slow work runs on other threads.
 /// [`Builder::start_in_background`] moves `open` there too.

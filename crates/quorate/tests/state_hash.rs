@@ -1,4 +1,5 @@
-//! Members compare the hashes of their states: a diverged member stops, and equal states raise no alarm.
+//! Members compare the hashes of their states: a diverged member stops if repair is off, and equal states raise
+//! no alarm.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -82,6 +83,7 @@ impl Cluster {
 
     async fn start_member(&mut self, member: u64, counter: Counter) {
         let builder = self.nodes.builder(member).log_retention(self.retention, u64::MAX);
+        let builder = builder.repair_limit(0, std::time::Duration::ZERO);
         let started = builder.start(|disk| Checkpointed::open(disk, Counter { member, ..counter }));
         self.members.insert(member, within(started).await.unwrap());
     }

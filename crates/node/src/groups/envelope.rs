@@ -7,6 +7,7 @@ use quorate_base::{GroupId, Index, NodeId, Term};
 use super::presence::Beat;
 use crate::codec::{DecodeError, Put, Reader};
 use crate::message::PeerMessage;
+use crate::repair::RepairMessage;
 use crate::wire::{self, Frame};
 
 /// The group of envelopes for a host itself and for its group 0. Earlier releases would close the connection on
@@ -21,6 +22,7 @@ const BEAT: u8 = 5;
 const TRANSFER: u8 = 6;
 const STATE_HASH: u8 = 7;
 const PIN: u8 = 8;
+const REPAIR: u8 = 32;
 
 /// A frame from one member of a group to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,6 +78,8 @@ pub enum Content {
         /// Whether the sender wants the receiver's hash for that entry.
         asks: bool,
     },
+    /// A message of a [repair](crate::repair).
+    Repair(RepairMessage),
     /// Content of a later release, which is ignored.
     Unknown,
 }
@@ -120,6 +124,10 @@ impl Envelope {
                 put(STATE_HASH, &[index.0, *hash]);
                 head.put_u8((*asks).into());
             }
+            Content::Repair(message) => {
+                put(REPAIR, &[]);
+                message.encode(&mut head);
+            }
             Content::Unknown => put(0, &[]),
         }
         let head = head.into();
@@ -154,6 +162,7 @@ impl Envelope {
                 hash: reader.u64()?,
                 asks: reader.bool()?,
             },
+            REPAIR => RepairMessage::decode(&mut reader)?.map_or(Content::Unknown, Content::Repair),
             _ => Content::Unknown,
         };
         Ok(Envelope::new(group, from, to, content))

@@ -8,6 +8,7 @@ use quorate_base::{NodeId, Term};
 use quorate_marks::reached;
 use quorate_raft::{Raft, SnapMeta};
 
+use super::REPAIR_TERM;
 use crate::codec::{DecodeError, Put, Reader};
 use crate::event::{MachineOp, StageOp, StreamId};
 use crate::message::{PeerMessage, SnapshotOutcome};
@@ -47,7 +48,7 @@ pub(crate) struct Identity {
     pub(crate) from: NodeId,
     /// The sender's number for it, which no other run of the sender uses.
     pub(crate) stream: StreamId,
-    /// The term in which the sender leads. The transfer ends with it.
+    /// The term in which the sender leads, with which the transfer ends, or [`REPAIR_TERM`].
     pub(crate) term: Term,
     pub(crate) meta: SnapMeta,
 }
@@ -81,6 +82,10 @@ impl Identity {
         Ok(id)
     }
 
+    fn is_pull(&self) -> bool {
+        self.term == REPAIR_TERM
+    }
+
     /// Whether the term of the transfer is over, or the log has caught up with the snapshot. The staged bytes
     /// are then useless.
     fn is_over(&self, raft: &Raft) -> bool {
@@ -108,8 +113,17 @@ enum Phase {
     Receiving,
     /// All pieces are here, and the staging file is being synced.
     Finishing,
+    /// The snapshot of a repair is complete and durable.
+    Pulled,
     /// The core has logged the install. The state machine needs the file until it has restored it.
     Installing,
+}
+
+/// The transfer of a repair.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pull {
+    pub(crate) bytes: u64,
+    pub(crate) is_staged: bool,
 }
 
 /// A piece from the peer.
@@ -170,7 +184,7 @@ impl Incoming {
     /// A leader begins or continues a transfer. The core has seen the message already, so it knows whether
     /// the sender leads.
     pub(crate) fn begin(&mut self, raft: &Raft, id: Identity, out: &mut Outbox) {
-        if raft.term() != id.term || raft.leader() != Some(id.from) {
+        if !id.is_pull() && (raft.term() != id.term || raft.leader() != Some(id.from)) {
             reached!("node.take_snapshot.of_no_leader");
             return ack(id.from, id.stream, 0, SnapshotOutcome::Refused, out);
         }
@@ -184,12 +198,13 @@ impl Incoming {
             reached!("node.take_snapshot.while_installing");
             return; // The sender will ask again.
         }
-        if id.meta.last.index <= raft.commit() {
+        if !id.is_pull() && id.meta.last.index <= raft.commit() {
             reached!("node.take_snapshot.has_it");
             return ack(id.from, id.stream, 0, SnapshotOutcome::Done, out);
         }
         let (mut received, mut crc) = (0, 0);
         if let Some(leftover) = &mut self.leftover
+            && !id.is_pull()
             && leftover.id.as_ref().is_none_or(|known| *known == id)
         {
             if !leftover.checked {
@@ -227,12 +242,46 @@ impl Incoming {
         });
     }
 
+    /// A voter begins or continues the transfer of a repair. A transfer from the leader takes precedence.
+    pub(crate) fn begin_pull(&mut self, raft: &Raft, id: Identity, is_expected: bool, out: &mut Outbox) {
+        // A late message of an earlier round must not replace the present transfer.
+        if !is_expected || self.restoring || self.current.as_ref().is_some_and(|current| current.id != id) {
+            return ack(id.from, id.stream, 0, SnapshotOutcome::Refused, out);
+        }
+        self.begin(raft, id, out);
+    }
+
+    /// Whether the staging file is used for a snapshot from the leader.
+    pub(crate) fn receives_from_leader(&self) -> bool {
+        self.restoring || self.current.as_ref().is_some_and(|current| !current.id.is_pull())
+    }
+
+    pub(crate) fn pull(&self) -> Option<Pull> {
+        let current = self.current.as_ref().filter(|current| current.id.is_pull())?;
+        Some(Pull {
+            bytes: current.received,
+            is_staged: current.phase == Phase::Pulled,
+        })
+    }
+
+    /// The state machine is rebuilt from the staging file.
+    pub(crate) fn use_pull(&mut self) {
+        self.current.as_mut().expect("it was staged").phase = Phase::Installing;
+    }
+
+    pub(crate) fn end_pull(&mut self, out: &mut Outbox) {
+        if self.pull().is_some() {
+            self.drop_staging(out);
+        }
+    }
+
     /// A peer sends a piece.
     pub(crate) fn chunk(&mut self, raft: &Raft, from: NodeId, piece: Piece, out: &mut Outbox) {
         let stream = piece.stream;
         let is_its = |id: &Identity| (id.from, id.stream, id.term) == (from, stream, piece.term);
         let current = self.current.as_mut().filter(|current| is_its(&current.id));
-        let Some(current) = current.filter(|current| current.id.term == raft.term()) else {
+        let Some(current) = current.filter(|current| current.id.is_pull() || current.id.term == raft.term())
+        else {
             reached!("node.take_snapshot.piece_of_no_transfer");
             return ack(from, stream, 0, SnapshotOutcome::Refused, out);
         };
@@ -301,9 +350,10 @@ impl Incoming {
         }
         // The core decides about a complete snapshot.
         let over = |current: &Transfer| match current.phase {
+            _ if current.id.is_pull() => false,
             Phase::Receiving => current.id.is_over(raft),
             Phase::Finishing => current.id.term != raft.term(),
-            Phase::Installing => false,
+            Phase::Pulled | Phase::Installing => false,
         };
         if let Some(current) = self.current.as_ref().filter(|current| over(current)) {
             reached!(
@@ -338,6 +388,10 @@ impl Incoming {
         let current = self.current.as_mut().filter(|current| current.stage == stage)?;
         current.staged = current.staged.max(len);
         if finished && current.phase == Phase::Finishing {
+            if current.id.is_pull() {
+                current.phase = Phase::Pulled;
+                return None;
+            }
             let Identity { from, term, meta, .. } = current.id.clone();
             return Some((from, term, meta));
         }

@@ -17,7 +17,7 @@
 //! further than before.
 
 use bytes::Bytes;
-use quorate_base::NodeId;
+use quorate_base::{NodeId, Term};
 
 use crate::event::StreamId;
 
@@ -25,6 +25,9 @@ pub(crate) mod budget;
 pub(crate) mod incoming;
 pub(crate) mod outgoing;
 pub mod staging;
+
+/// The term of the transfers that a [repair](crate::repair) pulls from any voter. No leader has it.
+pub(crate) const REPAIR_TERM: Term = Term::ZERO;
 
 /// The sender of the transfer that a staging file describes, and its number there. `None` if the description
 /// cannot be read.

@@ -8,6 +8,7 @@ use quorate_base::{Index, LogId, NodeId, Term};
 use quorate_marks::reached;
 use quorate_raft::{Input, Log, Raft, RoleKind, SnapMeta};
 
+use super::REPAIR_TERM;
 use super::budget::Budget;
 use crate::config::NodeConfig;
 use crate::event::{Nanos, SnapshotOp, StreamId};
@@ -129,13 +130,50 @@ impl Outgoing {
         self.streams.insert(self.last, stream);
     }
 
+    /// A number for a view that a repair opens.
+    pub(crate) fn next_stream(&mut self) -> StreamId {
+        self.last += 1;
+        self.last
+    }
+
+    /// Sends such a view. The core knows nothing of this transfer, and the log keeps nothing for it.
+    pub(crate) fn serve(&mut self, now: Nanos, id: StreamId, to: NodeId, meta: SnapMeta, out: &mut Outbox) {
+        let mut stream = Stream::new(to, REPAIR_TERM, None, now + self.timeout);
+        stream.meta = Some(meta);
+        stream.begin(now + self.timeout, id, out);
+        self.streams.insert(id, stream);
+    }
+
+    pub(crate) fn is_sending(&self, id: StreamId) -> bool {
+        self.streams.contains_key(&id)
+    }
+
+    /// The state machine is damaged, so all transfers that have a view or wait for one fail.
+    pub(crate) fn abort_all(&mut self, now: Nanos, out: &mut Outbox) {
+        let open = self
+            .streams
+            .iter()
+            .filter(|(_, stream)| stream.backoff_until.is_none());
+        for id in open.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.fail(now, id, out);
+        }
+    }
+
+    /// The state machine works again, so transfers need not wait any longer.
+    pub(crate) fn end_pauses(&mut self, now: Nanos) {
+        self.backoffs.clear();
+        for stream in self.streams.values_mut() {
+            stream.backoff_until = stream.backoff_until.map(|_| now);
+        }
+    }
+
     fn close_all(&mut self, which: impl Fn(&Stream) -> bool, out: &mut Outbox) {
         let picked = self.streams.iter().filter(|(_, stream)| which(stream));
         let ids: Vec<_> = picked.map(|(id, _)| *id).collect();
         ids.into_iter().for_each(|id| self.close(id, out));
     }
 
-    fn close(&mut self, id: StreamId, out: &mut Outbox) {
+    pub(crate) fn close(&mut self, id: StreamId, out: &mut Outbox) {
         let closed = self.streams.remove(&id);
         if closed.is_some_and(|stream| stream.backoff_until.is_none()) {
             out.effects.snapshots.push(SnapshotOp::Close { stream: id });
@@ -144,12 +182,12 @@ impl Outgoing {
 
     /// Ends a transfer whose snapshot the follower has installed, and tells the core.
     fn succeed(&mut self, id: StreamId, out: &mut Outbox) {
-        if let Some(stream) = self.streams.get(&id) {
+        if let Some(stream) = self.streams.get(&id).filter(|stream| !stream.is_for_repair()) {
             let last = stream.meta.as_ref().map(|meta| meta.last);
             self.backoffs.remove(&stream.to);
             out.inputs.push(Input::SnapshotSent { to: stream.to, last });
-            self.close(id, out);
         }
+        self.close(id, out);
     }
 
     /// Ends a failed transfer and tells the core. The next one to this follower waits twice as long as the
@@ -158,6 +196,9 @@ impl Outgoing {
         let Some(stream) = self.streams.get(&id) else {
             return;
         };
+        if stream.is_for_repair() {
+            return self.close(id, out);
+        }
         let backoff = self.backoffs.entry(stream.to).or_default();
         let further = stream.acked > backoff.reached;
         backoff.reached = backoff.reached.max(stream.acked);
@@ -181,7 +222,9 @@ impl Outgoing {
     pub(crate) fn update(&mut self, raft: &Raft, out: &mut Outbox) {
         let leads = raft.role() == RoleKind::Leader;
         let is_member = |id| raft.peers().any(|(peer, _)| peer == id);
-        let over = |stream: &Stream| !leads || stream.term != raft.term() || !is_member(stream.to);
+        let over = |stream: &Stream| {
+            !stream.is_for_repair() && (!leads || stream.term != raft.term() || !is_member(stream.to))
+        };
         reached!("node.send_snapshot.over", self.streams.values().any(over));
         self.close_all(over, out);
         if !leads {
@@ -442,6 +485,10 @@ impl Stream {
         }
     }
 
+    fn is_for_repair(&self) -> bool {
+        self.term == REPAIR_TERM
+    }
+
     /// The pause after failed transfers is over.
     fn open(&mut self, deadline: Nanos, id: StreamId, out: &mut Outbox) {
         (self.backoff_until, self.deadline) = (None, deadline);
@@ -482,7 +529,7 @@ impl Stream {
 
     /// The follower will need the entries after this one.
     fn holds(&self) -> Option<Index> {
-        Some(self.meta.as_ref()?.last.index)
+        Some(self.meta.as_ref().filter(|_| !self.is_for_repair())?.last.index)
     }
 
     /// The next piece to send, if it may be sent.

@@ -19,9 +19,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_base::disk::is_full;
-use quorate_base::{Disk, DiskFile};
+use quorate_base::{Damage, DamageKind, Disk, DiskFile, LogId};
 use quorate_marks::reached;
 
+use super::incoming::Identity;
 use crate::event::{Event, StageOp, StreamId};
 
 /// The staging file's name.
@@ -402,7 +403,20 @@ fn header(file: &Arc<dyn DiskFile>, size: u64) -> io::Result<Option<(Bytes, u32,
 }
 
 fn invalid(what: &str) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, format!("{STAGING}: {what}"))
+    Damage::new(DamageKind::Corrupt, format!("{STAGING}: {what}")).into()
+}
+
+/// The last entry of the snapshot in the staging file, if there is one. The file may be incomplete.
+///
+/// # Errors
+/// Those of the disk.
+pub fn staged(disk: &dyn Disk) -> io::Result<Option<LogId>> {
+    let file = match disk.open(STAGING, false) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        opened => opened?,
+    };
+    let transfer = header(&file, file.len()?)?.and_then(|(about, ..)| Identity::decode(about).ok());
+    Ok(transfer.map(|transfer| transfer.meta.last))
 }
 
 /// Lets the state machine restore the staged snapshot, and then removes the file. `take_over` must return

@@ -12,12 +12,14 @@
 
 use std::io;
 
-use quorate_base::{Disk, Index, LogId, Term};
+use quorate_base::{Damage, DamageKind, Disk, Index, LogId, Term};
 
 /// The checkpoint.
 pub(super) const FILE: &str = "checkpoint";
 /// The next checkpoint, while it is written.
 const NEXT: &str = "checkpoint.new";
+/// The checkpoint of a damaged state, until that is repaired.
+const DAMAGED: &str = "checkpoint.damaged";
 
 const MAGIC: [u8; 8] = *b"QCHKPNT\x01";
 const HEADER: usize = 36;
@@ -36,7 +38,26 @@ pub(super) fn write(disk: &dyn Disk, at: LogId, body: &[u8]) -> io::Result<()> {
 
 /// Removes the file of a failed attempt.
 pub(super) fn remove_unfinished(disk: &dyn Disk) -> io::Result<()> {
-    match disk.remove(NEXT) {
+    remove(disk, NEXT)
+}
+
+/// Keeps the checkpoint as the damaged copy, unless an earlier attempt of the repair has made that.
+pub(super) fn move_aside(disk: &dyn Disk) -> io::Result<()> {
+    let names = disk.list()?;
+    let exists = |file| names.iter().any(|name| name == file);
+    if exists(FILE) && !exists(DAMAGED) {
+        disk.rename(FILE, DAMAGED)?;
+        disk.sync_dir()?;
+    }
+    Ok(())
+}
+
+pub(super) fn remove_damaged(disk: &dyn Disk) -> io::Result<()> {
+    remove(disk, DAMAGED)
+}
+
+fn remove(disk: &dyn Disk, name: &str) -> io::Result<()> {
+    match disk.remove(name) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => disk.sync_dir(),
     }
@@ -91,13 +112,11 @@ fn header(at: LogId, body: &[u8]) -> Vec<u8> {
 }
 
 fn damaged(why: &str) -> io::Error {
-    io::Error::new(
-        io::ErrorKind::InvalidData,
-        format!(
-            "the file `{FILE}` is corrupt: {why}. The log before it may have been compacted, so this member \
-             cannot continue: remove it from the cluster and add it again with an empty data directory"
-        ),
+    Damage::new(
+        DamageKind::Corrupt,
+        format!("the file `{FILE}` is corrupt: {why}"),
     )
+    .into()
 }
 
 #[cfg(test)]

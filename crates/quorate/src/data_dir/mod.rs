@@ -7,6 +7,7 @@ pub(crate) mod identity;
 pub(crate) mod kind;
 pub(crate) mod lock;
 pub(crate) mod refused;
+pub(crate) mod repairs;
 pub(crate) mod watch;
 
 /// Whether this is the name of a segment of the log, and not an operator's file with a similar name.

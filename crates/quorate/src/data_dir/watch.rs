@@ -23,7 +23,12 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether a restart needs this file. Others, such as the server's diagnostics, may be deleted at any time.
 fn is_essential(name: &str) -> bool {
-    matches!(name, "identity" | "store" | "checkpoint") || is_segment(name)
+    name == "identity" || is_state(name) || is_segment(name)
+}
+
+/// Whether this file belongs to the state machine, so that it can be rebuilt from a peer.
+fn is_state(name: &str) -> bool {
+    matches!(name, "store" | "checkpoint")
 }
 
 /// The file that a name stands for, as long as it is open. The outer pointer tells one use of a name from the
@@ -52,15 +57,23 @@ impl WatchedDisk {
         WatchedDisk { disk, path, files }
     }
 
-    /// Starts the checks. `on_loss` is called at most once, with the directory or file that is gone.
+    /// Starts the checks. `on_loss` is called at most once, with the directory or file that is gone. If that is
+    /// only the state machine's file, `repair` is asked first, and returns whether the node continues.
     pub(crate) fn watch(
         self: Arc<Self>,
+        repair: impl Fn(&Path) -> bool + Send + 'static,
         on_loss: impl FnOnce(PathBuf) + Send + 'static,
     ) -> io::Result<Watch> {
         let (_stop, stopped) = mpsc::channel();
         spawn_thread("quorate-watch", move || {
             while stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                if let Some(lost) = self.find_loss() {
+                let Some(lost) = self.find_loss() else { continue };
+                let name = lost.strip_prefix(&self.path).ok().and_then(Path::to_str);
+                let Some(name) = name.filter(|name| is_state(name)) else {
+                    return on_loss(lost);
+                };
+                self.files().remove(name);
+                if self.find_loss().is_some() || !repair(&lost) {
                     return on_loss(lost);
                 }
             }

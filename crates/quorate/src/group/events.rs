@@ -4,7 +4,8 @@
 use std::collections::VecDeque;
 use std::time::{Duration, SystemTime};
 
-use quorate_base::{Index, LogId, NodeId, Term};
+use quorate_base::{DamageKind, Index, LogId, NodeId, Term};
+use quorate_node::repair::RepairObstacle;
 use tokio::sync::watch;
 
 /// The number of events that a node retains for its subscribers.
@@ -67,14 +68,29 @@ pub enum EventKind {
     SnapshotFailed(NodeId),
     /// The state machine was replaced by a snapshot that ends with this entry.
     SnapshotInstalled(LogId),
-    /// Another member's [state hash](crate::StateMachine::state_hash) differs from this node's. A node stops when
-    /// so many differ that the rest are no majority.
+    /// Another member's [state hash](crate::StateMachine::state_hash) differs from this node's. If so many differ
+    /// that the rest are no majority, the node repairs its state or stops.
     #[non_exhaustive]
     Diverged {
         /// The other member.
         member: NodeId,
         /// The entry after which the states were compared.
         index: Index,
+    },
+    /// The state machine is damaged, and is rebuilt from a peer. See
+    /// [`Handle::repair_status`](crate::Handle::repair_status).
+    RepairStarted(DamageKind),
+    /// The repair cannot make progress. The node keeps trying.
+    RepairBlocked(RepairObstacle),
+    /// The state machine was rebuilt and verified, and the node serves requests again.
+    #[non_exhaustive]
+    RepairFinished {
+        /// The member that sent the snapshot.
+        source: NodeId,
+        /// The snapshot's size.
+        bytes: u64,
+        /// How long the repair took.
+        took: Duration,
     },
 }
 
@@ -88,11 +104,14 @@ impl EventKind {
             | EventKind::TransferFailed(id)
             | EventKind::SnapshotSent { to: id, .. }
             | EventKind::SnapshotFailed(id)
+            | EventKind::RepairFinished { source: id, .. }
             | EventKind::Diverged { member: id, .. } => Some(id),
             EventKind::MemberAdded(_)
             | EventKind::MemberPromoted(_)
             | EventKind::MemberRemoved(_)
             | EventKind::MemberMoved(_)
+            | EventKind::RepairStarted(_)
+            | EventKind::RepairBlocked(_)
             | EventKind::SnapshotInstalled(_) => None,
         };
         if let Some(id) = id {
@@ -186,7 +205,7 @@ pub enum TransferReason {
     StuckMachine,
     /// Its disk is full.
     FullDisk,
-    /// Its state may be corrupt: [`Handle::avoid_leading`](crate::Handle::avoid_leading) was called.
+    /// Its state is under repair, or [`Handle::avoid_leading`](crate::Handle::avoid_leading) was called.
     Corrupt,
     /// It was removed from the cluster.
     Removed,

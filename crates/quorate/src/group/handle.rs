@@ -28,6 +28,7 @@ use crate::host::peer::requests::{PeerRequest, PeerRequests};
 use crate::host::work::Reports;
 use crate::metrics::Metrics;
 use crate::prometheus::MetricsText;
+use crate::repair::RepairState;
 
 /// The state that handles, driver, threads and connections share.
 pub(crate) struct Shared<S: StateMachine> {
@@ -45,6 +46,7 @@ pub(crate) struct Shared<S: StateMachine> {
     /// Those of other threads, see [`Handle::for_thread`].
     pub mailboxes: Mutex<Vec<Arc<Mailbox<S>>>>,
     pub log: Arc<LogAccess>,
+    pub repair: RepairState,
     /// The group's share of its host's memory. `None` for group 0.
     pub share: Option<Arc<Share>>,
 }
@@ -78,6 +80,7 @@ impl<S: StateMachine> Shared<S> {
             max_proposal: config.max_proposal,
             mailboxes: Mutex::default(),
             log: Arc::default(),
+            repair: RepairState::default(),
             share,
         })
     }

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_base::{Index, NodeId, SnapshotReader, StateMachine, Term};
+use quorate_base::{Damage, Index, NodeId, SnapshotReader, StateMachine, Term};
 use quorate_node::PeerMessage;
 use quorate_node::event::{Nanos, StreamId};
 use quorate_node::groups::Content;
@@ -115,6 +115,10 @@ pub(crate) enum Done<S: StateMachine> {
     Flushed(Flushed<S>),
     /// The host allows this outgoing snapshot to begin.
     Permit(StreamId, OwnedSemaphorePermit),
+    /// The state machine is damaged.
+    Damage(Damage),
+    /// The digest of a view is computed.
+    Digest(StreamId, std::io::Result<u64>),
     /// A snapshot reader returns with its next chunk.
     Chunk {
         stream: StreamId,

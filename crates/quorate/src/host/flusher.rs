@@ -1,10 +1,12 @@
 //! The flusher runs a state machine's jobs on another thread, one at a time. It also restores snapshots. For
 //! that it takes the whole machine, and the node runs without it meanwhile.
 
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_base::{Disk, Job, LogId, StateMachine};
+use quorate_base::{Damage, Disk, Job, LogId, StateMachine};
+use quorate_node::repair::Ledger;
 use tokio::sync::oneshot;
 
 use crate::data_dir::lock::DirLock;
@@ -19,18 +21,38 @@ pub(crate) enum FlushOp<S> {
     Job(Job),
     /// Replaces the machine's state by the staged snapshot, and removes the staging file.
     Restore { machine: Box<S>, at: LogId },
+    /// The same for a damaged machine, whose new state must have the `expected` digest.
+    Rebuild {
+        machine: Box<S>,
+        at: LogId,
+        expected: u64,
+    },
+    /// Saves the record of repairs.
+    Ledger(Ledger),
 }
 
 /// The result of an operation.
 pub(crate) enum Flushed<S> {
     Job {
-        result: Result<(), Fatal>,
+        result: io::Result<()>,
         took: Duration,
     },
     Restored {
         machine: Box<S>,
         at: LogId,
     },
+    /// The staged snapshot or the machine is damaged.
+    NotRestored {
+        machine: Box<S>,
+        damage: Damage,
+    },
+    /// Without a digest, the staged snapshot or the new state is damaged.
+    Rebuilt {
+        machine: Box<S>,
+        at: LogId,
+        digest: Option<u64>,
+    },
+    Ledger(io::Result<()>),
     Failed(Fatal),
 }
 
@@ -83,7 +105,7 @@ fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &dyn Disk) -> Flushed<S> {
     match op {
         FlushOp::Job(job) => {
             let began = Instant::now();
-            let result = job().map_err(|error| Fatal::Machine(error.to_string()));
+            let result = job();
             Flushed::Job {
                 result,
                 took: began.elapsed(),
@@ -92,12 +114,53 @@ fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &dyn Disk) -> Flushed<S> {
         FlushOp::Restore { mut machine, at } => {
             match staging::restore(disk, |staged| machine.restore(at, staged)) {
                 Ok(()) => restored(machine, at),
-                Err(error) => Flushed::Failed(Fatal::Machine(format!(
-                    "restoring a snapshot up to {at}: {error}"
-                ))),
+                Err(error) => not_restored(machine, at, &error),
             }
         }
+        FlushOp::Rebuild {
+            machine,
+            at,
+            expected,
+        } => rebuild(machine, at, expected, disk),
+        FlushOp::Ledger(ledger) => Flushed::Ledger(ledger.save(disk)),
     }
+}
+
+fn not_restored<S>(machine: Box<S>, at: LogId, error: &io::Error) -> Flushed<S> {
+    let why = format!("restoring a snapshot up to {at}: {error}");
+    match Damage::of(error) {
+        Some(damage) => {
+            let damage = Damage::new(damage.kind(), why);
+            Flushed::NotRestored { machine, damage }
+        }
+        None => Flushed::Failed(Fatal::Machine(why)),
+    }
+}
+
+fn rebuild<S: StateMachine>(mut machine: Box<S>, at: LogId, expected: u64, disk: &dyn Disk) -> Flushed<S> {
+    let rebuilt = staging::restore(disk, |staged| machine.rebuild(at, staged));
+    let digest = match rebuilt.and_then(|()| machine.digest()?()) {
+        Ok(_) if machine.applied() != at => {
+            let why = format!(
+                "rebuilt the state at {at}, but reports {} as applied",
+                machine.applied()
+            );
+            return Flushed::Failed(Fatal::Machine(why));
+        }
+        Ok(digest) => Some(digest),
+        Err(error) if Damage::of(&error).is_some() => {
+            tracing::error!(%error, "cannot rebuild the state");
+            None
+        }
+        Err(error) => {
+            return Flushed::Failed(Fatal::Machine(format!("rebuilding the state at {at}: {error}")));
+        }
+    };
+    // The machine may publish its state now, so that must be verified.
+    if digest == Some(expected) {
+        machine.batch_applied();
+    }
+    Flushed::Rebuilt { machine, at, digest }
 }
 
 fn restored<S: StateMachine>(mut machine: Box<S>, at: LogId) -> Flushed<S> {

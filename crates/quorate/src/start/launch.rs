@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate_base::StateMachine;
+use quorate_base::{Damage, DamageKind, StateMachine};
 use quorate_node::Node;
 use quorate_node::event::MachineOp;
 use quorate_node::handshake::Gathering;
@@ -69,7 +69,7 @@ impl Site {
         let incarnation = opened.myself.info.incarnation;
         let reports = extension.intercept.unwrap_or_else(|| shared.reports());
         let data_is_lost = Arc::new(AtomicBool::new(false));
-        let watch = self.watch_directory(shared.reports(), data_is_lost.clone())?;
+        let watch = self.watch_directory(shared.clone(), data_is_lost.clone())?;
         let transport_released;
         (self.transport, transport_released) = watched_transport::watch(self.transport);
         let Assembled {
@@ -155,13 +155,18 @@ impl Site {
 
     /// Ends the node when its data is gone. The error is one after which supervisors do not restart a node,
     /// because a single node would come back as an empty cluster.
-    fn watch_directory(
+    fn watch_directory<S: StateMachine>(
         &self,
-        reports: Reports,
+        shared: Arc<Shared<S>>,
         is_lost: Arc<AtomicBool>,
     ) -> Result<Option<Watch>, StartError> {
         let watch = self.watched.clone().map(|disk| {
-            disk.watch(move |lost| {
+            let reports = shared.reports();
+            let repair = move |lost: &Path| {
+                let why = format!("{} was deleted, moved or replaced", lost.display());
+                shared.try_repair(Damage::new(DamageKind::Missing, why))
+            };
+            disk.watch(repair, move |lost| {
                 is_lost.store(true, Ordering::Release);
                 reports(Report::Failed(data_loss(&lost)));
             })

@@ -16,6 +16,7 @@ use crate::builder::Tuning;
 use crate::config::Config;
 use crate::data_dir::kind::Kind;
 use crate::data_dir::lock::DirLock;
+use crate::data_dir::repairs::MachineDisk;
 use crate::data_dir::watch::WatchedDisk;
 use crate::error::StartError;
 use crate::group::handle::Shared;
@@ -114,18 +115,25 @@ impl Site {
         let (disk, lock) = (self.disk.clone(), self.lock.clone());
         let stored = blocking(move || (open_stored(&mut config, &disk, kind, listens), config, lock));
         let (stored, config, lock) = stored.await;
-        let stored = stored?;
+        let mut stored = stored?;
         if config.id != self.config.id {
             self.span.record("id", format_args!("{:x}", config.id.0));
         }
         self.config = config.clone();
-        let machine = open(self.disk.clone()).await.map_err(StartError::Machine)?;
+        let mut limit = self.tuning.repair_limit;
+        if kind == Kind::ManyGroups {
+            limit.count = 0;
+        }
+        let can_repair = limit.count > 0 && stored.has_other_voter(config.id);
+        let machine_disk = MachineDisk::new(self.disk.clone(), can_repair);
+        let machine = open(machine_disk.clone()).await.map_err(StartError::Machine)?;
         let (disk, tuning) = (self.disk.clone(), self.tuning);
         let opened = blocking(move || {
-            (
-                open_node(&config, tuning, &disk, stored, machine).map(Box::new),
-                lock,
-            )
+            let opened = { machine_disk }.setup(&config.data_dir, limit).and_then(|setup| {
+                setup.into_iter().for_each(|setup| stored.enable_repair(setup));
+                open_node(&config, tuning, &disk, stored, machine)
+            });
+            (opened.map(Box::new), lock)
         });
         opened.await.0
     }

@@ -1,9 +1,10 @@
 //! Sends and receives envelopes. A group on a shared host gets all its messages that way. Group 0 uses them for
-//! what earlier releases do not know and skip: forwarded transfers and state hashes.
+//! what earlier releases do not know and skip: forwarded transfers, state hashes and repairs.
 
 use quorate_base::{NodeId, StateMachine};
 use quorate_node::event::{Event, Nanos};
 use quorate_node::groups::{Content, Envelope, HOST};
+use quorate_node::repair::RepairEvent;
 
 use super::observer::Trigger;
 use super::{Attachment, Driver};
@@ -30,6 +31,9 @@ impl<S: StateMachine> Driver<S> {
             }
             Content::Transfer { term, to } if self.leading_term() == Some(term) => {
                 self.transfer(now, to, TransferReason::Requested);
+            }
+            Content::Repair(message) if self.attachment.seat().is_none() => {
+                self.node.step_repair(now, RepairEvent::Message(from, message));
             }
             Content::StateHash { index, hash, asks } => self.take_state_hash(from, (index, hash), asks),
             _ => {}

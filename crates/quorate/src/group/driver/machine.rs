@@ -1,6 +1,7 @@
 //! Schedules the work of the state machine. The machine is in one of three places: here and idle, in a
 //! [slice](super::slice) on the executor, or with the flusher, which restores a snapshot. Operations and reads
-//! wait in order while it is away, and the driver never waits for it.
+//! wait in order while it is away, and the driver never waits for it. A damaged machine gets no work until it is
+//! rebuilt.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,7 +9,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_base::{Index, LogId, LogRetention, StateMachine};
-use quorate_node::event::{Event, MachineOp, Nanos, SnapshotOp, StreamId};
+use quorate_node::event::{Event, MachineOp, Nanos, SnapshotOp, StreamId, Token};
+use quorate_node::repair::Ledger;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::nanos;
@@ -19,7 +21,7 @@ use super::replies::Replies;
 use super::slice::{Context, MachineState, Slice};
 use super::state_check::{self, Sample};
 use crate::config::Config;
-use crate::error::{CheckpointError, Reason};
+use crate::error::{CheckpointError, ReadError, Reason};
 use crate::group::handle::Shared;
 use crate::group::inbox::{CheckpointReply, Done, ReadFn};
 use crate::group::status::Space;
@@ -87,6 +89,8 @@ enum Place<S: StateMachine> {
         applies: bool,
     },
     Restoring,
+    /// Damaged, and waiting to be rebuilt.
+    Stopped(Box<S>),
 }
 
 /// See the module.
@@ -95,7 +99,11 @@ pub(crate) struct MachineHost<S: StateMachine> {
     state: MachineState,
     /// The operations and snapshots that the next slice gets.
     ops: VecDeque<MachineOp>,
-    opens: Vec<StreamId>,
+    opens: Vec<(StreamId, bool)>,
+    /// The machine is under repair.
+    refuses_reads: bool,
+    /// The next slice tells it that the repair has ended.
+    is_repaired: bool,
     context: Arc<Context<S>>,
     placement: Placement,
     /// When the next slice is due, even if it has nothing to apply or read.
@@ -138,6 +146,8 @@ impl<S: StateMachine> MachineHost<S> {
             place: Place::Here(Box::new(slice)),
             ops: VecDeque::new(),
             opens: Vec::new(),
+            refuses_reads: false,
+            is_repaired: false,
             context: Arc::new(Context {
                 reads: ReadQueue::new(),
                 log: shared.log.clone(),
@@ -189,9 +199,9 @@ impl<S: StateMachine> MachineHost<S> {
         !self.context.reads.is_empty()
     }
 
-    /// Whether the flusher is restoring the machine.
+    /// Whether the flusher is restoring the machine, or it is under repair.
     pub(crate) fn is_restoring(&self) -> bool {
-        matches!(self.place, Place::Restoring)
+        self.refuses_reads || matches!(self.place, Place::Restoring)
     }
 
     /// Whether entries are being applied on the runtime's thread, which normally takes microseconds.
@@ -206,7 +216,11 @@ impl<S: StateMachine> MachineHost<S> {
 
     /// Whether everything up to `upto` is flushed, or the machine has no job that would flush it.
     pub(crate) fn is_flushed(&self, upto: Index) -> bool {
-        matches!(self.place, Place::Here(_)) && (self.state.durable >= upto || self.out_of_jobs)
+        match self.place {
+            Place::Here(_) => self.state.durable >= upto || self.out_of_jobs,
+            Place::Stopped(_) => true,
+            Place::Working { .. } | Place::Restoring => false,
+        }
     }
 
     /// Whether a command behind `ahead` entries would probably not be applied within `timeout`.
@@ -224,13 +238,20 @@ impl<S: StateMachine> MachineHost<S> {
 
     /// Queues reads. Those that still wait at `until` fail.
     pub(crate) fn read(&mut self, reads: Vec<ReadFn<S>>, until: Nanos) {
+        if self.refuses_reads {
+            return reads
+                .into_iter()
+                .for_each(|read| read(Err(ReadError(Reason::Busy))));
+        }
         self.context.reads.push(reads, until);
     }
 
     /// Carries out an operation on an outgoing snapshot.
     pub(crate) fn snapshot(&mut self, op: SnapshotOp, events: &mut Vec<Event>) {
         match op {
-            SnapshotOp::Open { stream } => self.opens.extend(self.snapshots.admit(stream).then_some(stream)),
+            SnapshotOp::Open { stream } => self
+                .opens
+                .extend(self.snapshots.admit(stream).then_some((stream, false))),
             SnapshotOp::Read { stream, max } => self.snapshots.read(stream, max, events),
             SnapshotOp::Close { stream } => self.snapshots.close(stream),
         }
@@ -238,8 +259,11 @@ impl<S: StateMachine> MachineHost<S> {
 
     /// The host allows an outgoing snapshot that had to wait.
     pub(crate) fn permitted(&mut self, stream: StreamId, permit: OwnedSemaphorePermit) {
-        self.opens
-            .extend(self.snapshots.permitted(stream, permit).then_some(stream));
+        self.opens.extend(
+            self.snapshots
+                .permitted(stream, permit)
+                .then_some((stream, false)),
+        );
     }
 
     /// The node stops. From now on every job makes everything durable.
@@ -252,6 +276,9 @@ impl<S: StateMachine> MachineHost<S> {
         (self.checkpoint_upto, self.poll_at) = (self.state.applied, 0);
         self.checkpoints
             .extend(reply.map(|reply| (self.state.applied, reply)));
+        if matches!(self.place, Place::Stopped(_)) {
+            self.settle_checkpoints(true);
+        }
     }
 
     /// Answers the callers whose checkpoint is durable, or all if there will be no further one.
@@ -317,11 +344,84 @@ impl<S: StateMachine> MachineHost<S> {
     /// The flusher has restored the machine.
     pub(crate) fn restored(&mut self, machine: Box<S>, at: LogId, events: &mut Vec<Event>) {
         tracing::info!(upto = %at, "restored the snapshot");
+        self.resume(machine, at);
+        events.push(Event::Restored(at));
+    }
+
+    fn resume(&mut self, machine: Box<S>, at: LogId) {
         self.shared.log.applied.store(at.index.0, Ordering::Release);
         let slice = Slice::new(machine, at.index);
         (self.state, self.poll_at) = (slice.output.state, 0);
         self.place = Place::Here(Box::new(slice));
-        events.push(Event::Restored(at));
+    }
+
+    /// Whether no other thread has the machine.
+    pub(crate) fn is_idle(&self) -> bool {
+        matches!(self.place, Place::Here(_) | Place::Stopped(_))
+    }
+
+    /// Fails the waiting reads and all further ones, or ends that.
+    pub(crate) fn refuse_reads(&mut self, refuses: bool) {
+        self.refuses_reads = refuses;
+        if refuses {
+            self.context.reads.expire(Nanos::MAX, Reason::Busy);
+        }
+    }
+
+    /// Stops an idle machine that is damaged. Returns the proposals whose entries it will not apply.
+    pub(crate) fn stop(&mut self) -> Vec<Token> {
+        let (mut ops, mut tokens) = (std::mem::take(&mut self.ops), Vec::new());
+        self.place = match std::mem::replace(&mut self.place, Place::Restoring) {
+            Place::Here(mut slice) => {
+                ops.append(&mut slice.input.ops);
+                tokens.extend(slice.input.entries.iter().filter_map(|entry| entry.token));
+                Place::Stopped(slice.machine)
+            }
+            stopped => stopped,
+        };
+        for op in ops {
+            if let MachineOp::Apply(entries) = op {
+                tokens.extend(entries.iter().filter_map(|entry| entry.token));
+            }
+        }
+        self.opens.clear();
+        (self.check_at, self.is_repaired, self.state.waits_for_room) = (None, false, false);
+        self.refuse_reads(true);
+        self.settle_checkpoints(true);
+        tokens
+    }
+
+    /// Opens a view for another member's repair, and computes its digest.
+    pub(crate) fn inspect(&mut self, stream: StreamId) {
+        self.opens.push((stream, true));
+    }
+
+    pub(crate) fn save_ledger(&self, ledger: Ledger) {
+        self.flusher.put(FlushOp::Ledger(ledger));
+    }
+
+    /// Hands the stopped machine to the flusher.
+    pub(crate) fn rebuild(&mut self, at: LogId, expected: u64) {
+        let Place::Stopped(machine) = std::mem::replace(&mut self.place, Place::Restoring) else {
+            panic!("only a stopped machine is rebuilt");
+        };
+        self.flusher.put(FlushOp::Rebuild {
+            machine,
+            at,
+            expected,
+        });
+    }
+
+    /// The flusher returns the machine: with a verified state up to this entry, or still damaged.
+    pub(crate) fn rebuilt(&mut self, machine: Box<S>, verified: Option<LogId>) {
+        match verified {
+            Some(at) => self.resume(machine, at),
+            None => self.place = Place::Stopped(machine),
+        }
+    }
+
+    pub(crate) fn delete_damaged_copy(&mut self) {
+        (self.is_repaired, self.poll_at) = (true, 0);
     }
 
     /// Begins a slice if the machine is here and has something to do.
@@ -349,6 +449,7 @@ impl<S: StateMachine> MachineHost<S> {
         slice.input.log_space = self.log_space;
         slice.input.wants_job = now >= self.poll_at;
         if slice.input.wants_job {
+            slice.input.is_repaired = std::mem::take(&mut self.is_repaired);
             self.poll_at = if self.state.needs_polling {
                 now + JOB_POLL
             } else {
@@ -431,7 +532,7 @@ impl<S: StateMachine> MachineHost<S> {
     pub(crate) fn end_turn(&mut self, now: Nanos) -> Option<Lag> {
         let behind = match self.place {
             Place::Working { applies } => applies || !self.ops.is_empty(),
-            Place::Here(_) | Place::Restoring => false,
+            Place::Here(_) | Place::Restoring | Place::Stopped(_) => false,
         };
         self.pace.end_turn(now, behind)
     }

@@ -16,6 +16,7 @@ mod observer;
 mod outgoing;
 mod pace;
 mod read_queue;
+mod repair;
 mod replies;
 mod requests;
 mod root;
@@ -36,6 +37,7 @@ use quorate_node::Node;
 use quorate_node::divergence::StateHashes;
 use quorate_node::event::{Effects, Event, MachineOp, Nanos};
 use quorate_node::groups::Hosted;
+use quorate_node::repair::RepairEvent;
 use quorate_raft::RoleKind;
 
 use crate::config::Config;
@@ -53,6 +55,7 @@ pub(crate) use machine::{DirectoryGuard, Machine, Sharing};
 use members::Members;
 use observer::{Observer, Trigger};
 use pace::Lag;
+use repair::Repairing;
 use replies::{Readers, Replies};
 pub(crate) use root::Root;
 pub(crate) use seat::Seat;
@@ -104,6 +107,7 @@ pub(crate) struct Driver<S: StateMachine> {
     stop: Stop,
     watchdog: Watchdog,
     hashes: StateHashes,
+    repairing: Repairing,
     /// The last turn left effects for the next one.
     again: bool,
     _closing: Closing<S>,
@@ -145,7 +149,7 @@ impl<S: StateMachine> Driver<S> {
             attachment.membership(raft.config()),
         );
         let committed = attachment.membership(raft.log().config_at(raft.commit()));
-        let driver = Box::new(Driver {
+        let mut driver = Box::new(Driver {
             machine: MachineHost::new(machine, config, shared.clone()),
             replies: Replies::new(shared.metrics.clone()),
             local: LocalState::new(config),
@@ -163,9 +167,11 @@ impl<S: StateMachine> Driver<S> {
             stop: Stop::No,
             watchdog: Watchdog::new(nanos(config.election) / 2),
             hashes: StateHashes::default(),
+            repairing: Repairing::default(),
             again: false,
         });
         driver.publish_level();
+        driver.prepare_repair();
         driver.shared.status.send_replace(driver.status());
         driver
     }
@@ -285,7 +291,9 @@ impl<S: StateMachine> Driver<S> {
         self.replies.expire(now);
         self.machine.read(local, now.saturating_add(self.timeout));
         self.yield_leadership(now);
+        self.begin_repair(now);
         self.carry_out_all(now)?;
+        self.continue_repair()?;
         self.send_held(now);
         self.end_hosted_turn(now);
         self.continue_stopping(now);
@@ -366,7 +374,10 @@ impl<S: StateMachine> Driver<S> {
                 events.push(Event::Space(space));
                 self.machine.set_log_space(space);
             }
-            Done::Slice(slice) => {
+            Done::Slice(mut slice) => {
+                if let Some((index, error)) = slice.output.failure.take() {
+                    self.machine_failed(&error, format!("applying entry {index}: {error}"))?;
+                }
                 let samples = self
                     .machine
                     .slice_done(now, slice, &mut self.replies, &mut events);
@@ -376,8 +387,19 @@ impl<S: StateMachine> Driver<S> {
             }
             Done::Flushed(Flushed::Job { result, took }) => {
                 self.shared.metrics.flush_duration.observe(took);
-                result?;
+                result.or_else(|error| self.machine_failed(&error, error.to_string()))?;
                 self.machine.job_done();
+            }
+            Done::Damage(damage) => self.take_damage(damage)?,
+            Done::Digest(stream, digest) => {
+                let digest = self.machine.snapshots.digested(stream, digest);
+                self.node.step_repair(now, RepairEvent::Digest(stream, digest));
+            }
+            Done::Flushed(Flushed::Ledger(result)) => self.ledger_saved(now, result)?,
+            Done::Flushed(Flushed::Rebuilt { machine, at, digest }) => self.rebuilt(now, machine, at, digest),
+            Done::Flushed(Flushed::NotRestored { machine, damage }) => {
+                self.take_damage(damage)?;
+                self.machine.rebuilt(machine, None);
             }
             Done::Flushed(Flushed::Restored { machine, at }) => {
                 let applied = machine.applied();
@@ -443,6 +465,7 @@ impl<S: StateMachine> Driver<S> {
         // This comes first: the messages below may be the first ones to new members.
         if let Some(config) = membership {
             self.members.replace(self.attachment.membership(&config));
+            self.publish_repairability();
             self.update_links();
         }
         self.send(now, send, &mut events);

@@ -130,7 +130,7 @@ impl<S: StateMachine> Driver<S> {
             is_removed: !raft.config().is_voter(raft.id()),
             disk_is_full: self.local.space != Space::Ok,
             disk_is_stalled: self.watchdog.has_overdue_write(now),
-            avoids_leading: observer.avoids_leading,
+            avoids_leading: observer.avoids_leading || self.node.repair().is_some(),
         };
         observer.causes.event_of(now, note, condition)
     }
@@ -163,7 +163,9 @@ impl<S: StateMachine> Driver<S> {
         let memberships = [&self.observer.committed, &*self.members.membership];
         let message = self.observer.names.describe(memberships, term, kind);
         match kind {
-            EventKind::Diverged { .. } => tracing::error!(term = term.0, "{message}"),
+            EventKind::Diverged { .. } | EventKind::RepairBlocked(_) => {
+                tracing::error!(term = term.0, "{message}")
+            }
             // The loss of a host would log thousands of these.
             _ if self.attachment.seat().is_some() => tracing::debug!(term = term.0, "{message}"),
             EventKind::LeaderLost(_)
@@ -171,6 +173,8 @@ impl<S: StateMachine> Driver<S> {
             | EventKind::SteppedDown(_)
             | EventKind::TransferStarted { .. }
             | EventKind::TransferFailed(_)
+            | EventKind::RepairStarted(_)
+            | EventKind::RepairFinished { .. }
             | EventKind::SnapshotSent { .. } => tracing::info!(term = term.0, "{message}"),
             // These are logged elsewhere, or repeat after a restart or for as long as a follower is down.
             _ => tracing::debug!(term = term.0, "{message}"),

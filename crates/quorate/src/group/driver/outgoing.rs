@@ -6,7 +6,7 @@ use std::io;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use quorate_base::{SnapshotReader, StateMachine};
+use quorate_base::{Digest, SnapshotReader, StateMachine};
 use quorate_node::event::{Event, StreamId};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
@@ -16,7 +16,7 @@ use super::slice::OpenedSnapshot;
 use crate::error::Fatal;
 use crate::group::handle::Shared;
 use crate::group::inbox::Done;
-use crate::host::work::{Report, panic_text, spawn_blocking};
+use crate::host::work::{Report, catch_panic, panic_text, spawn_blocking};
 
 /// An outgoing snapshot. It has no reader while another thread reads a chunk.
 struct OpenSnapshot {
@@ -79,17 +79,39 @@ impl<S: StateMachine> OutgoingSnapshots<S> {
     /// The state machine has opened a view, or failed to. Returns the event for the node.
     pub(crate) fn opened(&mut self, stream: StreamId, opened: io::Result<OpenedSnapshot>) -> Event {
         let at = match opened {
-            Ok((at, reader)) => {
+            Ok((at, reader, digest)) => {
+                digest.into_iter().for_each(|digest| self.compute(stream, digest));
                 let (reader, asked) = (Some(reader), VecDeque::new());
                 self.snapshots.insert(stream, OpenSnapshot { reader, asked });
                 Some(at)
             }
             Err(error) => {
                 tracing::error!(%error, "cannot take a snapshot of the state machine");
+                self.shared.repair_after(&error);
                 None
             }
         };
         Event::SnapshotOpened { stream, at }
+    }
+
+    fn compute(&self, stream: StreamId, digest: Digest) {
+        let shared = self.shared.clone();
+        drop(spawn_blocking(move || {
+            shared.inbox.done(match catch_panic(|| Ok(digest())) {
+                Ok(digest) => Done::Digest(stream, digest),
+                Err(fatal) => Done::Report(Report::Failed(fatal)),
+            });
+        }));
+    }
+
+    /// A blocking thread has computed the digest of a view.
+    pub(crate) fn digested(&self, stream: StreamId, digest: io::Result<u64>) -> Option<u64> {
+        // The view of a closed snapshot may show a state that has been repaired since.
+        if let (Err(error), true) = (&digest, self.snapshots.contains_key(&stream)) {
+            tracing::error!(%error, "cannot compute the digest of the state machine");
+            self.shared.repair_after(error);
+        }
+        digest.ok()
     }
 
     /// The node asks for a chunk of at most `max` bytes.
@@ -152,6 +174,7 @@ impl<S: StateMachine> OutgoingSnapshots<S> {
         snapshot.reader = Some(reader);
         if let Err(error) = &chunk {
             tracing::error!(%error, "cannot read a snapshot of the state machine");
+            self.shared.repair_after(error);
         }
         events.push(Event::SnapshotChunk {
             stream,

@@ -4,11 +4,12 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use quorate_base::{Index, Job, LogId, LogRetention, SnapshotReader, StateMachine};
+use quorate_base::{Digest, Index, Job, LogId, LogRetention, SnapshotReader, StateMachine};
 use quorate_node::event::{MachineOp, StreamId, ToApply, Token};
 
 use super::read_queue::ReadQueue;
@@ -34,8 +35,10 @@ pub(crate) struct Input {
     pub entries: VecDeque<ToApply>,
     /// A slice stops at a restore and leaves it here.
     pub ops: VecDeque<MachineOp>,
-    /// The snapshots to open.
-    pub opens: Vec<StreamId>,
+    /// The snapshots to open, and whether each needs a digest.
+    pub opens: Vec<(StreamId, bool)>,
+    /// A repair has ended, which the machine hears when it is asked for a job.
+    pub is_repaired: bool,
     /// Whether to ask for a job. A machine may count on a pause between two requests, so reads alone cause none.
     pub wants_job: bool,
     pub job_runs: bool,
@@ -50,6 +53,8 @@ pub(crate) struct Output<S: StateMachine> {
     pub answers: Vec<(Token, S::Output)>,
     pub opened: Vec<(StreamId, io::Result<OpenedSnapshot>)>,
     pub job: Option<Job>,
+    /// The entry at which the machine has failed, and why. That entry stays in the input.
+    pub failure: Option<(Index, io::Error)>,
     /// The number of entries applied, and how long that took.
     pub applied: (u64, Duration),
     /// How long the whole slice took.
@@ -58,7 +63,7 @@ pub(crate) struct Output<S: StateMachine> {
 }
 
 /// A view of the state after this entry.
-pub(crate) type OpenedSnapshot = (LogId, Box<dyn SnapshotReader>);
+pub(crate) type OpenedSnapshot = (LogId, Box<dyn SnapshotReader>, Option<Digest>);
 
 /// What the driver knows about the machine, as of the end of the last slice.
 #[derive(Clone, Copy, Debug)]
@@ -112,6 +117,7 @@ impl<S: StateMachine> Slice<S> {
                 answers: Vec::new(),
                 opened: Vec::new(),
                 job: None,
+                failure: None,
                 applied: (0, Duration::ZERO),
                 took: Duration::ZERO,
                 state: MachineState::of(&*machine, applied, false),
@@ -133,14 +139,16 @@ impl<S: StateMachine> Slice<S> {
                 break;
             }
         }
-        for stream in self.input.opens.drain(..) {
-            let opened = self
-                .machine
-                .snapshot()
-                .map(|reader| (self.machine.applied(), reader));
+        for (stream, needs_digest) in self.input.opens.drain(..) {
+            let opened = self.machine.snapshot().and_then(|reader| {
+                let digest = needs_digest.then(|| self.machine.digest()).transpose()?;
+                Ok((self.machine.applied(), reader, digest))
+            });
             self.output.opened.push((stream, opened));
         }
-        self.apply(context)?;
+        if self.apply(context).is_break() {
+            return Ok(());
+        }
         if self.input.checks_state {
             self.sampler.check(&*self.machine, self.output.state.applied);
         }
@@ -180,10 +188,11 @@ impl<S: StateMachine> Slice<S> {
         self.input.entries.pop_front()
     }
 
-    fn apply(&mut self, context: &Context<S>) -> Result<(), Fatal> {
+    /// Breaks if the machine has failed.
+    fn apply(&mut self, context: &Context<S>) -> ControlFlow<()> {
         self.output.applied = (0, Duration::ZERO);
         if !self.input.has_ops() {
-            return Ok(());
+            return ControlFlow::Continue(());
         }
         let began = Instant::now();
         let mut count = 0;
@@ -195,12 +204,13 @@ impl<S: StateMachine> Slice<S> {
                 self.input.entries.push_front(entry);
                 break;
             }
-            let index = entry.at.index;
+            let (at, token) = (entry.at, entry.token);
             self.apply_entry(entry);
             if let Some(error) = self.machine.failure() {
-                return Err(Fatal::Machine(format!("applying entry {index}: {error}")));
+                self.fail(at, token, error);
+                return ControlFlow::Break(());
             }
-            self.sampler.applied(&*self.machine, index);
+            self.sampler.applied(&*self.machine, at.index);
             count += 1;
             if began.elapsed() >= context.length {
                 break;
@@ -212,7 +222,23 @@ impl<S: StateMachine> Slice<S> {
             self.machine.batch_applied();
             self.output.applied = (count, began.elapsed());
         }
-        Ok(())
+        ControlFlow::Continue(())
+    }
+
+    /// Takes back the entry that the machine has failed to apply, and discards its output.
+    #[cold]
+    fn fail(&mut self, at: LogId, token: Option<Token>, error: io::Error) {
+        self.output.answers.retain(|answer| Some(answer.0) != token);
+        self.output.state.applied = Index(at.index.0 - 1);
+        self.output.failure = Some((at.index, error));
+        self.input.wants_job = false;
+        let (command, level) = (None, None);
+        self.input.entries.push_front(ToApply {
+            at,
+            command,
+            token,
+            level,
+        });
     }
 
     fn apply_entry(&mut self, entry: ToApply) {
@@ -237,6 +263,11 @@ impl<S: StateMachine> Slice<S> {
     }
 
     fn ask_for_job(&mut self) {
+        if std::mem::take(&mut self.input.is_repaired)
+            && let Err(error) = self.machine.repaired()
+        {
+            tracing::warn!(%error, "cannot delete the damaged copy of the state");
+        }
         let unflushed = self
             .output
             .state

@@ -6,7 +6,8 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_base::{Index, NodeId, StateMachine};
+use quorate_base::{Damage, DamageKind, Index, NodeId, StateMachine};
+use quorate_node::divergence::StateHashes;
 use quorate_node::event::Event;
 use quorate_node::groups::Content;
 
@@ -147,8 +148,8 @@ impl<S: StateMachine> Driver<S> {
         self.publish(self.node.raft().term(), EventKind::Diverged { member, index });
     }
 
-    /// Fails if this member's state cannot be that of a majority.
-    pub(super) fn check_agreement(&self) -> Result<(), Fatal> {
+    /// If this member's state cannot be that of a majority, repairs it, or fails if there is no majority either.
+    pub(super) fn check_agreement(&mut self) -> Result<(), Fatal> {
         let Some(differing) = self.hashes.outvoted_by(self.node.raft().config()) else {
             return Ok(());
         };
@@ -159,11 +160,18 @@ impl<S: StateMachine> Driver<S> {
             )
         };
         let others: Vec<String> = differing.iter().map(describe).collect();
-        Err(Fatal::Machine(format!(
+        let why = format!(
             "the state of member {:x} has diverged: its hash differs from that of {}. Either `apply` is not \
              deterministic, or the members began with different states",
             self.local.id.0,
             others.join(" and ")
-        )))
+        );
+        if !self.hashes.may_have_majority(self.node.raft().config()) {
+            return Err(Fatal::Machine(why));
+        }
+        self.again = true;
+        self.take_damage(Damage::new(DamageKind::Diverged, why))?;
+        self.hashes = StateHashes::default();
+        Ok(())
     }
 }

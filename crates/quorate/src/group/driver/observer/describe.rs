@@ -7,6 +7,7 @@ use quorate_base::{NodeId, Term};
 use crate::config::Config;
 use crate::group::events::{ElectionCause, EventKind, StepDownCause, TransferReason};
 use crate::group::membership::{Member, Membership};
+use crate::repair::RepairObstacle;
 
 /// Descriptions of members that the current membership may lack.
 pub(super) struct Names {
@@ -99,6 +100,20 @@ impl Describer<'_> {
             EventKind::SnapshotInstalled(last) => {
                 format!("{this} installed a snapshot up to index {}", last.index.0)
             }
+            EventKind::RepairStarted(kind) => {
+                format!("{this} is rebuilding its {} state from a peer", kind.as_str())
+            }
+            EventKind::RepairBlocked(obstacle) => {
+                format!(
+                    "{this} cannot rebuild its state yet: {}",
+                    repair_obstacle(obstacle)
+                )
+            }
+            EventKind::RepairFinished { source, bytes, took } => {
+                let (source, megabytes, seconds) =
+                    (self.name(source), bytes as f64 / 1e6, took.as_secs_f64());
+                format!("{this} rebuilt its state from {source}: {megabytes:.1} MB in {seconds:.1} s")
+            }
             EventKind::Diverged { member, index } => {
                 format!(
                     "the states of {this} and {} differ after entry {index}",
@@ -139,6 +154,14 @@ impl Describer<'_> {
             StepDownCause::StalledDisk => transfer(TransferReason::StalledDisk).to_owned(),
             StepDownCause::Removed => transfer(TransferReason::Removed).to_owned(),
         }
+    }
+}
+
+fn repair_obstacle(obstacle: RepairObstacle) -> &'static str {
+    match obstacle {
+        RepairObstacle::Disagreement => "the other voters' states differ, and no majority agrees on one",
+        RepairObstacle::NoSpace => "its disk is full",
+        _ => "a majority of the voters must be reachable, healthy and upgraded",
     }
 }
 

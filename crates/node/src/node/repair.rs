@@ -1,0 +1,271 @@
+//! Connects [repairs](crate::repair) to the rest of a node: it stops and resumes the state machine, and routes
+//! the messages and events.
+
+use quorate_base::{Damage, LogId, NodeId};
+use quorate_marks::reached;
+use quorate_raft::{Input, Priority, RoleKind};
+
+use super::Node;
+use crate::event::{Failure, MachineOp, Nanos, Reason, SnapshotOp, StageOp, StreamId};
+use crate::repair::source::Offers;
+use crate::repair::target::{Target, announce};
+use crate::repair::{
+    Context, RepairEvent, RepairMessage, RepairOp, RepairProgress, RepairSetup, Report, other_voters,
+};
+use crate::snapshot::incoming::Identity;
+
+/// The answer to requests while the state machine is under repair.
+pub(super) const UNDER_REPAIR: Failure = Failure::NotDone(Reason::Busy);
+
+/// A node's part in repairs.
+#[derive(Debug, Default)]
+pub(super) struct Repairs {
+    /// `None` if the driver does not repair its state machine. It may still be a source for others.
+    target: Option<Box<Target>>,
+    offers: Offers,
+    ops: Vec<RepairOp>,
+    // The rest follows from the fields above. It is cached, since every step asks for it.
+    pub is_repairing: bool,
+    pub is_active: bool,
+    pub deadline: Option<Nanos>,
+}
+
+impl Node {
+    /// Called before the first step.
+    pub(crate) fn enable_repair(&mut self, setup: RepairSetup) {
+        let target = Target::new(setup, self.config.nonce);
+        if target.progress().is_some() {
+            self.applier.stop();
+        }
+        self.repairs.target = Some(Box::new(target));
+        self.note_repairs();
+    }
+
+    /// Whether repair is enabled, and there is another voter.
+    pub fn can_repair(&self) -> bool {
+        self.repairs.target.is_some() && other_voters(self.raft.config(), self.raft.id()).next().is_some()
+    }
+
+    /// The repair of this node's state machine, if there is one. Meanwhile the node refuses proposals and
+    /// linearizable reads, and the driver must refuse all other reads.
+    pub fn repair(&self) -> Option<&RepairProgress> {
+        self.repairs.target.as_ref()?.progress()
+    }
+
+    /// Whether the state machine waits to be rebuilt. The driver must not call it, not even for a job.
+    pub fn is_machine_stopped(&self) -> bool {
+        self.applier.is_stopped()
+    }
+
+    /// The number of repairs within the limit's period, including those of earlier runs.
+    pub fn recent_repairs(&self) -> u32 {
+        self.repairs
+            .target
+            .as_ref()
+            .map_or(0, |target| target.recent(self.now))
+    }
+
+    /// Stops the state machine and begins its repair. The driver must have reported what the machine has done.
+    /// It drops the operations that it has queued for the machine, and fails their requests.
+    ///
+    /// # Panics
+    /// If repair is not enabled.
+    pub fn machine_damaged(&mut self, now: Nanos, damage: Damage) {
+        if self.applier.is_stopped() {
+            return;
+        }
+        self.now = self.now.max(now);
+        self.drain_core();
+        self.repairs
+            .target
+            .as_mut()
+            .expect("repair is enabled")
+            .begin(damage);
+        self.stop_machine();
+        self.proposals.expire(&self.raft, Nanos::MAX, &mut self.out);
+        self.reads.expire(Nanos::MAX, &mut self.out);
+        for (_, result) in &mut self.out.effects.reads {
+            *result = Err(UNDER_REPAIR);
+        }
+        self.with_repairs(|_, offers, cx| offers.withdraw_all(cx));
+        self.update_repairs();
+        if self.raft.role() == RoleKind::Leader {
+            reached!("node.repair.leader_is_damaged");
+            self.raft.step(Input::Transfer(None));
+        }
+    }
+
+    /// Takes one event of a repair. Take the effects and then the [operations](Node::take_repair_ops) afterwards.
+    pub fn step_repair(&mut self, now: Nanos, event: RepairEvent) {
+        self.now = self.now.max(now);
+        match event {
+            RepairEvent::Message(from, message) => self.on_repair_message(from, message),
+            RepairEvent::Saved(is_saved) => self.with_target(|target, cx| target.saved(cx, is_saved)),
+            RepairEvent::Digest(stream, digest) => {
+                self.with_repairs(|_, offers, cx| offers.digested(cx, stream, digest));
+            }
+            RepairEvent::Rebuilt(digest) => {
+                if let Some(at) = self.with_target(|target, cx| target.rebuilt(cx, digest)) {
+                    self.resume_machine(at);
+                }
+            }
+        }
+        self.update_repairs();
+    }
+
+    /// Returns what repairs have asked for since the last call.
+    pub fn take_repair_ops(&mut self) -> Vec<RepairOp> {
+        std::mem::take(&mut self.repairs.ops)
+    }
+
+    /// Whether there are any.
+    pub fn has_repair_ops(&self) -> bool {
+        !self.repairs.ops.is_empty()
+    }
+
+    fn with_repairs<T>(
+        &mut self,
+        run: impl FnOnce(Option<&mut Target>, &mut Offers, &mut Context) -> T,
+    ) -> T {
+        let mut cx = Context {
+            now: self.now,
+            config: &self.config,
+            raft: &self.raft,
+            applier: &mut self.applier,
+            incoming: &mut self.incoming,
+            outgoing: &mut self.outgoing,
+            out: &mut self.out,
+            ops: &mut self.repairs.ops,
+        };
+        run(
+            self.repairs.target.as_deref_mut(),
+            &mut self.repairs.offers,
+            &mut cx,
+        )
+    }
+
+    fn with_target<T>(&mut self, run: impl FnOnce(&mut Target, &mut Context) -> T) -> T {
+        self.with_repairs(|target, _, cx| run(target.expect("it has asked for this"), cx))
+    }
+
+    fn on_repair_message(&mut self, from: NodeId, message: RepairMessage) {
+        let (is_healthy, me) = (!self.repairs.is_repairing, self.raft.id());
+        self.with_repairs(|own, offers, cx| match message {
+            RepairMessage::Report(round, report) => {
+                if let Some(own) = own.filter(|_| from != me) {
+                    own.report(cx.now, from, round, report);
+                }
+            }
+            RepairMessage::Compare(round) if cx.raft.role() == RoleKind::Leader => {
+                announce(cx, from, round);
+                if is_healthy {
+                    offers.inspect(cx, from, round, cx.raft.last().index);
+                }
+            }
+            RepairMessage::Compare(_) => {}
+            RepairMessage::Poll(round) if is_healthy => offers.poll(cx, from, round),
+            RepairMessage::Inspect { round, target, index } if is_healthy => {
+                offers.inspect(cx, target, round, index);
+            }
+            RepairMessage::Poll(round) | RepairMessage::Inspect { round, .. } => {
+                let to = match message {
+                    RepairMessage::Inspect { target, .. } => target,
+                    _ => from,
+                };
+                let report = RepairMessage::Report(round, Report::Damaged);
+                cx.ops.push(RepairOp::Send(to, report));
+            }
+            RepairMessage::Fetch(round) => offers.fetch(cx, from, round),
+            RepairMessage::Release(round) => offers.release(cx, from, round),
+        });
+    }
+
+    /// A peer begins or continues the transfer of a snapshot for a repair.
+    pub(super) fn on_pull_begin(&mut self, transfer: Identity) {
+        let target = self.repairs.target.as_ref();
+        let is_expected = target.is_some_and(|target| target.expects(transfer.from, transfer.meta.last));
+        self.incoming
+            .begin_pull(&self.raft, transfer, is_expected, &mut self.out);
+    }
+
+    pub(super) fn on_snapshot_opened(&mut self, stream: StreamId, at: Option<LogId>) {
+        if !self.with_repairs(|_, offers, cx| offers.opened(cx, stream, at)) {
+            self.outgoing
+                .opened(self.now, self.raft.log(), stream, at, &mut self.out);
+        }
+    }
+
+    pub(super) fn on_stage_failed(&mut self, stage: StreamId) {
+        let was_pulling = self.incoming.pull().is_some();
+        self.incoming.stage_failed(stage, &mut self.out);
+        if was_pulling && self.incoming.pull().is_none() {
+            self.with_target(|target, _| target.out_of_space());
+        }
+    }
+
+    /// Called after the core's effects were taken, and before entries are handed out.
+    pub(super) fn update_repairs(&mut self) {
+        if self.applier.is_stopped() {
+            self.stop_machine();
+        }
+        self.with_repairs(|target, offers, cx| {
+            offers.update(cx);
+            target.into_iter().for_each(|target| target.update(cx));
+        });
+        self.note_repairs();
+        self.step_inputs();
+    }
+
+    fn note_repairs(&mut self) {
+        let is_repairing = self.repair().is_some();
+        let Repairs { target, offers, .. } = &self.repairs;
+        let own = target.as_ref().and_then(|target| target.next_deadline());
+        let deadline = own.into_iter().chain(offers.next_deadline()).min();
+        self.repairs.is_active = is_repairing || !offers.is_empty();
+        self.repairs.deadline = deadline;
+        if std::mem::replace(&mut self.repairs.is_repairing, is_repairing) != is_repairing {
+            self.update_priority();
+        }
+    }
+
+    pub(super) fn update_priority(&mut self) {
+        let priority = if self.avoids_leading || self.repairs.is_repairing {
+            Priority::Low
+        } else {
+            self.config.priority
+        };
+        self.raft.set_priority(priority);
+        self.timers.set_priority(priority);
+    }
+
+    /// Keeps all work from a damaged state machine. A snapshot from the leader is not verified, so it only moves
+    /// the log.
+    fn stop_machine(&mut self) {
+        if self.applier.is_restoring() {
+            reached!("node.repair.discards_snapshot_of_leader");
+            self.incoming.restored();
+            self.out.effects.stage.push(StageOp::Discard);
+        }
+        self.applier.stop();
+        for op in std::mem::take(&mut self.out.effects.machine) {
+            let MachineOp::Apply(entries) = op else { continue };
+            for token in entries.into_iter().filter_map(|entry| entry.token) {
+                self.out.answer(token, Failure::Unknown(Reason::Busy));
+            }
+        }
+        self.outgoing.abort_all(self.now, &mut self.out);
+        let opens = |op: &SnapshotOp| matches!(op, SnapshotOp::Open { .. });
+        self.out.effects.snapshots.retain(|op| !opens(op));
+        let needs_machine = |op: &RepairOp| matches!(op, RepairOp::Inspect(_) | RepairOp::DeleteCopy);
+        self.repairs.ops.retain(|op| !needs_machine(op));
+    }
+
+    fn resume_machine(&mut self, at: LogId) {
+        self.applier.resume(at.index);
+        self.machine_durable = at.index;
+        self.on_applied(at.index);
+        let level = self.raft.log().config_at(at.index).level;
+        self.out.effects.machine.push(MachineOp::Level(level));
+        self.outgoing.end_pauses(self.now);
+    }
+}

@@ -1,0 +1,387 @@
+//! The damaged member's side of a repair. It records the damage, finds a snapshot whose digest a majority of the
+//! voters confirms, fetches it, and accepts the rebuilt state only if that has the same digest.
+
+use std::collections::BTreeMap;
+
+use quorate_base::{Damage, Index, LogId, NodeId};
+use quorate_marks::reached;
+use quorate_raft::quorum::has_quorum;
+
+use super::{
+    Context, RepairMessage, RepairObstacle, RepairOp, RepairPhase, RepairProgress, RepairSetup, Report,
+    SILENCE, other_voters,
+};
+use crate::event::Nanos;
+use crate::snapshot::incoming::Pull;
+
+// In election timeouts.
+/// The longest pause between two rounds. Each makes the voters read their whole state.
+const MAX_PAUSE: Nanos = 60;
+/// A repair without a quorum reports that after this long. Elections and restarts take less.
+const REPORT_AFTER: Nanos = 5;
+
+/// The repairs of this member's state machine.
+#[derive(Debug)]
+pub(crate) struct Target {
+    setup: RepairSetup,
+    /// The number of the latest round. Those of earlier runs are different.
+    round: u64,
+    /// The ledgers that are being saved.
+    saving: u32,
+    repair: Option<Repair>,
+}
+
+#[derive(Debug)]
+struct Repair {
+    progress: RepairProgress,
+    stage: Stage,
+    /// When the stage began.
+    since: Nanos,
+    /// When to begin, repeat or poll.
+    due: Option<Nanos>,
+    /// The pause after the next failed round.
+    pause: Nanos,
+    /// Each voter's latest report in this round, and when it came.
+    reports: BTreeMap<NodeId, (Report, Nanos)>,
+    /// The number of sources that were tried.
+    fetches: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// The damage is being recorded. Until then, a restart would trust whatever state it finds.
+    Recording,
+    Pausing,
+    /// Waits until a majority is available, before anybody reads its state.
+    Probing,
+    Comparing,
+    Fetching(NodeId, Verified),
+    /// Waits until the log has the snapshot's last entry.
+    Staged(Verified),
+    Rebuilding(Verified),
+    CatchingUp(Index),
+    /// The end of the repair is being recorded.
+    Closing,
+}
+
+/// A state that a majority of the voters has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Verified {
+    at: LogId,
+    digest: u64,
+}
+
+impl Target {
+    pub(crate) fn new(mut setup: RepairSetup, nonce: u64) -> Target {
+        if let (Some(damage), None) = (setup.damage.take(), setup.ledger.damage()) {
+            setup.ledger.open(damage);
+        }
+        Target {
+            repair: setup.ledger.damage().cloned().map(Repair::new),
+            setup,
+            round: nonce,
+            saving: 0,
+        }
+    }
+
+    pub(crate) fn progress(&self) -> Option<&RepairProgress> {
+        self.repair.as_ref().map(|repair| &repair.progress)
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Nanos> {
+        self.repair.as_ref()?.due
+    }
+
+    fn wall_clock(&self, now: Nanos) -> u64 {
+        self.setup.epoch.saturating_add(now / 1_000_000_000)
+    }
+
+    /// The number of repairs within the limit's period.
+    pub(crate) fn recent(&self, now: Nanos) -> u32 {
+        self.setup.ledger.recent(self.wall_clock(now), self.setup.limit)
+    }
+
+    /// Begins a repair, also in place of one that is about to end.
+    pub(crate) fn begin(&mut self, damage: Damage) {
+        reached!("node.repair.damaged_again", self.repair.is_some());
+        self.setup.ledger.open(damage.clone());
+        self.repair = Some(Repair::new(damage));
+    }
+
+    pub(crate) fn saved(&mut self, cx: &mut Context, is_saved: bool) {
+        self.saving -= 1;
+        // Only the latest ledger counts.
+        let is_latest = |repair: &&mut Repair| self.saving == 0 && repair.due.is_none();
+        let Some(repair) = self.repair.as_mut().filter(is_latest) else {
+            return;
+        };
+        match repair.stage {
+            _ if repair.progress.phase == RepairPhase::Failed => {
+                cx.ops.push(RepairOp::End(repair.progress.clone()));
+            }
+            _ if !is_saved => {
+                repair.progress.obstacle = Some(RepairObstacle::NoSpace);
+                repair.due = Some(cx.now + cx.config.election);
+            }
+            Stage::Closing => {
+                repair.enter(cx, Stage::Closing, RepairPhase::Done);
+                repair.progress.obstacle = None;
+                cx.ops.push(RepairOp::End(repair.progress.clone()));
+                self.repair = None;
+            }
+            _ => {
+                repair.enter(cx, Stage::Pausing, RepairPhase::Comparing);
+                (repair.progress.obstacle, repair.due) = (None, Some(cx.now));
+            }
+        }
+    }
+
+    pub(crate) fn report(&mut self, now: Nanos, from: NodeId, round: u64, report: Report) {
+        if let Some(repair) = self.repair.as_mut().filter(|_| round == self.round) {
+            let known = repair.reports.entry(from).or_insert((report, now));
+            // Reports may overtake each other.
+            let is_late = report == Report::Working && matches!(known.0, Report::Ready { .. });
+            *known = (if is_late { known.0 } else { report }, now);
+        }
+    }
+
+    /// Whether this is the snapshot that was asked for.
+    pub(crate) fn expects(&self, from: NodeId, at: LogId) -> bool {
+        let stage = self.repair.as_ref().map(|repair| repair.stage);
+        matches!(stage, Some(Stage::Fetching(source, state)) if (source, state.at) == (from, at))
+    }
+
+    /// The staging file has no room.
+    pub(crate) fn out_of_space(&mut self) {
+        if let Some(repair) = &mut self.repair {
+            repair.progress.obstacle = Some(RepairObstacle::NoSpace);
+        }
+    }
+
+    /// The state machine was rebuilt. Returns its last entry if it may be used.
+    pub(crate) fn rebuilt(&mut self, cx: &mut Context, digest: Option<u64>) -> Option<LogId> {
+        let repair = self.repair.as_mut().expect("only a repair rebuilds");
+        let Stage::Rebuilding(state) = repair.stage else {
+            panic!("rebuilt in stage {:?}", repair.stage);
+        };
+        cx.incoming.end_pull(cx.out);
+        if digest == Some(state.digest) {
+            repair.enter(cx, Stage::CatchingUp(cx.raft.commit()), RepairPhase::CatchingUp);
+            return Some(state.at);
+        }
+        reached!("node.repair.rebuilt_state_differs");
+        // This counts as another repair, so that it cannot repeat forever.
+        self.setup.ledger.open(repair.progress.damage.clone());
+        repair.enter(cx, Stage::Recording, RepairPhase::Comparing);
+        repair.due = Some(cx.now);
+        None
+    }
+
+    /// Takes every step that is possible now.
+    pub(crate) fn update(&mut self, cx: &mut Context) {
+        let wall_clock = self.wall_clock(cx.now);
+        let Some(repair) = &mut self.repair else { return };
+        repair.advance(cx, &mut self.round);
+        if repair.due.take_if(|due| *due <= cx.now).is_none() {
+            return;
+        }
+        let RepairSetup { ledger, limit, .. } = &mut self.setup;
+        match repair.stage {
+            Stage::Recording if !ledger.admit(wall_clock, *limit) => {
+                reached!("node.repair.limit_reached");
+                repair.progress.phase = RepairPhase::Failed;
+            }
+            Stage::Recording => {}
+            Stage::Closing => ledger.close(),
+            _ => return repair.poll(cx, &mut self.round),
+        }
+        self.saving += 1;
+        cx.ops.push(RepairOp::Save(ledger.clone()));
+    }
+}
+
+impl Repair {
+    fn new(damage: Damage) -> Repair {
+        Repair {
+            progress: RepairProgress {
+                damage,
+                phase: RepairPhase::Comparing,
+                obstacle: None,
+                source: None,
+                bytes: 0,
+            },
+            stage: Stage::Recording,
+            since: 0,
+            due: Some(0),
+            pause: 0,
+            reports: BTreeMap::new(),
+            fetches: 0,
+        }
+    }
+
+    fn enter(&mut self, cx: &Context, stage: Stage, phase: RepairPhase) {
+        (self.stage, self.progress.phase, self.since) = (stage, phase, cx.now);
+        let polls = matches!(stage, Stage::Probing | Stage::Comparing | Stage::Fetching(..));
+        self.due = polls.then_some(cx.now + cx.config.election / 2);
+    }
+
+    fn report_of(&self, id: NodeId) -> Option<Report> {
+        self.reports.get(&id).map(|report| report.0)
+    }
+
+    /// Repeats what may have been lost, and forgets the voters that are silent.
+    fn poll(&mut self, cx: &mut Context, round: &mut u64) {
+        if self.stage == Stage::Pausing {
+            *round = round.wrapping_add(1);
+            self.reports.clear();
+            self.enter(cx, Stage::Probing, RepairPhase::Comparing);
+        }
+        self.due = Some(cx.now + cx.config.election / 2);
+        let silence = SILENCE * cx.config.election;
+        self.reports.retain(|_, report| cx.now < report.1 + silence);
+        if let Stage::Fetching(source, _) = self.stage {
+            cx.send(source, RepairMessage::Fetch(*round));
+            return cx.send(source, RepairMessage::Poll(*round));
+        }
+        for voter in other_voters(cx.raft.config(), cx.raft.id()) {
+            cx.send(voter, RepairMessage::Poll(*round));
+        }
+    }
+
+    fn advance(&mut self, cx: &mut Context, round: &mut u64) {
+        match self.stage {
+            Stage::Probing => self.probe(cx, round),
+            Stage::Comparing => self.compare(cx, *round),
+            Stage::Fetching(source, state) => self.fetch(cx, *round, source, state),
+            _ => {}
+        }
+        match self.stage {
+            Stage::Staged(state) => self.rebuild(cx, *round, state),
+            Stage::CatchingUp(until) if cx.applier.applied() >= until => {
+                cx.ops.push(RepairOp::DeleteCopy);
+                self.enter(cx, Stage::Closing, RepairPhase::CatchingUp);
+                self.due = Some(cx.now);
+            }
+            _ => {}
+        }
+    }
+
+    fn probe(&mut self, cx: &mut Context, round: &mut u64) {
+        let is_available = has_quorum(cx.raft.config(), |id| self.report_of(id) == Some(Report::Idle));
+        match cx.raft.leader().filter(|_| is_available) {
+            // The log comes first, and there is only one staging file.
+            Some(_) if cx.incoming.receives_from_leader() => {}
+            Some(leader) => {
+                *round = round.wrapping_add(1);
+                let voters = other_voters(cx.raft.config(), cx.raft.id());
+                self.reports = voters.map(|id| (id, (Report::Working, cx.now))).collect();
+                self.enter(cx, Stage::Comparing, RepairPhase::Comparing);
+                match leader == cx.raft.id() {
+                    true => announce(cx, leader, *round),
+                    false => cx.send(leader, RepairMessage::Compare(*round)),
+                }
+            }
+            None if cx.now >= self.since + REPORT_AFTER * cx.config.election => {
+                reached!("node.repair.no_quorum");
+                self.progress.obstacle = Some(RepairObstacle::NoQuorum);
+            }
+            None => {}
+        }
+    }
+
+    fn compare(&mut self, cx: &mut Context, round: u64) {
+        let config = cx.raft.config();
+        let state_of = |id| match self.report_of(id) {
+            Some(Report::Ready { at, digest }) => Some(Verified { at, digest }),
+            _ => None,
+        };
+        let states: Vec<_> = other_voters(config, cx.raft.id()).filter_map(state_of).collect();
+        let is_confirmed = |state: &&Verified| has_quorum(config, |id| state_of(id) == Some(**state));
+        if let Some(state) = states.iter().find(is_confirmed).copied() {
+            let voters = other_voters(config, cx.raft.id());
+            let sources = voters.filter(|id| state_of(*id) == Some(state)).collect();
+            return self.choose_source(cx, round, state, sources);
+        }
+        let is_working = |id| self.report_of(id) == Some(Report::Working);
+        let is_possible =
+            |state: &Verified| has_quorum(config, |id| is_working(id) || state_of(id) == Some(*state));
+        if has_quorum(config, is_working) || states.iter().any(is_possible) {
+            return;
+        }
+        if states.iter().any(|state| *state != states[0]) {
+            reached!("node.repair.disagreement");
+            self.progress.obstacle = Some(RepairObstacle::Disagreement);
+        } else if self.pause >= REPORT_AFTER * cx.config.election {
+            self.progress.obstacle = Some(RepairObstacle::NoQuorum);
+        }
+        self.retry(cx, round);
+    }
+
+    /// The leader has enough to do, so followers come first. Each further attempt uses the next source.
+    fn choose_source(&mut self, cx: &mut Context, round: u64, state: Verified, mut sources: Vec<NodeId>) {
+        sources.sort_by_key(|id| cx.raft.leader() == Some(*id));
+        let source = sources[self.fetches % sources.len()];
+        self.fetches += 1;
+        for (other, _) in self.reports.extract_if(.., |id, _| *id != source) {
+            cx.send(other, RepairMessage::Release(round));
+        }
+        cx.send(source, RepairMessage::Fetch(round));
+        self.enter(cx, Stage::Fetching(source, state), RepairPhase::Fetching);
+        (self.progress.source, self.progress.bytes) = (Some(source), 0);
+        self.progress
+            .obstacle
+            .take_if(|obstacle| *obstacle != RepairObstacle::NoSpace);
+    }
+
+    fn fetch(&mut self, cx: &mut Context, round: u64, source: NodeId, state: Verified) {
+        let pull = cx.incoming.pull();
+        self.progress.bytes = pull.map_or(0, |pull| pull.bytes);
+        if let Some(Pull { is_staged: true, .. }) = pull {
+            self.release(cx, round);
+            self.enter(cx, Stage::Staged(state), RepairPhase::Fetching);
+        } else if !matches!(self.report_of(source), Some(Report::Ready { .. })) {
+            reached!("node.repair.source_lost");
+            self.retry(cx, round);
+        }
+    }
+
+    /// The entries after the snapshot must be in this member's log, and the state must never go back. The log must
+    /// also have the snapshot's last entry durably, or a restart would find the state machine ahead of it.
+    fn rebuild(&mut self, cx: &mut Context, round: u64, state: Verified) {
+        let Verified { at, digest } = state;
+        let is_committed = at.index <= cx.applier.target();
+        let is_useless = at.index < cx.applier.handed() || (is_committed && !cx.raft.log().contains(at));
+        if is_useless || cx.incoming.pull().is_none() {
+            self.retry(cx, round);
+        } else if is_committed {
+            cx.incoming.use_pull();
+            cx.ops.push(RepairOp::Rebuild { at, digest });
+            self.enter(cx, Stage::Rebuilding(state), RepairPhase::Rebuilding);
+            self.progress.obstacle = None;
+        }
+    }
+
+    fn release(&mut self, cx: &mut Context, round: u64) {
+        for voter in std::mem::take(&mut self.reports).into_keys() {
+            cx.send(voter, RepairMessage::Release(round));
+        }
+    }
+
+    fn retry(&mut self, cx: &mut Context, round: u64) {
+        self.release(cx, round);
+        cx.incoming.end_pull(cx.out);
+        self.enter(cx, Stage::Pausing, RepairPhase::Comparing);
+        (self.progress.source, self.progress.bytes) = (None, 0);
+        self.pause = (2 * self.pause).clamp(cx.config.heartbeat, MAX_PAUSE * cx.config.election);
+        self.due = Some(cx.now + self.pause);
+    }
+}
+
+/// The leader names its last entry. No voter has applied a later one, and it is committed without further
+/// proposals, so all voters can stop there.
+pub(crate) fn announce(cx: &mut Context, target: NodeId, round: u64) {
+    let (index, me) = (cx.raft.last().index, cx.raft.id());
+    for voter in other_voters(cx.raft.config(), target).filter(|voter| *voter != me) {
+        cx.send(voter, RepairMessage::Inspect { round, target, index });
+    }
+}

@@ -1,0 +1,198 @@
+//! Carries out the node's [repair operations](RepairOp), and publishes the status, events and metrics of a repair.
+
+use std::io;
+use std::sync::atomic::Ordering;
+use std::time::{Instant, SystemTime};
+
+use quorate_base::disk::is_full;
+use quorate_base::{Damage, LogId, StateMachine};
+use quorate_node::divergence::StateHashes;
+use quorate_node::event::{Failure, Nanos};
+use quorate_node::groups::Content;
+use quorate_node::repair::{LEDGER, RepairEvent, RepairOp, RepairPhase, RepairProgress};
+
+use super::Driver;
+use super::observer::Trigger;
+use crate::error::{Fatal, Reason};
+use crate::group::events::{EventKind, TransferReason};
+use crate::repair::Repair;
+
+/// The driver's part of a repair.
+#[derive(Default)]
+pub(super) struct Repairing {
+    /// Damage that the node hears of when the state machine is idle.
+    reported: Option<Damage>,
+    /// When the published repair began.
+    began: Option<(Instant, SystemTime)>,
+}
+
+impl<S: StateMachine> Driver<S> {
+    /// Called before the first turn.
+    pub(super) fn prepare_repair(&mut self) {
+        self.publish_repairability();
+        let recent = self.node.recent_repairs();
+        self.shared
+            .repair
+            .status
+            .send_modify(|status| status.recent = recent);
+        if let Some(progress) = self.node.repair().cloned() {
+            self.machine.stop();
+            self.publish_repair(progress);
+        }
+    }
+
+    /// Called whenever the membership changes.
+    pub(super) fn publish_repairability(&self) {
+        let is_possible = self.node.can_repair();
+        self.shared
+            .repair
+            .is_possible
+            .store(is_possible, Ordering::Release);
+    }
+
+    /// Damage starts a repair, and any other error of the state machine is fatal.
+    pub(super) fn machine_failed(&mut self, error: &io::Error, text: String) -> Result<(), Fatal> {
+        match Damage::of(error) {
+            Some(damage) => self.take_damage(Damage::new(damage.kind(), text)),
+            None => Err(Fatal::Machine(text)),
+        }
+    }
+
+    pub(super) fn take_damage(&mut self, damage: Damage) -> Result<(), Fatal> {
+        if self.node.is_machine_stopped() {
+            return Ok(());
+        }
+        if !self.node.can_repair() {
+            return Err(Fatal::Machine(format!(
+                "{damage}. A repair needs another voter and a repair limit above 0: restore a backup, or replace \
+                 this member"
+            )));
+        }
+        self.machine.refuse_reads(true);
+        self.repairing.reported.get_or_insert(damage);
+        Ok(())
+    }
+
+    /// Stops a damaged state machine as soon as it is idle.
+    pub(super) fn begin_repair(&mut self, now: Nanos) {
+        let Some(damage) = self.repairing.reported.take_if(|_| self.machine.is_idle()) else {
+            return;
+        };
+        for token in self.machine.stop() {
+            self.replies.failed(token, Failure::Unknown(Reason::Busy));
+        }
+        self.hashes = StateHashes::default();
+        self.take_notes(now, Trigger::Other);
+        self.node.machine_damaged(now, damage);
+        self.take_notes(now, Trigger::Driver(TransferReason::Corrupt));
+        // This may replace a repair that was about to end.
+        self.repairing.began = None;
+    }
+
+    pub(super) fn ledger_saved(&mut self, now: Nanos, result: io::Result<()>) -> Result<(), Fatal> {
+        match result {
+            Err(error) if !is_full(&error) => {
+                return Err(Fatal::Machine(format!(
+                    "cannot write the file `{LEDGER}`: {error}"
+                )));
+            }
+            result => self.node.step_repair(now, RepairEvent::Saved(result.is_ok())),
+        }
+        Ok(())
+    }
+
+    /// The flusher has rebuilt the state machine, or found the snapshot damaged.
+    pub(super) fn rebuilt(&mut self, now: Nanos, machine: Box<S>, at: LogId, digest: Option<u64>) {
+        self.node.step_repair(now, RepairEvent::Rebuilt(digest));
+        let is_verified = !self.node.is_machine_stopped();
+        if !is_verified {
+            tracing::error!(upto = %at, "the rebuilt state does not have the majority's digest: starting over");
+        }
+        self.machine.rebuilt(machine, is_verified.then_some(at));
+        self.node.set_log_retention(self.machine.retention());
+    }
+
+    /// Called after the node's effects were carried out.
+    pub(super) fn continue_repair(&mut self) -> Result<(), Fatal> {
+        if !self.node.has_repair_ops() && self.repairing.began.is_none() {
+            return Ok(());
+        }
+        for op in self.node.take_repair_ops() {
+            match op {
+                RepairOp::Send(to, message) => self.send_content(to, Content::Repair(message)),
+                RepairOp::Save(ledger) => self.machine.save_ledger(ledger),
+                RepairOp::Inspect(stream) => self.machine.inspect(stream),
+                RepairOp::Rebuild { at, digest } => self.machine.rebuild(at, digest),
+                RepairOp::DeleteCopy => self.machine.delete_damaged_copy(),
+                RepairOp::End(progress) => self.end_repair(progress)?,
+                other => unreachable!("{other:?} is not known"),
+            }
+        }
+        if let Some(progress) = self.node.repair().cloned() {
+            self.publish_repair(progress);
+        }
+        Ok(())
+    }
+
+    fn end_repair(&mut self, progress: RepairProgress) -> Result<(), Fatal> {
+        if progress.phase == RepairPhase::Failed {
+            let why = format!(
+                "{}. The state is not repaired, because this member has reached its repair limit ({} recently). \
+                 Check its disk and memory, or replace it",
+                progress.damage,
+                self.node.recent_repairs()
+            );
+            self.publish_repair(progress);
+            return Err(Fatal::Machine(why));
+        }
+        self.publish_repair(progress);
+        self.repairing.began = None;
+        self.machine
+            .refuse_reads(self.repairing.reported.is_some() || self.node.repair().is_some());
+        Ok(())
+    }
+
+    fn publish_repair(&mut self, progress: RepairProgress) {
+        let (term, metrics) = (self.node.raft().term(), &self.shared.metrics);
+        let is_new = self.repairing.began.is_none();
+        let now = || (Instant::now(), SystemTime::now());
+        let (began, started) = *self.repairing.began.get_or_insert_with(now);
+        let is_done = progress.phase == RepairPhase::Done;
+        let repair = Repair {
+            damage: progress.damage,
+            phase: progress.phase,
+            obstacle: progress.obstacle,
+            source: progress.source,
+            bytes: progress.bytes,
+            started,
+            took: (is_done || progress.phase == RepairPhase::Failed).then(|| began.elapsed()),
+        };
+        let mut status = self.shared.repair.status.borrow().clone();
+        if status.current.as_ref() == Some(&repair) && status.recent == self.node.recent_repairs() {
+            return;
+        }
+        if is_new {
+            metrics.repairs_started.add(1);
+            tracing::error!(damage = %repair.damage, "the state machine is damaged");
+            self.publish(term, EventKind::RepairStarted(repair.damage.kind()));
+        }
+        let before = status.current.take().and_then(|before| before.obstacle);
+        if let Some(obstacle) = repair.obstacle.filter(|obstacle| before != Some(*obstacle)) {
+            self.publish(term, EventKind::RepairBlocked(obstacle));
+        }
+        metrics.repairing.set((!is_done).into());
+        metrics.repair_blocked.set(repair.obstacle.is_some().into());
+        if let (true, Some(source), Some(took)) = (is_done, repair.source, repair.took) {
+            metrics.repairs_completed.add(1);
+            let bytes = repair.bytes;
+            self.publish(term, EventKind::RepairFinished { source, bytes, took });
+        }
+        status.recent = self.node.recent_repairs();
+        *(if is_done {
+            &mut status.last
+        } else {
+            &mut status.current
+        }) = Some(repair);
+        self.shared.repair.status.send_replace(status);
+    }
+}

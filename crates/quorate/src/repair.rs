@@ -1,0 +1,95 @@
+//! The public side of the repair of a damaged state machine: reports of damage, and the repair's status.
+//! `quorate_node::repair` decides, and `group::driver::repair` carries out.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
+
+use quorate_base::{Damage, NodeId, StateMachine};
+pub use quorate_node::repair::{RepairObstacle, RepairPhase};
+use tokio::sync::watch;
+
+use crate::group::handle::{Handle, Shared};
+use crate::group::inbox::Done;
+
+/// The repairs of a node's state machine.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RepairStatus {
+    /// The repair in progress. Until it ends, the node refuses proposals and reads with
+    /// [`Reason::Busy`](crate::Reason::Busy).
+    pub current: Option<Repair>,
+    /// The last repair that was completed since the node started.
+    pub last: Option<Repair>,
+    /// The repairs that count toward the [limit](crate::Builder::repair_limit), including those before a restart.
+    /// It is computed at the start and during repairs.
+    pub recent: u32,
+}
+
+/// One repair.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Repair {
+    /// Its cause.
+    pub damage: Damage,
+    /// How far it has come.
+    pub phase: RepairPhase,
+    /// What holds it up, if anything.
+    pub obstacle: Option<RepairObstacle>,
+    /// The member whose snapshot is used.
+    pub source: Option<NodeId>,
+    /// The bytes received of that snapshot.
+    pub bytes: u64,
+    /// When it began, or continued after a restart.
+    pub started: SystemTime,
+    /// How long it took, once it has ended.
+    pub took: Option<Duration>,
+}
+
+/// What the driver publishes about repairs.
+#[derive(Debug, Default)]
+pub(crate) struct RepairState {
+    pub status: watch::Sender<RepairStatus>,
+    /// Whether repair is enabled, and there is another voter.
+    pub is_possible: AtomicBool,
+}
+
+impl<S: StateMachine> Shared<S> {
+    /// Starts a repair if that is possible. Returns whether it is.
+    pub(crate) fn try_repair(&self, damage: Damage) -> bool {
+        let is_possible = self.repair.is_possible.load(Ordering::Acquire);
+        if is_possible {
+            self.inbox.done(Done::Damage(damage));
+        }
+        is_possible
+    }
+
+    /// Starts a repair if that is possible, and the error reports damage.
+    pub(crate) fn repair_after(&self, error: &io::Error) {
+        if let Some(damage) = Damage::of(error) {
+            self.try_repair(damage.clone());
+        }
+    }
+}
+
+impl<S: StateMachine> Handle<S> {
+    /// Reports that this node's state is damaged. The node stops using it, and rebuilds it from a peer. Without
+    /// another voter, or if repair is off, the node ends with [`Fatal::Machine`](crate::Fatal::Machine).
+    ///
+    /// A report is ignored until the state that is being repaired has been replaced. After that, it starts
+    /// another repair.
+    pub fn report_damage(&self, damage: Damage) {
+        self.shared().inbox.done(Done::Damage(damage));
+    }
+
+    /// The repairs of this node's state machine.
+    pub fn repair_status(&self) -> RepairStatus {
+        self.shared().repair.status.borrow().clone()
+    }
+
+    /// A receiver of [`repair_status`](Handle::repair_status). As with [`subscribe`](Handle::subscribe), do not
+    /// keep its value borrowed.
+    pub fn watch_repair(&self) -> watch::Receiver<RepairStatus> {
+        self.shared().repair.status.subscribe()
+    }
+}
