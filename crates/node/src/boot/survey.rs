@@ -8,6 +8,7 @@ use quorate_wal::Record;
 use super::{Boot, BootError, check_terms};
 use crate::entry::{Content, Entry};
 use crate::handshake::AUTOMATIC_LEVEL;
+use crate::rejoin::keep_places;
 use crate::stored::state_record;
 
 /// What a log holds at its end.
@@ -60,6 +61,12 @@ impl Survey {
     /// The other members count as removed. None of them can come back under its old id with its data of the
     /// old cluster.
     pub fn begin_alone(&self, me: NodeId) -> (LogId, Vec<Record>) {
+        self.begin(me, None)
+    }
+
+    /// Like [`begin_alone`](Survey::begin_alone). With the ID of the `former` cluster, it also
+    /// [keeps places](keep_places) for the other members.
+    pub fn begin(&self, me: NodeId, former: Option<u64>) -> (LogId, Vec<Record>) {
         let term = Term(self.term.0 + 1);
         let at = LogId {
             term,
@@ -74,6 +81,9 @@ impl Survey {
         }
         // There are no other members with an older release, but this one may still be rolled back.
         config.level = self.config.level.max(AUTOMATIC_LEVEL);
+        if let Some(cluster) = former {
+            keep_places(&mut config, &self.config, cluster);
+        }
         let content = Content::Config(config);
         let entry = Record::Entry {
             index: at.index,

@@ -171,8 +171,9 @@ pub enum Refusal {
 }
 
 /// How to bring back a machine whose member id cannot be used again.
-const REMEDY: &str =
-    "remove the member from the cluster, empty its data directory, and add it as a new member with a new ID";
+const REMEDY: &str = "remove the member from the cluster, empty its data directory, and add it as a new \
+    member with a new ID. That needs a quorum: if most members are rejected, as after restoring volume \
+    snapshots, keep their data and recover the cluster from the member with the newest log";
 
 /// In which respect a data directory is older than it was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]

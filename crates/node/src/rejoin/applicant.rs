@@ -1,0 +1,165 @@
+//! The applicant's decision after a survey.
+
+use std::collections::BTreeSet;
+
+use quorate_base::NodeId;
+use quorate_marks::reached;
+
+use super::{Applicant, Data, Denial, Reply, View, is_successor, place_of};
+
+/// What an applicant does next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Step {
+    /// Start the node as configured.
+    Start,
+    /// Every initial member is empty. Tell those that wait, and start the node as configured.
+    Bootstrap,
+    /// Ask the leader, which gave the reply with this index, for an ID.
+    Ask(usize),
+    /// Join with this ID, in the cluster of the reply with this index.
+    Join(usize, NodeId),
+    /// The applicant must not start.
+    Wait(Obstacle),
+}
+
+/// Why an applicant must not start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Obstacle {
+    /// These initial members have not confirmed that they are empty.
+    Unconfirmed(BTreeSet<NodeId>),
+    /// No leader has replied.
+    NoLeader,
+    /// The member has run before, and neither the applicant's settings nor the leader's release replace it.
+    NotReplaced,
+    /// An operator has removed the member.
+    Removed,
+    /// The leader refuses, or would.
+    Denied(Denial),
+}
+
+/// The members that have had a leader, with the indexes of their replies. Members of a cluster that another one
+/// was recovered from are left out.
+fn established(replies: &[Reply]) -> Vec<(usize, &View)> {
+    let views = || {
+        let all = replies.iter().enumerate();
+        all.filter_map(|(at, reply)| Some((at, reply.view().filter(|view| view.has_served)?)))
+    };
+    let is_superseded = |view: &View| views().any(|(_, other)| is_successor(&other.config, view.cluster));
+    views().filter(|(_, view)| !is_superseded(view)).collect()
+}
+
+impl Applicant {
+    /// Decides from the replies to one survey.
+    pub fn next_step(&self, replies: &[Reply]) -> Step {
+        if self.data == Data::Intact && !self.is_superseded(replies) {
+            return Step::Start;
+        }
+        let views = established(replies);
+        if self.limit.is_none() {
+            return self.without_replacement(&views);
+        }
+        if views.is_empty() {
+            return self.bootstrap(replies);
+        }
+        let leaders = views.iter().filter(|(_, view)| view.leads);
+        if let Some((at, _)) = leaders.max_by_key(|(_, view)| view.last) {
+            return Step::Ask(*at);
+        }
+        // A member of an earlier release does not say whether it leads, and replaces nobody.
+        if views.iter().any(|(_, view)| view.is_legacy) {
+            return self.take_vacancy(&views).unwrap_or_else(Step::Wait);
+        }
+        Step::Wait(Obstacle::NoLeader)
+    }
+
+    /// Whether an operator has recovered another cluster from the one in this applicant's data, or has added the
+    /// applicant to another. A cluster that still has a leader is not abandoned, since it acknowledges writes.
+    pub fn is_superseded(&self, replies: &[Reply]) -> bool {
+        let views = || replies.iter().filter_map(Reply::view);
+        let expects_it = |view: &View| {
+            let place = place_of(&view.config, &self.addresses);
+            let is_vacant = place.is_ok_and(|id| !view.config.is_voter(id)) && !view.knows_asker;
+            view.cluster != self.cluster && is_vacant
+        };
+        views().any(|view| is_successor(&view.config, self.cluster) || expects_it(view))
+            && !views().any(|view| view.cluster == self.cluster && view.leads)
+    }
+
+    /// The cluster has no member with data in reach.
+    fn bootstrap(&self, replies: &[Reply]) -> Step {
+        let has_data = |reply: &Reply| matches!(reply, Reply::Waiting(other) if other.data != Data::Empty);
+        if self.data != Data::Empty || self.founders.is_empty() || replies.iter().any(has_data) {
+            return Step::Wait(Obstacle::NoLeader);
+        }
+        let mut missing = self.founders.clone();
+        missing.remove(&self.id);
+        for reply in replies {
+            match reply {
+                Reply::Waiting(other)
+                    if (other.cluster, &other.founders) == (self.cluster, &self.founders) =>
+                {
+                    missing.remove(&other.id);
+                }
+                // It has started, and its log is empty. If it knows another directory of this member, then
+                // that one may have voted.
+                Reply::Member(view)
+                    if (view.cluster, &view.config.voters) == (self.cluster, &self.founders)
+                        && (!view.knows_asker || self.former.is_some()) =>
+                {
+                    missing.remove(&view.member);
+                }
+                _ => {}
+            }
+        }
+        if missing.is_empty() {
+            return Step::Bootstrap;
+        }
+        reached!("node.rejoin.bootstrap_unconfirmed");
+        Step::Wait(Obstacle::Unconfirmed(missing))
+    }
+
+    /// The applicant takes a place that an operator has added, and otherwise starts as configured unless that
+    /// would bootstrap a second cluster beside its own.
+    fn without_replacement(&self, views: &[(usize, &View)]) -> Step {
+        let obstacle = match self.take_vacancy(views) {
+            Ok(join) => return join,
+            Err(obstacle) => obstacle,
+        };
+        let lists_it = |view: &View| view.cluster == self.cluster && view.config.is_member(self.id);
+        let is_related = |view: &View| {
+            let mut founders = self.founders.iter();
+            founders.any(|id| view.config.is_member(*id) || view.config.removed.contains(id))
+        };
+        let any = |holds: &dyn Fn(&View) -> bool| views.iter().any(|(_, view)| holds(view));
+        // An initial member may start late. If it has run before, its peers reject it.
+        if self.data == Data::Empty && (any(&lists_it) || !any(&is_related)) {
+            return Step::Start;
+        }
+        Step::Wait(obstacle)
+    }
+
+    /// Joins as a member that was added and has not started.
+    fn take_vacancy(&self, views: &[(usize, &View)]) -> Result<Step, Obstacle> {
+        let is_removed = |id: &NodeId| views.iter().any(|(_, view)| view.config.removed.contains(id));
+        let mut obstacle = match views {
+            [] => Obstacle::NoLeader,
+            _ if is_removed(&self.former.unwrap_or(self.id)) => Obstacle::Removed,
+            _ => Obstacle::Denied(Denial::NotMember),
+        };
+        // A member that lags may not list the place yet, or may still list its former member.
+        for (at, view) in views {
+            match place_of(&view.config, &self.addresses) {
+                Ok(id) if is_removed(&id) => {}
+                Ok(id) if view.config.is_voter(id) || view.knows_asker || self.former == Some(id) => {
+                    return Err(Obstacle::NotReplaced);
+                }
+                Ok(id) => return Ok(Step::Join(*at, id)),
+                Err(Denial::NotMember) => {}
+                Err(denial) => obstacle = Obstacle::Denied(denial),
+            }
+        }
+        Err(obstacle)
+    }
+}

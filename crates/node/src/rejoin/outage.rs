@@ -1,0 +1,57 @@
+//! What a process can tell an operator about a cluster without a leader.
+
+use quorate_base::{LogId, NodeId};
+use quorate_raft::quorum::has_quorum;
+
+use super::ids::describe;
+use super::{Data, Reply, place_of};
+
+/// A cluster whose running members are no quorum.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Outage {
+    /// So many voters have reported the loss of their data that the others can never be a quorum.
+    pub is_permanent: bool,
+    /// The name and the cluster of the member with the newest log, among those that replied.
+    pub survivor: Option<(String, u64)>,
+}
+
+impl Outage {
+    /// Assesses the replies to a survey, including the surveyor's own. `None` if a quorum is running.
+    pub fn of(replies: &[Reply]) -> Option<Outage> {
+        let views = || replies.iter().filter_map(Reply::view);
+        let applicants = || {
+            replies.iter().filter_map(|reply| match reply {
+                Reply::Waiting(applicant) => Some(applicant),
+                _ => None,
+            })
+        };
+        if views().any(|view| view.leads) {
+            return None;
+        }
+        let mut is_permanent = false;
+        if let Some(newest) = views()
+            .filter(|view| view.has_served)
+            .max_by_key(|view| view.last)
+        {
+            let runs = |id| views().any(|view| view.member == id && view.cluster == newest.cluster);
+            if has_quorum(&newest.config, runs) {
+                return None;
+            }
+            let has_lost = |id: NodeId| {
+                let mut lost = applicants().filter(|applicant| applicant.data != Data::Intact);
+                lost.any(|applicant| place_of(&newest.config, &applicant.addresses) == Ok(id))
+            };
+            is_permanent = !has_quorum(&newest.config, |id| !has_lost(id));
+        }
+        let running = views().map(|view| (view.last, describe(&view.config, view.member).name, view.cluster));
+        let waiting =
+            applicants().map(|applicant| (applicant.last, applicant.name.clone(), applicant.cluster));
+        // The name breaks ties, so that all members advise the same.
+        let newest = running.chain(waiting).filter(|log| log.0 > LogId::ZERO).max();
+        Some(Outage {
+            is_permanent,
+            survivor: newest.map(|(_, name, cluster)| (name, cluster)),
+        })
+    }
+}
