@@ -5,7 +5,7 @@
 use std::io;
 use std::path::Path;
 
-use quorate::recover::{RecoverError, Recovered, recover_and_amend};
+use quorate::recover::{RecoverError, Recovered, Recovery};
 use quorate::{StartError, StateMachine};
 use quorate_kv::{Alarm, AlarmAction, Command, Kv, Options};
 
@@ -17,8 +17,20 @@ use crate::replay::Replay;
 /// after the member's whole log. Also returns the new revision.
 ///
 /// # Errors
-/// As [`recover_and_amend`], and if the revision would become too large.
+/// As [`Recovery::run_and_amend`], and if the revision would become too large.
 pub fn recover_with_bump(dir: &Path, cluster: u64, bump: Bump) -> Result<(Recovered, i64), RecoverError> {
+    recover_and_bump(dir, Recovery::of(cluster), bump)
+}
+
+/// Like [`recover_with_bump`], with options.
+///
+/// # Errors
+/// As that function.
+pub fn recover_and_bump(
+    dir: &Path,
+    recovery: Recovery,
+    bump: Bump,
+) -> Result<(Recovered, i64), RecoverError> {
     let mut revision = 0;
     let mut is_too_large = false;
     // This runs before anything changes. The rest of the log cannot use up the room above the maximum.
@@ -30,7 +42,7 @@ pub fn recover_with_bump(dir: &Path, cluster: u64, bump: Bump) -> Result<(Recove
         }
         Ok(kv)
     };
-    let recovered = recover_and_amend(dir, cluster, open, |kv| {
+    let recovered = recovery.run_and_amend(dir, open, |kv| {
         let mut store = Replay(kv);
         // Ending sessions clears the alarms. Unlike in a restore, the member that they concern lives on.
         let alarms = store.0.alarms();

@@ -22,6 +22,7 @@
 //! ```
 
 mod amend;
+pub(crate) mod places;
 
 use std::fmt;
 use std::io;
@@ -40,6 +41,7 @@ use crate::group::membership::Membership;
 use crate::opened::{open_log, random, unusable};
 use crate::start::open_directory;
 pub(crate) use amend::check_finished;
+pub use amend::is_interrupted;
 
 /// The data that one member still has.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -191,11 +193,7 @@ pub fn recover<S: StateMachine>(
     cluster: u64,
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
 ) -> Result<Recovered, RecoverError> {
-    if !dir.is_dir() {
-        return Err(RecoverError::Nothing);
-    }
-    let (disk, _lock) = open_directory(dir)?;
-    recover_on(disk, dir, cluster, open)
+    Recovery::of(cluster).run(dir, open)
 }
 
 /// Like [`recover`], for the application's own disk, which must not be in use. `dir` only appears in errors.
@@ -208,14 +206,7 @@ pub fn recover_on<S: StateMachine>(
     cluster: u64,
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
 ) -> Result<Recovered, RecoverError> {
-    let mut examined = examine(&disk, dir, open)?;
-    examined.confirm(cluster)?;
-    let recovered = examined.replace_cluster(&*disk, dir)?;
-    open_log(&mut examined.identity, &disk, dir)?;
-    if examined.interrupted.is_some() {
-        amend::unmark(&*disk).map_err(cannot_write(dir))?;
-    }
-    Ok(recovered)
+    Recovery::of(cluster).run_on(disk, dir, open)
 }
 
 /// Like [`recover`], and also changes the state with which the new cluster begins. For example, it may raise a
@@ -236,11 +227,7 @@ pub fn recover_and_amend<S: StateMachine>(
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
     amend: impl FnOnce(S) -> io::Result<LogId>,
 ) -> Result<Recovered, RecoverError> {
-    if !dir.is_dir() {
-        return Err(RecoverError::Nothing);
-    }
-    let (disk, _lock) = open_directory(dir)?;
-    recover_and_amend_on(disk, dir, cluster, open, amend)
+    Recovery::of(cluster).run_and_amend(dir, open, amend)
 }
 
 /// Like [`recover_and_amend`], for the application's own disk, which must not be in use. `dir` only appears in
@@ -255,28 +242,112 @@ pub fn recover_and_amend_on<S: StateMachine>(
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
     amend: impl FnOnce(S) -> io::Result<LogId>,
 ) -> Result<Recovered, RecoverError> {
-    let mut examined = examine(&disk, dir, open)?;
-    examined.confirm(cluster)?;
-    let [MachineOp::Level(level)] = examined.first_ops[..] else {
-        return Err(RecoverError::Open(StartError::Boot {
+    Recovery::of(cluster).run_and_amend_on(disk, dir, open, amend)
+}
+
+/// A recovery with options.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Recovery {
+    cluster: u64,
+    keeps_members: bool,
+}
+
+impl Recovery {
+    /// The recovery of a member of `cluster`, as [`recover`] does it.
+    pub fn of(cluster: u64) -> Recovery {
+        Recovery {
+            cluster,
+            keeps_members: false,
+        }
+    }
+
+    /// Adds each other member to the new cluster as a learner, with a new ID and the same name and addresses.
+    /// Former voters are promoted when they have caught up. Members that [rejoin](crate::rejoin) take these
+    /// places by themselves, whether they are empty or still have data of the former cluster.
+    pub fn keep_members(mut self, keep: bool) -> Recovery {
+        self.keeps_members = keep;
+        self
+    }
+
+    /// See [`recover`].
+    ///
+    /// # Errors
+    /// As that function.
+    pub fn run<S: StateMachine>(
+        self,
+        dir: &Path,
+        open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+    ) -> Result<Recovered, RecoverError> {
+        if !dir.is_dir() {
+            return Err(RecoverError::Nothing);
+        }
+        let (disk, _lock) = open_directory(dir)?;
+        self.run_on(disk, dir, open)
+    }
+
+    /// See [`recover_and_amend`].
+    ///
+    /// # Errors
+    /// As that function.
+    pub fn run_and_amend<S: StateMachine>(
+        self,
+        dir: &Path,
+        open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+        amend: impl FnOnce(S) -> io::Result<LogId>,
+    ) -> Result<Recovered, RecoverError> {
+        if !dir.is_dir() {
+            return Err(RecoverError::Nothing);
+        }
+        let (disk, _lock) = open_directory(dir)?;
+        self.run_and_amend_on(disk, dir, open, amend)
+    }
+
+    fn run_on<S: StateMachine>(
+        self,
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+    ) -> Result<Recovered, RecoverError> {
+        let mut examined = examine(&disk, dir, open)?;
+        examined.confirm(self.cluster)?;
+        let recovered = examined.replace_cluster(&*disk, dir, self)?;
+        open_log(&mut examined.identity, &disk, dir)?;
+        if examined.interrupted.is_some() {
+            amend::unmark(&*disk).map_err(cannot_write(dir))?;
+        }
+        Ok(recovered)
+    }
+
+    fn run_and_amend_on<S: StateMachine>(
+        self,
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+        amend: impl FnOnce(S) -> io::Result<LogId>,
+    ) -> Result<Recovered, RecoverError> {
+        let mut examined = examine(&disk, dir, open)?;
+        examined.confirm(self.cluster)?;
+        let [MachineOp::Level(level)] = examined.first_ops[..] else {
+            return Err(RecoverError::Open(StartError::Boot {
             dir: dir.to_owned(),
             why: "the member was stopped while it installed a snapshot: start it so that it finishes, stop \
                   it, and run the recovery again"
                 .into(),
         }));
-    };
-    amend::mark(&*disk, cluster).map_err(cannot_write(dir))?;
-    let recovered = examined.replace_cluster(&*disk, dir)?;
-    let (mut wal, log) = open_log(&mut examined.identity, &disk, dir)?;
-    let log = log.survey().map_err(unusable(dir))?;
-    let mut machine = examined.machine;
-    let amended = amend::apply_log(&mut machine, &wal, log.last, level)
-        .and_then(|()| amend(machine))
-        .map_err(StartError::io(format!("change the state in {}", dir.display())))?;
-    amend::compact(&mut wal, &log, amended)
-        .and_then(|()| amend::unmark(&*disk))
-        .map_err(cannot_write(dir))?;
-    Ok(recovered)
+        };
+        amend::mark(&*disk, self.cluster).map_err(cannot_write(dir))?;
+        let recovered = examined.replace_cluster(&*disk, dir, self)?;
+        let (mut wal, log) = open_log(&mut examined.identity, &disk, dir)?;
+        let log = log.survey().map_err(unusable(dir))?;
+        let mut machine = examined.machine;
+        let amended = amend::apply_log(&mut machine, &wal, log.last, level)
+            .and_then(|()| amend(machine))
+            .map_err(StartError::io(format!("change the state in {}", dir.display())))?;
+        amend::compact(&mut wal, &log, amended)
+            .and_then(|()| amend::unmark(&*disk))
+            .map_err(cannot_write(dir))?;
+        Ok(recovered)
+    }
 }
 
 fn cannot_write(dir: &Path) -> impl FnOnce(io::Error) -> StartError {
@@ -305,10 +376,18 @@ impl<S> Examined<S> {
 
     /// From this write on, the directory belongs to the new cluster. The records of peers name the old one, so
     /// the next start ignores them.
-    fn replace_cluster(&mut self, disk: &dyn Disk, dir: &Path) -> Result<Recovered, StartError> {
+    fn replace_cluster(
+        &mut self,
+        disk: &dyn Disk,
+        dir: &Path,
+        how: Recovery,
+    ) -> Result<Recovered, StartError> {
         let id = self.remains.id;
         let (first, _) = self.survey.begin_alone(id);
         let cluster = random().map_err(StartError::io("generate a random number"))?;
+        if how.keeps_members {
+            places::write(disk, cluster, how.cluster).map_err(cannot_write(dir))?;
+        }
         self.identity
             .replace_cluster(disk, cluster, first, &mut random)
             .map_err(StartError::io(format!(

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::recover::{RecoverError, Recovered, Remains};
+use quorate::recover::{RecoverError, Recovered, Recovery, Remains};
 use quorate_base::Disk;
 use quorate_kv::Options;
 use tokio::sync::mpsc;
@@ -36,6 +36,14 @@ pub fn inspect(dir: &Path) -> Result<(Remains, i64), RecoverError> {
 /// See [`quorate::recover::recover`].
 pub fn recover(dir: &Path, cluster: u64) -> Result<Recovered, RecoverError> {
     quorate::recover::recover(dir, cluster, open)
+}
+
+/// Like [`recover`], with options.
+///
+/// # Errors
+/// See [`quorate::recover::recover`].
+pub fn recover_with(dir: &Path, recovery: Recovery) -> Result<Recovered, RecoverError> {
+    recovery.run(dir, open)
 }
 
 /// The store without a server around it.

@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::error::StartError;
+use crate::rejoin::REPLACED;
 
 /// A directory with this file belongs to a node.
 const IDENTITY: &str = "identity";
@@ -32,7 +33,7 @@ const SCRATCH: &[u8] = b".quorate-restore-";
 /// # Errors
 /// If the directory cannot be read.
 pub fn foreign(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    if dir.join(IDENTITY).exists() {
+    if dir.join(IDENTITY).exists() || dir.join(REPLACED).exists() {
         return Ok(Vec::new());
     }
     let mut found = Vec::new();

@@ -41,6 +41,11 @@ pub(super) fn interrupted(disk: &dyn Disk, dir: &Path) -> Result<Option<Interrup
     Ok(Some(Interrupted { cluster }))
 }
 
+/// Whether a recovery of this directory has begun and must be run again before a node can start.
+pub fn is_interrupted(dir: &Path) -> bool {
+    dir.join(MARKER).exists()
+}
+
 /// Refuses a directory whose recovery has not finished.
 pub(crate) fn check_finished(disk: &dyn Disk, dir: &Path) -> Result<(), StartError> {
     interrupted(disk, dir)?.map_or(Ok(()), |_| {

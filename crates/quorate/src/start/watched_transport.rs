@@ -15,7 +15,7 @@ struct WatchedTransport {
 }
 
 /// Wraps a transport. The receiver resolves when the last reference to the wrapper has been dropped.
-pub(super) fn watch(transport: Arc<dyn Transport>) -> (Arc<dyn Transport>, oneshot::Receiver<()>) {
+pub(crate) fn watch(transport: Arc<dyn Transport>) -> (Arc<dyn Transport>, oneshot::Receiver<()>) {
     let (_released, released) = oneshot::channel();
     (Arc::new(WatchedTransport { transport, _released }), released)
 }

@@ -4,10 +4,13 @@
 use std::io;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_node::handshake::{ANSWER_HEAD, Answer, Hello, Welcome, answer_len};
+use quorate_node::rejoin::{Question, Reply};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
+use super::admission::ADMIT_TIMEOUT;
 use crate::host::transport::Transport;
 
 /// The time limit of the whole exchange.
@@ -43,6 +46,39 @@ pub(crate) async fn inquire(
         .unwrap_or_else(|_| Err("no response".to_owned()))
 }
 
+/// Asks the process at `address` on behalf of one that looks for its place. An earlier release tells its
+/// membership, whatever the question is.
+///
+/// # Errors
+/// As [`inquire`].
+pub(crate) async fn ask(
+    transport: &dyn Transport,
+    address: &str,
+    question: Question,
+    own: Vec<String>,
+) -> Result<Reply, String> {
+    let asking = async {
+        let connecting = transport.connect(address);
+        let mut stream = connecting.await.map_err(|error| error.to_string())?;
+        let (head, body) = round_trip(&mut stream, &question.greeting(own).encode()).await?;
+        if Reply::body_len(&head).is_some() {
+            return Reply::decode(body).map_err(|error| error.to_string());
+        }
+        match Answer::decode(&head, body).map_err(|error| error.to_string())? {
+            Answer::Welcome(welcome) => Ok(Reply::Member(welcome.into())),
+            Answer::Refused { why, .. } => Err(format!("refused: {why}")),
+            Answer::Accepted => Err("unexpected handshake response".to_owned()),
+        }
+    };
+    let limit = match question {
+        Question::Admit(_) => ADMIT_TIMEOUT + TIMEOUT,
+        _ => TIMEOUT,
+    };
+    timeout(limit, asking)
+        .await
+        .unwrap_or_else(|_| Err("no response".to_owned()))
+}
+
 /// Why a connection ended before the greeting did. `hung_up` is the text for a transport that knows only that
 /// the other side has closed it.
 pub(super) fn why_gone(error: &io::Error, hung_up: &str) -> String {
@@ -58,6 +94,15 @@ pub(super) async fn exchange(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     greeting: &[u8],
 ) -> Result<Answer, String> {
+    let (head, body) = round_trip(stream, greeting).await?;
+    Answer::decode(&head, body).map_err(|error| error.to_string())
+}
+
+/// Sends a greeting and reads the head and the body of the answer.
+async fn round_trip(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    greeting: &[u8],
+) -> Result<([u8; ANSWER_HEAD], Bytes), String> {
     let hung_up = |error| why_gone(&error, "it closed the connection during the handshake");
     // The listener may refuse the greeting before it has read all of it. Its answer says more than a failed
     // write.
@@ -70,8 +115,9 @@ pub(super) async fn exchange(
             "it uses TLS, but this node does not: members with `https://` URLs need certificates".into(),
         );
     }
-    let len = answer_len(&head).map_err(|error| error.to_string())?;
+    let len = Reply::body_len(&head).map_or_else(|| answer_len(&head), Ok);
+    let len = len.map_err(|error| error.to_string())?;
     let mut body = vec![0; len];
     stream.read_exact(&mut body).await.map_err(hung_up)?;
-    Answer::decode(&head, body.into()).map_err(|error| error.to_string())
+    Ok((head, body.into()))
 }

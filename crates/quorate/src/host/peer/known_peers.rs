@@ -116,6 +116,11 @@ impl KnownPeersFile {
         })
     }
 
+    /// Whether a data directory with this ID has connected here.
+    pub(crate) fn knows(&self, peer: NodeId) -> bool {
+        self.state().peers.known(peer).is_some()
+    }
+
     /// See [`KnownPeers::note`].
     pub(crate) fn note(&self, peer: NodeId, term: Term, matched: Index) {
         let mut state = self.state();

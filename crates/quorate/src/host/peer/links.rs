@@ -438,6 +438,20 @@ impl Links {
         }
     }
 
+    /// The configuration in force.
+    pub(crate) fn config(&self) -> Membership {
+        (*self.lock().config).clone()
+    }
+
+    /// Whether this member has accepted a connection from here that is still open.
+    pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
+        let state = self.lock();
+        state
+            .peers
+            .get(&peer)
+            .is_some_and(|link| link.connected_at.get().is_some())
+    }
+
     /// The membership, for a node that wants to join.
     pub(crate) fn welcome(&self, myself: &Myself) -> Result<Welcome, Refusal> {
         let config = self.lock().config.clone();

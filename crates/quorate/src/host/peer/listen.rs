@@ -13,13 +13,15 @@ use quorate_node::event::Event;
 use quorate_node::handshake::{Answer, Certificate, Hello, Refusal, Verdict, Welcome};
 use quorate_node::known_peers::durable_term;
 use quorate_node::message::PeerMessage;
+use quorate_node::rejoin::Question;
 use quorate_raft::Body;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 use tracing::Instrument;
 
+use super::admission::LocalNode;
 use super::frame::{Arrived, FrameError, Pace, ReadBuffer};
 use super::inquire::why_gone;
 use super::known_peers::KnownPeersFile;
@@ -28,13 +30,13 @@ use super::requests::PeerRequests;
 use super::{Lane, MAX_FRAME};
 use crate::host::pending_connections::{PendingConnections, Place, host_of};
 #[cfg(feature = "tls")]
-use crate::host::tls::{certificate_of, is_stranger};
+pub(crate) use crate::host::tls::{certificate_of, is_stranger};
 use crate::host::transport::{Accepted, Stream, Transport};
 use crate::host::work::{Report, Reports};
 use crate::metrics::Metrics;
 
 /// The time limit of a greeting.
-const TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 /// The most connections whose greeting has not arrived yet.
 const MAX_PENDING: usize = 64;
 /// The same complaint about the same address is logged again after this time.
@@ -62,6 +64,10 @@ pub(crate) struct Listener {
     pub myself: Arc<Myself>,
     pub links: Links,
     pub known_peers: Arc<KnownPeersFile>,
+    pub node: Box<dyn LocalNode>,
+    pub transport: Arc<dyn Transport>,
+    /// One permit for each request for an ID that may be in progress.
+    pub admissions: Semaphore,
     pub frames: mpsc::Sender<Inbound>,
     pub requests: Arc<PeerRequests>,
     pub metrics: Arc<Metrics>,
@@ -70,6 +76,16 @@ pub(crate) struct Listener {
     /// The valid connection for each member and lane: the one accepted last.
     pub current: Mutex<BTreeMap<(NodeId, Lane), Current>>,
     pub complaints: Mutex<BTreeMap<(String, String), Instant>>,
+}
+
+/// How a greeting that was not refused has ended.
+enum Greeted {
+    /// A member's frames follow.
+    Member(Hello, Lane),
+    /// A process that looks for its place awaits a reply.
+    Applicant(Hello, Question),
+    /// The dialler has got the membership.
+    Answered,
 }
 
 /// A connection. `boot` says in which start of the dialler it was made.
@@ -119,8 +135,14 @@ impl Listener {
     ) {
         let admitted = timeout(TIMEOUT, self.greet(&mut stream, place)).await;
         let (hello, lane) = match admitted {
-            Ok(Ok(Some(admitted))) => admitted,
-            Ok(Ok(None)) => return,
+            Ok(Ok(Greeted::Member(hello, lane))) => (hello, lane),
+            Ok(Ok(Greeted::Applicant(hello, question))) => {
+                let reply = Box::pin(self.reply(question, &hello, &mut stream)).await.encode();
+                // It asks again if this does not arrive.
+                let _ = timeout(TIMEOUT, write_flushed(&mut stream, &reply)).await;
+                return;
+            }
+            Ok(Ok(Greeted::Answered)) => return,
             Ok(Err(why)) => return self.complain(address, &why),
             Err(_) => return self.complain(address, "the handshake timed out"),
         };
@@ -195,12 +217,7 @@ impl Listener {
     }
 
     /// Reads the greeting and answers it. An error is the reason of a refusal, which the dialler has as well.
-    /// `None`: the dialler only asked for the membership.
-    async fn greet(
-        &self,
-        stream: &mut Box<dyn Stream>,
-        mut place: Place,
-    ) -> Result<Option<(Hello, Lane)>, String> {
+    async fn greet(&self, stream: &mut Box<dyn Stream>, mut place: Place) -> Result<Greeted, String> {
         let gone = |error| why_gone(&error, "it closed the connection during the handshake");
         let hello = tokio::select! {
             biased;
@@ -227,6 +244,15 @@ impl Listener {
                 certificate.unwrap_or_default()
             ));
         }
+        if let Ok(hello) = &hello
+            && let Some(question) = Question::of(hello)
+            && self
+                .links
+                .check_certificate(hello, certificate.as_ref(), &self.myself)
+                .is_ok()
+        {
+            return Ok(Greeted::Applicant(hello.clone(), question));
+        }
         let answered = match &hello {
             Ok(hello) if hello.is_inquiry() => self.welcome(hello, certificate.as_ref()).map(Answer::Welcome),
             Ok(hello) => self
@@ -252,9 +278,9 @@ impl Listener {
             (Ok(hello), Ok(Answer::Accepted)) => {
                 written.map_err(gone)?;
                 let lane = Lane::from_byte(hello.lane).expect("a greeting without a lane is not admitted");
-                Ok(Some((hello, lane)))
+                Ok(Greeted::Member(hello, lane))
             }
-            _ => Ok(None),
+            _ => Ok(Greeted::Answered),
         }
     }
 
@@ -350,7 +376,7 @@ impl Listener {
 }
 
 /// Reads a greeting. The inner error is a refusal.
-async fn read_greeting(stream: &mut Box<dyn Stream>) -> io::Result<Result<Hello, Refusal>> {
+pub(crate) async fn read_greeting(stream: &mut Box<dyn Stream>) -> io::Result<Result<Hello, Refusal>> {
     let mut bytes = Vec::new();
     loop {
         let needs = match Hello::needs(&bytes) {
@@ -368,19 +394,23 @@ async fn read_greeting(stream: &mut Box<dyn Stream>) -> io::Result<Result<Hello,
 }
 
 async fn write_answer(stream: &mut Box<dyn Stream>, answer: &Answer) -> io::Result<()> {
-    stream.write_all(&answer.encode()).await?;
+    write_flushed(stream, &answer.encode()).await
+}
+
+pub(crate) async fn write_flushed(stream: &mut Box<dyn Stream>, bytes: &[u8]) -> io::Result<()> {
+    stream.write_all(bytes).await?;
     stream.flush().await
 }
 
 /// Without TLS no CA is trusted.
 #[cfg(not(feature = "tls"))]
-fn is_stranger(_: &dyn Stream, _: impl FnOnce() -> Vec<String>) -> bool {
+pub(crate) fn is_stranger(_: &dyn Stream, _: impl FnOnce() -> Vec<String>) -> bool {
     false
 }
 
 /// Without TLS there are no certificates.
 #[cfg(not(feature = "tls"))]
-fn certificate_of(_: &dyn Stream) -> Option<Certificate> {
+pub(crate) fn certificate_of(_: &dyn Stream) -> Option<Certificate> {
     None
 }
 

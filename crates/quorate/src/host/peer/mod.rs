@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::runtime::Handle as Runtime;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tracing::Instrument;
 
@@ -18,6 +18,7 @@ use crate::host::transport::Transport;
 use crate::host::work::{Report, Reports, panic_text};
 use crate::metrics::Metrics;
 
+mod admission;
 mod attempts;
 mod dial;
 mod frame;
@@ -25,11 +26,12 @@ pub(crate) mod inquire;
 mod known_peers;
 mod link;
 mod links;
-mod listen;
+pub(crate) mod listen;
 mod outbox;
 pub(crate) mod own_addresses;
 pub(crate) mod requests;
 
+use admission::{LocalNode, MAX_REQUESTS};
 pub(crate) use known_peers::KnownPeersFile;
 use links::Dialing;
 pub(crate) use links::{Links, Myself};
@@ -130,6 +132,7 @@ pub(crate) struct Setup {
     pub myself: Arc<Myself>,
     pub links: Links,
     pub known_peers: Arc<KnownPeersFile>,
+    pub node: Box<dyn LocalNode>,
     pub requests: Arc<PeerRequests>,
     pub metrics: Arc<Metrics>,
     pub reports: Reports,
@@ -148,6 +151,9 @@ impl Network {
             myself: setup.myself.clone(),
             links: setup.links.clone(),
             known_peers: setup.known_peers.clone(),
+            node: setup.node,
+            transport: setup.transport.clone(),
+            admissions: Semaphore::new(MAX_REQUESTS),
             frames,
             requests: setup.requests.clone(),
             metrics: setup.metrics.clone(),

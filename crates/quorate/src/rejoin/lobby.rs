@@ -1,0 +1,117 @@
+//! The peer listener of a process whose node has not started. It says what the process is waiting for, and
+//! accepts no member.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_base::NodeId;
+use quorate_node::handshake::{Answer, Verdict};
+use quorate_node::rejoin::{Applicant, Data, Question, Reply};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::survey::MAX_CONTACTS;
+use crate::host::peer::listen::{
+    Listener, TIMEOUT, certificate_of, is_stranger, read_greeting, write_flushed,
+};
+use crate::host::pending_connections::Place;
+use crate::host::transport::{Accepted, Stream, Transport};
+
+const WAITING: &str = "this node has not joined the cluster yet";
+
+/// Listens until it is dropped.
+pub(super) struct Lobby {
+    shared: Arc<Shared>,
+    _task: JoinSet<()>,
+}
+
+struct Shared {
+    applicant: Applicant,
+    /// The configured addresses of the other members.
+    contacts: Vec<String>,
+    /// The addresses of members that have connected and have had a leader.
+    visitors: watch::Sender<BTreeSet<String>>,
+    may_bootstrap: watch::Sender<bool>,
+}
+
+impl Lobby {
+    pub fn open(applicant: Applicant, transport: Arc<dyn Transport>, contacts: Vec<String>) -> Lobby {
+        let shared = Arc::new(Shared {
+            applicant,
+            contacts,
+            visitors: watch::Sender::default(),
+            may_bootstrap: watch::Sender::default(),
+        });
+        let mut task = JoinSet::new();
+        task.spawn(shared.clone().listen(transport));
+        Lobby { shared, _task: task }
+    }
+
+    pub fn visitors(&self) -> BTreeSet<String> {
+        self.shared.visitors.borrow().clone()
+    }
+
+    /// Completes when there is a visitor.
+    pub async fn visited(&self) {
+        let mut visitors = self.shared.visitors.subscribe();
+        let _ = visitors.wait_for(|visitors| !visitors.is_empty()).await;
+    }
+
+    /// Completes when another initial member has found all of them empty, including this applicant.
+    pub async fn bootstrap_confirmed(&self) {
+        let _ = self.shared.may_bootstrap.subscribe().wait_for(|may| *may).await;
+    }
+}
+
+impl Shared {
+    async fn listen(self: Arc<Self>, transport: Arc<dyn Transport>) {
+        let (pending, mut connections) = (Listener::pending_connections(), JoinSet::new());
+        loop {
+            match transport.accept().await {
+                Ok(Accepted { stream, from }) => {
+                    connections.spawn(timeout(TIMEOUT, self.clone().reply(stream, pending.enter(&from))));
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a peer connection");
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
+            }
+            while connections.try_join_next().is_some() {}
+        }
+    }
+
+    async fn reply(self: Arc<Self>, mut stream: Box<dyn Stream>, mut place: Place) {
+        let read = tokio::select! {
+            read = read_greeting(&mut stream) => read,
+            () = place.lost() => return,
+        };
+        drop(place);
+        let Ok(Ok(hello)) = read else { return };
+        let certificate = certificate_of(&*stream);
+        let is_peer = certificate.is_none_or(|shown| shown.check(NodeId::ZERO, &BTreeMap::new()).is_ok());
+        // The leader may be a member that the configuration does not list, so any peer gets a reply.
+        let is_trusted = is_peer && !is_stranger(&*stream, || self.contacts.clone());
+        let (applicant, question) = (&self.applicant, Question::of(&hello));
+        if is_trusted && hello.info.served.yet() {
+            self.visitors.send_modify(|visitors| {
+                let room = MAX_CONTACTS.saturating_sub(visitors.len());
+                visitors.extend(hello.info.addresses.iter().take(room).cloned());
+            });
+        }
+        let bytes = match question {
+            Some(_) if is_peer => Reply::Waiting(applicant.clone()).encode(),
+            _ => {
+                let (verdict, why) = (Verdict::Retry, WAITING.to_owned());
+                Answer::Refused { verdict, why }.encode()
+            }
+        };
+        // The asker tries again if this does not arrive.
+        let _ = write_flushed(&mut stream, &bytes).await;
+        let is_founder = applicant.data == Data::Empty && !applicant.founders.is_empty();
+        if is_trusted && is_founder && question == Some(Question::Bootstrap(applicant.nonce)) {
+            self.may_bootstrap.send_replace(true);
+        }
+    }
+}

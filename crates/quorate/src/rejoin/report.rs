@@ -1,0 +1,97 @@
+//! Tells the operator why a member waits, and what to do.
+
+use std::time::{Duration, Instant};
+
+use quorate_base::NodeId;
+use quorate_node::rejoin::{Obstacle, Outage, Reply};
+
+use crate::config::Config;
+
+/// An unchanged message is logged again after this time.
+const REPEAT: Duration = Duration::from_secs(60);
+
+pub(super) const SUPERSEDED: &str = "the other members run a new cluster, and this member's data belongs to \
+    the former one: restart it with an empty data directory";
+
+pub(super) const AWAITS_RECOVERY: &str =
+    "waiting for the member from which the cluster is recovered, and not starting on this member's own data";
+
+#[derive(Debug)]
+pub(super) struct Reporter {
+    /// See [`Rejoin::recovery_advice`](super::Rejoin::recovery_advice).
+    pub advice: fn(&str, u64) -> String,
+    last: Option<(String, Instant)>,
+}
+
+impl Default for Reporter {
+    fn default() -> Reporter {
+        Reporter {
+            advice: |name, cluster| format!("recover cluster {cluster:x} from the data of member {name:?}"),
+            last: None,
+        }
+    }
+}
+
+impl Reporter {
+    /// Logs a message, unless it has just been logged.
+    pub fn log(&mut self, message: String) {
+        let is_repeated = |(last, at): &(String, Instant)| *last == message && at.elapsed() < REPEAT;
+        if !self.last.as_ref().is_some_and(is_repeated) {
+            tracing::warn!("{message}");
+            self.last = Some((message, Instant::now()));
+        }
+    }
+
+    pub fn reset(&mut self) {
+        self.last = None;
+    }
+
+    /// Why an applicant cannot start. `replies` include its own.
+    pub fn explain(&self, obstacle: &Obstacle, replies: &[Reply], config: &Config) -> String {
+        let name = |id: &NodeId| match config.members.get(id) {
+            Some(member) if !member.name.is_empty() => member.name.clone(),
+            _ => format!("{:x}", id.0),
+        };
+        let why = match obstacle {
+            Obstacle::Unconfirmed(missing) => {
+                return format!(
+                    "this member has no data, and a new cluster is bootstrapped only when every initial member \
+                     has confirmed that it has none: waiting for {}",
+                    missing.iter().map(name).collect::<Vec<_>>().join(", ")
+                );
+            }
+            Obstacle::Denied(denial) => denial.to_string(),
+            Obstacle::Removed => "this member was removed from the cluster: to bring it back, add it again".into(),
+            Obstacle::NotReplaced => {
+                "this member has run before, and its data is gone: remove it from the cluster and add it again. \
+                 That is automatic only if rejoining is enabled and the leader's release supports it"
+                    .into()
+            }
+            _ => match Outage::of(replies) {
+                Some(outage) => return self.outage(&outage),
+                None => "no leader is reachable".into(),
+            },
+        };
+        format!("cannot join the cluster: {why}")
+    }
+
+    pub fn outage(&self, outage: &Outage) -> String {
+        let Some((name, cluster)) = &outage.survivor else {
+            return "no member with data is reachable: start the other members. If all data is lost, restore \
+                    a backup"
+                .into();
+        };
+        let advice = (self.advice)(name, *cluster);
+        if outage.is_permanent {
+            format!(
+                "a majority of the members has lost its data, which is never repaired automatically. To \
+                 continue from the newest log in reach, and lose any later writes, {advice}"
+            )
+        } else {
+            format!(
+                "the cluster has no quorum: start the other members. Only if a majority has lost its data \
+                 permanently, {advice}. That loses any writes after the newest log in reach"
+            )
+        }
+    }
+}

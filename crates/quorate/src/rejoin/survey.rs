@@ -1,0 +1,116 @@
+//! Asks all known peer addresses what is running there.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_node::rejoin::{Question, Reply, View};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::group::membership::Membership;
+use crate::host::peer::inquire::ask;
+use crate::host::transport::Transport;
+
+/// How long a survey waits for members that do not reply.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The most addresses that are asked.
+pub(super) const MAX_CONTACTS: usize = 256;
+
+/// The peer addresses of the other members.
+pub(super) struct Contacts {
+    own: Vec<String>,
+    others: BTreeSet<String>,
+}
+
+/// The replies, and at the same indexes the addresses that gave them.
+#[derive(Default)]
+pub(super) struct Survey {
+    pub addresses: Vec<String>,
+    pub replies: Vec<Reply>,
+}
+
+impl Contacts {
+    pub fn new(own: &[String]) -> Contacts {
+        Contacts {
+            own: own.to_vec(),
+            others: BTreeSet::new(),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.others.is_empty()
+    }
+
+    pub fn all(&self) -> Vec<String> {
+        self.others.iter().cloned().collect()
+    }
+
+    pub fn extend(&mut self, addresses: impl IntoIterator<Item = String>) {
+        for address in addresses {
+            self.insert(address);
+        }
+    }
+
+    /// Returns whether the address is new.
+    fn insert(&mut self, address: String) -> bool {
+        let is_own = self.own.iter().any(|own| own.eq_ignore_ascii_case(&address));
+        !is_own && self.others.len() < MAX_CONTACTS && self.others.insert(address)
+    }
+
+    /// Asks all contacts, and all members that they name. The reply of the leader of `cluster`, or
+    /// without one of any leader, ends the survey.
+    pub async fn survey(&mut self, transport: &Arc<dyn Transport>, cluster: Option<u64>) -> Survey {
+        let own = self.own.clone();
+        let question = |address: String| {
+            let (transport, own) = (transport.clone(), own.clone());
+            async move { (ask(&*transport, &address, Question::Survey, own).await, address) }
+        };
+        let mut asking: JoinSet<_> = self.all().into_iter().map(question).collect();
+        let (deadline, mut survey) = (Instant::now() + TIMEOUT, Survey::default());
+        while let Ok(Some(asked)) = timeout_at(deadline, asking.join_next()).await {
+            let (reply, address) = match asked {
+                Ok((Ok(reply), address)) => (reply, address),
+                Ok((Err(why), address)) => {
+                    tracing::debug!(%address, %why, "no reply to the survey");
+                    continue;
+                }
+                Err(error) => std::panic::resume_unwind(error.into_panic()),
+            };
+            let is_awaited =
+                |view: &View| view.leads && cluster.is_none_or(|cluster| cluster == view.cluster);
+            let leads = reply.view().is_some_and(is_awaited);
+            let named = reply.view().map(|view| Membership::of(&view.config).members);
+            for member in named.unwrap_or_default().into_values() {
+                for address in member.addresses {
+                    if self.insert(address.clone()) {
+                        asking.spawn(question(address));
+                    }
+                }
+            }
+            survey.addresses.push(address);
+            survey.replies.push(reply);
+            if leads {
+                break;
+            }
+        }
+        survey
+    }
+}
+
+/// Tells the initial members that wait that all were empty. Without this, the last of them would find a running
+/// cluster, and would replace its ID as if it had lost data.
+pub(super) async fn announce_bootstrap(
+    transport: &Arc<dyn Transport>,
+    addresses: Vec<String>,
+    replies: Vec<Reply>,
+) {
+    let mut telling = JoinSet::new();
+    for (address, reply) in addresses.into_iter().zip(replies) {
+        if let Reply::Waiting(applicant) = reply {
+            let (transport, question) = (transport.clone(), Question::Bootstrap(applicant.nonce));
+            telling.spawn(async move { ask(&*transport, &address, question, Vec::new()).await });
+        }
+    }
+    let _ = timeout(TIMEOUT, telling.join_all()).await;
+}
