@@ -33,7 +33,7 @@ pub mod zookeeper;
 pub use export::{Part, export};
 pub use import::{Bump, Restored, Snapshot, SnapshotError, Summary};
 pub use live::{Granted, LiveCopy};
-pub use recover::recover_with_bump;
+pub use recover::{recover_and_bump, recover_with_bump};
 
 /// The etcd cluster and storage version that snapshots record and that clients are told.
 pub const CLUSTER_VERSION: &str = "3.6.0";

@@ -1,12 +1,13 @@
 //! `quorate recover`: the last resort when a majority of a cluster is lost for good. It shows what one
 //! surviving data directory holds and what may be lost. It makes a new cluster of it only after the operator,
-//! or a script, has named the cluster's id. `--force-new-cluster` does the same at the start of a server.
+//! or a script, has named the cluster's id. `--force-new-cluster` and `--recover-from` do the same at the start of
+//! a server.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::path::Path;
 
-use quorate::recover::{RecoverError, Recovered, Remains};
-use quorate_server::backup::{Bump, recover_with_bump};
+use quorate::recover::{RecoverError, Recovered, Recovery, Remains};
+use quorate_server::backup::{Bump, recover_and_bump};
 
 use crate::args::RecoverArgs;
 use crate::client::Failure;
@@ -16,7 +17,7 @@ use crate::output;
 pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
     let dir = &crate::data_dir::node_dir(&args.data_dir)?;
     let (remains, revision) = quorate_server::recover::inspect(dir).map_err(|error| failed(dir, &error))?;
-    output::print(shown(dir, &remains, revision).as_bytes());
+    output::print(shown(dir, &remains, revision, args.keep_members).as_bytes());
     let bump = Bump::from(args.bump);
     output::print(planned_bump(bump).as_bytes());
     if args.dry_run {
@@ -27,14 +28,15 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
         Some(named) => named,
         None => ask(remains.cluster)?,
     };
+    let recovery = Recovery::of(confirmed).keep_members(args.keep_members);
     let recovered = if bump == Bump::default() {
-        quorate_server::recover::recover(dir, confirmed).map(|recovered| (recovered, None))
+        quorate_server::recover::recover_with(dir, recovery).map(|recovered| (recovered, None))
     } else {
-        recover_with_bump(dir, confirmed, bump).map(|(recovered, revision)| (recovered, Some(revision)))
+        recover_and_bump(dir, recovery, bump).map(|(recovered, revision)| (recovered, Some(revision)))
     };
     let (recovered, raised_to) = recovered.map_err(|error| failed(dir, &error))?;
     let raised_to = raised_to.filter(|_| bump.revisions > 0);
-    output::print(done(&recovered, raised_to).as_bytes());
+    output::print(done(&recovered, raised_to, args.keep_members).as_bytes());
     Ok(())
 }
 
@@ -72,11 +74,37 @@ pub fn force(dir: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
+/// `--recover-from`: makes a new cluster with places for the other members. It always raises the revision, since
+/// reused revisions would make watchers miss changes.
+pub fn at_start(dir: &Path, cluster: u64) -> Result<(), Failure> {
+    let bump = Bump {
+        revisions: 1_000_000_000,
+        mark_compacted: true,
+    };
+    let recovered = recover_and_bump(dir, Recovery::of(cluster).keep_members(true), bump);
+    let (recovered, revision) =
+        recovered.map_err(|error| Failure::refused(format!("--recover-from: {error}")))?;
+    tracing::warn!(
+        former_cluster = format!("{cluster:x}"),
+        cluster = format!("{:x}", recovered.cluster),
+        last_entry = %recovered.before.last_log,
+        revision,
+        "recovered the cluster from this member: writes after its last log entry are lost, and the other \
+         members rejoin by themselves"
+    );
+    Ok(())
+}
+
 fn failed(dir: &Path, error: &RecoverError) -> Failure {
     Failure::refused(format!("recover: {}: {error}", dir.display()))
 }
 
-fn shown(dir: &Path, remains: &Remains, revision: i64) -> String {
+fn shown(dir: &Path, remains: &Remains, revision: i64, keeps_members: bool) -> String {
+    let others = if keeps_members {
+        "Keep the other members stopped until it runs."
+    } else {
+        "Never restart another member with its old data."
+    };
     let mut remains = remains.clone();
     let members = remains.membership.members.values_mut();
     let texts = members.flat_map(|member| member.addresses.iter_mut().chain([&mut member.name]));
@@ -90,7 +118,7 @@ fn shown(dir: &Path, remains: &Remains, revision: i64) -> String {
          Recovery creates a single-member cluster with a new cluster ID from this data.\n\
          Continue only if a majority of the members is permanently lost. If several\n\
          members survive, use the one whose last log entry has the highest term and,\n\
-         among those, the highest index. Never restart another member with its old data.\n",
+         among those, the highest index. {others}\n",
         output::readable(dir.as_os_str().as_encoded_bytes()),
         remains.applied.index,
     )
@@ -130,7 +158,14 @@ fn ask(cluster: u64) -> Result<u64, Failure> {
         .ok_or_else(|| Failure::refused("recover: not confirmed; nothing was changed"))
 }
 
-fn done(recovered: &Recovered, raised_to: Option<i64>) -> String {
+fn done(recovered: &Recovered, raised_to: Option<i64>, keeps_members: bool) -> String {
+    let others = if keeps_members {
+        "Start the other members with --auto-rejoin. They move their old data aside."
+    } else {
+        "Add the other members one at a time, each with an empty data directory:\n     \
+         quorate member add NAME --peer-urls URL\n     \
+         quorate serve --name NAME --initial-cluster-state existing ..."
+    };
     let revision = match raised_to {
         Some(revision) => format!("Its revision was raised to {revision}; earlier ones are compacted."),
         None => "Its revision was not raised: restart the clients that watch or cache keys.".to_owned(),
@@ -142,9 +177,7 @@ fn done(recovered: &Recovered, raised_to: Option<i64>) -> String {
          {revision}\n\n\
          Next steps:\n  \
          1. Start it with its usual flags: quorate serve --name {name} ...\n  \
-         2. Add the other members one at a time, each with an empty data directory:\n     \
-         quorate member add NAME --peer-urls URL\n     \
-         quorate serve --name NAME --initial-cluster-state existing ...\n",
+         2. {others}\n",
         recovered.id.0, recovered.cluster, recovered.first,
     )
 }

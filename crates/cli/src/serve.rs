@@ -2,16 +2,20 @@
 //! is in `quorate-server`.
 
 mod empty_start;
+mod rejoin;
 
 use std::fmt::Display;
 use std::io::{BufRead, Read};
 use std::net::TcpListener;
 use std::path::Path;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate::rejoin::{Admission, Rejoin};
 use quorate::tls::{Tls, TlsOptions, TlsTransport};
 use quorate::{Fatal, Handle, JoinError, Joined, Owner, StartError, TcpTransport, Transport, UnixSocket};
+use quorate_server::backup::NodeConfigSource;
 use quorate_server::{
     API_VERSION, Address, ConsulPort, KvMachine, Member, Port, ServeError, ServerConfig, ServerOptions,
     Serves, ZooKeeperPort, peer_address, peer_url,
@@ -25,6 +29,7 @@ use crate::demo::partition::Partition;
 use crate::flags::{self, Action, FlagErrors, Program, Values};
 use crate::settings::{self, Settings};
 use crate::{data_dir, logging, notify, output, recover};
+use rejoin::{RecoverFrom, with_probes};
 
 /// What `quorate version` and `--version` print.
 pub fn version() -> String {
@@ -207,8 +212,13 @@ fn has_membership(layout: Layout, values: &Values) -> Result<bool, DataDirError>
 
 fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), Failure> {
     let joins = values.get("initial-cluster-state") == "existing";
+    let recover_from = RecoverFrom::of(values)?;
     let layout = data_dir::resume(Path::new(values.get("data-dir")), joins)?;
-    let returns = has_membership(layout, values)?;
+    let is_repaired = |error: &StartError| values.rejoins() && matches!(error, StartError::Identity { .. });
+    let returns = match has_membership(layout, values) {
+        Err(DataDirError::Node(error)) if is_repaired(&error) => true,
+        returns => returns?,
+    };
     let mut settings = settings_of(values, returns)?;
     // Earlier releases cannot use a directory after its move to `member`, so a start that is bound to fail
     // must fail before that.
@@ -217,7 +227,10 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
         unavailable_addresses(&settings).next().map_or(Ok(()), Err)?;
     }
     let node_dir = data_dir::prepare(layout, values, &settings)?;
-    let owner = quorate::owner(&node_dir).map_err(DataDirError::Node)?;
+    let owner = match quorate::owner(&node_dir) {
+        Err(error) if is_repaired(&error) => None,
+        owner => owner.map_err(DataDirError::Node)?,
+    };
     if let Some(owner) = owner.as_ref().filter(|_| returns) {
         data_dir::reconcile(&node_dir, owner, values, &mut settings)?;
     }
@@ -228,15 +241,144 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
     settings.data_dir = node_dir;
     crate::block_on(async {
         let partition = Partition::of_this_process();
-        let transport = transport(&settings, &peer_tls, partition.as_ref())?;
-        if !returns && !settings.joins && values.is_true("refuse-empty-start") {
-            empty_start::check(&settings, values, transport.clone()).await?;
-        }
-        let joined = match owner {
-            // As in etcd, a member that was started before continues, whatever the flag says.
-            None if settings.joins => Some(join(&settings, transport.clone()).await?),
-            _ => None,
+        let process = Process {
+            transport: transport(&settings, &peer_tls, partition.as_ref())?,
+            values,
+            settings,
+            listeners,
+            peer_tls,
+            client_tls,
         };
+        let failed = |error: std::io::Error| Failure::refused(format!("cannot handle signals: {error}"));
+        let parent = values
+            .is_true("exit-with-parent")
+            .then(|| closed_stdin(partition));
+        let stop = shutdown_requested(Signals::new().map_err(failed)?, parent);
+        let first = Origin {
+            owner,
+            returns,
+            recover_from,
+        };
+        let ended = process.run(first, pin!(stop)).await;
+        if ended.is_ok() {
+            tracing::info!("shut down cleanly");
+        }
+        ended
+    })
+}
+
+/// What stays the same while a process starts its server, perhaps several times and under different IDs.
+struct Process<'a> {
+    values: &'a Values,
+    settings: Settings,
+    listeners: Vec<Arc<TcpListener>>,
+    peer_tls: Certificates,
+    client_tls: Certificates,
+    /// `None`: plain TCP.
+    transport: Option<Arc<dyn Transport>>,
+}
+
+/// What the process has found before its first start.
+struct Origin {
+    owner: Option<Owner>,
+    /// See [`has_membership`].
+    returns: bool,
+    recover_from: Option<RecoverFrom>,
+}
+
+/// How one start has ended.
+enum Ended {
+    /// On request.
+    Stopped,
+    /// The member may come back under another ID. Otherwise the process ends with this failure.
+    Rejoins(Option<Failure>),
+}
+
+impl Process<'_> {
+    async fn run(&self, origin: Origin, mut stop: Pin<&mut impl Future<Output = ()>>) -> Result<(), Failure> {
+        let (mut rejoin, mut joined) = tokio::select! {
+            admitted = self.first_admission(origin) => admitted?,
+            () = &mut stop => return Ok(()),
+        };
+        loop {
+            let Ended::Rejoins(failure) = self.serve(joined, &mut rejoin, stop.as_mut()).await? else {
+                return Ok(());
+            };
+            joined = tokio::select! {
+                admitted = self.admit(&mut rejoin, failure) => admitted?,
+                () = &mut stop => return Ok(()),
+            };
+        }
+    }
+
+    async fn first_admission(&self, origin: Origin) -> Result<(Rejoin, Option<Joined>), Failure> {
+        let (settings, mut rejoin) = (&self.settings, rejoin::policy(self.values));
+        if let Some(request) = &origin.recover_from {
+            let config = self.config(None);
+            let recovery = request.carry_out(origin.owner.as_ref(), &config, self.peers(false)?, rejoin);
+            rejoin = with_probes(&config, recovery).await??;
+        }
+        let joined = match origin.owner {
+            _ if rejoin.is_automatic() => self.admit(&mut rejoin, None).await?,
+            // As in etcd, a member that was started before continues, whatever the flag says.
+            None if settings.joins => Some(join(settings, self.transport.clone()).await?),
+            _ if origin.returns || settings.members.len() == 1 => None,
+            _ => self.admit(&mut rejoin, None).await?,
+        };
+        let bootstraps = !origin.returns && !settings.joins && joined.is_none();
+        if bootstraps && self.values.is_true("refuse-empty-start") {
+            empty_start::check(settings, self.values, self.transport.clone()).await?;
+        }
+        Ok((rejoin, joined))
+    }
+
+    /// Finds out whether the member starts as configured, or joins under another ID.
+    async fn admit(&self, rejoin: &mut Rejoin, earlier: Option<Failure>) -> Result<Option<Joined>, Failure> {
+        let (config, waits) = (self.config(None), rejoin.is_automatic());
+        let mut node = config.node_config();
+        node.join = self.settings.joins;
+        let admission = rejoin.admit(&node, self.peers(waits)?);
+        let admission = if waits {
+            with_probes(&config, admission).await?
+        } else {
+            admission.await
+        };
+        Ok(
+            match admission.map_err(|error| rejoin::failure(error, earlier, rejoin))? {
+                Admission::Joined(joined) => Some(announce_joining(joined)),
+                _ => None,
+            },
+        )
+    }
+
+    /// A transport for the time in which the node does not use its own.
+    fn peers(&self, listens: bool) -> Result<Arc<dyn Transport>, Failure> {
+        if let Some(transport) = &self.transport {
+            return Ok(transport.clone());
+        }
+        let addresses = if listens {
+            &self.settings.listen_peers.plain[..]
+        } else {
+            &[]
+        };
+        let transport = TcpTransport::new(bind(addresses)?.0, dead_after(&self.settings));
+        Ok(Arc::new(transport.map_err(cannot_listen)?))
+    }
+
+    fn config(&self, joined: Option<Joined>) -> ServerConfig {
+        let mut config = server_config(self.settings.clone(), joined);
+        config.listeners = self.listeners.clone();
+        (config.client_tls, config.peer_tls) = (self.client_tls.clone(), self.peer_tls.clone());
+        if self.transport.is_some() {
+            // The transport listens by itself.
+            config.listen_peers.clear();
+            config.transport = self.transport.clone();
+        }
+        config
+    }
+
+    fn options(&self) -> ServerOptions {
+        let (settings, values) = (&self.settings, self.values);
         let mut options = ServerOptions::default();
         options.memory_limit = settings.memory_limit;
         options.finalize_after = settings.finalize_after;
@@ -245,19 +387,60 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
         options.zookeeper = settings.zookeeper.clone();
         options.consul_ports = settings.consul_ports.clone();
         options.consul = settings.consul.clone();
-        let mut config = server_config(settings, joined);
-        config.listeners = listeners;
-        (config.client_tls, config.peer_tls) = (client_tls, peer_tls);
-        if transport.is_some() {
-            // The transport listens by itself.
-            config.listen_peers.clear();
-            config.transport = transport;
+        options
+    }
+
+    /// Starts the server, and runs it until it ends.
+    async fn serve(
+        &self,
+        joined: Option<Joined>,
+        rejoin: &mut Rejoin,
+        stop: Pin<&mut impl Future<Output = ()>>,
+    ) -> Result<Ended, Failure> {
+        let (config, peers) = (self.config(joined), self.peers(false)?);
+        data_dir::restrict_permissions(&config.data_dir);
+        let mut server = match quorate_server::start_with(config, self.options()).await {
+            Ok(server) => server,
+            Err(ServeError::Node(error)) => {
+                let failure = match error {
+                    StartError::Refused { .. } => Failure::must_not_restart(error.to_string()),
+                    _ => Failure::refused(error.to_string()),
+                };
+                return if rejoin.start_failed(&error) {
+                    Ok(Ended::Rejoins(Some(failure)))
+                } else {
+                    Err(failure)
+                };
+            }
+            Err(error) => return Err(Failure::refused(error.to_string())),
+        };
+        let (node, mut had_leader) = (server.node().clone(), false);
+        let patience = tokio::time::sleep(notify::READY_WITHOUT_MAJORITY);
+        let failure = |fatal: &Fatal| match fatal {
+            Fatal::Removed | Fatal::Refused(_) => Failure::must_not_restart(fatal.to_string()),
+            _ => Failure::refused(fatal.to_string()),
+        };
+        let ended = tokio::select! {
+            ended = server.ended() => Some(ended),
+            () = stop => None,
+            () = rejoin.watch(&node, peers, &mut had_leader) => {
+                server.shutdown().await.map_err(|fatal| failure(&fatal))?;
+                return Ok(Ended::Rejoins(None));
+            }
+            never = notify::when_ready(caught_up(&node), patience, notify::tell) => match never {},
+        };
+        if let Some(Err(fatal)) = &ended
+            && rejoin.ended(fatal, node.status(), had_leader)
+        {
+            return Ok(Ended::Rejoins(Some(failure(fatal))));
         }
-        let parent = values
-            .is_true("exit-with-parent")
-            .then(|| closed_stdin(partition));
-        serve(config, options, parent).await
-    })
+        notify::tell("STOPPING=1");
+        let ended = match ended {
+            Some(ended) => ended,
+            None => server.shutdown().await,
+        };
+        ended.map(|()| Ended::Stopped).map_err(|fatal| failure(&fatal))
+    }
 }
 
 /// Certificates, where there are any.
@@ -290,7 +473,7 @@ fn transport(
         return Ok(None);
     }
     let ((plain, sockets), (secure, secure_sockets)) = (bind(&listen.plain)?, bind(&listen.tls)?);
-    let dead_after = (settings.election * 3).max(Duration::from_secs(3));
+    let dead_after = dead_after(settings);
     let made = || -> std::io::Result<Arc<dyn Transport>> {
         Ok(match tls {
             Some(tls) => {
@@ -300,11 +483,19 @@ fn transport(
             None => Arc::new(TcpTransport::new(plain, dead_after)?.with_sockets(sockets)?),
         })
     };
-    let made = made().map_err(|error| Failure::refused(format!("cannot listen for peers: {error}")));
+    let made = made().map_err(cannot_listen);
     Ok(Some(match partition {
         Some(partition) => partition.apply_to(made?),
         None => made?,
     }))
+}
+
+fn dead_after(settings: &Settings) -> Duration {
+    (settings.election * 3).max(Duration::from_secs(3))
+}
+
+fn cannot_listen(error: std::io::Error) -> Failure {
+    Failure::refused(format!("cannot listen for peers: {error}"))
 }
 
 /// Ports and sockets in the file system that listen.
@@ -361,13 +552,17 @@ async fn join(settings: &Settings, transport: Option<Arc<dyn Transport>>) -> Res
         };
         Failure::refused(format!("cannot join the cluster: {error}{how}"))
     })?;
+    Ok(announce_joining(joined))
+}
+
+fn announce_joining(joined: Joined) -> Joined {
     tracing::info!(
         member = format!("{:x}", joined.id.get()),
         cluster = format!("{:x}", joined.cluster),
         members = joined.members.len(),
         "joining"
     );
-    Ok(joined)
+    joined
 }
 
 fn announce(settings: &Settings) {
@@ -395,41 +590,6 @@ fn announce(settings: &Settings) {
         consul = (!consul.is_empty()).then(|| consul.join(",")),
         "starting"
     );
-}
-
-async fn serve(
-    config: ServerConfig,
-    options: ServerOptions,
-    parent: Option<oneshot::Receiver<()>>,
-) -> Result<(), Failure> {
-    let failed = |error: std::io::Error| Failure::refused(format!("cannot handle signals: {error}"));
-    let signals = Signals::new().map_err(failed)?;
-    data_dir::restrict_permissions(&config.data_dir);
-    let mut server = match quorate_server::start_with(config, options).await {
-        Ok(server) => server,
-        Err(ServeError::Node(error @ StartError::Refused { .. })) => {
-            return Err(Failure::must_not_restart(error.to_string()));
-        }
-        Err(error) => return Err(Failure::refused(error.to_string())),
-    };
-    let node = server.node().clone();
-    let patience = tokio::time::sleep(notify::READY_WITHOUT_MAJORITY);
-    let ended = tokio::select! {
-        ended = server.ended() => Some(ended),
-        () = shutdown_requested(signals, parent) => None,
-        never = notify::when_ready(caught_up(&node), patience, notify::tell) => match never {},
-    };
-    notify::tell("STOPPING=1");
-    let ended = match ended {
-        Some(ended) => ended,
-        None => server.shutdown().await,
-    };
-    ended.map_err(|fatal| match fatal {
-        Fatal::Removed | Fatal::Refused(_) => Failure::must_not_restart(fatal.to_string()),
-        _ => Failure::refused(fatal.to_string()),
-    })?;
-    tracing::info!("shut down cleanly");
-    Ok(())
 }
 
 /// Completes when a linearizable read succeeds. There is then a leader, and this member has caught up with

@@ -20,6 +20,7 @@
 //! | timers and their randomness | `timers` |
 //! | bytes: frames, greetings, entries, other records | `codec`, [`wire`], [`handshake`], [`entry`], [`stored`] |
 //! | what the peers have shown of their data directories, and which are refused | [`known_peers`] |
+//! | new IDs for members that have lost their data | [`rejoin`] |
 //! | client sessions, for the state machines of both drivers | [`session`] |
 //! | comparing the members' states | [`divergence`] |
 //! | rebuilding a damaged state machine from a peer | [`repair`] |
@@ -48,6 +49,7 @@ mod node;
 mod outbox;
 mod proposals;
 mod reads;
+pub mod rejoin;
 pub mod repair;
 mod retention;
 mod seen;

@@ -55,11 +55,11 @@ pub(crate) struct Tuning {
 /// ```
 #[derive(Debug)]
 pub struct Builder {
-    config: Config,
-    resources: Resources,
+    pub(crate) config: Config,
+    pub(crate) resources: Resources,
     tuning: Tuning,
     #[cfg(feature = "tls")]
-    tls: Option<TlsOptions>,
+    pub(crate) tls: Option<TlsOptions>,
 }
 
 impl From<Config> for Builder {

@@ -83,6 +83,7 @@ mod opened;
 pub mod pending;
 mod prometheus;
 pub mod recover;
+pub mod rejoin;
 mod repair;
 mod start;
 #[cfg(test)]

@@ -201,7 +201,8 @@ pub(crate) fn open_log(
     if let Some(first) = identity.recovered() {
         let survey = log.survey().map_err(unusable(dir))?;
         if survey.last.index < first.index {
-            let (begins, records) = survey.begin_alone(identity.member());
+            let former = crate::recover::places::read(&**disk, dir, identity.cluster())?;
+            let (begins, records) = survey.begin(identity.member(), former);
             if begins != first {
                 return Err(StartError::Boot {
                     dir: dir.to_owned(),

@@ -6,7 +6,7 @@ mod launch;
 #[cfg(feature = "tls")]
 mod secure;
 mod site;
-mod watched_transport;
+pub(crate) mod watched_transport;
 
 use std::future::Future;
 use std::io;

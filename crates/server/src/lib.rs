@@ -19,6 +19,7 @@ mod open_files;
 pub mod server;
 mod sockets;
 mod tls;
+mod waiting;
 mod zookeeper;
 
 pub use config::{
@@ -35,4 +36,5 @@ pub use quorate_replica::{
 };
 pub use quorate_zookeeper::Options as ZooKeeperOptions;
 pub use server::{EndError, ServeError, Server, serve, start, start_with};
+pub use waiting::Waiting;
 pub use zookeeper::ZooKeeperPort;

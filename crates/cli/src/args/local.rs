@@ -94,6 +94,9 @@ pub struct RecoverArgs {
     /// Skip the prompt by giving the current cluster ID, in hexadecimal
     #[arg(long, value_name = "CLUSTER_ID", value_parser = cluster_id)]
     pub confirm: Option<u64>,
+    /// Keep places for the other members, so that they rejoin by themselves
+    #[arg(long)]
+    pub keep_members: bool,
     #[command(flatten)]
     #[allow(missing_docs)]
     pub bump: BumpArgs,

@@ -30,7 +30,13 @@ pub fn check_new(layout: Layout, values: &Values, settings: &Settings) -> Result
     let own = logs.chain(["/dev/stdout", "/dev/stderr"]);
     let own: Vec<_> = own.map(|path| real(Path::new(path.trim()))).collect();
     found.retain(|path| real(path).is_none() || !own.contains(&real(path)));
-    if found.is_empty() {
+    // The member has lost its identity, and perhaps more. It never bootstraps a cluster on such a directory.
+    let node_dir = layout.node_dir(dir, values.program)?;
+    let is_remnant = |path: &PathBuf| {
+        let name = path.strip_prefix(&node_dir).ok().and_then(Path::to_str);
+        path.is_file() && name.is_some_and(|name| matches!(name, "store" | "peers") || is_segment(name))
+    };
+    if found.is_empty() || (values.rejoins() && found.iter().any(is_remnant)) {
         return Ok(());
     }
     let as_etcd = values.program == Program::Etcd;

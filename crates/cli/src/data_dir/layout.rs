@@ -9,6 +9,8 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use quorate::rejoin::REPLACED;
+
 use super::DataDirError;
 use crate::flags::Program;
 
@@ -28,7 +30,7 @@ pub const IDENTITY: &str = "identity";
 /// The file that a running server has locked.
 pub const LOCK: &str = "LOCK";
 /// The files that a server may write into the node's directory, besides the segments of the log.
-const NODE_FILES: [&str; 27] = [
+const NODE_FILES: [&str; 34] = [
     LOCK,
     IDENTITY,
     "identity.new",
@@ -43,9 +45,16 @@ const NODE_FILES: [&str; 27] = [
     "peers",
     "peers.new",
     "quorate-recovering",
+    "recovered-from",
+    "recovered-from.new",
     "refused",
     "refused.new",
+    "repair-history",
+    "repair-history.new",
+    "repairs",
+    "repairs.new",
     "store",
+    "store.corrupt",
     "store.damaged",
     "store.fetched",
     "store.new",
@@ -61,6 +70,12 @@ const NODE_FILES: [&str; 27] = [
 /// Whether a file of this name is the node's, and not an operator's with a similar name.
 pub fn is_node_file(name: &str) -> bool {
     NODE_FILES.contains(&name) || is_segment(name)
+}
+
+/// Whether a file of this name belongs to the member's ID, and is moved aside when that is replaced. The records
+/// of events and repairs continue.
+pub fn is_member_state(name: &str) -> bool {
+    is_node_file(name) && !matches!(name, "events" | "repair-history")
 }
 
 /// Whether this is the name of a segment of the log.
@@ -117,7 +132,7 @@ impl Layout {
                 None => Ok(Layout::Flat),
                 Some(_) => Err(DataDirError::FlatAndMember { dir: dir.to_owned() }),
             }
-        } else if has_node(&nested)? {
+        } else if has_node(&nested)? || exists(&nested.join(REPLACED))? {
             alone(Layout::Nested, nested, &["snap", "wal", MEMBER, IDENTITY])
         } else if exists(&member.join("snap/db"))? {
             alone(Layout::Etcd, member.join("snap"), &[NODE, MEMBER, IDENTITY])

@@ -196,6 +196,9 @@ pub const TABLE: &[Flag] = &[
     as_etcd(Section::Cluster, "max-learners", Int, "1", "Maximum number of learners added with --learner."),
     as_etcd(Section::Cluster, "finalize-upgrade-after", Text, "24h", "How long all members must run a new version before the upgrade is finalized and can no longer be rolled back: a duration, or 'never' to wait for 'quorate upgrade finalize'."),
     as_etcd(Section::Cluster, "force-new-cluster", Bool, "false", "Turn this member into a single-member cluster after permanent loss of quorum. Writes missing from its log are lost. Remove the flag after one start. 'quorate recover' does the same but asks for confirmation."),
+    as_etcd(Section::Cluster, "auto-rejoin", Bool, "false", "If this member's data is lost, corrupt or outdated, replace its ID and catch up from the other members. A new cluster then forms only when all initial members are running."),
+    as_etcd(Section::Cluster, "auto-rejoin-limit", Uint, "3", "Maximum number of new IDs that --auto-rejoin gives this member in 24 hours."),
+    as_etcd(Section::Cluster, "recover-from", Text, "", "NAME/CLUSTER_ID: after permanent loss of quorum, create a new cluster from member NAME, which the other members then rejoin. Writes missing from its log are lost. Set it on all members. Implies --auto-rejoin; has no other effect once the cluster ID has changed."),
     as_etcd(Section::Raft, "heartbeat-interval", Uint, "100", "Interval between the leader's heartbeats, in milliseconds."),
     as_etcd(Section::Raft, "election-timeout", Uint, "1000", "Time without a leader before an election starts, in milliseconds. At least 5 heartbeat intervals and at most 50000."),
     as_etcd(Section::Raft, "election-priority", Word(&["low", "normal", "high"]), "normal", "Election priority: low, normal or high. Leadership moves to an up-to-date member with the highest priority. Priority never affects how members vote."),
@@ -394,6 +397,9 @@ mod tests {
                 "backup-to",
                 "backup-retention",
                 "refuse-empty-start",
+                "auto-rejoin",
+                "auto-rejoin-limit",
+                "recover-from",
             ]
             .contains(&flag.name)
                 || matches!(flag.section, Section::ZooKeeper | Section::Consul);

@@ -22,7 +22,7 @@ use crate::data_dir::refused;
 use crate::data_dir::watch::{Watch, WatchedDisk};
 use crate::error::{Fatal, StartError};
 use crate::group::driver::{Attachment, DirectoryGuard, Driver, Machine, Parts, Root};
-use crate::group::handle::{Ending, Shared};
+use crate::group::handle::{Ending, Handle, Shared};
 use crate::group::inbox::Done;
 use crate::host::disk_thread::{DiskThread, HostLog};
 use crate::host::flusher::Flusher;
@@ -204,6 +204,7 @@ impl Site {
             myself: Arc::new(opened.myself),
             links: links.clone(),
             known_peers: known_peers.clone(),
+            node: Box::new(Handle::new(shared.clone())),
             requests: shared.requests.clone(),
             metrics: shared.metrics.clone(),
             reports: founders.clone().watching(reports.clone()),
