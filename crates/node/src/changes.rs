@@ -129,7 +129,7 @@ impl Changes {
             .get_mut(&id)
             .expect("a change is known until it is answered");
         // A leader of an earlier release would not check this.
-        if let Some(member) = self.levels.locked_out_by(raft.config(), &pending.changes) {
+        if let Some(member) = self.levels.locked_out_by(raft, &pending.changes) {
             reached!("node.level.would_lock_out");
             let why = ChangeRefusal::NotCaughtUp(member);
             return self.finish(id, Err(ChangeError::NotDone(why)), out);
@@ -197,7 +197,7 @@ impl Changes {
             let end = ChangeEnd::Refused(ChangeRefused::NotLeader(raft.leader()));
             return out.send(from, PeerMessage::Reconfigured { request, end });
         }
-        if let Some(member) = self.levels.locked_out_by(raft.config(), &changes) {
+        if let Some(member) = self.levels.locked_out_by(raft, &changes) {
             reached!("node.level.leader_would_lock_out");
             let end = ChangeEnd::Refused(ChangeRefused::NotCaughtUp(member));
             return out.send(from, PeerMessage::Reconfigured { request, end });
@@ -345,7 +345,7 @@ impl Changes {
             return;
         }
         let is_level = |requester: &Requester| matches!(requester, Requester::Level);
-        if let Some(level) = self.levels.due(now, raft.config())
+        if let Some(level) = self.levels.due(now, raft)
             && !self.in_core.values().any(is_level)
         {
             reached!("node.level.raises");

@@ -135,6 +135,7 @@ impl Node {
         match event {
             Event::Wake => self.on_wake(),
             Event::Peer { from, message } => {
+                self.changes.levels.heard_from(from);
                 if self.full_disk.has_room() {
                     self.on_peer(from, message);
                     self.compare_disks();

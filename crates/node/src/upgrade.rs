@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::NodeId;
 use quorate_marks::reached;
-use quorate_raft::{Change, Membership};
+use quorate_raft::{Change, Membership, Raft, RoleKind};
 
 use crate::changes::MEMBERSHIP_LEVEL;
 use crate::config::NodeConfig;
@@ -47,6 +47,9 @@ pub(crate) struct Levels {
     /// The level of this node and, from their last handshakes, of the peers.
     known: BTreeMap<NodeId, u32>,
     connected: BTreeSet<NodeId>,
+    /// The peers that have sent nothing since their link broke. A level arrives on the peer's own connection, so
+    /// a link that is up again does not show that theirs is unchanged.
+    unconfirmed: BTreeSet<NodeId>,
     /// Since when all members have supported this node's level. A restart begins the period again.
     uniform_since: Option<Nanos>,
     /// `None`: only on request.
@@ -59,6 +62,7 @@ impl Levels {
             me: config.id,
             known: BTreeMap::from([(config.id, config.features)]),
             connected: BTreeSet::from([config.id]),
+            unconfirmed: BTreeSet::new(),
             uniform_since: None,
             finalize_after: Some(FINALIZE_AFTER),
         }
@@ -75,6 +79,7 @@ impl Levels {
     pub(crate) fn met(&mut self, now: Nanos, config: &Membership, peer: NodeId, level: u32) {
         if peer != self.me {
             self.known.insert(peer, level);
+            self.unconfirmed.remove(&peer);
         }
         self.review(now, config);
     }
@@ -84,6 +89,14 @@ impl Levels {
             self.connected.insert(peer);
         } else {
             self.connected.remove(&peer);
+            self.unconfirmed.insert(peer);
+        }
+    }
+
+    /// A message has arrived, and so has the handshake of its connection.
+    pub(crate) fn heard_from(&mut self, peer: NodeId) {
+        if !self.unconfirmed.is_empty() && self.connected.contains(&peer) {
+            self.unconfirmed.remove(&peer);
         }
     }
 
@@ -103,21 +116,24 @@ impl Levels {
     }
 
     /// A member that might not support `level`. One that is down counts, since it may be in the middle of a rollback.
-    fn obstacle(&self, config: &Membership, level: u32) -> Option<NodeId> {
-        let supports = |id: &NodeId| self.connected.contains(id) && self.of(*id) >= Some(level);
-        config.members().into_iter().find(|id| !supports(id))
+    fn obstacle(&self, raft: &Raft, level: u32) -> Option<NodeId> {
+        // Followers do not hear from each other.
+        let is_known = |id| raft.role() != RoleKind::Leader || !self.unconfirmed.contains(&id);
+        let supports = |id| self.connected.contains(&id) && is_known(id) && self.of(id) >= Some(level);
+        raft.config().members().into_iter().find(|id| !supports(*id))
     }
 
     /// A member that these changes might lock out.
-    pub(crate) fn locked_out_by(&self, config: &Membership, changes: &[Change]) -> Option<NodeId> {
+    pub(crate) fn locked_out_by(&self, raft: &Raft, changes: &[Change]) -> Option<NodeId> {
         changes.iter().find_map(|change| match change {
-            Change::RaiseLevel(level) if *level > config.level => self.obstacle(config, *level),
+            Change::RaiseLevel(level) if *level > raft.config().level => self.obstacle(raft, *level),
             _ => None,
         })
     }
 
     /// The level to which a leader should raise the cluster now.
-    pub(crate) fn due(&self, now: Nanos, config: &Membership) -> Option<u32> {
+    pub(crate) fn due(&self, now: Nanos, raft: &Raft) -> Option<u32> {
+        let config = raft.config();
         if self.own() <= config.level {
             return None;
         }
@@ -126,7 +142,7 @@ impl Levels {
             let level = common.min(self.own()).min(AUTOMATIC_LEVEL);
             return (level > config.level && level >= MEMBERSHIP_LEVEL).then_some(level);
         }
-        let is_due = self.finalizes_at()? <= now && self.obstacle(config, self.own()).is_none();
+        let is_due = self.finalizes_at()? <= now && self.obstacle(raft, self.own()).is_none();
         reached!("node.level.finalizes_by_itself", is_due);
         is_due.then_some(self.own())
     }

@@ -169,3 +169,14 @@ fn an_uncommitted_level_enables_nothing() {
     let node = rolling.cluster.node(leader);
     assert_eq!((node.raft().config().level, node.committed_level()), (NEW, OLD));
 }
+
+#[test]
+fn a_link_that_is_up_again_does_not_confirm_the_peers_release() {
+    let mut rolling = Rolling::upgraded(None);
+    let (leader, follower) = (rolling.cluster.elect(), rolling.cluster.follower());
+    rolling.cluster.break_link(follower);
+    rolling.cluster.link_up(leader, follower);
+    assert_eq!(rolling.finalize(leader), waits_for(follower));
+    rolling.cluster.pass(PERIOD / 60);
+    assert_eq!(rolling.finalize(leader), Ok(()));
+}
