@@ -4,13 +4,14 @@
 #   docker compose --file packaging/container/compose.yaml exec n1 quorate put greeting hello
 x-member: &member
   image: quorate
-  # Docker also restarts a member after exit code 5. If its data was deleted, it then starts without it.
   restart: unless-stopped
   environment:
     ETCD_INITIAL_CLUSTER: n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380
     ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
     ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
     ETCD_DATA_DIR: /var/lib/quorate
+    # A member whose data is lost or corrupt replaces itself.
+    ETCD_AUTO_REJOIN: "true"
     # With --backup-to, a member that has lost its volume does not bootstrap an empty cluster.
     ETCD_REFUSE_EMPTY_START: "true"
 

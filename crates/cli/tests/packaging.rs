@@ -280,7 +280,13 @@ async fn the_stateful_set_starts_a_cluster_that_passes_its_probes() {
     for at in 0..3 {
         let args = texts(&container["args"]).into_iter();
         let args = args.map(|arg| arg.replace("$(POD_NAME)", &format!("quorate-{at}")));
-        machines.start(at, &args.collect::<Vec<_>>(), &[]);
+        let args = args.map(|arg| arg.replace(".$(POD_NAMESPACE).svc", ""));
+        let variables = container["env"].as_array().expect("variables").iter();
+        let variables = variables.filter_map(|variable| {
+            let (name, value) = (variable["name"].as_str()?, variable["value"].as_str()?);
+            Some((name.to_owned(), value.to_owned()))
+        });
+        machines.start(at, &args.collect::<Vec<_>>(), &variables.collect::<Vec<_>>());
     }
     machines.serve().await;
     for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
@@ -351,7 +357,10 @@ fn every_package_refuses_an_empty_start() {
             "debian/quorate.service",
             "Environment=ETCD_REFUSE_EMPTY_START=true",
         ),
-        ("kubernetes.yaml", "- --refuse-empty-start"),
+        (
+            "kubernetes.yaml",
+            r#"- {name: ETCD_REFUSE_EMPTY_START, value: "true"}"#,
+        ),
     ] {
         assert!(
             packaging(file).lines().any(|line| line.trim() == setting),

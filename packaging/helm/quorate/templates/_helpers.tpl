@@ -1,0 +1,136 @@
+{{/* Names, addresses and pod fragments that several templates use. */}}
+
+{{- define "quorate.name" -}}
+{{- .Values.fullnameOverride | default (ternary .Release.Name (printf "%s-quorate" .Release.Name) (contains "quorate" .Release.Name)) -}}
+{{- end -}}
+
+{{/* `app` alone selects the members, as in the first manifest: a StatefulSet's selector cannot change. */}}
+{{- define "quorate.labels" -}}
+app: {{ include "quorate.name" . }}
+app.kubernetes.io/name: quorate
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end -}}
+
+{{- define "quorate.image" -}}
+{{ .Values.image.repository }}{{ with .Values.image.tag }}:{{ . }}{{ end }}
+{{- end -}}
+
+{{/* Not empty if the members' version predates --auto-rejoin and the commands of the Jobs. */}}
+{{- define "quorate.isOldImage" -}}
+{{- regexFind "^v?0\\.1\\.[0-2]\\b" .Values.image.tag -}}
+{{- end -}}
+
+{{- define "quorate.jobImage" -}}
+{{- if .Values.jobs.image -}}
+{{ .Values.jobs.image }}
+{{- else if include "quorate.isOldImage" . -}}
+{{ .Values.image.repository }}:{{ .Chart.AppVersion }}
+{{- else -}}
+{{ include "quorate.image" . }}
+{{- end -}}
+{{- end -}}
+
+{{/* The Secret with the certificate. Empty without TLS. */}}
+{{- define "quorate.tlsSecret" -}}
+{{- if .Values.tls.certManager.issuerRef -}}
+{{ include "quorate.name" . }}-tls
+{{- else -}}
+{{ .Values.tls.secretName }}
+{{- end -}}
+{{- end -}}
+
+{{- define "quorate.scheme" -}}
+http{{ if include "quorate.tlsSecret" . }}s{{ end }}
+{{- end -}}
+
+{{/* The members, as in --initial-cluster. */}}
+{{- define "quorate.members" -}}
+{{- $name := include "quorate.name" . -}}
+{{- range $i := until (int .Values.replicas) -}}
+{{ if $i }},{{ end }}{{ $name }}-{{ $i }}={{ include "quorate.scheme" $ }}://{{ $name }}-{{ $i }}.{{ $name }}-members:2380
+{{- end -}}
+{{- end -}}
+
+{{/* The flags that identify a member, for `serve` and `restore`. */}}
+{{- define "quorate.memberFlags" -}}
+{{- $name := include "quorate.name" . -}}
+- --name=$(POD_NAME)
+- --data-dir=/data/quorate
+- --initial-advertise-peer-urls={{ include "quorate.scheme" . }}://$(POD_NAME).{{ $name }}-members:2380
+- --initial-cluster={{ include "quorate.members" . }}
+- --initial-cluster-token={{ $name }}
+{{- end -}}
+
+{{/* The recovery target as text. Helm would print a large number from a values file with an exponent. */}}
+{{- define "quorate.restoreAt" -}}
+{{- if kindIs "string" .Values.restore.at }}{{ .Values.restore.at }}{{ else }}{{ int64 .Values.restore.at }}{{ end -}}
+{{- end -}}
+
+{{/* Identifies the restore that the values ask for. Empty if there is none. */}}
+{{- define "quorate.restore" -}}
+{{- if .Values.restore.from -}}
+{{ .Values.restore.from }} {{ include "quorate.restoreAt" . }} {{ .Values.restore.timeline }}
+{{- end -}}
+{{- end -}}
+
+{{/* Lets client commands in a container reach the members over TLS. */}}
+{{- define "quorate.clientTlsEnv" -}}
+- {name: ETCDCTL_CACERT, value: /tls/ca.crt}
+- {name: ETCDCTL_CERT, value: /tls/tls.crt}
+- {name: ETCDCTL_KEY, value: /tls/tls.key}
+{{- end -}}
+
+{{/* Settings of every pod. */}}
+{{- define "quorate.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ . }}
+  {{- end }}
+{{- end }}
+{{- range $key, $value := pick .Values "serviceAccountName" "priorityClassName" "nodeSelector" "tolerations" }}
+{{- if $value }}
+{{ toYaml (dict $key $value) }}
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{/* Settings of every container. */}}
+{{- define "quorate.container" -}}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- end -}}
+
+{{/* Resources, volumes and credentials of the containers that use a member's data. */}}
+{{- define "quorate.dataContainer" -}}
+{{ include "quorate.container" . }}
+resources:
+  {{- range $key, $value := .Values.resources }}
+  {{- if $value }}
+  {{- toYaml (dict $key $value) | nindent 2 }}
+  {{- end }}
+  {{- end }}
+{{- with .Values.backup.credentialsSecret }}
+envFrom:
+  - secretRef: {name: {{ . }}}
+{{- end }}
+volumeMounts:
+  - {name: data, mountPath: /data}
+  - {name: tmp, mountPath: /tmp}
+  {{- if .Values.backup.existingClaim }}
+  - {name: backup, mountPath: /backup}
+  {{- end }}
+{{- end -}}

@@ -1,0 +1,193 @@
+{{- $name := include "quorate.name" . }}
+{{- $scheme := include "quorate.scheme" . }}
+{{- $tls := include "quorate.tlsSecret" . }}
+{{- /* The kubelet and Prometheus have no client certificate, so with TLS they use a plain port. */}}
+{{- $probePort := ternary "metrics" "client" (ne $tls "") -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels:
+    {{- include "quorate.labels" . | nindent 4 }}
+spec:
+  serviceName: {{ $name }}-members
+  replicas: {{ .Values.replicas }}
+  # Start the pods in parallel: readiness needs a quorum.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {app: {{ $name }}}
+  template:
+    metadata:
+      labels:
+        {{- include "quorate.labels" . | nindent 8 }}
+      {{- with .Values.podAnnotations }}
+      annotations:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+    spec:
+      terminationGracePeriodSeconds: 60
+      {{- include "quorate.pod" . | nindent 6 }}
+      affinity:
+        podAntiAffinity:
+          {{- if eq .Values.spread.nodes "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app: {{ $name }}}
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {app: {{ $name }}}
+          {{- end }}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" (eq .Values.spread.zones "required") }}
+          labelSelector:
+            matchLabels: {app: {{ $name }}}
+      {{- if .Values.restore.from }}
+      initContainers:
+        - name: restore
+          image: {{ include "quorate.jobImage" . }}
+          args:
+            - quorate
+            - restore
+            - --only-if=/restore/requested
+            - {{ printf "--from=%s" .Values.restore.from | quote }}
+            {{- with include "quorate.restoreAt" . }}
+            - --at={{ . }}
+            {{- end }}
+            {{- with .Values.restore.timeline }}
+            - --backup={{ . }}
+            {{- end }}
+            {{- with .Values.restore.bumpRevision }}
+            - --bump-revision={{ int64 . }}
+            - --mark-compacted
+            {{- end }}
+            {{- include "quorate.memberFlags" . | nindent 12 }}
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          {{- include "quorate.dataContainer" . | nindent 10 }}
+            - {name: restore, mountPath: /restore}
+      {{- end }}
+      containers:
+        - name: quorate
+          image: {{ include "quorate.image" . }}
+          args:
+            - quorate
+            - serve
+            {{- include "quorate.memberFlags" . | nindent 12 }}
+            - --listen-peer-urls={{ $scheme }}://0.0.0.0:2380
+            - --listen-client-urls={{ $scheme }}://0.0.0.0:2379
+            - --advertise-client-urls={{ $scheme }}://$(POD_NAME).{{ $name }}-members.$(POD_NAMESPACE).svc:2379
+            {{- if .Values.restore.from }}
+            # A release that was meant to have the backup's data never bootstraps an empty cluster.
+            - --initial-cluster-state=existing
+            {{- end }}
+            {{- if $tls }}
+            - --listen-metrics-urls=http://0.0.0.0:2381
+            - --cert-file=/tls/tls.crt
+            - --key-file=/tls/tls.key
+            {{- if .Values.tls.clientCertAuth }}
+            - --trusted-ca-file=/tls/ca.crt
+            - --client-cert-auth
+            {{- end }}
+            - --peer-cert-file=/tls/tls.crt
+            - --peer-key-file=/tls/tls.key
+            - --peer-trusted-ca-file=/tls/ca.crt
+            {{- end }}
+          # An older image ignores variables that it does not know, but would reject such flags.
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef: {fieldPath: metadata.namespace}
+            - {name: ETCD_AUTO_REJOIN, value: "true"}
+            - {name: ETCD_REFUSE_EMPTY_START, value: "{{ .Values.backup.refuseEmptyStart }}"}
+            {{- with .Values.recoverFrom }}
+            - {name: ETCD_RECOVER_FROM, value: {{ quote . }}}
+            {{- end }}
+            {{- with .Values.backup.to }}
+            - {name: ETCD_BACKUP_TO, value: {{ quote . }}}
+            - {name: ETCD_BACKUP_RETENTION, value: {{ quote $.Values.backup.retention }}}
+            {{- end }}
+            {{- if .Values.zookeeper.enabled }}
+            - {name: ETCD_LISTEN_ZOOKEEPER_URLS, value: "{{ if $tls }}tls{{ else }}tcp{{ end }}://0.0.0.0:2181"}
+            {{- end }}
+            {{- if .Values.consul.enabled }}
+            - {name: ETCD_LISTEN_CONSUL_URLS, value: "{{ $scheme }}://0.0.0.0:8500"}
+            {{- end }}
+            {{- if $tls }}
+            # For `kubectl exec`.
+            - {name: ETCDCTL_ENDPOINTS, value: "https://$(POD_NAME).{{ $name }}-members:2379"}
+            {{- include "quorate.clientTlsEnv" . | nindent 12 }}
+            {{- end }}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          ports:
+            - {name: client, containerPort: 2379}
+            - {name: peer, containerPort: 2380}
+            {{- if $tls }}
+            - {name: metrics, containerPort: 2381}
+            {{- end }}
+            {{- if .Values.zookeeper.enabled }}
+            - {name: zookeeper, containerPort: 2181}
+            {{- end }}
+            {{- if .Values.consul.enabled }}
+            - {name: consul, containerPort: 8500}
+            {{- end }}
+          # A member without a quorum is not ready, but must keep running: the others need it.
+          startupProbe:
+            httpGet: {path: /livez, port: {{ $probePort }}}
+            periodSeconds: 5
+            failureThreshold: 720
+          livenessProbe:
+            httpGet: {path: /livez, port: {{ $probePort }}}
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: {{ $probePort }}}
+            periodSeconds: 5
+            timeoutSeconds: 10
+          {{- include "quorate.dataContainer" . | nindent 10 }}
+            {{- if $tls }}
+            - {name: tls, mountPath: /tls, readOnly: true}
+            {{- end }}
+      volumes:
+        # `quorate backup verify` restores a copy of the store here. The server does not use it.
+        - name: tmp
+          emptyDir: {}
+        {{- with $tls }}
+        - name: tls
+          secret: {secretName: {{ . }}, defaultMode: 288} # 0440
+        {{- end }}
+        {{- with .Values.backup.existingClaim }}
+        - name: backup
+          persistentVolumeClaim: {claimName: {{ . }}}
+        {{- end }}
+        {{- if .Values.restore.from }}
+        - name: restore
+          configMap: {name: {{ $name }}-restore, optional: true}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ .Values.storage.size }}}

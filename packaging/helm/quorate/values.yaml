@@ -1,0 +1,104 @@
+# The manual is docs/operations/kubernetes.md. values.schema.json rejects unknown keys and invalid values.
+
+# Number of members: 1, 3 or 5. Change it with `helm upgrade`, not with `kubectl scale`.
+replicas: 3
+
+# Name of the StatefulSet and the client Service. Default: the release name, plus "-quorate" unless it contains that.
+fullnameOverride: ""
+
+image:
+  repository: quorate
+  # Set a version in production, so that an upgrade or a rollback changes the pods.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets.
+  pullSecrets: []
+
+# Each member's volume. Kubernetes does not allow changing these after the installation.
+storage:
+  size: 10Gi
+  # Default: the cluster's default StorageClass.
+  className: ""
+
+resources:
+  requests: {cpu: 250m, memory: 256Mi}
+  # At least 256Mi. A member budgets three quarters of its limit for caches and requests.
+  limits: {memory: 1Gi}
+
+# Whether members must be on different nodes, and spread evenly over zones: required or preferred.
+spread:
+  nodes: preferred
+  zones: preferred
+
+# TLS for members and for clients of all protocols. Set either secretName or certManager.issuerRef.
+tls:
+  # A Secret with tls.crt, tls.key and ca.crt. The manual lists the names that the certificate needs.
+  secretName: ""
+  certManager:
+    # For example {name: my-ca, kind: ClusterIssuer}. The issuer must provide ca.crt.
+    issuerRef: {}
+  # Require a certificate of the same CA from each client. With authentication, its common name is the user.
+  clientCertAuth: true
+
+auth:
+  # A Secret with the key "password". If set, the user root is created and authentication is enabled.
+  rootPasswordSecret: ""
+
+backup:
+  # s3://BUCKET/PATH, or /backup (or a directory that exists in it). Continuous backups are off if this is empty.
+  to: ""
+  retention: 168h
+  # A Secret with the AWS_* variables for the object store. A restore uses it too.
+  credentialsSecret: ""
+  # A ReadWriteMany PersistentVolumeClaim to mount at /backup. A restore uses it too.
+  existingClaim: ""
+  # Refuse to bootstrap an empty cluster while the archive has this cluster's data.
+  refuseEmptyStart: true
+
+# Makes `helm install` restore a continuous backup. Nothing is restored later, so these values can stay.
+restore:
+  # The archive, as in backup.to.
+  from: ""
+  # A revision, or a time such as 2026-12-24T18:00:00Z. Required for more than one member.
+  at: ""
+  # A timeline from `quorate backup status`. Needed only if several contain the target.
+  timeline: ""
+  # Raise the revision by this much and compact the history, so that clients notice the restore. 0 does neither.
+  bumpRevision: 1000000000
+
+# After the loss of a majority: the survivor, as POD/CLUSTER_ID. It applies to that cluster ID only, so it can stay.
+recoverFrom: ""
+
+# Port 2181. Users and roles do not apply to ZooKeeper clients.
+zookeeper:
+  enabled: false
+
+# Port 8500.
+consul:
+  enabled: false
+
+monitoring:
+  # A PodMonitor for the Prometheus Operator.
+  podMonitor: false
+  # A PrometheusRule with Quorate's alerts. Needs podMonitor.
+  alerts: false
+  # A ConfigMap with the dashboard, labeled for Grafana's sidecar.
+  dashboard: false
+  # Labels by which Prometheus and Grafana select these objects.
+  labels: {}
+
+# The Jobs that change the membership and enable authentication. Without them, run `quorate member sync` yourself.
+jobs:
+  enabled: true
+  # Default: the members' image. If their tag is 0.1.2 or older, the same repository at this chart's appVersion.
+  image: ""
+
+# More server settings, for example [{name: ETCD_AUTO_COMPACTION_RETENTION, value: 1h}].
+extraEnv: []
+
+# As in a pod specification.
+serviceAccountName: ""
+priorityClassName: ""
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}
