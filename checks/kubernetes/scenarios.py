@@ -1,0 +1,255 @@
+"""What operators do with the chart. A client writes throughout, and `Release.verify` checks its writes after each step."""
+
+import json
+import re
+import socket
+import ssl
+import urllib.request
+from collections.abc import Callable
+from pathlib import Path
+
+from certificates import Authority
+from nodes import ZONES
+from release import Release, is_ready
+from support import CHART, REPOSITORY, Json, refused, require, run, wait_for
+from values import values
+
+OLD = "0.1.2"
+CURRENT = (CHART / "Chart.yaml").read_text().partition("appVersion: ")[2].split()[0]
+
+
+def old_tag(release: Release) -> str:
+    """The tag to upgrade from: that of the last release if its binary was given."""
+    return OLD if f"quorate:{OLD}" in release.nodes.images else ""
+
+
+def lose_volume(release: Release, pod: str, replicas: int = 3) -> None:
+    before = release.members()
+    release.delete_pods(pod, volumes=True)
+    release.verify(f"delete the volume of {pod}", replicas)
+    changed = [name for name, member in release.members().items() if before[name] != member]
+    require(changed == [pod], f"{pod} alone should have a new ID, but {changed} have")
+
+
+def scale(release: Release, *counts: int) -> None:
+    for replicas in counts:
+        release.upgrade(f"replicas={replicas}")
+        release.verify(f"scale to {replicas}", replicas)
+
+
+def failures(release: Release) -> None:
+    release.install("spread.nodes=required", "spread.zones=required")
+    release.verify("install", 3)
+    zones = sorted(ZONES[pod["spec"]["nodeName"]] for pod in release.pods().values())
+    require(zones == ["a", "b", "c"], f"the members are in the zones {zones}")
+    lose_volume(release, next(pod for pod in release.pods() if "leader" in release.client("status", pod=pod).split()))
+    release.delete_pods()
+    release.verify("delete all pods", 3)
+
+
+def scaling(release: Release) -> None:
+    release.install()
+    release.verify("install", 3)
+    scale(release, 5, 3, 5)
+    release.roll_back()
+    release.verify("roll back to 3 members", 3)
+
+
+def single(release: Release) -> None:
+    release.install("replicas=1")
+    release.verify("install", 1)
+    scale(release, 3, 1)
+    release.roll_back()
+    release.verify("roll back to 3 members", 3)
+
+
+def upgrade(release: Release) -> None:
+    old = old_tag(release)
+    release.install(f"image.tag={old}")
+    release.verify(f"install {old or 'this version'}", 3)
+    members = release.members()
+    if old:
+        refused(release.try_upgrade("replicas=5"), "upgrade the image first")
+    release.upgrade(f"image.tag={CURRENT}")
+    release.verify(f"upgrade to {CURRENT}", 3)
+    release.roll_back()
+    release.verify("roll back", 3)
+    images = {pod["spec"]["containers"][0]["image"] for pod in release.pods().values()}
+    require(images == {f"quorate:{old}".rstrip(":")}, f"the pods run {images}")
+    require(release.members() == members, "a member was replaced")
+
+    release.upgrade("image.tag=missing", options=("--no-hooks",))
+    wait_for("a pod with the missing image", lambda: "waits for the image" in release.log("quorate-2"))
+    release.roll_back()
+    release.verify("roll back an upgrade to an image that does not exist", 3)
+
+
+def manifest(release: Release) -> None:
+    """An installation of the last release's manifest takes the current one, and then the chart."""
+    image = f"image: quorate:{old_tag(release)}".rstrip(":")
+    released = Path(__file__).with_name(f"kubernetes-{OLD}.yaml").read_text()
+    release.kubectl("apply", "--filename=-", stdin=released.replace("image: quorate", image))
+    release.verify(f"apply the manifest of {OLD}", 3)
+    release.kubectl("apply", "--filename", REPOSITORY / "packaging/kubernetes.yaml")
+    wait_for("the update", lambda: release.nodes.sets.all(release.namespace)[0]["metadata"]["generation"] == 2)
+    release.verify("apply the current manifest", 3)
+    lose_volume(release, "quorate-1")
+    release.helm("install", "quorate", CHART, "--take-ownership", "--wait")
+    release.verify("adopt it with Helm", 3)
+
+
+def define(release: Release, group: str, kind: str) -> None:
+    """Lets the API server store an operator's objects. The operator does not run, and nothing checks their schema."""
+    plural = f"{kind.lower()}s"
+    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    versions = [{"name": "v1", "served": True, "storage": True, "schema": schema}]
+    spec = {"group": group, "scope": "Namespaced", "names": {"kind": kind, "plural": plural}, "versions": versions}
+    definition = {"metadata": {"name": f"{plural}.{group}"}, "spec": spec}
+    release.api.call("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition, tolerate=(409,))
+    wait_for(plural, lambda: release.api.call("GET", f"/apis/{group}/v1/{plural}"))
+
+
+def issue(release: Release, certificate: Json) -> ssl.SSLContext:
+    """Creates the Secret that cert-manager would for this specification, and a certificate for the clients."""
+    ca = Authority(str(release.directory))
+    cert, key = str(release.directory / "tls.crt"), str(release.directory / "tls.key")
+    purposes = {"server auth": "serverAuth", "client auth": "clientAuth"}
+    extensions = [
+        "basicConstraints=CA:FALSE",
+        "extendedKeyUsage=" + ",".join(purposes[usage] for usage in certificate["usages"] if usage in purposes),
+        "subjectAltName=" + ",".join(f"DNS:{name}" for name in certificate["dnsNames"]),
+    ]
+    added = [word for extension in extensions for word in ("-addext", extension)]
+    ca.openssl(certificate["commonName"], key, cert, "-CA", ca.cert, "-CAkey", ca.key, *added)
+    release.kubectl("create", "secret", "generic", certificate["secretName"], *(f"--from-file={file}" for file in (cert, key, ca.cert)))
+    cert, key = ca.issue("client")
+    release.credentials = [f"--cacert={ca.cert}", f"--cert={cert}", f"--key={key}"]
+    context = ssl.create_default_context(cafile=ca.cert)
+    context.load_cert_chain(cert, key)
+    return context
+
+
+def require_authentication(release: Release) -> tuple[str, ...]:
+    """Creates root's password, and returns the values that use it."""
+    release.kubectl("create", "secret", "generic", "root", "--from-literal=password=s3cret:$(x)")
+    release.credentials += ["--user=root", "--password=s3cret:$(x)"]
+    # The default cost makes each login of a development build slow.
+    return "auth.rootPasswordSecret=root", "extraEnv[0].name=ETCD_BCRYPT_COST", "extraEnv[0].value=04"
+
+
+def secure(release: Release) -> None:
+    """TLS from cert-manager, authentication, the other protocols and monitoring."""
+    define(release, "cert-manager.io", "Certificate")
+    define(release, "monitoring.coreos.com", "PodMonitor")
+    define(release, "monitoring.coreos.com", "PrometheusRule")
+    tls = "tls.certManager.issuerRef.name=ca"
+    rendered = release.helm("template", "quorate", CHART, f"--set={tls}", "--show-only=templates/certificate.yaml")
+    context = issue(release, json.loads(release.kubectl("create", "--dry-run=server", "-o=json", "-f=-", stdin=rendered))["spec"])
+    certificates = list(release.credentials)
+    features = ("zookeeper.enabled", "consul.enabled", "monitoring.podMonitor", "monitoring.alerts", "monitoring.dashboard")
+    release.install(tls, *require_authentication(release), *(f"{name}=true" for name in features), options=())
+    for pod in release.pods():
+        wait_for(f"{pod} to require a user", lambda: "permission denied" in release.try_client("get", "a", pod=pod, credentials=certificates).stderr)
+    release.verify("install with TLS and authentication", 3)
+    require(release.try_client("get", "a", credentials=[certificates[0], *release.credentials[3:]]).returncode == 3, "no certificate is needed")
+
+    ports = {port["name"]: port["port"] for port in release.api.call("GET", f"{release.path}/services/quorate")["spec"]["ports"]}
+    with context.wrap_socket(socket.create_connection((release.service, ports["zookeeper"]), 60), server_hostname=release.service) as zookeeper:
+        zookeeper.sendall(b"ruok")
+        require(zookeeper.recv(4) == b"imok", "the ZooKeeper port does not answer")
+    with urllib.request.urlopen(f"https://{release.service}:{ports['consul']}/v1/status/leader", timeout=60, context=context) as consul:
+        require(json.load(consul), "the Consul port names no leader")
+    release.passed("the ZooKeeper and Consul ports answer")
+    monitoring(release)
+    lose_volume(release, "quorate-0")
+    scale(release, 1)
+
+
+def monitoring(release: Release) -> None:
+    operator = f"/apis/monitoring.coreos.com/v1/namespaces/{release.namespace}"
+    (endpoint,) = release.api.call("GET", f"{operator}/podmonitors/quorate")["spec"]["podMetricsEndpoints"]
+    pod = release.pods()["quorate-0"]
+    (port,) = (port["containerPort"] for port in pod["spec"]["containers"][0]["ports"] if port["name"] == endpoint["port"])
+    with urllib.request.urlopen(f"http://{pod['status']['podIP']}:{port}/metrics", timeout=60) as metrics:
+        require(b"etcd_server_has_leader" in metrics.read(), "the PodMonitor's port has no metrics")
+    (group,) = release.api.call("GET", f"{operator}/prometheusrules/quorate")["spec"]["groups"]
+    sources = REPOSITORY / "packaging/monitoring"
+    require(len(group["rules"]) == (sources / "alerts.yml").read_text().count("- alert:"), "alerts are missing")
+    for rule in group["rules"]:
+        jobs = set(re.findall(r'job=~?"(.*?)"', rule["expr"]))
+        require(jobs == {endpoint["relabelings"][0]["replacement"]}, f"{rule['alert']} selects the jobs {jobs}")
+    dashboard = release.api.call("GET", f"{release.path}/configmaps/quorate-dashboard")["data"]["quorate.json"]
+    require(json.loads(dashboard) == json.loads((sources / "dashboard.json").read_text()), "the dashboard differs")
+    release.passed("the monitoring objects match the members")
+
+
+def securing(release: Release) -> None:
+    """Enables TLS from a Secret, and then authentication, on a running cluster."""
+    release.install()
+    release.verify("install", 3)
+    names = ["*.quorate-members", f"*.quorate-members.{release.namespace}.svc", release.service]
+    issue(release, {"secretName": "certificate", "commonName": "members", "usages": ["server auth", "client auth"], "dnsNames": names})
+    release.upgrade("tls.secretName=certificate", options=())
+    release.delete_pods()
+    release.verify("enable TLS", 3)
+    certificates = list(release.credentials)
+    release.upgrade(*require_authentication(release))
+    release.verify("enable authentication", 3)
+    refused(release.try_client("get", "a", credentials=certificates), "permission denied")
+
+
+def backup(release: Release) -> None:
+    claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
+    created = release.api.call("POST", f"{release.path}/persistentvolumeclaims", {"metadata": {"name": "archive"}, "spec": claim})
+    archive = release.nodes.directory / "volumes" / f"volume-{created['metadata']['uid']}"
+    backups = ("backup.existingClaim=archive", "backup.to=/backup")
+    release.install(*backups)
+    release.verify("install with backups", 3)
+    lose_volume(release, "quorate-2")
+    release.stop_writing()
+    target = int(json.loads(release.client("put", "target", "reached", "-o", "json"))["header"]["revision"])
+    deleted = json.loads(release.client("del", "--prefix", "/written/", "-o", "json"))["header"]["revision"]
+    wait_for("the archive", lambda: run(release.nodes.images["quorate"], "backup", "verify", "--from", archive, "--at", deleted))
+
+    restore = (*backups, "restore.from=/backup", f"restore.at={target}")
+    refused(release.try_upgrade(*restore), "only `helm install` restores")
+    release.helm("uninstall", "quorate", "--cascade=foreground", "--wait")
+    refused(release.try_helm("install", "quorate", CHART, *(f"--set={value}" for value in restore)), "a restore needs new volumes")
+    release.kubectl("delete", "pvc", "--selector=app=quorate")
+    release.install(*restore)
+    release.verify("restore to before a deletion", 3)
+    revision = int(json.loads(release.client("get", "target", "-o", "json"))["header"]["revision"])
+    require(revision > 1_000_000_000, f"the revision is {revision}")
+
+    # The values stay in the release. No pod may go back to the backup.
+    lose_volume(release, "quorate-0")
+    release.upgrade("replicas=5")
+    release.verify("scale to 5", 5)
+    restores = {pod: release.log(pod).count("now has revision") for pod in release.pods()}
+    require(all(count <= (pod < "quorate-3") for pod, count in restores.items()), f"the pods restored {restores} times")
+
+
+def majority(release: Release) -> None:
+    release.install()
+    release.verify("install", 3)
+    # A recovery keeps only what the survivor has.
+    release.stop_writing()
+    release.client("get", "--prefix", "/written/", pod="quorate-1")
+    release.delete_pods("quorate-0", "quorate-2", volumes=True)
+    wait_for("the survivor to be unready", lambda: not is_ready(release.pods()["quorate-1"]))
+    advice = wait_for("the survivor's advice", lambda: re.search(r"quorate-1/[0-9a-f]+", release.log("quorate-1")))
+    require(not any(map(is_ready, release.pods().values())), "the empty members have formed a cluster")
+
+    release.upgrade(f"recoverFrom={advice[0]}", options=())
+    release.delete_pods()
+    release.verify("recover from the loss of two volumes", 3)
+    members = release.members()
+    release.delete_pods()
+    release.verify("delete all pods with recoverFrom still set", 3)
+    require(release.members() == members, "the recovery ran again")
+    lose_volume(release, "quorate-1")
+
+
+SCENARIOS: dict[str, Callable[[Release], None]] = {
+    scenario.__name__: scenario for scenario in (scaling, failures, upgrade, values, secure, single, backup, majority, manifest, securing)
+}

@@ -1,0 +1,63 @@
+"""Checks of the chart that start no pod."""
+
+import json
+
+from release import Release
+from support import CHART, REPOSITORY, attempt, refused, require, run
+
+MISTAKES = {
+    "replicas=2": "replicas",
+    "replica=5": "replica",
+    "tls.enabled=true": "enabled",
+    "spread.zones=yes": "zones",
+    "storage.size=10": "size",
+    "resources.limits.memory=512m": "memory",
+    "resources.limits.memory=0.2Gi": "at least 256Mi",
+    "tls.secretName=a,tls.certManager.issuerRef.name=b": "not both",
+    "tls.certManager.issuerRef.kind=Issuer": "name",
+    "backup.to=/tmp/backup": "backup",
+    "backup.to=/backup": "needs backup.existingClaim",
+    "backup.retention=7d": "retention",
+    "restore.from=s3://bucket/a": "restore.at is required",
+    "restore.from=s3://bucket/a,restore.at=yesterday": "restore",
+    "restore.at=17": "need restore.from",
+    "recoverFrom=quorate-0": "recoverFrom",
+    "recoverFrom=other-0/8f3a": "a pod of this release",
+    "auth.rootPasswordSecret=root,jobs.enabled=false": "need jobs.enabled",
+    "monitoring.alerts=true": "needs monitoring.podMonitor",
+    "extraEnv[0].name=ETCD_FORCE_NEW_CLUSTER": "which the chart controls",
+    f"fullnameOverride={'a' * 46}": "longer than",
+}
+
+# Values that no scenario runs with.
+OTHERS = {
+    "replicas": 5,
+    "fullnameOverride": "a" * 45,
+    "image": {"repository": "registry.example/quorate", "tag": "1.0", "pullSecrets": ["registry"]},
+    "storage": {"size": "1Gi", "className": "fast"},
+    "resources": {"limits": {"memory": "256Mi", "cpu": 2}},
+    "tls": {"secretName": "certificate", "clientCertAuth": False},
+    "backup": {"to": "s3://bucket/a", "credentialsSecret": "store", "refuseEmptyStart": False},
+    "restore": {"from": "s3://bucket/a", "at": 2000000017, "timeline": "19645c079e331021"},
+    "serviceAccountName": "backups",
+    "priorityClassName": "high",
+    "nodeSelector": {"disk": "ssd"},
+    "tolerations": [{"key": "dedicated", "operator": "Exists"}],
+    "podAnnotations": {"a": "b"},
+}
+
+
+def values(release: Release) -> None:
+    run(REPOSITORY / "packaging/helm/manifest", "--check")
+    run("helm", "lint", "--strict", CHART)
+    release.passed("the chart passes Helm's lints, and the manifest is up to date")
+
+    for mistake, reason in MISTAKES.items():
+        refused(attempt("helm", "template", "quorate", CHART, f"--set={mistake}"), reason)
+    release.passed(f"{len(MISTAKES)} mistakes are rejected")
+
+    rendered = run("helm", "template", "other", CHART, "--values=-", stdin=json.dumps(OTHERS))
+    created = release.kubectl("create", "--dry-run=server", "--warnings-as-errors", "--filename=-", "--output=json", stdin=rendered)
+    for part in ('"--at=2000000017"', '"--bump-revision=1000000000"', '"memory": "256Mi"', '"secretRef"', '"fast"', '"ssd"', '"dedicated"'):
+        require(part in created, f"{part} is missing from {created}")
+    release.passed("the API server accepts the other values")
