@@ -263,20 +263,6 @@ impl World {
         Ok(true)
     }
 
-    /// Whether a node may refuse its log although the disk kept its promises. This happens after a crash
-    /// during a write: one sector is missing that had a single one bit, which looks like a flipped bit
-    /// (docs/internals/wal.md, "Undetectable failures"). The member is replaced.
-    pub(crate) fn may_be_torn(&self, id: NodeId, why: &str) -> bool {
-        let ambiguous = [
-            "a sector's only set bit was cleared",
-            "the footer's last set bit was cleared",
-        ];
-        let host = &self.hosts[&id];
-        let down = host.process.is_none() && !host.impostor;
-        down && self.checker.was_appending(host.member)
-            && ambiguous.iter().any(|ambiguous| why.contains(ambiguous))
-    }
-
     /// The end of a log is lost, and the log does not show it. The node stays out, whether or not its peers
     /// know of the loss.
     fn keep_out(&mut self, id: NodeId, process: &mut Process) -> Result<(), Failure> {

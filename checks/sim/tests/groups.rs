@@ -1,7 +1,7 @@
 //! Hosts with many groups under simulation: see `quorate_sim::groups`.
 
 use quorate_sim::failure::Failure;
-use quorate_sim::groups::{ENDED_EARLY, MARKS, Params, campaign, replay, run};
+use quorate_sim::groups::{MARKS, Params, campaign, replay, run};
 use quorate_testkit::campaign::{is_full, short_or_full};
 
 /// What a campaign must exercise, with the lowest acceptable average per seed.
@@ -43,7 +43,6 @@ fn groups_are_safe_under_faults_and_come_to_rest_after_them() {
     let failures: Vec<String> = tally.failed.iter().map(describe).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     let count = |what| tally.counts.get(what).copied().unwrap_or(0);
-    assert!(count(ENDED_EARLY) <= 2, "too many {ENDED_EARLY}");
     for (what, least) in COMMON {
         assert!(count(what) >= least * seeds, "only {} {what}", count(what));
     }

@@ -1,9 +1,9 @@
-//! Opens the log on a member's disk, and cuts that disk's power.
+//! Opens the log on a member's disk.
 
 use quorate_base::NodeId;
 use quorate_wal::{OpenError, Options, Record, Wal};
 
-use crate::parts::disk::{CrashReport, SimDisk};
+use crate::parts::disk::SimDisk;
 
 /// Small segments are cheap to allocate and to scan at a restart.
 const SEGMENT_BYTES: u32 = 16 << 10;
@@ -14,26 +14,6 @@ pub(crate) fn open_log(id: NodeId, disk: &SimDisk, visit: &mut dyn FnMut(Record)
         ..Options::new(id.0)
     };
     Wal::open(disk.mount(), options, visit)
-}
-
-fn is_refused(id: NodeId, disk: &SimDisk) -> bool {
-    matches!(
-        open_log(id, &disk.durable_copy(), &mut drop),
-        Err(OpenError::Damaged(_))
-    )
-}
-
-/// Keeps a random part of the unsynced writes.
-///
-/// The log refuses a torn write that lacks a single bit, because corruption looks the same. That would be no
-/// fault of the state machine, so such a power failure loses all unsynced writes instead.
-pub(crate) fn cut_power(id: NodeId, disk: &mut SimDisk) -> CrashReport {
-    let synced = disk.durable_copy();
-    let report = disk.crash();
-    if report.is_torn() && is_refused(id, disk) {
-        *disk = synced;
-    }
-    report
 }
 
 #[cfg(test)]
@@ -60,14 +40,10 @@ mod tests {
 
     #[test]
     fn a_power_failure_never_leaves_a_log_that_is_refused() {
-        let mut avoided = 0;
         for seed in 0..200 {
-            let (plain, mut disk) = (writing(seed), writing(seed));
-            plain.crash();
-            avoided += u32::from(is_refused(ID, &plain));
-            cut_power(ID, &mut disk);
+            let disk = writing(seed);
+            disk.crash();
             open_log(ID, &disk, &mut drop).unwrap();
         }
-        assert!(avoided > 0);
     }
 }

@@ -21,7 +21,6 @@ use crate::parts::{MS, Nanos};
 use crate::process::{Process, Task};
 use crate::report::Report;
 use crate::setup::{Open, TestCluster};
-use crate::storage::cut_power;
 
 /// A request fails after this time.
 const REQUEST_TIMEOUT: Nanos = 10_000 * MS;
@@ -195,7 +194,7 @@ impl<S: StateMachine> World<S> {
         let Some(member) = self.members.get_mut(&id) else {
             return;
         };
-        let (cx, report) = (&mut self.cx, cut_power(id, &mut member.disk));
+        let (cx, report) = (&mut self.cx, member.disk.crash());
         cx.report.crashes += 1;
         cx.report.lossy_crashes += u64::from(report.lost + report.lost_names > 0);
         if let Some(process) = member.process.take() {

@@ -3,8 +3,11 @@
 
 /// The unit that the disk writes as a whole. Frames begin and end at multiples of it.
 pub(crate) const SECTOR: usize = 512;
-/// The format version this program reads and writes.
+/// The version of segments that this program reads and writes.
 pub(crate) const VERSION: u32 = 1;
+/// The version of the frames that it writes. Version 1 has zeros in place of this number and the parity, and
+/// releases that write it ignore both.
+const FRAME_VERSION: u8 = 2;
 /// Bytes of a frame's header.
 pub(crate) const FRAME_HEADER: usize = 40;
 /// Number of sector checksums in one footer sector.
@@ -34,6 +37,24 @@ fn put(bytes: &mut [u8], at: usize, value: &[u8]) {
 /// Whether all bytes are zero.
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     bytes.chunks(SECTOR).all(|chunk| chunk == &ZEROS[..chunk.len()])
+}
+
+/// The number of 1 bits in `bytes`, or any number above 1 if there are several.
+pub(crate) fn few_ones(bytes: &[u8]) -> u32 {
+    match bytes.first() {
+        Some(0) if is_zero(bytes) => return 0,
+        Some(&first) if first & first.wrapping_sub(1) != 0 => return 2,
+        _ => {}
+    }
+    let (words, rest) = bytes.as_chunks();
+    let mut ones = 0;
+    for word in words.iter().filter(|word| **word != [0; 8]) {
+        ones += u64::from_ne_bytes(*word).count_ones();
+        if ones > 1 {
+            return ones;
+        }
+    }
+    ones + rest.iter().map(|byte| byte.count_ones()).sum::<u32>()
 }
 
 /// The segment that checksummed bytes belong to. Every checksum starts from the log's identity, the segment's
@@ -153,12 +174,13 @@ impl Shape {
     }
 }
 
-/// The header of a frame at `start`.
+/// The header of a frame at `start`. `parity` says whether an odd number of its data sectors have a single 1 bit.
 pub(crate) fn encode_frame_header(
     segment_id: SegmentId,
     start: u32,
     shape: &Shape,
     records: u32,
+    parity: bool,
 ) -> [u8; FRAME_HEADER] {
     let mut header = [0; FRAME_HEADER];
     put(&mut header, 0, &FRAME_MAGIC);
@@ -167,6 +189,7 @@ pub(crate) fn encode_frame_header(
     put(&mut header, 20, &records.to_le_bytes());
     put(&mut header, 24, &shape.synced.segment.to_le_bytes());
     put(&mut header, 32, &shape.synced.offset.to_le_bytes());
+    put(&mut header, 36, &[FRAME_VERSION, parity.into()]);
     let crc = segment_id.checksum(start, &header[8..]);
     put(&mut header, 4, &crc.to_le_bytes());
     header
@@ -188,6 +211,11 @@ pub(crate) fn decode_frame_header(segment_id: SegmentId, start: u32, sector: &[u
         },
     };
     (shape.payload as usize >= FRAME_HEADER).then(|| (shape, get_u32(header, 20)))
+}
+
+/// The parity in a valid frame header. Version 1 has none.
+pub(crate) fn frame_parity(header: &[u8]) -> Option<bool> {
+    (header[36] == FRAME_VERSION).then_some(header[37] == 1)
 }
 
 /// Whether `sector` holds only the beginning of a frame header, because the write was cut short.

@@ -112,7 +112,8 @@ impl<'a> FrameWriter<'a> {
             payload: self.payload,
             synced,
         };
-        let header = format::encode_frame_header(self.segment_id, self.start, &shape, self.records);
+        let parity = shape.data_sectors() > 1 && self.parity();
+        let header = format::encode_frame_header(self.segment_id, self.start, &shape, self.records, parity);
         self.scratch[..FRAME_HEADER].copy_from_slice(&header);
         let padding = shape.data_sectors() * SECTOR - shape.payload as usize;
         self.pieces.push(Piece::Borrowed(&ZEROS[..padding]));
@@ -142,6 +143,28 @@ impl<'a> FrameWriter<'a> {
             Some(Piece::Copied(range)) => range.end = self.scratch.len(),
             _ => self.pieces.push(Piece::Copied(at..self.scratch.len())),
         }
+    }
+
+    /// Whether an odd number of data sectors have a single 1 bit. Recovery needs this to restore such a sector.
+    fn parity(&self) -> bool {
+        // The header, which is not filled in yet, gives the first sector several bits.
+        let (mut parity, mut ones, mut filled) = (false, 2, 0);
+        for piece in &self.pieces {
+            let mut rest = resolve(piece, &self.scratch);
+            while !rest.is_empty() {
+                let (now, later) = rest.split_at(rest.len().min(SECTOR - filled));
+                if ones < 2 {
+                    ones += format::few_ones(now);
+                }
+                filled += now.len();
+                rest = later;
+                if filled == SECTOR {
+                    parity ^= ones == 1;
+                    (ones, filled) = (0, 0);
+                }
+            }
+        }
+        parity ^ (ones == 1)
     }
 
     /// The checksums of the data sectors. A sector can span several pieces.

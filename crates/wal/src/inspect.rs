@@ -129,7 +129,7 @@ fn show_segment(
     segment: &Segment,
     visit: &mut dyn FnMut(Located, Option<SharedRecord>),
 ) -> Result<(), DiskError> {
-    let image = segment.image()?;
+    let mut image = segment.image()?;
     let segment_id = segment.id;
     let file = segment.name();
     let mut show = |offset: u32, item: Item, shared: Option<SharedRecord>| {
@@ -172,7 +172,15 @@ fn show_segment(
                 };
                 at = next;
             }
-            Found::Frame { shape, records, end } => {
+            Found::Frame {
+                shape,
+                records,
+                end,
+                lacks,
+            } => {
+                if let Some(bit) = lacks {
+                    bit.restore(&mut image);
+                }
                 let item = Item::Frame {
                     sequence: shape.sequence,
                     length: u64::from(end - at),

@@ -10,7 +10,7 @@ use quorate_marks::reached;
 
 use crate::entries::{Entries, Extent, INDEX_OUT_OF_RANGE};
 use crate::error::{Damage, DiskError, OpenError};
-use crate::format::{Position, SECTOR, Shape, ZEROS};
+use crate::format::{Position, SECTOR, Sector, Shape, ZEROS};
 use crate::record::{Record, Stored};
 use crate::recover_groups::GroupReplay;
 use crate::scan::{self, Found};
@@ -33,6 +33,8 @@ pub(crate) struct Replay {
     last_frame: Option<Position>,
     /// Where the remains of a torn frame begin.
     pub torn: Option<Position>,
+    /// Sectors that the disk lacks, but whose content is certain.
+    pub restored: Vec<(Position, Sector)>,
 }
 
 /// Opens all segments of a log, oldest first. None between two others may be missing.
@@ -73,6 +75,7 @@ impl Replay {
             },
             last_frame: None,
             torn: None,
+            restored: Vec::new(),
         };
         for segment in segments {
             replay.segment(segment)?;
@@ -98,7 +101,7 @@ impl Replay {
     }
 
     fn segment(&mut self, segment: &Segment) -> Result<(), OpenError> {
-        let image = segment.image()?;
+        let mut image = segment.image()?;
         let segment_id = segment.id;
         let mut at = Position {
             segment: segment.number(),
@@ -118,8 +121,19 @@ impl Replay {
                     return Ok(());
                 }
                 Found::Damaged { offset, why } => return Err(self.damage(Position { offset, ..at }, why)),
-                Found::Frame { shape, records, end } => {
+                Found::Frame {
+                    shape,
+                    records,
+                    end,
+                    lacks,
+                } => {
                     self.check_follows(at, &shape)?;
+                    // No frame is missing, so any remains before this one are stray bits in unused space.
+                    self.torn = None;
+                    if let Some(bit) = lacks {
+                        let (offset, sector) = bit.restore(&mut image);
+                        self.restored.push((Position { offset, ..at }, sector));
+                    }
                     self.frame(at, &image, segment, shape, records)?;
                     self.last_frame = Some(at);
                     self.sequence = Some(shape.sequence.saturating_add(1));
@@ -265,6 +279,11 @@ impl Replay {
 /// for zeros that an earlier recovery wrote. A segment's name may not be durable yet either.
 pub(crate) fn repair(disk: &Arc<dyn Disk>, segments: &[Segment], replay: &Replay) -> Result<(), DiskError> {
     for segment in segments {
+        for (at, sector) in &replay.restored {
+            if at.segment == segment.number() {
+                write_sector(segment, at.offset, sector)?;
+            }
+        }
         reached!(
             "wal.repair.torn_frame",
             replay.torn.is_some_and(|torn| torn.segment == segment.number())
@@ -289,9 +308,13 @@ pub(crate) fn repair(disk: &Arc<dyn Disk>, segments: &[Segment], replay: &Replay
 /// be cut short at any byte, and a sector that is partly zero looks like damage. If the first sector is all
 /// zero, `scan` takes the frame for torn instead.
 fn wipe_first(segment: &Segment, torn: u32) -> Result<(), DiskError> {
+    write_sector(segment, torn, &ZEROS)
+}
+
+fn write_sector(segment: &Segment, offset: u32, sector: &Sector) -> Result<(), DiskError> {
     segment
         .file
-        .write_at(u64::from(torn), &ZEROS)
+        .write_at(u64::from(offset), sector)
         .map_err(DiskError::new("write", &segment.name()))?;
     segment.sync()
 }

@@ -10,11 +10,14 @@
 //! footer sectors after it were then not written. So a cut data sector differs from damage by what else is
 //! missing. A cut footer sector differs from damage by its content, which follows from the data. Recovery's
 //! zeros over a torn frame may be cut short in the same way, see [`wipe_first`](crate::recover).
+//!
+//! A frame that lacks a single 1 bit may have been torn, or the bit may have flipped after the frame was
+//! acknowledged. Restoring the bit is right in both cases.
 
 use bytes::Bytes;
 use quorate_marks::reached;
 
-use crate::format::{self, FRAME_HEADER, Footer, SECTOR, SUMS, SegmentId, Shape, ZEROS, is_zero};
+use crate::format::{self, FRAME_HEADER, Footer, SECTOR, SUMS, Sector, SegmentId, Shape, ZEROS, is_zero};
 use crate::record::{self, Stored};
 
 /// What is at an offset.
@@ -22,12 +25,35 @@ use crate::record::{self, Stored};
 pub(crate) enum Found {
     /// Zeros to the end of the segment.
     Nothing,
-    /// A whole frame; the next one begins at `end`.
-    Frame { shape: Shape, records: u32, end: u32 },
+    /// A whole frame, once the bit that it `lacks` is restored. The next one begins at `end`.
+    Frame {
+        shape: Shape,
+        records: u32,
+        end: u32,
+        lacks: Option<Bit>,
+    },
     /// The remains of a frame that was never durable. The shape is known if a header or footer remains.
     Torn { shape: Option<Shape> },
     /// Something at `offset` that a crash cannot explain.
     Damaged { offset: u32, why: &'static str },
+}
+
+/// One bit of a segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Bit {
+    offset: usize,
+    mask: u8,
+}
+
+impl Bit {
+    /// Sets the bit in `image`. Returns the offset and the content of its sector.
+    pub(crate) fn restore(self, image: &mut Bytes) -> (u32, Sector) {
+        let mut bytes = Vec::from(std::mem::take(image));
+        bytes[self.offset] |= self.mask;
+        *image = bytes.into();
+        let at = self.offset / SECTOR * SECTOR;
+        (at as u32, sector(image, at).try_into().expect("a whole sector"))
+    }
 }
 
 fn damaged(offset: usize, why: &'static str) -> Found {
@@ -59,10 +85,8 @@ pub(crate) fn classify(segment_id: SegmentId, image: &[u8], at: u32) -> Found {
         return Found::Torn { shape: None };
     }
     // Recovery's zeros over a torn frame may end inside this sector. A header's first byte has several one
-    // bits, so a single flipped bit cannot make it zero. A single one bit after zeros is itself a flipped
-    // bit.
-    let one_bit = image[start..].iter().map(|byte| byte.count_ones()).sum::<u32>() == 1;
-    if first[0] != 0 || one_bit && !is_zero(first) {
+    // bits, so a single flipped bit cannot make it zero. And if only one bit is set from here on, no frame is lost.
+    if first[0] != 0 && format::few_ones(&image[start..]) > 1 {
         reached!("wal.damage.neither_frame_nor_zeros");
         return damaged(start, "expected a frame or zeros");
     }
@@ -120,27 +144,32 @@ fn classify_frame(
         Ok(lost) => lost,
         Err(found) => return found,
     };
+    let whole = |lacks| match records {
+        Some(records) => Found::Frame {
+            shape,
+            records,
+            end: end as u32,
+            lacks,
+        },
+        None => {
+            reached!("wal.damage.frame_without_header");
+            damaged(start, "a frame header is missing")
+        }
+    };
     let Some(&Lost { at: first, .. }) = lost.first() else {
-        return match records {
-            Some(records) => Found::Frame {
-                shape,
-                records,
-                end: end as u32,
-            },
-            None => {
-                reached!("wal.damage.frame_without_header");
-                damaged(start, "a frame header is missing")
-            }
-        };
+        return whole(None);
     };
     if !is_zero(&image[end..]) {
         reached!("wal.damage.zeros_before_more");
         return damaged(first, "a partly zeroed frame is followed by later writes");
     }
-    if let [only] = &lost[..]
-        && let Some(why) = only.why_not_torn(segment_id)
-    {
-        return damaged(first, why);
+    if let [only] = &lost[..] {
+        let data = &image[start..start + shape.data_sectors() * SECTOR];
+        match only.single_bit(segment_id, start, data) {
+            Ok(None) => {}
+            Ok(lacks) => return whole(lacks),
+            Err(why) => return damaged(first, why),
+        }
     }
     reached!("wal.torn.several_sectors", lost.len() > 1);
     reached!("wal.torn.one_sector", lost.len() == 1);
@@ -159,30 +188,51 @@ enum Missing {
     Data { sum: u32 },
     /// All of a footer sector.
     Footer,
-    /// The end of a footer sector whose beginning is right. `bit` says that only a single one bit is missing.
-    End { bit: bool },
+    /// The end of a footer sector whose beginning is right. `bit` is set if only that bit is missing.
+    End { bit: Option<Bit> },
     /// Any part of a sector that recovery was overwriting with zeros.
     Wiped,
 }
 
 impl Lost {
-    /// Why this cannot be the work of a crash if nothing else is missing.
-    fn why_not_torn(&self, segment_id: SegmentId) -> Option<&'static str> {
+    /// The single bit that the frame at `start` lacks if nothing else is missing, or `None` if it is torn. `data`
+    /// has its data sectors. The error says why this may be damage.
+    fn single_bit(
+        &self,
+        segment_id: SegmentId,
+        start: usize,
+        data: &[u8],
+    ) -> Result<Option<Bit>, &'static str> {
         match self.missing {
-            Missing::Data { sum } if is_sum_of_one_bit(segment_id, self.at, sum) => {
-                reached!("wal.damage.single_one_bit");
-                Some("a sector's only set bit was cleared")
+            // The first sector always has several bits.
+            Missing::Data { sum } if self.at != start => {
+                let has_one_bit = |sector: &&[u8]| format::few_ones(sector) == 1;
+                let present = data.chunks(SECTOR).filter(has_one_bit).count() % 2 == 1;
+                let bit = || bit_with_sum(segment_id, self.at, sum);
+                match format::frame_parity(data) {
+                    Some(parity) if parity == present => Ok(None),
+                    Some(_) => {
+                        reached!("wal.restore.data_bit");
+                        bit().map(Some).ok_or("sector checksum mismatch")
+                    }
+                    // One in a million other sectors has such a checksum too, so the bit cannot be restored.
+                    None if bit().is_some() => {
+                        reached!("wal.damage.single_one_bit");
+                        Err("a sector's only set bit was cleared")
+                    }
+                    None => Ok(None),
+                }
             }
-            Missing::End { bit: true } => {
-                reached!("wal.damage.footer_lost_one_bit");
-                Some("the footer's last set bit was cleared")
+            Missing::End { bit } => {
+                reached!("wal.restore.footer_bit", bit.is_some());
+                Ok(bit)
             }
             // Recovery overwrites only torn frames, and this frame is whole otherwise.
             Missing::Wiped => {
                 reached!("wal.damage.only_front_zero");
-                Some("sector checksum mismatch")
+                Err("sector checksum mismatch")
             }
-            Missing::Data { .. } | Missing::Footer | Missing::End { bit: false } => None,
+            Missing::Data { .. } | Missing::Footer => Ok(None),
         }
     }
 }
@@ -264,9 +314,25 @@ fn end_of_footer(
     };
     let sums: Vec<u32> = covered.clone().map(sum).collect();
     let right = format::encode_footer(segment_id, at as u32, start as u32, &shape, part as u32, &sums);
+    let wrong: Vec<Bit> = (at..)
+        .zip(found.iter().zip(right))
+        .map(|(offset, (found, right))| Bit {
+            offset,
+            mask: found ^ right,
+        })
+        .filter(|bits| bits.mask != 0)
+        .collect();
+    let bit = match wrong[..] {
+        [only] if only.mask.is_power_of_two() => Some(only),
+        _ => None,
+    };
     if found[..written] == right[..written] {
-        let bits: u32 = right[written..].iter().map(|byte| byte.count_ones()).sum();
-        return Some(Missing::End { bit: bits == 1 });
+        return Some(Missing::End { bit });
+    }
+    // A data sector may have been written as zeros. That must not excuse a flipped bit, or a footer that was not
+    // cut at all.
+    if bit.is_some() || written >= format::sum_in_footer(sums.len() - 1).end {
+        return None;
     }
     // Without a data sector, its checksum and the footer's own are unknown.
     let unknown: Vec<usize> = covered
@@ -280,7 +346,7 @@ fn end_of_footer(
     };
     (0..written)
         .all(|byte| found[byte] == right[byte] || of_lost(byte))
-        .then_some(Missing::End { bit: false })
+        .then_some(Missing::End { bit: None })
 }
 
 fn footer_at(
@@ -296,15 +362,15 @@ fn footer_at(
     })
 }
 
-/// Whether a sector with a single one bit could have the checksum `sum`. One flipped bit makes such a sector
-/// zero, and that must not count as torn.
-fn is_sum_of_one_bit(segment_id: SegmentId, at: usize, sum: u32) -> bool {
+/// The single bit of the sector at `at`, if such a sector has the checksum `sum`.
+fn bit_with_sum(segment_id: SegmentId, at: usize, sum: u32) -> Option<Bit> {
     let mut bytes = ZEROS;
-    (0..SECTOR * 8).any(|bit| {
-        bytes[bit / 8] = 1 << (bit % 8);
+    (0..SECTOR * 8).find_map(|bit| {
+        let (offset, mask) = (at + bit / 8, 1 << (bit % 8));
+        bytes[bit / 8] = mask;
         let matches = segment_id.checksum(at as u32, &bytes) == sum;
         bytes[bit / 8] = 0;
-        matches
+        matches.then_some(Bit { offset, mask })
     })
 }
 
@@ -366,7 +432,7 @@ mod tests {
         let found = |start: u32, footer: Shape, part: u32| {
             let mut image = vec![0; 4 * SECTOR];
             let at = SECTOR as u32;
-            let header = format::encode_frame_header(segment_id, at, &shape, 0);
+            let header = format::encode_frame_header(segment_id, at, &shape, 0, false);
             image[SECTOR..][..FRAME_HEADER].copy_from_slice(&header);
             let sums = [segment_id.checksum(at, sector(&image, SECTOR))];
             let footer = format::encode_footer(segment_id, 2 * at, start, &footer, part, &sums);
@@ -378,6 +444,7 @@ mod tests {
             shape,
             records: 0,
             end,
+            lacks: None,
         };
         assert_eq!(found(own, shape, 0), whole);
         let other = Shape { sequence: 4, ..shape };
@@ -415,7 +482,7 @@ mod tests {
         assert!(quorate_marks::hits("wal.damage.frame_without_header") > 0);
 
         let (mut image, long) = (vec![0; 4 * SECTOR], shape(3 * SECTOR));
-        let header = format::encode_frame_header(PLACE, at, &long, 1);
+        let header = format::encode_frame_header(PLACE, at, &long, 1, false);
         image[SECTOR..][..FRAME_HEADER].copy_from_slice(&header);
         let found = classify(PLACE, &image, at);
         assert_eq!(
@@ -429,7 +496,7 @@ mod tests {
     fn frame(data: usize) -> (Vec<u8>, Shape) {
         let shape = shape(data * SECTOR);
         let mut image = vec![0; 2 * SECTOR + shape.size()];
-        let header = format::encode_frame_header(PLACE, SECTOR as u32, &shape, 0);
+        let header = format::encode_frame_header(PLACE, SECTOR as u32, &shape, 0, false);
         image[SECTOR..(1 + data) * SECTOR].fill(7);
         image[SECTOR..][..FRAME_HEADER].copy_from_slice(&header);
         for part in 0..shape.footer_sectors() {
@@ -462,6 +529,7 @@ mod tests {
             shape,
             records: 0,
             end,
+            lacks: None,
         };
         assert_eq!(classify(PLACE, &whole, at), frame_found);
         let footer = (1 + SUMS + 1) * SECTOR;
@@ -543,7 +611,7 @@ mod tests {
 
     /// One flipped bit must never count as a write that was cut short.
     #[test]
-    fn a_footer_that_lost_only_its_last_one_bit_is_damage() {
+    fn a_footer_that_lost_only_its_last_one_bit_is_restored() {
         let mut found = 0;
         for fill in 1..=u8::MAX {
             let (mut image, _) = frame(1);
@@ -553,20 +621,21 @@ mod tests {
                 format::encode_footer(PLACE, 2 * SECTOR as u32, SECTOR as u32, &shape(SECTOR), 0, &[sum]);
             image[2 * SECTOR..3 * SECTOR].copy_from_slice(&footer);
             let last = image.iter().rposition(|byte| *byte != 0).unwrap();
-            let one_bit = image[last].count_ones() == 1;
+            let (offset, mask) = (last, image[last]);
             image[last] = 0;
             let judged = classify(PLACE, &image, SECTOR as u32);
-            if one_bit {
-                assert_eq!(
-                    judged,
-                    damaged(2 * SECTOR, "the footer's last set bit was cleared")
+            if mask.is_power_of_two() {
+                let bit = Some(Bit { offset, mask });
+                assert!(
+                    matches!(judged, Found::Frame { lacks, .. } if lacks == bit),
+                    "{judged:?}"
                 );
                 found += 1;
             } else {
                 assert!(matches!(judged, Found::Torn { .. }), "{judged:?}");
             }
         }
-        assert!(found > 0 && quorate_marks::hits("wal.damage.footer_lost_one_bit") > 0);
+        assert!(found > 0 && quorate_marks::hits("wal.restore.footer_bit") > 0);
     }
 
     #[test]

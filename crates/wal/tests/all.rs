@@ -8,5 +8,6 @@ mod damage;
 mod faults;
 mod format;
 mod groups;
+mod lone_bits;
 mod model;
 mod short_writes;

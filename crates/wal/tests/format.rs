@@ -1,5 +1,5 @@
-//! The format on disk does not change unnoticed. The first version of the format wrote the log in
-//! `fixtures/v1`. That log must open, and the current program must write the same bytes.
+//! The format on disk does not change unnoticed. `fixtures` has the same log with frames of each version. All of
+//! them must open, and the current program must write the bytes of the last.
 
 use crate::common;
 
@@ -11,8 +11,8 @@ use quorate_wal::Record;
 
 const SEGMENT: u32 = 2048;
 
-fn directory() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v1")
+fn directory(version: u32) -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/v{version}"))
 }
 
 /// All kinds of records, three segments and a spare.
@@ -40,8 +40,8 @@ fn written_now() -> (BTreeMap<String, Vec<u8>>, Model) {
     (disk.files(), model)
 }
 
-fn fixture() -> BTreeMap<String, Vec<u8>> {
-    let files = std::fs::read_dir(directory()).expect("the fixture is checked in");
+fn fixture(version: u32) -> BTreeMap<String, Vec<u8>> {
+    let files = std::fs::read_dir(directory(version)).expect("the fixture is checked in");
     files
         .map(|file| {
             let file = file.unwrap();
@@ -54,19 +54,24 @@ fn fixture() -> BTreeMap<String, Vec<u8>> {
 }
 
 #[test]
-fn a_log_of_the_first_format_opens() {
-    let (_, model) = written_now();
-    let (mut wal, found) = open(&MemDisk::of(&fixture()), SEGMENT).unwrap();
-    assert_eq!(found, model);
-    wal.append(&[vec![entry(6, "appended by a later program")]])
-        .unwrap();
+fn a_log_of_each_version_opens_and_continues() {
+    for version in [1, 2] {
+        let (_, mut model) = written_now();
+        let disk = MemDisk::of(&fixture(version));
+        let (mut wal, found) = open(&disk, SEGMENT).unwrap();
+        assert_eq!(found, model);
+        let batches = [vec![entry(6, "appended by a later program")]];
+        wal.append(&batches).unwrap();
+        model.apply_all(&batches);
+        assert_eq!(open(&disk, SEGMENT).unwrap().1, model);
+    }
 }
 
 #[test]
 fn the_same_records_give_the_same_bytes() {
     let (files, _) = written_now();
     assert!(
-        files == fixture(),
+        files == fixture(2),
         "the format changed: give it a new version and keep this fixture readable"
     );
 }
@@ -75,8 +80,8 @@ fn the_same_records_give_the_same_bytes() {
 #[test]
 #[ignore = "writes the fixture"]
 fn write_the_fixture() {
-    std::fs::create_dir_all(directory()).unwrap();
+    std::fs::create_dir_all(directory(2)).unwrap();
     for (name, bytes) in written_now().0 {
-        std::fs::write(directory().join(name), bytes).unwrap();
+        std::fs::write(directory(2).join(name), bytes).unwrap();
     }
 }

@@ -7,7 +7,7 @@ use crate::common;
 use std::io::ErrorKind;
 
 use common::{Fault, MemDisk, Model, Random, SECTOR, SMALL, entry, maintain_all, open, state};
-use quorate_wal::{OpenError, Record};
+use quorate_wal::Record;
 
 /// A log with this many frames, and the offset of the next write.
 fn log(frames: usize) -> (MemDisk, Model, usize) {
@@ -86,14 +86,15 @@ fn an_append_cut_short_at_any_byte_is_torn_and_never_damage() {
             let mut random = Random(cut as u64);
             for _ in 0..2 {
                 let crashed = image.after_crash(&mut || random.below(2) == 0);
-                if missing > 1 {
-                    assert_eq!(recovered(&crashed, &about), before, "{about}, and a crash");
-                }
+                let found = recovered(&crashed, &about);
+                assert!(
+                    found == before || missing == 1 && found == after,
+                    "{about}, and a crash"
+                );
             }
-            // A flipped bit looks the same, so the log reports damage to be safe.
+            // A flipped bit looks the same, so the log restores it.
             if missing == 1 {
-                let refused = open(&image, SMALL);
-                assert!(matches!(refused, Err(OpenError::Damaged(_))), "{about}");
+                assert_eq!(recovered(&image, &about), after, "{about}");
                 single += 1;
                 continue;
             }

@@ -313,11 +313,6 @@ impl Checker {
         self.check_durable_quorum()
     }
 
-    /// Whether the node was appending when it ended. A crash may have kept any part of that.
-    pub fn was_appending(&self, id: NodeId) -> bool {
-        !self.members[&id].appending.is_empty()
-    }
-
     /// Whether `found` has all durable records, perhaps with whole batches of the append that was under way.
     pub fn is_whole(&self, id: NodeId, found: &Recovered) -> bool {
         let member = &self.members[&id];

@@ -48,9 +48,6 @@ pub const MARKS: [&str; 10] = [
     "wal.clean.group_0",
 ];
 
-/// Counts the runs that a documented limitation of the log has cut short.
-pub const ENDED_EARLY: &str = "runs ended by a torn write that looks like a flipped bit";
-
 /// How often each kind of event happened. The names with dots are coverage marks.
 pub type Counts = BTreeMap<&'static str, u64>;
 
@@ -67,11 +64,7 @@ pub struct Report {
 pub fn run(params: Params, is_traced: bool) -> Result<Report, Failure> {
     let before = MARKS.map(quorate_marks::hits);
     let mut world = World::new(params, is_traced);
-    match catch(|| script(&mut world)).map_err(Failure::Crash)? {
-        // The log cannot tell such a torn write from a flipped bit, and refuses to open (`docs/internals/wal.md`).
-        Err(Failure::Crash(why)) if why.contains("set bit was cleared") => world.count(ENDED_EARLY),
-        result => result?,
-    }
+    catch(|| script(&mut world)).map_err(Failure::Crash)??;
     let (mut counts, hash) = (world.counts, world.hash);
     for (mark, before) in MARKS.into_iter().zip(before) {
         counts.insert(mark, quorate_marks::hits(mark) - before);

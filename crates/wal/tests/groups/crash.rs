@@ -4,7 +4,7 @@
 
 use std::io::ErrorKind;
 
-use quorate_wal::{GroupOp, OpenError, Wal, WriteError, inspect};
+use quorate_wal::{GroupOp, Wal, WriteError};
 
 use super::{QUIET, SEGMENT, World, create, open, quiet_groups, random_op, segments, write};
 use crate::common::{Fault, MemDisk, Random, entry, mark};
@@ -82,13 +82,6 @@ fn recover(image: &MemDisk, possible: &[World]) -> (Wal, World) {
     (wal, found)
 }
 
-/// Whether the crash lost only a sector with one set bit, such as the end of a frame with the id of group 2.
-/// Recovery cannot tell that from a flipped bit, and reports it.
-fn lacks_a_single_bit(image: &MemDisk) -> bool {
-    let verdict = inspect(image, &mut drop).unwrap();
-    matches!(verdict, Err(OpenError::Damaged(damage)) if damage.why == "a sector's only set bit was cleared")
-}
-
 /// A recovered log must keep working, and cleaning, without losing anything.
 fn check_usable(image: &MemDisk, mut wal: Wal, found: World) {
     let mut steps = vec![Some(vec![create(9)])];
@@ -108,9 +101,6 @@ fn a_crash_at_any_call_loses_nothing_acknowledged() {
         fail_everywhere(seed, Fault::Crash, &mut |nth, disk, possible| {
             let mut images = 0;
             for_each_crash(disk, nth, 8, &mut |image| {
-                if lacks_a_single_bit(image) {
-                    return;
-                }
                 let (wal, found) = recover(image, possible);
                 whole += u32::from(found != possible[0]);
                 cut += u32::from(found != possible[possible.len() - 1]);
