@@ -12,12 +12,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use quorate_base::disk::replace_file;
+use quorate_base::disk::{is_full, replace_file};
 use quorate_base::{Disk, LogId, NodeId};
 use quorate_node::handshake::Founding;
 use serde::{Deserialize, Serialize};
 
 use crate::data_dir::boots::{self, Boots};
+use crate::data_dir::checksum::{self, Checksum};
 use crate::data_dir::refused;
 use crate::error::StartError;
 
@@ -76,6 +77,9 @@ pub(crate) struct Identity {
     /// In a file of its own, since it changes at every start.
     #[serde(skip)]
     boots: Boots,
+    /// An earlier release wrote the file.
+    #[serde(skip)]
+    lacks_checksum: bool,
 }
 
 /// The first entry of a recovered cluster.
@@ -110,21 +114,46 @@ impl TryFrom<String> for Hex {
 impl Identity {
     /// Reads the identity from `disk`, if there is one. `dir` is for the errors.
     pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, StartError> {
-        let failed = |what: &str| StartError::io(format!("{what} {}", dir.join(NAME).display()));
-        let file = match disk.open(NAME, false) {
-            Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(failed("open")(error)),
+        let Some(bytes) = read_file(disk, dir)? else {
+            return Ok(None);
         };
-        let len = file.len().map_err(failed("read"))?.min(1 << 20) as usize;
-        let mut bytes = vec![0; len];
-        file.read_at(0, &mut bytes).map_err(failed("read"))?;
+        let found = Identity::decode(&bytes, dir)?;
+        let boots = Boots::load(disk, found.incarnation.0).map_err(|error| StartError::Identity {
+            file: dir.join(boots::NAME),
+            why: error.to_string(),
+        })?;
+        Ok(Some(Identity { boots, ..found }))
+    }
+
+    /// Reads the identity for a salvage: corrects a flipped bit, and does without `boots`. Also returns what was wrong.
+    pub(crate) fn read_damaged(
+        disk: &dyn Disk,
+        dir: &Path,
+    ) -> Result<Option<(Identity, Option<StartError>)>, StartError> {
+        let error = match Identity::read(disk, dir) {
+            Err(error) if error.is_corruption() => error,
+            read => return Ok(read?.map(|identity| (identity, None))),
+        };
+        let mut bytes = read_file(disk, dir)?.unwrap_or_default();
+        checksum::correct(&mut bytes);
+        Ok(Some((Identity::decode(&bytes, dir)?, Some(error))))
+    }
+
+    fn decode(bytes: &[u8], dir: &Path) -> Result<Identity, StartError> {
         let unreadable = |why: String| StartError::Identity {
             file: dir.join(NAME),
             why,
         };
-        let found: Identity =
-            serde_json::from_slice(&bytes).map_err(|error| unreadable(error.to_string()))?;
+        let found: Identity = serde_json::from_slice(bytes).map_err(|error| unreadable(error.to_string()))?;
+        let lacks_checksum = match checksum::verify(bytes) {
+            Checksum::Matches => false,
+            Checksum::Absent => true,
+            Checksum::Differs => {
+                let why = "checksum mismatch. If you edited the file, delete its last line, which looks blank. \
+                           Otherwise replace this member, or run `quorate salvage` if it is the only one";
+                return Err(unreadable(why.to_owned()));
+            }
+        };
         if found.format != FORMAT {
             return Err(unreadable(format!(
                 "format version {}, but this release supports version {FORMAT}",
@@ -137,11 +166,10 @@ impl Identity {
                 found.group.0
             )));
         }
-        let boots = Boots::load(disk, found.incarnation.0).map_err(|error| StartError::Identity {
-            file: dir.join(boots::NAME),
-            why: error.to_string(),
-        })?;
-        Ok(Some(Identity { boots, ..found }))
+        Ok(Identity {
+            lacks_checksum,
+            ..found
+        })
     }
 
     /// The identity of a directory without one.
@@ -160,6 +188,7 @@ impl Identity {
             members: BTreeMap::new(),
             recovered: None,
             boots: Boots::default(),
+            lacks_checksum: false,
         })
     }
 
@@ -336,6 +365,13 @@ impl Identity {
     /// Counts a start, durably. The node must not send anything before. Starts that fail earlier do not
     /// count.
     pub(crate) fn begin(&mut self, disk: &dyn Disk, nonce: u64) -> io::Result<()> {
+        if self.lacks_checksum {
+            match self.write(disk) {
+                // A full disk must not prevent the start.
+                Err(error) if is_full(&error) => {}
+                written => written?,
+            }
+        }
         self.boots.begin(disk, nonce)
     }
 
@@ -383,8 +419,22 @@ impl Identity {
     fn write(&self, disk: &dyn Disk) -> io::Result<()> {
         let mut text = serde_json::to_vec_pretty(self)?;
         text.push(b'\n');
+        text.extend(checksum::line(&text));
         replace_file(disk, NAME, STAGING, &text)
     }
+}
+
+fn read_file(disk: &dyn Disk, dir: &Path) -> Result<Option<Vec<u8>>, StartError> {
+    let failed = |what: &str| StartError::io(format!("{what} {}", dir.join(NAME).display()));
+    let file = match disk.open(NAME, false) {
+        Ok(file) => file,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(failed("open")(error)),
+    };
+    let len = file.len().map_err(failed("read"))?.min(1 << 20) as usize;
+    let mut bytes = vec![0; len];
+    file.read_at(0, &mut bytes).map_err(failed("read"))?;
+    Ok(Some(bytes))
 }
 
 #[cfg(test)]
@@ -510,7 +560,7 @@ mod tests {
 
     /// The fixture was written by the first release.
     #[test]
-    fn the_file_is_the_same_as_in_the_first_release() {
+    fn the_file_is_that_of_the_first_release_and_a_checksum() {
         let (dir, disk) = disk();
         let first = Claim {
             token: Some("blue"),
@@ -521,7 +571,21 @@ mod tests {
         identity.set_members(&members.into());
         identity.mark_founded(&disk).unwrap();
         let written = std::fs::read_to_string(dir.path().join(NAME)).unwrap();
-        assert_eq!(written, include_str!("../../tests/fixtures/identity-v2"));
+        let released = include_str!("../../tests/fixtures/identity-v2");
+        assert_eq!(written.trim_end(), released.trim_end());
+        assert_eq!(checksum::verify(written.as_bytes()), Checksum::Matches);
+
+        // After a rollback, the next start adds the checksum again.
+        std::fs::write(dir.path().join(NAME), released).unwrap();
+        start(&disk, &first).unwrap();
+        assert_eq!(std::fs::read_to_string(dir.path().join(NAME)).unwrap(), written);
+
+        std::fs::write(dir.path().join(NAME), written.replace("two:1", "two:3")).unwrap();
+        let error = start(&disk, &first).unwrap_err();
+        assert!(
+            error.is_corruption() && error.to_string().contains("checksum mismatch"),
+            "{error}"
+        );
     }
 
     #[test]
@@ -531,7 +595,7 @@ mod tests {
         let path = dir.path().join(NAME);
         let plain = std::fs::read_to_string(&path).unwrap();
         let tagged = |group: &str| {
-            plain.replace(
+            plain.trim_end().replace(
                 "\"format\": 2,",
                 &format!("\"format\": 2, \"group\": \"{group}\","),
             )

@@ -2,6 +2,7 @@
 //! by peers.
 
 pub(crate) mod boots;
+mod checksum;
 pub(crate) mod foreign;
 pub(crate) mod identity;
 pub(crate) mod kind;
