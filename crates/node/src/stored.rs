@@ -12,6 +12,8 @@ use crate::codec::{DecodeError, Put, Reader};
 use crate::entry::{Content, Entry};
 
 const VERSION: u8 = 1;
+/// The version of a mark that also names a checkpoint.
+const WITH_CHECKPOINT: u8 = 2;
 
 /// Bytes of a hard state: version, term, whether a vote was given, to whom, commit index.
 const STATE_LEN: usize = 1 + 8 + 1 + 8 + 8;
@@ -40,13 +42,21 @@ pub struct LogStart {
 impl LogStart {
     /// Encodes the mark as a record.
     pub fn record(&self) -> Record {
-        let mut body = vec![VERSION];
+        self.record_with(None)
+    }
+
+    /// Like [`record`](LogStart::record). A `checkpoint` is a later entry that the durable state machine covers.
+    pub(crate) fn record_with(&self, checkpoint: Option<&SnapMeta>) -> Record {
+        let mut body = vec![checkpoint.map_or(VERSION, |_| WITH_CHECKPOINT)];
         body.put_u8(match self.origin {
             Origin::Founded => 0,
             Origin::Compacted => 1,
             Origin::Installed => 2,
         });
         body.put_snap_meta(&self.meta);
+        if let Some(checkpoint) = checkpoint {
+            body.put_snap_meta(checkpoint);
+        }
         Record::Mark {
             index: self.meta.last.index,
             body: body.into(),
@@ -55,7 +65,18 @@ impl LogStart {
 
     /// Decodes a record's body.
     pub fn decode(index: Index, body: &Bytes) -> Result<LogStart, DecodeError> {
-        let mut reader = versioned(body)?;
+        LogStart::decode_with_checkpoint(index, body).map(|(start, _)| start)
+    }
+
+    pub(crate) fn decode_with_checkpoint(
+        index: Index,
+        body: &Bytes,
+    ) -> Result<(LogStart, Option<SnapMeta>), DecodeError> {
+        let mut reader = Reader::new(body.clone());
+        let version = reader.u8()?;
+        if version != VERSION && version != WITH_CHECKPOINT {
+            return Err(DecodeError::Version(version));
+        }
         let origin = match reader.u8()? {
             0 => Origin::Founded,
             1 => Origin::Compacted,
@@ -63,14 +84,25 @@ impl LogStart {
             other => return Err(DecodeError::Tag(other, "a log origin")),
         };
         let meta = reader.snap_meta()?;
+        let checkpoint = (version == WITH_CHECKPOINT)
+            .then(|| reader.snap_meta())
+            .transpose()?;
         reader.end()?;
         if meta.last.index != index {
             return Err(DecodeError::Invalid(
                 "the index in a mark's body does not match its record",
             ));
         }
-        Ok(LogStart { origin, meta })
+        Ok((LogStart { origin, meta }, checkpoint))
     }
+}
+
+/// The mark at the checkpoint that the mark with this index and body names, if it names one. This is the
+/// [`Checkpoint`](quorate_wal::Checkpoint) of a node's log.
+pub fn checkpoint_mark(index: Index, body: &Bytes) -> Option<Record> {
+    let meta = LogStart::decode_with_checkpoint(index, body).ok()?.1?;
+    let origin = Origin::Compacted;
+    Some(LogStart { origin, meta }.record())
 }
 
 /// Encodes the hard state as a record.
@@ -116,15 +148,22 @@ pub fn describe(record: &Record) -> String {
             format!("state     term {} vote {vote} commit {}", hard.term, hard.commit)
         }),
         Record::Truncate { after } => Ok(format!("truncate  after {after}")),
-        Record::Mark { index, body } => LogStart::decode(*index, body).map(|mark| {
-            let origin = match mark.origin {
-                Origin::Founded => "founded",
-                Origin::Compacted => "compacted",
-                Origin::Installed => "snapshot installed",
-            };
-            let config = describe_config(&mark.meta.config);
-            format!("mark      {origin} up to {} with {config}", mark.meta.last)
-        }),
+        Record::Mark { index, body } => {
+            LogStart::decode_with_checkpoint(*index, body).map(|(mark, checkpoint)| {
+                let origin = match mark.origin {
+                    Origin::Founded => "founded",
+                    Origin::Compacted => "compacted",
+                    Origin::Installed => "snapshot installed",
+                };
+                let config = describe_config(&mark.meta.config);
+                let checkpoint =
+                    checkpoint.map_or(String::new(), |at| format!("; checkpoint at {}", at.last));
+                format!(
+                    "mark      {origin} up to {} with {config}{checkpoint}",
+                    mark.meta.last
+                )
+            })
+        }
     };
     said.unwrap_or_else(|error| format!("unreadable {record:?}: {error}"))
 }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use quorate_base::Index;
 use quorate_marks::reached;
-use quorate_raft::{Log, SnapMeta, Write, WriteId};
+use quorate_raft::{HardState, Log, SnapMeta, Write, WriteId};
 use quorate_wal::Record;
 
 use crate::event::{LogOp, Nanos};
@@ -27,6 +27,8 @@ pub(crate) struct Writes {
     first_mark: Option<Record>,
     /// The index of the newest mark. Truncation never reaches before it.
     marked: Index,
+    /// The index of the checkpoint that this mark names, or of the mark itself.
+    checkpoint: Index,
     /// Where the log on disk ends.
     end: Index,
 }
@@ -64,6 +66,7 @@ impl Writes {
             core_done: 0,
             first_mark,
             marked: log.base().last.index,
+            checkpoint: log.base().last.index,
             end: log.last_index(),
         }
     }
@@ -118,6 +121,7 @@ impl Writes {
 
     fn mark(&mut self, mark: LogStart, records: &mut Vec<Record>) {
         self.marked = mark.meta.last.index;
+        self.checkpoint = self.marked;
         self.end = self.end.max(self.marked);
         records.push(mark.record());
     }
@@ -132,6 +136,42 @@ impl Writes {
             },
             &mut records,
         );
+        self.number(now, None, None, records)
+    }
+
+    /// The last entry that the log knows the durable state machine to cover.
+    pub(crate) fn checkpoint(&self) -> Index {
+        self.checkpoint
+    }
+
+    /// A batch that changes nothing, but repeats the end of the log, its start and the hard state. Together with
+    /// `checkpoint`, these make all earlier records unnecessary, except for the entries after the checkpoint.
+    pub(crate) fn of_checkpoint(
+        &mut self,
+        now: Nanos,
+        base: &SnapMeta,
+        checkpoint: &SnapMeta,
+        hard: &HardState,
+    ) -> LogOp {
+        assert_eq!(
+            base.last.index, self.marked,
+            "the log on disk starts where the core's does"
+        );
+        self.checkpoint = checkpoint.last.index;
+        let origin = if self.marked == Index::ZERO {
+            Origin::Founded
+        } else {
+            Origin::Compacted
+        };
+        let start = LogStart {
+            origin,
+            meta: base.clone(),
+        };
+        let records = vec![
+            Record::Truncate { after: self.end },
+            start.record_with(Some(checkpoint)),
+            state_record(hard),
+        ];
         self.number(now, None, None, records)
     }
 

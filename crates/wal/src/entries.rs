@@ -20,6 +20,11 @@ pub(crate) struct Extent {
 }
 
 impl Extent {
+    pub(crate) const EMPTY: Extent = Extent {
+        start: Index::ZERO,
+        last: Index::ZERO,
+    };
+
     /// Applies `record`, or says why it does not continue this log.
     pub(crate) fn apply(&mut self, record: &Record) -> Result<(), &'static str> {
         match record {
@@ -143,6 +148,12 @@ impl Entries {
     /// The segment of the first entry.
     pub(crate) fn first_segment(&self) -> Option<u64> {
         self.places.front().map(|place| place.segment)
+    }
+
+    /// The last entry in `segment` or an earlier one, or the start of the log if there is none.
+    pub(crate) fn last_through(&self, segment: u64) -> Index {
+        let count = self.places.partition_point(|place| place.segment <= segment);
+        Index(self.start.0 + self.unseen + count as u64)
     }
 
     /// Whether replay has not seen some entry.

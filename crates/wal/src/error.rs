@@ -23,6 +23,17 @@ pub struct Damage {
     pub why: String,
 }
 
+impl Damage {
+    pub(crate) fn at(segment: u64, offset: u32, why: &str) -> Damage {
+        Damage {
+            file: crate::segment::file_name(segment),
+            offset: u64::from(offset),
+            index: None,
+            why: why.to_owned(),
+        }
+    }
+}
+
 /// A failed call of the disk.
 #[derive(Debug, Error)]
 #[error("cannot {what} {file}: {source}")]
@@ -103,6 +114,16 @@ pub enum OpenError {
         /// The group.
         group: GroupId,
     },
+}
+
+impl OpenError {
+    /// Whether the log has lost or changed data, as opposed to a failing call or a format of a later release.
+    pub fn is_corruption(&self) -> bool {
+        match self {
+            Self::Damaged(_) | Self::MissingSegment { .. } | Self::Missing | Self::Foreign { .. } => true,
+            Self::Disk(_) | Self::Version { .. } | Self::Group { .. } => false,
+        }
+    }
 }
 
 /// Why an append or the upkeep failed. The log accepts nothing more afterwards.

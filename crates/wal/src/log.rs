@@ -1,7 +1,7 @@
 //! The log itself: opening, appending, and what it holds now. `upkeep` makes and removes segments, and `read`
 //! reads entries.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use crate::frame::{self, FrameWriter};
 use crate::groups::Groups;
 use crate::record::{self, FLOOR_GROUP, GROUP_HEADER, Parts, Record};
 use crate::recover::{self, Replay};
+use crate::repair::Pending;
 use crate::segment::{Preparation, Segment};
 use crate::shared::GROUP_0;
 
@@ -107,6 +108,10 @@ pub struct Wal {
     pub(crate) sealed: VecDeque<Segment>,
     /// The sum of their lengths.
     pub(crate) sealed_bytes: u64,
+    /// Where their frames end.
+    pub(crate) ends: BTreeMap<u64, u32>,
+    /// Damage that is still on the disk.
+    pub(crate) pending: Option<Pending>,
     /// The segment that is written to.
     pub(crate) active: Segment,
     /// The complete next segment, if there is one.
@@ -157,6 +162,12 @@ impl Wal {
         options: Options,
         visit: &mut dyn FnMut(Record),
     ) -> Result<Wal, OpenError> {
+        let wal = Wal::recover(disk, &options)?;
+        wal.visit_group(GROUP_0, visit)?;
+        Ok(wal)
+    }
+
+    pub(crate) fn recover(disk: Arc<dyn Disk>, options: &Options) -> Result<Wal, OpenError> {
         let segment_bytes = whole_sectors(options.segment_bytes);
         let mut segments = recover::open_segments(&*disk, Some(options.identity))?;
         if segments.is_empty() {
@@ -168,18 +179,16 @@ impl Wal {
         }
         let replay = Replay::of(&segments)?;
         recover::repair(&disk, &segments, &replay)?;
-        let wal = Wal::assemble(disk, options.identity, segment_bytes, segments, replay);
-        wal.visit_group(GROUP_0, visit)?;
-        Ok(wal)
+        Ok(Wal::assemble(disk, options, segments, replay))
     }
 
-    fn assemble(
+    pub(crate) fn assemble(
         disk: Arc<dyn Disk>,
-        identity: u64,
-        segment_bytes: u32,
+        options: &Options,
         segments: Vec<Segment>,
         replay: Replay,
     ) -> Wal {
+        let (identity, segment_bytes) = (options.identity, whole_sectors(options.segment_bytes));
         let sequence = replay.next_sequence();
         let mut sealed: VecDeque<Segment> = segments.into();
         let last = sealed.pop_back().expect("a log has a segment");
@@ -203,6 +212,8 @@ impl Wal {
             segment_bytes,
             sealed_bytes: sealed.iter().map(|segment| u64::from(segment.length)).sum(),
             sealed,
+            ends: replay.ends,
+            pending: None,
             spare,
             preparation: None,
             low_on_space: false,
@@ -406,7 +417,7 @@ impl Wal {
     }
 
     /// Continues in the next segment, which has room for a first frame of `frame` bytes.
-    fn switch_segment(&mut self, frame: u64) -> Result<(), DiskError> {
+    pub(crate) fn switch_segment(&mut self, frame: u64) -> Result<(), DiskError> {
         let (at, sequence) = self.first_here;
         let frames = (self.sequence - sequence).max(1);
         self.has_long_frames = u64::from(self.at - at) / frames >= LONG;
@@ -417,6 +428,7 @@ impl Wal {
             self.active.number() + 1,
             "segments are used in order"
         );
+        self.ends.insert(self.active.number(), self.at);
         self.sealed_bytes += u64::from(self.active.length);
         self.sealed.push_back(std::mem::replace(&mut self.active, next));
         self.at = SECTOR as u32;

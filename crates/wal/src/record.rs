@@ -195,6 +195,11 @@ impl<'a> Parts<'a> {
     }
 }
 
+/// Whether `bytes` begin like a record of group 0. This is much cheaper than [`decode`].
+pub(crate) fn may_begin(bytes: &[u8]) -> bool {
+    matches!(bytes.get(16..HEADER), Some([ENTRY..=BASE, 0, 0, 0]))
+}
+
 /// Decodes the record at the beginning of `bytes`, which are at `offset` of the segment. Returns the record
 /// and its size, or what is wrong with it. The body shares the memory of `bytes`.
 pub(crate) fn decode(

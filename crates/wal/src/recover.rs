@@ -1,7 +1,9 @@
 //! Reads a log back. It replays all segments in order, checks that each frame follows from the one before,
 //! and decides whether a crash tore off what is missing at the end. `Replay` only reads. `repair` then makes
-//! durable what was found, so that a second recovery finds the same.
+//! durable what was found, so that a second recovery finds the same. `resume` has the rules for continuing
+//! after damage.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,6 +15,7 @@ use crate::error::{Damage, DiskError, OpenError};
 use crate::format::{Position, SECTOR, Sector, Shape, ZEROS};
 use crate::record::{Record, Stored};
 use crate::recover_groups::GroupReplay;
+use crate::resume::Skips;
 use crate::scan::{self, Found};
 use crate::segment::{self, Segment};
 
@@ -35,6 +38,10 @@ pub(crate) struct Replay {
     pub torn: Option<Position>,
     /// Sectors that the disk lacks, but whose content is certain.
     pub restored: Vec<(Position, Sector)>,
+    /// The end of the last frame of each segment that has one.
+    pub ends: BTreeMap<u64, u32>,
+    /// Present if the replay continues after damage.
+    pub skips: Option<Skips>,
 }
 
 /// Opens all segments of a log, oldest first. None between two others may be missing.
@@ -58,13 +65,20 @@ pub(crate) fn open_segments(disk: &dyn Disk, identity: Option<u64>) -> Result<Ve
 impl Replay {
     /// Replays `segments`, which must be all segments of the log, oldest first and at least one.
     pub(crate) fn of(segments: &[Segment]) -> Result<Replay, OpenError> {
+        let replay = Replay::run(segments, None)?;
+        if replay.entries.has_unseen() || replay.shared.lacks_segment() {
+            reached!("wal.damage.oldest_segment_missing");
+            let file = segment::file_name(segments[0].number() - 1);
+            return Err(OpenError::MissingSegment { file });
+        }
+        Ok(replay)
+    }
+
+    /// Like [`of`](Replay::of), but the caller checks that no entries are missing.
+    pub(crate) fn run(segments: &[Segment], skips: Option<Skips>) -> Result<Replay, OpenError> {
         let first = segments.first().expect("a log has a segment").number();
-        let nothing = Extent {
-            start: Index::ZERO,
-            last: Index::ZERO,
-        };
         let mut replay = Replay {
-            entries: Entries::unseen(nothing),
+            entries: Entries::unseen(Extent::EMPTY),
             mark: None,
             state: None,
             shared: GroupReplay::new(first),
@@ -76,6 +90,8 @@ impl Replay {
             last_frame: None,
             torn: None,
             restored: Vec::new(),
+            ends: BTreeMap::new(),
+            skips,
         };
         for segment in segments {
             replay.segment(segment)?;
@@ -101,7 +117,10 @@ impl Replay {
     }
 
     fn segment(&mut self, segment: &Segment) -> Result<(), OpenError> {
-        let mut image = segment.image()?;
+        let mut image = match self.skips {
+            Some(_) => segment.readable_image(),
+            None => segment.image()?,
+        };
         let segment_id = segment.id;
         let mut at = Position {
             segment: segment.number(),
@@ -111,25 +130,29 @@ impl Replay {
             match scan::classify(segment_id, &image, at.offset) {
                 Found::Nothing => return Ok(()),
                 Found::Torn { shape } => {
-                    self.check_untorn()?;
-                    if let Some(shape) = shape {
-                        self.check_follows(at, &shape)?;
+                    let follows = shape.map_or(Ok(()), |shape| self.check_follows(at, &shape));
+                    if let Err(error) = self.check_untorn().and(follows) {
+                        return self.skip(error, at.segment);
                     }
                     reached!("wal.torn.at_head_of_segment", at.offset as usize == SECTOR);
                     reached!("wal.torn.behind_other_frames", at.offset as usize > SECTOR);
                     self.torn = Some(at);
                     return Ok(());
                 }
-                Found::Damaged { offset, why } => return Err(self.damage(Position { offset, ..at }, why)),
+                Found::Damaged { offset, why } => {
+                    self.skip(self.damage(Position { offset, ..at }, why), at.segment)?;
+                    match scan::next_frame(segment_id, &image, at.offset + SECTOR as u32) {
+                        Some(next) => at.offset = next,
+                        None => return Ok(()),
+                    }
+                }
                 Found::Frame {
                     shape,
                     records,
                     end,
                     lacks,
                 } => {
-                    self.check_follows(at, &shape)?;
-                    // No frame is missing, so any remains before this one are stray bits in unused space.
-                    self.torn = None;
+                    self.follow(at, &shape)?;
                     if let Some(bit) = lacks {
                         let (offset, sector) = bit.restore(&mut image);
                         self.restored.push((Position { offset, ..at }, sector));
@@ -139,9 +162,41 @@ impl Replay {
                     self.sequence = Some(shape.sequence.saturating_add(1));
                     at.offset = end;
                     self.end = at;
+                    self.ends.insert(at.segment, end);
                 }
             }
         }
+    }
+
+    /// Notes damage up to `segment`, or returns it if the replay may not continue.
+    fn skip(&mut self, error: OpenError, segment: u64) -> Result<(), OpenError> {
+        match (&mut self.skips, error) {
+            (Some(skips), OpenError::Damaged(damage)) => {
+                skips.note(damage, segment);
+                Ok(())
+            }
+            (_, error) => Err(error),
+        }
+    }
+
+    /// Continues with the whole frame at `at`. If frames are lost before it, nothing is known of the log any more.
+    fn follow(&mut self, at: Position, shape: &Shape) -> Result<(), OpenError> {
+        let follows = self.check_follows(at, shape);
+        let is_after_gap = follows.is_err();
+        if let Err(error) = follows {
+            if self.sequence.is_some_and(|next| shape.sequence <= next) {
+                return Err(error);
+            }
+            self.skip(error, at.segment - u64::from(at.offset as usize == SECTOR))?;
+            reached!("wal.resume.frames_lost");
+            (self.entries, self.mark, self.state) = (Entries::unseen(Extent::EMPTY), None, None);
+        }
+        if let Some(skips) = &mut self.skips {
+            skips.resume(is_after_gap);
+        }
+        // Remains before a whole frame are lost frames, or stray bits in unused space.
+        self.torn = None;
+        Ok(())
     }
 
     /// Refuses a second torn frame, since nothing can have been written after the first one. `check_follows`
@@ -226,6 +281,9 @@ impl Replay {
         if extent.last.0 == u64::MAX {
             return Err(INDEX_OUT_OF_RANGE);
         }
+        if let Some(skips) = &mut self.skips {
+            skips.before_base(extent, &mut self.entries)?;
+        }
         if very_first {
             self.entries = Entries::unseen(extent);
         }
@@ -238,6 +296,9 @@ impl Replay {
     }
 
     fn record(&mut self, record: Record, segment: u64, offset: u32) -> Result<(), &'static str> {
+        if let Some(skips) = &mut self.skips {
+            skips.before_record(&record, &mut self.entries);
+        }
         self.entries.apply(&record, segment, offset)?;
         // A slice would keep the whole image of its segment in memory.
         match record {
@@ -262,11 +323,6 @@ impl Replay {
             };
             reached!("wal.damage.empty_segment_between");
             return Err(self.damage(lost, "an empty segment is followed by another segment"));
-        }
-        if self.entries.has_unseen() || self.shared.lacks_segment() {
-            reached!("wal.damage.oldest_segment_missing");
-            let file = segment::file_name(first - 1);
-            return Err(OpenError::MissingSegment { file });
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use quorate_base::{Disk, DiskFile};
 use quorate_marks::reached;
 
 use crate::error::{Damage, DiskError, OpenError};
-use crate::format::{HeaderError, SECTOR, SegmentHeader, SegmentId, VERSION, ZEROS};
+use crate::format::{HeaderError, SECTOR, Sector, SegmentHeader, SegmentId, VERSION, ZEROS};
 
 /// The file name of a segment until it is complete.
 pub(crate) const PREPARATION: &str = "wal-prepare";
@@ -44,7 +44,7 @@ pub(crate) fn sync_dir(disk: &dyn Disk) -> Result<(), DiskError> {
 }
 
 /// A complete segment.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Segment {
     pub id: SegmentId,
     pub length: u32,
@@ -118,6 +118,35 @@ impl Segment {
             id: header.id,
             length: header.length,
             file,
+        })
+    }
+
+    /// Opens a segment whatever its header says.
+    pub(crate) fn open_unchecked(disk: &dyn Disk, id: SegmentId) -> Result<Segment, DiskError> {
+        let name = file_name(id.segment);
+        let file = disk.open(&name, false).map_err(DiskError::new("open", &name))?;
+        let length = file.len().map_err(DiskError::new("measure", &name))?;
+        let length = u32::try_from(length).unwrap_or(u32::MAX) / SECTOR as u32 * SECTOR as u32;
+        Ok(Segment { id, length, file })
+    }
+
+    /// The header that the segment should have.
+    pub(crate) fn header(&self) -> Sector {
+        let (id, length) = (self.id, self.length);
+        SegmentHeader { id, length }.encode()
+    }
+
+    /// Like [`image`](Segment::image), with 1 bits in place of the sectors that cannot be read. No checksum
+    /// matches those, and they do not look like a torn write.
+    pub(crate) fn readable_image(&self) -> Bytes {
+        self.image().unwrap_or_else(|_| {
+            let mut image = vec![0; self.length as usize];
+            for (at, sector) in (0..).step_by(SECTOR).zip(image.chunks_mut(SECTOR)) {
+                if self.file.read_at(at, sector).is_err() {
+                    sector.fill(u8::MAX);
+                }
+            }
+            image.into()
         })
     }
 

@@ -13,7 +13,7 @@ impl Wal {
     /// Whether [`maintain`](Wal::maintain) has something to do. It is also true while the log [is
     /// stuck](Wal::is_stuck), so call `maintain` seldom then.
     pub fn needs_maintenance(&self) -> bool {
-        self.closed.is_none() && (self.lacks_spare() || self.can_free_space())
+        self.closed.is_none() && (self.lacks_spare() || self.can_free_space() || self.must_leave_segment())
     }
 
     fn can_free_space(&self) -> bool {
@@ -42,6 +42,8 @@ impl Wal {
         self.check_open()?;
         let done = if self.has_removable() {
             self.remove_oldest()
+        } else if self.must_leave_segment() {
+            self.leave_segment()
         } else if self.lacks_floor() {
             self.raise_floor()
         } else if self.cleans_next() {
@@ -213,6 +215,7 @@ impl Wal {
         reached!("wal.compact.removes_segment");
         self.stuck = false;
         self.sealed_bytes -= u64::from(oldest.length);
+        self.ends.remove(&oldest.number());
         let name = oldest.name();
         self.disk.remove(&name).map_err(DiskError::new("remove", &name))?;
         segment::sync_dir(&*self.disk)

@@ -10,4 +10,5 @@ mod format;
 mod groups;
 mod lone_bits;
 mod model;
+mod repair;
 mod short_writes;

@@ -19,14 +19,21 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
+    /// The kind of an existing directory.
+    pub(crate) fn of(disk: &dyn Disk, dir: &Path) -> Result<Kind, StartError> {
+        match disk.open(MARKER, false) {
+            Ok(_) => Ok(Kind::ManyGroups),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Kind::OneGroup),
+            Err(error) => Err(StartError::io(format!("open {}", dir.join(MARKER).display()))(
+                error,
+            )),
+        }
+    }
+
     /// Checks that the directory is of this kind, or makes it so if it `is_new`.
     pub(crate) fn claim(self, disk: &dyn Disk, dir: &Path, is_new: bool) -> Result<(), StartError> {
         let failed = || StartError::io(format!("open {}", dir.join(MARKER).display()));
-        let is_marked = match disk.open(MARKER, false) {
-            Ok(_) => true,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => false,
-            Err(error) => return Err(failed()(error)),
-        };
+        let is_marked = Kind::of(disk, dir)? == Kind::ManyGroups;
         let why = match (self, is_marked) {
             (Kind::OneGroup, false) | (Kind::ManyGroups, true) => return Ok(()),
             (Kind::ManyGroups, false) if is_new => {

@@ -90,6 +90,11 @@ impl LogReader {
         LogReader { access, stopped }
     }
 
+    /// Unlike a reader, the result does not delay a shutdown.
+    pub(crate) fn into_access(self) -> Arc<LogAccess> {
+        self.access
+    }
+
     /// The last entry that the node has applied.
     pub fn applied(&self) -> Index {
         Index(self.access.applied.load(Ordering::Acquire))
@@ -116,7 +121,8 @@ impl LogReader {
     /// Log writes wait for the read, so about a megabyte is a good limit.
     ///
     /// # Errors
-    /// If the log does not have `first`, or is closed.
+    /// If the log does not have `first`, or is closed. A damaged entry is reported as compacted, once the node has
+    /// dropped it.
     pub async fn read(
         &self,
         first: Index,
@@ -139,7 +145,7 @@ impl LogReader {
     }
 }
 
-fn decode(body: &Bytes) -> CommittedEntry {
+pub(crate) fn decode(body: &Bytes) -> CommittedEntry {
     let Entry { at, content } = Entry::decode(body).expect("an applied entry with a valid checksum decodes");
     let (command, proposal) = match content {
         Content::Command { request, command } => (Some(command), [request.node, request.boot, request.seq]),

@@ -6,6 +6,7 @@ pub(crate) mod events;
 pub(crate) mod handle;
 pub(crate) mod inbox;
 pub(crate) mod log_reader;
+pub(crate) mod log_scrub;
 pub(crate) mod mailbox;
 pub(crate) mod membership;
 pub(crate) mod raft_state;

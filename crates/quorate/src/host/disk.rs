@@ -206,6 +206,20 @@ impl DiskFile for OpenFile {
         self.0.read_exact_at(buf, offset)
     }
 
+    #[cfg(target_os = "linux")]
+    fn drop_cache(&self, offset: u64, len: u64) -> io::Result<()> {
+        // Without a length, the call would drop the rest of the file.
+        let Some(len) = std::num::NonZeroU64::new(len) else {
+            return Ok(());
+        };
+        Ok(rustix::fs::fadvise(
+            &self.0,
+            offset,
+            Some(len),
+            rustix::fs::Advice::DontNeed,
+        )?)
+    }
+
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         if data.len() <= ZEROS_AT_ONCE || data.iter().any(|byte| *byte != 0) {
             return self.0.write_all_at(data, offset);

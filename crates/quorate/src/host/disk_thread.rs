@@ -6,6 +6,7 @@
 //! idle and syncs are quick, the executor does such writes inline.
 
 mod groups;
+mod repair;
 #[cfg(test)]
 mod tests;
 
@@ -16,7 +17,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate_base::{Disk, GroupId, Index};
 use quorate_node::event::{Event, LogOp, StageOp};
-use quorate_wal::{GroupOp, ReadError, Record, Wal};
+use quorate_wal::{GroupOp, Record, Wal};
 use tokio::sync::{Notify, oneshot};
 
 use crate::data_dir::lock::DirLock;
@@ -29,6 +30,7 @@ use crate::host::work::{Loan, Report, Reports, Work, WorkQueue, catch_panic, spa
 use crate::metrics::Metrics;
 use groups::{Backlog, Client, Gathered, GroupWork};
 pub(crate) use groups::{GroupLog, HostLog};
+use repair::{Published, Read, Repairs, Scrub};
 
 /// The first and the longest pause before a full disk is tried again. Each attempt may write a whole segment,
 /// so the pauses grow.
@@ -53,6 +55,7 @@ pub(crate) enum DiskOp {
     /// Whether the log must leave the free space to the state machine.
     LeaveRoom(bool),
     Fetch(Fetch),
+    Scrub(Scrub),
     /// For a group other than 0.
     Group(Arc<Client>, GroupWork),
     /// Removes such a group, and answers when that is durable.
@@ -76,6 +79,7 @@ pub(crate) struct LogSource {
     queue: Weak<WorkQueue<DiskOp>>,
     /// `None` for group 0.
     client: Option<Weak<Client>>,
+    repairs: Arc<Published>,
 }
 
 impl LogSource {
@@ -127,6 +131,7 @@ struct SharedLog {
     backlog: Arc<AtomicUsize>,
     /// The number of writes that had entries of theirs.
     group_writes: AtomicU64,
+    repairs: Arc<Published>,
     span: tracing::Span,
 }
 
@@ -171,7 +176,9 @@ impl SharedLog {
         let written = self.with(|worker| {
             let (events, fetches) = worker.carry_out(loan.take())?;
             worker.finish_groups(self)?;
-            let wake = worker.maintenance_delay().is_some() || worker.space() != worker.space;
+            let wake = worker.maintenance_delay().is_some()
+                || worker.space() != worker.space
+                || worker.wal.is_repairing();
             queue.put(
                 fetches
                     .into_iter()
@@ -197,7 +204,8 @@ impl DiskThread {
         let queue = Arc::new(WorkQueue::new());
         let (ended, gone) = oneshot::channel::<()>();
         let probation = Arc::new(AtomicU32::new(PROBATION));
-        let worker = Worker {
+        let repairs = Arc::new(Published::default());
+        let mut worker = Worker {
             wal,
             staging: Staging::new(disk),
             metrics,
@@ -208,7 +216,9 @@ impl DiskThread {
             reports: reports.clone(),
             gathered: Gathered::default(),
             backlog: Backlog::default(),
+            repairs: Repairs::new(repairs.clone()),
         };
+        worker.publish_repair();
         let log = Arc::new(SharedLog {
             worker: Mutex::new(Some(worker)),
             probation,
@@ -217,6 +227,7 @@ impl DiskThread {
             submitted: Notify::new(),
             backlog: Arc::default(),
             group_writes: AtomicU64::new(0),
+            repairs,
             span: tracing::Span::current(),
         });
         let (own_log, own_queue) = (log.clone(), queue.clone());
@@ -254,6 +265,7 @@ impl DiskThread {
         LogSource {
             queue: Arc::downgrade(&self.queue),
             client: None,
+            repairs: self.log.repairs.clone(),
         }
     }
 
@@ -302,6 +314,7 @@ struct Worker {
     reports: Reports,
     gathered: Gathered,
     backlog: Backlog,
+    repairs: Repairs,
 }
 
 impl Worker {
@@ -320,7 +333,7 @@ impl Worker {
         self.finish_groups(shared)?;
         fetches
             .into_iter()
-            .try_for_each(|fetch| self.fetch(GroupId::ZERO, fetch))?;
+            .try_for_each(|fetch| self.read_or_wait(Read::Fetch(fetch), &mut events))?;
         self.clean(written)?;
         if idle || self.maintenance_is_due(self.maintained) {
             self.maintain()?;
@@ -330,6 +343,9 @@ impl Worker {
                 self.maintain()?;
             }
             self.maintained = Instant::now();
+        }
+        if self.wal.is_repairing() {
+            self.continue_repair(&mut events)?;
         }
         self.notice_space();
         self.report(&mut events);
@@ -383,9 +399,15 @@ impl Worker {
                     last,
                     max_bytes,
                 }) => {
-                    reads.push((id, first, last, max_bytes));
+                    reads.push(Read::Node {
+                        id,
+                        first,
+                        last,
+                        max_bytes,
+                    });
                 }
                 DiskOp::Fetch(fetch) => fetches.push(fetch),
+                DiskOp::Scrub(scrub) => self.scrub(scrub),
                 DiskOp::Group(client, work) => self.gathered.add(client, work),
                 DiskOp::Remove(group, done) => self.gathered.remove(group, done),
                 DiskOp::RepeatCompactionRequests => self.wal.repeat_compaction_requests(),
@@ -401,42 +423,10 @@ impl Worker {
             }
         }
         self.write(&mut batches, last.take(), &mut events)?;
-        for (id, first, last, max_bytes) in reads {
-            let bodies = self.read(GroupId::ZERO, first, last, max_bytes)?;
-            events.push(Event::LogRead { id, bodies });
+        for read in reads {
+            self.read_or_wait(read, &mut events)?;
         }
         Ok((events, fetches))
-    }
-
-    /// Reads entries for a node, which copes with those that are gone.
-    fn read(
-        &self,
-        group: GroupId,
-        first: Index,
-        last: Index,
-        max_bytes: usize,
-    ) -> Result<Result<Vec<Bytes>, String>, Fatal> {
-        match self.wal.read_group(group, first, last, max_bytes) {
-            Ok(bodies) => Ok(Ok(bodies)),
-            Err(error @ (ReadError::Compacted { .. } | ReadError::Absent { .. })) => {
-                Ok(Err(error.to_string()))
-            }
-            Err(error) => Err(Fatal::Log(error.to_string())),
-        }
-    }
-
-    fn fetch(&self, group: GroupId, fetch: Fetch) -> Result<(), Fatal> {
-        let bodies = match self
-            .wal
-            .read_group(group, fetch.first, fetch.last, fetch.max_bytes)
-        {
-            Ok(bodies) => Ok(bodies),
-            Err(ReadError::Compacted { first, .. }) => Err(LogReadError::Compacted { first }),
-            Err(error) => return Err(Fatal::Log(error.to_string())),
-        };
-        // The reader may have given up.
-        let _ = fetch.reply.send(bodies);
-        Ok(())
     }
 
     fn write(

@@ -17,7 +17,7 @@ use crate::host::peer::{Inbound, Links, Network, is_commit};
 /// when the second number of polls in a row find nothing.
 const DRAIN_POLLS: (usize, usize) = (64, 3);
 
-/// How often the leader records what its followers have.
+/// How often the leader records what its followers have, and every member looks after its log.
 const MAINTENANCE_INTERVAL: Nanos = 1_000_000_000;
 
 /// The parts that only group 0 has.
@@ -142,7 +142,12 @@ impl<S: StateMachine> Driver<S> {
         if now >= root.next_maintenance {
             root.next_maintenance = now + MAINTENANCE_INTERVAL;
             let links = root.links.clone();
+            let repair = root.log.repair();
             self.note_peers(&links);
+            if repair.is_some_and(|repair| self.node.repair_log(now, &repair)) {
+                self.machine.checkpoint(None);
+            }
+            self.node.record_checkpoint(now);
         }
         // The node notices a stalled disk by itself, too.
         if self.watchdog.reports_stall(now) {

@@ -4,8 +4,9 @@
 use quorate_base::{Index, StateMachine};
 use quorate_node::event::{Event, Nanos};
 
-use super::Driver;
+use super::{Attachment, Driver};
 use crate::group::events::TransferReason;
+use crate::host::disk_thread::DiskOp;
 
 /// How far stopping has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,8 +73,18 @@ impl<S: StateMachine> Driver<S> {
                 tracing::warn!("timed out waiting for the state machine to flush");
             }
             if flushed || now >= until {
+                self.record_last_checkpoint(now);
                 self.stop = Stop::Done;
             }
+        }
+    }
+
+    /// The disk thread finishes this write after the driver has ended. No other effect matters any more.
+    fn record_last_checkpoint(&mut self, now: Nanos) {
+        self.node.record_checkpoint(now);
+        if let Attachment::Root(root) = &self.attachment {
+            root.log
+                .put(self.node.take_effects().log.into_iter().map(DiskOp::Log));
         }
     }
 }

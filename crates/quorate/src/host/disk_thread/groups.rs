@@ -12,6 +12,7 @@ use quorate_node::event::{Event, LogOp, StageOp};
 use quorate_wal::GroupOp;
 use tokio::sync::oneshot;
 
+use super::repair::for_node;
 use super::{DiskOp, DiskThread, Fetch, LogSource, SharedLog, Worker, entry_bytes};
 use crate::error::Fatal;
 use crate::host::pool::Lane;
@@ -162,6 +163,7 @@ impl GroupLog {
         LogSource {
             queue: Arc::downgrade(&self.host.queue),
             client: Some(Arc::downgrade(&self.client)),
+            repairs: self.host.log.repairs.clone(),
         }
     }
 
@@ -243,14 +245,17 @@ impl Worker {
                     last,
                     max_bytes,
                 }) => {
-                    let bodies = self.read(client.group, first, last, max_bytes)?;
+                    let bodies = for_node(self.wal.read_group(client.group, first, last, max_bytes))?;
                     bytes += bodies.iter().flatten().map(Bytes::len).sum::<usize>();
                     let report = Report::Events(vec![Event::LogRead { id, bodies }]);
                     reads.push((client.reports.clone(), report));
                 }
                 GroupWork::Fetch(fetch) => {
                     bytes = bytes.saturating_add(fetch.max_bytes.min(MAX_READS.1));
-                    self.fetch(client.group, fetch)?;
+                    let bodies = self
+                        .wal
+                        .read_group(client.group, fetch.first, fetch.last, fetch.max_bytes);
+                    fetch.answer(bodies)?;
                 }
                 _ => unreachable!("only reads are queued here"),
             }
