@@ -14,6 +14,7 @@ use quorate_node::handshake::FEATURE_LEVEL;
 use quorate_node::known_peers::KnownPeers;
 use quorate_node::session::SessionTable;
 use quorate_node::staging;
+use quorate_node::stored::checkpoint_mark;
 use quorate_node::{Boot, Failure as Refusal, Node, NodeConfig, Staging};
 use quorate_raft::{Limits, Membership, Priority, WriteId};
 use quorate_wal::{OpenError, Options, ReadError, Record, Wal};
@@ -25,6 +26,7 @@ use crate::disk::SimDisk;
 use crate::fanout::Fanout;
 use crate::identity::Identity;
 use crate::leases::LeaseDriver;
+use crate::log_repair::LogRepair;
 use crate::params::{MS, Params};
 use crate::rng::mix;
 use crate::sessions;
@@ -131,6 +133,8 @@ pub struct Process {
     pub undrained: bool,
     /// The log.
     pub wal: Wal,
+    /// The repair of the log.
+    pub log_repair: LogRepair,
     /// The store.
     pub kv: Kv,
     /// The queue of the disk thread.
@@ -257,10 +261,15 @@ impl Host {
         let mut boot = Boot::new();
         let mut found = Recovered::default();
         let mut wrong = None;
-        let wal = Wal::open(disk.clone(), wal_options(params, self.member), &mut |record| {
-            wrong = wrong.take().or(found.record(&record).err());
-            boot.record(record);
-        });
+        let wal = Wal::open_repairing(
+            disk.clone(),
+            wal_options(params, self.member),
+            checkpoint_mark,
+            &mut |record| {
+                wrong = wrong.take().or(found.record(&record).err());
+                boot.record(record);
+            },
+        );
         let wal = match wal {
             Ok(wal) => wal,
             Err(OpenError::Disk(error)) => return Err(self.start_failure(error)),
@@ -290,6 +299,7 @@ impl Host {
             started: 0,
             node,
             wal,
+            log_repair: LogRepair::default(),
             kv,
             disk_queue: VecDeque::new(),
             disk_busy: false,
@@ -372,9 +382,14 @@ pub struct Booted {
 pub fn read_log(disk: &SimDisk, params: &Params, id: NodeId) -> Result<Recovered, String> {
     let mut found = Recovered::default();
     let mut wrong = None;
-    Wal::open(disk.mount(), wal_options(params, id), &mut |record| {
-        wrong = wrong.take().or(found.record(&record).err());
-    })
+    Wal::open_repairing(
+        disk.mount(),
+        wal_options(params, id),
+        checkpoint_mark,
+        &mut |record| {
+            wrong = wrong.take().or(found.record(&record).err());
+        },
+    )
     .map_err(|error| error.to_string())?;
     match wrong {
         None => Ok(found),
@@ -443,8 +458,17 @@ impl Process {
                 last,
                 max_bytes,
             }) => {
-                let bodies = match self.wal.read(first, last, max_bytes) {
-                    Ok(bodies) => Ok(bodies),
+                let bodies = match self.wal.read_or_repair(first, last, max_bytes) {
+                    Ok(Some(bodies)) => Ok(bodies),
+                    Ok(None) => {
+                        self.log_repair.waiting.push(LogOp::Read {
+                            id,
+                            first,
+                            last,
+                            max_bytes,
+                        });
+                        return Ok(None);
+                    }
                     // Later writes were done before this read. The node knows their effect.
                     Err(error @ (ReadError::Compacted { .. } | ReadError::Absent { .. })) => {
                         Err(error.to_string())

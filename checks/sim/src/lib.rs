@@ -66,6 +66,7 @@ mod impostors;
 mod judge;
 mod leases;
 mod links;
+mod log_repair;
 mod machines;
 mod media;
 mod nemesis;

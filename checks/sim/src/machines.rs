@@ -181,6 +181,7 @@ impl World {
         self.start_backup(&mut booted.process);
         self.host(id).process = Some(booted.process);
         self.host(id).unpowered = false;
+        self.plan_log_upkeep(id);
         self.machine_start(id);
         self.gather(id, gathering);
         self.offer(id, Event::Wake)
@@ -214,15 +215,6 @@ impl World {
 
     /// A node refuses to start from its disk. This is right only if the disk was damaged.
     fn refused_to_start(&mut self, id: NodeId, why: &str) -> Result<(), Failure> {
-        if self.may_be_torn(id, why) {
-            self.trace.mark(
-                Topic::Fault,
-                self.now,
-                Some(id),
-                format_args!("takes what it was writing for damaged"),
-            );
-            return self.give_up_disk(id);
-        }
         if !self.hosts[&id].rotten {
             return Err(Failure::Crash(format!("n{id} refuses to start: {why}")));
         }

@@ -320,7 +320,7 @@ impl World {
         }
         let out = process.reported_space == quorate_node::Space::Out;
         process.kv.log_is_out_of_room(out);
-        let job = catch(|| Ok(process.kv.job(urgent)));
+        let job = catch(|| Ok(process.kv.job(urgent || process.log_repair.wants_flush)));
         let Some(job) = self.settle(id, job)? else {
             return Ok(());
         };

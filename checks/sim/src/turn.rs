@@ -18,6 +18,7 @@ use crate::disk::IO_ERROR;
 use crate::failure::{Failure, catch};
 use crate::history::Outcome;
 use crate::host::{Batch, DiskWork, MachineWork, Process, read_log};
+use crate::log_repair::is_checkpoint;
 use crate::params::{MS, US};
 use crate::picture::Topic;
 use crate::scanning::staged_durably;
@@ -308,7 +309,7 @@ impl World {
 
     /// The node reports that it cannot go on. This is correct only after a disk error.
     fn end_by_node(&mut self, id: NodeId, why: &str) -> Result<(), Failure> {
-        if !is_disk_error(why) {
+        if !(is_disk_error(why) || is_damage(why) && self.hosts[&id].has_log_in_doubt()) {
             return Err(Failure::Crash(format!("n{id} cannot go on: {why}")));
         }
         self.trace
@@ -423,7 +424,12 @@ impl World {
             Some(id),
             format_args!("disk has write {}, log to {last}", batch.last),
         );
-        for record in batch.writes.iter().flatten() {
+        for record in batch
+            .writes
+            .iter()
+            .filter(|write| !is_checkpoint(write))
+            .flatten()
+        {
             self.note_record(record);
         }
         if self.rng.below(IMAGE_EVERY) == 0 && !self.params.lying_disks && !self.hosts[&id].has_log_in_doubt()

@@ -55,6 +55,8 @@ pub(crate) enum Happening {
     DiskTurn { id: NodeId, run: u64 },
     /// The disk thread is free again.
     DiskFree { id: NodeId, run: u64 },
+    /// The driver looks after the log.
+    LogUpkeep { id: NodeId, run: u64 },
     /// The state machine does its work.
     MachineTurn { id: NodeId, run: u64 },
     /// The flusher does its job.
@@ -128,6 +130,7 @@ impl Happening {
             | Happening::Drain { id, run }
             | Happening::DiskTurn { id, run }
             | Happening::DiskFree { id, run }
+            | Happening::LogUpkeep { id, run }
             | Happening::MachineTurn { id, run }
             | Happening::JobTurn { id, run }
             | Happening::LocalRead { id, run, .. }
@@ -422,6 +425,7 @@ impl World {
             Happening::Wake { id, .. } => self.wake(id),
             Happening::Drain { id, .. } => self.drain(id),
             Happening::DiskTurn { id, .. } => self.disk_turn(id),
+            Happening::LogUpkeep { id, .. } => self.log_upkeep(id),
             Happening::DiskFree { id, .. } => {
                 self.hosts
                     .get_mut(&id)

@@ -86,6 +86,14 @@ pub trait DiskFile: Send + Sync + Debug + 'static {
     /// Fills `buf` from `offset`. The error is [`io::ErrorKind::UnexpectedEof`] if the file ends before.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()>;
 
+    /// Drops these bytes from the operating system's cache where possible, so that the next read comes from the
+    /// medium. Data that is not durable yet stays, and so may cache pages (up to 2 MiB on Linux) that extend
+    /// beyond the range.
+    fn drop_cache(&self, offset: u64, len: u64) -> io::Result<()> {
+        let _ = (offset, len);
+        Ok(())
+    }
+
     /// Writes all of `data` at `offset`, and extends the file if needed. Durable only after
     /// [`sync`](DiskFile::sync).
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()>;

@@ -272,6 +272,8 @@ unchanged. Leases are not copied.")]
     Migrate(crate::migrate::args::MigrateArgs),
     /// Rebuild a cluster after permanent loss of quorum
     Recover(RecoverArgs),
+    /// Save what is intact in a single member's damaged data
+    Salvage(crate::salvage::SalvageArgs),
     /// Benchmark a cluster that serves the etcd v3 API
     #[command(after_help = crate::bench::args::EXAMPLES)]
     Bench {

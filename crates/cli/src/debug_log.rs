@@ -46,6 +46,10 @@ pub fn run(dir: &Path) -> Result<(), Failure> {
     output::print(text.as_bytes());
     match verdict {
         Err(error) => Err(failed(error.to_string())),
+        Ok(Err(_)) if quorate_wal::is_repairable(&disk, stored::checkpoint_mark) => Err(failed(
+            "the log is damaged, but only in data that is no longer needed: the member repairs it when it starts"
+                .to_owned(),
+        )),
         Ok(Err(error)) => Err(failed(error.to_string())),
         Ok(Ok(())) => Ok(()),
     }
@@ -84,7 +88,7 @@ fn line(found: &Located, shared: Option<&SharedRecord>) -> String {
             "TORN: incomplete write from a crash; never acknowledged, truncated at startup".to_owned()
         }
         Item::Unused { length } => format!("unused: {}", output::size(*length as i64)),
-        Item::Damage(damage) => format!("DAMAGE: {damage}"),
+        Item::Damage(damage) => format!("DAMAGE: {}", damage.why),
     };
     // Membership records contain names and URLs.
     let what = output::readable(what.as_bytes());
@@ -118,18 +122,20 @@ fn command(record: &Record) -> String {
     else {
         return String::new();
     };
+    format!(": {}", describe_encoded(&command))
+}
+
+/// Describes a command of any protocol.
+pub fn describe_encoded(command: &bytes::Bytes) -> String {
     let malformed = |error: DecodeError| quorate_kv::Error::Malformed(error.to_string());
-    let described = if quorate_kv::zookeeper::Command::is_encoded_in(&command) {
-        zookeeper::describe(&command).map_err(malformed)
-    } else if quorate_kv::consul::Proposal::is_encoded_in(&command) {
-        consul::describe(&command).map_err(malformed)
+    let described = if quorate_kv::zookeeper::Command::is_encoded_in(command) {
+        zookeeper::describe(command).map_err(malformed)
+    } else if quorate_kv::consul::Proposal::is_encoded_in(command) {
+        consul::describe(command).map_err(malformed)
     } else {
-        Command::decode(&command).map(|command| describe(&command))
+        Command::decode(command).map(|command| describe(&command))
     };
-    match described {
-        Ok(text) => format!(": {text}"),
-        Err(error) => format!(": unreadable command: {error}"),
-    }
+    described.unwrap_or_else(|error| format!("unreadable command: {error}"))
 }
 
 fn describe(command: &Command) -> String {

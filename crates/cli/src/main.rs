@@ -23,6 +23,7 @@ mod program_name;
 mod recover;
 #[cfg(test)]
 mod reference;
+mod salvage;
 mod scratch;
 mod serve;
 mod settings;
@@ -145,6 +146,7 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Import(args) => snapshot::import(args),
         Command::Migrate(args) => migrate::run(&args),
         Command::Recover(args) => recover::run(&args),
+        Command::Salvage(args) => salvage::run(&args),
         Command::Bench { command } => block_on(bench::run(command)),
         Command::Debug {
             command: DebugCommand::Log { dir },

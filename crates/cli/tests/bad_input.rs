@@ -133,6 +133,9 @@ async fn a_damaged_log_is_refused_with_file_offset_and_remedy() {
         let needle = b"the-value-number-0025";
         if let Some(at) = bytes.windows(needle.len()).position(|window| window == needle) {
             bytes[at + 3] ^= 0x10;
+            // The store may have that value. But nothing replaces the last frame.
+            let last = bytes.windows(4).rposition(|window| window == b"QwFr");
+            bytes[last.expect("a frame") + 41] ^= 0x10;
             std::fs::write(&path, bytes).expect("the segment is written back");
             hit = Some((name, at));
         }
@@ -153,7 +156,41 @@ async fn a_damaged_log_is_refused_with_file_offset_and_remedy() {
     ends(&output, 1, &[]);
     // What is sound around the damage is shown, too.
     let shown = String::from_utf8_lossy(&output.stdout);
-    says(&shown, &["DAMAGE", &file, "k24", "k49"]);
+    says(&shown, &["DAMAGE", &file, "k24", "k48"]);
+
+    says(&text, &["quorate salvage"]);
+    let shown = quorate_ok(&["salvage", "--data-dir", &dir, "--dry-run"]);
+    says(
+        &shown,
+        &[
+            &file,
+            "Kept:",
+            "the end of the log is damaged",
+            "nothing was changed",
+        ],
+    );
+    assert!(shown.lines().all(|line| line.len() <= 80), "{shown}");
+    ends(
+        &quorate(&["salvage", "--data-dir", &dir], None),
+        2,
+        &["--confirm"],
+    );
+    let cluster = shown
+        .split("of cluster ")
+        .nth(1)
+        .and_then(|rest| rest.lines().next());
+    quorate_ok(&[
+        "salvage",
+        "--data-dir",
+        &dir,
+        "--confirm",
+        cluster.expect("an ID"),
+    ]);
+    server.start_and_serve().await;
+    assert_eq!(
+        get(&server, "k24").await.as_deref(),
+        Some(&b"the-value-number-0024"[..])
+    );
 }
 
 #[tokio::test]

@@ -52,6 +52,7 @@ mod reads;
 pub mod rejoin;
 pub mod repair;
 mod retention;
+pub mod salvage;
 mod seen;
 pub mod session;
 mod snapshot;

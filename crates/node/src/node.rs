@@ -2,6 +2,7 @@
 //! file.
 
 mod levels;
+mod log_repair;
 mod repair;
 mod sharing;
 

@@ -71,6 +71,7 @@ pub mod backup;
 mod builder;
 mod checkpoint;
 mod config;
+mod corruption;
 mod data_dir;
 mod error;
 mod found;
@@ -85,6 +86,7 @@ mod prometheus;
 pub mod recover;
 pub mod rejoin;
 mod repair;
+pub mod salvage;
 mod start;
 #[cfg(test)]
 mod testing;
@@ -103,6 +105,7 @@ pub use found::{found, is_unfinished};
 pub use group::events::{ElectionCause, Event, EventKind, Events, StepDownCause, TransferReason};
 pub use group::handle::Handle;
 pub use group::log_reader::{CommittedEntry, LogReadError, LogReader};
+pub use group::log_scrub::{LogDamage, LogRepairs, LogScrubError, LogScrubPosition, LogScrubStep};
 pub use group::membership::{Member, MemberChange, Membership};
 pub use group::raft_state::{Progress, RaftState, Replication};
 pub use group::session::{

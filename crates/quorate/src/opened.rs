@@ -197,7 +197,16 @@ pub(crate) fn open_log(
         must_exist: identity.founded(),
         ..Options::new(identity.log())
     };
-    let mut wal = Wal::open(disk.clone(), options, &mut |record| log.record(record))?;
+    let visit = &mut |record| log.record(record);
+    let mut wal = match Kind::of(&**disk, dir)? {
+        Kind::OneGroup => Wal::open_repairing(
+            disk.clone(),
+            options,
+            quorate_node::stored::checkpoint_mark,
+            visit,
+        )?,
+        Kind::ManyGroups => Wal::open(disk.clone(), options, visit)?,
+    };
     if let Some(first) = identity.recovered() {
         let survey = log.survey().map_err(unusable(dir))?;
         if survey.last.index < first.index {
@@ -246,6 +255,7 @@ fn claim_directory(
     let dir = &config.data_dir;
     check_complete(disk, dir)?;
     check_finished(disk, dir)?;
+    crate::salvage::check_finished(disk, dir)?;
     let known = Identity::read(disk, dir)?;
     let is_new = known.is_none();
     if known.is_none_or(|known| !known.founded())

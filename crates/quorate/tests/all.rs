@@ -16,6 +16,7 @@ mod founding;
 mod group_kills;
 mod groups;
 mod identity;
+mod log_damage;
 mod log_reader;
 mod membership;
 mod peers;

@@ -14,7 +14,8 @@
 //! The modules: `format` (bytes of segments and frames), `record`, `frame` (writing), `scan` (classifies the
 //! bytes at one offset), `recover` (replays the whole log), `entries` (what is in the log), `segment`
 //! (files), `log`, `upkeep`, `read`, `visit`, `inspect`. For many groups: `groups` (their index), `shared`
-//! (appending), `recover_groups`, `clean` (what to rewrite, and when) and `rewrite`.
+//! (appending), `recover_groups`, `clean` (what to rewrite, and when) and `rewrite`. For damage: `resume` (replays
+//! past it), `scrub` (finds it), `repair` (drops it) and `intact` (reads what is left).
 
 mod clean;
 mod entries;
@@ -23,13 +24,17 @@ mod format;
 mod frame;
 mod groups;
 mod inspect;
+mod intact;
 mod log;
 mod read;
 mod record;
 mod recover;
 mod recover_groups;
+mod repair;
+mod resume;
 mod rewrite;
 mod scan;
+mod scrub;
 mod segment;
 mod shared;
 mod upkeep;
@@ -37,6 +42,10 @@ mod visit;
 
 pub use error::{Damage, DiskError, OpenError, ReadError, WriteError};
 pub use inspect::{Item, Located, inspect, inspect_groups, is_written};
+pub use intact::{Intact, read_intact};
 pub use log::{Options, Space, Wal};
 pub use record::{Record, SharedRecord};
+pub use repair::Repair;
+pub use resume::{Checkpoint, is_repairable};
+pub use scrub::{Finding, ScrubPosition, ScrubStep, Scrubbed};
 pub use shared::GroupOp;

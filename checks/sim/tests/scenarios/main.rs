@@ -5,6 +5,7 @@ mod failover;
 mod identity;
 mod leadership;
 mod leases;
+mod log_damage;
 mod membership;
 mod partial_connectivity;
 mod staged_snapshots;

@@ -69,7 +69,8 @@ const NODE_FILES: [&str; 34] = [
 
 /// Whether a file of this name is the node's, and not an operator's with a similar name.
 pub fn is_node_file(name: &str) -> bool {
-    NODE_FILES.contains(&name) || is_segment(name)
+    let name = name.strip_prefix(quorate::salvage::SET_ASIDE).unwrap_or(name);
+    NODE_FILES.contains(&name) || is_segment(name) || name == "quorate-salvaging"
 }
 
 /// Whether a file of this name belongs to the member's ID, and is moved aside when that is replaced. The records

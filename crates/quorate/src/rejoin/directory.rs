@@ -100,6 +100,7 @@ pub(super) fn inspect(
         // The operator must complete these.
         check_complete(&*disk, dir)?;
         check_finished(&*disk, dir)?;
+        crate::salvage::check_finished(&*disk, dir)?;
         Kind::OneGroup.claim(&*disk, dir, false)?;
         match Identity::read(&*disk, dir) {
             Ok(Some(identity)) => {

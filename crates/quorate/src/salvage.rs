@@ -1,0 +1,333 @@
+//! Saves what is intact in a data directory whose log or state machine is damaged, when no other member has a copy.
+//! Nothing here happens by itself: an operator reads the result of [`inspect`] and decides.
+//!
+//! A salvage keeps the state machine and the intact entries that follow its last one. If the state machine is
+//! damaged, it starts from an empty one, provided that the log still has its first entry. Votes and acknowledged
+//! entries may be lost, so the result is a new cluster with one member, as after a [recovery](crate::recover). The
+//! damaged files stay in the directory, with the prefix [`SET_ASIDE`].
+//!
+//! ```no_run
+//! use quorate::salvage;
+//! # use quorate::{Checkpointed, State};
+//! # fn run<Counter: State + Default>() -> Result<(), Box<dyn std::error::Error>> {
+//! let dir = std::path::Path::new("data/n1");
+//! let open = |disk| Checkpointed::open(disk, Counter::default());
+//! let report = salvage::inspect(dir, open)?;
+//! if report.lost().is_none() && !report.may_continue {
+//!     salvage::salvage(dir, report.cluster, &["checkpoint"], open)?;
+//! }
+//! # Ok(())
+//! # }
+//! ```
+
+mod files;
+
+use std::io;
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::sync::Arc;
+
+use quorate_base::{Disk, Index, LogId, NodeId, StateMachine};
+use quorate_node::salvage::Salvage;
+use quorate_node::stored::checkpoint_mark;
+use quorate_node::{Boot, Survey};
+use quorate_wal::{Intact, Options, Record, Wal, is_repairable, read_intact};
+use thiserror::Error;
+
+use crate::data_dir::boots::Boots;
+use crate::data_dir::identity::Identity;
+use crate::data_dir::kind::Kind;
+use crate::error::{Fatal, StartError};
+use crate::group::log_reader::{self, CommittedEntry};
+use crate::group::log_scrub::LogDamage;
+use crate::group::membership::{Member, Membership};
+use crate::host::work::catch_panic;
+use crate::opened::{random, unusable};
+use crate::start::open_directory;
+pub use files::SET_ASIDE;
+pub(crate) use files::check_finished;
+use files::{Marker, SetAside};
+
+/// What a salvage keeps, and what is lost.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Report {
+    /// The cluster to which the directory belongs.
+    pub cluster: u64,
+    /// The member.
+    pub id: NodeId,
+    /// Its name.
+    pub name: String,
+    /// The members, as far as the intact records tell. If there are others, they may have all the data.
+    pub membership: Membership,
+    /// What is damaged, one sentence each.
+    pub damage: Vec<String>,
+    /// The last entry in the state machine, or `None` if it is damaged and the log replaces it.
+    pub applied: Option<LogId>,
+    /// The last entry whose effect is kept.
+    pub kept: LogId,
+    /// The last entry that is known to have existed.
+    pub last: Index,
+    /// The end of the log is damaged, so further entries may have existed.
+    pub may_continue: bool,
+    /// The lost entries that are still readable. They cannot be applied without the damaged ones before them.
+    pub stranded: Vec<CommittedEntry>,
+}
+
+impl Report {
+    /// The entries that are known to be lost.
+    pub fn lost(&self) -> Option<RangeInclusive<Index>> {
+        (self.kept.index < self.last).then(|| self.kept.index.next()..=self.last)
+    }
+}
+
+/// The result of a [`salvage`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Salvaged {
+    /// The ID of the new cluster.
+    pub cluster: u64,
+    /// What was kept.
+    pub report: Report,
+}
+
+/// Why nothing was salvaged.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum SalvageError {
+    /// The directory is in use, or cannot be read or written.
+    #[error(transparent)]
+    Open(#[from] StartError),
+    /// No node was ever started on the directory.
+    #[error("the directory contains no member data")]
+    Nothing,
+    /// A node can start on the directory without losing anything.
+    #[error("nothing that the member needs is damaged: start it as usual")]
+    NotNeeded,
+    /// The state machine is damaged or empty, and the log no longer has its first entry.
+    #[error(
+        "nothing can be salvaged, because the log no longer has its first entry and {0}; restore a backup"
+    )]
+    NothingIntact(String),
+    /// The data belongs to another cluster than the caller has named.
+    #[error("not confirmed: the data belongs to cluster {found:x}, not to {named:x}")]
+    NotConfirmed {
+        /// The cluster that it belongs to.
+        found: u64,
+        /// The cluster that the caller has named.
+        named: u64,
+    },
+}
+
+/// Reports what a salvage would keep. It reads the whole log and a whole [snapshot](StateMachine::snapshot), and
+/// changes no data.
+///
+/// # Errors
+/// If the directory cannot be read, needs no salvage, or has nothing to salvage.
+pub fn inspect<S: StateMachine>(
+    dir: &Path,
+    open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+) -> Result<Report, SalvageError> {
+    if !dir.is_dir() {
+        return Err(SalvageError::Nothing);
+    }
+    let (disk, _lock) = open_directory(dir)?;
+    inspect_on(disk, dir, open)
+}
+
+/// Like [`inspect`], for the application's own disk. `dir` only appears in errors.
+///
+/// # Errors
+/// As [`inspect`].
+pub fn inspect_on<S: StateMachine>(
+    disk: Arc<dyn Disk>,
+    dir: &Path,
+    open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+) -> Result<Report, SalvageError> {
+    examine(&disk, dir, open).map(|examined| examined.report)
+}
+
+/// Makes what is intact of a member of `cluster` the only member of a new cluster. `machine_files` are the files
+/// without which the state machine opens empty; they are set aside if it is damaged.
+///
+/// After a crash or an error while writing, no node starts on the directory until this function has succeeded.
+///
+/// # Errors
+/// As [`inspect`], and if the directory does not belong to that cluster or cannot be written.
+pub fn salvage<S: StateMachine>(
+    dir: &Path,
+    cluster: u64,
+    machine_files: &[&str],
+    open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+) -> Result<Salvaged, SalvageError> {
+    if !dir.is_dir() {
+        return Err(SalvageError::Nothing);
+    }
+    let (disk, _lock) = open_directory(dir)?;
+    salvage_on(disk, dir, cluster, machine_files, open)
+}
+
+/// Like [`salvage`], for the application's own disk, which must not be in use. `dir` only appears in errors.
+///
+/// # Errors
+/// As [`salvage`].
+pub fn salvage_on<S: StateMachine>(
+    disk: Arc<dyn Disk>,
+    dir: &Path,
+    cluster: u64,
+    machine_files: &[&str],
+    open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+) -> Result<Salvaged, SalvageError> {
+    let Examined {
+        mut identity,
+        marker,
+        records,
+        survey,
+        report,
+    } = examine(&disk, dir, open)?;
+    if cluster != report.cluster {
+        let (found, named) = (report.cluster, cluster);
+        return Err(SalvageError::NotConfirmed { found, named });
+    }
+    let cannot_write = || StartError::io(format!("write to {}", dir.display()));
+    let marker = marker.unwrap_or(Marker::new(cluster, report.applied.is_none()));
+    marker.set_aside(&*disk, machine_files).map_err(cannot_write())?;
+
+    let (first, alone) = survey.begin_alone(report.id);
+    let batches: Vec<Vec<Record>> = records
+        .into_iter()
+        .map(|record| vec![record])
+        .chain([alone])
+        .collect();
+    let mut wal =
+        Wal::open(disk.clone(), Options::new(identity.log()), &mut drop).map_err(StartError::Log)?;
+    wal.append(&batches)
+        .map_err(io::Error::other)
+        .map_err(cannot_write())?;
+    let mut finish = || {
+        let cluster = random()?;
+        Boots::make(&*disk, identity.incarnation())?;
+        identity.replace_cluster(&*disk, cluster, first, &mut random)?;
+        Marker::remove(&*disk).map(|()| cluster)
+    };
+    let cluster = finish().map_err(cannot_write())?;
+    Ok(Salvaged { cluster, report })
+}
+
+struct Examined {
+    identity: Identity,
+    /// That of an interrupted salvage.
+    marker: Option<Marker>,
+    /// The new log, before the first entry of the new cluster.
+    records: Vec<Record>,
+    survey: Survey,
+    report: Report,
+}
+
+fn examine<S: StateMachine>(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+) -> Result<Examined, SalvageError> {
+    let identity = Identity::read_damaged(&**disk, dir)?.filter(|(identity, _)| identity.founded());
+    let (identity, identity_damage) = identity.ok_or(SalvageError::Nothing)?;
+    Kind::OneGroup.claim(&**disk, dir, false)?;
+    let marker = Marker::read(&**disk, dir)?;
+    let machine = match marker {
+        Some(marker) if marker.replaces_machine => Err("an interrupted salvage found it damaged".to_owned()),
+        _ => verify_machine(disk, open),
+    };
+    let applied = machine.as_ref().ok().copied();
+    let machine_damage = machine
+        .err()
+        .map(|why| format!("the state machine cannot be read: {why}"));
+    let is_otherwise_intact = marker.is_none() && identity_damage.is_none() && machine_damage.is_none();
+    let mut damage: Vec<String> = identity_damage.iter().map(StartError::to_string).collect();
+    damage.extend(machine_damage.clone());
+
+    let base = applied.unwrap_or(LogId::ZERO);
+    let mut salvage = Salvage::new(base);
+    let visit = &mut |intact| match intact {
+        Intact::Damage(found) => damage.push(LogDamage::of(found).to_string()),
+        intact => salvage.take(intact),
+    };
+    read_intact(
+        &SetAside {
+            disk: disk.clone(),
+            marker,
+        },
+        identity.log(),
+        visit,
+    )
+    .map_err(StartError::Log)?;
+    let log = salvage.finish(alone(&identity));
+    if !(log.start..=log.last).contains(&base.index) {
+        damage.extend(applied.map(|_| {
+            format!(
+                "the log has the entries after {} up to {}, but the state machine is at entry {}",
+                log.start, log.last, base.index
+            )
+        }));
+    } else if is_otherwise_intact && log.kept.index == log.last && is_repairable(&**disk, checkpoint_mark) {
+        return Err(SalvageError::NotNeeded);
+    }
+    if log.kept == LogId::ZERO {
+        let why = machine_damage.unwrap_or_else(|| "the state machine is empty".to_owned());
+        return Err(SalvageError::NothingIntact(why));
+    }
+
+    let mut boot = Boot::new();
+    log.records.iter().for_each(|record| boot.record(record.clone()));
+    let survey = boot.survey().map_err(unusable(dir))?;
+    let report = Report {
+        cluster: marker.map_or(identity.cluster(), |marker| marker.cluster),
+        id: identity.member(),
+        name: identity.name().to_owned(),
+        membership: Membership::of(&survey.config),
+        damage,
+        applied,
+        kept: log.kept,
+        last: log.last.max(log.kept.index),
+        // A log that ends before the state machine has lost its end.
+        may_continue: log.may_continue || log.last < base.index,
+        stranded: log.stranded.iter().map(log_reader::decode).collect(),
+    };
+    Ok(Examined {
+        identity,
+        marker,
+        records: log.records,
+        survey,
+        report,
+    })
+}
+
+/// Reads all of the state machine. Returns its last entry, or what went wrong.
+fn verify_machine<S: StateMachine>(
+    disk: &Arc<dyn Disk>,
+    open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+) -> Result<LogId, String> {
+    let read = || {
+        let machine = open(disk.clone())?;
+        let mut snapshot = machine.snapshot()?;
+        while !snapshot.read_chunk(1 << 20)?.is_empty() {}
+        io::Result::Ok(machine.applied())
+    };
+    match catch_panic(|| Ok(read())) {
+        Ok(read) => read.map_err(|error| error.to_string()),
+        Err(Fatal::Panic(why)) => Err(why),
+        Err(other) => Err(other.to_string()),
+    }
+}
+
+/// The configuration of a member whose log has lost all of them.
+fn alone(identity: &Identity) -> quorate_raft::Membership {
+    let id = identity.member();
+    let member = Member {
+        name: identity.name().to_owned(),
+        addresses: identity.members().remove(&id).unwrap_or_default(),
+        ..Member::default()
+    };
+    let mut config = quorate_raft::Membership::of([id]);
+    config.about.insert(id, member.encode());
+    config
+}

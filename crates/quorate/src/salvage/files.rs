@@ -1,0 +1,156 @@
+//! Moves the damaged files aside, so that an interrupted salvage can be repeated. A marker file keeps nodes from
+//! starting meanwhile, and says whether a segment under its own name is still an old one or already a new one.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use quorate_base::disk::replace_file;
+use quorate_base::{Disk, DiskFile};
+
+use crate::data_dir::is_segment;
+use crate::error::StartError;
+
+/// The prefix of the files that a salvage has set aside. The next salvage deletes them.
+pub const SET_ASIDE: &str = "unsalvaged-";
+
+const MARKER: &str = "quorate-salvaging";
+const STAGING: &str = "quorate-salvaging.new";
+
+/// The content of the marker: the cluster's ID in little-endian order, and one byte for each flag.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Marker {
+    /// The cluster that the operator has confirmed.
+    pub cluster: u64,
+    pub replaces_machine: bool,
+    /// All damaged files have the prefix.
+    has_moved: bool,
+}
+
+impl Marker {
+    pub(super) fn new(cluster: u64, replaces_machine: bool) -> Marker {
+        Marker {
+            cluster,
+            replaces_machine,
+            has_moved: false,
+        }
+    }
+
+    pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Marker>, StartError> {
+        let mut bytes = [0; 10];
+        match disk
+            .open(MARKER, false)
+            .and_then(|file| file.read_at(0, &mut bytes))
+        {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(StartError::io(format!("read {}", dir.join(MARKER).display())))?,
+        }
+        let [cluster @ .., replaces_machine, has_moved] = bytes;
+        Ok(Some(Marker {
+            cluster: u64::from_le_bytes(cluster),
+            replaces_machine: replaces_machine != 0,
+            has_moved: has_moved != 0,
+        }))
+    }
+
+    fn write(self, disk: &dyn Disk) -> io::Result<()> {
+        let flags = [self.replaces_machine, self.has_moved].map(u8::from);
+        replace_file(
+            disk,
+            MARKER,
+            STAGING,
+            &[&self.cluster.to_le_bytes()[..], &flags].concat(),
+        )
+    }
+
+    pub(super) fn remove(disk: &dyn Disk) -> io::Result<()> {
+        disk.remove(MARKER)?;
+        disk.sync_dir()
+    }
+
+    /// Leaves the directory without a log, and without a damaged state machine.
+    pub(super) fn set_aside(self, disk: &dyn Disk, machine_files: &[&str]) -> io::Result<()> {
+        let names = disk.list()?;
+        let is_damaged =
+            |name: &str| is_segment(name) || self.replaces_machine && machine_files.contains(&name);
+        if !names.iter().any(|name| name == MARKER) {
+            let is_former = |name: &&String| {
+                let name = name.strip_prefix(SET_ASIDE);
+                name.is_some_and(|name| is_segment(name) || machine_files.contains(&name))
+            };
+            names
+                .iter()
+                .filter(is_former)
+                .try_for_each(|name| disk.remove(name))?;
+            disk.sync_dir()?;
+            self.write(disk)?;
+        }
+        for name in names.iter().filter(|name| is_damaged(name)) {
+            if self.has_moved {
+                disk.remove(name)?;
+            } else {
+                disk.rename(name, &format!("{SET_ASIDE}{name}"))?;
+            }
+        }
+        disk.sync_dir()?;
+        Marker {
+            has_moved: true,
+            ..self
+        }
+        .write(disk)
+    }
+}
+
+/// Refuses a directory whose salvage has not finished.
+pub(crate) fn check_finished(disk: &dyn Disk, dir: &Path) -> Result<(), StartError> {
+    Marker::read(disk, dir)?.map_or(Ok(()), |_| {
+        Err(StartError::Boot {
+            dir: dir.to_owned(),
+            why: "a salvage of this directory did not finish: run the salvage again".into(),
+        })
+    })
+}
+
+/// The damaged log under its own names, wherever a salvage has left its segments. It can only be read.
+#[derive(Debug)]
+pub(super) struct SetAside {
+    pub disk: Arc<dyn Disk>,
+    pub marker: Option<Marker>,
+}
+
+impl Disk for SetAside {
+    fn open(&self, name: &str, _create: bool) -> io::Result<Arc<dyn DiskFile>> {
+        match self
+            .marker
+            .map(|_| self.disk.open(&format!("{SET_ASIDE}{name}"), false))
+        {
+            Some(Err(error)) if error.kind() == io::ErrorKind::NotFound => self.disk.open(name, false),
+            Some(opened) => opened,
+            None => self.disk.open(name, false),
+        }
+    }
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        let own_name = |name: String| match (name.strip_prefix(SET_ASIDE), self.marker) {
+            (Some(moved), Some(_)) => Some(moved.to_owned()),
+            (None, Some(marker)) if marker.has_moved => None,
+            _ => Some(name),
+        };
+        let mut names: Vec<String> = self.disk.list()?.into_iter().filter_map(own_name).collect();
+        names.sort();
+        names.dedup();
+        Ok(names)
+    }
+
+    fn rename(&self, _: &str, _: &str) -> io::Result<()> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
+
+    fn remove(&self, _: &str) -> io::Result<()> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
+
+    fn sync_dir(&self) -> io::Result<()> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
+}
