@@ -184,8 +184,12 @@ kinds! {
         Destroyed,
         /// A node did not start, because its disk had corrupted its log while it ran.
         DamageFound,
-        /// A running node read damaged data of its log, and ended.
+        /// A running node read damaged data of its log.
         DamageRead,
+        /// A node started although its log was damaged, since it no longer needed that part.
+        LogDamageSkipped,
+        /// A running node has removed the damaged part of its log.
+        LogRepaired,
         /// A running node read damaged data of its store, and reported it.
         StoreDamageRead,
         /// A damaged store was found, by its node at the start or by the operator.

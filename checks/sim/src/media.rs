@@ -2,7 +2,7 @@
 //! another place. S5 is not stated for this, so it does not count on such a disk any more. These faults
 //! strike only a voter whose disk the cluster can do without. One promise must still hold: the node never
 //! takes the corrupt data for something else. It does not start, or it ends when it reads the damage, and is
-//! replaced. Or its log turns out to be undamaged.
+//! replaced. Or its log turns out to have all that is needed, and it [drops the damage](crate::log_repair).
 //!
 //! No checksum shows the loss of the very end of the log, which looks as if it had never been written. A peer
 //! may have recorded that there was more, and would refuse the node. The simulator counts how often a peer
@@ -256,7 +256,12 @@ impl World {
             (host.rotten, host.rotted_by) = (false, None);
             self.checker.trust(id)?;
         }
-        if at_rest {
+        if process.wal.is_repairing() {
+            self.coverage.hit(Kind::LogDamageSkipped);
+            if at_rest {
+                self.coverage.hit(Kind::BitRotFound);
+            }
+        } else if at_rest {
             // The node did not read the flipped bits, and may never do so. So other bits flip later.
             self.after(300 * MS, Happening::Fault(number));
         }

@@ -100,6 +100,7 @@ impl Process {
     /// Notes writes and reads of the log that decide the process's states.
     pub(crate) fn note_log(&mut self, op: &LogOp) {
         let (id, records) = match op {
+            LogOp::Write { records, .. } if crate::log_repair::is_checkpoint(records) => return,
             LogOp::Write { id, records } => (id, records),
             LogOp::Read { id, .. } => {
                 self.cold_reads.insert(*id);

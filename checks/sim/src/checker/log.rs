@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use quorate_base::{Index, LogId, Term};
 use quorate_node::entry::{self, Content, Entry};
-use quorate_node::stored::{LogStart, decode_state};
+use quorate_node::stored::{LogStart, checkpoint_mark, decode_state};
 use quorate_raft::{HardState, Membership, SnapMeta};
 use quorate_wal::Record;
 
@@ -19,6 +19,8 @@ pub struct ExpectedLog {
     pub hard: HardState,
     /// The last mark. It says where the log starts.
     pub mark: SnapMeta,
+    /// The checkpoint that this mark names. A start after damage may discard the entries up to there.
+    checkpoint: Option<Record>,
     /// The entry before the first one in `terms`. Only an install moves it, compaction does not.
     base: LogId,
     base_hash: u64,
@@ -131,6 +133,7 @@ impl ExpectedLog {
             Record::Mark { index, body } => {
                 let mark =
                     LogStart::decode(*index, body).map_err(|e| Violation::new("records", e.to_string()))?;
+                self.checkpoint = checkpoint_mark(*index, body);
                 self.start_after(mark.meta, commits)
             }
         }
@@ -203,6 +206,21 @@ impl ExpectedLog {
         }
         self.configs.retain(|config| config.0 > at.index);
         self.mark = meta;
+        Ok(())
+    }
+
+    /// Moves the start to the checkpoint, if that is what a recovery that read `found` has done.
+    pub fn follow_repair(&mut self, found: &Recovered, commits: &Commits) -> Result<(), Violation> {
+        let mut moved = match (&self.checkpoint, &found.mark) {
+            (Some(Record::Mark { index, .. }), Some(mark)) if *index == mark.last.index => self.clone(),
+            _ => return Ok(()),
+        };
+        if let Some(mark) = moved.checkpoint.take() {
+            moved.carry_out(&mark, commits)?;
+        }
+        if moved.matches(found) {
+            *self = moved;
+        }
         Ok(())
     }
 

@@ -295,7 +295,11 @@ impl Checker {
         let batches = std::mem::take(&mut member.appending);
         let mut candidate = member.durable.clone();
         let mut more = batches.iter();
-        while !candidate.matches(found) {
+        loop {
+            candidate.follow_repair(found, &self.commits)?;
+            if candidate.matches(found) {
+                break;
+            }
             let Some(batch) = more.next() else {
                 let (expected, hard) = (member.durable.last(), member.durable.hard);
                 return Violation::because("S20", describe_loss(id, found, &format!("{expected}, {hard:?}")));
@@ -318,7 +322,7 @@ impl Checker {
         let member = &self.members[&id];
         let mut candidate = member.durable.clone();
         let mut more = member.appending.iter();
-        while !candidate.matches(found) {
+        while candidate.follow_repair(found, &self.commits).is_err() || !candidate.matches(found) {
             let Some(batch) = more.next() else { return false };
             let carried = batch
                 .iter()

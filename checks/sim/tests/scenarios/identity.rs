@@ -70,9 +70,9 @@ fn a_member_whose_log_has_rotted_does_not_start_and_is_replaced() {
         }
         scenario.run(scenario.election()).unwrap();
         let rotten = scenario.others(leader)[0];
-        scenario.rot(rotten, 5);
+        scenario.rot(rotten, 50);
         scenario.run(scenario.election()).unwrap();
-        if scenario.met(Kind::BitRotFound) == 0 {
+        if scenario.met(Kind::BitRotFound) == scenario.met(Kind::LogDamageSkipped) {
             continue;
         }
         found += 1;
