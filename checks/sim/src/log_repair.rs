@@ -88,6 +88,7 @@ impl World {
         let Some(damage) = self.settle(id, result)?.flatten() else {
             return Ok(());
         };
+        self.coverage.hit(Kind::DamageRead);
         let corrupts = self
             .params
             .plan

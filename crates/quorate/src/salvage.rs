@@ -199,8 +199,12 @@ pub fn salvage_on<S: StateMachine>(
         .map(|record| vec![record])
         .chain([alone])
         .collect();
-    let mut wal =
-        Wal::open(disk.clone(), Options::new(identity.log()), &mut drop).map_err(StartError::Log)?;
+    // The disk now holds two logs, so the new one begins with little unused space.
+    let options = Options {
+        segment_bytes: 1 << 20,
+        ..Options::new(identity.log())
+    };
+    let mut wal = Wal::open(disk.clone(), options, &mut drop).map_err(StartError::Log)?;
     wal.append(&batches)
         .map_err(io::Error::other)
         .map_err(cannot_write())?;

@@ -125,6 +125,26 @@ async fn a_scrub_repairs_the_last_frame_from_memory() {
 }
 
 #[tokio::test]
+async fn a_node_that_needs_repairs_again_and_again_stops() {
+    let dir = TempDir::new();
+    let (handle, running) = filled(alone(dir.path())).await;
+    let spare = dir.path().join("wal-0000000000000002");
+    let mut from = LogScrubPosition::default();
+    for repairs in 0..=10 {
+        until(|| spare.exists() && handle.log_repairs().repaired == repairs).await;
+        let file = OpenOptions::new().write(true).open(&spare).unwrap();
+        file.write_all_at(b"damage", 0).unwrap();
+        while let Ok(step) = within(handle.scrub_log(from, 16 << 20)).await
+            && step.damage.is_none()
+        {
+            from = step.next.unwrap_or_default();
+        }
+    }
+    let fatal = fate(running).await;
+    assert!(fatal.to_string().contains("probably failing"), "{fatal}");
+}
+
+#[tokio::test]
 async fn a_reader_gets_the_entries_before_the_damage_and_then_learns_that_the_rest_is_gone() {
     let dir = TempDir::new();
     let node = filled(alone(dir.path())).await;

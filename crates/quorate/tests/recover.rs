@@ -245,8 +245,9 @@ async fn a_damaged_directory_is_not_recovered() {
         .min()
         .unwrap();
     let mut bytes = std::fs::read(&log).unwrap();
-    // In the middle of what is written.
-    bytes[600] ^= 1;
+    // In the last frame, which nothing replaces.
+    let last = bytes[..1 << 16].windows(4).rposition(|window| window == b"QwFr");
+    bytes[last.unwrap() + 41] ^= 1;
     std::fs::write(&log, &bytes).unwrap();
     let error = recover::recover(dir, CLUSTER, Sum::open).unwrap_err();
     assert!(matches!(error, RecoverError::Open(StartError::Log(_))), "{error}");

@@ -437,7 +437,7 @@ fn a_salvage_finds_every_record_but_the_damaged_one() {
         (records, gaps)
     };
     let (files, (all, gaps)) = (disk.files(), read(&disk));
-    assert_eq!(gaps, []);
+    assert!(gaps.is_empty(), "{gaps:?}");
     for (name, bytes) in &files {
         for at in (0..bytes.len()).step_by(11) {
             let (records, gaps) = read(&changed(&files, name, |bytes| bytes[at] ^= 1 << (at % 8)));

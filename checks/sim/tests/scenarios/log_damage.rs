@@ -42,7 +42,6 @@ fn a_member_starts_with_damage_that_its_store_covers() {
 
 #[test]
 fn a_leader_sends_a_snapshot_in_place_of_a_damaged_entry() {
-    let mut reads = 0;
     for seed in 0..SEEDS {
         let (mut scenario, leader) = cluster(seed);
         let (away, term) = (scenario.others(leader)[0], scenario.term(leader));
@@ -57,10 +56,9 @@ fn a_leader_sends_a_snapshot_in_place_of_a_damaged_entry() {
         };
         scenario.until(20 * SEC, "repair", is_repaired).unwrap();
         assert_eq!((scenario.leader(), scenario.term(leader)), (Some(leader), term));
-        reads += scenario.met(Kind::DamageRead);
         scenario.must_write(away, 10 * SEC).unwrap();
     }
-    assert!(reads > 0);
+    assert!(quorate_marks::hits("node.log.unreadable_entry_dropped") > 0);
 }
 
 #[test]
