@@ -84,14 +84,31 @@ async fn sync_shrinks_only_to_members_that_have_a_quorum() {
         1,
         &["none of this cluster's members"],
     );
+    let first = list(&cluster.servers[..1]);
+    wait_for("the command to miss the stranger", async || {
+        let options = ["--shrink-from", &all, "--timeout=1s"];
+        let refused = sync(&format!("{first},{strangers}"), &endpoints, &options);
+        let text = ends(&refused, 3, &["timed out"]);
+        text.contains("no quorum without other").then_some(())
+    })
+    .await;
     assert_eq!(members(&endpoints).await.lines().count(), 1 + 3);
 
-    // The leader would refuse to remove the running member first. The stranger is not added.
-    let desired = format!("{},{strangers}", list(&cluster.servers[..1]));
-    let shrunk = sync(&desired, &endpoints, &["--shrink-from", &all, "--timeout=100s"]);
+    // The leader would refuse to remove the running member first. A member in neither list stays.
+    let add = [
+        "member",
+        "add",
+        "other",
+        "--learner",
+        "--peer-urls",
+        &strangers["other=".len()..],
+    ];
+    quorate_until_ok(&[&add[..], &["--endpoints", &endpoints]].concat()).await;
+    let shrunk = sync(&first, &endpoints, &["--shrink-from", &all, "--timeout=100s"]);
     ends(&shrunk, 0, &[]);
     let text = String::from_utf8_lossy(&shrunk.stdout);
-    assert!(text.ends_with("The cluster has 1 member.\n"), "{text}");
+    assert!(text.ends_with("The cluster has 2 members.\n"), "{text}");
+    says(&members(&endpoints).await, &["n1", "learner"]);
     quorate_until_ok(&["put", "a", "b", "--endpoints", &cluster.servers[0].url()]).await;
 }
 

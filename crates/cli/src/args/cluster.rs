@@ -53,7 +53,7 @@ Example:
 
 A member matches an entry if it has its name or peer URL. Missing members are added first; start them \
 meanwhile. The other members are removed once all listed members have started and a majority of them votes. \
-The command waits for a quorum, and is safe to interrupt and to repeat.")]
+The command waits for a quorum, and is safe to interrupt and to repeat. Do not run it with two different lists at once.")]
     Sync(SyncArgs),
 }
 
@@ -117,7 +117,8 @@ pub struct SyncArgs {
     /// Desired members, as in --initial-cluster
     #[arg(value_name = "NAME=URL,...", required = true, value_delimiter = ',', value_parser = named_url)]
     pub members: Vec<(String, String)>,
-    /// Previous list. Add no members, and contact the cluster only if a name was dropped from this list
+    /// Previous list. Only remove the members that were dropped from it, and do not contact the cluster if
+    /// there are none
     #[arg(long, value_name = "NAME=URL,...", value_delimiter = ',', value_parser = named_url)]
     pub shrink_from: Vec<(String, String)>,
     /// Give up after this time

@@ -30,16 +30,15 @@ type Desired = BTreeMap<String, Vec<String>>;
 pub async fn sync(args: SyncArgs) -> Result<(), Failure> {
     let (desired, form) = (by_name(&args.members)?, args.client.form());
     let former = by_name(&args.shrink_from)?;
-    let only_removes = !former.is_empty();
     // Before the certificates are read: a deployment that does not shrink may be about to create them.
-    if only_removes && former.keys().all(|name| desired.contains_key(name)) {
+    if !former.is_empty() && former.keys().all(|name| desired.contains_key(name)) {
         say(form, "done", None, "No member to remove.");
         return Ok(());
     }
     let mut job = Job {
         cluster: Cluster::new(&args.client)?,
         desired,
-        only_removes,
+        former,
         form,
         progress: Progress::new(),
         obstacle: "no response from the cluster".to_owned(),
@@ -79,7 +78,8 @@ enum Outcome {
 struct Job {
     cluster: Cluster,
     desired: Desired,
-    only_removes: bool,
+    /// Unless this is empty, only its members are removed, and none is added.
+    former: Desired,
     form: Form,
     progress: Progress,
     /// What the command last had to wait for.
@@ -96,7 +96,8 @@ impl Job {
                 Err(failure) if is_transient(&failure) => failure.message,
                 Err(failure) => return Err(failure),
             };
-            self.progress.show(&format!("waiting: {}", self.obstacle), None);
+            let lines: Vec<&str> = self.obstacle.lines().map(str::trim).collect();
+            self.progress.show(&format!("waiting: {}", lines.join(" ")), None);
             tokio::time::sleep(RETRY_AFTER).await;
         }
     }
@@ -105,7 +106,7 @@ impl Job {
     async fn step(&mut self) -> Result<Outcome, Failure> {
         let members = members::listed(&self.cluster).await?.members;
         let is_desired = |member: &&Member| self.desired.iter().any(|entry| matches(member, entry));
-        let (kept, surplus): (Vec<&Member>, Vec<&Member>) = members.iter().partition(is_desired);
+        let (kept, mut surplus): (Vec<&Member>, Vec<&Member>) = members.iter().partition(is_desired);
         if kept.is_empty() {
             let all: Vec<String> = members.iter().map(describe).collect();
             return Err(Failure::refused(format!(
@@ -119,13 +120,16 @@ impl Job {
 
         let is_missing = |entry: &(&String, &Vec<String>)| !kept.iter().any(|member| matches(member, *entry));
         if let Some((name, urls)) = self.desired.iter().find(is_missing)
-            && !self.only_removes
+            && self.former.is_empty()
         {
             let added = membership::call_add(&self.cluster, urls, false).await?.member;
             let id = added.map_or(0, |member| member.id);
             let text = format!("Added {} ({id:x}).", output::readable(name.as_bytes()));
             self.say("added", Some(id), &text);
             return Ok(Outcome::Changed);
+        }
+        if !self.former.is_empty() {
+            surplus.retain(|member| self.former.iter().any(|entry| matches(member, entry)));
         }
         if surplus.is_empty() {
             let count = output::counted(members.len(), "member", "members");
@@ -141,17 +145,20 @@ impl Job {
         if let Some(new) = kept.iter().find(|member| member.name.is_empty()) {
             return Ok(Outcome::Blocked(format!("{} has not started", describe(new))));
         }
-        let mut idle = Vec::new();
-        for member in kept {
-            if !self.votes(member).await {
-                idle.push(describe(member));
+        // An entry without a member counts too, so that a mistake in the list cannot remove a majority.
+        let (mut voting, mut idle) = (0, Vec::new());
+        for entry in &self.desired {
+            match kept.iter().find(|member| matches(member, entry)) {
+                Some(member) if member.is_learner => {}
+                Some(member) if self.votes(member).await => voting += 1,
+                _ => idle.push(output::readable(entry.0.as_bytes())),
             }
         }
-        if kept.len() - idle.len() <= kept.len() / 2 {
-            return Ok(Outcome::Blocked(format!(
-                "the remaining members would have no quorum without {}",
-                idle.join(", ")
-            )));
+        if voting <= idle.len() {
+            return Ok(Outcome::Blocked(match &idle[..] {
+                [] => "the list has only learners".to_owned(),
+                idle => format!("the listed members have no quorum without {}", idle.join(", ")),
+            }));
         }
         // Members that do not vote go first, since the quorum may need the others until then.
         let mut next = surplus[0];
