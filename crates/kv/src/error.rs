@@ -1,5 +1,5 @@
 //! Why a request was refused. The `Display` of [`enum@Error`] is etcd's text, prefix included, since clients
-//! compare strings. Each error has etcd's status code. [`Damage`] is separate: it ends the process.
+//! compare strings. Each error has etcd's status code. [`Damage`] is separate: it is a fault of one member.
 
 use std::ops::Range;
 
@@ -7,16 +7,11 @@ use thiserror::Error;
 
 use crate::auth::AuthError;
 
-/// What to do about a store that must not be used. Error messages contain it.
-pub(crate) const REMEDY: &str = "This member cannot continue: replace it, or remove it from the cluster and \
-     add it again with an empty data directory. Never restart it with an empty data directory under its \
-     old member ID";
-
 /// A part of the store's file that does not contain what was last written there. It is the inner error of an
 /// [`std::io::Error`] of kind [`InvalidData`](std::io::ErrorKind::InvalidData).
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error(
-    "the file `{file}` is corrupt at bytes {} to {}: {why}. {REMEDY}",
+    "the file `{file}` is corrupt at bytes {} to {}: {why}",
     .bytes.start, .bytes.end - 1
 )]
 pub struct Damage {

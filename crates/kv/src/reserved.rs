@@ -87,5 +87,5 @@ pub(crate) fn applied(revision: i64, lease_response: Option<Response>) -> Applie
 
 /// Unwraps a read while a command is applied, like [`fatal`](crate::store::view::fatal).
 pub(crate) fn must_read<T>(result: Result<T, Error>) -> T {
-    result.unwrap_or_else(|error| panic!("cannot apply entries because the store cannot be read: {error}"))
+    result.unwrap_or_else(|error| crate::store::view::abandon(error))
 }

@@ -1,6 +1,9 @@
 //! Damage in the store's file. Every sector of every block gets flipped bits, zeros, its earlier content, or
 //! that of another place. A store on such a file answers correctly, or with an error that names the damage.
-//! After such an error the next job ends the process. No answer is wrong, and none is "not found".
+//! After such an error the next job ends the process. No answer is wrong, and none is "not found". A scrub finds the
+//! damage before any read does, and a repairable store reports it and is rebuilt.
+
+mod repair;
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};

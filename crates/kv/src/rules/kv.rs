@@ -5,7 +5,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::{Disk, Index, Job, LogId, SnapshotReader, StateMachine};
+use quorate_base::{Digest, Disk, Index, Job, LogId, SnapshotReader, StateMachine};
 
 use crate::command::{Applied, Command};
 use crate::consul::{Outcome, Proposal};
@@ -19,10 +19,12 @@ use crate::rules::output::Output;
 use crate::rules::paging::Paging;
 use crate::rules::range::{Reader, if_quick, key_bounds, unlimited};
 use crate::rules::read_view::ReadView;
+use crate::rules::repair::{Repairable, ReportingDamage};
 use crate::rules::streamed::StreamedResponse;
 use crate::store::Store;
 use crate::store::layout::{BLOCK, HEAD};
 use crate::store::meta::Meta;
+use crate::store::rebuild::{as_damage, corrupt};
 use crate::store::rewrite::Defragmentation;
 use crate::store::row::{LeaseRow, Leases};
 use crate::store::snapshot;
@@ -57,6 +59,8 @@ pub struct Kv {
     pub(crate) effects: Vec<Effect>,
     /// What the last entry did, if it was one of Consul's, with the ID of its proposal.
     pub(crate) consul_outcome: Option<(u64, Outcome)>,
+    /// `None` if damage ends the process.
+    pub(super) repairable: Option<Repairable>,
 }
 
 /// Events not yet taken.
@@ -92,7 +96,10 @@ impl Kv {
     /// Errors of the disk, and [`io::ErrorKind::InvalidData`] if the store is damaged or of an unknown
     /// format.
     pub fn open(disk: Arc<dyn Disk>, options: Options) -> io::Result<Kv> {
-        let store = Store::open(disk, options)?;
+        Kv::of(Store::open(disk, options)?)
+    }
+
+    pub(super) fn of(store: Store) -> io::Result<Kv> {
         let meta = store.flushed().meta.clone();
         let pending = Pending::after(&meta, false, Wanted::default());
         let mut kv = Kv {
@@ -104,6 +111,7 @@ impl Kv {
             writers: Writers::new(),
             effects: Vec::new(),
             consul_outcome: None,
+            repairable: None,
         };
         kv.load_reservation()?;
         Ok(kv)
@@ -380,7 +388,7 @@ impl Kv {
         }
         self.skip(at);
         self.store.log_bytes += command.len();
-        self.apply_zookeeper(at, command, revision)
+        self.or_fail(|kv| kv.apply_zookeeper(at, command, revision))
     }
 
     fn apply_checked(
@@ -393,23 +401,24 @@ impl Kv {
         self.skip(at);
         let held = command.len();
         self.store.log_bytes += held;
-        if zookeeper::Command::is_encoded_in(command) {
-            return self.apply_zookeeper(at, command, i64::MAX);
-        }
-        let applied = if Proposal::is_encoded_in(command) {
-            self.apply_consul(at, command)
-        } else {
-            let (who, command) = Command::decode_with_requester(command)?;
-            self.apply_command(at, who.as_ref(), &command, held, check, output)
-        };
-        match applied {
-            // Other members may have applied what this disk cannot read. Going on would let the members
-            // diverge.
-            Err(Error::Storage(why)) => {
-                panic!("cannot apply entries because the store cannot be read: {why}")
+        self.or_fail(|kv| {
+            if zookeeper::Command::is_encoded_in(command) {
+                kv.apply_zookeeper(at, command, i64::MAX)
+            } else if Proposal::is_encoded_in(command) {
+                kv.apply_consul(at, command)
+            } else {
+                let (who, command) = Command::decode_with_requester(command)?;
+                kv.apply_command(at, who.as_ref(), &command, held, check, output)
             }
-            output => output,
-        }
+        })
+    }
+
+    /// Takes the state of a store that was replaced.
+    fn reload(&mut self) -> io::Result<()> {
+        self.meta = self.store.flushed().meta.clone();
+        self.pending = Pending::after(&self.meta, true, self.pending.wanted.clone());
+        (self.listings, self.writers, self.effects) = Default::default();
+        self.load_reservation()
     }
 
     pub(crate) fn reader(&self) -> Reader<'_> {
@@ -472,13 +481,21 @@ impl StateMachine for Kv {
         self.store.durable()
     }
 
+    fn failure(&mut self) -> Option<io::Error> {
+        self.repairable.as_ref()?.failure.as_ref().map(corrupt)
+    }
+
     fn job(&mut self, urgent: bool) -> Option<Job> {
-        match self.store.job(&self.meta, urgent) {
-            Ok(job) => job,
-            // The store's file is damaged or cannot be read. The job returns the error, which ends the
-            // process.
-            Err(e) => Some(Box::new(move || Err(e))),
-        }
+        let job = match self.failure() {
+            Some(error) => Err(error),
+            None => self.store.job(&self.meta, urgent),
+        };
+        // If the store's file is damaged or cannot be read, the job returns the error.
+        let job = job.unwrap_or_else(|error| Some(Box::new(move || Err(error))))?;
+        Some(match self.repairable {
+            Some(_) => Box::new(move || job().map_err(as_damage)),
+            None => job,
+        })
     }
 
     fn log_is_out_of_room(&mut self, out: bool) {
@@ -494,14 +511,43 @@ impl StateMachine for Kv {
     }
 
     fn snapshot(&self) -> io::Result<Box<dyn SnapshotReader>> {
-        Ok(Box::new(self.store.snapshot(&self.meta)))
+        let stream = self.store.snapshot(&self.meta);
+        Ok(match self.repairable {
+            Some(_) => Box::new(ReportingDamage(stream)),
+            None => Box::new(stream),
+        })
     }
 
     fn restore(&mut self, at: LogId, source: &mut dyn io::Read) -> io::Result<()> {
         self.store.replace(|file| snapshot::receive(file, at, source))?;
-        self.meta = self.store.flushed().meta.clone();
-        self.pending = Pending::after(&self.meta, true, self.pending.wanted.clone());
-        (self.listings, self.writers, self.effects) = Default::default();
-        self.load_reservation()
+        self.reload()
+    }
+
+    fn digest(&self) -> io::Result<Digest> {
+        let view = self.read_view();
+        Ok(Box::new(move || match view.hash() {
+            Ok(hash) => Ok(hash.into()),
+            Err(Error::Storage(why)) => Err(corrupt(why)),
+            Err(other) => Err(io::Error::other(other)),
+        }))
+    }
+
+    fn rebuild(&mut self, at: LogId, source: &mut dyn io::Read) -> io::Result<()> {
+        let (disk, options) = match &self.repairable {
+            Some(repairable) => (repairable.disk.clone(), repairable.options.clone()),
+            None => (self.store.disk(), self.store.options().clone()),
+        };
+        let rebuilt = self
+            .store
+            .rebuild(disk, options, |file| snapshot::receive(file, at, source));
+        rebuilt.and_then(|()| self.reload()).map_err(as_damage)?;
+        if let Some(repairable) = &mut self.repairable {
+            repairable.failure = None;
+        }
+        Ok(())
+    }
+
+    fn repaired(&mut self) -> io::Result<()> {
+        self.store.remove_damaged_copy()
     }
 }

@@ -15,6 +15,7 @@ mod paging;
 mod permission;
 pub(crate) mod range;
 pub(crate) mod read_view;
+mod repair;
 mod reserved;
 mod select;
 pub(crate) mod streamed;

@@ -40,9 +40,7 @@ impl Output {
                 Ok(found) => return Some(found),
                 // The command is checked, so only the disk can fail. The error must not become the response,
                 // since other members may be able to read their disks.
-                Err(ListError::Store(error)) => {
-                    panic!("cannot apply entries because the store cannot be read: {error}")
-                }
+                Err(ListError::Store(error)) => crate::store::view::abandon(error),
                 Err(ListError::Interrupted | ListError::TooLarge) => {}
             }
         }

@@ -34,6 +34,11 @@ const VERSION: u32 = 1;
 /// The block number in the checksum of the head, which is not one of redb's blocks.
 const NO_BLOCK: u64 = u64::MAX;
 
+/// Stands in for the generation of a file whose head is damaged. Counting from 1 does not get this far.
+const UNKNOWN_GENERATION: u64 = 1 << 32;
+/// The operating system's error for a sector that cannot be read.
+const EIO: i32 = 5;
+
 /// The first damage found in a file. All its readers share it.
 pub(crate) type FirstDamage = Arc<OnceLock<Damage>>;
 
@@ -47,6 +52,8 @@ pub(crate) struct ChecksummedFile {
     generation: u64,
     /// The file is new, and redb has not written its header yet.
     no_header: AtomicBool,
+    /// Reads bypass the operating system's cache.
+    is_uncached: bool,
     groups: RwLock<BTreeMap<u64, Group>>,
     damage: FirstDamage,
 }
@@ -64,7 +71,11 @@ pub(crate) fn generation(disk: &dyn Disk, name: &str) -> io::Result<u64> {
     if !disk.list()?.iter().any(|file| file == name) {
         return Ok(0);
     }
-    Ok(ChecksummedFile::open(name, disk.open(name, false)?)?.generation)
+    match ChecksummedFile::open(name, disk.open(name, false)?) {
+        Ok(file) => Ok(file.generation),
+        Err(error) if error.get_ref().is_some_and(|inner| inner.is::<Damage>()) => Ok(UNKNOWN_GENERATION),
+        Err(error) => Err(error),
+    }
 }
 
 impl ChecksummedFile {
@@ -96,7 +107,7 @@ impl ChecksummedFile {
             return Err(this.damaged(0..HEAD * BLOCK, "unexpected end of file"));
         }
         let mut head = [0; SECTOR];
-        this.file.read_at(0, &mut head)?;
+        this.read(0, &mut head)?;
         if !checksum_matches(&head, 0, NO_BLOCK) || head[..8] != *MAGIC {
             return Err(this.damaged(0..SECTOR as u64, "invalid file header"));
         }
@@ -119,8 +130,17 @@ impl ChecksummedFile {
             file,
             generation: 0,
             no_header: AtomicBool::new(false),
+            is_uncached: false,
             groups: RwLock::default(),
             damage: FirstDamage::default(),
+        }
+    }
+
+    /// The same file, read from the disk instead of the operating system's cache where that is possible.
+    pub(crate) fn uncached(self) -> ChecksummedFile {
+        ChecksummedFile {
+            is_uncached: true,
+            ..self
         }
     }
 
@@ -151,11 +171,18 @@ impl ChecksummedFile {
         Ok(())
     }
 
-    /// Reads without verification. An early end of the file is damage.
+    /// Reads without verification. An early end of the file is damage, and so is an unreadable sector.
     fn read(&self, at: u64, out: &mut [u8]) -> io::Result<()> {
         let bytes = at..at + out.len() as u64;
+        if self.is_uncached {
+            // If this fails, the cached copy is verified, as by any other read.
+            let _ = self
+                .file
+                .drop_cache(at, (out.len() as u64).next_multiple_of(BLOCK));
+        }
         self.file.read_at(at, out).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => self.damaged(bytes, "unexpected end of file"),
+            _ if error.raw_os_error() == Some(EIO) => self.damaged(bytes, &error.to_string()),
             _ => error,
         })
     }

@@ -29,6 +29,11 @@ pub(crate) const NEW_FILE: &str = "store.new";
 /// The maximum cache of an unfinished store. The current store keeps its own cache meanwhile.
 const BUILD_CACHE_BYTES: usize = 24 << 20;
 
+/// The store's file has no bytes.
+#[derive(Debug, thiserror::Error)]
+#[error("{FILE} is empty although it was completely written: the disk has lost its contents")]
+pub(crate) struct EmptyFile;
+
 /// An open database file.
 #[derive(Clone)]
 pub(crate) struct File {
@@ -47,9 +52,7 @@ impl File {
     pub(crate) fn open(disk: &dyn Disk, options: &Options) -> io::Result<File> {
         let file = disk.open(FILE, false)?;
         if file.is_empty()? {
-            let text =
-                format!("{FILE} is empty although it was completely written: the disk has lost its contents");
-            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, EmptyFile));
         }
         File::new(ChecksummedFile::open(FILE, file)?, options.cache_bytes)
     }

@@ -78,7 +78,9 @@ pub(crate) struct Shared {
     outcome: Mutex<Option<Outcome>>,
     /// The state after a transaction that completed in memory only and waits for disk space.
     waiting: Mutex<Option<Flushed>>,
-    /// A snapshot has replaced the store that the job works on.
+    /// Held while a job writes to the file, and while a scrub reads it. It is taken before `replaced`.
+    writing: Mutex<()>,
+    /// A snapshot has replaced the store that the job works on, or the store was closed.
     replaced: Mutex<bool>,
     /// How many changes compactions have removed, or kept from being written.
     compacted: AtomicU64,
@@ -131,6 +133,11 @@ impl Shared {
         lock(&self.replaced)
     }
 
+    /// No job writes to the file while the guard is held.
+    pub(crate) fn writing(&self) -> MutexGuard<'_, ()> {
+        lock(&self.writing)
+    }
+
     /// Records how the job ended.
     pub(crate) fn finish(&self, outcome: Outcome) {
         *lock(&self.outcome) = Some(outcome);
@@ -166,6 +173,7 @@ pub(crate) struct Flush {
 impl Flush {
     /// Runs the job. A full disk is no error. Any other failure is final.
     pub(crate) fn run(self) -> io::Result<()> {
+        let _writing = self.shared.writing();
         self.try_run().map_err(|error| self.backend.explain(error))
     }
 

@@ -5,7 +5,8 @@
 //! | --- | --- |
 //! | rows | their definition in [`row`], [`table`] in memory, [`view`] of the disk, [`recent`] ones on their way to the table `keys`, long values in [`pieces`], [`chain`] of a key's changes, [`meta`] about the whole |
 //! | writing | [`flush`] of a table, [`compaction`] of history, [`rewrite`] of the whole file, [`snapshot`] and its rows on the [`wire`] |
-//! | the file | [`file`], redb's [`backend`], [`checked`] blocks and their [`layout`], [`reserve`] of disk space, [`write_errors`], [`damage_marker`] |
+//! | the file | [`file`], redb's [`backend`], [`checked`] blocks and their [`layout`], [`reserve`] of disk space, [`write_errors`] |
+//! | damage | [`scrub`], [`rebuild`] and its [`placeholder`], [`damage_marker`] |
 
 pub(crate) mod backend;
 pub(crate) mod build;
@@ -19,10 +20,13 @@ pub mod layout;
 mod lock;
 pub(crate) mod meta;
 pub(crate) mod pieces;
+mod placeholder;
+pub(crate) mod rebuild;
 pub(crate) mod recent;
 mod reserve;
 pub(crate) mod rewrite;
 pub(crate) mod row;
+pub(crate) mod scrub;
 pub(crate) mod snapshot;
 pub(crate) mod table;
 pub(crate) mod view;
@@ -42,6 +46,7 @@ use lock::lock;
 use meta::{Flushed, Meta};
 use reserve::{MAX_PAGE_RATIO, Reserve};
 use rewrite::{AutoRewrite, Requests, Rewrite, SharedRewrite};
+use scrub::Scrubber;
 use snapshot::Stream;
 use table::Table;
 use view::{Layers, View};
@@ -111,8 +116,10 @@ pub(crate) struct Store {
 }
 
 impl Drop for Store {
-    /// Damage ends the process in several ways, a panic among them. All of them drop the store.
+    /// Damage that is not repaired ends the process in several ways. All of them drop the store.
     fn drop(&mut self) {
+        // redb writes when it closes the file, which a scrub must not see.
+        *self.shared.replaced() = true;
         if self.file.backend.damage().get().is_some() {
             // The damage itself is being reported, so a failure here would add nothing.
             let _ = damage_marker::create(&self.disk);
@@ -219,6 +226,17 @@ impl Store {
         &self.options
     }
 
+    pub(crate) fn disk(&self) -> Arc<dyn Disk> {
+        self.disk.inner()
+    }
+
+    pub(crate) fn scrubber(&self) -> Scrubber {
+        Scrubber {
+            disk: self.disk(),
+            shared: self.shared.clone(),
+        }
+    }
+
     /// The state on disk.
     pub(crate) fn flushed(&self) -> &Flushed {
         &self.flushed
@@ -305,7 +323,7 @@ impl Store {
     /// The next job for the current state. There is none while one runs.
     ///
     /// # Errors
-    /// Errors of the disk, and damage that a read has found: the process must not go on with a damaged file.
+    /// Errors of the disk, and damage that a read has found: a damaged file must not be used further.
     pub(crate) fn job(&mut self, meta: &Meta, urgent: bool) -> io::Result<Option<Job>> {
         let replaced = self.replaced_files.iter().map(|replaced| &replaced.file);
         for file in replaced.chain([&self.file]) {

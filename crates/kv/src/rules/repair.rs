@@ -1,0 +1,106 @@
+//! How a [`Kv`] reports damage and is rebuilt from a peer. One from [`Kv::open_repairable`] reports every failed read
+//! as a [`quorate_base::Damage`]. One from [`Kv::open`] has no peers to ask, and ends the process.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_base::{Damage, DamageKind, Disk, SnapshotReader};
+
+use crate::command::Applied;
+use crate::error::Error;
+use crate::options::Options;
+use crate::rules::kv::Kv;
+use crate::store::Store;
+use crate::store::rebuild::as_damage;
+use crate::store::scrub::Scrubber;
+use crate::store::view::Unreadable;
+
+/// What a repairable store needs besides its state.
+#[derive(Debug)]
+pub(crate) struct Repairable {
+    /// Where the rebuilt store belongs. The present one may be a placeholder in memory.
+    pub disk: Arc<dyn Disk>,
+    pub options: Options,
+    /// Why a command was applied only in part. That state must never be flushed.
+    pub failure: Option<String>,
+}
+
+impl Kv {
+    /// Like [`open`](Kv::open), for the state machine of a node. If the store is damaged, or an earlier process
+    /// found it so, this [requests a repair](Disk::request_repair) and returns an empty store in memory. If a
+    /// command cannot read the store, its result is [`Error::Storage`], and
+    /// [`failure`](quorate_base::StateMachine::failure) reports the damage.
+    ///
+    /// # Errors
+    /// As [`open`](Kv::open), except for damage that will be repaired.
+    pub fn open_repairable(disk: Arc<dyn Disk>, options: Options) -> io::Result<Kv> {
+        let earlier = || {
+            Damage::new(
+                DamageKind::Corrupt,
+                "a read hit a corrupt block before the last restart",
+            )
+        };
+        let mut kv = match Kv::open(disk.clone(), options.clone()).map_err(as_damage) {
+            Ok(kv) if kv.was_damaged() && disk.request_repair(&earlier()) => Kv::of(Store::placeholder()?)?,
+            Ok(kv) => kv,
+            Err(error) => match Damage::of(&error) {
+                Some(damage) if disk.request_repair(damage) => Kv::of(Store::placeholder()?)?,
+                Some(damage) => {
+                    let text = format!(
+                        "{damage}. It cannot be repaired from other members: restore a backup, or try `quorate salvage`"
+                    );
+                    return Err(Damage::new(damage.kind(), text).into());
+                }
+                None => return Err(error),
+            },
+        };
+        kv.repairable = Some(Repairable {
+            disk,
+            options,
+            failure: None,
+        });
+        Ok(kv)
+    }
+
+    /// Verifies the store's file, on another thread.
+    pub fn scrubber(&self) -> Scrubber {
+        self.store.scrubber()
+    }
+
+    /// Applies a command. Other members may have applied what this disk cannot read, so a failed read must not
+    /// become the command's result: the members would diverge.
+    #[inline]
+    pub(super) fn or_fail(
+        &mut self,
+        apply: impl FnOnce(&mut Kv) -> Result<Applied, Error>,
+    ) -> Result<Applied, Error> {
+        match catch_unwind(AssertUnwindSafe(|| apply(self))) {
+            Ok(Err(Error::Storage(why))) => Err(self.fail(why)),
+            Ok(output) => output,
+            Err(panic) => match panic.downcast::<Unreadable>() {
+                Ok(unreadable) => Err(self.fail(unreadable.0)),
+                Err(panic) => resume_unwind(panic),
+            },
+        }
+    }
+
+    #[cold]
+    fn fail(&mut self, why: String) -> Error {
+        let Some(repairable) = &mut self.repairable else {
+            panic!("cannot apply entries because the store cannot be read: {why}");
+        };
+        repairable.failure.get_or_insert_with(|| why.clone());
+        Error::Storage(why)
+    }
+}
+
+/// A snapshot of a repairable store.
+pub(super) struct ReportingDamage<R>(pub R);
+
+impl<R: SnapshotReader> SnapshotReader for ReportingDamage<R> {
+    fn read_chunk(&mut self, max: usize) -> io::Result<Bytes> {
+        self.0.read_chunk(max).map_err(as_damage)
+    }
+}

@@ -1,0 +1,82 @@
+//! Tells damage from other errors, and replaces a damaged file without reading it. The damaged file is kept as
+//! `store.corrupt` until its replacement has been verified.
+
+use std::io;
+use std::sync::Arc;
+
+use quorate_base::{DamageKind, Disk};
+
+use crate::error::Damage;
+use crate::options::Options;
+use crate::store::file::{EmptyFile, FILE, File, remove_if_there};
+use crate::store::meta::Flushed;
+use crate::store::placeholder::MemoryDisk;
+use crate::store::view::ReadError;
+use crate::store::write_errors::RecordingDisk;
+use crate::store::{Store, damage_marker};
+
+/// The damaged file, while it is kept.
+const COPY: &str = "store.corrupt";
+
+/// A failed read in the form that starts a repair.
+pub(crate) fn corrupt(why: impl ToString) -> io::Error {
+    quorate_base::Damage::new(DamageKind::Corrupt, why.to_string()).into()
+}
+
+/// Converts an error that means a damaged file to the form that starts a repair. Others stay as they are: a new
+/// file does not help against a failed write, and must not replace that of a later release.
+pub(crate) fn as_damage(error: io::Error) -> io::Error {
+    let is_damage = error.get_ref().is_some_and(|inner| {
+        inner.is::<Damage>()
+            || inner.is::<EmptyFile>()
+            || matches!(
+                inner.downcast_ref(),
+                Some(ReadError::Damaged(_) | ReadError::Row { .. })
+            )
+            || matches!(inner.downcast_ref(), Some(redb::Error::Corrupted(_)))
+    });
+    if is_damage { corrupt(error) } else { error }
+}
+
+impl Store {
+    /// An empty store in memory.
+    pub(crate) fn placeholder() -> io::Result<Store> {
+        let options = Options {
+            slack_bytes: 0,
+            ..Options::default()
+        };
+        Store::open(Arc::new(MemoryDisk::default()), options)
+    }
+
+    /// Closes this store, and opens a new one on `disk` that `fill` writes. After an error this is a placeholder,
+    /// and the call may be repeated.
+    pub(crate) fn rebuild(
+        &mut self,
+        disk: Arc<dyn Disk>,
+        options: Options,
+        fill: impl FnOnce(&File) -> io::Result<Flushed>,
+    ) -> io::Result<()> {
+        // The new file has no free space, so requests to rewrite the old one are done.
+        self.requests.begin();
+        self.requests.end(false);
+        *self = Store::placeholder()?;
+        let disk = RecordingDisk::new(disk);
+        let file = File::begin(&disk, &options, None)?;
+        let flushed = fill(&file)?;
+        // If there is a copy, it is the original, and `store` comes from an earlier attempt.
+        let files = disk.list()?;
+        if files.iter().any(|name| name == FILE) && !files.iter().any(|name| name == COPY) {
+            disk.rename(FILE, COPY)?;
+            disk.sync_dir()?;
+        }
+        file.put_in_place(&disk, &flushed, None)?;
+        damage_marker::remove(&disk)?;
+        *self = Store::open(disk.inner(), options)?;
+        disk.check()
+    }
+
+    /// Deletes the damaged file that [`rebuild`](Store::rebuild) has kept.
+    pub(crate) fn remove_damaged_copy(&self) -> io::Result<()> {
+        remove_if_there(&self.disk, COPY)
+    }
+}
