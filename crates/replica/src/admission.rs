@@ -1,12 +1,57 @@
 //! Admission: whether this member serves a request now. The order of the checks is etcd's, and decides which
 //! error a client gets when several apply.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use quorate::Reason;
 use tokio::sync::watch;
 
 use crate::{Caller, Error, Lifecycle, Replica};
 
+/// How often a member that refuses requests checks whether it still does.
+const REFUSAL_POLL: Duration = Duration::from_millis(100);
+
+/// Ends ZooKeeper's connections and wakes Consul's blocking queries while this member refuses requests, so that their
+/// clients move to another member. Other streams follow [`Replica::refusing`] themselves.
+pub(crate) async fn end_waits_when_refusing(replica: Arc<Replica>) {
+    let follow = async {
+        loop {
+            replica.refusing().await;
+            if let Some(tree) = replica.tree_observer.get() {
+                tree.store_replaced();
+            }
+            replica.consul.waiters.wake_all();
+            tokio::time::sleep(REFUSAL_POLL).await;
+        }
+    };
+    tokio::select! {
+        () = follow => {}
+        () = replica.stopping() => {}
+    }
+}
+
 impl Replica {
+    /// Why this member refuses to serve data, if it does. A member under repair gives the error of a joining one,
+    /// which tells clients of all versions that the request was not executed.
+    pub fn refusal(&self) -> Option<Error> {
+        (self.lifecycle() == Lifecycle::Repairing).then_some(Error::Joining)
+    }
+
+    /// Completes when this member has a [`refusal`](Replica::refusal).
+    pub async fn refusing(&self) -> Error {
+        let mut lifecycle = self.lifecycle.clone();
+        if lifecycle
+            .wait_for(|now| *now == Lifecycle::Repairing)
+            .await
+            .is_err()
+        {
+            // The member is stopping.
+            std::future::pending::<()>().await;
+        }
+        Error::Joining
+    }
+
     /// Checks that this member is not a learner and knows a leader if the caller requires one, then waits until
     /// it has caught up after its start.
     ///
@@ -61,6 +106,7 @@ impl Replica {
     pub async fn interruption(&self, caller: &Caller) -> Error {
         tokio::select! {
             () = self.leaderless(), if caller.require_leader => Error::NO_LEADER,
+            error = self.refusing() => error,
             () = self.stopping() => Error::Stopped,
         }
     }
@@ -106,17 +152,20 @@ impl Replica {
         }
         // Boxed to keep the future of every request small.
         let waited = Box::pin(async {
-            let serving = self.wait_for(&self.lifecycle, |now| now.is_serving());
+            // A repair takes too long to wait for.
+            let is_decided = |now: &Lifecycle| now.is_serving() || *now == Lifecycle::Repairing;
+            let decided = self.wait_for(&self.lifecycle, is_decided);
             if awaits_election {
-                serving.await
+                decided.await
             } else {
-                self.unless_joining_without_leader(serving).await
+                self.unless_joining_without_leader(decided).await
             }
         });
         match waited.await {
             Err(Error::NotExecuted(Reason::Timeout)) if self.lifecycle() == Lifecycle::Joining => {
                 Err(Error::Joining)
             }
+            Ok(()) if !self.lifecycle().is_serving() => Err(Error::Joining),
             waited => waited,
         }
     }
@@ -137,10 +186,10 @@ impl Replica {
     /// about to get it, so the check then waits as a request would.
     ///
     /// # Errors
-    /// If this member is [joining](Lifecycle::Joining).
+    /// If this member is [joining](Lifecycle::Joining) or [being repaired](Lifecycle::Repairing).
     pub async fn check_joined(&self) -> Result<(), Error> {
         match (self.lifecycle(), self.leader()) {
-            (Lifecycle::Joining, None) => Err(Error::Joining),
+            (Lifecycle::Joining, None) | (Lifecycle::Repairing, _) => Err(Error::Joining),
             (Lifecycle::Joining, Some(_)) => self.ready().await,
             _ => Ok(()),
         }

@@ -1,22 +1,30 @@
-//! Members compare their keys, as etcd's do: at start, at intervals, after compactions. All hash their keys
-//! at one revision. A member that differs from the majority has damaged data: it does not start, or the
-//! leader raises the CORRUPT alarm for it.
+//! Members compare their keys, as etcd's do: at start, at intervals, after compactions, and on request. All hash
+//! their keys at one revision. A member that differs from the majority rebuilds its store. If it cannot, or if there
+//! is no majority, the CORRUPT alarm is raised.
 
 mod leadership;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate::Fatal;
-use quorate_base::NodeId;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, WeakShared};
+use quorate::{Fatal, Reason};
+use quorate_admin::Missing;
+use quorate_admin::repair::Comparison;
+use quorate_base::{Damage, DamageKind, NodeId};
 use quorate_kv::{Alarm, AlarmAction, AlarmKind, Command, HashKv, Kv};
 use tokio::task::JoinSet;
 
 use crate::error::Error;
 use crate::leases::Refusal;
 use crate::peer_requests::{self, Request};
+use crate::repair::peers::{self, Message};
 use crate::replica::{Replica, blocking_read};
+use crate::scrub::millis;
+use crate::{Root, now_millis};
 
 /// When members compare their keys. Each comparison reads all of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,6 +36,13 @@ pub struct ConsistencyChecks {
     /// The leader looks this often whether there was a compaction, and compares after it.
     pub after_compactions: Option<Duration>,
 }
+
+/// How often the leader looks whether a periodic comparison is due.
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// Another member may take this many times as long for its hash as this one.
+const HASH_TIME_FACTOR: u32 = 4;
+/// The longest pause between two attempts of an initial check without a majority.
+const MAX_START_PAUSE: Duration = Duration::from_secs(60);
 
 /// What to do when it is not known which member is right.
 const UNCLEAR: &str =
@@ -59,10 +74,34 @@ fn judge(hashes: &BTreeMap<NodeId, u32>, members: usize) -> Verdict {
     Verdict::Outliers(outliers.map(|(id, _)| *id).collect())
 }
 
-/// The hash of this member's keys at a revision (0: the latest), after everything that was committed before.
+/// The hashes that are being computed, by revision.
+#[derive(Debug, Default)]
+pub(crate) struct Hashing(Mutex<BTreeMap<i64, WeakShared<BoxFuture<'static, Result<HashKv, Error>>>>>);
+
+/// The hash of this member's keys at a revision (0: the latest), after everything that was committed before. A
+/// repeated request joins the computation that the first one began.
 pub(crate) async fn hash(replica: &Replica, revision: i64) -> Result<HashKv, Error> {
+    let rebuilds = replica.repairs().rebuilds.load(Relaxed);
     let view = replica.read_unchecked(false, Kv::read_view).await?;
-    blocking_read(move || view.hash_kv(revision)).await
+    let computation = {
+        let hashing = &replica.store_status.hashing;
+        let mut all = hashing.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, running| running.upgrade().is_some());
+        let running = all.get(&revision).filter(|_| revision > 0);
+        running.and_then(WeakShared::upgrade).unwrap_or_else(|| {
+            replica.repairs().hashed.store(rebuilds, Relaxed);
+            let new = blocking_read(move || view.hash_kv(revision)).boxed().shared();
+            all.extend(new.downgrade().map(|weak| (revision, weak)));
+            new
+        })
+    };
+    computation.await
+}
+
+/// Repairs the store, whose last hash differed from a majority's. Returns false if that is not possible.
+pub(crate) fn repair_divergence(replica: &Replica) -> bool {
+    let damage = Damage::new(DamageKind::Diverged, "its keys differ from those of a majority");
+    replica.repair_store(damage, replica.repairs().hashed.load(Relaxed))
 }
 
 /// The hashes of the keys that members have at one revision.
@@ -75,6 +114,15 @@ struct Hashes {
 }
 
 impl Hashes {
+    /// Whether a majority has the same hash as this member.
+    fn confirm(&self, id: NodeId) -> bool {
+        let equal = self
+            .known
+            .values()
+            .filter(|hash| self.known.get(&id) == Some(hash));
+        equal.count() > self.members / 2
+    }
+
     /// Whether to stop asking: no member is missing, or a majority has the same hash.
     fn is_decided(&self) -> bool {
         let equal = |hash: &u32| self.known.values().filter(|other| *other == hash).count();
@@ -85,7 +133,9 @@ impl Hashes {
 /// Asks all members for the hash of their keys. Only members that have compacted as far as this one are
 /// compared.
 async fn ask_all(replica: &Arc<Replica>) -> Result<Hashes, Error> {
+    let began = Instant::now();
     let own = hash(replica, 0).await?;
+    let until = Instant::now() + began.elapsed() * HASH_TIME_FACTOR;
     let membership = replica.membership();
     let all = || membership.voters.iter().chain(membership.learners.keys());
     let mut asked = JoinSet::new();
@@ -93,8 +143,14 @@ async fn ask_all(replica: &Arc<Replica>) -> Result<Hashes, Error> {
         let (replica, revision) = (replica.clone(), own.hash_revision);
         asked.spawn(async move {
             let request = Request::Hash { revision };
-            let response: Result<HashKv, Refusal> = peer_requests::send(&replica, id, &request).await;
-            (id, response)
+            loop {
+                match peer_requests::send::<HashKv>(&replica, id, &request).await {
+                    // The hash of a large store takes longer than a request may.
+                    Err(Refusal::Failed(Error::OutcomeUnknown(Reason::Timeout)))
+                        if Instant::now() < until => {}
+                    response => return (id, response),
+                }
+            }
         });
     }
     let mut hashes = Hashes {
@@ -122,7 +178,7 @@ async fn ask_all(replica: &Arc<Replica>) -> Result<Hashes, Error> {
 
 /// Compares the keys of the members. Asks again for a while if members are missing and no majority has the
 /// same hash: links between members may not be up yet.
-async fn compare(replica: &Arc<Replica>) -> Result<Verdict, Error> {
+async fn compare(replica: &Arc<Replica>) -> Result<(Verdict, Hashes), Error> {
     let until = Instant::now() + replica.cut_off_after();
     let hashes = loop {
         let hashes = ask_all(replica).await;
@@ -158,29 +214,44 @@ async fn compare(replica: &Arc<Replica>) -> Result<Verdict, Error> {
             );
         }
     }
-    Ok(verdict)
+    Ok((verdict, hashes))
 }
 
-/// Compares this member's keys with those of the others before it serves them.
+/// Compares this member's keys with those of the others before it serves them. If they differ, it never completes,
+/// since a repair begins. Without a majority, it raises the alarm and tries again.
 ///
 /// # Errors
-/// If they differ, and it is not clear that another member is to blame.
+/// If the keys differ from a majority's, and no repair is possible.
 pub(crate) async fn check_at_start(replica: &Arc<Replica>) -> Result<(), Fatal> {
-    let why = match compare(replica).await {
-        Ok(Verdict::Outliers(outliers)) if outliers.contains(&replica.config.id) => {
-            format!(
-                "its keys differ from those of the other members. {}",
-                remedy(replica, replica.config.id)
-            )
+    let (mut pause, mut has_differed, mut is_raised) = (replica.config.election, false, false);
+    loop {
+        match compare(replica).await {
+            Ok((Verdict::Outliers(outliers), _)) if outliers.contains(&replica.config.id) => {
+                if repair_divergence(replica) {
+                    std::future::pending::<()>().await;
+                }
+                return Err(Fatal::Refused(format!(
+                    "its keys differ from those of the other members. {}",
+                    remedy(replica, replica.config.id)
+                )));
+            }
+            Ok((Verdict::Unclear, hashes)) => {
+                tracing::error!("this member does not serve, because the members' keys differ. {UNCLEAR}");
+                has_differed = true;
+                is_raised =
+                    is_raised || hashes.missing.is_empty() && raise(replica, NodeId(0), UNCLEAR).await;
+            }
+            Ok((_, hashes)) if !has_differed || hashes.confirm(replica.id()) => return Ok(()),
+            Err(error) if !has_differed => {
+                tracing::warn!(%error, "cannot run the initial consistency check");
+                return Ok(());
+            }
+            // Once a difference was seen, only a majority ends the wait.
+            Ok(_) | Err(_) => {}
         }
-        Ok(Verdict::Unclear) => format!("the members' keys differ. {UNCLEAR}"),
-        Ok(Verdict::Consistent | Verdict::Outliers(_)) => return Ok(()),
-        Err(error) => {
-            tracing::warn!(%error, "cannot run the initial consistency check");
-            return Ok(());
-        }
-    };
-    Err(Fatal::Refused(why))
+        tokio::time::sleep(pause).await;
+        pause = MAX_START_PAUSE.min(pause * 2);
+    }
 }
 
 /// Compares the members' keys at intervals and after compactions, while this member leads.
@@ -188,8 +259,12 @@ pub(crate) async fn run(replica: Arc<Replica>) {
     let checks = replica.options.consistency;
     let periodic = async {
         while let Some(every) = checks.every {
-            tokio::time::sleep(every).await;
-            check_as_leader(&replica).await;
+            tokio::time::sleep(every.min(POLL_INTERVAL)).await;
+            // The time is saved, so restarts do not postpone a comparison.
+            let compared = replica.repairs().history.read(|saved| saved.compared);
+            if now_millis().abs_diff(compared) >= millis(every) {
+                check_as_leader(&replica).await;
+            }
         }
         std::future::pending().await
     };
@@ -221,33 +296,78 @@ pub(crate) async fn run(replica: Arc<Replica>) {
 }
 
 async fn check_as_leader(replica: &Arc<Replica>) {
-    if replica.leader() != Some(replica.config.id) {
-        return;
-    }
-    match compare(replica).await {
-        Ok(Verdict::Consistent) => {}
-        Ok(Verdict::Outliers(outliers)) => {
-            for id in outliers {
-                let remedy = format!(
-                    "{}. The alarm is cleared when the member is removed",
-                    remedy(replica, id)
-                );
-                raise(replica, id, &remedy).await;
-            }
-        }
-        // As in etcd, member 0 means the whole cluster.
-        Ok(Verdict::Unclear) => raise(replica, NodeId(0), UNCLEAR).await,
-        Err(error) => tracing::warn!(%error, "cannot run the consistency check"),
+    if replica.leader() == Some(replica.config.id)
+        && let Err(error) = check(replica).await
+    {
+        tracing::warn!(%error, "cannot run the consistency check");
     }
 }
 
-async fn raise(replica: &Replica, id: NodeId, remedy: &str) {
+/// Compares the members' keys, and has those repaired that differ.
+async fn check(replica: &Arc<Replica>) -> Result<(Verdict, Hashes), Error> {
+    let (verdict, hashes) = compare(replica).await?;
+    let history = &replica.repairs().history;
+    history.update(|saved| saved.compared = now_millis());
+    match &verdict {
+        Verdict::Consistent => {}
+        Verdict::Outliers(outliers) => {
+            for &id in outliers {
+                let is_repaired = if id == replica.id() {
+                    repair_divergence(replica)
+                } else {
+                    peers::ask(replica, id, Message::Diverged).await
+                };
+                if !is_repaired {
+                    let remedy = remedy(replica, id);
+                    let remedy = format!("{remedy}. The alarm is cleared when the member is removed");
+                    raise(replica, id, &remedy).await;
+                }
+            }
+        }
+        // As in etcd, member 0 means the whole cluster.
+        Verdict::Unclear => drop(raise(replica, NodeId(0), UNCLEAR).await),
+    }
+    Ok((verdict, hashes))
+}
+
+impl Replica {
+    /// Compares the members' keys now. Those that differ from a majority are repaired.
+    ///
+    /// # Errors
+    /// If this member cannot hash its own keys, which takes a leader.
+    pub async fn compare_keys(self: &Arc<Self>, _root: &Root) -> Result<Comparison, Error> {
+        let (verdict, hashes) = check(self).await?;
+        let mut comparison = Comparison::default();
+        comparison.revision = hashes.revision;
+        comparison.compared = hashes.known.keys().map(|id| self.member_name(*id)).collect();
+        comparison.compared.sort();
+        comparison.different = match verdict {
+            Verdict::Consistent => Vec::new(),
+            Verdict::Outliers(outliers) => outliers.into_iter().map(|id| self.member_name(id)).collect(),
+            Verdict::Unclear => comparison.compared.clone(),
+        };
+        let missing = hashes.missing.into_iter().map(|(id, why)| Missing {
+            member: self.member_name(id),
+            error: format!("it {why}"),
+        });
+        comparison.missing = missing.collect();
+        Ok(comparison)
+    }
+
+    /// Whether this member's keys are now those of a majority. It reads all keys on all members.
+    pub(crate) async fn matches_majority(self: &Arc<Self>) -> bool {
+        ask_all(self).await.is_ok_and(|hashes| hashes.confirm(self.id()))
+    }
+}
+
+/// Raises the CORRUPT alarm for a member. Returns whether it is raised.
+pub(crate) async fn raise(replica: &Replica, id: NodeId, remedy: &str) -> bool {
     let (member, kind) = (id.0, AlarmKind::Corrupt);
     let raised = replica
         .read_unchecked(true, move |kv| kv.alarms().contains(&Alarm { member, kind }))
         .await;
-    if raised.unwrap_or(false) {
-        return;
+    if raised != Ok(false) {
+        return raised.is_ok();
     }
     tracing::error!(
         member = hex(id),
@@ -258,9 +378,10 @@ async fn raise(replica: &Replica, id: NodeId, remedy: &str) {
         member,
         kind: Some(kind),
     };
-    if let Err(error) = replica.propose_own(&alarm).await {
-        tracing::warn!(%error, "cannot raise the CORRUPT alarm yet");
-    }
+    let proposed = replica.propose_own(&alarm).await;
+    proposed
+        .inspect_err(|error| tracing::warn!(%error, "cannot raise the CORRUPT alarm yet"))
+        .is_ok()
 }
 
 fn remedy(replica: &Replica, id: NodeId) -> String {

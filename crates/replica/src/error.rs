@@ -26,7 +26,7 @@ pub enum Error {
     /// This member is shutting down, and has ended a stream or a wait. This says nothing about the outcome.
     #[error("etcdserver: server stopped")]
     Stopped,
-    /// This member has not caught up with the cluster. The request was not executed.
+    /// This member has not caught up with the cluster, since its start or a repair. The request was not executed.
     #[error("etcdserver: member has not caught up with the cluster yet")]
     Joining,
     /// Learners serve only serializable reads and requests about themselves.

@@ -205,6 +205,18 @@ impl EventLog {
 }
 
 impl Replica {
+    /// Records an event about damage or a repair, also before this member has caught up.
+    pub(crate) fn record_repair_event(&self, message: String) {
+        let event = Event {
+            time: now_millis(),
+            member: self.name().to_owned(),
+            kind: EventKind::Other,
+            term: self.term().0,
+            message,
+        };
+        self.events.add(None, event);
+    }
+
     /// This member's latest events at or after `since`, newest first.
     pub fn recent_events(&self, _root: &Root, since: Millis, limit: usize) -> Vec<Record> {
         let all = self.events.state().records.to_vec();

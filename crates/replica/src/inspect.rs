@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use quorate::{HistogramReading, Metrics};
 use quorate_admin::cluster::Store;
 use quorate_base::{Index, NodeId};
-use quorate_kv::{AlarmKind, Kv};
+use quorate_kv::{Alarm, AlarmKind, Kv, Size};
 
 use crate::{Code, Error, Replica, Root, alarm_name};
 
@@ -183,10 +183,29 @@ impl Replica {
         self.samples().vitals(&totals, Instant::now())
     }
 
-    /// Whether a read has hit a corrupt block of the store's present file. `None` if the store does not respond.
+    /// Whether a read or a scrub has hit a corrupt block of the store's present file. `None` if the store does not
+    /// respond.
     pub async fn has_corrupt_block(&self, _root: &Root) -> Option<bool> {
-        let read = self.read_unchecked(true, Kv::was_damaged);
-        tokio::time::timeout(2 * STORE_TIMEOUT, read).await.ok()?.ok()
+        let read = self.read_unchecked(true, |_| ());
+        tokio::time::timeout(2 * STORE_TIMEOUT, read).await.ok()?.ok()?;
+        Some(self.keeps_corrupt_block())
+    }
+
+    /// Whether the store has a corrupt block that was not repaired.
+    pub(crate) fn keeps_corrupt_block(&self) -> bool {
+        self.store_status.was_damaged() || self.repairs().history.read(|saved| saved.damage.is_some())
+    }
+
+    /// The size of the store, and the alarms. During a repair, the size is the last known, and no alarm is known.
+    pub(crate) async fn size_and_alarms(&self) -> Result<(Size, Vec<Alarm>), Error> {
+        match self.read_on_node(true, |kv| (kv.size(), kv.alarms())).await {
+            Err(_) if self.handle.repair_status().current.is_some() => {
+                let last = self.last_known_store();
+                let (total, in_use) = (last.size_bytes, last.used_bytes);
+                Ok((Size { total, in_use }, Vec::new()))
+            }
+            read => read,
+        }
     }
 
     /// The state of this member's store. If the state machine does not respond, the sizes are the last known.

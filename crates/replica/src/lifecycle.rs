@@ -5,7 +5,8 @@
 //! new directory ──► Joining ────────────────────────► Ready
 //!                      ▲ the log holds no state         ▲  a linearizable read completes
 //! restart ────────► Replaying ──► Stale ────────────────┘  (also from Replaying)
-//!                        no leader confirms it in time
+//!                     ▲  no leader confirms it in time
+//!                     └─ Repairing ◄── damage to the store, in any state
 //! ```
 //!
 //! Only a leader's confirmation ends `Joining`; no timer does. [`Replica::ready`] enforces the state, and no caller
@@ -36,6 +37,9 @@ pub enum Lifecycle {
     Stale,
     /// It has caught up with a leader since its start.
     Ready,
+    /// Its store is damaged, and is being rebuilt from another member's. It reports its own health and refuses
+    /// everything else.
+    Repairing,
 }
 
 impl Lifecycle {
@@ -46,7 +50,7 @@ impl Lifecycle {
 }
 
 impl Replica {
-    /// This member's state. It changes only from the start until it is [`Lifecycle::Ready`].
+    /// This member's state. Once it is [`Lifecycle::Ready`], only a repair changes it.
     pub fn lifecycle(&self) -> Lifecycle {
         *self.lifecycle.borrow()
     }
@@ -57,16 +61,39 @@ impl Replica {
     }
 }
 
-/// Advances the lifecycle until the member is ready or stops.
+/// Advances the lifecycle until the member stops.
 pub(crate) async fn run(replica: Arc<Replica>, state: watch::Sender<Lifecycle>, marker: JoiningMarker) {
-    let advanced = tokio::select! {
-        advanced = advance(&replica, &state, &marker) => advanced,
+    tokio::select! {
+        Err(fatal) = follow(&replica, &state, &marker) => drop(replica.fail.send(fatal).await),
         // This drops `state`, which ends the wait of requests.
-        () = replica.stopping() => return,
-    };
-    match advanced {
-        Ok(()) => marker.clear_eventually(&replica).await,
-        Err(fatal) => drop(replica.fail.send(fatal).await),
+        () = replica.stopping() => {}
+    }
+}
+
+/// Makes the member ready, and again after each repair. Completes without an error when the node has ended.
+async fn follow(
+    replica: &Arc<Replica>,
+    state: &watch::Sender<Lifecycle>,
+    marker: &JoiningMarker,
+) -> Result<(), Fatal> {
+    let mut repair = replica.handle.watch_repair();
+    loop {
+        let serve = async {
+            advance(replica, state, marker).await?;
+            marker.clear_eventually(replica).await;
+            std::future::pending().await
+        };
+        let is_damaged = async { repair.wait_for(|now| now.current.is_some()).await.is_ok() };
+        tokio::select! {
+            biased;
+            is_damaged = is_damaged => if !is_damaged { return Ok(()) },
+            failed = serve => return failed,
+        }
+        state.send_replace(Lifecycle::Repairing);
+        if repair.wait_for(|now| now.current.is_none()).await.is_err() {
+            return Ok(());
+        }
+        state.send_replace(marker.initial_state());
     }
 }
 

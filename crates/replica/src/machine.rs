@@ -9,7 +9,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::Bytes;
-use quorate_base::{Disk, Index, Job, LogId, LogRetention, SnapshotReader, StateMachine};
+use quorate_base::{
+    Damage, DamageKind, Digest, Disk, Index, Job, LogId, LogRetention, SnapshotReader, StateMachine,
+};
 use quorate_kv::{AlarmKind, Applied, Command, Error, Kv, Options, Response};
 use tokio::sync::{Notify, mpsc};
 
@@ -22,6 +24,7 @@ use crate::journal::{Journal, Recorder};
 use crate::keys::{Deferred, Written};
 use crate::leases::Leases;
 use crate::metrics::Operations;
+use crate::repair::Repairs;
 use crate::shared_kv::SharedKv;
 use crate::zookeeper::TreeObserver;
 
@@ -36,6 +39,10 @@ pub(crate) struct StoreStatus {
     corrupt_alarm: AtomicBool,
     /// Whether entries have waited for a flush since flow control last asked.
     backlog: AtomicBool,
+    /// Whether a read hit a corrupt block of the store's file before the store was opened.
+    was_damaged: AtomicBool,
+    pub repairs: Repairs,
+    pub hashing: crate::consistency::Hashing,
     /// Counts for the metrics.
     pub operations: Operations,
     /// Notified when background work of the store has ended.
@@ -61,6 +68,11 @@ impl StoreStatus {
     /// Whether puts are refused for the NOSPACE alarm of any member.
     pub fn no_space_alarm(&self) -> bool {
         self.no_space_alarm.load(Relaxed)
+    }
+
+    /// See [`Kv::was_damaged`].
+    pub fn was_damaged(&self) -> bool {
+        self.was_damaged.load(Relaxed)
     }
 
     /// Whether there is a CORRUPT alarm, for whichever member.
@@ -93,12 +105,16 @@ pub struct KvMachine {
     kv: Arc<SharedKv>,
     observers: Observers,
     recorder: Recorder,
+    /// Why a command was applied only in part. Nothing is published until the store is rebuilt.
+    failure: Option<String>,
 }
 
 impl KvMachine {
     /// Opens the store. Events begin after the store's present revision.
     pub(crate) fn open(disk: Arc<dyn Disk>, options: Options, observers: Observers) -> io::Result<KvMachine> {
-        let kv = Kv::open(disk.clone(), options)?;
+        let kv = Kv::open_repairable(disk.clone(), options)?;
+        let history = &observers.store_status.repairs.history;
+        history.open(disk.clone(), crate::now_millis());
         if let Some(backup) = &observers.backup {
             backup.opened(&*disk, kv.applied().index, kv.revision());
         }
@@ -112,8 +128,10 @@ impl KvMachine {
             ),
             kv: Arc::new(SharedKv::new(kv)),
             observers,
+            failure: None,
         };
         machine.publish_state(&machine.kv.read());
+        machine.publish_damage(&machine.kv.read());
         Ok(machine)
     }
 
@@ -137,6 +155,10 @@ impl KvMachine {
         let started = Instant::now();
         self.recorder.begin();
         let output = apply(&mut kv, &self.observers);
+        if let Err(Error::Storage(why)) = &output {
+            self.failure = Some(why.clone());
+            return output;
+        }
         let timings = &self.observers.store_status.operations.timings;
         timings.applied(command, &output, started);
         self.note_for_backup(&kv);
@@ -169,6 +191,28 @@ impl KvMachine {
         if let Some(backup) = &self.observers.backup {
             backup.applied(kv.applied().index, kv.revision());
         }
+    }
+
+    fn publish_damage(&self, kv: &Kv) {
+        let was_damaged = &self.observers.store_status.was_damaged;
+        was_damaged.store(kv.was_damaged(), Relaxed);
+    }
+
+    /// Replaces the whole store, and tells the observers that keep a position in it.
+    fn replace_store(&mut self, replace: impl FnOnce(&mut Kv) -> io::Result<()>) -> io::Result<()> {
+        // This takes minutes if the snapshot is large, and clients' threads must not wait for a lock.
+        let mut kv = self.kv.take().expect("a machine has its store");
+        let replaced = replace(&mut kv);
+        self.kv.put(kv);
+        replaced?;
+        if let Some(tree) = self.observers.tree.get() {
+            tree.store_replaced();
+        }
+        self.observers.event_log.store_opened(&self.kv.read());
+        self.note_for_backup(&self.kv.read());
+        self.recorder.skip_to(self.kv.read().revision());
+        self.publish_damage(&self.kv.read());
+        Ok(())
     }
 
     fn publish_state(&self, kv: &Kv) {
@@ -232,8 +276,15 @@ impl StateMachine for KvMachine {
         self.note_for_backup(&kv);
     }
 
+    fn failure(&mut self) -> Option<io::Error> {
+        Some(Damage::new(DamageKind::Corrupt, self.failure.as_ref()?).into())
+    }
+
     fn batch_applied(&mut self) {
         self.recorder.end_batch();
+        if self.failure.is_some() {
+            return;
+        }
         let events = {
             let mut kv = self.kv.write();
             kv.batch_applied();
@@ -270,7 +321,13 @@ impl StateMachine for KvMachine {
         let mut kv = self.kv.write();
         let job = kv.job(urgent);
         self.observers.store_status.operations.timings.observe_jobs(&kv);
-        self.publish_state(&kv);
+        if self.failure.is_none() {
+            self.publish_state(&kv);
+        }
+        // A defragmentation may have replaced the file.
+        if self.observers.store_status.was_damaged() {
+            self.publish_damage(&kv);
+        }
         drop(kv);
         self.observers.store_status.work_done.notify_waiters();
         job
@@ -304,20 +361,28 @@ impl StateMachine for KvMachine {
     }
 
     fn restore(&mut self, at: LogId, source: &mut dyn io::Read) -> io::Result<()> {
-        // This takes minutes if the snapshot is large, and clients' threads must not wait for a lock.
-        let mut kv = self.kv.take().expect("a machine has its store");
-        let restored = kv.restore(at, source);
-        self.kv.put(kv);
-        restored?;
-        if let Some(tree) = self.observers.tree.get() {
-            tree.store_replaced();
-        }
-        self.observers.event_log.store_opened(&self.kv.read());
-        self.note_for_backup(&self.kv.read());
-        self.recorder.skip_to(self.kv.read().revision());
+        self.replace_store(|kv| kv.restore(at, source))?;
         // Clients' threads read the new state from here on. They also need its users and alarms at once.
         self.batch_applied();
         Ok(())
+    }
+
+    fn digest(&self) -> io::Result<Digest> {
+        self.kv.read().digest()
+    }
+
+    /// The node calls `batch_applied`, which publishes the new state, only after it has verified that state.
+    fn rebuild(&mut self, at: LogId, source: &mut dyn io::Read) -> io::Result<()> {
+        self.observers.store_status.repairs.rebuilds.fetch_add(1, Relaxed);
+        // This member may lead throughout its repair. Its leases would then lack the grants that it has skipped.
+        self.observers.leases.follow(None);
+        self.replace_store(|kv| kv.rebuild(at, source))?;
+        self.failure = None;
+        Ok(())
+    }
+
+    fn repaired(&mut self) -> io::Result<()> {
+        self.kv.write().repaired()
     }
 }
 

@@ -109,6 +109,7 @@ impl Replica {
     /// Adds the series of the store and its watchers. Those of the node come from [`node`](Replica::node).
     pub async fn render_metrics(&self, page: &mut MetricsText) {
         render_store(page, self).await;
+        self.render_repairs(page);
         self.budget.render(page);
         page.gauge(
             "etcd_debugging_mvcc_watch_stream_total",
@@ -137,10 +138,10 @@ async fn render_store(page: &mut MetricsText, replica: &Replica) {
     let store = replica.handle.local(|machine| {
         let kv = machine.kv();
         let revisions = (kv.revision(), kv.compacted_revision());
-        let counts = (kv.alarms(), kv.compacted_changes(), kv.was_damaged());
+        let counts = (kv.alarms(), kv.compacted_changes());
         (kv.size(), revisions, counts, kv.auth().revision())
     });
-    if let Ok((size, (revision, compacted), (alarms, removed, damaged), auth)) = store.await {
+    if let Ok((size, (revision, compacted), (alarms, removed), auth)) = store.await {
         page.counter(
             "etcd_debugging_mvcc_db_compaction_keys_total",
             "Changes of keys that compactions have removed.",
@@ -179,11 +180,6 @@ async fn render_store(page: &mut MetricsText, replica: &Replica) {
                 auth as i64,
             ),
             ("quorate_alarms", "Active alarms.", alarms.len() as i64),
-            (
-                "quorate_store_damaged",
-                "1 if a read has hit a corrupt block of this member's store.",
-                i64::from(damaged),
-            ),
         ] {
             page.gauge(name, help, value);
         }

@@ -100,9 +100,7 @@ impl Replica {
             credentials: caller.credentials,
             dropped,
         };
-        if caller.require_leader {
-            tokio::spawn(control.clone().end_without_leader());
-        }
+        tokio::spawn(control.clone().end_when_unserved(caller.require_leader));
         let stream = WatchStream {
             id,
             responses,
@@ -231,11 +229,13 @@ impl WatchControl {
         let _ = self.replica.watch_owner(&self.credentials).await;
     }
 
-    async fn end_without_leader(self) {
-        tokio::select! {
-            () = self.replica.leaderless() => self.send(HubRequest::End(self.id, Some(Error::NO_LEADER))).await,
-            () = self.dropped() => {}
-        }
+    async fn end_when_unserved(self, requires_leader: bool) {
+        let error = tokio::select! {
+            () = self.replica.leaderless(), if requires_leader => Error::NO_LEADER,
+            error = self.replica.refusing() => error,
+            () = self.dropped() => return,
+        };
+        self.send(HubRequest::End(self.id, Some(error))).await;
     }
 
     async fn send(&self, request: HubRequest) {

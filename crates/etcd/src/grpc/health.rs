@@ -1,8 +1,9 @@
 //! The gRPC health checking protocol. A member is `SERVING` from when it has the cluster's state until its
-//! node stops. As in etcd it needs no leader: it can still answer serializable reads, and clients that check the
+//! node stops, except during a repair. As in etcd it needs no leader: it can still answer serializable reads, and clients that check the
 //! health would not send them otherwise.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use quorate_proto::health as pb;
 use quorate_proto::health::health_check_response::ServingStatus;
@@ -13,6 +14,9 @@ use tonic::{Request, Response, Status};
 
 use super::{Api, ResponseStream};
 use crate::errors;
+
+/// How often a watch checks whether a member that is not serving has begun to.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[tonic::async_trait]
 impl pb::health_server::Health for Api {
@@ -59,15 +63,23 @@ impl pb::health_server::Health for Api {
             // This fails only if the client has hung up, here and below.
             let _ = out.send(Ok(first)).await;
             let updates = async {
-                if status == ServingStatus::NotServing {
-                    replica.serving().await;
-                    let status = serving(&replica).await as i32;
-                    let _ = out.send(Ok(pb::HealthCheckResponse { status })).await;
+                let mut last = status;
+                loop {
+                    match last {
+                        ServingStatus::Serving => drop(replica.refusing().await),
+                        ServingStatus::NotServing => tokio::time::sleep(POLL_INTERVAL).await,
+                        _ => std::future::pending().await,
+                    }
+                    let now = serving(&replica).await;
+                    if std::mem::replace(&mut last, now) != now {
+                        let status = now as i32;
+                        let _ = out.send(Ok(pb::HealthCheckResponse { status })).await;
+                    }
                 }
-                replica.stopping().await;
             };
             tokio::select! {
                 () = updates => {}
+                () = replica.stopping() => {}
                 () = out.closed() => return,
             }
             // An end without an error would tell the client that the status never changes again.

@@ -58,8 +58,10 @@ impl pb::maintenance_server::Maintenance for Api {
         if now.leader.is_none() {
             problems.push(Error::NotExecuted(Reason::NoLeader).to_string());
         }
-        if lifecycle == Lifecycle::Joining {
-            problems.push(Error::Joining.to_string());
+        match lifecycle {
+            Lifecycle::Joining => problems.push(Error::Joining.to_string()),
+            Lifecycle::Repairing => problems.push(format!("{}: it is repairing its store", Error::Joining)),
+            _ => {}
         }
         for alarm in alarms {
             let kind = alarm_name(alarm.kind);

@@ -1,8 +1,10 @@
 //! `Maintenance/Snapshot`: the state of this member as a database of etcd, then its SHA-256.
 
+use std::sync::Arc;
+
 use quorate_backup::migrate::STALE_SNAPSHOT_HEADER;
 use quorate_proto::etcdserverpb as pb;
-use quorate_replica::{Caller, SnapshotView};
+use quorate_replica::{Caller, Error, Lifecycle, Replica, SnapshotView};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
@@ -18,7 +20,8 @@ impl Api {
         &self,
         caller: &Caller,
     ) -> Result<ResponseStream<pb::SnapshotResponse>, Status> {
-        Ok(responses(self.replica().snapshot(caller).await.map_err(status)?))
+        let snapshot = self.replica().snapshot(caller).await.map_err(status)?;
+        Ok(responses(self.replica().clone(), snapshot))
     }
 
     /// The same over gRPC, where a client can ask to be told of a stale snapshot instead of being refused.
@@ -37,7 +40,7 @@ impl Api {
             .await
             .map_err(status)?;
         let is_stale = snapshot.is_stale;
-        let mut response = Response::new(responses(snapshot));
+        let mut response = Response::new(responses(self.replica().clone(), snapshot));
         if is_stale {
             response
                 .metadata_mut()
@@ -47,7 +50,7 @@ impl Api {
     }
 }
 
-fn responses(snapshot: SnapshotView) -> ResponseStream<pb::SnapshotResponse> {
+fn responses(replica: Arc<Replica>, snapshot: SnapshotView) -> ResponseStream<pb::SnapshotResponse> {
     let SnapshotView {
         view,
         members,
@@ -58,6 +61,9 @@ fn responses(snapshot: SnapshotView) -> ResponseStream<pb::SnapshotResponse> {
     Box::pin(parts.map(move |part| {
         // The next client's turn comes when this stream is dropped.
         let _ = &permit;
+        if replica.lifecycle() == Lifecycle::Repairing {
+            return Err(status(Error::Joining));
+        }
         let part =
             part.map_err(|error| Status::internal(format!("etcdserver: the snapshot failed: {error}")))?;
         Ok(pb::SnapshotResponse {

@@ -1,98 +1,77 @@
-//! Keeps a damaged member from leading, whatever its election priority. A leader sends its keys to new
-//! members, and one that stops at a corrupt block causes an election each time.
+//! Keeps a member that may be damaged from leading, whatever its election priority: a leader sends its keys to new
+//! members. The node does the same during a repair. This covers the time before one, and damage that has none.
 //!
-//! A member is damaged if a read has hit a corrupt block of its store, or if a CORRUPT alarm has named it.
-//! Disarming the alarm repairs nothing, and neither does a restart. So the member records the alarm in the
-//! file `store.suspect`, and removes that only when it has found its keys equal to those of a majority.
+//! A CORRUPT alarm makes the member that it names a suspect. So does the file `store.suspect`, in which version 0.1.2
+//! recorded such an alarm. A suspect compares its keys until a majority has the same, and repairs them if they differ.
 
-use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use quorate::DirDisk;
-use quorate_base::Disk;
 use quorate_kv::{Alarm, AlarmKind};
 use tokio::time::Instant;
 
-use super::{ask_all, remedy};
+use super::{Verdict, ask_all, judge, repair_divergence};
 use crate::{Error, Replica, Root};
 
-/// The marker in the data directory. It is empty, so that it can be created on a full disk.
 const MARKER: &str = "store.suspect";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A comparison reads all keys of all members, so the pause between two doubles up to this.
 const MAX_COMPARISON_PAUSE: Duration = Duration::from_secs(3600);
 
 impl Replica {
-    /// Whether a CORRUPT alarm has named this member, and no comparison has cleared it since.
+    /// Whether a CORRUPT alarm names this member, or did so and no comparison has cleared it since.
     ///
     /// # Errors
-    /// If the data directory cannot be read in time.
+    /// None in this version.
     pub async fn is_suspect(&self, _root: &Root) -> Result<bool, Error> {
-        let marker = self.config.data_dir.join(MARKER);
-        let exists = tokio::task::spawn_blocking(move || marker.try_exists());
-        match tokio::time::timeout(POLL_INTERVAL, exists).await {
-            Ok(Ok(Ok(exists))) => Ok(exists),
-            _ => Err(Error::Internal(format!(
-                "cannot look for {MARKER} in the data directory"
-            ))),
-        }
+        Ok(self.repairs().is_suspect.load(Relaxed))
     }
 }
 
 /// Runs until it is dropped.
 pub(super) async fn avoid_while_damaged(replica: &Arc<Replica>) {
-    let mut suspicion = replica.config.data_dir.join(MARKER).exists().then(Suspicion::new);
-    let (mut corrupt_block, mut avoiding) = (true, false);
+    let marker = replica.config.data_dir.join(MARKER);
+    let mut suspicion = marker.exists().then(Suspicion::new);
+    let (mut alarmed, mut avoiding) = (false, false);
     loop {
-        let mut alarmed = false;
-        // Corrupt blocks are news only after a start, and a new alarm shows in the store's status.
-        if corrupt_block || suspicion.is_some() || replica.store_status.corrupt_alarm() {
-            let (member, kind) = (replica.config.id.0, AlarmKind::Corrupt);
-            let state = replica.handle.local(move |machine| {
-                let kv = machine.kv();
-                (kv.was_damaged(), kv.alarms().contains(&Alarm { member, kind }))
-            });
-            // A member that is too busy to answer keeps its last decision.
-            let Ok(state) = state.await else {
-                tokio::time::sleep(POLL_INTERVAL).await;
-                continue;
-            };
-            (corrupt_block, alarmed) = state;
+        // A member that is too busy to answer keeps its last decision.
+        let is_named = is_named_by_alarm(replica).await.unwrap_or(alarmed);
+        if is_named && !alarmed {
+            suspicion = Some(Suspicion::new());
         }
-        if alarmed && suspicion.replace(Suspicion::new()).is_none() {
-            set_marker(replica, true).await;
-        }
-        let damaged = corrupt_block || suspicion.is_some();
+        alarmed = is_named;
+        let is_suspect = alarmed || suspicion.is_some();
+        replica.repairs().is_suspect.store(is_suspect, Relaxed);
+        let damaged = is_suspect || replica.keeps_corrupt_block();
         if damaged && !avoiding {
-            let cause = if corrupt_block {
-                "a read hit a corrupt block of this member's store"
-            } else {
-                "a CORRUPT alarm was raised for this member"
-            };
-            tracing::warn!(
-                "{cause}, so it avoids becoming the leader. {}",
-                remedy(replica, replica.config.id)
-            );
+            tracing::warn!("this member's store may be damaged, so it avoids becoming the leader");
         }
         // It may have been elected or been given leadership all the same.
         if damaged != avoiding || damaged && replica.status.borrow().is_leader() {
             replica.handle.avoid_leading(damaged);
             avoiding = damaged;
         }
-        if !alarmed
-            && let Some(pending) = &mut suspicion
+        if let Some(pending) = &mut suspicion
             && pending.is_refuted(replica).await
         {
-            tracing::info!("this member's keys match those of a majority, so it may become the leader again");
-            set_marker(replica, false).await;
+            tracing::info!("this member's keys match those of a majority");
             suspicion = None;
+            let marker = marker.clone();
+            // There may be none. If one stays, the next start compares once more.
+            let _ = tokio::task::spawn_blocking(move || std::fs::remove_file(marker)).await;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// An alarm has named this member, and no comparison has cleared it since.
+async fn is_named_by_alarm(replica: &Replica) -> Result<bool, Error> {
+    let (member, kind) = (replica.config.id.0, AlarmKind::Corrupt);
+    let is_named = replica.read_unchecked(true, move |kv| kv.alarms().contains(&Alarm { member, kind }));
+    Ok(replica.store_status.corrupt_alarm() && is_named.await?)
+}
+
+/// No comparison has cleared this member yet.
 struct Suspicion {
     next_comparison: Instant,
     pause: Duration,
@@ -111,29 +90,17 @@ impl Suspicion {
         if Instant::now() < self.next_comparison {
             return false;
         }
-        let hashes = ask_all(replica).await;
+        // This fails at once during a repair, and then costs the others nothing.
+        let Ok(hashes) = ask_all(replica).await else {
+            return false;
+        };
         self.pause = (self.pause * 2).min(MAX_COMPARISON_PAUSE);
         self.next_comparison = Instant::now() + self.pause;
-        hashes.is_ok_and(|hashes| {
-            let own = hashes.known[&replica.config.id];
-            hashes.known.values().filter(|hash| **hash == own).count() > hashes.members / 2
-        })
-    }
-}
-
-/// Creates or removes the marker. A failure affects only the next start.
-async fn set_marker(replica: &Replica, exists: bool) {
-    let dir = replica.config.data_dir.clone();
-    let changed = tokio::task::spawn_blocking(move || {
-        let disk = DirDisk::open(dir)?;
-        if exists {
-            disk.open(MARKER, true)?;
-        } else {
-            disk.remove(MARKER)?;
+        if let Verdict::Outliers(outliers) = judge(&hashes.known, hashes.members)
+            && outliers.contains(&replica.id())
+        {
+            repair_divergence(replica);
         }
-        disk.sync_dir()
-    });
-    if let Err(error) = changed.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
-        tracing::warn!(%error, "cannot update {MARKER} in the data directory");
+        hashes.confirm(replica.id())
     }
 }

@@ -116,7 +116,7 @@ impl Waiters {
         }
     }
 
-    fn wake_all(&self) {
+    pub(crate) fn wake_all(&self) {
         let table = self.lock();
         let senders = table.keys.values().chain(table.prefixes.values());
         senders.for_each(|sender| sender.send_replace(()));

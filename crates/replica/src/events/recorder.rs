@@ -196,6 +196,8 @@ impl Recorder<'_> {
             | NodeEvent::SnapshotInstalled(_) => {
                 log.add(None, of_kind(EventKind::Snapshot));
             }
+            // `repair` records these, including those that precede this task.
+            NodeEvent::RepairStarted(_) | NodeEvent::RepairBlocked(_) | NodeEvent::RepairFinished { .. } => {}
             _ => log.add(None, of_kind(EventKind::Other)),
         }
     }

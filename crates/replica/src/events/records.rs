@@ -53,9 +53,9 @@ impl Record {
 fn capacity(kind: EventKind) -> usize {
     match kind {
         EventKind::Election => 200,
-        EventKind::Membership | EventKind::Alarm | EventKind::MassDelete => 100,
+        EventKind::Membership | EventKind::Alarm | EventKind::MassDelete | EventKind::Other => 100,
         EventKind::Snapshot | EventKind::Process => 40,
-        EventKind::Compaction | EventKind::Other => 10,
+        EventKind::Compaction => 10,
     }
 }
 

@@ -20,14 +20,14 @@ use quorate_kv::{
     Access, KeyValue, ListError, Operation, Part, RangeRequest, ReadLimits, ResponseOp, StreamedResponse,
     TxnRequest,
 };
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::deferred::Written;
 use crate::activity::Meter;
 use crate::budget::{Budget, Lane, MemoryError, Reservation};
 use crate::list_threads::ListThreads;
 use crate::replica::Rows;
-use crate::{Caller, Error, Replica};
+use crate::{Caller, Error, Lifecycle, Replica};
 
 /// The size of a chunk of encoded bytes.
 const CHUNK: usize = 128 << 10;
@@ -160,7 +160,7 @@ impl Download {
                         let is_done = job.is_done();
                         let length = job.encoder.length().or(is_done.then_some(job.sent));
                         if !is_done {
-                            tokio::spawn(send(job, self.source.refusal()));
+                            tokio::spawn(send(job, self.source.refusal(), self.replica.lifecycle.clone()));
                         }
                         return Ok(Chunks {
                             receiver,
@@ -315,11 +315,14 @@ async fn step<S: Send + 'static, R: Send + 'static>(
 }
 
 /// Encodes the rest of a response as the client takes it.
-async fn send<E: Encoder>(mut job: Box<Job<E>>, refusal: Refusal) {
+async fn send<E: Encoder>(mut job: Box<Job<E>>, refusal: Refusal, lifecycle: watch::Receiver<Lifecycle>) {
     let (sender, threads) = (job.sender.clone(), job.reading.threads.clone());
     let error = loop {
         if sender.reserve_many(QUEUED_CHUNKS / 2).await.is_err() {
             return;
+        }
+        if *lifecycle.borrow() == Lifecycle::Repairing {
+            break Error::Joining;
         }
         let progress;
         (job, progress) = match step(&threads, job, Job::advance).await {

@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use quorate::MetricsText;
 use quorate_kv::{AlarmKind, RangeRequest};
-use quorate_replica::{Replica, alarm_name};
+use quorate_replica::{Lifecycle, Replica, alarm_name};
 
 use super::{Ctx, TEXT, not_found, text};
 
@@ -67,6 +67,10 @@ pub(super) async fn health(State(ctx): Ctx, query: Parameters) -> Response {
 }
 
 async fn health_failure(replica: &Replica, query: &Parameters, serializable: bool) -> Option<String> {
+    if replica.lifecycle() == Lifecycle::Repairing {
+        // The serializable check serves as a liveness probe, and a restart would only delay the repair.
+        return (!serializable).then(|| "REPAIRING".to_owned());
+    }
     match replica.node().local(|machine| machine.kv().alarms()).await {
         Ok(alarms) => {
             for alarm in alarms {
@@ -160,14 +164,18 @@ async fn check(replica: &Replica, probe: Probe, one: Option<String>, query: &Par
     text(StatusCode::OK, TEXT, report + "ok\n")
 }
 
-/// Reads this member's own state. While a snapshot is being restored, perhaps for minutes, there is nothing
-/// to read, and the member counts as alive. Ending the process for that would only make it begin again.
+/// Reads this member's own state. During a repair or the restore of a snapshot, perhaps for minutes, there is
+/// nothing to read, and the member counts as alive. Ending the process for that would only make it begin again.
 async fn alive(replica: &Replica) -> Result<(), String> {
     let mut status = replica.node().subscribe();
     tokio::select! {
         biased;
         Ok(_) = status.wait_for(|now| now.restoring) => Ok(()),
-        read = read(replica, true) => read,
+        read = read(replica, true) => match read {
+            // The read itself may have found the damage.
+            Err(_) if replica.node().repair_status().current.is_some() => Ok(()),
+            read => read,
+        },
     }
 }
 

@@ -1,5 +1,5 @@
 //! Members compare their keys. One of them has other keys than it applied, as after a fault of its disk or of
-//! this program.
+//! this program. It is repaired, or the alarm is raised if repair is off.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,12 +9,13 @@ use quorate::{DirDisk, Fatal, Priority};
 use quorate_base::{LogId, NodeId, StateMachine};
 use quorate_kv::{Command, Kv as Store, Options, PutRequest};
 use quorate_proto::etcdserverpb as pb;
-use quorate_server::{ConsistencyChecks, Server, ServerConfig};
+use quorate_server::{ConsistencyChecks, Server, ServerConfig, ServerOptions};
 
 use crate::support::{
-    Kv, Maintenance, Scratch, channel, compact_to, configure, free_ports, in_time, members, put, refused,
-    status_when, wait_for_leader,
+    Kv, Maintenance, Scratch, channel, compact_to, configure, free_ports, get, http, in_time, members, ok,
+    put, refused, serializable, status_when, wait_for_leader,
 };
+use crate::zookeeper::eventually;
 
 fn config(scratch: &Scratch, ports: &[u16], id: u64) -> ServerConfig {
     let all: Vec<(u64, u16)> = (1..=3).zip(ports.iter().copied()).collect();
@@ -82,11 +83,11 @@ async fn with_a_damaged_member(checks: ConsistencyChecks) -> (Vec<Server>, Scrat
 }
 
 #[tokio::test]
-async fn a_member_with_other_keys_does_not_serve_them() {
+async fn without_repair_a_member_with_other_keys_does_not_start() {
     let (servers, scratch, ports) = with_a_damaged_member(ConsistencyChecks::default()).await;
     let mut config = config(&scratch, &ports, 3);
     config.consistency.at_start = true;
-    let mut damaged = quorate_server::start(config).await.expect("it starts");
+    let mut damaged = start_without_repair(config).await;
     let ended = tokio::time::timeout(Duration::from_secs(60), damaged.ended()).await;
     let why = ended.expect("it ends").expect_err("with an error");
     assert!(
@@ -94,6 +95,63 @@ async fn a_member_with_other_keys_does_not_serve_them() {
         "{why}"
     );
     drop(servers);
+}
+
+async fn start_without_repair(config: ServerConfig) -> Server {
+    let mut options = ServerOptions::default();
+    options.repair.store_limit = 0;
+    let started = quorate_server::start_with(config, options).await;
+    started.expect("it starts")
+}
+
+/// Waits until a member has been repaired, has the right keys, and no alarm is left.
+async fn until_repaired(server: &Server) {
+    let address = server.addresses()[0];
+    eventually(async || server.node().repair_status().last.is_some()).await;
+    eventually(async || http(address, "GET", "/readyz", "").await.0 == 200).await;
+    let mut kv = Kv::new(channel(address).await);
+    assert_eq!(ok(kv.range(serializable(get("wrong")))).await.count, 0);
+    assert_eq!(ok(kv.range(serializable(get("k7")))).await.count, 1);
+}
+
+async fn assert_no_alarm_was_raised(server: &Server) {
+    let (status, events) = http(server.addresses()[0], "POST", "/admin/v1/events", "{}").await;
+    assert!(
+        status == 200 && events.contains("n3 has repaired its store"),
+        "{events}"
+    );
+    assert!(!events.contains("CORRUPT"), "{events}");
+}
+
+#[tokio::test]
+async fn the_initial_check_repairs_other_keys_before_they_are_served() {
+    let (servers, scratch, ports) = with_a_damaged_member(ConsistencyChecks::default()).await;
+    let mut config = config(&scratch, &ports, 3);
+    config.consistency.at_start = true;
+    let damaged = quorate_server::start(config).await.expect("it starts");
+    let kv = Kv::new(channel(damaged.addresses()[0]).await);
+    eventually(async || {
+        let read = kv.clone().range(serializable(get("wrong"))).await;
+        read.inspect(|read| assert_eq!(read.get_ref().count, 0)).is_ok()
+    })
+    .await;
+    until_repaired(&damaged).await;
+    assert_no_alarm_was_raised(&servers[0]).await;
+}
+
+#[tokio::test]
+async fn the_periodic_check_repairs_other_keys_without_an_alarm() {
+    let checks = ConsistencyChecks {
+        every: Some(Duration::from_millis(200)),
+        ..ConsistencyChecks::default()
+    };
+    let (servers, scratch, ports) = with_a_damaged_member(checks).await;
+    let mut config = config(&scratch, &ports, 3);
+    (config.consistency, config.priority) = (checks, Priority::High);
+    let damaged = quorate_server::start(config).await.expect("it starts");
+    until_repaired(&damaged).await;
+    assert_no_alarm_was_raised(&servers[0]).await;
+    status_when(&damaged, quorate::Status::is_leader).await;
 }
 
 #[tokio::test]
@@ -159,18 +217,21 @@ async fn assert_avoids_leading(others: &[Server], third: &Server) {
 }
 
 #[tokio::test]
-async fn a_member_with_other_keys_avoids_leading_after_the_alarm_and_a_restart() {
-    use pb::alarm_request::AlarmAction::{Activate, Deactivate};
+async fn a_member_with_other_keys_repairs_them_and_clears_the_alarm_that_names_it() {
     let (servers, scratch, ports) = with_a_damaged_member(ConsistencyChecks::default()).await;
-    let damaged = start_with_high_priority(&scratch, &ports).await;
-    alarm(&damaged, Activate).await;
-    assert_avoids_leading(&servers, &damaged).await;
-    alarm(&damaged, Deactivate).await;
-    damaged.shutdown().await.expect("a clean shutdown");
-    let damaged = start_with_high_priority(&scratch, &ports).await;
-    // The member compares its keys between the first handover and the second.
-    for _ in 0..2 {
-        assert_avoids_leading(&servers, &damaged).await;
+    // A leader of version 0.1.2 does this.
+    alarm(&servers[0], pb::alarm_request::AlarmAction::Activate).await;
+    until_repaired(&start_with_high_priority(&scratch, &ports).await).await;
+}
+
+#[tokio::test]
+async fn the_markers_of_an_earlier_version_lead_to_a_repair() {
+    for marker in ["n3/store.suspect", "n3/store.damaged"] {
+        let (_servers, scratch, ports) = with_a_damaged_member(ConsistencyChecks::default()).await;
+        std::fs::write(scratch.0.join(marker), "").expect("a marker");
+        let third = start_with_high_priority(&scratch, &ports).await;
+        until_repaired(&third).await;
+        eventually(async || !scratch.0.join(marker).exists()).await;
     }
 }
 
@@ -197,14 +258,16 @@ async fn a_member_leads_again_after_a_false_alarm() {
     assert_avoids_leading(&servers, &third).await;
     alarm(&third, Deactivate).await;
     status_when(&third, quorate::Status::is_leader).await;
-    assert!(!scratch.0.join("n3/store.suspect").exists());
+    assert_eq!(third.node().repair_status().recent, 0);
 }
 
 #[tokio::test]
-async fn a_member_that_has_hit_a_corrupt_block_avoids_leading() {
+async fn without_repair_a_member_that_has_hit_a_corrupt_block_avoids_leading() {
     let (servers, scratch, ports) = with_a_stopped_member().await;
     std::fs::write(scratch.0.join("n3/store.damaged"), "").expect("the store's marker");
-    let third = start_with_high_priority(&scratch, &ports).await;
+    let mut config = config(&scratch, &ports, 3);
+    config.priority = Priority::High;
+    let third = start_without_repair(config).await;
     assert_avoids_leading(&servers, &third).await;
 }
 
@@ -213,7 +276,7 @@ async fn an_alarm_is_raised(checks: ConsistencyChecks) {
     let mut config = config(&scratch, &ports, 3);
     config.consistency = checks;
     config.priority = Priority::High;
-    let damaged = quorate_server::start(config).await.expect("it starts");
+    let damaged = start_without_repair(config).await;
     wait_for_leader(&damaged).await;
     let mut kv = Kv::new(channel(servers[1].addresses()[0]).await);
     let mut maintenance = Maintenance::new(channel(servers[0].addresses()[0]).await);

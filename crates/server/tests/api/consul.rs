@@ -2,7 +2,7 @@
 
 mod auth;
 mod blocking;
-mod client;
+pub mod client;
 mod cluster;
 mod keys;
 mod limits;
@@ -76,7 +76,7 @@ async fn start_all(configs: Vec<ServerConfig>) -> Vec<Server> {
 }
 
 /// Waits until exactly this many queries are blocked.
-async fn until_blocked(server: &Server, count: usize) {
+pub async fn until_blocked(server: &Server, count: usize) {
     let blocked = async || metric(server.addresses()[0], "quorate_consul_blocked_queries").await;
     eventually(async || blocked().await == count.to_string()).await;
 }

@@ -9,10 +9,17 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use quorate::{Damage, DamageKind};
+use quorate_proto::etcdserverpb as pb;
 use quorate_server::Server;
+use tokio_stream::StreamExt;
 
 use crate::auth::{token, with};
-use crate::support::{Kv, One, channel, get, http, http_with, ok, put, serializable};
+use crate::consul::client::Client as Consul;
+use crate::consul::until_blocked;
+use crate::support::{
+    Kv, Lease, One, Watch, channel, get, http, http_with, in_time, next, ok, put, serializable, watch_on,
+};
 use crate::zookeeper::client::{Client as ZooKeeper, LONG_TIMEOUT_MS, Session, dial};
 use crate::zookeeper::eventually;
 use client::{Answer, User};
@@ -32,6 +39,8 @@ enum State {
     /// The member serves its own state after such a restart.
     Stale,
     Ready,
+    /// Its store is damaged, and the pair has no majority to repair it from.
+    Repairing,
 }
 
 /// The answers that a route may give.
@@ -40,12 +49,17 @@ fn allowed(route: &Route, user: User<'_>, state: State) -> &'static [Answer] {
     let is_permitted = match route.access {
         Access::Always => return &[Served],
         Access::Status if state == State::Joining => return &[Served],
+        // It is served to anybody if the member has lost its users.
+        Access::Status if state == State::Repairing && matches!(user, User::Ann(_)) => return &[Served],
+        Access::Status if state == State::Repairing => return &[Served, Denied],
+        // Some installations use this as their liveness probe.
+        _ if state == State::Repairing && route.path == "/health?serializable=true" => return &[Served],
         Access::Anybody => true,
         Access::Status | Access::AnyUser => matches!(user, User::Ann(_)),
         Access::Restricted => false,
     };
     match (state, is_permitted) {
-        (State::Joining, _) => &[Unavailable],
+        (State::Joining | State::Repairing, _) => &[Unavailable],
         (State::Ready, true) => &[Served],
         (State::Ready, false) => &[Denied],
         (_, true) if route.needs_no_leader() => &[Served],
@@ -163,6 +177,57 @@ async fn no_route_serves_more_than_the_member_knows() {
     let header = format!("authorization: {root}");
     let (status, text) = http_with(second.addresses()[0], &header, routes::DOCTOR, "{}").await;
     assert_eq!(status, 200, "{text}");
+}
+
+#[tokio::test]
+async fn a_member_under_repair_ends_its_streams_and_serves_only_its_health() {
+    let pair = Pair::new();
+    let first = pair.start_first().await;
+    let joiner = pair.add_second_and_enable_auth(&first).await;
+    let second = pair.start_second(&joiner).await;
+    pair.until_both_vote(&first, &second).await;
+    let to_second = channel(second.addresses()[0]).await;
+    let (root, ann) = (token(&to_second, "root").await, token(&to_second, "ann").await);
+
+    let requests = tokio_stream::once(watch_on("secret")).chain(tokio_stream::pending());
+    let mut watch = ok(Watch::new(to_second.clone()).watch(with(&root, requests))).await;
+    assert!(next(&mut watch).await.created);
+    let renewal = pb::LeaseKeepAliveRequest { id: pair::LEASE };
+    let requests = tokio_stream::once(renewal).chain(tokio_stream::pending());
+    let mut renewals = ok(Lease::new(to_second).lease_keep_alive(with(&root, requests))).await;
+    next(&mut renewals).await;
+    let mut session = ZooKeeper::connect(second.zookeeper_addresses()[0]).await;
+    let consul = Consul::of(&second).with("x-consul-token", "root:root's password");
+    let (query, _) = consul.block("kv/a?stale").await;
+    until_blocked(&second, 1).await;
+
+    second
+        .node()
+        .report_damage(Damage::new(DamageKind::Diverged, "a test"));
+    let watched = in_time(watch.message()).await.expect_err("the watch ends");
+    let renewed = in_time(renewals.message()).await.expect_err("the renewals end");
+    assert_eq!([watched.code(), renewed.code()], [tonic::Code::Unavailable; 2]);
+    assert!(in_time(query).await.expect("a response").status >= 500);
+    assert!(session.receive().await.is_none());
+    let metrics = http(second.addresses()[0], "GET", "/metrics", "").await.1;
+    let closed = format!("{} 1", crate::zookeeper::disconnects("snapshot"));
+    assert!(
+        metrics.contains(&closed),
+        "the session has not merely expired: {metrics}"
+    );
+    check_all_routes(&second, State::Repairing, &ann).await;
+
+    // An empty store stands in for this one, and has no users.
+    second.shutdown().await.expect("a clean shutdown");
+    pair.destroy_second_store();
+    let second = pair.start_second(&joiner).await;
+    let status = async || {
+        http(second.addresses()[0], "POST", "/v3/maintenance/status", "{}")
+            .await
+            .1
+    };
+    eventually(async || status().await.contains("repairing its store")).await;
+    check_all_routes(&second, State::Repairing, &ann).await;
 }
 
 #[tokio::test]

@@ -16,13 +16,14 @@ use super::routes::{Protocol, Route};
 use crate::support::{channel, in_time};
 
 const DENIED: [&str; 3] = ["permission denied", "Permission denied", "user name is empty"];
-const UNAVAILABLE: [&str; 6] = [
+const UNAVAILABLE: [&str; 7] = [
     "no leader",
     "No cluster leader",
     "has not caught up",
     "timed out",
     "leader changed",
     "RAFT NO LEADER",
+    "REPAIRING",
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq)]

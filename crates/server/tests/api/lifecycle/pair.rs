@@ -75,6 +75,11 @@ impl Pair {
         std::fs::remove_file(self.scratch.0.join("first/joining")).expect("a marker");
     }
 
+    /// Makes the second member's store unreadable.
+    pub fn destroy_second_store(&self) {
+        std::fs::write(self.scratch.0.join("second/store"), [1; 10_000]).expect("a file");
+    }
+
     pub async fn start_second(&self, joiner: &Joiner) -> Server {
         self.start(joiner.config.clone(), self.listen[1]).await
     }

@@ -248,7 +248,7 @@ fn grpc_extras() -> Vec<Route> {
 }
 
 #[rustfmt::skip]
-const ADMIN: [(&str, Access, &str); 26] = [
+const ADMIN: [(&str, Access, &str); 28] = [
     ("session", Anybody, NONE),
     ("login", Anybody, r#"{"user":"ann","password":"ann's password"}"#),
     ("users", Restricted, NONE),
@@ -274,6 +274,8 @@ const ADMIN: [(&str, Access, &str); 26] = [
     ("upgrade/finalize", Restricted, NONE),
     ("leader/transfer", Restricted, r#"{"to":"1"}"#),
     ("backups", Restricted, NONE),
+    ("repairs", Restricted, NONE),
+    ("scrub", Restricted, NONE),
     ("doctor", Restricted, NONE),
 ];
 

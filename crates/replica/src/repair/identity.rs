@@ -1,0 +1,55 @@
+//! The end of a rejoin: a member with a new ID keeps the data of its former one until its keys match a majority's.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate::rejoin::{REPLACED, discard, unfinished};
+use quorate_admin::repair::RepairKind;
+use tokio::time::sleep;
+
+use crate::{Lifecycle, Replica};
+
+/// A comparison reads all keys of all members, so the pause between two doubles up to this.
+const MAX_PAUSE: Duration = Duration::from_secs(600);
+
+/// Reports a rejoin that preceded this start, and completes it.
+pub(super) async fn finish(replica: &Arc<Replica>) {
+    if let Err(error) = try_finish(replica).await {
+        tracing::warn!(%error, "cannot delete the former data in {REPLACED}: the next start tries again");
+    }
+    replica.repair_finished(RepairKind::Identity);
+}
+
+async fn try_finish(replica: &Arc<Replica>) -> io::Result<()> {
+    let Some(cause) = in_data_dir(replica, unfinished).await? else {
+        return Ok(());
+    };
+    replica.repair_started(RepairKind::Identity, cause.trim_end());
+    let mut pause = replica.config.heartbeat;
+    loop {
+        let mut lifecycle = replica.lifecycle.clone();
+        let is_ready = lifecycle.wait_for(|now| *now == Lifecycle::Ready).await.is_ok();
+        if is_ready && replica.matches_majority().await {
+            break;
+        }
+        sleep(pause).await;
+        pause = MAX_PAUSE.min(pause * 2);
+    }
+    if !in_data_dir(replica, discard).await? {
+        tracing::warn!(
+            "the former data stays in {REPLACED}: it may have writes that the cluster's recovery lost"
+        );
+    }
+    Ok(())
+}
+
+async fn in_data_dir<T: Send + 'static>(
+    replica: &Replica,
+    work: fn(&Path) -> io::Result<T>,
+) -> io::Result<T> {
+    let dir = replica.config.data_dir.clone();
+    let done = tokio::task::spawn_blocking(move || work(&dir)).await;
+    done.map_err(io::Error::other)?
+}
