@@ -87,7 +87,38 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: A member's store has a corrupt block.
-          description: "{{ $labels.instance }} exits whenever it reads that block. Check its disk, and replace it."
+          description: "{{ $labels.instance }} cannot repair it from other members. Run `quorate doctor`."
+
+      - alert: QuorateRepairBlocked
+        expr: quorate_state_repair_blocked{job=~".*quorate.*"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: A member cannot repair its store.
+          description: "{{ $labels.instance }} serves nothing, because no majority agrees on a copy. Run `quorate doctor`."
+
+      - alert: QuorateRepairSlow
+        expr: quorate_repair_in_progress{job=~".*quorate.*"} > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: A repair has lasted 30 minutes.
+          description: "`quorate status` shows what {{ $labels.instance }} is waiting for."
+
+      - alert: QuorateRepeatedRepairs
+        expr: quorate_repairs_recent{job=~".*quorate.*"} >= 3
+        labels: {severity: warning}
+        annotations:
+          summary: A member needed three repairs in 24 hours.
+          description: "The disk or memory of {{ $labels.instance }} is probably failing."
+
+      - alert: QuorateScrubOverdue
+        expr: quorate_scrub_overdue{job=~".*quorate.*"} > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: A member's data is not being verified.
+          description: "{{ $labels.instance }} has completed no scrub for twice its interval."
 
       - alert: QuorateQuotaNearlyReached
         expr: >

@@ -277,7 +277,60 @@ tests:
           - exp_labels: {severity: critical, job: quorate, instance: n2}
             exp_annotations:
               summary: A member's store has a corrupt block.
-              description: n2 exits whenever it reads that block. Check its disk, and replace it.
+              description: n2 cannot repair it from other members. Run `quorate doctor`.
+
+  - interval: 1m
+    name: repairs are reported if they last or recur, and scrubs if they are overdue
+    input_series:
+      - {series: 'quorate_state_repair_blocked{job="quorate", instance="n1"}', values: "1x3 0x70"}
+      - {series: 'quorate_state_repair_blocked{job="quorate", instance="n2"}', values: "1x70"}
+      - {series: 'quorate_repair_in_progress{job="quorate", instance="n1", kind="store"}', values: "1x20 0x50"}
+      - {series: 'quorate_repair_in_progress{job="quorate", instance="n2", kind="store"}', values: "1x70"}
+      - {series: 'quorate_repairs_recent{job="quorate", instance="n1"}', values: "2x70"}
+      - {series: 'quorate_repairs_recent{job="quorate", instance="n2"}', values: "2x5 3x60"}
+      - {series: 'quorate_scrub_overdue{job="quorate", instance="n1"}', values: "1x10 0x60"}
+      - {series: 'quorate_scrub_overdue{job="quorate", instance="n2"}', values: "1x70"}
+    alert_rule_test:
+      - alertname: QuorateRepairBlocked
+        eval_time: 4m
+        exp_alerts: []
+      - alertname: QuorateRepairBlocked
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate, instance: n2}
+            exp_annotations:
+              summary: A member cannot repair its store.
+              description: "n2 serves nothing, because no majority agrees on a copy. Run `quorate doctor`."
+      - alertname: QuorateRepairSlow
+        eval_time: 29m
+        exp_alerts: []
+      - alertname: QuorateRepairSlow
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: n2, kind: store}
+            exp_annotations:
+              summary: A repair has lasted 30 minutes.
+              description: "`quorate status` shows what n2 is waiting for."
+      - alertname: QuorateRepeatedRepairs
+        eval_time: 5m
+        exp_alerts: []
+      - alertname: QuorateRepeatedRepairs
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: n2}
+            exp_annotations:
+              summary: A member needed three repairs in 24 hours.
+              description: "The disk or memory of n2 is probably failing."
+      - alertname: QuorateScrubOverdue
+        eval_time: 59m
+        exp_alerts: []
+      - alertname: QuorateScrubOverdue
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: n2}
+            exp_annotations:
+              summary: A member's data is not being verified.
+              description: "n2 has completed no scrub for twice its interval."
 
   - interval: 1m
     name: a slow disk makes writes slow

@@ -7,6 +7,7 @@ pub mod events;
 pub mod history;
 pub mod locks;
 pub mod revert;
+pub mod scrub;
 pub mod top;
 pub mod upgrade;
 
@@ -29,6 +30,7 @@ const NEED_ROOT: &[&str] = &[
     "doctor",
     "events",
     "leases",
+    "scrub",
     "top",
     "upgrade",
     "upgrade/finalize",

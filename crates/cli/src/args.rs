@@ -163,6 +163,8 @@ Examples:
     Top(admin::top::Args),
     /// Show elections, membership changes and other events
     Events(admin::events::Args),
+    /// Verify the data of all members, and repair damage
+    Scrub(admin::scrub::Args),
     /// Show what fills the store, by prefix
     Du(admin::du::Args),
     /// Show the changes of a key or prefix

@@ -114,6 +114,7 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Doctor(args) => block_on(admin::doctor::run(args)),
         Command::Top(args) => block_on(admin::top::run(args)),
         Command::Events(args) => block_on(admin::events::run(args)),
+        Command::Scrub(args) => block_on(admin::scrub::run(args)),
         Command::Du(args) => block_on(admin::du::run(args)),
         Command::History(args) => block_on(admin::history::run(args)),
         Command::Revert(args) => block_on(admin::revert::run(args)),

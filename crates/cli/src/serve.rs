@@ -382,6 +382,7 @@ impl Process<'_> {
         let mut options = ServerOptions::default();
         options.memory_limit = settings.memory_limit;
         options.finalize_after = settings.finalize_after;
+        options.repair = settings.repair;
         options.console = values.is_true("enable-console");
         options.zookeeper_ports = settings.zookeeper_ports.clone();
         options.zookeeper = settings.zookeeper.clone();

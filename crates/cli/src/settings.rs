@@ -101,6 +101,8 @@ pub struct Settings {
     pub lease_reads: bool,
     /// When members compare their keys.
     pub consistency: ConsistencyChecks,
+    /// Scrubbing and the repair of the store.
+    pub repair: quorate_replica::RepairOptions,
     /// Whether changes that cost the quorum are refused.
     pub strict_reconfig_check: bool,
     /// How many learners may be added.
@@ -265,6 +267,7 @@ impl Settings {
             },
             lease_reads: values.is_true("lease-reads"),
             consistency,
+            repair: consistency::repair(values),
             strict_reconfig_check: values.is_true("strict-reconfig-check"),
             max_learners,
             max_txn_ops: usize::try_from(values.number("max-txn-ops")).unwrap_or(usize::MAX),

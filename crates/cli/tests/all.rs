@@ -28,6 +28,7 @@ mod moved;
 mod packaging;
 mod recover;
 mod reference;
+mod repair;
 mod runbooks;
 mod setups;
 mod snapshots;

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use crate::http::Client;
 use crate::transfer::{Payload, Received};
 use crate::{Console, Context, Error};
-use crate::{activity, backups, cluster, doctor, events, history, keys, leases, session, upgrade};
+use crate::{activity, backups, cluster, doctor, events, history, keys, leases, repairs, session, upgrade};
 
 /// How often a long call reports its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
@@ -69,6 +69,8 @@ calls! {
     admin::upgrade::UpgradeRequest => upgrade::upgrade,
     admin::upgrade::FinalizeRequest => upgrade::finalize,
     admin::cluster::BackupsRequest => backups::backups,
+    admin::repair::RepairsRequest => repairs::repairs,
+    admin::repair::ScrubRequest => repairs::scrub,
     admin::doctor::DoctorRequest => doctor::doctor,
 }
 

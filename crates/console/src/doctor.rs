@@ -8,6 +8,7 @@ mod conditions;
 mod consensus;
 mod history;
 mod latency;
+mod repairs;
 mod stability;
 mod storage;
 #[cfg(test)]
@@ -53,6 +54,8 @@ const CHECKS: &[(&str, Rule)] = &[
         consensus::replication(&it.cluster, check)
     }),
     ("integrity", stability::integrity),
+    ("repairs", repairs::repairs),
+    ("scrub", repairs::scrub),
     ("disk", |it, check| latency::disk(&it.cluster, check)),
     ("network", |it, check| latency::network(&it.cluster, check)),
     ("requests", clients::requests),

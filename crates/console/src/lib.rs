@@ -7,7 +7,7 @@
 //! | [`http`], `grpc`, `transfer` | The two transports, and their share of the memory budget |
 //! | [`pages`] | The web console's files, which are in `web/` |
 //! | `peers` | Questions to the other members |
-//! | `session`, `keys`, `history`, `activity`, `leases`, `cluster`, `events`, `backups`, `upgrade`, `doctor` | The calls |
+//! | `session`, `keys`, `history`, `activity`, `leases`, `cluster`, `events`, `backups`, `repairs`, `upgrade`, `doctor` | The calls |
 //! | [`Environment`] | What only the server process knows |
 
 mod activity;
@@ -25,6 +25,7 @@ mod keys;
 mod leases;
 pub mod pages;
 mod peers;
+mod repairs;
 mod session;
 mod transfer;
 mod upgrade;

@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 
-use crate::{Console, Error, activity, cluster, doctor, events, history, leases, upgrade};
+use crate::{Console, Error, activity, cluster, doctor, events, history, leases, repairs, upgrade};
 
 /// Something that each member knows only about itself.
 pub(crate) trait Question: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
@@ -126,6 +126,8 @@ impl Console {
             history::DeletionsQuestion::NAME => {
                 self.answer_as::<history::DeletionsQuestion>(root, json).await
             }
+            repairs::RepairsQuestion::NAME => self.answer_as::<repairs::RepairsQuestion>(root, json).await,
+            repairs::ScrubQuestion::NAME => self.answer_as::<repairs::ScrubQuestion>(root, json).await,
             leases::OwnersQuestion::NAME => self.answer_as::<leases::OwnersQuestion>(root, json).await,
             _ => None,
         }

@@ -50,5 +50,6 @@ pub use rules::walk::KeyInfo;
 pub use store::build::Contents;
 pub use store::layout;
 pub use store::rewrite::{Defragmentation, NoRoom};
+pub use store::scrub::{ScrubPosition, ScrubStep, Scrubber};
 pub use types::*;
 pub use watch::{EventBatch, History};

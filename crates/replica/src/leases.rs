@@ -135,7 +135,7 @@ impl Leases {
     }
 
     /// Notes whether this member leads, and in which term. Returns a claim if it must begin to serve leases.
-    fn follow(&self, leads: Option<Term>) -> Option<Claim> {
+    pub(crate) fn follow(&self, leads: Option<Term>) -> Option<Claim> {
         let mut leader = self.lock();
         let claim = leader.follow(leads);
         let serving = leader.term();
@@ -173,7 +173,8 @@ pub(crate) async fn run(replica: Arc<Replica>) {
     loop {
         let (leads, term, stopping) = {
             let now = status.borrow_and_update();
-            (now.is_leader(), now.term, now.stopping)
+            // A member without a store can neither list the leases nor revoke them.
+            (now.is_leader() && !now.restoring, now.term, now.stopping)
         };
         let claim = replica.leases.follow(leads.then_some(term));
         if stopping {

@@ -31,6 +31,7 @@
 //! | [`budget`] | The memory limit and its pools |
 //! | `hub` | Watch fan-out |
 //! | `checkpoints`, `space`, `auto_compaction`, `consistency`, `members`, [`supervise`] | Background tasks |
+//! | `repair`, `scrub` | Finding damage, and reporting repairs |
 //! | `peer_requests`, `flow_control`, `lag` | Requests between members, and the pace of replication |
 //! | `archiver`, `metrics` | What backups and monitoring observe |
 //! | `operator`, `scan` | Authorization and views for the admin API |
@@ -74,10 +75,12 @@ mod operator;
 mod options;
 mod peer_requests;
 pub mod recover;
+mod repair;
 mod replica;
 mod reserved;
 pub mod revert;
 mod scan;
+mod scrub;
 mod shared_kv;
 mod space;
 mod start;
@@ -107,8 +110,10 @@ pub use members::MemberInfo;
 pub use metrics::alarm_name;
 pub use operator::{Identity, Question, Reporter, Root, Unanswered, now_millis};
 pub use options::Options;
+pub use repair::RepairOptions;
 pub use replica::{Replica, Reply};
 pub use reserved::{Latest, PinnedView};
+pub use scrub::ScrubError;
 pub use start::Running;
 pub use urls::{Member, peer_address, peer_url};
 pub use watch::{Unencoded, WatchControl, WatchSink, WatchStream};

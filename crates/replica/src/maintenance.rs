@@ -56,10 +56,7 @@ impl Replica {
         if lifecycle != Lifecycle::Joining {
             self.check_user_without_waiting(caller).await?;
         }
-        let read = self
-            .handle
-            .local(|machine| (machine.kv().size(), machine.kv().alarms()));
-        let (size, alarms) = read.await?;
+        let (size, alarms) = self.size_and_alarms().await?;
         Ok(MemberStatus {
             node: self.handle.status(),
             max_size: space::largest_size(self, size.total),

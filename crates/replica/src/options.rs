@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_base::NodeId;
 use tokio::runtime::Handle as Runtime;
 
-use crate::{Archiver, AuthOptions, ConsistencyChecks, MemoryLimit, Retention};
+use crate::{Archiver, AuthOptions, ConsistencyChecks, MemoryLimit, RepairOptions, Retention};
 
 /// How to run a [`Replica`](crate::Replica). Start from the default, which follows etcd, and set fields.
 #[derive(Clone, Debug)]
@@ -23,6 +23,8 @@ pub struct Options {
     pub quota: Option<u64>,
     /// When members compare their keys.
     pub consistency: ConsistencyChecks,
+    /// How the member looks for damage and repairs it.
+    pub repair: RepairOptions,
     /// Whether membership changes that would lose the quorum are refused.
     pub strict_reconfig_check: bool,
     /// The maximum number of learners that are not promoted automatically.
@@ -51,6 +53,7 @@ impl Default for Options {
             auto_compaction: None,
             quota: None,
             consistency: ConsistencyChecks::default(),
+            repair: RepairOptions::default(),
             strict_reconfig_check: true,
             max_learners: 1,
             max_txn_ops: quorate_kv::check::MAX_TXN_OPS,

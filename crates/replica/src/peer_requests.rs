@@ -19,6 +19,7 @@ use crate::error::{Code, Error};
 use crate::lag;
 use crate::leases::{self, Refusal, Remaining};
 use crate::members;
+use crate::repair;
 use crate::replica::Replica;
 
 /// A request to another member.
@@ -44,6 +45,8 @@ pub(crate) enum Request {
     Question(Bytes),
     /// An event for the receiver's event log, as JSON. Earlier releases refuse this request.
     Event(Bytes),
+    /// A question about damage. Earlier releases refuse this request.
+    Repair(repair::peers::Message),
     /// Whether this user, or an anonymous caller, has the `root` role. Earlier releases refuse this request.
     CheckRoot(Option<String>),
 }
@@ -58,6 +61,7 @@ const ALLOW_LAG: u8 = 7;
 const BEHIND: u8 = 8;
 const QUESTION: u8 = 9;
 const EVENT: u8 = 10;
+const REPAIR: u8 = 21;
 const CHECK_ROOT: u8 = 11;
 
 const OK: u8 = 0;
@@ -73,6 +77,7 @@ impl Request {
             }
             Request::Hash { revision } => tagged(HASH, &pb::HashKvRequest { revision: *revision }),
             Request::Attributes(member) => tagged(ATTRIBUTES, member),
+            Request::Repair(message) => Bytes::from(vec![REPAIR, *message as u8]),
             Request::BackupPosition => Bytes::from_static(&[BACKUP_POSITION]),
             Request::AllowLag(allow) => Bytes::from(vec![ALLOW_LAG, u8::from(*allow)]),
             Request::Behind(lag) => tagged_numbers(BEHIND, [lag.as_millis() as i64].into_iter()),
@@ -110,6 +115,7 @@ impl Request {
                 let millis = u64::try_from(*decode_numbers(&bytes)?.first()?).ok()?;
                 Some(Request::Behind(Duration::from_millis(millis)))
             }
+            REPAIR => repair::peers::Message::decode(*bytes.first()?).map(Request::Repair),
             QUESTION => Some(Request::Question(bytes)),
             EVENT => Some(Request::Event(bytes)),
             CHECK_ROOT => {
@@ -344,6 +350,9 @@ pub(crate) async fn serve(replica: Arc<Replica>, mut requests: mpsc::Receiver<Pe
                     // Dropping the reply refuses the request.
                     None => return,
                 },
+                Request::Repair(message) => {
+                    encode_response(Ok(repair::peers::answer(&replica, received.from, message).await))
+                }
                 Request::Event(event) => {
                     replica.events.receive(&event);
                     encode_response(Ok(Bytes::new()))
@@ -382,6 +391,7 @@ mod tests {
             Request::Hash { revision: 9 },
             Request::CheckRoot(None),
             Request::CheckRoot(Some("root".into())),
+            Request::Repair(repair::peers::Message::Blocked),
             Request::AllowLag(true),
             Request::AllowLag(false),
             Request::Question("member\n{}".into()),

@@ -44,7 +44,8 @@ pub(crate) async fn run(replica: Arc<Replica>) {
     // is one, too.
     let mut own = loop {
         // Not before this member has applied its log.
-        if replica.ready().await.is_ok() {
+        replica.serving().await;
+        if replica.lifecycle().is_serving() {
             break alarms(&replica).await.contains(&own_alarm(&replica));
         }
         if status.borrow().stopping {

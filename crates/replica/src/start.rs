@@ -79,6 +79,7 @@ impl Replica {
         let store_options = budget.store_options(quorate_kv::Options::of_member(node.id.0));
         let mut at_open = None;
         let builder = Builder::from(node).finalize_after(options.finalize_after);
+        let builder = builder.repair_limit(options.repair.store_limit, crate::repair::LIMIT_PERIOD);
         let (handle, node) = builder
             .start(|disk| {
                 let marker = JoiningMarker::open(disk.clone())?;
@@ -161,6 +162,9 @@ impl Replica {
         tasks.spawn(optional(&replica, "revision journal", crate::journal::run));
         tasks.spawn(optional(&replica, "auto compaction", auto_compaction::run));
         tasks.spawn(optional(&replica, "consistency checks", consistency::run));
+        tasks.spawn(optional(&replica, "repair reports", crate::repair::run));
+        tasks.spawn(optional(&replica, "scrubbing", crate::scrub::run));
+        tasks.spawn(crate::admission::end_waits_when_refusing(replica.clone()));
         tasks.spawn(optional(
             &replica,
             "ZooKeeper sweeper",

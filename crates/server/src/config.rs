@@ -167,6 +167,8 @@ pub struct ServerOptions {
     pub memory_limit: Option<quorate_replica::MemoryLimit>,
     /// How long a client may take for one piece of a request or response before its connection is closed.
     pub stall_timeout: Duration,
+    /// How the server looks for damage and repairs it.
+    pub repair: quorate_replica::RepairOptions,
     /// Whether the web console is served under `/ui/`. The admin API is served in any case.
     pub console: bool,
     /// Where to listen for ZooKeeper clients. Without a port, their front end is not started.
@@ -188,6 +190,7 @@ impl Default for ServerOptions {
             memory_limit: replica.memory_limit,
             stall_timeout: replica.stall_timeout,
             finalize_after: replica.finalize_after,
+            repair: replica.repair,
             console: true,
             zookeeper_ports: Vec::new(),
             zookeeper: ZooKeeperOptions::default(),

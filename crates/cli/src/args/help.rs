@@ -31,6 +31,7 @@ pub const GROUPS: [(&str, &[&str]); 9] = [
             "upgrade",
             "compaction",
             "defrag",
+            "scrub",
             "alarm",
         ],
     ),

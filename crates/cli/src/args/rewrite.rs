@@ -113,7 +113,7 @@ pub fn rewrite(
 }
 
 /// Commands that etcdctl does not have. They must not make one of its abbreviations ambiguous.
-const NOT_IN_ETCDCTL: [&str; 20] = [
+const NOT_IN_ETCDCTL: [&str; 21] = [
     "backup",
     "bench",
     "cert",
@@ -129,6 +129,7 @@ const NOT_IN_ETCDCTL: [&str; 20] = [
     "recover",
     "restore",
     "revert",
+    "scrub",
     "serve",
     "status",
     "top",

@@ -1,7 +1,9 @@
-//! The flags that say when members compare their keys. etcd has moved them twice, so each has several names.
+//! The flags that say when members compare their keys, and scrub and repair their stores. etcd has moved its own
+//! twice, so each of those has several names.
 
 use std::time::Duration;
 
+use quorate_replica::RepairOptions;
 use quorate_server::ConsistencyChecks;
 
 use super::{Result, wrong};
@@ -45,9 +47,9 @@ fn without_effect(gate: &str) -> Option<&'static str> {
 pub(super) fn checks(values: &Values) -> Result<ConsistencyChecks> {
     let gates = gates(values.get("feature-gates"))?;
     let is_on = |gate, old| gates.contains(&gate) || values.is_true(old);
-    let time = |name, old| match values.is_set(name) {
-        true => values.duration(name),
-        false => values.duration(old),
+    let time = |name, old| match values.is_set(old) && !values.is_set(name) {
+        true => values.duration(old),
+        false => values.duration(name),
     };
     let after_compactions = is_on("CompactHashCheck", "experimental-compact-hash-check-enabled");
     let every = time("corrupt-check-time", "experimental-corrupt-check-time");
@@ -57,6 +59,14 @@ pub(super) fn checks(values: &Values) -> Result<ConsistencyChecks> {
         every: Some(every).filter(|every| !every.is_zero()),
         after_compactions: after_compactions.then_some(look.max(Duration::from_secs(1))),
     })
+}
+
+/// When to scrub, and how often to repair.
+pub(super) fn repair(values: &Values) -> RepairOptions {
+    let mut options = RepairOptions::default();
+    options.scrub_interval = Some(values.duration("scrub-interval")).filter(|interval| !interval.is_zero());
+    options.store_limit = u32::try_from(values.number("store-repair-limit")).unwrap_or(u32::MAX);
+    options
 }
 
 /// The gates that `AllAlpha` switches on, unless they are named themselves.
@@ -102,7 +112,11 @@ mod tests {
 
     #[test]
     fn all_names_of_the_checks_count() {
-        assert_eq!(checks(&[]), Ok(ConsistencyChecks::default()));
+        let daily = Some(Duration::from_secs(24 * 3600));
+        assert_eq!(checks(&[]).expect("valid").every, daily);
+        for off in ["--corrupt-check-time=0s", "--experimental-corrupt-check-time=0s"] {
+            assert_eq!(checks(&[off]), Ok(ConsistencyChecks::default()), "{off}");
+        }
         for at_start in [
             "--experimental-initial-corrupt-check",
             "--feature-gates=InitialCorruptCheck=true,TxnModeWriteWithSharedBuffer=false",
@@ -113,10 +127,7 @@ mod tests {
             let hours = Some(Duration::from_secs(7200));
             assert_eq!(checks(&[every]).expect("valid").every, hours, "{every}");
         }
-        assert_eq!(
-            checks(&["--feature-gates=LeaseCheckpoint=true"]),
-            Ok(ConsistencyChecks::default())
-        );
+        assert_eq!(checks(&["--feature-gates=LeaseCheckpoint=true"]), checks(&[]));
         let after = checks(&[
             "--feature-gates=CompactHashCheck=true",
             "--compact-hash-check-time=5s",

@@ -8,9 +8,11 @@ use std::path::Path;
 use quorate_admin::Id;
 use quorate_admin::cluster::{BackupState, Certificate, Contact, MemberReport};
 use quorate_admin::doctor::Severity::{self, Critical, Info, Warning};
+use quorate_admin::repair::RepairState;
 
 use super::clients::FAILURE_CODES;
 use super::history::History;
+use super::repairs::tests as repairs;
 use super::tests::{Scene, writing};
 use crate::cluster::health::tests::{NOW, report, silence};
 
@@ -25,6 +27,7 @@ const CONDITIONS: &[Condition] = &[
             "QuorateMemberDown",
             "## A member does not start",
             "`is corrupt at offset`",
+            "`has reached its repair limit`",
             "`permanently removed from the cluster`",
             "`unhealthy cluster`",
             "`not enough started members`",
@@ -128,6 +131,18 @@ const CONDITIONS: &[Condition] = &[
     ),
     (&["The `CORRUPT` alarm"], "integrity", Critical, |it| {
         it.vitals.suspect = Some(true)
+    }),
+    (&["QuorateRepairBlocked"], "repairs", Critical, |it| {
+        repairs::repair(it, RepairState::Blocked, 1)
+    }),
+    (&["QuorateRepairSlow"], "repairs", Warning, |it| {
+        repairs::repair(it, RepairState::Rebuilding, 1)
+    }),
+    (&["QuorateRepeatedRepairs"], "repairs", Warning, |it| {
+        repairs::repair(it, RepairState::Healthy, 3)
+    }),
+    (&["QuorateScrubOverdue"], "scrub", Warning, |it| {
+        repairs::report(it).scrub.overdue = true
     }),
     (&["QuorateDiskStalls", "Disks stall"], "disk", Warning, |it| {
         leader(it).disk_stalls = 1

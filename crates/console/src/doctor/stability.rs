@@ -72,14 +72,14 @@ pub(super) fn integrity(evidence: &Evidence, check: &mut Check) {
             let message = format!(
                 "The store of {name} has a corrupt block. The member exits whenever it reads that block."
             );
-            let fix = "Check its disk, and replace the member with `quorate member replace`.";
+            let fix = "A repair needs a majority of other voters and `--store-repair-limit` above 0. Check its disk, \
+                       and replace the member or restore a backup.";
             check.add(Critical, message, fix);
         }
         if suspect {
-            let message = format!(
-                "A CORRUPT alarm has named {name}, and its keys have not been found equal to a majority's since."
-            );
-            let fix = "Stop it, because it still serves reads, and use `quorate member replace`.";
+            let message =
+                format!("A CORRUPT alarm has named {name}, whose keys may differ from the majority's.");
+            let fix = "Run `quorate scrub`, which repairs keys that differ. If it finds none, run `quorate alarm disarm`.";
             check.add(Critical, message, fix);
         }
     }

@@ -30,6 +30,7 @@ fn healthy_vitals() -> Vitals {
     Vitals {
         corrupt_block: Some(false),
         suspect: Some(false),
+        repairs: Some(super::repairs::tests::healthy()),
         recent: Some(Counts::default()),
         files: Some(OpenFiles {
             limit: 1000,

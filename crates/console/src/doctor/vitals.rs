@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate_admin::repair::MemberRepairs;
 use quorate_replica::events::Record;
 use quorate_replica::{Lifecycle, Root, now_millis};
 use serde::{Deserialize, Serialize};
@@ -28,6 +29,7 @@ pub(crate) struct Vitals {
     pub corrupt_block: Option<bool>,
     /// Whether a CORRUPT alarm has named the member, and no comparison has cleared it since.
     pub suspect: Option<bool>,
+    pub repairs: Option<MemberRepairs>,
     /// The recent terms that began with an unplanned leader change.
     pub failovers: BTreeSet<u64>,
     /// The member's recent starts after a crash or a fatal error.
@@ -62,6 +64,7 @@ impl Question for VitalsQuestion {
             is_joining: replica.lifecycle() == Lifecycle::Joining,
             corrupt_block,
             suspect: suspect.ok(),
+            repairs: Some(replica.repair_report(root)),
             failovers: events.iter().filter_map(Record::failover_term).collect(),
             crashes: events.iter().filter(|it| it.is_start_after_crash()).count() as u64,
             leaderless_ms: sampled.leaderless.as_millis() as u64,

@@ -2,6 +2,7 @@
 //! adds what etcd's status lacks, and [`table`] has the default format.
 
 mod details;
+mod repairs;
 mod table;
 
 use std::sync::Arc;
@@ -61,10 +62,16 @@ pub async fn status(args: EndpointArgs) -> Result<(), Failure> {
         let ask_again = async |endpoint: &str| members::local_status_at(&cluster, endpoint).await.ok();
         measure_lag(&mut answers, &ask_again).await;
     }
+    let mut repairs = String::new();
     if !is_etcdctls && !answers.is_empty() {
         let responding: Vec<String> = answers.iter().map(|status| status.url.clone()).collect();
         let responding = cluster.at(&responding);
-        let (members, upgrade) = tokio::join!(details::members(&responding), details::upgrade(&responding));
+        let (members, upgrade);
+        (members, upgrade, repairs) = tokio::join!(
+            details::members(&responding),
+            details::upgrade(&responding),
+            repairs::describe(&responding)
+        );
         let members: Arc<[Member]> = members.into();
         for status in &mut answers {
             status.members = members.clone();
@@ -75,6 +82,9 @@ pub async fn status(args: EndpointArgs) -> Result<(), Failure> {
         answers.sort_by_key(|status| status.details().map(|member| member.name.clone()));
     }
     print(&args.client, &answers)?;
+    if form == Form::People {
+        output::print(repairs.as_bytes());
+    }
     failed.result()
 }
 

@@ -1,0 +1,99 @@
+//! `quorate scrub`: verifies the data of all members, and prints what was found.
+
+use quorate_admin::repair::{ScrubRequest, Scrubbed};
+
+use super::doctor::paragraph;
+use crate::args::ClientArgs;
+use crate::client::{Cluster, Failure};
+use crate::{admin, output};
+
+/// `quorate scrub`
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Every member reads its log and store from the disk, at up to 64 MiB/s, and
+verifies their checksums. Then the members compare their keys. A member with
+damage repairs itself if the others are a majority; `quorate status` shows that.
+
+Exits with code 1 if damage was found or a member was not checked. With
+authentication, the command needs the root role.")]
+pub struct Args {
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// Runs the command.
+pub async fn run(args: Args) -> Result<(), Failure> {
+    let json = admin::wants_json(&args.client)?;
+    let scrubbed = admin::call(&Cluster::new(&args.client)?, &ScrubRequest {}).await?;
+    if json {
+        admin::print_json(&scrubbed);
+    } else {
+        output::print(describe(&scrubbed).as_bytes());
+    }
+    if has_damage(&scrubbed) || !is_complete(&scrubbed) {
+        return Err(Failure::silent());
+    }
+    Ok(())
+}
+
+fn has_damage(scrubbed: &Scrubbed) -> bool {
+    scrubbed.members.iter().any(|member| !member.damage.is_empty())
+        || !scrubbed.comparison.different.is_empty()
+}
+
+fn is_complete(scrubbed: &Scrubbed) -> bool {
+    scrubbed.missing.is_empty() && scrubbed.comparison.missing.is_empty()
+}
+
+fn describe(scrubbed: &Scrubbed) -> String {
+    let mut text = String::new();
+    let mut line = |label: &str, message: String| text += &paragraph(&format!("{label:<9}"), &message);
+    for member in &scrubbed.members {
+        let (name, size) = (
+            &member.name,
+            output::size(member.bytes.try_into().unwrap_or(i64::MAX)),
+        );
+        if member.damage.is_empty() {
+            line("ok", format!("{name}: verified {size}"));
+        }
+        for damage in &member.damage {
+            line("DAMAGED", format!("{name}: {damage}"));
+        }
+    }
+    for missing in &scrubbed.missing {
+        line(
+            "unknown",
+            format!("{} was not scrubbed: {}", missing.member, missing.error),
+        );
+    }
+    let keys = &scrubbed.comparison;
+    if !keys.different.is_empty() {
+        let names = keys.different.join(", ");
+        line(
+            "DAMAGED",
+            format!("The keys of {names} differ at revision {}", keys.revision),
+        );
+    } else if keys.compared.len() > 1 {
+        let names = keys.compared.join(", ");
+        line(
+            "ok",
+            format!("The keys of {names} are equal at revision {}", keys.revision),
+        );
+    }
+    for group in keys.missing.chunk_by(|a, b| a.error == b.error) {
+        let names: Vec<&str> = group.iter().map(|missing| &missing.member[..]).collect();
+        line(
+            "unknown",
+            format!(
+                "The keys of {} were not compared: {}",
+                names.join(", "),
+                group[0].error
+            ),
+        );
+    }
+    text + match (has_damage(scrubbed), is_complete(scrubbed)) {
+        (true, _) => "\nDamage was found. `quorate status` shows whether it is being repaired.\n",
+        (false, false) => "\nNo damage found, but not all members were checked.\n",
+        (false, true) => "\nNo damage found.\n",
+    }
+}

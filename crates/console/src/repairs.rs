@@ -1,0 +1,147 @@
+//! The calls `repairs` and `scrub`. Each member scrubs itself. The responder requests that, follows the progress, and
+//! then compares the members' keys.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use quorate_admin::Missing;
+use quorate_admin::repair::{MemberRepairs, MemberScrubbed, Repairs, RepairsRequest, ScrubRequest, Scrubbed};
+use quorate_base::NodeId;
+use quorate_replica::{Root, Unanswered};
+use serde::{Deserialize, Serialize};
+
+use crate::peers::{Question, display_name};
+use crate::{Console, Context, Error};
+
+/// How often a member is asked about its scrub.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A member that has begun its scrub may be silent for this long.
+const MAX_SILENCE: Duration = Duration::from_secs(15);
+
+/// Asks a member for its repairs.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct RepairsQuestion {}
+
+impl Question for RepairsQuestion {
+    const NAME: &'static str = "repairs";
+    type Answer = MemberRepairs;
+
+    async fn answer(self, console: &Console, root: &Root) -> Result<MemberRepairs, Error> {
+        Ok(console.replica.repair_report(root))
+    }
+}
+
+pub(crate) async fn repairs(ctx: &Context, _: RepairsRequest) -> Result<Repairs, Error> {
+    let answers = ctx.console.ask_all(&ctx.root().await?, RepairsQuestion {}).await;
+    let mut repairs = Repairs::default();
+    repairs.missing = answers.missing();
+    repairs.members = answers.answers.into_iter().map(|(_, report)| report).collect();
+    repairs.members.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(repairs)
+}
+
+/// Requests a scrub of a member, or asks about the request with this number.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ScrubQuestion {
+    number: Option<u64>,
+}
+
+/// How far a requested scrub has come.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ScrubAnswer {
+    number: u64,
+    done_bytes: u64,
+    total_bytes: u64,
+    result: Option<MemberScrubbed>,
+}
+
+impl Question for ScrubQuestion {
+    const NAME: &'static str = "scrub";
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    type Answer = ScrubAnswer;
+
+    async fn answer(self, console: &Console, root: &Root) -> Result<ScrubAnswer, Error> {
+        let replica = &console.replica;
+        let number = self.number.unwrap_or_else(|| replica.request_scrub(root));
+        let result = replica.scrub_result(root, number).transpose();
+        let scrub = replica.repair_report(root).scrub;
+        Ok(ScrubAnswer {
+            number,
+            done_bytes: scrub.done_bytes,
+            total_bytes: scrub.total_bytes,
+            result: result.map_err(|error| Error::Failed(error.to_string()))?,
+        })
+    }
+}
+
+/// Scrubs one member. `report` gets the bytes that are done, and their total.
+async fn scrub_member(
+    ctx: &Context,
+    root: &Root,
+    id: NodeId,
+    report: impl Fn(u64, u64),
+) -> Result<MemberScrubbed, Error> {
+    let (mut number, mut heard) = (None, Instant::now());
+    loop {
+        match ctx.console.ask(root, id, ScrubQuestion { number }).await {
+            Ok(ScrubAnswer {
+                result: Some(result), ..
+            }) => {
+                report(result.bytes, result.bytes);
+                return Ok(result);
+            }
+            Ok(answer) => {
+                (number, heard) = (Some(answer.number), Instant::now());
+                report(answer.done_bytes, answer.total_bytes);
+            }
+            Err(Error::Unanswered(Unanswered::Unreachable | Unanswered::Timeout))
+                if number.is_some() && heard.elapsed() < MAX_SILENCE => {}
+            Err(error) => return Err(error),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+pub(crate) async fn scrub(ctx: &Context, _: ScrubRequest) -> Result<Scrubbed, Error> {
+    let (root, replica) = (ctx.root().await?, ctx.replica());
+    let mut members = replica.known_members(&root);
+    members.sort_by_key(display_name);
+    let progress = Mutex::new(vec![(0, 0); members.len()]);
+    let report = |at: usize, done, total| {
+        let mut all = progress.lock().unwrap_or_else(PoisonError::into_inner);
+        all[at] = (done, total);
+        let (done, total) = all.iter().fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
+        if total > 0 {
+            ctx.progress.set("Verifying logs and stores", done, Some(total));
+        }
+    };
+    let scrubs = members.iter().enumerate().map(|(at, member)| {
+        let report = &report;
+        scrub_member(ctx, &root, member.id, move |done, total| report(at, done, total))
+    });
+    let results = join_all(scrubs).await;
+    let mut scrubbed = Scrubbed::default();
+    for (member, result) in members.iter().zip(results) {
+        match result {
+            Ok(result) => scrubbed.members.push(result),
+            Err(error) => scrubbed.missing.push(Missing {
+                member: display_name(member),
+                error: error.to_string(),
+            }),
+        }
+    }
+    ctx.progress.set("Comparing keys", 0, Some(1));
+    match replica.compare_keys(&root).await {
+        Ok(comparison) => scrubbed.comparison = comparison,
+        Err(error) => {
+            let error = format!("{} cannot hash its keys: {error}", replica.name());
+            let missing = members.iter().map(|member| Missing {
+                member: display_name(member),
+                error: error.clone(),
+            });
+            scrubbed.comparison.missing = missing.collect();
+        }
+    }
+    Ok(scrubbed)
+}
