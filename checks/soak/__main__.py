@@ -11,4 +11,10 @@ if __name__ == "__main__":
     # Unwind on SIGTERM too, so that no server or network namespace outlives the check.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     campaign = importlib.import_module("campaign")
-    sys.exit(campaign.main({"soak": campaign.Campaign, "rollback": importlib.import_module("rollback").Rollback}))
+    scenarios = {
+        "soak": campaign.Campaign,
+        "rollback": importlib.import_module("rollback").Rollback,
+        "drill": importlib.import_module("drill").Drill,
+        "repair-times": importlib.import_module("repair_times").RepairTimes,
+    }
+    sys.exit(campaign.main(scenarios))

@@ -1,9 +1,11 @@
 """Compares the history that was restored from the archive with what the clients recorded. Each function returns the discrepancies."""
 
+import math
 from collections import defaultdict
 from collections.abc import Iterator
+from dataclasses import replace
 
-from ledger import Key, Outcome, Write, count_in
+from ledger import Key, Outcome, Read, Write, count_in
 from observers import Change, EtcdWatcher
 from recovery import State
 from store_etcd import Etcd
@@ -23,13 +25,11 @@ def differences(model: State, states: dict[str, State]) -> Iterator[str]:
 
 
 def puts(writes: list[Write], history: list[Change]) -> Iterator[str]:
-    """An acknowledged put took effect once, a failed one never, and any other at most once; atomically, and in real-time order."""
+    """An acknowledged put took effect once, a failed one never, and any other at most once. Each was atomic."""
     effects: dict[str, list[Change]] = defaultdict(list)
     for change in history:
         if change.value is not None:
             effects[change.value].append(change)
-    # When each put was sent and acknowledged, and its revision.
-    moments: list[tuple[float, bool, int]] = []
     for write in (write for write in writes if write.value is not None):
         changes = effects.pop(str(write.value), [])
         if not changes and write.outcome is not Outcome.ACKNOWLEDGED:
@@ -37,17 +37,50 @@ def puts(writes: list[Write], history: list[Change]) -> Iterator[str]:
         revision = write.revision or (changes[0].revision if changes else 0)
         if write.outcome is Outcome.FAILED or sorted(changes) != sorted(Change(revision, key, write.value) for key in write.keys):
             yield f"{write} had the effects {changes}"
-            continue
-        moments.append((write.sent, False, revision))
-        if write.outcome is Outcome.ACKNOWLEDGED:
-            moments.append((write.answered, True, revision))
     yield from (f"no client sent {changes}" for changes in effects.values())
-    acknowledged = 0
-    for _, is_answer, revision in sorted(moments):
+
+
+def linearizability(writes: list[Write], reads: list[Read], history: list[Change]) -> Iterator[str]:
+    """Every put and read can be placed at a revision, so that none precedes an operation that had ended before it was sent.
+
+    A put is at the revision that has its value. A read is at the earliest possible revision at which its value was current.
+    """
+    # The first and last revision at which a key had a value.
+    spans: dict[tuple[Key, str | None], tuple[int, float]] = {}
+    overwritten: dict[Key, float] = {}
+    for revision, key, value in reversed(history):
+        spans[key, value] = (revision, overwritten.get(key, math.inf) - 1)
+        overwritten[key] = revision
+    operations: list[tuple[Write | Read, int, float]] = []
+    for write in writes:
+        if write.value is not None and (span := spans.get((write.keys[0], write.value))):
+            # Whatever ended before a put was sent must be at an earlier revision.
+            operations.append((write, span[0], span[0] - 1))
+    for read in reads:
+        if span := spans.get((read.key, read.value)):
+            operations.append((read, *span))
+        else:
+            yield f"{read} returned a value that was never committed"
+    moments: list[tuple[float, bool, int]] = []
+    for number, (operation, _, _) in enumerate(operations):
+        moments.append((operation.sent, False, number))
+        if isinstance(operation, Read) or operation.outcome is Outcome.ACKNOWLEDGED:
+            moments.append((operation.answered, True, number))
+    ended, places = 0, dict[int, int]()
+    for _, is_answer, number in sorted(moments):
+        operation, first, last = operations[number]
         if is_answer:
-            acknowledged = max(acknowledged, revision)
-        elif revision <= acknowledged:
-            yield f"the put at revision {revision} was sent after that at {acknowledged} was acknowledged"
+            ended = max(ended, places[number])
+            continue
+        if ended > last:
+            yield f"{operation}, at revision {first}, was sent after an operation at revision {ended} had ended"
+        places[number] = max(first, ended)
+
+
+def with_stale_read(reads: list[Read]) -> list[Read]:
+    """The reads, and one after all others that returns the first value ever read."""
+    end = max(read.answered for read in reads)
+    return [*reads, replace(reads[0], sent=end + 1, answered=end + 2)]
 
 
 def deletions(writes: list[Write], history: list[Change]) -> Iterator[str]:

@@ -20,7 +20,7 @@ from pathlib import Path
 
 import audit
 import certificates
-from cluster import Failed, Patience
+from cluster import Failed, Patience, Place
 from deployment import Deployment, retry
 from disruptions import QUOTA_BYTES, Disruptions
 from network import Network, missing
@@ -58,19 +58,24 @@ class Verdicts:
 
 
 class Campaign:
-    # The version with which the cluster starts, and whether it has the ZooKeeper and Consul ports.
-    release, has_all_ports = "0.1.1", False
+    # The earlier version with which the cluster starts, if any, and whether it has the ZooKeeper and Consul ports.
+    release: str | None = "0.1.1"
+    has_all_ports = False
 
     def __init__(self, arguments: argparse.Namespace, directory: Path, network: Network, verdicts: Verdicts) -> None:
         self.binary, self.minutes, self.verdicts = arguments.quorate.resolve(), arguments.minutes, verdicts
         self.archive = Archive(self.binary, directory, network)
-        flags = [f"--backup-to={self.archive.path}", "--auto-compaction-retention=1m", f"--quota-backend-bytes={QUOTA_BYTES}"]
-        flags += ["--bcrypt-cost=4", "--log-format=json"]
-        places = network.places(str(directory))
-        self.cluster = Deployment(arguments.released.resolve(), directory, places, flags, current=self.has_all_ports, spare=1)
+        self.cluster = self.deploy(arguments, directory, network.places(str(directory)))
         self.load = Load(arguments.seed)
         self.disruptions = Disruptions(self.cluster, network, self.load, longest=min(max(self.minutes, 2), 30))
         self.watcher = EtcdWatcher(self.load, Etcd(self.cluster.target, self.load.rng()))
+
+    def common_flags(self) -> list[str]:
+        return [f"--backup-to={self.archive.path}", "--auto-compaction-retention=1m", "--bcrypt-cost=4", "--log-format=json"]
+
+    def deploy(self, arguments: argparse.Namespace, directory: Path, places: list[Place]) -> Deployment:
+        flags = [*self.common_flags(), f"--quota-backend-bytes={QUOTA_BYTES}"]
+        return Deployment(arguments.released.resolve(), directory, places, flags, current=self.has_all_ports, spare=1)
 
     def start_clients(self, kind: type[Store]) -> None:
         load, target, holders = self.load, self.cluster.target, Holders()
@@ -93,6 +98,16 @@ class Campaign:
         for option in ("consistent", "recurse"):
             watcher = ConsulWatcher(load, Consul(target, load.rng()), option)
             load.start(f"blocking query ({option})", watcher.store, watcher.step, pause=0.1)
+
+    def begin_load(self) -> None:
+        self.cluster.add_users()
+        self.disruptions.wait("the first snapshot", lambda: any(line["snapshots"] for line in self.archive.timelines()))
+        for kind in STORES:
+            self.start_clients(kind)
+        self.load.start("watch", self.watcher.store, self.watcher.step, pause=0.1)
+        self.start_watchers()
+        self.disruptions.rng.seed(self.load.seed)
+        self.disruptions.await_recovery()
 
     def upgrade(self) -> None:
         self.cluster.add_users()
@@ -160,7 +175,10 @@ class Campaign:
         verdicts.add(True, f"backup verify: {self.archive.verify()}")
         history = self.archive.history(1, revision)
         self.disruptions.say(f"read {len(history):,} changes in {revision:,} revisions from {self.archive.restores} restores")
-        verdicts.expect_none("the backup has every acknowledged put once and in order, and no failed one", audit.puts(writes, history))
+        verdicts.expect_none("the backup has every acknowledged put once, and no failed one", audit.puts(writes, history))
+        reads = self.load.ledger.reads
+        verdicts.expect_none(f"the puts and {len(reads):,} reads are linearizable", audit.linearizability(writes, reads, history))
+        verdicts.add(any(audit.linearizability(writes, audit.with_stale_read(reads), history)), "that check rejects a forged stale read")
         verdicts.expect_none("the backup has every acknowledged deletion, and no other", audit.deletions(writes, history))
         verdicts.expect_none("every compare-and-swap saw the latest value", audit.counters(history))
         skipped = sum(map(len, self.watcher.compacted))
@@ -200,11 +218,14 @@ def main(scenarios: dict[str, type[Campaign]]) -> int:
     parser.add_argument("--minutes", type=float, default=30, help="duration of the load; extended until every kind of fault has occurred")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
     parser.add_argument("--released", type=Path, help="a binary of the scenario's first version (default: built from the git history)")
+    parser.add_argument("--faults", default="", metavar="REGEX", help="in the drill, only the faults whose names match")
+    parser.add_argument("--store-mib", type=int, default=1024, help="the size of the data in the scenario repair-times")
     arguments = parser.parse_args()
     if reason := missing():
         parser.error(reason)
     scenario = scenarios[arguments.scenario]
-    arguments.released = arguments.released or released_binary(scenario.release)
+    if scenario.release and not arguments.released:
+        arguments.released = released_binary(scenario.release)
     for name in [name for name in os.environ if name.startswith(("ETCD", "QUORATE_ENDPOINTS"))]:
         del os.environ[name]
     Patience.seconds = 180

@@ -1,4 +1,4 @@
-"""Every write that a client has sent, and its outcome. No two writes have the same value, so each can be found in a history."""
+"""Every write that a client has sent, its outcome, and what clients have read. No two writes have the same value, so each can be found in a history."""
 
 import enum
 import itertools
@@ -7,6 +7,7 @@ import zlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from cluster import Failed
 from store import Rejected, Store
 
 # A protocol and a name.
@@ -30,6 +31,15 @@ class Write:
     revision: int | None = None
 
 
+@dataclass(slots=True)
+class Read:
+    key: Key
+    # The value's fingerprint.
+    value: str
+    sent: float
+    answered: float
+
+
 def fingerprint(value: bytes) -> str:
     """The value's serial number and count, and a checksum of all of it."""
     return f"{value.partition(b'|')[0][:40].decode(errors='replace')}|{zlib.crc32(value):08x}"
@@ -42,6 +52,7 @@ def count_in(fingerprint: str) -> int:
 class Ledger:
     def __init__(self) -> None:
         self.writes: list[Write] = []
+        self.reads: list[Read] = []
         self.serials = itertools.count()
 
     def value(self, size: int = 0, count: int = 0) -> bytes:
@@ -61,6 +72,14 @@ class Ledger:
             raise
         finally:
             write.answered = time.monotonic()
+
+    def read(self, store: Store, name: str) -> tuple[bytes, int]:
+        """Reads a key that is never deleted."""
+        sent = time.monotonic()
+        if (found := store.read(name)) is None:
+            raise Failed(f"{name} is missing")
+        self.reads.append(Read((store.protocol, name), fingerprint(found[0]), sent, time.monotonic()))
+        return found
 
     def summary(self, protocol: str) -> str:
         outcomes = [write.outcome for write in self.writes if write.keys[0][0] == protocol]

@@ -39,16 +39,6 @@ class Rollback(Campaign):
             revision, live = self.settle()
         self.check_backup(revision, live)
 
-    def begin_load(self) -> None:
-        self.cluster.add_users()
-        self.disruptions.wait("the first snapshot", lambda: any(line["snapshots"] for line in self.archive.timelines()))
-        for kind in STORES:
-            self.start_clients(kind)
-        self.load.start("watch", self.watcher.store, self.watcher.step, pause=0.1)
-        self.start_watchers()
-        self.disruptions.rng.seed(self.load.seed)
-        self.disruptions.await_recovery()
-
     def roll(self, binary: Path, verb: str) -> None:
         """Restarts each member with `binary`. The leader is killed after the first and after the last."""
         cluster, script = self.cluster, self.disruptions

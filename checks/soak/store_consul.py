@@ -25,6 +25,8 @@ ERRORS: dict[tuple[int, str], type[Unavailable]] = {
     (500, "leader changed"): Rejected,
     (500, "request timed out"): Rejected,
     (500, "not supported for learner"): Rejected,
+    (500, "has not caught up"): Rejected,
+    (500, "disk is full"): Rejected,
     (429, "too many requests"): Rejected,
 }
 ROW_HEADER = re.compile(rb"#consul \d+ \d+ (\S+)\n")

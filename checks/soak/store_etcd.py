@@ -15,6 +15,8 @@ ERRORS: dict[str, type[Unavailable]] = {
     "etcdserver: no leader": Rejected,
     "etcdserver: too many requests": Rejected,
     "etcdserver: rpc not supported for learner": Rejected,
+    "etcdserver: member has not caught up with the cluster yet": Rejected,
+    "etcdserver: member's disk is full": Rejected,
     "etcdserver: invalid auth token": Rejected,
     "etcdserver: mvcc: database space exceeded": NoSpace,
     "etcdserver: requested lease not found": Expired,

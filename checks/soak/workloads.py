@@ -78,7 +78,7 @@ class Load:
 
 
 class Writer:
-    """Overwrites registers, increments a counter by compare-and-swap, and creates and deletes items whose names are never used again."""
+    """Reads and overwrites registers, increments a counter by compare-and-swap, and creates and deletes items whose names are never used again."""
 
     def __init__(self, load: Load, store: Store) -> None:
         self.load, self.ledger, self.store, self.rng = load, load.ledger, store, store.rng
@@ -91,6 +91,7 @@ class Writer:
 
     def step(self) -> bool:
         self.rng.choice((self.put, self.put_all, self.increment, self.cycle_items))()
+        self.ledger.read(self.store, self.rng.choice(REGISTERS))
         return True
 
     def put(self) -> None:
@@ -104,9 +105,7 @@ class Writer:
     def increment(self) -> None:
         protocol = self.store.protocol
         acknowledged = self.load.counts[protocol]
-        if (found := self.store.read(COUNTER)) is None:
-            raise Failed("the counter is missing")
-        old, version = found
+        old, version = self.ledger.read(self.store, COUNTER)
         if (count := count_in(fingerprint(old))) < acknowledged:
             raise Failed(f"a stale read: the count is {count}, after {acknowledged} was acknowledged")
         value = self.ledger.value(count=count + 1)

@@ -1,0 +1,91 @@
+"""Measures how long the repair of a large store takes, and the latency of puts before and during a scrub and a repair.
+
+Three members with TLS and default settings get `--store-mib` of 1 KiB values, on the disk of the temporary directory. `quorate bench` then
+sends puts at a fixed rate to the two members that are not damaged. Use a release build on an idle machine.
+"""
+
+import argparse
+import json
+import random
+import signal
+import subprocess
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import damage
+from campaign import Campaign
+from cluster import Failed, Member, Patience, Place
+from deployment import COMMAND_TIMEOUT
+from unattended import Unattended, directory_of
+
+VALUE_BYTES = 1024
+PUTS_PER_SECOND = 1000
+BASELINE_SECONDS = 20
+# The load generator connects during this time, and its puts are not counted.
+WARM_UP_SECONDS = 2
+
+
+class RepairTimes(Campaign):
+    release = None
+    cluster: Unattended
+
+    def deploy(self, arguments: argparse.Namespace, directory: Path, places: list[Place]) -> Unattended:
+        self.keys = (arguments.store_mib << 20) // VALUE_BYTES
+        return Unattended(self.binary, directory, places[:3], ["--log-format=json"], current=False)
+
+    def bench(self, members: list[Member], *options: str) -> list[str]:
+        endpoints = ",".join(member.place.client_url for member in members)
+        return [*self.cluster.client_prefix, str(self.binary), "bench", "put", f"--endpoints={endpoints}", "-o", "json", *options]
+
+    def run(self) -> None:
+        Patience.seconds = COMMAND_TIMEOUT
+        with self.cluster as cluster:
+            cluster.await_members()
+            size = [f"--total={self.keys}", f"--key-space={self.keys}", f"--value-size={VALUE_BYTES}", "--key-size=16", "--sequential"]
+            filled = json.loads(subprocess.run(self.bench(cluster.members, *size, "--timeout=60s"), stdout=subprocess.PIPE).stdout)
+            self.verdicts.add(not filled["failed"], f"wrote {self.keys:,} keys in {filled['seconds']:.0f} s")
+            cluster.await_members()
+            print(f"{'During':24}{'seconds':>8}{'puts':>9}{'p50 ms':>9}{'p99 ms':>9}{'max ms':>9}{'failed':>8}")
+            self.measure("no repair", lambda member: time.sleep(BASELINE_SECONDS))
+            self.measure("a scrub of all members", self.scrub)
+            self.measure("a store repair", lambda member: self.repair(member, damage.delete_store, "store"))
+            self.measure("a rejoin after a wipe", lambda member: self.repair(member, damage.wipe, "identity"))
+            size_mib = int(cluster.call("maintenance/status", {})["dbSize"]) >> 20
+            self.verdicts.add(True, f"a store of {size_mib:,} MiB was scrubbed, and repaired in both ways")
+
+    def scrub(self, member: Member) -> None:
+        scrubbed = self.cluster.admin_call("scrub")
+        if scrubbed["missing"] or any(report["damage"] or not report["bytes"] for report in scrubbed["members"]):
+            raise Failed(f"the scrub reports {scrubbed}")
+
+    def repair(self, member: Member, inflict: Callable[[Path, random.Random], str], kind: str) -> None:
+        cluster, since = self.cluster, time.time()
+        cluster.victim, cluster.exits = member, []
+        inflict(directory_of(member), random.Random())
+        self.disruptions.wait(f"the {kind} repair", lambda: (cluster.finished_repair(member, since) or {}).get("kind") == kind)
+        cluster.check_logs()
+        cluster.victim = None
+
+    def measure(self, name: str, action: Callable[[Member], None]) -> None:
+        follower = self.disruptions.choose("follower")
+        warm_up = WARM_UP_SECONDS * PUTS_PER_SECOND
+
+        def revision() -> int:
+            return int(self.cluster.call("kv/range", {"key": "AA=="})["header"]["revision"])
+
+        options = [f"--rate={PUTS_PER_SECOND}", f"--warm-up={warm_up}", f"--duration={COMMAND_TIMEOUT}s"]
+        warm = revision() + warm_up
+        with subprocess.Popen(self.bench(self.cluster.others(follower), *options), stdout=subprocess.PIPE) as load:
+            try:
+                self.disruptions.wait("the load to warm up", lambda: revision() > warm)
+                began = time.monotonic()
+                action(follower)
+                seconds = time.monotonic() - began
+            finally:
+                load.send_signal(signal.SIGINT)
+            result = json.loads(load.communicate()[0])
+        latencies = "".join(f"{result['latency_ms'][figure]:9.1f}" for figure in ("p50", "p99", "max"))
+        print(f"{name:24}{seconds:8.1f}{result['total']:9,}{latencies}{result['failed']:8}", flush=True)
+        if result["failed"]:
+            self.verdicts.add(False, f"puts failed during {name}: {result['errors']}")
