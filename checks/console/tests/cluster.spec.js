@@ -26,6 +26,8 @@ test("leadership is transferred, and the page follows the death of the leader an
   await cluster.kill(next);
   await expect(memberRow(page, next)).toContainText("Unreachable");
   await expect(region(page, "Members").getByText("Leader", { exact: true })).toHaveCount(1);
+  await expect(region(page, "Repairs").getByRole("row").filter({ hasText: next.name })).toContainText("No report");
+  await expect(region(page, "Repairs").getByText("Healthy", { exact: true })).toHaveCount(2);
   await expect(region(page, "Events")).toContainText(`Not included: ${next.name}`);
   await expect(region(page, "Doctor's findings")).toContainText(next.name);
 

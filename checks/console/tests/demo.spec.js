@@ -1,4 +1,7 @@
-// The demo's controls, and the Raft page during an election and a log repair.
+// The demo's controls, the Raft page during an election and a log repair, and the repair of damaged members.
+
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
 
 import { button, expect, printedAddress, region, test } from "../support/fixtures.js";
 import { freeBasePort } from "../support/processes.js";
@@ -51,4 +54,49 @@ test("an isolated leader's entries are shown in conflict and then repaired", asy
   await page.reload();
   await button(page, "Restart n2").click();
   await expect(page.getByRole("alert")).toContainText("No quorum");
+});
+
+test("corrupt and wiped members repair themselves, and a majority is not damaged", async ({ page, processes }) => {
+  const base = await freeBasePort([0, 1, 2, 100, 101, 200, 201]);
+  const demo = processes.start("demo", `--base-port=${base}`, "--data-dir=demo", "--restart-after=3600");
+  await page.goto(`${await printedAddress(demo)}#/overview`);
+  const repairs = region(page, "Repairs");
+  const healthy = repairs.getByText("Healthy", { exact: true });
+  const controls = (name) => region(page, "Demo controls").getByRole("group", { name });
+  const idOf = (name) => /"member": "(\w+)"/.exec(readFileSync(join(processes.directory, "demo", name, "identity")))[1];
+  const etcd = async (port, path, request) => {
+    const response = await fetch(`http://127.0.0.1:${port}/v3/${path}`, { method: "POST", body: JSON.stringify(request) });
+    return response.json();
+  };
+  const pair = { key: btoa("kept"), value: btoa("safe") };
+  const expectKept = (port) =>
+    expect.poll(async () => (await etcd(port, "kv/range", { key: pair.key })).kvs?.[0].value).toBe(pair.value);
+  await expect(healthy).toHaveCount(3);
+  await expect(async () => expect(await etcd(base, "kv/put", pair)).toHaveProperty("header")).toPass({ timeout: 60_000 });
+  await expectKept(base + 100);
+  await expectKept(base + 200);
+  const [firstId, secondId] = [idOf("n1"), idOf("n2")];
+
+  // While n1 is paused, it cannot repair itself.
+  await button(page, "Pause n1").click();
+  await button(page, "Corrupt n1").click();
+  await expect(controls("n1")).toContainText("Corrupted");
+  await expect(button(page, "Wipe disk n1")).toBeDisabled();
+  await button(page, "Wipe disk n2").click();
+  await expect(page.getByText("A repair of n2 needs 2 other members")).toBeVisible();
+  await button(page, "Resume n1").click();
+  await expect(repairs).toContainText("n1 repaired its store");
+  await expect(button(page, "Corrupt n1")).toBeEnabled();
+  await expectKept(base);
+  expect([idOf("n1"), idOf("n2")]).toEqual([firstId, secondId]);
+
+  await expect(healthy).toHaveCount(3);
+  await button(page, "Wipe disk n2").click();
+  await expect(repairs).toContainText("n2 repaired its identity");
+  await expectKept(base + 100);
+  expect(idOf("n2")).not.toBe(secondId);
+  await expect(page.getByText("3 of 3 members up")).toBeVisible();
+
+  await button(page, "Scrub now").click();
+  await expect(repairs).toContainText("on 3 members. It found no damage");
 });

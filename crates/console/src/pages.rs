@@ -44,6 +44,7 @@ static FILES: &[(&str, &str)] = files![
     "pages/cluster/demo.js",
     "pages/cluster/events.js",
     "pages/cluster/members.js",
+    "pages/cluster/repairs.js",
     "pages/keys.js",
     "pages/keys/detail.js",
     "pages/keys/difference.js",

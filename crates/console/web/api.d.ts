@@ -32,6 +32,8 @@ export interface Calls {
   "leader/transfer": [{ to: Id }, Empty];
   backups: [Empty, Backups];
   doctor: [Empty, Diagnosis];
+  repairs: [Empty, Repairs];
+  scrub: [Empty, Scrubbed];
   // `quorate ui` and `quorate demo` serve these below /local/v1/.
   "local/session": [{ token: string }, { session: string }];
   "local/demo/state": [Empty, Demo];
@@ -466,9 +468,46 @@ export interface Finding {
   fix: string | null;
 }
 
+// repair.rs
+
+export type RepairState = "healthy" | "damaged" | "waiting" | "blocked" | "rebuilding" | "verifying" | "other";
+export interface Repairs {
+  members: MemberRepairs[];
+  missing: Missing[];
+}
+export interface MemberRepairs {
+  id: Id;
+  name: string;
+  state: RepairState;
+  detail: string | null;
+  repairs: Repair[];
+  recent: number;
+  scrub: Scrub;
+}
+export interface Repair {
+  kind: "store" | "log" | "identity" | "other";
+  cause: string;
+  started: Millis;
+  finished: Millis | null;
+}
+export interface Scrub {
+  running: boolean;
+  done_bytes: number;
+  total_bytes: number;
+  last_completed: Millis | null;
+  interval_ms: number | null;
+  overdue: boolean;
+  damage: string[];
+}
+export interface Scrubbed {
+  members: { id: Id; name: string; bytes: number; damage: string[] }[];
+  missing: Missing[];
+  comparison: { revision: number; compared: string[]; different: string[]; missing: Missing[] };
+}
+
 // `quorate demo`
 
-export type DemoAction = "kill" | "pause" | "resume" | "isolate" | "reconnect" | "restart";
+export type DemoAction = "kill" | "pause" | "resume" | "isolate" | "reconnect" | "restart" | "corrupt" | "wipe";
 export interface Demo {
   load: boolean;
   members: DemoMember[];
@@ -478,5 +517,7 @@ export interface DemoMember {
   pid: number | null;
   state: "running" | "paused" | "isolated" | "down";
   restart_in_seconds: number | null;
+  /** What was done to its files, until that is repaired. */
+  damage: "corrupted" | "wiped" | null;
   report: MemberReport | null;
 }

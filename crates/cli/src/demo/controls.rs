@@ -1,23 +1,29 @@
-//! The calls with which the demo's console kills, pauses, isolates and restarts members, and starts a load. They
-//! exist only in the demo's gateway. The demo's main loop owns the processes, so orders go to it through a queue.
+//! The calls with which the demo's console kills, pauses, isolates, damages and restarts members, and starts a
+//! load. They exist only in the demo's gateway. The demo's main loop owns the processes, so orders go to it through
+//! a queue.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_admin::cluster::{MemberReport, MemberRequest};
+use quorate_admin::repair::{Repairs, RepairsRequest};
 use quorate_admin::wire::Failure;
 use quorate_client::{Cluster, Error};
+use quorate_replica::now_millis;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tonic::Code;
 
+use super::damage::{Damage, Unrepaired};
 use super::load::Load;
 use super::node::Node;
 use crate::ui::failure;
 
 /// The longest wait for one member's report.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(800);
+/// The longest wait for the state of all members, before one is damaged.
+const REPAIRS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What to do to a member.
 #[derive(Clone, Copy, Debug, Deserialize)]
@@ -29,6 +35,8 @@ pub enum Action {
     Isolate,
     Reconnect,
     Restart,
+    Corrupt,
+    Wipe,
 }
 
 #[derive(Debug, Deserialize)]
@@ -55,6 +63,8 @@ pub struct Process {
     state: &'static str,
     restart_in_seconds: Option<u64>,
     report: Option<MemberReport>,
+    /// What was done to its files, until that is repaired.
+    damage: Option<Damage>,
     #[serde(skip)]
     url: String,
 }
@@ -69,6 +79,7 @@ impl Process {
             restart_in_seconds: down_since
                 .map(|since| restart_after.saturating_sub(since.elapsed()).as_secs()),
             report: None,
+            damage: None,
             url: node.plan().client_url.clone(),
         }
     }
@@ -79,15 +90,16 @@ pub struct Controls {
     orders: mpsc::Sender<Ordered>,
     processes: watch::Receiver<Vec<Process>>,
     load: Mutex<Option<Load>>,
+    unrepaired: Mutex<Unrepaired>,
 }
 
 impl Controls {
     pub fn new(orders: mpsc::Sender<Ordered>, processes: watch::Receiver<Vec<Process>>) -> Controls {
-        let load = Mutex::default();
         Controls {
             orders,
             processes,
-            load,
+            load: Mutex::default(),
+            unrepaired: Mutex::default(),
         }
     }
 
@@ -96,7 +108,10 @@ impl Controls {
         let invalid = |error| failure(Code::InvalidArgument, format!("invalid request: {error}"));
         match name {
             "demo/state" => return Ok(self.state(cluster).await),
-            "demo/control" => self.order(serde_json::from_slice(json).map_err(invalid)?).await?,
+            "demo/control" => {
+                self.control(serde_json::from_slice(json).map_err(invalid)?, cluster)
+                    .await?
+            }
             "demo/load" => {
                 self.set_load(serde_json::from_slice(json).map_err(invalid)?, cluster)
                     .await?
@@ -117,8 +132,38 @@ impl Controls {
             }
             process
         };
-        let members = join_all(processes.into_iter().map(with_report)).await;
+        let follow_repairs = async {
+            let is_needed = !self.unrepaired.lock().await.is_empty();
+            if is_needed && let Ok(repairs) = repairs(cluster, REPORT_TIMEOUT).await {
+                self.unrepaired.lock().await.update(&repairs);
+            }
+        };
+        let (mut members, ()) =
+            tokio::join!(join_all(processes.into_iter().map(with_report)), follow_repairs);
+        for member in &mut members {
+            member.damage = self.unrepaired.lock().await.of(&member.name);
+        }
         json!({ "load": self.load.lock().await.is_some(), "members": members })
+    }
+
+    async fn control(&self, order: Order, cluster: &Cluster) -> Result<(), Failure> {
+        let damage = match order.action {
+            Action::Corrupt => Damage::Corrupted,
+            Action::Wipe => Damage::Wiped,
+            _ => return self.order(order).await,
+        };
+        let (member, repairs) = (order.member.clone(), repairs(cluster, REPAIRS_TIMEOUT).await?);
+        let added = self
+            .unrepaired
+            .lock()
+            .await
+            .add(&member, damage, now_millis(), &repairs);
+        added.map_err(|refusal| failure(Code::FailedPrecondition, refusal.to_string()))?;
+        let outcome = self.order(order).await;
+        if outcome.is_err() {
+            self.unrepaired.lock().await.remove(&member);
+        }
+        outcome
     }
 
     async fn order(&self, order: Order) -> Result<(), Failure> {
@@ -130,15 +175,25 @@ impl Controls {
 
     async fn set_load(&self, order: LoadOrder, cluster: &Cluster) -> Result<(), Failure> {
         let load = if order.running {
-            Some(Load::start(cluster).await.map_err(|error| match error {
-                Error::Rejected(status) => failure(status.code(), status.message()),
-                error => failure(Code::Unavailable, error.to_string()),
-            })?)
+            Some(Load::start(cluster).await.map_err(failed_call)?)
         } else {
             None
         };
         *self.load.lock().await = load;
         Ok(())
+    }
+}
+
+async fn repairs(cluster: &Cluster, limit: Duration) -> Result<Repairs, Failure> {
+    let repairs = tokio::time::timeout(limit, cluster.admin(&RepairsRequest {}, &|_| ())).await;
+    let repairs = repairs.map_err(|_| failure(Code::Unavailable, "no member has responded"))?;
+    repairs.map_err(failed_call)
+}
+
+fn failed_call(error: Error) -> Failure {
+    match error {
+        Error::Rejected(status) => failure(status.code(), status.message()),
+        error => failure(Code::Unavailable, error.to_string()),
     }
 }
 
@@ -151,6 +206,8 @@ pub async fn obey(order: &Order, nodes: &mut [Node]) -> Result<(), Failure> {
         Action::Pause => node.set_paused(true),
         Action::Resume => node.set_paused(false),
         Action::Restart => node.request_restart(),
+        Action::Corrupt => node.corrupt(),
+        Action::Wipe => node.wipe().await,
         Action::Isolate | Action::Reconnect => {
             node.isolated = matches!(order.action, Action::Isolate);
             update_partitions(nodes).await;

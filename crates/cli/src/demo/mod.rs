@@ -1,10 +1,12 @@
 //! `quorate demo`: a cluster of real server processes on this machine, and a live view of it.
 //!
 //! This file runs the demo from start to end. [`node`] has the processes, [`certs`] their certificates, and
-//! [`view`] the output. [`controls`], [`load`] and [`partition`] are behind the buttons of its web console.
+//! [`view`] the output. [`controls`], [`damage`], [`load`] and [`partition`] are behind the buttons of its
+//! web console.
 
 mod certs;
 mod controls;
+mod damage;
 mod load;
 mod node;
 pub mod partition;

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::certs::Certs;
-use super::partition;
+use super::{damage, partition};
 use crate::args::ServerArgs;
 use crate::client::{Cluster, Failure, members};
 use crate::notify;
@@ -109,6 +109,29 @@ impl Node {
         Ok(())
     }
 
+    /// Flips bits in its store, whether or not it is running.
+    pub fn corrupt(&self) -> io::Result<()> {
+        self.check_member()?;
+        damage::corrupt(&self.plan.data_dir)
+    }
+
+    /// Gives it an empty disk. If it is running, it is killed for that and then started again.
+    pub async fn wipe(&mut self) -> io::Result<()> {
+        self.check_member()?;
+        if self.child.is_some() {
+            self.kill().await?;
+            self.request_restart()?;
+        }
+        damage::wipe(&self.plan.data_dir)
+    }
+
+    fn check_member(&self) -> io::Result<()> {
+        if self.must_not_restart() {
+            return Err(io::Error::other("it is no longer a member"));
+        }
+        Ok(())
+    }
+
     /// Stops or continues the process.
     pub fn set_paused(&mut self, paused: bool) -> io::Result<()> {
         self.signal(if paused { Signal::STOP } else { Signal::CONT })?;
@@ -118,9 +141,7 @@ impl Node {
 
     /// Has the node started again without the usual delay. If it is running, it shuts down cleanly first.
     pub fn request_restart(&mut self) -> io::Result<()> {
-        if self.must_not_restart() {
-            return Err(io::Error::other("it is no longer a member"));
-        }
+        self.check_member()?;
         // A second SIGTERM would end the shutdown abruptly.
         if self.child.is_some() && !self.restart_requested {
             self.signal(Signal::TERM)?;
@@ -338,6 +359,10 @@ fn spawn(plan: &Plan, blocked: &str) -> io::Result<Child> {
         .arg(format!("--listen-peer-urls={}", plan.peer_url))
         .arg(format!("--initial-cluster={}", plan.cluster))
         .arg("--initial-cluster-token=quorate-demo")
+        .arg("--auto-rejoin")
+        // The default limits would take a person's clicks for failing hardware.
+        .args(["--auto-rejoin-limit=1000000", "--store-repair-limit=1000000"])
+        .arg(format!("--scrub-interval={}ms", damage::SCRUB_INTERVAL_MS))
         .args(plan.certs.iter().flat_map(|certs| certs.of_server(&plan.name)))
         .args(zookeeper)
         .args(

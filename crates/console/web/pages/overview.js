@@ -1,4 +1,4 @@
-// The Overview page: health, charts, members, the doctor's findings and recent events.
+// The Overview page: health, charts, members, repairs, the doctor's findings and recent events.
 
 import { call } from "../core/api.js";
 import { h, patch } from "../core/dom.js";
@@ -12,6 +12,7 @@ import { card, pageHeader, stats, toneIcon, withCode } from "../ui/widgets.js";
 import { demoPanel } from "./cluster/demo.js";
 import { eventFeed } from "./cluster/events.js";
 import { membersTable } from "./cluster/members.js";
+import { repairsCard } from "./cluster/repairs.js";
 /** @import { Cluster, Diagnosis, Finding, Severity } from "../api.js" */
 /** @import { Section } from "../ui/shell.js" */
 /** @import { Tone } from "../ui/widgets.js" */
@@ -66,14 +67,17 @@ export function overviewPage(_, signal) {
   });
 
   const plots = charts.map(({ element }) => element);
+  const [demo, repairs] = [demoPanel(signal), repairsCard(signal)];
   const element = h(
     "div",
     "page",
     pageHeader("Overview", "The health of the cluster and its members."),
     health,
-    demoPanel(signal),
+    // In the demo, the repairs belong next to the controls that cause them.
+    demo && [demo, repairs],
     h("div", "grid three", plots),
     card("Members", members),
+    !demo && repairs,
     h("div", "grid two", card("Doctor's findings", findings), card("Events", eventFeed(signal))),
   );
   return { element };

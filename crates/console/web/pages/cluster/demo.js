@@ -1,4 +1,4 @@
-// The controls of `quorate demo`, which act on the members' processes.
+// The controls of `quorate demo`, which act on the members' processes and files.
 
 import { ApiError, attempt, call } from "../../core/api.js";
 import { h, patch } from "../../core/dom.js";
@@ -8,7 +8,7 @@ import { session } from "../../core/session.js";
 import { toast } from "../../ui/dialog.js";
 import { icon } from "../../ui/icons.js";
 import { loading } from "../../ui/states.js";
-import { button, card } from "../../ui/widgets.js";
+import { badge, button, card } from "../../ui/widgets.js";
 /** @import { DemoAction, DemoMember } from "../../api.js" */
 
 const TONES = { running: "ok", paused: "warning", isolated: "warning", down: "critical" };
@@ -33,16 +33,16 @@ function loadButton(isRunning) {
 }
 
 /** @param {DemoMember} member */
-function controls({ name, pid, state, restart_in_seconds: restartIn }) {
+function controls({ name, pid, state, restart_in_seconds: restartIn, damage }) {
   /**
    * @param {DemoAction} action
    * @param {boolean} isEnabled
    */
-  const control = (action, isEnabled) =>
-    button(capitalized(action), () => report(call("local/demo/control", { member: name, action })), {
-      class: "small",
+  const control = (action, isEnabled, label = capitalized(action)) =>
+    button(label, () => report(call("local/demo/control", { member: name, action })), {
+      class: action === "corrupt" || action === "wipe" ? "small danger" : "small",
       disabled: !isEnabled,
-      "aria-label": `${capitalized(action)} ${name}`,
+      "aria-label": `${label} ${name}`,
     });
   const detail = restartIn !== null ? `, restarts in ${Math.ceil(restartIn)} s` : pid !== null && ` · pid ${pid}`;
   return h(
@@ -56,6 +56,13 @@ function controls({ name, pid, state, restart_in_seconds: restartIn }) {
       state === "paused" ? control("resume", true) : control("pause", state === "running"),
       state === "isolated" ? control("reconnect", true) : control("isolate", state === "running"),
       control("restart", true),
+    ),
+    h(
+      "div",
+      "actions",
+      control("corrupt", damage === null),
+      control("wipe", damage === null, "Wipe disk"),
+      damage && badge("critical", capitalized(damage)),
     ),
   );
 }
