@@ -242,6 +242,7 @@ fn envelope() -> impl Strategy<Value = Envelope> {
         any::<(bool, u64)>().prop_map(|(is_healthy, leaders)| Content::Beat(beat(is_healthy, leaders))),
         (term(), successor).prop_map(|(term, to)| Content::Transfer { term, to }),
         term().prop_map(|term| Content::Pin { term }),
+        index().prop_map(|index| Content::Durable { index }),
         (index(), any::<(u64, bool)>()).prop_map(|(index, (hash, asks))| Content::StateHash {
             index,
             hash,

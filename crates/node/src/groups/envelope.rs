@@ -22,6 +22,7 @@ const BEAT: u8 = 5;
 const TRANSFER: u8 = 6;
 const STATE_HASH: u8 = 7;
 const PIN: u8 = 8;
+const DURABLE: u8 = 9;
 const REPAIR: u8 = 32;
 
 /// A frame from one member of a group to another.
@@ -78,6 +79,12 @@ pub enum Content {
         /// Whether the sender wants the receiver's hash for that entry.
         asks: bool,
     },
+    /// The leader has the committed entries on its disk, so it is [rejected](crate::known_peers) if it returns
+    /// without them. Its commit index does not show that, since a majority of followers is enough to commit.
+    Durable {
+        /// The last of these entries.
+        index: Index,
+    },
     /// A message of a [repair](crate::repair).
     Repair(RepairMessage),
     /// Content of a later release, which is ignored.
@@ -124,6 +131,7 @@ impl Envelope {
                 put(STATE_HASH, &[index.0, *hash]);
                 head.put_u8((*asks).into());
             }
+            Content::Durable { index } => put(DURABLE, &[index.0]),
             Content::Repair(message) => {
                 put(REPAIR, &[]);
                 message.encode(&mut head);
@@ -161,6 +169,9 @@ impl Envelope {
                 index: reader.index()?,
                 hash: reader.u64()?,
                 asks: reader.bool()?,
+            },
+            DURABLE => Content::Durable {
+                index: reader.index()?,
             },
             REPAIR => RepairMessage::decode(&mut reader)?.map_or(Content::Unknown, Content::Repair),
             _ => Content::Unknown,

@@ -1,7 +1,8 @@
 //! Sends and receives envelopes. A group on a shared host gets all its messages that way. Group 0 uses them for
-//! what earlier releases do not know and skip: forwarded transfers, state hashes and repairs.
+//! what earlier releases do not know and skip: forwarded transfers, state hashes, repairs, and the leader's
+//! durable index.
 
-use quorate_base::{NodeId, StateMachine};
+use quorate_base::{NodeId, StateMachine, Term};
 use quorate_node::event::{Event, Nanos};
 use quorate_node::groups::{Content, Envelope, HOST};
 use quorate_node::repair::RepairEvent;
@@ -36,6 +37,11 @@ impl<S: StateMachine> Driver<S> {
                 self.node.step_repair(now, RepairEvent::Message(from, message));
             }
             Content::StateHash { index, hash, asks } => self.take_state_hash(from, (index, hash), asks),
+            Content::Durable { index } => {
+                if let Attachment::Root(root) = &self.attachment {
+                    root.links.note(from, Term::ZERO, index);
+                }
+            }
             _ => {}
         }
     }

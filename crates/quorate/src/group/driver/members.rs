@@ -10,12 +10,16 @@ use std::time::Duration;
 use quorate_base::{Index, NodeId, StateMachine};
 use quorate_node::MEMBERSHIP_LEVEL;
 use quorate_node::event::{Event, Nanos};
+use quorate_node::groups::Content;
 use quorate_raft::{self as raft, Change, Raft};
 use tokio::sync::oneshot;
 
 use super::{Attachment, Driver};
 use crate::group::membership::{Member, Membership};
 use crate::host::peer::Links;
+
+/// A peer below this feature level does not know [`Content::Durable`], and may log that it has skipped a frame.
+const DURABLE_LEVEL: u32 = 5;
 
 /// The members, and the addresses at which this node dials them.
 pub(crate) struct Members {
@@ -171,7 +175,8 @@ impl<S: StateMachine> Driver<S> {
         );
     }
 
-    /// Records what the leader knows its followers to have. A follower that comes back with less is refused.
+    /// Records what the leader knows its followers to have, and has them record what it has itself. A member that
+    /// comes back with less is refused.
     pub(super) fn note_peers(&self, links: &Links) {
         let raft = self.node.raft();
         links.check_answers(raft.peers().map(|(id, _)| id));
@@ -179,6 +184,10 @@ impl<S: StateMachine> Driver<S> {
             // Zero means that the peer has not answered in this term.
             if peer.matched > Index::ZERO {
                 links.note(id, raft.term(), peer.matched.min(raft.commit()));
+                if self.node.peer_features(id) >= Some(DURABLE_LEVEL) {
+                    let index = raft.durable().min(raft.commit());
+                    self.send_content(id, Content::Durable { index });
+                }
             }
         }
     }
