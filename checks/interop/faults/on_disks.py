@@ -72,20 +72,31 @@ def refusal(endpoint, path, request):
 
 
 def full_one(stage):
-    """The disk of one member is full."""
-    full(stage, 1)
+    """The disk of one member is full, and the others continue."""
+    with ExitStack() as stack:
+        places = on_loopback(stage.dir)
+        index = stage.random.randrange(len(places))
+        disk = stack.enter_context(SmallDisk(places[index].data_dir, 200))
+        with stage.play(places, value_bytes=4000) as (cluster, load):
+            full, other = cluster.endpoints[index], cluster.endpoints[index - 1]
+            key = b64encode(b"other").decode()
+            take_space(disk)
+            wait_for("the member to refuse", lambda: "disk is full" in refusal(full, "kv/range", {"key": key}))
+            load.go_on(50, "while one disk is full")
+            if gateway(other, "maintenance/alarm", {}).get("alarms"):
+                raise Failed("one full disk has raised an alarm")
+            for member in cluster.members:
+                member.check()
+            disk.grow(1000)
+            os.remove(os.path.join(disk.at, "ballast"))
+            wait_for("the member to resume", lambda: "was answered" in refusal(full, "kv/range", {"key": key}))
 
 
 def full_all(stage):
     """The disks of all members are full."""
-    full(stage, 3)
-
-
-def full(stage, count):
     with ExitStack() as stack:
         places = on_loopback(stage.dir)
-        small = stage.random.sample(places, count)
-        disks = [stack.enter_context(SmallDisk(place.data_dir, 200)) for place in small]
+        disks = [stack.enter_context(SmallDisk(place.data_dir, 200)) for place in places]
         with stage.play(places, value_bytes=4000) as (cluster, load):
             endpoint = stage.random.choice(cluster.endpoints)
             key = b64encode(b"other").decode()

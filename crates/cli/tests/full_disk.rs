@@ -1,4 +1,4 @@
-//! Room on the disk. Writes to a full disk are refused with a clear error, reads and deletes are still
+//! Room on the disk. One full disk does not stop a cluster. If no majority has room, writes are refused with a clear error, reads and deletes are still
 //! served, and nothing acknowledged is lost. Writes are accepted again once there is room and the alarm is
 //! cleared: the disk has grown, or deletions and a defragmentation have made room, as in etcd's manual.
 //! Tests with a small file system need root. They are skipped elsewhere and required in CI.
@@ -9,11 +9,13 @@ use std::fs::File;
 use std::io::Write;
 
 use common::small_disk::SmallDisk;
-use common::{Server, fresh_dir, single, wait_for};
+use common::{Cluster, Server, fresh_dir, http_get, quorate, quorate_ok, says, single, wait_for};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::{
-    AlarmRequest, CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest,
+    AlarmRequest, CompactionRequest, DefragmentRequest, DeleteRangeRequest, MoveLeaderRequest, PutRequest,
+    RangeRequest, WatchRequest,
 };
 use quorate_testkit::{Random, TempDir};
 use tonic::transport::Channel;
@@ -155,6 +157,160 @@ async fn a_full_disk_takes_writes_again_after_deletions() {
         defragment(&server).await;
         writes_again(&server, 0).await;
     }
+}
+
+/// Three members. The third has a small disk, and leads.
+async fn with_small_leader(test: &str) -> Option<(SmallDisk, Cluster)> {
+    let mut cluster = Cluster::new(test, 3, &[]);
+    let disk = SmallDisk::mount(&cluster.servers[2].data_dir, "400m")?;
+    cluster.servers.iter_mut().for_each(Server::start);
+    wait_for("the third member to lead", async || {
+        let target_id = cluster.servers[2].status().await?.header?.member_id;
+        let mut leader = maintenance(&cluster.servers[cluster.leader().await]).await;
+        leader.move_leader(MoveLeaderRequest { target_id }).await.ok()
+    })
+    .await;
+    Some((disk, cluster))
+}
+
+/// Takes all free space, as another program might.
+fn add_ballast(disk: &SmallDisk) -> File {
+    let mut ballast = File::create(disk.0.join("ballast")).expect("a file");
+    while ballast.write_all(&[1; 1 << 16]).is_ok() {}
+    ballast
+}
+
+/// Writes these keys. A put may fail in an election.
+async fn put_all(server: &Server, keys: std::ops::Range<usize>) {
+    for n in keys {
+        wait_for("a put to succeed", async || put(server, n).await.ok()).await;
+    }
+}
+
+fn probe(server: &Server, path: &str) -> bool {
+    http_get(server.client_port, path).is_some_and(|answer| answer.starts_with("HTTP/1.1 200"))
+}
+
+async fn until_withdrawn(server: &Server) {
+    wait_for("the member to refuse clients", async || {
+        let range = RangeRequest {
+            key: key(0).into(),
+            serializable: true,
+            ..RangeRequest::default()
+        };
+        let refusal = server.kv().await.range(range).await.err()?;
+        (refusal.message() == "etcdserver: member's disk is full").then_some(())
+    })
+    .await;
+}
+
+async fn until_alarms(server: &Server, count: usize) {
+    wait_for(&format!("{count} alarms"), async || {
+        let mut client = maintenance(server).await;
+        let listed = client.alarm(AlarmRequest::default()).await.ok()?;
+        (listed.into_inner().alarms.len() == count).then_some(())
+    })
+    .await;
+}
+
+async fn assert_no_space(server: &Server) {
+    let refusal = put(server, 0).await.expect_err("no majority has space");
+    assert_eq!(refusal.code(), Code::ResourceExhausted, "{refusal}");
+}
+
+#[tokio::test]
+async fn a_member_with_a_full_disk_withdraws_and_resumes_from_a_snapshot() {
+    let Some((disk, mut cluster)) = with_small_leader("minority").await else {
+        return;
+    };
+    let [first, second, full] = &mut cluster.servers[..] else {
+        unreachable!("there are three");
+    };
+    put_all(full, 0..1).await;
+    let mut watches = WatchClient::new(full.try_channel().await.expect("a connection"));
+    let watch = watches.watch(tokio_stream::pending::<WatchRequest>()).await;
+    let mut watch = watch.expect("a stream").into_inner();
+    let ballast = add_ballast(&disk);
+    put_all(first, 0..160).await;
+
+    until_withdrawn(full).await;
+    let ended = tokio::time::timeout(common::WAIT_LIMIT, watch.message()).await;
+    assert_eq!(
+        ended.expect("it ends").expect_err("in an error").code(),
+        Code::Unavailable
+    );
+    let refusal = put(full, 0).await.expect_err("it has withdrawn");
+    assert_eq!(refusal.message(), "there is no connection available");
+    assert!(!probe(full, "/readyz") && !probe(full, "/health"));
+    assert!(probe(full, "/livez") && probe(full, "/health?serializable=true"));
+    let both = format!("{},{}", full.url(), first.url());
+    quorate_ok(&["put", "a", "b", "--endpoints", &both]);
+    let metrics = http_get(full.client_port, "/metrics").expect("metrics");
+    says(&metrics, &["quorate_disk_full 1", "etcd_server_is_leader 0"]);
+    for (command, text) in [
+        ("status", "disk is full"),
+        ("doctor", "The disk of n3 is full"),
+        ("events", "the disk of n3 is full"),
+    ] {
+        wait_for(&format!("`{command}` to report it"), async || {
+            let output = quorate(&[command, "--endpoints", &both], None);
+            let printed = [output.stdout, output.stderr].concat();
+            String::from_utf8_lossy(&printed).contains(text).then_some(())
+        })
+        .await;
+    }
+    assert!(!first.log_text().contains("NOSPACE") && !full.log_text().contains("NOSPACE"));
+
+    // The others drop the log that it needs.
+    assert!(full.ended().is_none(), "{}", full.log_text());
+    full.kill();
+    put_all(first, 160..240).await;
+    full.start();
+    until_withdrawn(full).await;
+
+    // It is too far behind to stand in for another member.
+    second.kill();
+    until_alarms(first, 1).await;
+    assert_no_space(first).await;
+    second.start();
+    put_all(first, 240..241).await;
+
+    // The snapshot fits now, but the store that is built from it does not.
+    let taken = ballast.metadata().expect("its size").len();
+    ballast.set_len(taken - (110 << 20)).expect("space is freed");
+    wait_for("the restore to wait for space", async || {
+        assert!(full.ended().is_none(), "{}", full.log_text());
+        full.log_text()
+            .contains("retrying until the disk has space")
+            .then_some(())
+    })
+    .await;
+    ballast.set_len(0).expect("space is freed");
+    wait_for("it to be ready", async || probe(full, "/readyz").then_some(())).await;
+    check(full, [0, 160, 240].into_iter()).await;
+}
+
+#[tokio::test]
+async fn a_full_disk_raises_the_alarm_while_another_member_is_down() {
+    let Some((disk, mut cluster)) = with_small_leader("one-down").await else {
+        return;
+    };
+    let [first, second, full] = &mut cluster.servers[..] else {
+        unreachable!("there are three");
+    };
+    let _ballast = add_ballast(&disk);
+    put_all(first, 0..40).await;
+    until_withdrawn(full).await;
+
+    second.kill();
+    until_alarms(first, 1).await;
+    assert_no_space(first).await;
+    delete_from(first, 1).await;
+
+    // The alarm ends even though its member cannot clear it.
+    full.kill();
+    second.start();
+    put_all(first, 1..2).await;
 }
 
 /// With compression or copy-on-write, the zeros of a log segment would hold no space for its frames.

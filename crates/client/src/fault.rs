@@ -21,6 +21,12 @@ const NOT_NOW: [&str; 3] = [
     "etcdserver: member has not caught up with the cluster yet",
 ];
 
+/// Why a member has not executed a request that another member can serve, if that is the case. The message of
+/// such a status may be one that is meant for etcd's own client.
+fn refusal(status: &Status) -> Option<&str> {
+    status.metadata().get("quorate-refusal")?.to_str().ok()
+}
+
 pub(crate) const LEARNER: &str = "etcdserver: rpc not supported for learner";
 
 /// Why a call at one endpoint failed.
@@ -36,7 +42,7 @@ pub enum Fault {
     #[error("request timed out")]
     NoAnswer,
     /// The answer was an error, or the connection ended.
-    #[error("{}", .0.message())]
+    #[error("{}", refusal(.0).unwrap_or(.0.message()))]
     Status(Box<Status>),
 }
 
@@ -52,7 +58,7 @@ impl Fault {
             (Fault::NotSent(_) | Fault::NotSignedIn(_), _) | (Fault::NoAnswer, Call::Read) => true,
             (Fault::NoAnswer, Call::Write) => false,
             // A learner refuses nearly all calls, and has not executed this one.
-            (Fault::Status(status), _) if status.message() == LEARNER => true,
+            (Fault::Status(status), _) if status.message() == LEARNER || refusal(status).is_some() => true,
             (Fault::Status(status), Call::Read) => status.code() == Code::Unavailable,
             (Fault::Status(status), Call::Write) => {
                 status.code() == Code::Unavailable && NOT_NOW.contains(&status.message())
@@ -69,6 +75,10 @@ impl Fault {
             {
                 Error::Rejected(status)
             }
+            Fault::Status(status) if refusal(&status).is_some() => Error::Unavailable {
+                endpoint,
+                fault: Fault::Status(status),
+            },
             fault @ (Fault::NoAnswer | Fault::Status(_)) if kind == Call::Write => {
                 Error::OutcomeUnknown { endpoint, fault }
             }

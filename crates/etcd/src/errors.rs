@@ -1,12 +1,34 @@
 //! Errors as gRPC statuses, with etcd's codes and texts.
 
 use quorate_replica::Error;
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 /// The status for an error of the replica or the store.
 pub(crate) fn status(error: impl Into<Error>) -> Status {
     let error = error.into();
-    Status::new(Code::from_i32(error.code() as i32), error.to_string())
+    let mut status = Status::new(Code::from_i32(error.code() as i32), error.to_string());
+    if matches!(error, Error::DiskFull)
+        && let Ok(reason) = MetadataValue::try_from(status.message())
+    {
+        status.metadata_mut().insert(REFUSAL, reason);
+    }
+    status
+}
+
+/// The metadata with the reason why this member has not executed a request that another member can serve.
+const REFUSAL: &str = "quorate-refusal";
+
+/// The status of a write over gRPC. etcd's Go client balances writes over all endpoints, and sends one to the next
+/// endpoint only after this exact text. With any other, a share of all writes would fail for as long as this member
+/// refuses them.
+#[cold]
+pub(crate) fn for_write(status: Status) -> Status {
+    if !status.metadata().contains_key(REFUSAL) {
+        return status;
+    }
+    let metadata = status.metadata().clone();
+    Status::with_metadata(Code::Unavailable, "there is no connection available", metadata)
 }
 
 /// The member is shutting down.

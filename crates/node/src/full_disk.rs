@@ -9,16 +9,18 @@
 //! - A member whose reserve is nearly used up takes no commands, neither from clients nor from the leader. It
 //!   still takes other entries, such as a new leader's no-op: no linearizable read is served before that
 //!   no-op is committed.
+//! - A follower that has room again says so, since the leader pauses ever longer between snapshots that fail.
+//! - A member that uses its reserve limits the entries on their way to the disk, so that they cannot overrun it.
 
 use std::collections::BTreeSet;
 
-use quorate_base::NodeId;
+use quorate_base::{Index, NodeId};
 use quorate_marks::reached;
 use quorate_raft::{Body, Message, Priority, Raft, RoleKind};
 
 use crate::entry;
-use crate::event::{Nanos, Reason};
-use crate::message::PeerMessage;
+use crate::event::{Nanos, Reason, StreamId};
+use crate::message::{PeerMessage, SnapshotOutcome};
 use crate::outbox::Outbox;
 
 /// Whether the disk has room for the log.
@@ -36,6 +38,14 @@ pub enum Space {
 /// The pause between two attempts to transfer leadership doubles at most this many times.
 const MAX_DOUBLINGS: u32 = 6;
 
+/// A member without room takes no commands while this many bytes are not durable yet. The driver reports
+/// [`Space::Out`] only after a write, and the last reserve is no larger than what a leader may have in flight.
+const MAX_UNWRITTEN: u64 = 4 << 20;
+
+/// An acknowledgement for this stream says that its sender has room again. No transfer has the number, so earlier
+/// releases ignore it.
+pub(crate) const ROOM_AGAIN: StreamId = 0;
+
 /// The state of this node's disk, and what it knows of the others'.
 #[derive(Debug)]
 pub(crate) struct FullDisk {
@@ -52,6 +62,8 @@ pub(crate) struct FullDisk {
     next_attempt: Nanos,
     /// With its reserve used up, this node has tried to transfer leadership to any voter.
     tried_any: bool,
+    /// The commit index at which a snapshot last found no room.
+    snapshot_failed_at: Option<Index>,
 }
 
 impl FullDisk {
@@ -64,6 +76,7 @@ impl FullDisk {
             attempts: 0,
             next_attempt: 0,
             tried_any: false,
+            snapshot_failed_at: None,
         }
     }
 
@@ -87,6 +100,36 @@ impl FullDisk {
         self.space == Space::Out
     }
 
+    /// Whether this node refuses commands, for good or until its writes have completed.
+    pub(crate) fn refuses_commands(&self, raft: &Raft) -> bool {
+        let unwritten = || {
+            let (log, last) = (raft.log(), raft.log().last_index());
+            log.bytes_between(raft.durable().clamp(log.base().last.index, last), last)
+        };
+        !self.has_room() && (self.is_out() || unwritten() > MAX_UNWRITTEN)
+    }
+
+    /// Asks the leader to repeat a snapshot that found no room, if there is room now.
+    pub(crate) fn ask_for_snapshot(&self, raft: &Raft, out: &mut Outbox) {
+        if let Some(leader) = raft.leader()
+            && self.has_room()
+            && self.blocks_snapshot(raft)
+            && leader != raft.id()
+        {
+            let (stream, len, outcome) = (ROOM_AGAIN, 0, SnapshotOutcome::More);
+            out.send(leader, PeerMessage::SnapshotAck { stream, len, outcome });
+        }
+    }
+
+    pub(crate) fn snapshot_failed(&mut self, raft: &Raft) {
+        self.snapshot_failed_at = Some(raft.commit());
+    }
+
+    /// Whether a snapshot has found no room, and this node has made no progress since.
+    pub(crate) fn blocks_snapshot(&self, raft: &Raft) -> bool {
+        self.snapshot_failed_at == Some(raft.commit())
+    }
+
     pub(crate) fn link_up(&mut self, peer: NodeId) {
         self.connected.insert(peer);
     }
@@ -101,6 +144,7 @@ impl FullDisk {
         &mut self,
         from: NodeId,
         message: PeerMessage,
+        refuses_commands: bool,
         out: &mut Outbox,
     ) -> Option<PeerMessage> {
         if let PeerMessage::Raft(Message {
@@ -113,7 +157,7 @@ impl FullDisk {
                 Priority::Normal | Priority::High => self.with_room.insert(from),
             };
         }
-        if !self.is_out() {
+        if !refuses_commands {
             return Some(message);
         }
         match message {
@@ -230,7 +274,7 @@ mod tests {
         let mut full = FullDisk::new(100);
         let mut taken = |space, entries: &[Bytes]| {
             full.set(space);
-            full.receive(NodeId(2), append(entries), &mut Outbox::default())
+            full.receive(NodeId(2), append(entries), full.is_out(), &mut Outbox::default())
         };
         let both = [noop.clone(), command(8)];
         assert_eq!(taken(Space::Low, &both), Some(append(&both)));
@@ -250,7 +294,7 @@ mod tests {
             command: Bytes::from_static(b"put"),
         };
         let mut out = Outbox::default();
-        assert_eq!(full.receive(NodeId(2), forward, &mut out), None);
+        assert_eq!(full.receive(NodeId(2), forward, true, &mut out), None);
         let why = Reason::Busy;
         assert_eq!(
             out.effects.send,

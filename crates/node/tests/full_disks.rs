@@ -108,3 +108,20 @@ fn a_leader_whose_disk_is_full_refuses_what_it_holds() {
         assert!(matches!(cluster.outcome(token), Outcome::Applied(_)));
     }
 }
+
+/// Otherwise one batch could be larger than the whole reserve, and its failed write would end the process.
+#[test]
+fn a_member_that_uses_its_reserve_limits_what_it_has_not_written_yet() {
+    let mut cluster = Cluster::new(1, |_| {});
+    let leader = cluster.elect();
+    cluster.step(leader, Event::Space(Space::Low));
+    let burst: Vec<_> = (0..12)
+        .map(|_| cluster.propose(leader, vec![0; 1 << 20]))
+        .collect();
+    cluster.settle();
+    let applied = |token: &u64| matches!(cluster.outcome(*token), Outcome::Applied(_));
+    assert_eq!(burst.into_iter().filter(applied).count(), 4);
+    let later = cluster.propose(leader, "a");
+    cluster.settle();
+    assert!(matches!(cluster.outcome(later), Outcome::Applied(_)));
+}

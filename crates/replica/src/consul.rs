@@ -109,6 +109,7 @@ impl Replica {
             if self.is_stopping() {
                 return Err(Error::Stopped);
             }
+            self.check_withdrawn()?;
             let was_woken = tokio::time::timeout_at(deadline, waiter.changed()).await.is_ok();
             // Any later state is still linearizable. But a client must learn that it may be missing changes.
             is_local = options.stale || (was_woken && self.leader().is_some());
@@ -278,8 +279,8 @@ impl Replica {
         let write = |who: Option<Requester>| async {
             // What is refused in any case must not fill the log.
             self.auth.state().check_user(who.as_ref())?;
-            if command.takes_space() && (self.store_status.no_space_alarm() || self.disk_full()) {
-                return Err(quorate_kv::Error::NoSpace.into());
+            if command.takes_space() {
+                self.check_room()?;
             }
             self.flow_control.admit().await;
             self.propose_consul(who, caller.address, command.clone()).await

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate::TransferError;
 use quorate_base::NodeId;
-use quorate_kv::{Alarm, AlarmAction, AlarmKind, Command, HashKv, NoRoom, ReadView, Response, Size};
+use quorate_kv::{Alarm, AlarmAction, AlarmKind, Command, HashKv, Kv, NoRoom, ReadView, Response, Size};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::replica::{Rows, blocking_read};
@@ -61,7 +61,7 @@ impl Replica {
             node: self.handle.status(),
             max_size: space::largest_size(self, size.total),
             size,
-            alarms,
+            alarms: self.with_pending_alarms(alarms),
             lifecycle,
         })
     }
@@ -85,6 +85,13 @@ impl Replica {
                 self.check_root(caller).await?;
                 self.confirm_root(caller).await?;
             }
+        }
+        if action == AlarmAction::Get && self.is_stalled() {
+            // The list would never be committed.
+            let mut value = self.with_pending_alarms(self.read_unchecked(true, Kv::alarms).await?);
+            value.retain(|alarm| kind.is_none_or(|kind| kind == alarm.kind));
+            let revision = self.revision();
+            return Ok(Reply { revision, value });
         }
         let applied = self
             .propose(&Command::Alarm { action, member, kind }, caller)

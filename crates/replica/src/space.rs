@@ -1,6 +1,9 @@
-//! Raises the NOSPACE alarm for the cluster, once, when this member's disk is full or its store has reached
-//! the quota. When there is room again, this member clears the alarm. In etcd it stays until an operator
-//! clears it, which works here, too. The leader clears the alarms of removed members.
+//! The NOSPACE alarm. A member raises it for the cluster when its store has reached the quota; [`full_disk`]
+//! raises it when no majority has disk space. When there is room again, the member clears its alarm. In etcd it
+//! stays until an operator clears it, which works here, too. The leader clears the alarms of removed members.
+
+mod capacity;
+pub(crate) mod full_disk;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,20 +31,20 @@ struct Shrunk {
     in_use: u64,
 }
 
-/// What this member's disk and quota say.
+/// What this member's quota says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Room {
     Enough,
     /// No reason to raise the alarm, nor to end it.
     Little,
-    None(&'static str),
+    None,
 }
 
-/// Watches this member's disk until the server ends.
+/// Raises and clears this member's alarm until the server ends.
 pub(crate) async fn run(replica: Arc<Replica>) {
     let mut status = replica.status.clone();
-    // This member clears only an alarm that it has raised itself. An alarm of its own from before a restart
-    // is one, too.
+    // This member clears only an alarm that its quota or its disk has caused. An alarm of its own from before a
+    // restart is one, too.
     let mut own = loop {
         // Not before this member has applied its log.
         replica.serving().await;
@@ -62,13 +65,19 @@ pub(crate) async fn run(replica: Arc<Replica>) {
         clear_alarms_of_removed(&replica, &alarms).await;
         let is_raised = alarms.contains(&own_alarm(&replica));
         let room = room(&replica, is_raised, &mut shrunk).await;
-        if room != Room::Enough {
+        let is_full = replica.disk_full();
+        replica.disks.store_checked(is_full, room != Room::Enough);
+        own |= is_full;
+        if room != Room::Enough || is_full {
             enough_since = None;
         }
         let mut pause = replica.options.quota.map(|_| LOOK_EVERY);
         match room {
-            Room::None(why) if !is_raised => {
-                tracing::error!("{why}: raising the NOSPACE alarm; writes are refused until space is freed");
+            Room::None if !is_raised => {
+                tracing::error!(
+                    "the store has reached --quota-backend-bytes: raising the NOSPACE alarm; writes are refused \
+                     until space is freed"
+                );
                 own = true;
                 // An attempt to give space back before this alarm does not rule out another one now.
                 shrunk = shrunk.map(|shrunk: Shrunk| Shrunk {
@@ -79,7 +88,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
                     .await
                     .or(pause);
             }
-            Room::Enough if own && is_raised => {
+            Room::Enough if own && is_raised && !is_full => {
                 let since = *enough_since.get_or_insert_with(Instant::now);
                 pause = match SETTLED.checked_sub(since.elapsed()) {
                     Some(left) if !left.is_zero() => Some(left),
@@ -128,16 +137,13 @@ async fn clear_alarms_of_removed(replica: &Replica, alarms: &[Alarm]) {
     }
 }
 
-/// Checks how much room there is. If free space in the store's file takes up the quota, the store is told to
+/// Checks how much room the quota leaves. If free space in the store's file takes up the quota, the store is told to
 /// give it back to the disk.
 async fn room(replica: &Replica, is_raised: bool, shrunk: &mut Option<Shrunk>) -> Room {
-    if replica.disk_full() {
-        return Room::None("the disk is full");
-    }
     let Some(quota) = replica.options.quota else {
         return Room::Enough;
     };
-    let last = *shrunk;
+    let (last, is_full) = (*shrunk, replica.disk_full());
     let size = replica.handle.local(move |machine| {
         let kv = machine.kv();
         let Size { total, in_use } = kv.size();
@@ -153,7 +159,7 @@ async fn room(replica: &Replica, is_raised: bool, shrunk: &mut Option<Shrunk>) -
             }
             false => total >= percent(quota, 90) && in_use < total / 2,
         };
-        let shrinks = would_help && last.is_none_or(|last| last.at.elapsed() >= SHRINK_EVERY);
+        let shrinks = would_help && !is_full && last.is_none_or(|last| last.at.elapsed() >= SHRINK_EVERY);
         if shrinks {
             kv.defragment();
         }
@@ -168,7 +174,7 @@ async fn room(replica: &Replica, is_raised: bool, shrunk: &mut Option<Shrunk>) -
             *shrunk = Some(Shrunk { at, in_use });
             Room::Little
         }
-        Ok((total, None)) if total >= quota => Room::None("the store has reached --quota-backend-bytes"),
+        Ok((total, None)) if total >= quota => Room::None,
         Ok((total, None)) if total < percent(quota, 98) => Room::Enough,
         _ => Room::Little,
     }
@@ -187,8 +193,12 @@ pub(crate) fn largest_size(replica: &Replica, size: u64) -> Option<u64> {
 }
 
 fn own_alarm(replica: &Replica) -> Alarm {
+    alarm_of(replica.config.id)
+}
+
+fn alarm_of(member: NodeId) -> Alarm {
     Alarm {
-        member: replica.config.id.0,
+        member: member.0,
         kind: AlarmKind::NoSpace,
     }
 }

@@ -3,7 +3,7 @@
 use quorate_admin::cluster::{BackupState, Cluster, Contact, MemberReport};
 use quorate_admin::doctor::Severity::{Critical, Info, Unknown, Warning};
 
-use super::{Check, counted, duration, grade, size};
+use super::{Check, Evidence, counted, duration, grade, size};
 use crate::cluster::health::{alarms, leaders_report, name, names, reports};
 
 const QUOTA_WARNING_PERCENT: u64 = 80;
@@ -21,6 +21,22 @@ const FREE_SPACE: &str = "Find what fills the store with `quorate du`, delete wh
                           `quorate compaction REVISION` and `quorate defrag --cluster`.";
 const ENABLE_COMPACTION: &str = "Unless a client such as Kubernetes compacts, set \
                                  `--auto-compaction-retention=8h`, or another period, on all members.";
+
+/// Earlier versions do not report this. They raise the NOSPACE alarm instead.
+pub(super) fn full_disks(evidence: &Evidence, check: &mut Check) {
+    for member in &evidence.cluster.members {
+        if evidence
+            .vitals
+            .get(&member.id)
+            .is_some_and(|it| it.disk_full == Some(true))
+        {
+            let name = &member.name;
+            let message = format!("The disk of {name} is full, so the cluster cannot rely on that member.");
+            let fix = "Enlarge the file system of `--data-dir`, or free space on it. The member then resumes by itself.";
+            check.add(Critical, message, fix);
+        }
+    }
+}
 
 pub(super) fn space(cluster: &Cluster, check: &mut Check) {
     for alarm in alarms(cluster) {

@@ -116,7 +116,10 @@ where
     };
     attempt.end(response.as_ref().err());
     counted.end(response.as_ref().map_or_else(Status::code, |_| tonic::Code::Ok));
-    response.unwrap_or_else(Status::into_http)
+    response.unwrap_or_else(|status| match call {
+        Call::Range => status.into_http(),
+        Call::Put | Call::DeleteRange | Call::Txn => errors::for_write(status).into_http(),
+    })
 }
 
 /// Carries out one call.

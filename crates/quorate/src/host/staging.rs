@@ -1,12 +1,48 @@
 //! The staging file of an incoming snapshot. [`quorate_node::staging`] reads and writes it. This module adds
-//! the log messages.
+//! the log messages, and waits for disk space.
 
-use std::sync::Arc;
+use std::io;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use quorate_base::Disk;
+use quorate_base::disk::is_full;
 use quorate_node::event::{Event, StageOp};
+use quorate_node::staging::StagingReader;
 
-pub(crate) use quorate_node::staging::restore;
+/// The shortest pause between two attempts to restore a snapshot.
+const MIN_PAUSE: Duration = Duration::from_secs(1);
+/// An attempt may write as much as the disk has space for, so the pause is this many times as long as the attempt.
+const PAUSE_FACTOR: u32 = 4;
+/// How often a pause looks whether the node has stopped.
+const POLL: Duration = Duration::from_millis(50);
+
+/// Gives the staged snapshot to `take_over`, and removes it. On a full disk this is repeated for as long as `waiting`
+/// exists. Ending the process would not help: the install is in the log, so the next start would fail in the same way.
+pub(crate) fn restore(
+    disk: &dyn Disk,
+    waiting: &Weak<()>,
+    mut take_over: impl FnMut(&mut StagingReader) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut is_reported = false;
+    loop {
+        let began = Instant::now();
+        let error = match quorate_node::staging::restore(disk, &mut take_over) {
+            Err(error) if is_full(&error) && waiting.strong_count() > 0 => error,
+            done => return done,
+        };
+        if !std::mem::replace(&mut is_reported, true) {
+            tracing::error!(%error, "cannot restore the snapshot: retrying until the disk has space for it");
+        }
+        let until = Instant::now() + MIN_PAUSE.max(began.elapsed() * PAUSE_FACTOR);
+        while Instant::now() < until {
+            if waiting.strong_count() == 0 {
+                return Err(error);
+            }
+            std::thread::sleep(POLL);
+        }
+    }
+}
 
 /// Carries out the node's operations on the staging file.
 pub(crate) struct Staging(quorate_node::Staging);
