@@ -120,6 +120,13 @@ groups:
           summary: A member's data is not being verified.
           description: "{{ $labels.instance }} has completed no scrub for twice its interval."
 
+      - alert: QuorateDiskFull
+        expr: quorate_disk_full{job=~".*quorate.*"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: A member's disk is full.
+          description: "The cluster cannot rely on {{ $labels.instance }} until you free space or enlarge its disk."
+
       - alert: QuorateQuotaNearlyReached
         expr: >
           etcd_mvcc_db_total_size_in_bytes{job=~".*quorate.*"}

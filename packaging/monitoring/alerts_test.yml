@@ -333,6 +333,20 @@ tests:
               description: "n2 has completed no scrub for twice its interval."
 
   - interval: 1m
+    name: a full disk is reported for its member
+    input_series:
+      - {series: 'quorate_disk_full{job="quorate", instance="n1"}', values: "0x10"}
+      - {series: 'quorate_disk_full{job="quorate", instance="n2"}', values: "0 1x10"}
+    alert_rule_test:
+      - alertname: QuorateDiskFull
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate, instance: n2}
+            exp_annotations:
+              summary: A member's disk is full.
+              description: The cluster cannot rely on n2 until you free space or enlarge its disk.
+
+  - interval: 1m
     name: a slow disk makes writes slow
     input_series:
       - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="quorate", instance="n1", le="0.512"}'

@@ -230,6 +230,8 @@ kinds! {
         LeaseRenewed,
         /// Leaders of several terms renewed one lease.
         LeaseRenewedAcrossLeaders,
+        /// A renewal had to reset a lease's checkpoint.
+        LeaseCheckpointReset,
         /// The log had a command of a session twice, and both got the same answer.
         SessionRetry,
         /// A session was evicted, and its client learned of it.

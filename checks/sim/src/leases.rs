@@ -1,13 +1,15 @@
 //! Leases on running nodes. The simulator drives the production lease leader ([`LeaderLeases`]) as the server
 //! does. The lease leader follows the node's leadership, and takes the leases over after a linearizable read.
-//! It proposes to revoke expired leases, and answers renewals after a confirmation round. Other nodes forward
+//! It proposes checkpoints and the revocation of expired leases, and answers renewals after a confirmation round. Other nodes forward
 //! renewals to the leader. The clients' commands are in [`clients`](crate::clients), the checks in
 //! [`checker`](crate::checker::leases).
 
 use std::collections::BTreeMap;
 
 use quorate_base::{NodeId, Term};
-use quorate_kv::lease::{Claim, Expired, LeaderLeases, Look, Next, Renewal};
+use quorate_kv::lease::{
+    CHECKPOINT_LEVEL, CheckpointCommand, Claim, Expired, LeaderLeases, Look, Next, Renewal, StoredLeases,
+};
 use quorate_kv::{Applied, Response};
 use quorate_node::Failure as Refusal;
 use quorate_node::event::{Event, Token};
@@ -44,7 +46,18 @@ pub struct LeaseDriver {
     turn: u64,
     last_token: Token,
     reads: BTreeMap<Token, Read>,
-    expiries: BTreeMap<Token, Expired>,
+    proposals: BTreeMap<Token, Proposal>,
+    /// The renewals whose round begins in the next turn.
+    after_reset: Vec<(Origin, i64, Renewal)>,
+}
+
+/// The purpose of a proposal.
+#[derive(Clone, Copy, Debug)]
+enum Proposal {
+    Expiry(Expired),
+    Checkpoints,
+    /// The renewal waits for the reset of its lease's checkpoint.
+    Reset(Origin, i64, Renewal),
 }
 
 /// The purpose of a read.
@@ -62,6 +75,16 @@ impl LeaseDriver {
     /// Whether this read is a step of a renewal.
     pub(crate) fn is_for_renewal(&self, token: Token) -> bool {
         matches!(self.reads.get(&token), Some(Read::Look(..) | Read::Confirm(..)))
+    }
+
+    fn propose(&mut self, command: &CheckpointCommand, purpose: Proposal, local: u64) -> Event {
+        let token = self.token();
+        self.proposals.insert(token, purpose);
+        Event::Propose {
+            token,
+            command: command.encode(),
+            deadline: local + PATIENCE,
+        }
     }
 
     fn token(&mut self) -> Token {
@@ -106,6 +129,7 @@ impl World {
         if lease_driver.turn != turn {
             return Ok(());
         }
+        let after_reset = std::mem::take(&mut lease_driver.after_reset);
         let claim = lease_driver.lease_leader.follow(leads);
         let asked = lease_driver
             .reads
@@ -121,7 +145,7 @@ impl World {
         for (expired, command) in reported {
             let lease_driver = &mut self.process(id).expect("it is running").lease_driver;
             let token = lease_driver.token();
-            lease_driver.expiries.insert(token, expired);
+            lease_driver.proposals.insert(token, Proposal::Expiry(expired));
             self.checker
                 .leases
                 .proposed(&command, (id, clock.drift()), self.now);
@@ -137,11 +161,25 @@ impl World {
                 deadline: local + PATIENCE,
             });
         }
+        let process = self.process(id).expect("it is running");
+        if process.node.committed_level() >= CHECKPOINT_LEVEL
+            && let Some(command) = process.lease_driver.lease_leader.checkpoints(local, 500)
+        {
+            events.push(
+                process
+                    .lease_driver
+                    .propose(&command, Proposal::Checkpoints, local),
+            );
+            self.checker.leases.checkpointed(&command, clock.drift());
+        }
         if leads.is_some() {
             self.lease_turn_after(id, TICK);
         }
         for event in events {
             self.step_node(id, event)?;
+        }
+        for (origin, lease, renewal) in after_reset {
+            self.begin_round(id, lease, Read::Confirm(origin, renewal))?;
         }
         Ok(())
     }
@@ -162,14 +200,21 @@ impl World {
             .applied(&process.kv, command, applied, local);
     }
 
-    /// Handles the end of a proposal to revoke an expired lease.
+    /// Handles the end of one of the lease leader's proposals.
     pub(crate) fn expiry_ended(&mut self, id: NodeId, token: Token, outcome: &Outcome) {
         let local = self.hosts[&id].local(self.now);
         let lease_driver = &mut self.process(id).expect("it has just answered").lease_driver;
-        let expired = lease_driver.expiries.remove(&token);
-        let expired = expired.unwrap_or_else(|| panic!("n{id} answers the request {token} twice"));
-        if *outcome == Outcome::NotDone {
-            lease_driver.lease_leader.not_done(expired, local);
+        let proposal = lease_driver.proposals.remove(&token);
+        match proposal.unwrap_or_else(|| panic!("n{id} answers the request {token} twice")) {
+            Proposal::Expiry(expired) if *outcome == Outcome::NotDone => {
+                lease_driver.lease_leader.not_done(expired, local);
+            }
+            Proposal::Expiry(_) | Proposal::Checkpoints => {}
+            // Whatever became of the reset, the lease leader decides whether it may answer.
+            Proposal::Reset(origin, lease, renewal) => {
+                lease_driver.after_reset.push((origin, lease, renewal));
+                self.lease_turn_after(id, 0);
+            }
         }
     }
 
@@ -221,6 +266,15 @@ impl World {
     /// Starts the read that the lease leader needs before it can answer a renewal. A node that is not the
     /// lease leader refuses the renewal.
     fn go_on(&mut self, id: NodeId, origin: Origin, lease: i64, next: Option<Next>) -> Result<(), Failure> {
+        let local = self.hosts[&id].local(self.now);
+        let lease_driver = &mut self.process(id).expect("it is running").lease_driver;
+        if let Some(Next::Confirm(renewal)) = next
+            && let Some(reset) = lease_driver.lease_leader.reset(&[renewal])
+        {
+            let event = lease_driver.propose(&reset, Proposal::Reset(origin, lease, renewal), local);
+            self.coverage.hit(Kind::LeaseCheckpointReset);
+            return self.step_node(id, event);
+        }
         let purpose = match next {
             None => {
                 self.tell_renewed(id, origin, Outcome::NotDone);
@@ -233,9 +287,15 @@ impl World {
             Some(Next::Look(look)) => Read::Look(origin, lease, look),
             Some(Next::Confirm(renewal)) => Read::Confirm(origin, renewal),
         };
-        let lease_driver = &mut self.process(id).expect("it is running").lease_driver;
-        let token = lease_driver.token();
-        lease_driver.reads.insert(token, purpose);
+        self.begin_round(id, lease, purpose)
+    }
+
+    fn begin_round(&mut self, id: NodeId, lease: i64, purpose: Read) -> Result<(), Failure> {
+        let Some(process) = self.process(id) else {
+            return Ok(());
+        };
+        let token = process.lease_driver.token();
+        process.lease_driver.reads.insert(token, purpose);
         let keys = vec![lease.cast_unsigned()];
         self.step_node_by(id, |node, local| {
             node.confirm(local, token, keys, local + PATIENCE)
@@ -273,12 +333,16 @@ impl World {
         let read = read.unwrap_or_else(|| panic!("n{id} answers the read {token} twice"));
         match (read, result) {
             (Read::TakeOver(claim), Ok(())) => {
-                let leases = catch(|| process.kv.leases().map_err(|error| error.to_string()));
+                let leases = catch(|| StoredLeases::read(&process.kv).map_err(|error| error.to_string()));
                 let Some(leases) = self.settle(id, leases)? else {
                     return Ok(());
                 };
                 let lease_driver = &mut self.process(id).expect("settled").lease_driver;
-                lease_driver.lease_leader.take(claim, leases, local);
+                // Members may differ in this setting.
+                let checkpoints = !id.0.is_multiple_of(3);
+                lease_driver
+                    .lease_leader
+                    .take_from(claim, leases, checkpoints, local);
                 self.trace.mark(
                     Topic::Client,
                     self.now,

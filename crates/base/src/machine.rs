@@ -162,7 +162,8 @@ pub trait StateMachine: Send + 'static {
     fn snapshot(&self) -> io::Result<Box<dyn SnapshotReader>>;
 
     /// Replaces the whole state by a snapshot taken at `at`, durably. After a crash this may be called again
-    /// with the same snapshot, and must then end in the same state.
+    /// with the same snapshot, and must then end in the same state. That also happens after an error that says that
+    /// the disk is full; nothing else is called in between.
     fn restore(&mut self, at: LogId, source: &mut dyn io::Read) -> io::Result<()>;
 
     /// Takes a view of the state at [`applied`](StateMachine::applied), and returns the work of hashing it. A

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use quorate_base::{Disk, DiskFile};
 use quorate_kv::codec::DecodeError;
+use quorate_kv::lease::CheckpointCommand;
 use quorate_kv::{Command, types};
 use quorate_node::entry::{Content, Entry};
 use quorate_node::stored;
@@ -132,10 +133,22 @@ pub fn describe_encoded(command: &bytes::Bytes) -> String {
         zookeeper::describe(command).map_err(malformed)
     } else if quorate_kv::consul::Proposal::is_encoded_in(command) {
         consul::describe(command).map_err(malformed)
+    } else if CheckpointCommand::is_encoded_in(command) {
+        CheckpointCommand::decode(command)
+            .map(|command| describe_checkpoints(&command))
+            .map_err(malformed)
     } else {
         Command::decode(command).map(|command| describe(&command))
     };
     described.unwrap_or_else(|error| format!("unreadable command: {error}"))
+}
+
+fn describe_checkpoints(command: &CheckpointCommand) -> String {
+    match command {
+        CheckpointCommand::Save { leases, .. } => format!("lease checkpoints: save {}", leases.len()),
+        CheckpointCommand::Reset { ids } => format!("lease checkpoints: reset {}", ids.len()),
+        _ => "lease checkpoints".to_owned(),
+    }
 }
 
 fn describe(command: &Command) -> String {

@@ -651,6 +651,7 @@ pub fn server_config(settings: Settings, joined: Option<Joined>) -> ServerConfig
     config.auth = settings.auth;
     config.slow_request = settings.slow_request;
     config.consistency = settings.consistency;
+    config.lease_checkpoints = settings.lease_checkpoints;
     config.cors = settings.cors;
     config.host_whitelist = settings.host_whitelist;
     config.heartbeat = settings.heartbeat;

@@ -99,6 +99,8 @@ pub struct Settings {
     pub priority: Priority,
     /// Whether reads rely on the clocks of the members.
     pub lease_reads: bool,
+    /// Whether the leader records the remaining TTL of leases.
+    pub lease_checkpoints: bool,
     /// When members compare their keys.
     pub consistency: ConsistencyChecks,
     /// Scrubbing and the repair of the store.
@@ -266,6 +268,7 @@ impl Settings {
                 _ => Priority::Normal,
             },
             lease_reads: values.is_true("lease-reads"),
+            lease_checkpoints: consistency::lease_checkpoints(values),
             consistency,
             repair: consistency::repair(values),
             strict_reconfig_check: values.is_true("strict-reconfig-check"),

@@ -20,6 +20,7 @@ mod full_disk;
 mod identity;
 mod import_zookeeper;
 mod leadership;
+mod lease_checkpoints;
 mod membership;
 mod memory;
 mod migrate;

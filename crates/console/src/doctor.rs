@@ -62,7 +62,10 @@ const CHECKS: &[(&str, Rule)] = &[
     ("clients", clients::clients),
     ("memory", clients::memory),
     ("files", clients::files),
-    ("space", |it, check| storage::space(&it.cluster, check)),
+    ("space", |it, check| {
+        storage::full_disks(it, check);
+        storage::space(&it.cluster, check)
+    }),
     ("history", history::history),
     ("backup", |it, check| {
         storage::empty_start(it.vitals.values().find_map(|it| it.abandoned_timeline), check);

@@ -3,6 +3,7 @@
 
 mod auth;
 mod bounded;
+mod checkpoints;
 mod consul;
 mod consul_codec;
 mod crash;

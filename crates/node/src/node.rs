@@ -140,7 +140,12 @@ impl Node {
                 if self.full_disk.has_room() {
                     self.on_peer(from, message);
                     self.compare_disks();
-                } else if let Some(message) = self.full_disk.receive(from, message, &mut self.out) {
+                } else if let Some(message) = self.full_disk.receive(
+                    from,
+                    message,
+                    self.full_disk.refuses_commands(&self.raft),
+                    &mut self.out,
+                ) {
                     self.on_peer(from, message);
                     self.compare_disks();
                 }
@@ -170,7 +175,7 @@ impl Node {
                 reached!("node.repair.refuses_read");
                 self.out.effects.reads.push((token, Err(UNDER_REPAIR)));
             }
-            Event::Propose { token, .. } if self.full_disk.is_out() => {
+            Event::Propose { token, .. } if self.full_disk.refuses_commands(&self.raft) => {
                 self.out.answer(token, Failure::NotDone(Reason::NoSpace));
             }
             Event::Propose {
@@ -214,6 +219,7 @@ impl Node {
             }
             Event::Space(space) => {
                 self.full_disk.set(space);
+                self.full_disk.ask_for_snapshot(&self.raft, &mut self.out);
                 if self.full_disk.is_out() {
                     self.proposals.disk_is_full(&mut self.out);
                 }
@@ -239,7 +245,10 @@ impl Node {
                 len,
                 finished,
             } => self.on_staged(stream, len, finished),
-            Event::StageFailed { stream } => self.on_stage_failed(stream),
+            Event::StageFailed { stream } => {
+                self.full_disk.snapshot_failed(&self.raft);
+                self.on_stage_failed(stream);
+            }
         }
         if !self.full_disk.has_room()
             && let Some(successor) = self.full_disk.transfer_target(self.now, &self.raft)
@@ -301,6 +310,11 @@ impl Node {
             self.repairs.deadline,
         ];
         deadlines.into_iter().flatten().min()
+    }
+
+    /// Whether this node cannot catch up because its disk has no room for the leader's snapshot.
+    pub fn lacks_room_for_snapshot(&self) -> bool {
+        self.full_disk.blocks_snapshot(&self.raft)
     }
 
     /// The core, read-only.

@@ -35,21 +35,18 @@ impl Replica {
     /// Why this member refuses to serve data, if it does. A member under repair gives the error of a joining one,
     /// which tells clients of all versions that the request was not executed.
     pub fn refusal(&self) -> Option<Error> {
-        (self.lifecycle() == Lifecycle::Repairing).then_some(Error::Joining)
+        let repairing = (self.lifecycle() == Lifecycle::Repairing).then_some(Error::Joining);
+        repairing.or_else(|| self.check_withdrawn().err())
     }
 
     /// Completes when this member has a [`refusal`](Replica::refusal).
     pub async fn refusing(&self) -> Error {
         let mut lifecycle = self.lifecycle.clone();
-        if lifecycle
-            .wait_for(|now| *now == Lifecycle::Repairing)
-            .await
-            .is_err()
-        {
-            // The member is stopping.
-            std::future::pending::<()>().await;
+        tokio::select! {
+            // This fails when the member is stopping.
+            Ok(()) = async { lifecycle.wait_for(|now| *now == Lifecycle::Repairing).await.map(drop) } => Error::Joining,
+            () = self.withdrawn() => Error::DiskFull,
         }
-        Error::Joining
     }
 
     /// Checks that this member is not a learner and knows a leader if the caller requires one, then waits until
@@ -69,6 +66,7 @@ impl Replica {
     /// # Errors
     /// If this member does not serve the request.
     pub async fn admit_read(&self, caller: &Caller, serializable: bool) -> Result<(), Error> {
+        self.check_withdrawn()?;
         if !serializable {
             self.check_learner()?;
         }
@@ -131,9 +129,9 @@ impl Replica {
     /// For requests that would grow the stores. Refuses them while this member's disk is full, or while the
     /// NOSPACE alarm of any member is on. As in etcd, an invalid token is refused first.
     pub(crate) async fn check_space(&self, caller: &Caller) -> Result<(), Error> {
-        if self.store_status.no_space_alarm() || self.disk_full() {
+        if let Err(error) = self.check_room() {
             self.requester(caller).await?;
-            return Err(quorate_kv::Error::NoSpace.into());
+            return Err(error);
         }
         Ok(())
     }
@@ -188,6 +186,7 @@ impl Replica {
     /// # Errors
     /// If this member is [joining](Lifecycle::Joining) or [being repaired](Lifecycle::Repairing).
     pub async fn check_joined(&self) -> Result<(), Error> {
+        self.check_withdrawn()?;
         match (self.lifecycle(), self.leader()) {
             (Lifecycle::Joining, None) | (Lifecycle::Repairing, _) => Err(Error::Joining),
             (Lifecycle::Joining, Some(_)) => self.ready().await,

@@ -29,6 +29,9 @@ pub enum Error {
     /// This member has not caught up with the cluster, since its start or a repair. The request was not executed.
     #[error("etcdserver: member has not caught up with the cluster yet")]
     Joining,
+    /// This member's disk is full, and another member can probably serve the request. It was not executed.
+    #[error("etcdserver: member's disk is full")]
+    DiskFull,
     /// Learners serve only serializable reads and requests about themselves.
     #[error("etcdserver: rpc not supported for learner")]
     Learner,
@@ -163,6 +166,7 @@ impl Error {
             | Error::OutcomeUnknown(_)
             | Error::Stopped
             | Error::Joining
+            | Error::DiskFull
             | Error::Login(LoginError::TooManyAttempts)
             | Error::Transfer(TransferError::Timeout | TransferError::Stopped) => Code::Unavailable,
             Error::Learner | Error::UpgradeRequired | Error::Transfer(_) => Code::FailedPrecondition,

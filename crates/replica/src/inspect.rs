@@ -198,20 +198,27 @@ impl Replica {
 
     /// The size of the store, and the alarms. During a repair, the size is the last known, and no alarm is known.
     pub(crate) async fn size_and_alarms(&self) -> Result<(Size, Vec<Alarm>), Error> {
+        let last_known = || {
+            let last = self.last_known_store();
+            let (total, in_use) = (last.size_bytes, last.used_bytes);
+            Ok((Size { total, in_use }, Vec::new()))
+        };
+        if self.is_disk_full() && self.status.borrow().restoring {
+            // The store is away until there is space for the snapshot.
+            return last_known();
+        }
         match self.read_on_node(true, |kv| (kv.size(), kv.alarms())).await {
-            Err(_) if self.handle.repair_status().current.is_some() => {
-                let last = self.last_known_store();
-                let (total, in_use) = (last.size_bytes, last.used_bytes);
-                Ok((Size { total, in_use }, Vec::new()))
-            }
+            Err(_) if self.handle.repair_status().current.is_some() => last_known(),
             read => read,
         }
     }
 
     /// The state of this member's store. If the state machine does not respond, the sizes are the last known.
     pub async fn store_state(&self, _root: &Root) -> Store {
-        let read = self.read_unchecked(true, |kv: &Kv| {
-            let mut alarms: Vec<_> = kv.alarms().iter().map(|alarm| alarm_name(alarm.kind)).collect();
+        let mut alarms = self.with_pending_alarms(Vec::new());
+        let read = self.read_unchecked(true, move |kv: &Kv| {
+            alarms.extend(kv.alarms());
+            let mut alarms: Vec<_> = alarms.iter().map(|alarm| alarm_name(alarm.kind)).collect();
             alarms.sort_unstable();
             alarms.dedup();
             let size = kv.size();

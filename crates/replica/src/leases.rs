@@ -2,6 +2,7 @@
 //! that reach another member are sent to the leader. The rules of what a leader may do about leases are in
 //! `quorate-kv`, and the simulator tests them, too.
 
+pub(crate) mod checkpoints;
 mod listing;
 pub(crate) mod owners;
 mod permitted;
@@ -14,8 +15,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate::{ProposeError, Reason};
 use quorate_base::{NodeId, Term};
-use quorate_kv::lease::{Claim, Expired, LeaderLeases, Next};
-use quorate_kv::{Applied, Kv, Lease, Response};
+use quorate_kv::lease::{Claim, Expired, LeaderLeases, Next, StoredLeases};
+use quorate_kv::{Applied, Kv, Response};
 use tokio::sync::watch;
 
 use crate::error::Error;
@@ -114,18 +115,21 @@ impl Leases {
         results.collect::<Option<_>>().ok_or(Refusal::NotLeader)
     }
 
-    fn take(&self, claim: Claim, leases: Vec<Lease>) {
+    fn take(&self, claim: Claim, kv: &Kv, checkpoints: bool) -> Result<(), quorate_kv::Error> {
+        // Reading many leases takes a while, and other threads must not wait for the lock meanwhile.
+        let stored = StoredLeases::read(kv)?;
         let now = self.now();
-        self.lock().take(claim, leases, now);
+        self.lock().take_from(claim, stored, checkpoints, now);
         self.term.send_replace(Some(claim.term()));
+        Ok(())
     }
 
     /// Begins to serve these leases in a new term.
     #[cfg(test)]
-    pub(crate) fn promote(&self, term: Term, leases: Vec<Lease>) {
+    pub(crate) fn promote(&self, term: Term, leases: Vec<quorate_kv::Lease>) {
         assert_eq!(self.follow(None), None);
         let claim = self.follow(Some(term)).expect("it begins to lead");
-        self.take(claim, leases);
+        self.lock().take(claim, leases, self.now());
     }
 
     /// The revocations of all leases, as if all had expired. Each is returned once.
@@ -202,12 +206,10 @@ pub(crate) async fn run(replica: Arc<Replica>) {
 /// Begins to serve leases, from a state that holds all that earlier terms committed. The read runs between
 /// two applied entries. So no grant or revocation is applied between listing the leases and serving them.
 async fn begin_serving(replica: &Replica, claim: Claim) -> bool {
-    let leases = replica.leases.clone();
-    let begun = replica.handle.read(move |machine| {
-        let listed = machine.kv().leases()?;
-        leases.take(claim, listed);
-        Ok::<(), quorate_kv::Error>(())
-    });
+    let (leases, checkpoints) = (replica.leases.clone(), replica.options.lease_checkpoints);
+    let begun = replica
+        .handle
+        .read(move |machine| leases.take(claim, &machine.kv(), checkpoints));
     match begun.await {
         Ok(Ok(())) => true,
         Ok(Err(error)) => {
@@ -383,7 +385,7 @@ impl Replica {
 }
 
 /// The leader's part of renewals. One round confirms them all. [`LeaderLeases`] decides on each step. No step
-/// waits for commands other than the grants and revocations of these leases.
+/// waits for commands other than the grants and revocations of these leases, unless one has a checkpoint.
 pub(crate) async fn renew_as_leader(replica: &Replica, ids: &[i64]) -> Result<Vec<Option<i64>>, Refusal> {
     serving_term(replica).await?;
     let steps = replica
@@ -401,6 +403,7 @@ pub(crate) async fn renew_as_leader(replica: &Replica, ids: &[i64]) -> Result<Ve
         Next::Confirm(renewal) => Some(*renewal),
         Next::Look(look) => leader.looked(*look, now),
     })?;
+    checkpoints::reset(replica, &renewals).await?;
     let term = confirm().await.map_err(read_refusal)?;
     let renewed = replica.leases.map_each(&renewals, |leader, renewal, now| {
         leader.confirmed(*renewal, term, now)
@@ -464,6 +467,7 @@ mod tests {
     use super::*;
     use quorate::Reason;
     use quorate_base::Index;
+    use quorate_kv::Lease;
 
     #[test]
     fn a_revocation_is_proposed_again_only_if_it_certainly_had_no_effect() {

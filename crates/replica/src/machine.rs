@@ -204,6 +204,9 @@ impl KvMachine {
         let mut kv = self.kv.take().expect("a machine has its store");
         let replaced = replace(&mut kv);
         self.kv.put(kv);
+        if replaced.as_ref().is_err_and(quorate_base::disk::is_full) {
+            self.observers.store_status.disk_full.store(true, Relaxed);
+        }
         replaced?;
         if let Some(tree) = self.observers.tree.get() {
             tree.store_replaced();

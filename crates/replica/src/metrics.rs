@@ -110,6 +110,11 @@ impl Replica {
     pub async fn render_metrics(&self, page: &mut MetricsText) {
         render_store(page, self).await;
         self.render_repairs(page);
+        page.gauge(
+            "quorate_disk_full",
+            "1 if this member's disk is full, or the member has not recovered from that yet.",
+            u8::from(self.is_disk_full()),
+        );
         self.budget.render(page);
         page.gauge(
             "etcd_debugging_mvcc_watch_stream_total",
@@ -148,6 +153,7 @@ async fn render_store(page: &mut MetricsText, replica: &Replica) {
             removed,
         );
         let about = "1 under each alarm that is on.";
+        let alarms = replica.with_pending_alarms(alarms);
         page.family("etcd_debugging_server_alarms", "gauge", about);
         for Alarm { member, kind } in &alarms {
             let labels = format!("server_id=\"{member:x}\",alarm_type=\"{}\"", alarm_name(*kind));

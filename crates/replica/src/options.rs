@@ -21,6 +21,8 @@ pub struct Options {
     pub auto_compaction: Option<Retention>,
     /// The maximum size of the store in bytes. `None`: limited only by the disk.
     pub quota: Option<u64>,
+    /// Whether this member, while it leads, records the remaining TTL of leases for the next leader.
+    pub lease_checkpoints: bool,
     /// When members compare their keys.
     pub consistency: ConsistencyChecks,
     /// How the member looks for damage and repairs it.
@@ -52,6 +54,7 @@ impl Default for Options {
             auth: AuthOptions::default(),
             auto_compaction: None,
             quota: None,
+            lease_checkpoints: false,
             consistency: ConsistencyChecks::default(),
             repair: RepairOptions::default(),
             strict_reconfig_check: true,

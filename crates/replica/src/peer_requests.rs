@@ -49,6 +49,8 @@ pub(crate) enum Request {
     Repair(repair::peers::Message),
     /// Whether this user, or an anonymous caller, has the `root` role. Earlier releases refuse this request.
     CheckRoot(Option<String>),
+    /// The state of the sender's disk. The receiver responds with its own. Earlier releases refuse this request.
+    Space(Bytes),
 }
 
 const RENEW: u8 = 1;
@@ -63,6 +65,7 @@ const QUESTION: u8 = 9;
 const EVENT: u8 = 10;
 const REPAIR: u8 = 21;
 const CHECK_ROOT: u8 = 11;
+const SPACE: u8 = 20;
 
 const OK: u8 = 0;
 const FAILED: u8 = 1;
@@ -83,6 +86,7 @@ impl Request {
             Request::Behind(lag) => tagged_numbers(BEHIND, [lag.as_millis() as i64].into_iter()),
             Request::Question(question) => [&[QUESTION][..], question].concat().into(),
             Request::Event(event) => [&[EVENT][..], event].concat().into(),
+            Request::Space(report) => [&[SPACE][..], report].concat().into(),
             // A user's name is never empty.
             Request::CheckRoot(user) => [&[CHECK_ROOT], user.as_deref().unwrap_or("").as_bytes()]
                 .concat()
@@ -118,6 +122,7 @@ impl Request {
             REPAIR => repair::peers::Message::decode(*bytes.first()?).map(Request::Repair),
             QUESTION => Some(Request::Question(bytes)),
             EVENT => Some(Request::Event(bytes)),
+            SPACE => Some(Request::Space(bytes)),
             CHECK_ROOT => {
                 let user = String::from_utf8(bytes.into()).ok()?;
                 Some(Request::CheckRoot(Some(user).filter(|user| !user.is_empty())))
@@ -357,6 +362,7 @@ pub(crate) async fn serve(replica: Arc<Replica>, mut requests: mpsc::Receiver<Pe
                     replica.events.receive(&event);
                     encode_response(Ok(Bytes::new()))
                 }
+                Request::Space(report) => encode_response(Ok(replica.disks.exchange(received.from, &report))),
                 Request::CheckRoot(user) => {
                     let checked = auth::leader::check_root(&replica, user).await;
                     encode_response(checked.map(|()| Bytes::new()))

@@ -49,6 +49,7 @@ pub struct Replica {
     /// The node's status, which can be read without a copy.
     pub(crate) status: watch::Receiver<NodeStatus>,
     pub(crate) store_status: Arc<StoreStatus>,
+    pub(crate) disks: Arc<crate::space::full_disk::Disks>,
     pub(crate) leases: Arc<Leases>,
     pub(crate) auth: Arc<Authentication>,
     pub(crate) hub: HubClient,

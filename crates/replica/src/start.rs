@@ -133,6 +133,7 @@ impl Replica {
             list_threads: ListThreads::new(),
             budget,
             deferred,
+            disks: Arc::default(),
             scan_limits: Arc::default(),
             questions: Arc::default(),
             activity: Arc::new(Activity::default()),
@@ -145,8 +146,10 @@ impl Replica {
         tasks.spawn(peer_requests::serve(replica.clone(), handle.peer_requests()));
         tasks.spawn(leases::run(replica.clone()));
         tasks.spawn(space::run(replica.clone()));
+        tasks.spawn(space::full_disk::run(replica.clone()));
         tasks.spawn(lifecycle::run(replica.clone(), state, marker));
         tasks.spawn(optional(&replica, "checkpoints", checkpoints::run));
+        tasks.spawn(optional(&replica, "lease checkpoints", leases::checkpoints::run));
         tasks.spawn(optional(
             &replica,
             "member attributes",

@@ -73,6 +73,7 @@ impl Replica {
         caller: Caller,
         sink: S,
     ) -> Result<(WatchControl, WatchStream<S::Message>), Error> {
+        self.check_withdrawn()?;
         self.check_leader(&caller).await?;
         self.check_learner()?;
         self.ready().await?;

@@ -139,6 +139,8 @@ pub struct ServerConfig {
     /// Whether linearizable reads rely on the members' clocks running about equally fast, see
     /// [`quorate::Config::leases`].
     pub lease_reads: bool,
+    /// Whether the leader records the remaining TTL of leases, so that the next one does not restart them.
+    pub lease_checkpoints: bool,
     /// When members compare their keys.
     pub consistency: ConsistencyChecks,
     /// Whether membership changes that would cost the cluster its quorum are refused.
@@ -242,6 +244,7 @@ impl ServerConfig {
             election: Duration::from_secs(1),
             priority: quorate::Priority::Normal,
             lease_reads: false,
+            lease_checkpoints: false,
             consistency: ConsistencyChecks::default(),
             strict_reconfig_check: true,
             max_learners: 1,
@@ -296,6 +299,7 @@ impl ServerConfig {
         options.auth = self.auth.clone();
         options.auto_compaction = self.auto_compaction;
         options.quota = self.quota;
+        options.lease_checkpoints = self.lease_checkpoints;
         options.consistency = self.consistency;
         options.strict_reconfig_check = self.strict_reconfig_check;
         options.max_learners = self.max_learners;

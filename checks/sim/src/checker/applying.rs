@@ -70,6 +70,11 @@ impl Machines {
             let applied = self.consul.apply(&mut self.model, at, Proposal::decode(bytes)?);
             return Ok((None, Ok(applied)));
         }
+        if quorate_kv::lease::CheckpointCommand::is_encoded_in(bytes) {
+            // Checkpoints show only in when leases expire, which `leases` checks.
+            let (revision, response) = (self.model.revision(), Response::LeaseRevoke { void: true });
+            return Ok((None, Ok(Applied { revision, response })));
+        }
         let command = Command::decode(bytes)?;
         let mut answer = self.model.apply(at, &command);
         if let (Command::LeaseRevoke { id, .. }, Ok(applied)) = (&command, &mut answer)

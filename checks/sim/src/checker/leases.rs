@@ -1,12 +1,14 @@
 //! Checks of leases (S17) in true time, which no node knows. An expiry takes effect only if the leader of the
 //! term in which it is committed proposed it. That leader must have waited for the whole TTL on its own
 //! clock, since the last renewal that a client was told of. It must also have waited for the remaining time
-//! that it told a client itself. The model checks that all keys of a lease go in one revision, see
+//! that it told a client itself. After a checkpoint, several leaders have each counted a part of that time, so the
+//! fastest of their clocks decides. The model checks that all keys of a lease go in one revision, see
 //! [`applying`](super::applying).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::{Index, NodeId, Term};
+use quorate_kv::lease::CheckpointCommand;
 use quorate_kv::{Applied, Command, Expiry, Response};
 
 use super::{Checker, Violation};
@@ -42,6 +44,8 @@ struct Life {
     ended: Option<Nanos>,
     /// When its grant was first applied.
     granted: Nanos,
+    /// The error of the fastest clock by which a checkpoint was taken, if any was.
+    checkpoint_drift: Option<i64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +67,16 @@ impl Leases {
             // A leader may repeat a proposal. The first one counts, since it is the earliest.
             let proposal = Proposal { by, at, drift };
             self.proposed.entry((*id, *term, *grant)).or_insert(proposal);
+        }
+    }
+
+    /// A leader whose clock has this error proposes checkpoints.
+    pub fn checkpointed(&mut self, command: &CheckpointCommand, drift: i64) {
+        if let CheckpointCommand::Save { leases, .. } = command {
+            for lease in leases {
+                let life = self.lives.entry(lease.id).or_default();
+                life.checkpoint_drift = life.checkpoint_drift.max(Some(drift));
+            }
         }
     }
 
@@ -92,17 +106,21 @@ impl Leases {
     }
 
     /// Whether the TTL has passed on this machine's clock since the client asked.
-    fn has_passed(&self, seen: Proposal, (asked, ttl): (Nanos, i64)) -> bool {
+    fn has_passed(&self, id: i64, seen: Proposal, (asked, ttl): (Nanos, i64)) -> bool {
         let Proposal { by, at, drift } = seen;
+        let (drift, leaps) = match self.lives.get(&id).and_then(|life| life.checkpoint_drift) {
+            Some(fastest) => (drift.max(fastest), self.all_leaps(asked)),
+            None => (drift, self.leaps(by, asked, at)),
+        };
         let rate = 1_000_000 + drift as i128;
-        let shown = (at as i128 - asked as i128) * rate / 1_000_000 + self.leaps(by, asked, at) as i128;
+        let shown = (at as i128 - asked as i128) * rate / 1_000_000 + leaps as i128;
         // Clocks show whole nanoseconds, so one may round up.
         shown + 2 >= ttl as i128 * SEC as i128
     }
 
     /// The leader must not see the lease expire before the promised time has passed on its own clock.
     fn check(&self, id: i64, proposal: Proposal, promise: (Nanos, i64)) -> Result<(), Violation> {
-        if self.has_passed(proposal, promise) {
+        if self.has_passed(id, proposal, promise) {
             return Ok(());
         }
         let ((since, ttl), Proposal { by, at, .. }) = (promise, proposal);
@@ -208,8 +226,8 @@ impl Checker {
         };
         let seen = Proposal { by, at: now, drift };
         let right = match ttl {
-            Some(left) => left <= life.ttl && self.leases.has_passed(seen, (asked, life.ttl - left)),
-            None => self.leases.has_passed(seen, (promise, life.ttl)),
+            Some(left) => left <= life.ttl && self.leases.has_passed(id, seen, (asked, life.ttl - left)),
+            None => self.leases.has_passed(id, seen, (promise, life.ttl)),
         };
         if right {
             return Ok(());

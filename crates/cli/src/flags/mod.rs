@@ -19,6 +19,7 @@ use std::path::Path;
 
 pub use errors::FlagErrors;
 pub use help::help;
+pub use renamed::gate_value;
 use table::{Flag, TABLE};
 
 use crate::data_dir::{Elsewhere, find_elsewhere};

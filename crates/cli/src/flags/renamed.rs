@@ -7,9 +7,14 @@ use super::value::parse_bool;
 use super::{Values, find};
 
 /// Flags that became feature gates.
-const GATES: [(&str, &str); 2] = [
+const GATES: [(&str, &str); 4] = [
     ("experimental-initial-corrupt-check", "InitialCorruptCheck"),
     ("experimental-compact-hash-check-enabled", "CompactHashCheck"),
+    ("experimental-enable-lease-checkpoint", "LeaseCheckpoint"),
+    (
+        "experimental-enable-lease-checkpoint-persist",
+        "LeaseCheckpointPersist",
+    ),
 ];
 
 /// The settings whose two names disagree. Flags without effect are not compared: no value of theirs is used.
@@ -45,7 +50,7 @@ pub fn conflicts(values: &Values) -> Vec<FlagError> {
 }
 
 /// The value of a gate that the list names. [`crate::settings`] reports a malformed list.
-fn gate_value(list: &str, gate: &str) -> Option<bool> {
+pub fn gate_value(list: &str, gate: &str) -> Option<bool> {
     let mut settings = list.rsplit(',').filter_map(|setting| setting.split_once('='));
     let (_, value) = settings.find(|(name, _)| *name == gate)?;
     parse_bool(&value.to_ascii_lowercase())

@@ -7,23 +7,15 @@ use quorate_replica::RepairOptions;
 use quorate_server::ConsistencyChecks;
 
 use super::{Result, wrong};
-use crate::flags::Values;
+use crate::flags::{Values, gate_value};
 
 /// etcd's feature gates without which a set-up works as well, and why.
-const WITHOUT_EFFECT: [(&str, &str); 9] = [
+const WITHOUT_EFFECT: [(&str, &str); 7] = [
     ("AllBeta", "none of etcd's beta gates applies to Quorate"),
     ("DistributedTracing", "distributed tracing is not implemented"),
     (
         "FastLeaseKeepAlive",
         "renewals of known leases never wait for other requests",
-    ),
-    (
-        "LeaseCheckpoint",
-        "lease checkpoints are not implemented; a new leader resets every lease to its full TTL",
-    ),
-    (
-        "LeaseCheckpointPersist",
-        "lease checkpoints are not implemented; a new leader resets every lease to its full TTL",
     ),
     ("PriorityRequest", "requests are not prioritized"),
     (
@@ -69,8 +61,23 @@ pub(super) fn repair(values: &Values) -> RepairOptions {
     options
 }
 
+/// Whether the leader takes lease checkpoints. They are always persisted, as in etcd 3.6, so either of etcd's two
+/// settings enables them, unless the first is off. [`checks`] reports a malformed list of gates.
+pub(super) fn lease_checkpoints(values: &Values) -> bool {
+    let gate = |name| gate_value(values.get("feature-gates"), name);
+    let flag = |name| values.is_set(name).then(|| values.is_true(name));
+    let enabled = gate("LeaseCheckpoint").or(flag("experimental-enable-lease-checkpoint"));
+    let persisted = gate("LeaseCheckpointPersist").or(flag("experimental-enable-lease-checkpoint-persist"));
+    enabled.unwrap_or(persisted == Some(true) || gate("AllAlpha") == Some(true))
+}
+
 /// The gates that `AllAlpha` switches on, unless they are named themselves.
-const CHECKS: [&str; 2] = ["InitialCorruptCheck", "CompactHashCheck"];
+const CHECKS: [&str; 4] = [
+    "InitialCorruptCheck",
+    "CompactHashCheck",
+    "LeaseCheckpoint",
+    "LeaseCheckpointPersist",
+];
 
 /// The gates that are switched on.
 fn gates(list: &str) -> Result<Vec<&str>> {
@@ -111,6 +118,22 @@ mod tests {
     }
 
     #[test]
+    fn all_names_of_lease_checkpoints_count() {
+        for (arg, is_on) in [
+            ("--name=a", false),
+            ("--experimental-enable-lease-checkpoint", true),
+            ("--experimental-enable-lease-checkpoint-persist", true),
+            ("--feature-gates=LeaseCheckpoint=true", true),
+            ("--feature-gates=LeaseCheckpointPersist=true", true),
+            ("--feature-gates=AllAlpha=true", true),
+            ("--feature-gates=AllAlpha=true,LeaseCheckpoint=false", false),
+        ] {
+            let values = Values::parse([arg.to_owned()], []).expect("flags parse");
+            assert_eq!(lease_checkpoints(&values), is_on, "{arg}");
+        }
+    }
+
+    #[test]
     fn all_names_of_the_checks_count() {
         let daily = Some(Duration::from_secs(24 * 3600));
         assert_eq!(checks(&[]).expect("valid").every, daily);
@@ -139,8 +162,7 @@ mod tests {
         let all =
             checks(&["--feature-gates=CompactHashCheck=false,AllAlpha=true,AllBeta=true"]).expect("valid");
         assert!(all.at_start && all.after_compactions.is_none());
-        let why = without_effect("LeaseCheckpoint").expect("a reason");
-        assert!(why.contains("full TTL"), "{why}");
+        assert!(without_effect("PriorityRequest").is_some());
         for wrong in ["Nonsense=true", "InitialCorruptCheck", "LeaseCheckpoint=maybe"] {
             checks(&[&format!("--feature-gates={wrong}")]).expect_err(wrong);
         }

@@ -229,6 +229,12 @@ const CONDITIONS: &[Condition] = &[
         Critical,
         |it| leader(it).store.alarms = vec!["NOSPACE".into()],
     ),
+    (
+        &["QuorateDiskFull", "`member's disk is full`"],
+        "space",
+        Critical,
+        |it| it.vitals.disk_full = Some(true),
+    ),
     (&["`corrupt cluster`"], "space", Critical, |it| {
         leader(it).store.alarms = vec!["CORRUPT".into()]
     }),

@@ -30,6 +30,8 @@ pub(crate) struct Vitals {
     /// Whether a CORRUPT alarm has named the member, and no comparison has cleared it since.
     pub suspect: Option<bool>,
     pub repairs: Option<MemberRepairs>,
+    /// Whether its disk is full, or it has not recovered from that yet.
+    pub disk_full: Option<bool>,
     /// The recent terms that began with an unplanned leader change.
     pub failovers: BTreeSet<u64>,
     /// The member's recent starts after a crash or a fatal error.
@@ -65,6 +67,7 @@ impl Question for VitalsQuestion {
             corrupt_block,
             suspect: suspect.ok(),
             repairs: Some(replica.repair_report(root)),
+            disk_full: Some(replica.is_disk_full()),
             failovers: events.iter().filter_map(Record::failover_term).collect(),
             crashes: events.iter().filter(|it| it.is_start_after_crash()).count() as u64,
             leaderless_ms: sampled.leaderless.as_millis() as u64,

@@ -63,6 +63,9 @@ impl pb::maintenance_server::Maintenance for Api {
             Lifecycle::Repairing => problems.push(format!("{}: it is repairing its store", Error::Joining)),
             _ => {}
         }
+        if self.replica().is_disk_full() {
+            problems.push(Error::DiskFull.to_string());
+        }
         for alarm in alarms {
             let kind = alarm_name(alarm.kind);
             // etcd prints the message in this form, with the trailing blank, and leaves out zeros.

@@ -50,7 +50,7 @@ impl Kv {
             Command::CreateSession(session) => {
                 self.consul(who).check_user()?;
                 let (id, ttl) = (session.id.lease(), session.lease_seconds());
-                let outcome = self.create_consul_session(who, session, LeaseRow { ttl, grant: at.index });
+                let outcome = self.create_consul_session(who, session, LeaseRow::new(ttl, at.index));
                 lease_response = (outcome == Outcome::Done).then_some(Response::LeaseGrant { id, ttl });
                 outcome
             }

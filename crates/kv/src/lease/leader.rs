@@ -4,7 +4,8 @@
 //!
 //! These rules keep a lease from ending too early while leaders change:
 //! - A leader serves leases only after a linearizable read of all leases that began in its term. Each starts
-//!   at its full TTL.
+//!   at its [`Checkpoint`](super::Checkpoint), or without one at its full TTL.
+//! - Before the leader answers a renewal, the lease's checkpoint is [reset](LeaderLeases::reset).
 //! - Before the leader answers a renewal, it confirms with a new round of heartbeats that it still leads.
 //! - An expiry names the term in which it was seen, and is void in any other
 //!   ([`expired`](LeaderLeases::expired)).
@@ -13,22 +14,26 @@
 //!
 //! | | first | then | then |
 //! | --- | --- | --- | --- |
-//! | to serve leases | [`follow`](LeaderLeases::follow) returns a [`Claim`] | a linearizable read of all leases | [`take`](LeaderLeases::take) |
-//! | a renewal | [`renew`](LeaderLeases::renew) returns a [`Renewal`] | a round | [`confirmed`](LeaderLeases::confirmed) returns the answer |
+//! | to serve leases | [`follow`](LeaderLeases::follow) returns a [`Claim`] | a linearizable read of all leases | [`take_from`](LeaderLeases::take_from) |
+//! | a renewal | [`renew`](LeaderLeases::renew) returns a [`Renewal`] | any [`reset`](LeaderLeases::reset), then a round | [`confirmed`](LeaderLeases::confirmed) returns the answer |
 //! | a renewal of an unknown lease | [`renew`](LeaderLeases::renew) returns a [`Look`] | a linearizable read | [`looked`](LeaderLeases::looked) returns a [`Renewal`] |
 
 use bytes::Bytes;
 use quorate_base::Term;
 
+use super::checkpoint::{CheckpointCommand, StoredLeases};
 use super::lessor::{Expired, Lessor};
+use super::schedule::Schedule;
 use crate::command::{Applied, Command, Expiry, Response};
 use crate::rules::kv::Kv;
+use crate::store::row::LeaseRow;
 use crate::types::Lease;
 
 /// The leases of one member, which serves them only while it leads.
 #[derive(Clone, Debug, Default)]
 pub struct LeaderLeases {
     lessor: Lessor,
+    checkpoints: Schedule,
     /// The term in which it serves leases.
     term: Option<Term>,
 }
@@ -90,6 +95,7 @@ impl LeaderLeases {
         if self.term.is_some() && self.term != leads {
             self.term = None;
             self.lessor.demote();
+            self.checkpoints = Schedule::default();
         }
         let vacant = self.term.is_none();
         leads.filter(|_| vacant).map(|term| Claim { term })
@@ -97,10 +103,26 @@ impl LeaderLeases {
 
     /// Begins to serve leases. No entry may be applied between the reading of `leases` and this call. If
     /// leadership is over by now, everything done here is void, and the next [`follow`](LeaderLeases::follow)
-    /// ends it.
+    /// ends it. This ignores checkpoints; a store that may have any needs [`take_from`](LeaderLeases::take_from).
     pub fn take(&mut self, claim: Claim, leases: impl IntoIterator<Item = Lease>, now: u64) {
         self.lessor.promote(leases, now);
+        self.checkpoints = Schedule::default();
         self.term = Some(claim.term);
+    }
+
+    /// Like [`take`](LeaderLeases::take), but each lease continues from its checkpoint. `checkpoints` says
+    /// whether this leader takes [new ones](LeaderLeases::checkpoints).
+    pub fn take_from(&mut self, claim: Claim, stored: StoredLeases, checkpoints: bool, now: u64) {
+        let StoredLeases(rows) = stored;
+        let lease = |id, LeaseRow { ttl, grant, .. }| Lease { id, ttl, grant };
+        self.take(claim, rows.iter().map(|(id, row)| lease(*id, *row)), now);
+        self.checkpoints = Schedule::new(checkpoints);
+        for (id, row) in rows {
+            if row.remaining > 0 {
+                self.lessor.resume(lease(id, row), row.remaining, now);
+            }
+            self.checkpoints.inherited(id, row, now);
+        }
     }
 
     /// A command was applied to `kv`. Grants and revocations change the deadlines, which follow this member's
@@ -109,12 +131,20 @@ impl LeaderLeases {
         match applied.response {
             Response::LeaseGrant { id, .. } => {
                 let written = kv.lease(id).ok().flatten();
-                self.lessor
-                    .grant(written.expect("what was just granted stands in memory"), now);
+                let lease = written.expect("what was just granted stands in memory");
+                self.lessor.grant(lease, now);
+                self.checkpoints
+                    .granted(id, LeaseRow::new(lease.ttl, lease.grant), now);
             }
             Response::LeaseRevoke { void: false } => {
                 if let Some(id) = Command::conflict_key(command) {
                     self.lessor.revoke(id.cast_signed());
+                    self.checkpoints.revoked(id.cast_signed());
+                }
+            }
+            Response::LeaseRevoke { void: true } if self.term.is_some() => {
+                if let Ok(CheckpointCommand::Reset { ids }) = CheckpointCommand::decode(command) {
+                    ids.into_iter().for_each(|id| self.checkpoints.was_reset(id));
                 }
             }
             _ => {}
@@ -124,14 +154,37 @@ impl LeaderLeases {
     /// Renews a lease, if this member serves leases.
     pub fn renew(&mut self, id: i64, now: u64) -> Option<Next> {
         let term = self.term?;
-        Some(match self.lessor.renew(id, now) {
-            None => Next::Look(Look { term, id }),
-            Some(_) => Next::Confirm(Renewal {
-                term,
-                id,
-                found: true,
-            }),
+        let found = self.extend(id, now);
+        Some(if found {
+            Next::Confirm(Renewal { term, id, found })
+        } else {
+            Next::Look(Look { term, id })
         })
+    }
+
+    /// Restarts the TTL of a lease. Returns whether it exists and has not expired.
+    fn extend(&mut self, id: i64, now: u64) -> bool {
+        let found = self.lessor.renew(id, now).is_some();
+        if found {
+            self.checkpoints.renewed(id, now);
+        }
+        found
+    }
+
+    /// The command that must be applied here before these renewals can be [confirmed](LeaderLeases::confirmed), if
+    /// any of their leases has a checkpoint.
+    pub fn reset(&self, renewals: &[Renewal]) -> Option<CheckpointCommand> {
+        let ids = renewals.iter().map(|renewal| renewal.id);
+        let ids: Vec<i64> = ids.filter(|id| self.checkpoints.is_outdated(*id)).collect();
+        (!ids.is_empty()).then_some(CheckpointCommand::Reset { ids })
+    }
+
+    /// The command to propose for up to `limit` checkpoints that are due. It may fail or be lost. Call this only when
+    /// the committed feature level is at least [`CHECKPOINT_LEVEL`](super::CHECKPOINT_LEVEL).
+    pub fn checkpoints(&mut self, now: u64, limit: usize) -> Option<CheckpointCommand> {
+        let term = self.term?;
+        let leases = self.checkpoints.take_due(&self.lessor, now, limit);
+        (!leases.is_empty()).then_some(CheckpointCommand::Save { term, leases })
     }
 
     /// The linearizable read that [`renew`](LeaderLeases::renew) asked for was served, so every grant from
@@ -141,7 +194,7 @@ impl LeaderLeases {
         (self.term == Some(term)).then(|| Renewal {
             term,
             id,
-            found: self.lessor.renew(id, now).is_some(),
+            found: self.extend(id, now),
         })
     }
 
@@ -154,7 +207,8 @@ impl LeaderLeases {
     ///
     /// `None` if the renewal is void and must be repeated. It is void in another term, since another leader
     /// may have let the lease expire in between. It is also void if the lease has expired since: the round is
-    /// too old to show that no other leader has renewed the lease.
+    /// too old to show that no other leader has renewed the lease. And it is void while the lease's checkpoint
+    /// awaits its [`reset`](LeaderLeases::reset).
     pub fn confirmed(&self, renewal: Renewal, term: Term, now: u64) -> Option<Option<i64>> {
         let Renewal { term: of, id, found } = renewal;
         if self.term != Some(term) || term != of {
@@ -162,6 +216,7 @@ impl LeaderLeases {
         }
         match self.lessor.left(id, now).filter(|_| found) {
             Some(0) => None,
+            Some(_) if self.checkpoints.is_outdated(id) => None,
             told => Some(told),
         }
     }

@@ -1,6 +1,6 @@
 //! The deadlines of leases on the leader. This is sans-I/O: every call passes the time, in nanoseconds of one
 //! monotonic clock. Renewals are known only here and are lost with the leader. So a new leader starts every
-//! lease at its full TTL, as in etcd. (Thesis §6.3 is about the expiry of sessions.) The existence of a
+//! lease at its full TTL or at its checkpoint, as in etcd. (Thesis §6.3 is about the expiry of sessions.) The existence of a
 //! lease, its TTL and its keys are replicated state, in [`Kv`](crate::Kv).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +9,7 @@ use quorate_base::Index;
 
 use crate::types::Lease;
 
-const SECOND: u64 = 1_000_000_000;
+pub(super) const SECOND: u64 = 1_000_000_000;
 
 /// The deadlines of all leases, on the leader. On other members it is empty and answers `None`.
 #[derive(Clone, Debug, Default)]
@@ -58,6 +58,12 @@ impl Lessor {
         for lease in leases {
             self.grant(lease, now);
         }
+    }
+
+    /// Continues a lease from its checkpoint, right after [`promote`](Lessor::promote).
+    pub(super) fn resume(&mut self, lease: Lease, remaining: i64, now: u64) {
+        self.revoke(lease.id);
+        self.schedule_for(lease, remaining, now);
     }
 
     /// This member no longer leads.
@@ -166,9 +172,12 @@ impl Lessor {
     }
 
     fn schedule(&mut self, lease: Lease, now: u64) {
+        self.schedule_for(lease, lease.ttl, now);
+    }
+
+    fn schedule_for(&mut self, lease: Lease, seconds: i64, now: u64) {
         let Lease { id, ttl, grant } = lease;
-        let ttl_ns = u64::try_from(ttl).unwrap_or(0).saturating_mul(SECOND);
-        let expiry = now.saturating_add(ttl_ns);
+        let expiry = now.saturating_add(u64::try_from(seconds).unwrap_or(0).saturating_mul(SECOND));
         self.schedules += 1;
         self.leases.insert(
             id,

@@ -60,7 +60,7 @@ impl Kv {
             }
             Command::LeaseGrant { id, ttl, named } => {
                 let grant = if *named { at.index } else { Index::ZERO };
-                self.apply_grant(*id, LeaseRow { ttl: *ttl, grant })?
+                self.apply_grant(*id, LeaseRow::new(*ttl, grant))?
             }
             Command::LeaseRevoke { id, expiry } => Response::LeaseRevoke {
                 void: self.apply_revoke(at.term, *id, *expiry)?,

@@ -67,13 +67,14 @@ impl ReadView {
 
 impl Kv {
     /// Completes a store for a new cluster: sets its users and roles, and makes `at` its last applied entry.
-    /// That must be later than every entry applied before.
+    /// That must be later than every entry applied before. Leases lose their checkpoints.
     pub fn complete(&mut self, at: LogId, auth: AuthState) {
         assert!(at > self.meta.applied, "{at} was applied already");
         self.meta.applied = at;
         let mut auth = Auth::from_proto(auth);
         auth.set_reserved_keys(self.auth().has_reserved_keys());
         self.meta.auth = Arc::new(auth);
+        self.forget_checkpoints();
     }
 
     /// Raises the latest revision of a store for a new cluster, after its last entry. With `compacts` no
@@ -88,7 +89,9 @@ impl Kv {
     /// Changes the TTL of a lease in a store for a new cluster. Its keys stay.
     pub fn change_ttl(&mut self, id: i64, ttl: i64) -> Result<(), Error> {
         if let Some(Lease { grant, .. }) = self.lease(id)? {
-            self.store.active_mut().put::<Leases>(id, LeaseRow { ttl, grant });
+            self.store
+                .active_mut()
+                .put::<Leases>(id, LeaseRow::new(ttl, grant));
         }
         Ok(())
     }

@@ -10,6 +10,7 @@ use quorate_base::{Digest, Disk, Index, Job, LogId, SnapshotReader, StateMachine
 use crate::command::{Applied, Command};
 use crate::consul::{Outcome, Proposal};
 use crate::error::Error;
+use crate::lease::CheckpointCommand;
 use crate::options::Options;
 use crate::ranges::interval;
 use crate::rules::apply::CheckTxn;
@@ -407,8 +408,11 @@ impl Kv {
             } else if Proposal::is_encoded_in(command) {
                 kv.apply_consul(at, command)
             } else {
-                let (who, command) = Command::decode_with_requester(command)?;
-                kv.apply_command(at, who.as_ref(), &command, held, check, output)
+                match Command::decode_with_requester(command) {
+                    Ok((who, command)) => kv.apply_command(at, who.as_ref(), &command, held, check, output),
+                    Err(_) if CheckpointCommand::is_encoded_in(command) => kv.apply_checkpoints(at, command),
+                    Err(error) => Err(error),
+                }
             }
         })
     }
@@ -442,7 +446,7 @@ pub(crate) fn leases(layers: Layers<'_>) -> Result<Vec<Lease>, Error> {
     .collect()
 }
 
-fn lease(id: i64, LeaseRow { ttl, grant }: LeaseRow) -> Lease {
+fn lease(id: i64, LeaseRow { ttl, grant, .. }: LeaseRow) -> Lease {
     Lease { id, ttl, grant }
 }
 

@@ -87,7 +87,7 @@ pub(crate) fn build(
         for lease in &contents.leases {
             let (ttl, grant) = (lease.ttl, lease.grant);
             rows.leases
-                .set::<Leases>(&lease.id, Some(&LeaseRow { ttl, grant }))?;
+                .set::<Leases>(&lease.id, Some(&LeaseRow::new(ttl, grant)))?;
         }
         for (key, lease) in leased {
             rows.attached.set::<Attached>(&(lease, key), Some(&()))?;

@@ -74,9 +74,15 @@ impl File {
         options: &Options,
         fill: impl FnOnce(&File) -> io::Result<Flushed>,
     ) -> io::Result<()> {
-        let file = File::begin(disk, options, None)?;
-        let flushed = fill(&file)?;
-        file.put_in_place(disk, &flushed, None)
+        let created = File::begin(disk, options, None).and_then(|file| {
+            let flushed = fill(&file)?;
+            file.put_in_place(disk, &flushed, None)
+        });
+        if created.as_ref().is_err_and(is_full) {
+            // The log may need the space until the next attempt.
+            remove_if_there(disk, NEW_FILE)?;
+        }
+        created
     }
 
     /// Creates `store.new` with empty tables. On a full disk it takes room from the reserve.

@@ -399,6 +399,22 @@ pub(crate) struct LeaseRow {
     pub ttl: i64,
     /// The index of the grant's log entry; zero if the grant was not named.
     pub grant: Index,
+    /// How often its [checkpoint](crate::lease::Checkpoint) was reset.
+    pub resets: u64,
+    /// The seconds that it had left at its checkpoint; zero without one.
+    pub remaining: i64,
+}
+
+impl LeaseRow {
+    /// A lease that has never had a checkpoint.
+    pub(crate) fn new(ttl: i64, grant: Index) -> LeaseRow {
+        LeaseRow {
+            ttl,
+            grant,
+            resets: 0,
+            remaining: 0,
+        }
+    }
 }
 
 /// Table `leases`.
@@ -422,11 +438,16 @@ impl Row for Leases {
     }
 
     /// A grant that was not named has no second number. Stores, snapshots and hashes of all releases agree on
-    /// that.
+    /// that. Only a lease that has had a checkpoint, and so feature level 5, has all four numbers.
     fn put_value(granted: &LeaseRow, out: &mut Vec<u8>) {
+        let is_checkpointed = (granted.resets, granted.remaining) != (0, 0);
         put_int(out, granted.ttl);
-        if granted.grant > Index::ZERO {
+        if granted.grant > Index::ZERO || is_checkpointed {
             put_varint(out, granted.grant.get());
+        }
+        if is_checkpointed {
+            put_varint(out, granted.resets);
+            put_int(out, granted.remaining);
         }
     }
 
@@ -437,8 +458,12 @@ impl Row for Leases {
             true => Index::ZERO,
             false => Index(input.varint("grant")?),
         };
+        let mut row = LeaseRow::new(ttl, grant);
+        if !input.0.is_empty() {
+            (row.resets, row.remaining) = (input.varint("resets")?, input.int("remaining TTL")?);
+        }
         input.end()?;
-        Ok(LeaseRow { ttl, grant })
+        Ok(row)
     }
 
     fn weight(_: &i64, _: Option<&LeaseRow>) -> usize {
@@ -567,7 +592,7 @@ mod tests {
 
         #[test]
         fn grants_come_back_with_and_without_a_name(ttl in any::<i64>(), index in prop_oneof![Just(0), any::<u64>()]) {
-            let row = LeaseRow { ttl, grant: Index(index) };
+            let row = LeaseRow::new(ttl, Index(index));
             let mut out = Vec::new();
             Leases::put_value(&row, &mut out);
             prop_assert_eq!(Leases::get_value(&out).unwrap(), row);

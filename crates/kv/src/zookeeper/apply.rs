@@ -104,7 +104,7 @@ impl Kv {
         let (id, ttl) = (lease_id(session), lease_seconds(attach.timeout_ms));
         self.store
             .active_mut()
-            .put::<Leases>(id, LeaseRow { ttl, grant: at.index });
+            .put::<Leases>(id, LeaseRow::new(ttl, at.index));
         self.writers.remove(&id);
         let has_root = must_read(self.tree().node(path::ROOT)).is_some();
         let mut writes = Writes::begin(self, 0);

@@ -295,6 +295,11 @@ impl Outgoing {
         outcome: SnapshotOutcome,
         out: &mut Outbox,
     ) {
+        if id == crate::full_disk::ROOM_AGAIN
+            && self.backoffs.get(&from).is_some_and(|pause| pause.until > now)
+        {
+            return self.link_up(now, from, out);
+        }
         let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.to == from) else {
             reached!("node.send_snapshot.answer_to_nothing");
             return;

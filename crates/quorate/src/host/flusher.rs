@@ -2,7 +2,7 @@
 //! that it takes the whole machine, and the node runs without it meanwhile.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use quorate_base::{Damage, Disk, Job, LogId, StateMachine};
@@ -61,6 +61,8 @@ pub(crate) struct Flusher<S> {
     lane: Lane,
     disk: Arc<dyn Disk>,
     report: Arc<dyn Fn(Flushed<S>) + Send + Sync>,
+    /// A restore waits for disk space while this exists.
+    waiting: Option<Arc<()>>,
     /// Last, since the disk may have open files, which must be closed before the pool releases its lock.
     own_pool: Option<Pool>,
 }
@@ -75,6 +77,8 @@ impl<S: StateMachine> Flusher<S> {
         let (pool, gone) = Pool::spawn(1, lock)?;
         let mut flusher = Flusher::on(pool.lane(), disk, report);
         flusher.own_pool = Some(pool);
+        // On shared threads it would hold up other groups.
+        flusher.waiting = Some(Arc::default());
         Ok((flusher, gone))
     }
 
@@ -88,20 +92,22 @@ impl<S: StateMachine> Flusher<S> {
             lane,
             disk,
             report: Arc::new(report),
+            waiting: None,
             own_pool: None,
         }
     }
 
     pub(crate) fn put(&self, op: FlushOp<S>) {
         let (disk, report) = (self.disk.clone(), self.report.clone());
+        let waiting = self.waiting.as_ref().map_or_else(Weak::new, Arc::downgrade);
         self.lane.put(move || {
-            let flushed = catch_panic(|| Ok(carry_out(op, &*disk)));
+            let flushed = catch_panic(|| Ok(carry_out(op, &*disk, &waiting)));
             report(flushed.unwrap_or_else(Flushed::Failed));
         });
     }
 }
 
-fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &dyn Disk) -> Flushed<S> {
+fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &dyn Disk, waiting: &Weak<()>) -> Flushed<S> {
     match op {
         FlushOp::Job(job) => {
             let began = Instant::now();
@@ -112,7 +118,7 @@ fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &dyn Disk) -> Flushed<S> {
             }
         }
         FlushOp::Restore { mut machine, at } => {
-            match staging::restore(disk, |staged| machine.restore(at, staged)) {
+            match staging::restore(disk, waiting, |staged| machine.restore(at, staged)) {
                 Ok(()) => restored(machine, at),
                 Err(error) => not_restored(machine, at, &error),
             }
@@ -121,7 +127,7 @@ fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &dyn Disk) -> Flushed<S> {
             machine,
             at,
             expected,
-        } => rebuild(machine, at, expected, disk),
+        } => rebuild(machine, at, expected, disk, waiting),
         FlushOp::Ledger(ledger) => Flushed::Ledger(ledger.save(disk)),
     }
 }
@@ -137,8 +143,14 @@ fn not_restored<S>(machine: Box<S>, at: LogId, error: &io::Error) -> Flushed<S> 
     }
 }
 
-fn rebuild<S: StateMachine>(mut machine: Box<S>, at: LogId, expected: u64, disk: &dyn Disk) -> Flushed<S> {
-    let rebuilt = staging::restore(disk, |staged| machine.rebuild(at, staged));
+fn rebuild<S: StateMachine>(
+    mut machine: Box<S>,
+    at: LogId,
+    expected: u64,
+    disk: &dyn Disk,
+    waiting: &Weak<()>,
+) -> Flushed<S> {
+    let rebuilt = staging::restore(disk, waiting, |staged| machine.rebuild(at, staged));
     let digest = match rebuilt.and_then(|()| machine.digest()?()) {
         Ok(_) if machine.applied() != at => {
             let why = format!(

@@ -142,6 +142,7 @@ fn operation(command: &Bytes, response: Option<&Response>) -> &'static str {
         _ => {}
     }
     match Command::decode(command) {
+        Err(_) if quorate_kv::lease::CheckpointCommand::is_encoded_in(command) => "LeaseCheckpoint",
         Ok(Command::Put(_)) => "Put",
         Ok(Command::DeleteRange(_)) => "DeleteRange",
         Ok(Command::Txn(_)) => "Txn",

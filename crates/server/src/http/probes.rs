@@ -71,9 +71,13 @@ async fn health_failure(replica: &Replica, query: &Parameters, serializable: boo
         // The serializable check serves as a liveness probe, and a restart would only delay the repair.
         return (!serializable).then(|| "REPAIRING".to_owned());
     }
+    if replica.is_withdrawn() {
+        // A restart would not free any space.
+        return (!serializable).then(|| "DISK FULL".to_owned());
+    }
     match replica.node().local(|machine| machine.kv().alarms()).await {
         Ok(alarms) => {
-            for alarm in alarms {
+            for alarm in replica.with_pending_alarms(alarms) {
                 let name = alarm_name(alarm.kind);
                 if !has_value(query, "exclude", name) {
                     return Some(format!("ALARM {name}"));

@@ -23,7 +23,7 @@ impl ReadView {
         for row in self.reader().layers.range::<Leases>(&bounds)?.take(limit) {
             let row = row?;
             let id = row.key;
-            let LeaseRow { ttl, grant } = row.value()?;
+            let LeaseRow { ttl, grant, .. } = row.value()?;
             leases.push(Lease { id, ttl, grant });
         }
         Ok(leases)

@@ -108,7 +108,7 @@ impl<S: StateMachine> Driver<S> {
             term: raft.term(),
             leader: self.public_leader(),
             role: role(raft.role()),
-            space: self.local.space,
+            space: self.space(),
             restoring: self.machine.is_restoring(),
             stopping: self.local.stopping,
             membership: self.members.membership.clone(),
@@ -119,6 +119,15 @@ impl<S: StateMachine> Driver<S> {
         status
     }
 
+    /// A node that waits for a snapshot without room for it stores no commands either.
+    fn space(&self) -> Space {
+        if self.node.lacks_room_for_snapshot() {
+            Space::Out
+        } else {
+            self.local.space
+        }
+    }
+
     fn public_leader(&self) -> Option<NodeId> {
         self.node.raft().leader().map(|id| self.attachment.public_id(id))
     }
@@ -127,7 +136,7 @@ impl<S: StateMachine> Driver<S> {
     fn is_current(&self, status: &Status) -> bool {
         let raft = self.node.raft();
         (status.term, status.leader, status.role) == (raft.term(), self.public_leader(), role(raft.role()))
-            && (status.space, status.stopping) == (self.local.space, self.local.stopping)
+            && (status.space, status.stopping) == (self.space(), self.local.stopping)
             && status.restoring == self.machine.is_restoring()
             && status.membership == self.members.membership
             && status
