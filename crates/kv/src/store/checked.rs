@@ -103,8 +103,9 @@ impl ChecksummedFile {
     pub(crate) fn open(name: &str, file: Arc<dyn DiskFile>) -> io::Result<ChecksummedFile> {
         let len = file.len()?;
         let this = ChecksummedFile::new(name, file);
-        if len < HEAD * BLOCK {
-            return Err(this.damaged(0..HEAD * BLOCK, "unexpected end of file"));
+        // Without the block of its header, redb would take the file for a new one and overwrite it.
+        if len < place(1) {
+            return Err(this.damaged(len..place(1), "unexpected end of file"));
         }
         let mut head = [0; SECTOR];
         this.read(0, &mut head)?;
