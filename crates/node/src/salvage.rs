@@ -20,6 +20,8 @@ pub struct Salvage {
     entries: BTreeMap<Index, Found>,
     /// The last configuration up to `base`, and the first one after it.
     config: (Option<Membership>, Option<Membership>),
+    /// The index at which the first of these was found.
+    config_index: Index,
     term: Term,
     start: Index,
     last: Index,
@@ -101,10 +103,8 @@ impl Salvage {
             Record::Mark { index, body } => {
                 let (start, checkpoint) = LogStart::decode_with_checkpoint(index, &body).ok()?;
                 (self.start, self.last) = (index, self.last.max(index));
-                // A repeated mark is older than the entries before it.
-                if self.config.0.is_none() || checkpoint.is_some() || start.origin == Origin::Installed {
-                    let metas = [start.meta].into_iter().chain(checkpoint);
-                    metas.for_each(|meta| self.note_config(meta.last.index, meta.config));
+                for meta in [start.meta].into_iter().chain(checkpoint) {
+                    self.note_config(meta.last.index, meta.config);
                 }
             }
         }
@@ -119,10 +119,11 @@ impl Salvage {
     }
 
     fn note_config(&mut self, index: Index, config: Membership) {
-        if index <= self.base.index {
-            self.config.0 = Some(config);
-        } else {
+        if index > self.base.index {
             self.config.1.get_or_insert(config);
+        } else if index >= self.config_index {
+            // Every segment repeats the mark, which is older than the entries before it.
+            (self.config.0, self.config_index) = (Some(config), index);
         }
     }
 
@@ -209,6 +210,23 @@ mod tests {
             salvaged(1, &[entry(1, 3), Gap, Intact::Last(Index(4))]),
             (3, 4, false, 0)
         );
+    }
+
+    #[test]
+    fn the_newest_configuration_counts_wherever_it_is_found() {
+        let mark = |index, members| {
+            let meta = SnapMeta {
+                last: LogId::new(1, index),
+                config: Membership::of((1..=members).map(NodeId)),
+            };
+            let origin = Origin::Compacted;
+            LogStart { origin, meta }.record()
+        };
+        let mut salvage = Salvage::new(LogId::new(1, 9));
+        for record in [mark(2, 1), mark(7, 3), mark(2, 1)] {
+            salvage.take(Intact::Record(record));
+        }
+        assert_eq!(salvage.finish(Membership::default()).records[0], mark(9, 3));
     }
 
     #[test]
