@@ -287,6 +287,15 @@ async fn a_single_member_resumes_its_scrub_and_only_reports_damage() {
     quorate_until_ok(&["defrag", "--endpoints", &server.url()]).await;
     assert_eq!(run("scrub", &server).0, 0);
     says(&metrics(&server), &["quorate_store_damaged 0"]);
+
+    // Its log is still complete.
+    server.kill();
+    fs::remove_file(server.data_dir.join("store")).unwrap();
+    server.start_and_serve().await;
+    assert_eq!(
+        until_repaired(&server, 1).await["cause"],
+        "the file `store` is missing"
+    );
 }
 
 #[tokio::test]

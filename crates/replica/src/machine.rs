@@ -112,9 +112,10 @@ pub struct KvMachine {
 impl KvMachine {
     /// Opens the store. Events begin after the store's present revision.
     pub(crate) fn open(disk: Arc<dyn Disk>, options: Options, observers: Observers) -> io::Result<KvMachine> {
+        let (has_store, repairs) = (Kv::exists(&*disk)?, &observers.store_status.repairs);
         let kv = Kv::open_repairable(disk.clone(), options)?;
-        let history = &observers.store_status.repairs.history;
-        history.open(disk.clone(), crate::now_millis());
+        let has_run = repairs.history.open(disk.clone(), crate::now_millis());
+        repairs.lost_store.store(has_run && !has_store, Relaxed);
         if let Some(backup) = &observers.backup {
             backup.opened(&*disk, kv.applied().index, kv.revision());
         }

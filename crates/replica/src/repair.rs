@@ -61,6 +61,8 @@ pub(crate) struct Repairs {
     pub hashed: AtomicU64,
     /// A CORRUPT alarm has named this member, and its keys may differ from the majority's.
     pub is_suspect: AtomicBool,
+    /// The member has run before, and found no store at this start.
+    pub lost_store: AtomicBool,
     /// The repair in progress cannot end without an operator.
     is_blocked: AtomicBool,
     /// The repairs of the log in this run that the history has.
@@ -118,6 +120,8 @@ impl Replica {
             self.describe_store_repair(&repair)
         } else if history.is_open(RepairKind::Identity) {
             (RepairState::Verifying, "catching up under its new ID".into())
+        } else if history.is_open(RepairKind::Store) {
+            (RepairState::Rebuilding, "replaying its log".into())
         } else if history.is_open(RepairKind::Log) {
             (RepairState::Rebuilding, "replacing a segment of its log".into())
         } else if let Some(damage) = history.read(|saved| saved.damage.clone()) {
@@ -224,6 +228,12 @@ pub(crate) async fn run(replica: Arc<Replica>) {
 async fn record_store_repairs(replica: &Replica) {
     let mut status = replica.handle.watch_repair();
     let mut last = status.borrow().last.clone();
+    // While the log has its first entry, the node needs no peer to replace a missing store.
+    if replica.repairs().lost_store.swap(false, Relaxed) && !identity::is_unfinished(replica).await {
+        replica.repair_started(RepairKind::Store, "the file `store` is missing");
+        replica.serving().await;
+        last = status.borrow().last.clone();
+    }
     loop {
         let now = status.borrow_and_update().clone();
         if let Some(ended) = now.last.as_ref().filter(|_| now.last != last) {

@@ -100,8 +100,10 @@ impl Replica {
     pub(crate) fn scrub_report(&self) -> Scrub {
         let (repairs, mut scrub) = (self.repairs(), Scrub::default());
         scrub.interval_ms = self.options.repair.scrub_interval.map(millis);
+        // Without a schedule, nothing resumes an interrupted scrub.
+        let continues = scrub.interval_ms.is_some() || repairs.scrubs.unanswered().is_some();
         repairs.history.read(|saved| {
-            scrub.running = saved.scrub_position.is_some();
+            scrub.running = continues && saved.scrub_position.is_some();
             if scrub.running {
                 scrub.done_bytes = saved.scrub_bytes;
                 scrub.total_bytes = repairs.scrubs.total_bytes.load(Relaxed).max(saved.scrub_bytes);

@@ -61,9 +61,12 @@ fn load(disk: &dyn Disk) -> io::Result<Saved> {
 }
 
 impl History {
-    /// Loads the file. Without one, the schedules of scrubs and comparisons begin `now`.
-    pub fn open(&self, disk: Arc<dyn Disk>, now: Millis) {
-        *self.lock() = load(&*disk).unwrap_or_else(|error| {
+    /// Loads the file, and returns whether there is a valid one. Without one, the schedules of scrubs and comparisons
+    /// begin `now`.
+    pub fn open(&self, disk: Arc<dyn Disk>, now: Millis) -> bool {
+        let loaded = load(&*disk);
+        let exists = loaded.is_ok();
+        *self.lock() = loaded.unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
                 tracing::warn!(%error, file = NAME, "cannot read the history of repairs: starting a new one");
             }
@@ -76,6 +79,7 @@ impl History {
             }
         });
         self.disk.get_or_init(|| disk);
+        exists
     }
 
     fn lock(&self) -> MutexGuard<'_, Saved> {

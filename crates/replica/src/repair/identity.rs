@@ -22,6 +22,11 @@ pub(super) async fn finish(replica: &Arc<Replica>) {
     replica.repair_finished(RepairKind::Identity);
 }
 
+/// Whether a rejoin preceded this start, and is not complete yet.
+pub(super) async fn is_unfinished(replica: &Replica) -> bool {
+    matches!(in_data_dir(replica, unfinished).await, Ok(Some(_)))
+}
+
 async fn try_finish(replica: &Arc<Replica>) -> io::Result<()> {
     let Some(cause) = in_data_dir(replica, unfinished).await? else {
         return Ok(());
