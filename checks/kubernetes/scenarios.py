@@ -10,7 +10,7 @@ from pathlib import Path
 
 from certificates import Authority
 from nodes import ZONES
-from release import Release, is_ready
+from release import WAIT, Release, is_ready
 from support import CHART, REPOSITORY, Json, refused, require, run, wait_for
 from values import values
 
@@ -94,8 +94,9 @@ def manifest(release: Release) -> None:
     wait_for("the update", lambda: release.nodes.sets.all(release.namespace)[0]["metadata"]["generation"] == 2)
     release.verify("apply the current manifest", 3)
     lose_volume(release, "quorate-1")
-    release.helm("install", "quorate", CHART, "--take-ownership", "--wait")
+    release.helm("install", "quorate", CHART, "--take-ownership", "--server-side=false", *WAIT)
     release.verify("adopt it with Helm", 3)
+    scale(release, 1)
 
 
 def define(release: Release, group: str, kind: str) -> None:
