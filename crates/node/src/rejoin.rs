@@ -11,7 +11,7 @@
 //! | The applicant is the process at that address, and the member is not running elsewhere | [`judge`] |
 //! | Replacements are rate-limited | [`judge`], [`recent_replacements`] |
 //! | A cluster is bootstrapped only if every initial member is empty | [`Applicant::next_step`] |
-//! | The loss of a majority is reported, and never repaired | [`Outage`] |
+//! | The loss of a majority is reported, and never repaired | [`Outage`], [`should_recover`] |
 
 mod applicant;
 mod ids;
@@ -23,4 +23,4 @@ pub use applicant::{Obstacle, Step};
 pub use ids::{LIMIT_PERIOD, is_replacement, is_successor, keep_places, recent_replacements};
 pub use leader::{Denial, Evidence, Grant, judge, place_of};
 pub use message::{Applicant, Data, Question, Reply, View};
-pub use outage::Outage;
+pub use outage::{Outage, should_recover};

@@ -19,11 +19,12 @@ use std::time::Duration;
 
 use quorate_base::{NodeId, StateMachine};
 use quorate_node::rejoin::{
-    Applicant, Data, Denial, Obstacle, Outage, Question, Reply, Step, View, is_replacement, is_successor,
+    Applicant, Data, Denial, Obstacle, Outage, Question, Reply, Step, View, is_replacement, should_recover,
 };
 use thiserror::Error;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
+pub(crate) use directory::FORMER_CLUSTER;
 pub use directory::{REPLACED, discard, unfinished};
 
 use crate::config::Config;
@@ -36,6 +37,7 @@ use crate::host::transport::Transport;
 use crate::host::work::blocking;
 use crate::join::Joined;
 use crate::opened::random;
+use crate::recover::RecoverError;
 use crate::start::watched_transport;
 use directory::Found;
 use lobby::Lobby;
@@ -44,7 +46,7 @@ use survey::{Contacts, Survey};
 
 /// The shortest and the longest pause between two surveys.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-/// How long a member that knows no others waits for them to connect. Members retry within 1.5 s.
+/// How long a process waits for members that it does not know to connect. Members retry within 1.5 s.
 const LISTEN: Duration = Duration::from_secs(2);
 /// A running member surveys the others after this many election timeouts without a leader.
 const LEADERLESS: u32 = 3;
@@ -95,8 +97,8 @@ pub struct Rejoin {
     has_forgotten: bool,
     /// The node's status at the end of its last run.
     last_run: Option<Status>,
-    /// Data of this cluster is not started, because an operator is recovering it.
-    abandoned: Option<u64>,
+    /// The member from which an operator recovers a cluster, and that cluster.
+    awaited: Option<(String, u64)>,
 }
 
 impl Rejoin {
@@ -119,7 +121,7 @@ impl Rejoin {
             loss: None,
             has_forgotten: false,
             last_run: None,
-            abandoned: None,
+            awaited: None,
         }
     }
 
@@ -143,11 +145,12 @@ impl Rejoin {
         self
     }
 
-    /// Does not start on data of `cluster` unless that has a leader, and waits instead for the cluster that an
-    /// operator [recovers](crate::recover::Recovery::keep_members) from another member. This keeps a majority
-    /// with outdated data from electing a leader meanwhile. It makes the policy automatic.
-    pub fn await_recovery(mut self, cluster: u64) -> Rejoin {
-        self.abandoned = Some(cluster);
+    /// Does not start on data of `cluster`, and waits instead for the cluster that an operator
+    /// [recovers](crate::recover::Recovery::keep_members) from the member `name`. This keeps a majority with
+    /// outdated data from electing a leader meanwhile. It has no effect while that member or a quorum runs in
+    /// `cluster`. It makes the policy automatic.
+    pub fn await_recovery(mut self, name: impl Into<String>, cluster: u64) -> Rejoin {
+        self.awaited = Some((name.into(), cluster));
         self.limit.get_or_insert(Rejoin::DEFAULT_LIMIT);
         self
     }
@@ -262,7 +265,7 @@ impl Rejoin {
         contacts: &mut Contacts,
         transport: &Arc<dyn Transport>,
     ) -> Result<Option<(NodeId, View)>, RejoinError> {
-        if contacts.is_empty() && self.is_automatic() {
+        if contacts.is_empty() && self.is_automatic() && applicant.data != Data::Empty {
             // The cluster may have grown since this member's configuration was written.
             let _ = tokio::time::timeout(LISTEN, lobby.visited()).await;
         }
@@ -275,14 +278,17 @@ impl Rejoin {
             let own_cluster = Some(applicant.cluster).filter(|_| applicant.data == Data::Intact);
             let Survey { addresses, replies } = contacts.survey(transport, own_cluster).await;
             let obstacle = match applicant.next_step(&replies) {
-                Step::Start
-                    if self.abandoned == Some(applicant.cluster) && Outage::of(&replies).is_some() =>
-                {
+                Step::Start if self.awaits_recovery(applicant, &replies) => {
                     self.reporter.log(report::AWAITS_RECOVERY.to_owned());
                     sleep(PAUSES.1).await;
                     continue;
                 }
                 Step::Start => return Ok(None),
+                // Members that the configuration does not list may have data, and are about to connect.
+                Step::Bootstrap if began.elapsed() < LISTEN => {
+                    sleep_until(began + LISTEN).await;
+                    continue;
+                }
                 Step::Bootstrap => {
                     survey::announce_bootstrap(transport, addresses, replies).await;
                     return Ok(None);
@@ -317,20 +323,53 @@ impl Rejoin {
         }
     }
 
-    /// Whether `cluster` needs a recovery, as far as the members in `config` tell: no quorum of them is running,
-    /// and none runs a cluster that was recovered from it. `transport` need not listen.
-    pub async fn needs_recovery(config: &Config, cluster: u64, transport: Arc<dyn Transport>) -> bool {
-        let own = config.members.get(&config.id).map(|own| &own.addresses[..]);
-        let mut contacts = Contacts::new(own.unwrap_or_default());
-        contacts.extend(
+    fn awaits_recovery(&self, applicant: &Applicant, replies: &[Reply]) -> bool {
+        self.awaited.as_ref().is_some_and(|(name, cluster)| {
+            let is_named = |view: &View| {
+                let members = Membership::of(&view.config).members;
+                view.cluster == *cluster
+                    && members
+                        .get(&view.member)
+                        .is_some_and(|member| member.name == *name)
+            };
+            let is_declined = replies.iter().filter_map(Reply::view).any(is_named);
+            applicant.cluster == *cluster && !is_declined && Outage::of(replies).is_some()
+        })
+    }
+
+    /// Waits until it is known whether to recover the cluster from this stopped member, and returns that. It is
+    /// not needed if a quorum can run, or if another member has recovered it. It is safe once so many members
+    /// [wait](Rejoin::await_recovery) that the rest is no quorum. `transport` need not listen.
+    ///
+    /// # Errors
+    /// If the member's log cannot be read.
+    pub async fn needs_recovery(
+        &mut self,
+        config: &Config,
+        transport: Arc<dyn Transport>,
+    ) -> Result<bool, RecoverError> {
+        let dir = config.data_dir.clone();
+        let (own, can_start) = blocking(move || directory::read_log(&dir)).await?;
+        let mut members = Membership::of(&own.config).members;
+        let mut addresses = members.remove(&own.member).unwrap_or_default().addresses;
+        addresses.extend(
             config
                 .members
-                .values()
-                .flat_map(|member| member.addresses.clone()),
+                .get(&config.id)
+                .into_iter()
+                .flat_map(|own| own.addresses.clone()),
         );
-        let replies = contacts.survey(&transport, None).await.replies;
-        let mut views = replies.iter().filter_map(Reply::view);
-        !views.any(|view| is_successor(&view.config, cluster)) && Outage::of(&replies).is_some()
+        let mut contacts = Contacts::new(&addresses);
+        let others = members.values().chain(config.members.values());
+        contacts.extend(others.flat_map(|member| member.addresses.clone()));
+        loop {
+            let replies = contacts.survey(&transport, Some(own.cluster)).await.replies;
+            if let Some(recovers) = should_recover(&own, can_start, &replies) {
+                return Ok(recovers);
+            }
+            self.reporter.log(report::AWAITS_OTHERS.to_owned());
+            sleep(PAUSES.1).await;
+        }
     }
 
     /// Notes why the node did not start. Returns whether its data is the reason, so that
@@ -357,8 +396,9 @@ impl Rejoin {
                 Fatal::Refused(why) => why.clone(),
                 _ => format!("member {:x} was removed from the cluster", status.id.0),
             };
+            // A sole voter gets no new ID, and may still have its files put back.
+            self.has_forgotten = matches!(fatal, Fatal::Refused(_)) && status.membership.voters.len() > 1;
             (self.loss, self.last_run) = (Some(cause), Some(status));
-            self.has_forgotten = matches!(fatal, Fatal::Refused(_));
         }
         rejoins
     }

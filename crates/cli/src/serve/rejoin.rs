@@ -54,7 +54,7 @@ impl RecoverFrom {
         owner: Option<&Owner>,
         config: &ServerConfig,
         transport: Arc<dyn Transport>,
-        rejoin: Rejoin,
+        mut rejoin: Rejoin,
     ) -> Result<Rejoin, Failure> {
         let is_interrupted = quorate::recover::is_interrupted(&config.data_dir);
         let Some(owner) = owner.filter(|owner| owner.cluster == self.cluster || is_interrupted) else {
@@ -62,15 +62,17 @@ impl RecoverFrom {
             return Ok(rejoin);
         };
         if owner.name != self.name {
-            return Ok(rejoin.await_recovery(self.cluster));
+            return Ok(rejoin.await_recovery(&self.name, self.cluster));
         }
-        if is_interrupted || Rejoin::needs_recovery(&config.node_config(), self.cluster, transport).await {
+        let failed = |error| Failure::refused(format!("--recover-from: {error}"));
+        let node = config.node_config();
+        if is_interrupted || rejoin.needs_recovery(&node, transport).await.map_err(failed)? {
             let (dir, cluster) = (config.data_dir.clone(), self.cluster);
             let recovered = tokio::task::spawn_blocking(move || recover::at_start(&dir, cluster)).await;
             recovered.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
         } else {
             tracing::warn!(
-                "ignoring --recover-from: the cluster has a quorum, or was already recovered. Remove the \
+                "ignoring --recover-from: a quorum of the cluster can run, or it was already recovered. Remove the \
                  flag, or it may take effect at a later start"
             );
         }

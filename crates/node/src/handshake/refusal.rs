@@ -283,6 +283,11 @@ impl Hello {
                 theirs: self.cluster,
             });
         }
+        // This comes before the recipient: every member that the dialler knows may have a new ID by now.
+        if local.removed.contains(&self.from) {
+            reached!("node.handshake.removed");
+            return Err(Refusal::Removed { id: self.from });
+        }
         if self.to != local.me {
             reached!("node.handshake.wrong_member");
             return Err(Refusal::WrongMember {
@@ -293,10 +298,6 @@ impl Hello {
         if self.from == local.me || self.from == NodeId::ZERO {
             reached!("node.handshake.impostor");
             return Err(Refusal::Impostor { named: self.from });
-        }
-        if local.removed.contains(&self.from) {
-            reached!("node.handshake.removed");
-            return Err(Refusal::Removed { id: self.from });
         }
         if self.features < local.level {
             reached!("node.handshake.features");
@@ -367,6 +368,11 @@ mod tests {
             ..LOCAL
         };
         assert_eq!(refused(hello(), local), Refusal::Removed { id: NodeId(1) });
+        let replaced = Local {
+            me: NodeId(3),
+            ..local
+        };
+        assert_eq!(refused(hello(), replaced), Refusal::Removed { id: NodeId(1) });
         let (theirs, level) = (2, 3);
         assert_eq!(
             refused(hello(), Local { level: 3, ..LOCAL }),

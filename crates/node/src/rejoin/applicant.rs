@@ -148,18 +148,20 @@ impl Applicant {
             _ if is_removed(&self.former.unwrap_or(self.id)) => Obstacle::Removed,
             _ => Obstacle::Denied(Denial::NotMember),
         };
-        // A member that lags may not list the place yet, or may still list its former member.
+        // A member that lags may not list the place yet, may still list its former member, or may not know that
+        // it has started.
+        let mut vacancy = None;
         for (at, view) in views {
             match place_of(&view.config, &self.addresses) {
                 Ok(id) if is_removed(&id) => {}
                 Ok(id) if view.config.is_voter(id) || view.knows_asker || self.former == Some(id) => {
                     return Err(Obstacle::NotReplaced);
                 }
-                Ok(id) => return Ok(Step::Join(*at, id)),
+                Ok(id) => vacancy = vacancy.or(Some(Step::Join(*at, id))),
                 Err(Denial::NotMember) => {}
                 Err(denial) => obstacle = Obstacle::Denied(denial),
             }
         }
-        Err(obstacle)
+        vacancy.ok_or(obstacle)
     }
 }

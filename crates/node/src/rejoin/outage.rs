@@ -1,10 +1,10 @@
-//! What a process can tell an operator about a cluster without a leader.
+//! What a process can tell an operator about a cluster without a leader, and when it may recover one.
 
 use quorate_base::{LogId, NodeId};
 use quorate_raft::quorum::has_quorum;
 
 use super::ids::describe;
-use super::{Data, Reply, place_of};
+use super::{Data, Reply, View, is_successor, place_of};
 
 /// A cluster whose running members are no quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,4 +54,31 @@ impl Outage {
             survivor: newest.map(|(_, name, cluster)| (name, cluster)),
         })
     }
+}
+
+/// Whether the stopped member `own`, which an operator has named, recovers its cluster. `None`: not known yet.
+///
+/// Silence proves nothing, since the others may be a working majority behind a partition. So it recovers only when
+/// so many voters reply that they are not running that the rest is no quorum. `can_start` is false if its data
+/// was rejected.
+pub fn should_recover(own: &View, can_start: bool, replies: &[Reply]) -> Option<bool> {
+    let views = || replies.iter().filter_map(Reply::view);
+    let peers = || views().filter(|view| view.cluster == own.cluster);
+    let runs = |id| (id == own.member && can_start) || peers().any(|view| view.member == id);
+    if views().any(|view| is_successor(&view.config, own.cluster))
+        || peers().any(|view| view.leads)
+        || has_quorum(&own.config, runs)
+    {
+        return Some(false);
+    }
+    let waits = |id: NodeId| {
+        replies.iter().any(|reply| match reply {
+            // Intact data of another cluster may be that of an earlier recovery.
+            Reply::Waiting(other) if other.data != Data::Intact || other.cluster == own.cluster => {
+                place_of(&own.config, &other.addresses) == Ok(id)
+            }
+            _ => false,
+        })
+    };
+    (!has_quorum(&own.config, |id| id != own.member && !waits(id))).then_some(true)
 }

@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::error::StartError;
-use crate::rejoin::REPLACED;
+use crate::rejoin::{FORMER_CLUSTER, REPLACED};
 
 /// A directory with this file belongs to a node.
 const IDENTITY: &str = "identity";
@@ -33,7 +33,10 @@ const SCRATCH: &[u8] = b".quorate-restore-";
 /// # Errors
 /// If the directory cannot be read.
 pub fn foreign(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    if dir.join(IDENTITY).exists() || dir.join(REPLACED).exists() {
+    if [IDENTITY, REPLACED, FORMER_CLUSTER]
+        .iter()
+        .any(|name| dir.join(name).exists())
+    {
         return Ok(Vec::new());
     }
     let mut found = Vec::new();

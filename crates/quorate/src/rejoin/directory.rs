@@ -12,8 +12,7 @@ use std::sync::Arc;
 use quorate_base::disk::replace_file;
 use quorate_base::{Disk, LogId, NodeId};
 use quorate_node::known_peers::KnownPeersError;
-use quorate_node::rejoin::Data;
-use quorate_wal::OpenError;
+use quorate_node::rejoin::{Data, View};
 
 use crate::config::Config;
 use crate::data_dir::identity::Identity;
@@ -22,12 +21,15 @@ use crate::data_dir::{is_segment, refused};
 use crate::error::StartError;
 use crate::found::check_complete;
 use crate::host::disk::DirDisk;
-use crate::opened::open_log;
-use crate::recover::check_finished;
+use crate::opened::{open_log, unusable};
+use crate::recover::{RecoverError, check_finished};
 use crate::start::{Directory, open_directory};
 
 /// The subdirectory of the data directory that has the data of the member's former ID.
 pub const REPLACED: &str = "quorate-replaced";
+
+/// What [`REPLACED`] is renamed to if it has data of a former cluster when a later repair needs it.
+pub(crate) const FORMER_CLUSTER: &str = "quorate-former-cluster";
 
 /// In [`REPLACED`]: why the ID was replaced. It exists from when all files are moved until [`discard`].
 const CAUSE: &str = "rejoin-cause";
@@ -54,22 +56,32 @@ pub(super) struct Found {
 /// Whether a start may have failed because the data is corrupt, incomplete or rejected. [`inspect`] fails for the
 /// other reasons of [`StartError::Boot`].
 pub(super) fn is_loss(error: &StartError) -> bool {
-    matches!(
-        error,
-        StartError::Identity { .. }
-            | StartError::Log(
-                OpenError::Damaged(_)
-                    | OpenError::MissingSegment { .. }
-                    | OpenError::Missing
-                    | OpenError::Foreign { .. }
-            )
-            | StartError::Refused { .. }
-            | StartError::Boot { .. }
-            | StartError::Roster {
-                source: KnownPeersError::Damaged(_),
-                ..
-            }
-    )
+    match error {
+        StartError::Identity { file, .. } => {
+            !File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+        }
+        StartError::Refused { .. } | StartError::Boot { .. } => true,
+        StartError::Roster { source, .. } => matches!(source, KnownPeersError::Damaged(_)),
+        _ => error.is_corruption(),
+    }
+}
+
+/// What a stopped member would tell of itself, and whether it may start.
+pub(super) fn read_log(dir: &Path) -> Result<(View, bool), RecoverError> {
+    let (disk, _lock) = open_directory(dir)?;
+    let identity = Identity::read(&*disk, dir)?;
+    let mut identity = identity.filter(Identity::founded).ok_or(RecoverError::Nothing)?;
+    let survey = open_log(&mut identity, &disk, dir)?
+        .1
+        .survey()
+        .map_err(unusable(dir))?;
+    if survey.config.voters.is_empty() {
+        return Err(RecoverError::Nothing);
+    }
+    let mut view = View::default();
+    (view.cluster, view.member) = (identity.cluster(), identity.member());
+    (view.config, view.last) = (survey.config, survey.last);
+    Ok((view, refused::check(&*disk, dir, identity.incarnation()).is_ok()))
 }
 
 /// Looks at a directory. `loss` says why its data is unusable, if a start or a run has shown that.
@@ -88,7 +100,7 @@ pub(super) fn inspect(
     let is_state = |name: &String| {
         matches!(
             &name[..],
-            "identity" | "peers" | "store" | "checkpoint" | REPLACED
+            "identity" | "peers" | "store" | "checkpoint" | REPLACED | FORMER_CLUSTER
         ) || is_segment(name)
     };
     let mut found = Found {
@@ -194,11 +206,16 @@ pub(super) fn set_aside(
     // Without its identity, earlier releases would take the directory for another program's.
     names.sort_by_key(|name| (name == "identity", name == "boots"));
     if aside.exists() && !aside.join(MOVING).exists() {
-        if quorate_wal::is_written(&root).unwrap_or(true) {
-            remove_all(&aside)?;
-        } else {
+        let has_log =
+            |dir: &Path| Ok::<_, io::Error>(quorate_wal::is_written(&DirDisk::open(dir)?).unwrap_or(true));
+        if aside.join(KEEP).exists() {
+            remove_all(&dir.join(FORMER_CLUSTER))?;
+            fs::rename(&aside, dir.join(FORMER_CLUSTER))?;
+        } else if has_log(&aside)? && !has_log(dir)? {
             // Only one copy is kept, and the earlier one has more.
             names.drain(..).try_for_each(|name| root.remove(&name))?;
+        } else {
+            remove_all(&aside)?;
         }
     }
     let copy = DirDisk::open(&aside)?;

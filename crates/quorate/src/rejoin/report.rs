@@ -16,6 +16,10 @@ pub(super) const SUPERSEDED: &str = "the other members run a new cluster, and th
 pub(super) const AWAITS_RECOVERY: &str =
     "waiting for the member from which the cluster is recovered, and not starting on this member's own data";
 
+pub(super) const AWAITS_OTHERS: &str = "not recovering yet, since the other members may still be a working \
+    cluster: restart them with the same request, even if their data is lost. If their machines are gone, stop \
+    this member and recover its data directory offline";
+
 #[derive(Debug)]
 pub(super) struct Reporter {
     /// See [`Rejoin::recovery_advice`](super::Rejoin::recovery_advice).
@@ -63,7 +67,7 @@ impl Reporter {
             Obstacle::Denied(denial) => denial.to_string(),
             Obstacle::Removed => "this member was removed from the cluster: to bring it back, add it again".into(),
             Obstacle::NotReplaced => {
-                "this member has run before, and its data is gone: remove it from the cluster and add it again. \
+                "this member is listed as one that may have run before: remove it from the cluster and add it again. \
                  That is automatic only if rejoining is enabled and the leader's release supports it"
                     .into()
             }
