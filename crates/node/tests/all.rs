@@ -6,6 +6,7 @@ mod full_disks;
 mod groups;
 mod membership;
 mod patience;
+mod rejoin;
 mod replication;
 mod requests;
 mod snapshots;

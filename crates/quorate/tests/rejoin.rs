@@ -1,0 +1,83 @@
+//! Members of any state machine come back by themselves after losing their data.
+
+use crate::common;
+
+use std::net::TcpListener;
+
+use common::*;
+use quorate::rejoin::{self, REPLACED, Rejoin, RejoinError};
+use quorate::*;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+
+/// A member that `Rejoin` runs.
+struct Supervised {
+    starts: mpsc::UnboundedReceiver<Handle<Checkpointed<Count>>>,
+    ended: JoinHandle<Result<(), RejoinError>>,
+}
+
+fn supervise(config: Config, listener: &TcpListener) -> Supervised {
+    let (started, starts) = mpsc::unbounded_channel();
+    let listener = listener.try_clone().unwrap();
+    let run = Rejoin::automatic().limit(1).run(
+        move || Builder::from(config.clone()).listener(listener.try_clone().unwrap()),
+        |disk| Checkpointed::open(disk, Count::default()),
+        move |node| drop(started.send(node)),
+    );
+    let ended = tokio::spawn(run);
+    Supervised { starts, ended }
+}
+
+impl Supervised {
+    async fn next_start(&mut self) -> Handle<Checkpointed<Count>> {
+        let node = within(self.starts.recv()).await.expect("it starts");
+        status_when(&node, |now| {
+            now.membership.voters.contains(&now.id) && now.leader.is_some()
+        })
+        .await;
+        node
+    }
+}
+
+#[tokio::test]
+async fn a_member_with_a_corrupt_identity_gets_a_new_id_and_keeps_its_old_data() {
+    let mut cluster = Cluster::prepare(3);
+    let listeners = [1, 2, 3].map(|id| cluster.take_listener(id));
+    let start = |id: u64| supervise(cluster.config(id), &listeners[id as usize - 1]);
+    let mut members = [1, 2, 3].map(start);
+    let (first, second) = (members[0].next_start().await, members[1].next_start().await);
+    let third = members[2].next_start().await;
+    let count = commit(&third, b"one").await.unwrap();
+    third.shutdown().await;
+    within(&mut members[2].ended).await.unwrap().unwrap();
+    let dir = cluster.dirs[&3].path();
+    std::fs::write(dir.join("identity"), "garbage").unwrap();
+
+    members[2] = start(3);
+    let third = members[2].next_start().await;
+    let id = third.status().id;
+    assert!(third.status().membership.removed.contains(&NodeId(3)));
+    assert!(commit(&third, b"two").await.unwrap() > count);
+    assert_eq!(
+        std::fs::read(dir.join(REPLACED).join("identity")).unwrap_or_default(),
+        b"garbage"
+    );
+    assert!(rejoin::unfinished(dir).unwrap().unwrap().contains("corrupt"));
+    assert!(rejoin::discard(dir).unwrap() && !dir.join(REPLACED).exists());
+
+    // Its configuration still has the first ID.
+    third.shutdown().await;
+    within(&mut members[2].ended).await.unwrap().unwrap();
+    members[2] = start(3);
+    assert_eq!(members[2].next_start().await.status().id, id);
+
+    std::fs::remove_file(dir.join("identity")).unwrap();
+    let error = within(&mut members[2].ended).await.unwrap().unwrap_err();
+    assert!(
+        matches!(&error, RejoinError::Refused(why) if why.contains("limit")),
+        "{error}"
+    );
+    assert!(!dir.join(REPLACED).exists(), "nothing is moved without a new ID");
+    first.shutdown().await;
+    second.shutdown().await;
+}
