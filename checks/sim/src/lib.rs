@@ -28,6 +28,7 @@
 //! | many seeds and their sum; how many events a run takes | [`campaign`], [`speed`] |
 //! | clusters whose faults a test chooses | [`scenario`] |
 //! | the backup archive, on clusters that fork | [`backups`] |
+//! | members that lose their data and rejoin | [`rejoin`] |
 //! | hosts with many groups | [`groups`] |
 //! | failures and how to see them | [`failure`], [`trace`], [`picture`], `observe` |
 //!
@@ -47,6 +48,7 @@ pub mod history;
 pub mod params;
 pub mod picture;
 pub mod plan;
+pub mod rejoin;
 pub mod scenario;
 pub mod speed;
 pub mod trace;

@@ -29,6 +29,7 @@ mod moved;
 mod packaging;
 mod recover;
 mod reference;
+mod rejoin;
 mod repair;
 mod runbooks;
 mod setups;

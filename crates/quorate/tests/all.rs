@@ -21,6 +21,7 @@ mod log_reader;
 mod membership;
 mod peers;
 mod recover;
+mod rejoin;
 mod session_table;
 mod sessions;
 mod single;

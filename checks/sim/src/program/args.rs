@@ -12,8 +12,10 @@ usage: quorate-sim [--seeds N] [--seed S] [--operations N] [--threads T] [--twic
                    [--matrix LEAST] [--zookeeper]
        quorate-sim --seed S --trace [FILE.html [--events N]] [--lying-disks] [--zookeeper]
        quorate-sim --groups [--seeds N] [--seed S] [--threads T] [--twice | --trace]
+       quorate-sim --rejoin [--seeds N] [--seed S]
 
   --groups        simulate hosts with many groups, instead of a server with one
+  --rejoin        simulate members that lose their data and rejoin under new IDs
   --zookeeper     replace most etcd clients with ZooKeeper clients, and add Consul clients in odd seeds
   --seeds N       run N seeds (default 100, or 1 with --seed)
   --seed S        begin with seed S (default 0)
@@ -50,6 +52,8 @@ pub struct Options {
     pub campaign: Campaign,
     /// They simulate hosts with many groups.
     pub groups: bool,
+    /// They simulate members that rejoin.
+    pub rejoin: bool,
     /// How they are shown.
     pub show: Show,
     /// The disks of the one shown seed lie about syncs.
@@ -77,6 +81,7 @@ struct Given {
     threads: Option<u64>,
     events: Option<u64>,
     groups: bool,
+    rejoin: bool,
     zookeeper: bool,
     twice: bool,
     lying_disks: bool,
@@ -102,6 +107,7 @@ pub fn parse(args: impl Iterator<Item = String>) -> Result<Wanted, String> {
             "--json" => given.json = Some(value()?.into()),
             "--lying-disks" => given.lying_disks = true,
             "--groups" => given.groups = true,
+            "--rejoin" => given.rejoin = true,
             "--zookeeper" => given.zookeeper = true,
             "--twice" => given.twice = true,
             "--trace" => given.trace = Some(args.next_if(|next| !next.starts_with('-')).map(PathBuf::from)),
@@ -138,6 +144,10 @@ impl Given {
         if self.groups && (has_report || self.operations.is_some() || self.lying_disks || self.zookeeper) {
             return Err("--groups takes only --seeds, --seed, --threads, --twice and --trace".to_owned());
         }
+        let has_mode = self.groups || self.zookeeper || self.twice || self.trace.is_some();
+        if self.rejoin && (has_report || has_mode || self.operations.or(self.threads).is_some()) {
+            return Err("--rejoin takes only --seeds and --seed".to_owned());
+        }
         let cores = std::thread::available_parallelism().map_or(1, |n| n.get());
         let campaign = Campaign {
             first: self.first.unwrap_or(0),
@@ -155,6 +165,7 @@ impl Given {
         Ok(Options {
             campaign,
             groups: self.groups,
+            rejoin: self.rejoin,
             show,
             lying_disks: self.lying_disks,
             matrix: self.matrix,
@@ -202,6 +213,7 @@ mod tests {
             "--groups --operations 5",
             "--groups --seed 1 --trace a.html",
             "--groups --zookeeper",
+            "--rejoin --twice",
             "-x",
         ] {
             assert!(options(wrong).is_err(), "{wrong}");

@@ -8,6 +8,7 @@ mod leases;
 mod log_damage;
 mod membership;
 mod partial_connectivity;
+mod rejoin;
 mod staged_snapshots;
 mod stalled_disks;
 mod stalled_machines;
