@@ -15,6 +15,7 @@ from dataclasses import dataclass
 TIMEOUT = 15
 # Clients also move after this many requests, so that connections are opened and closed all the time and stay evenly spread.
 REQUESTS_PER_CONNECTION = 100
+WAITING = b"waiting to join the cluster"
 
 
 class Unavailable(Exception):
@@ -138,7 +139,12 @@ class Https:
         self.requests += 1
         try:
             connection.request(method, path, body, headers)
-            yield connection.getresponse()
+            response = connection.getresponse()
+            # Such a process serves only health checks.
+            if response.status == 503 and WAITING in response.peek():
+                self.close()
+                raise Rejected(f"{connection.host} is {WAITING.decode()}")
+            yield response
         except (OSError, http.client.IncompleteRead) as error:
             self.close()
             raise Unknown(f"lost the connection to {connection.host}: {error!r}") from None
