@@ -83,8 +83,8 @@ pub(crate) async fn run(replica: Arc<Replica>) {
             logged_at = Some(Instant::now());
             tracing::warn!(?delay, "delaying writes until a slower member has caught up");
         }
-        // A learner serves no requests that its lag would delay.
-        if let Some(lag) = report.filter(|_| !replica.is_learner()) {
+        // A learner, or a member under repair or with a full disk, serves no requests that its lag would delay.
+        if let Some(lag) = report.filter(|_| !replica.is_learner() && replica.refusal().is_none()) {
             report_to_peers(&replica, lag).await;
         }
     }

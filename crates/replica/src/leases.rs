@@ -397,14 +397,14 @@ pub(crate) async fn renew_as_leader(replica: &Replica, ids: &[i64]) -> Result<Ve
     };
     if steps.iter().any(|next| matches!(next, Next::Look(_))) {
         // After this, every grant of these leases that was committed before is applied here.
-        confirm().await.map_err(read_refusal)?;
+        confirm().await.map_err(|error| read_refusal(replica, error))?;
     }
     let renewals = replica.leases.map_each(&steps, |leader, next, now| match next {
         Next::Confirm(renewal) => Some(*renewal),
         Next::Look(look) => leader.looked(*look, now),
     })?;
     checkpoints::reset(replica, &renewals).await?;
-    let term = confirm().await.map_err(read_refusal)?;
+    let term = confirm().await.map_err(|error| read_refusal(replica, error))?;
     let renewed = replica.leases.map_each(&renewals, |leader, renewal, now| {
         leader.confirmed(*renewal, term, now)
     })?;
@@ -437,7 +437,7 @@ pub(crate) async fn time_to_live_as_leader(replica: &Replica, id: i64) -> Result
             keys: Vec::new(),
         }))
     });
-    let remaining = read.await.map_err(read_refusal)?;
+    let remaining = read.await.map_err(|error| read_refusal(replica, error))?;
     if replica.leases.term() != Some(term) {
         return Err(Refusal::NotLeader);
     }
@@ -454,10 +454,12 @@ async fn serving_term(replica: &Replica) -> Result<Term, Refusal> {
     }
 }
 
-fn read_refusal(error: quorate::ReadError) -> Refusal {
-    use quorate::Reason::{LeaderChanged, NoLeader};
+fn read_refusal(replica: &Replica, error: quorate::ReadError) -> Refusal {
+    use quorate::Reason::{Busy, LeaderChanged, NoLeader};
     match error.0 {
         NoLeader | LeaderChanged => Refusal::NotLeader,
+        // A leader whose repair has just begun is handing over, and the client may be another member's.
+        Busy if replica.status.borrow().restoring => Refusal::NotLeader,
         _ => Refusal::Failed(error.into()),
     }
 }
