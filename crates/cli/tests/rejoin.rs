@@ -74,6 +74,10 @@ async fn waits(server: &Server) {
         &probe("/readyz").expect("a response"),
         &["503", "waiting to join"],
     );
+    says(
+        &probe("/v3/kv/range").expect("a response"),
+        &["503", r#""code":14"#],
+    );
 }
 
 #[tokio::test]

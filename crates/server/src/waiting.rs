@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{Request, Response, StatusCode};
+use axum::http::{HeaderValue, Request, Response, StatusCode, header};
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -89,15 +89,26 @@ impl ConnectionHandler for Probes {
 }
 
 fn respond(request: &Request<Incoming>) -> Response<Body> {
-    let (status, text) = match request.uri().path() {
-        path if path == "/livez" || path.starts_with("/livez/") => (StatusCode::OK, "ok".to_owned()),
-        "/health" => (
-            StatusCode::SERVICE_UNAVAILABLE,
-            format!(r#"{{"health":"false","reason":"{WHY}"}}"#),
+    const TEXT: &str = "text/plain; charset=utf-8";
+    const JSON: &str = "application/json";
+    let first = request.uri().path().split('/').nth(1).unwrap_or_default();
+    // Clients of the JSON APIs parse every error. The code is gRPC's UNAVAILABLE.
+    let (kind, text) = match first {
+        "livez" => (TEXT, "ok".to_owned()),
+        "health" => (TEXT, format!(r#"{{"health":"false","reason":"{WHY}"}}"#)),
+        "v3" => (
+            JSON,
+            format!(r#"{{"error":"{WHY}","code":14,"message":"{WHY}"}}"#),
         ),
-        _ => (StatusCode::SERVICE_UNAVAILABLE, WHY.to_owned()),
+        "admin" => (JSON, format!(r#"{{"error":{{"code":14,"message":"{WHY}"}}}}"#)),
+        _ => (TEXT, WHY.to_owned()),
     };
     let mut response = Response::new(Body::from(text + "\n"));
-    *response.status_mut() = status;
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+    if first != "livez" {
+        *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    }
     response
 }
