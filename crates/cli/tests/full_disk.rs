@@ -160,7 +160,7 @@ async fn a_full_disk_takes_writes_again_after_deletions() {
 }
 
 /// Three members. The third has a small disk, and leads.
-async fn with_small_leader(test: &str) -> Option<(SmallDisk, Cluster)> {
+async fn with_small_leader(test: &str) -> Option<(Cluster, SmallDisk)> {
     let mut cluster = Cluster::new(test, 3, &[]);
     let disk = SmallDisk::mount(&cluster.servers[2].data_dir, "400m")?;
     cluster.servers.iter_mut().for_each(Server::start);
@@ -170,7 +170,7 @@ async fn with_small_leader(test: &str) -> Option<(SmallDisk, Cluster)> {
         leader.move_leader(MoveLeaderRequest { target_id }).await.ok()
     })
     .await;
-    Some((disk, cluster))
+    Some((cluster, disk))
 }
 
 /// Takes all free space, as another program might.
@@ -220,7 +220,7 @@ async fn assert_no_space(server: &Server) {
 
 #[tokio::test]
 async fn a_member_with_a_full_disk_withdraws_and_resumes_from_a_snapshot() {
-    let Some((disk, mut cluster)) = with_small_leader("minority").await else {
+    let Some((mut cluster, disk)) = with_small_leader("minority").await else {
         return;
     };
     let [first, second, full] = &mut cluster.servers[..] else {
@@ -292,7 +292,7 @@ async fn a_member_with_a_full_disk_withdraws_and_resumes_from_a_snapshot() {
 
 #[tokio::test]
 async fn a_full_disk_raises_the_alarm_while_another_member_is_down() {
-    let Some((disk, mut cluster)) = with_small_leader("one-down").await else {
+    let Some((mut cluster, disk)) = with_small_leader("one-down").await else {
         return;
     };
     let [first, second, full] = &mut cluster.servers[..] else {

@@ -151,7 +151,9 @@ fn no_order_of_proposals_ends_a_lease_before_its_ttl() {
     for seed in 1..=40 {
         let mut random = Random(seed);
         let mut cluster = Cluster::with_lease(ID, 20);
-        let (mut promised, mut proposals, mut waiting) = (20 * SECOND, Vec::new(), Vec::new());
+        let mut promised = 20 * SECOND;
+        let mut proposals: Vec<CheckpointCommand> = Vec::new();
+        let mut waiting: Vec<(Renewal, u64)> = Vec::new();
         for _ in 0..400 {
             match random.below(16) {
                 0 => {
