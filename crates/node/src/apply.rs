@@ -82,6 +82,11 @@ impl Applier {
         self.outstanding.clear();
     }
 
+    /// The log will drop the entries up to `index`, so the rebuilt state must include them.
+    pub(crate) fn skip_to(&mut self, index: Index) {
+        self.handed = self.handed.max(index);
+    }
+
     /// The state machine was rebuilt up to `index`.
     pub(crate) fn resume(&mut self, index: Index) {
         assert!(

@@ -19,6 +19,8 @@ pub struct StateHashes {
     differing: BTreeMap<NodeId, Index>,
     /// The hashes of those peers that differed.
     others: BTreeMap<NodeId, VecDeque<(Index, u64)>>,
+    /// The last entry after which each peer had this member's hash.
+    agreed: BTreeMap<NodeId, Index>,
 }
 
 impl StateHashes {
@@ -39,7 +41,10 @@ impl StateHashes {
     /// Compares a peer's hash now or later. Returns whether the peer has begun to differ.
     pub fn compare(&mut self, peer: NodeId, index: Index, hash: u64) -> bool {
         match self.own(index) {
-            Some(own) if own == hash => drop(self.others.remove(&peer)),
+            Some(own) if own == hash => {
+                self.others.remove(&peer);
+                self.agreed.insert(peer, index);
+            }
             Some(_) => push(self.others.entry(peer).or_default(), (index, hash)),
             None => {}
         }
@@ -69,14 +74,26 @@ impl StateHashes {
         is_outvoted.then_some(&self.differing)
     }
 
-    /// Whether the peers that differ from this member may be a quorum with one state, from which it can be
-    /// repaired. They are not if they are known to differ from each other.
-    pub fn may_have_majority(&self, config: &Membership) -> bool {
+    /// Whether a quorum is known to have one state that is not this member's.
+    pub fn has_majority(&self, config: &Membership) -> bool {
+        self.others.values().flatten().any(|sample| {
+            let has_it = |id| self.others.get(&id).is_some_and(|other| other.contains(sample));
+            quorum::has_quorum(config, has_it)
+        })
+    }
+
+    /// Whether a quorum may have one state that is not that of `me`, which can then be repaired. A peer whose hash
+    /// has not arrived may belong to it.
+    pub fn may_have_majority(&self, config: &Membership, me: NodeId) -> bool {
         let differ = |a: &VecDeque<(Index, u64)>, b: &VecDeque<(Index, u64)>| {
             a.iter().any(|a| b.iter().any(|b| a.0 == b.0 && a.1 != b.1))
         };
         self.others.values().any(|one| {
-            let may_agree = |id| self.others.get(&id).is_some_and(|other| !differ(one, other));
+            let is_on_my_side = |id| id == me || self.agreed.get(&id) >= one.front().map(|first| &first.0);
+            let may_agree = |id| match self.others.get(&id) {
+                Some(other) => !differ(one, other),
+                None => !is_on_my_side(id),
+            };
             quorum::has_quorum(config, may_agree)
         })
     }
@@ -96,6 +113,23 @@ mod tests {
     const PEERS: [NodeId; 2] = [NodeId(2), NodeId(3)];
 
     #[test]
+    fn the_last_of_four_voters_decides_whether_there_is_a_majority() {
+        let config = Membership::of([1, 2, 3, 4].map(NodeId));
+        let mut hashes = StateHashes::default();
+        hashes.record(Index(4), 1);
+        hashes.compare(NodeId(4), Index(4), 1);
+        hashes.record(Index(8), 1);
+        for peer in PEERS {
+            hashes.compare(peer, Index(8), 2);
+        }
+        assert!(hashes.outvoted_by(&config).is_some());
+        assert!(!hashes.has_majority(&config));
+        assert!(hashes.may_have_majority(&config, NodeId(1)));
+        hashes.compare(NodeId(4), Index(8), 1);
+        assert!(!hashes.may_have_majority(&config, NodeId(1)));
+    }
+
+    #[test]
     fn a_member_is_outvoted_only_when_the_rest_are_no_quorum() {
         let config = Membership::of([1, 2, 3].map(NodeId));
         let mut hashes = StateHashes::default();
@@ -112,11 +146,12 @@ mod tests {
         let both = BTreeMap::from(PEERS.map(|peer| (peer, Index(8))));
         assert_eq!(hashes.outvoted_by(&config), Some(&both));
 
-        assert!(hashes.may_have_majority(&config));
+        assert!(hashes.may_have_majority(&config, NodeId(1)));
+        assert!(hashes.has_majority(&config));
         hashes.record(Index(12), 1);
         hashes.compare(PEERS[0], Index(12), 2);
         hashes.compare(PEERS[1], Index(12), 3);
-        assert!(!hashes.may_have_majority(&config), "all three differ");
+        assert!(!hashes.may_have_majority(&config, NodeId(1)), "all three differ");
 
         hashes.record(Index(16), 5);
         assert!(

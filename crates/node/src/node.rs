@@ -770,7 +770,7 @@ impl Node {
         let log = self.raft.log();
         let base = log.base().last.index;
         let covered = self.machine_durable.min(self.raft.applied());
-        if covered <= base || self.applier.is_stopped() {
+        if covered <= base || (self.applier.is_stopped() && !self.repairs.is_trimming) {
             return;
         }
         // On a full disk the log needs the space more than slow followers need the entries.

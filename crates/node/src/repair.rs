@@ -150,6 +150,8 @@ pub enum RepairOp {
     Rebuild {
         /// The last entry that the snapshot covers.
         at: LogId,
+        /// The cluster's feature level there, which the machine learns before the digest.
+        level: u32,
         /// The majority's digest.
         digest: u64,
     },
@@ -171,6 +173,8 @@ pub enum RepairEvent {
     Digest(StreamId, Option<u64>),
     /// The digest of the rebuilt state, or `None` if the snapshot or the new state was damaged.
     Rebuilt(Option<u64>),
+    /// [`RepairOp::Rebuild`] found the disk full.
+    NoSpace,
 }
 
 /// The parts of a node that a repair works with.

@@ -331,7 +331,11 @@ impl<S: State> StateMachine for Checkpointed<S> {
 
     fn rebuild(&mut self, at: LogId, source: &mut dyn io::Read) -> io::Result<()> {
         file::move_aside(&*self.disk)?;
-        self.restore(at, source)
+        let restored = self.restore(at, source);
+        if restored.as_ref().is_err_and(is_full) {
+            file::remove_unfinished(&*self.disk)?;
+        }
+        restored
     }
 
     fn repaired(&mut self) -> io::Result<()> {

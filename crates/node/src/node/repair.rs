@@ -24,6 +24,9 @@ pub(super) struct Repairs {
     target: Option<Box<Target>>,
     offers: Offers,
     ops: Vec<RepairOp>,
+    /// The log is being compacted although the state machine is stopped, and when that may happen next.
+    pub is_trimming: bool,
+    next_trim: Nanos,
     // The rest follows from the fields above. It is cached, since every step asks for it.
     pub is_repairing: bool,
     pub is_active: bool,
@@ -33,9 +36,13 @@ pub(super) struct Repairs {
 impl Node {
     /// Called before the first step.
     pub(crate) fn enable_repair(&mut self, setup: RepairSetup) {
+        let was_repaired = setup.ledger.has_history();
         let target = Target::new(setup, self.config.nonce);
         if target.progress().is_some() {
             self.applier.stop();
+        } else if was_repaired {
+            // A crash may have prevented this, and the old copy would take the place of the next one.
+            self.repairs.ops.push(RepairOp::DeleteCopy);
         }
         self.repairs.target = Some(Box::new(target));
         self.note_repairs();
@@ -104,6 +111,7 @@ impl Node {
             RepairEvent::Digest(stream, digest) => {
                 self.with_repairs(|_, offers, cx| offers.digested(cx, stream, digest));
             }
+            RepairEvent::NoSpace => self.with_target(|target, cx| target.rebuild_failed(cx)),
             RepairEvent::Rebuilt(digest) => {
                 if let Some(at) = self.with_target(|target, cx| target.rebuilt(cx, digest)) {
                     self.resume_machine(at);
@@ -207,6 +215,7 @@ impl Node {
     pub(super) fn update_repairs(&mut self) {
         if self.applier.is_stopped() {
             self.stop_machine();
+            self.trim_log();
         }
         self.with_repairs(|target, offers, cx| {
             offers.update(cx);
@@ -258,6 +267,32 @@ impl Node {
         self.out.effects.snapshots.retain(|op| !opens(op));
         let needs_machine = |op: &RepairOp| matches!(op, RepairOp::Inspect(_) | RepairOp::DeleteCopy);
         self.repairs.ops.retain(|op| !needs_machine(op));
+    }
+
+    /// A stopped state machine does not compact the log, since a damaged leader can only help its followers with
+    /// entries. But a repair that waits for long must not fill the disk, where the snapshot needs room.
+    fn trim_log(&mut self) {
+        let (log, committed) = (self.raft.log(), self.applier.target());
+        let base = log.base().last.index;
+        let unneeded = self
+            .repairs
+            .target
+            .as_ref()
+            .map_or(base, |target| target.unneeded(committed));
+        if self.now < self.repairs.next_trim || unneeded <= base {
+            return;
+        }
+        if self.full_disk.has_room() && log.bytes_between(base, unneeded) <= self.config.lag_bytes {
+            return;
+        }
+        reached!("node.repair.trims_log");
+        self.repairs.next_trim = self.now + self.config.election;
+        self.applier.skip_to(unneeded);
+        self.raft.step(Input::Applied(unneeded));
+        self.machine_durable = unneeded;
+        self.repairs.is_trimming = true;
+        self.compact();
+        self.repairs.is_trimming = false;
     }
 
     fn resume_machine(&mut self, at: LogId) {

@@ -66,6 +66,10 @@ impl Ledger {
         self.open.as_ref().map(|open| &open.0)
     }
 
+    pub(crate) fn has_history(&self) -> bool {
+        !self.history.is_empty()
+    }
+
     /// Records new damage, whose repair is not allowed yet.
     pub(crate) fn open(&mut self, damage: Damage) {
         self.open = Some((damage, false));

@@ -16,7 +16,12 @@ const MAX_WAIT: Nanos = 10;
 
 /// What this member offers to each damaged one.
 #[derive(Debug, Default)]
-pub(crate) struct Offers(BTreeMap<NodeId, Offer>);
+pub(crate) struct Offers {
+    offers: BTreeMap<NodeId, Offer>,
+    /// The digests that are being computed, and for whom. They cannot be canceled, so a damaged member gets no
+    /// new one before its last one has ended.
+    digesting: BTreeMap<StreamId, NodeId>,
+}
 
 #[derive(Debug)]
 struct Offer {
@@ -61,24 +66,33 @@ impl Offer {
 
 impl Offers {
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.offers.is_empty()
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Nanos> {
-        self.0.values().map(Offer::deadline).min()
+        self.offers.values().map(Offer::deadline).min()
     }
 
     fn get(&mut self, target: NodeId, round: u64) -> Option<&mut Offer> {
-        self.0.get_mut(&target).filter(|offer| offer.round == round)
+        self.offers.get_mut(&target).filter(|offer| offer.round == round)
+    }
+
+    fn is_digesting(&self, target: NodeId) -> bool {
+        self.digesting.values().any(|id| *id == target)
     }
 
     fn by_stream(&mut self, stream: StreamId) -> Option<(NodeId, &mut Offer)> {
-        let found = self.0.iter_mut().find(|(_, offer)| offer.stream == stream);
+        let found = self.offers.iter_mut().find(|(_, offer)| offer.stream == stream);
         found.map(|(target, offer)| (*target, offer))
     }
 
     pub(crate) fn poll(&mut self, cx: &mut Context, target: NodeId, round: u64) {
-        let report = self.get(target, round).map_or(Report::Idle, |offer| {
+        let other = if self.is_digesting(target) {
+            Report::Working
+        } else {
+            Report::Idle
+        };
+        let report = self.get(target, round).map_or(other, |offer| {
             offer.expires = cx.now + SILENCE * cx.config.election;
             offer.report()
         });
@@ -86,7 +100,7 @@ impl Offers {
     }
 
     pub(crate) fn inspect(&mut self, cx: &mut Context, target: NodeId, round: u64, index: Index) {
-        if self.get(target, round).is_some() {
+        if self.get(target, round).is_some() || self.is_digesting(target) {
             return;
         }
         self.withdraw(cx, target);
@@ -99,11 +113,14 @@ impl Offers {
             digest: None,
             expires: cx.now + SILENCE * cx.config.election,
         };
-        self.0.insert(target, offer);
+        self.offers.insert(target, offer);
     }
 
     /// The driver has opened a view, or could not. Returns false if it is not for a repair.
     pub(crate) fn opened(&mut self, cx: &mut Context, stream: StreamId, at: Option<LogId>) -> bool {
+        if at.is_none() {
+            self.digesting.remove(&stream);
+        }
         let Some((target, offer)) = self.by_stream(stream) else {
             return false;
         };
@@ -121,6 +138,7 @@ impl Offers {
     }
 
     pub(crate) fn digested(&mut self, cx: &mut Context, stream: StreamId, digest: Option<u64>) {
+        self.digesting.remove(&stream);
         match self.by_stream(stream) {
             Some((target, offer)) if digest.is_some() => {
                 offer.digest = digest;
@@ -148,7 +166,8 @@ impl Offers {
     }
 
     pub(crate) fn withdraw_all(&mut self, cx: &mut Context) {
-        while let Some(target) = self.0.keys().next().copied() {
+        self.digesting.clear();
+        while let Some(target) = self.offers.keys().next().copied() {
             reached!("node.repair.source_is_damaged");
             self.withdraw(cx, target);
         }
@@ -157,7 +176,7 @@ impl Offers {
     fn withdraw(&mut self, cx: &mut Context, target: NodeId) {
         let Some(Offer {
             round, stream, view, ..
-        }) = self.0.remove(&target)
+        }) = self.offers.remove(&target)
         else {
             return;
         };
@@ -172,7 +191,7 @@ impl Offers {
     /// Opens the views that are due, ends the offers that are over, and pauses the state machine for the rest.
     pub(crate) fn update(&mut self, cx: &mut Context) {
         let mut over = Vec::new();
-        for (target, offer) in &mut self.0 {
+        for (target, offer) in &mut self.offers {
             let is_over = match offer.view {
                 View::Awaited { .. } => cx.applier.handed() > offer.index,
                 View::Sending(_) => !cx.outgoing.is_sending(offer.stream),
@@ -183,12 +202,13 @@ impl Offers {
                 over.push(*target);
             } else if matches!(offer.view, View::Awaited { .. }) && cx.applier.applied() == offer.index {
                 offer.view = View::Opening;
+                self.digesting.insert(offer.stream, *target);
                 cx.ops.push(RepairOp::Inspect(offer.stream));
             }
         }
         over.into_iter().for_each(|target| self.withdraw(cx, target));
         let waits = |offer: &&Offer| matches!(offer.view, View::Awaited { .. } | View::Opening);
-        let pause = self.0.values().filter(waits).map(|offer| offer.index).min();
+        let pause = self.offers.values().filter(waits).map(|offer| offer.index).min();
         cx.applier.pause_at(pause);
     }
 }

@@ -43,6 +43,8 @@ struct Repair {
     pause: Nanos,
     /// Each voter's latest report in this round, and when it came.
     reports: BTreeMap<NodeId, (Report, Nanos)>,
+    /// No snapshot of this round ends before this entry.
+    earliest: Index,
     /// The number of sources that were tried.
     fetches: usize,
 }
@@ -158,6 +160,22 @@ impl Target {
         }
     }
 
+    /// The rebuilt state has no room. That says nothing about the hardware, so it does not count.
+    pub(crate) fn rebuild_failed(&mut self, cx: &mut Context) {
+        self.out_of_space();
+        let repair = self.repair.as_mut().expect("only a repair rebuilds");
+        repair.retry(cx, self.round);
+    }
+
+    /// The last entry that the repair does not need in the log.
+    pub(crate) fn unneeded(&self, committed: Index) -> Index {
+        match &self.repair {
+            Some(repair) if matches!(repair.stage, Stage::Pausing | Stage::Probing) => committed,
+            Some(repair) => repair.earliest,
+            None => Index::ZERO,
+        }
+    }
+
     /// The state machine was rebuilt. Returns its last entry if it may be used.
     pub(crate) fn rebuilt(&mut self, cx: &mut Context, digest: Option<u64>) -> Option<LogId> {
         let repair = self.repair.as_mut().expect("only a repair rebuilds");
@@ -215,6 +233,7 @@ impl Repair {
             due: Some(0),
             pause: 0,
             reports: BTreeMap::new(),
+            earliest: Index::ZERO,
             fetches: 0,
         }
     }
@@ -273,6 +292,7 @@ impl Repair {
             Some(_) if cx.incoming.receives_from_leader() => {}
             Some(leader) => {
                 *round = round.wrapping_add(1);
+                self.earliest = cx.applier.target();
                 let voters = other_voters(cx.raft.config(), cx.raft.id());
                 self.reports = voters.map(|id| (id, (Report::Working, cx.now))).collect();
                 self.enter(cx, Stage::Comparing, RepairPhase::Comparing);
@@ -355,7 +375,8 @@ impl Repair {
             self.retry(cx, round);
         } else if is_committed {
             cx.incoming.use_pull();
-            cx.ops.push(RepairOp::Rebuild { at, digest });
+            let level = cx.raft.log().config_at(at.index).level;
+            cx.ops.push(RepairOp::Rebuild { at, level, digest });
             self.enter(cx, Stage::Rebuilding(state), RepairPhase::Rebuilding);
             self.progress.obstacle = None;
         }

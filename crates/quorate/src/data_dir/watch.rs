@@ -59,20 +59,31 @@ impl WatchedDisk {
 
     /// Starts the checks. `on_loss` is called at most once, with the directory or file that is gone. If that is
     /// only the state machine's file, `repair` is asked first, and returns whether the node continues.
+    /// `repaired` counts the completed repairs.
     pub(crate) fn watch(
         self: Arc<Self>,
         repair: impl Fn(&Path) -> bool + Send + 'static,
+        repaired: impl Fn() -> u64 + Send + 'static,
         on_loss: impl FnOnce(PathBuf) + Send + 'static,
     ) -> io::Result<Watch> {
         let (_stop, stopped) = mpsc::channel();
         spawn_thread("quorate-watch", move || {
+            // The file that a repair must create, and the number of repairs before.
+            let mut awaited: Option<(String, u64)> = None;
             while stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                // A machine that rebuilds in place has written to the deleted file.
+                if let Some((name, _)) = awaited.take_if(|awaited| awaited.1 < repaired())
+                    && !self.files().contains_key(&name)
+                {
+                    return on_loss(self.path.join(name));
+                }
                 let Some(lost) = self.find_loss() else { continue };
                 let name = lost.strip_prefix(&self.path).ok().and_then(Path::to_str);
                 let Some(name) = name.filter(|name| is_state(name)) else {
                     return on_loss(lost);
                 };
                 self.files().remove(name);
+                awaited = Some((name.to_owned(), repaired()));
                 if self.find_loss().is_some() || !repair(&lost) {
                     return on_loss(lost);
                 }
@@ -198,6 +209,26 @@ mod tests {
             let lost = loss_after(|dir, _| fs::rename(dir.join("journal"), dir.join(name)));
             assert_eq!(lost, Some(format!("data/{name}")));
         }
+    }
+
+    #[test]
+    fn a_repair_that_does_not_create_the_lost_file_is_a_loss() {
+        let dir = TempDir::new();
+        let disk = Arc::new(WatchedDisk::new(DirDisk::open(dir.path()).unwrap()));
+        let _open = disk.open("store", true).unwrap();
+        fs::remove_file(dir.path().join("store")).unwrap();
+        let is_repaired = Arc::new(std::sync::OnceLock::new());
+        let (repairs, (sender, lost)) = (is_repaired.clone(), mpsc::channel());
+        let _watch = disk.watch(
+            move |_| repairs.set(1).is_ok(),
+            move || is_repaired.get().copied().unwrap_or(0),
+            move |lost| sender.send(lost).unwrap(),
+        );
+        assert!(
+            lost.recv_timeout(Duration::from_secs(600))
+                .unwrap()
+                .ends_with("store")
+        );
     }
 
     #[test]

@@ -5,8 +5,9 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use quorate_base::disk::is_full;
 use quorate_base::{Damage, Disk, Job, LogId, StateMachine};
-use quorate_node::repair::Ledger;
+use quorate_node::repair::{Ledger, RepairEvent};
 use tokio::sync::oneshot;
 
 use crate::data_dir::lock::DirLock;
@@ -25,6 +26,7 @@ pub(crate) enum FlushOp<S> {
     Rebuild {
         machine: Box<S>,
         at: LogId,
+        level: u32,
         expected: u64,
     },
     /// Saves the record of repairs.
@@ -46,11 +48,10 @@ pub(crate) enum Flushed<S> {
         machine: Box<S>,
         damage: Damage,
     },
-    /// Without a digest, the staged snapshot or the new state is damaged.
     Rebuilt {
         machine: Box<S>,
         at: LogId,
-        digest: Option<u64>,
+        outcome: RepairEvent,
     },
     Ledger(io::Result<()>),
     Failed(Fatal),
@@ -126,8 +127,9 @@ fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &dyn Disk, waiting: &Weak<()
         FlushOp::Rebuild {
             machine,
             at,
+            level,
             expected,
-        } => rebuild(machine, at, expected, disk, waiting),
+        } => rebuild(machine, (at, level), expected, disk),
         FlushOp::Ledger(ledger) => Flushed::Ledger(ledger.save(disk)),
     }
 }
@@ -145,13 +147,17 @@ fn not_restored<S>(machine: Box<S>, at: LogId, error: &io::Error) -> Flushed<S> 
 
 fn rebuild<S: StateMachine>(
     mut machine: Box<S>,
-    at: LogId,
+    (at, level): (LogId, u32),
     expected: u64,
     disk: &dyn Disk,
-    waiting: &Weak<()>,
 ) -> Flushed<S> {
-    let rebuilt = staging::restore(disk, waiting, |staged| machine.rebuild(at, staged));
-    let digest = match rebuilt.and_then(|()| machine.digest()?()) {
+    // On a full disk the node gets the machine back, so that it reports that and frees the staging file.
+    let rebuilt = quorate_node::staging::restore(disk, |staged| machine.rebuild(at, staged));
+    let digest = rebuilt.and_then(|()| {
+        machine.level(level);
+        machine.digest()?()
+    });
+    let outcome = match digest {
         Ok(_) if machine.applied() != at => {
             let why = format!(
                 "rebuilt the state at {at}, but reports {} as applied",
@@ -159,20 +165,21 @@ fn rebuild<S: StateMachine>(
             );
             return Flushed::Failed(Fatal::Machine(why));
         }
-        Ok(digest) => Some(digest),
+        Ok(digest) => RepairEvent::Rebuilt(Some(digest)),
+        Err(error) if is_full(&error) => RepairEvent::NoSpace,
         Err(error) if Damage::of(&error).is_some() => {
             tracing::error!(%error, "cannot rebuild the state");
-            None
+            RepairEvent::Rebuilt(None)
         }
         Err(error) => {
             return Flushed::Failed(Fatal::Machine(format!("rebuilding the state at {at}: {error}")));
         }
     };
     // The machine may publish its state now, so that must be verified.
-    if digest == Some(expected) {
+    if matches!(outcome, RepairEvent::Rebuilt(Some(digest)) if digest == expected) {
         machine.batch_applied();
     }
-    Flushed::Rebuilt { machine, at, digest }
+    Flushed::Rebuilt { machine, at, outcome }
 }
 
 fn restored<S: StateMachine>(mut machine: Box<S>, at: LogId) -> Flushed<S> {

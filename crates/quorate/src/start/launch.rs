@@ -161,12 +161,13 @@ impl Site {
         is_lost: Arc<AtomicBool>,
     ) -> Result<Option<Watch>, StartError> {
         let watch = self.watched.clone().map(|disk| {
-            let reports = shared.reports();
+            let (reports, metrics) = (shared.reports(), shared.metrics.clone());
+            let repaired = move || metrics.repairs_completed.get();
             let repair = move |lost: &Path| {
                 let why = format!("{} was deleted, moved or replaced", lost.display());
                 shared.try_repair(Damage::new(DamageKind::Missing, why))
             };
-            disk.watch(repair, move |lost| {
+            disk.watch(repair, repaired, move |lost| {
                 is_lost.store(true, Ordering::Release);
                 reports(Report::Failed(data_loss(&lost)));
             })

@@ -401,13 +401,14 @@ impl<S: StateMachine> MachineHost<S> {
     }
 
     /// Hands the stopped machine to the flusher.
-    pub(crate) fn rebuild(&mut self, at: LogId, expected: u64) {
+    pub(crate) fn rebuild(&mut self, at: LogId, level: u32, expected: u64) {
         let Place::Stopped(machine) = std::mem::replace(&mut self.place, Place::Restoring) else {
             panic!("only a stopped machine is rebuilt");
         };
         self.flusher.put(FlushOp::Rebuild {
             machine,
             at,
+            level,
             expected,
         });
     }

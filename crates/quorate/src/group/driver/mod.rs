@@ -396,7 +396,9 @@ impl<S: StateMachine> Driver<S> {
                 self.node.step_repair(now, RepairEvent::Digest(stream, digest));
             }
             Done::Flushed(Flushed::Ledger(result)) => self.ledger_saved(now, result)?,
-            Done::Flushed(Flushed::Rebuilt { machine, at, digest }) => self.rebuilt(now, machine, at, digest),
+            Done::Flushed(Flushed::Rebuilt { machine, at, outcome }) => {
+                self.rebuilt(now, machine, at, outcome)
+            }
             Done::Flushed(Flushed::NotRestored { machine, damage }) => {
                 self.take_damage(damage)?;
                 self.machine.rebuilt(machine, None);

@@ -22,6 +22,8 @@ use crate::repair::Repair;
 pub(super) struct Repairing {
     /// Damage that the node hears of when the state machine is idle.
     reported: Option<Damage>,
+    /// Since when this member's state hash has differed from too many others.
+    pub(super) outvoted_at: Option<Instant>,
     /// When the published repair began.
     began: Option<(Instant, SystemTime)>,
 }
@@ -101,11 +103,12 @@ impl<S: StateMachine> Driver<S> {
         Ok(())
     }
 
-    /// The flusher has rebuilt the state machine, or found the snapshot damaged.
-    pub(super) fn rebuilt(&mut self, now: Nanos, machine: Box<S>, at: LogId, digest: Option<u64>) {
-        self.node.step_repair(now, RepairEvent::Rebuilt(digest));
+    /// The flusher has rebuilt the state machine, or has failed to.
+    pub(super) fn rebuilt(&mut self, now: Nanos, machine: Box<S>, at: LogId, outcome: RepairEvent) {
+        let has_digest = matches!(outcome, RepairEvent::Rebuilt(Some(_)));
+        self.node.step_repair(now, outcome);
         let is_verified = !self.node.is_machine_stopped();
-        if !is_verified {
+        if has_digest && !is_verified {
             tracing::error!(upto = %at, "the rebuilt state does not have the majority's digest: starting over");
         }
         self.machine.rebuilt(machine, is_verified.then_some(at));
@@ -122,7 +125,7 @@ impl<S: StateMachine> Driver<S> {
                 RepairOp::Send(to, message) => self.send_content(to, Content::Repair(message)),
                 RepairOp::Save(ledger) => self.machine.save_ledger(ledger),
                 RepairOp::Inspect(stream) => self.machine.inspect(stream),
-                RepairOp::Rebuild { at, digest } => self.machine.rebuild(at, digest),
+                RepairOp::Rebuild { at, level, digest } => self.machine.rebuild(at, level, digest),
                 RepairOp::DeleteCopy => self.machine.delete_damaged_copy(),
                 RepairOp::End(progress) => self.end_repair(progress)?,
                 other => unreachable!("{other:?} is not known"),

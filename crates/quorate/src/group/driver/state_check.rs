@@ -17,6 +17,8 @@ use crate::group::events::EventKind;
 
 /// The intended time between two hashes, unless hashing is slow.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
+/// How long an outvoted member waits to learn whether the others agree with each other.
+const MAX_UNDECIDED: Duration = Duration::from_secs(10);
 /// Hashing takes at most about this fraction of the machine's time.
 const TIME_FRACTION: u32 = 50;
 
@@ -151,6 +153,7 @@ impl<S: StateMachine> Driver<S> {
     /// If this member's state cannot be that of a majority, repairs it, or fails if there is no majority either.
     pub(super) fn check_agreement(&mut self) -> Result<(), Fatal> {
         let Some(differing) = self.hashes.outvoted_by(self.node.raft().config()) else {
+            self.repairing.outvoted_at = None;
             return Ok(());
         };
         let describe = |(id, index): (&NodeId, &Index)| {
@@ -166,8 +169,15 @@ impl<S: StateMachine> Driver<S> {
             self.local.id.0,
             others.join(" and ")
         );
-        if !self.hashes.may_have_majority(self.node.raft().config()) {
+        let raft = self.node.raft();
+        if !self.hashes.may_have_majority(raft.config(), raft.id()) {
             return Err(Fatal::Machine(why));
+        }
+        // If all states differ, all members must stop: a repair could never finish. The next hashes will show it.
+        let outvoted_at = *self.repairing.outvoted_at.get_or_insert_with(Instant::now);
+        let is_undecided = !self.hashes.has_majority(raft.config()) && outvoted_at.elapsed() < MAX_UNDECIDED;
+        if is_undecided && self.node.can_repair() {
+            return Ok(());
         }
         self.again = true;
         self.take_damage(Damage::new(DamageKind::Diverged, why))?;

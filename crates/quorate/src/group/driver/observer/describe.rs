@@ -161,7 +161,7 @@ fn repair_obstacle(obstacle: RepairObstacle) -> &'static str {
     match obstacle {
         RepairObstacle::Disagreement => "the other voters' states differ, and no majority agrees on one",
         RepairObstacle::NoSpace => "its disk is full",
-        _ => "a majority of the voters must be reachable, healthy and upgraded",
+        _ => "the other voters that are reachable, healthy and upgraded are no majority; start or add one",
     }
 }
 
