@@ -22,6 +22,7 @@ mod membership;
 mod peers;
 mod recover;
 mod rejoin;
+mod repair;
 mod session_table;
 mod sessions;
 mod single;

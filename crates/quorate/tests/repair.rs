@@ -1,0 +1,339 @@
+//! A member rebuilds its damaged state from a peer. The simulator covers the protocol; these tests cover each way
+//! of finding damage, the files, and what the application sees.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
+use std::{fs, io};
+
+use bytes::Bytes;
+use quorate::{
+    Checkpointed, Damage, DamageKind, EventKind, Fatal, Handle, Index, LogId, ProposeError, ReadError,
+    Reason, Repair, RepairObstacle, RepairPhase, RepairStatus, Running, StartError, State, start,
+};
+
+use crate::common::{Nodes, TempDir, alone, commit, compact_past, fate, stop, until, within};
+
+const ADD: &[u8] = b"a";
+/// Adds the ID of the member that applies it.
+const ADD_OWN_ID: &[u8] = b"i";
+
+/// A counter. The command `[b'f', n]` fails on member `n`, and `[b'w', n]` makes it miscount.
+#[derive(Default)]
+struct Counter {
+    member: u8,
+    value: u64,
+    has_failed: bool,
+    has_hash: bool,
+    has_lossy_load: Arc<AtomicBool>,
+    is_disk_full: Arc<AtomicBool>,
+}
+
+impl State for Counter {
+    type Output = u64;
+
+    fn apply(&mut self, _: LogId, command: &Bytes) -> u64 {
+        self.has_failed |= command[..] == [b'f', self.member];
+        self.value += match &command[..] {
+            ADD_OWN_ID => self.member.into(),
+            [b'f' | b'w', member] if *member == self.member => 1000,
+            _ => 1,
+        };
+        self.value
+    }
+
+    fn save(&self) -> Vec<u8> {
+        self.value.to_le_bytes().to_vec()
+    }
+
+    fn load(&mut self, saved: &[u8]) -> io::Result<()> {
+        if self.is_disk_full.load(SeqCst) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let value = u64::from_le_bytes(saved.try_into().map_err(io::Error::other)?);
+        self.value = if self.has_lossy_load.load(SeqCst) {
+            0
+        } else {
+            value
+        };
+        self.has_failed = false;
+        Ok(())
+    }
+
+    fn failure(&mut self) -> Option<io::Error> {
+        self.has_failed.then(|| corrupt().into())
+    }
+
+    fn state_hash(&self) -> Option<u64> {
+        self.has_hash.then_some(self.value)
+    }
+}
+
+fn corrupt() -> Damage {
+    Damage::new(DamageKind::Corrupt, "bad page")
+}
+
+type Node = Handle<Checkpointed<Counter>>;
+
+struct Cluster {
+    nodes: Nodes,
+    members: BTreeMap<u8, (Node, Running)>,
+    limit: u32,
+    has_hash: bool,
+    has_lossy_load: Arc<AtomicBool>,
+}
+
+impl Cluster {
+    /// Three members whose logs are compacted.
+    async fn start(limit: u32, has_hash: bool) -> Cluster {
+        let mut cluster = Cluster {
+            nodes: Nodes::new(),
+            members: BTreeMap::new(),
+            limit,
+            has_hash,
+            has_lossy_load: Arc::default(),
+        };
+        for id in 1..=3 {
+            cluster.start_member(id).await.unwrap();
+        }
+        compact_past(&[1, 2, 3].map(|id| cluster.node(id)), Index(1), ADD).await;
+        cluster
+    }
+
+    async fn start_member(&mut self, member: u8) -> Result<(), StartError> {
+        let counter = Counter {
+            member,
+            has_hash: self.has_hash,
+            has_lossy_load: self.has_lossy_load.clone(),
+            ..Counter::default()
+        };
+        let builder = self.nodes.builder(member.into()).log_retention(0, 0);
+        let builder = builder.repair_limit(self.limit, Duration::from_secs(3600));
+        let started = within(builder.start(|disk| Checkpointed::open(disk, counter))).await?;
+        self.members.insert(member, started);
+        Ok(())
+    }
+
+    async fn stop_member(&mut self, id: u8) {
+        stop(self.members.remove(&id).unwrap()).await;
+    }
+
+    fn node(&self, id: u8) -> &Node {
+        &self.members[&id].0
+    }
+
+    fn file(&self, id: u8, name: &str) -> PathBuf {
+        let mut file = PathBuf::new();
+        let builder = self.nodes.builder(id.into());
+        builder.configure(|config| file = config.data_dir.join(name));
+        file
+    }
+
+    async fn status_when(&self, id: u8, wanted: impl FnMut(&RepairStatus) -> bool) -> RepairStatus {
+        let mut status = self.node(id).watch_repair();
+        within(status.wait_for(wanted)).await.unwrap().clone()
+    }
+
+    async fn blocked(&self, id: u8, by: RepairObstacle) {
+        let is_blocked = |repair: &Repair| repair.obstacle == Some(by);
+        self.status_when(id, |now| now.current.as_ref().is_some_and(is_blocked))
+            .await;
+    }
+
+    /// Waits for the end of the member's `count`th repair, and checks its state.
+    async fn repaired(&self, id: u8, count: u32) -> Repair {
+        let is_done = |now: &RepairStatus| now.recent == count && now.current.is_none() && now.last.is_some();
+        let repair = self.status_when(id, is_done).await.last.unwrap();
+        let value = commit(self.node(id), ADD).await.unwrap();
+        let other = self.node(id % 3 + 1);
+        let applied = self.node(id).status().applied;
+        within(other.wait_for(|now| now.applied >= applied)).await;
+        let theirs = within(other.local(|counter| counter.value)).await.unwrap();
+        assert!(theirs.abs_diff(value) < 100 && value > 1, "{value} and {theirs}");
+        until(|| !self.file(id, "checkpoint.damaged").exists()).await;
+        repair
+    }
+
+    async fn failure(&mut self, id: u8) -> String {
+        match fate(self.members.remove(&id).unwrap().1).await {
+            Fatal::Machine(why) => why,
+            other => panic!("{other}"),
+        }
+    }
+
+    async fn finish(self) {
+        for member in self.members.into_values() {
+            stop(member).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_leader_whose_command_fails_is_repaired_without_a_restart() {
+    let cluster = Cluster::start(3, false).await;
+    let leader = within(cluster.node(1).wait_for(|now| now.leader.is_some())).await;
+    let id = leader.leader.unwrap().0 as u8;
+    let (node, mut events) = (cluster.node(id), cluster.node(id).events());
+    let failed = loop {
+        match within(node.propose(vec![b'f', id].into())).await {
+            Err(ProposeError::NotDone(_)) => {}
+            outcome => break outcome,
+        }
+    };
+    assert!(matches!(failed, Err(ProposeError::Unknown(_))), "{failed:?}");
+    if failed != Err(ProposeError::Unknown(Reason::Busy)) {
+        // An election has interfered.
+        node.report_damage(corrupt());
+    }
+    let repair = cluster.repaired(id, 1).await;
+    assert!(repair.damage.to_string().ends_with("bad page"), "{repair:?}");
+    assert_eq!((repair.phase, repair.bytes), (RepairPhase::Done, 8));
+
+    let mut kinds = Vec::new();
+    while !matches!(kinds.last(), Some(EventKind::RepairFinished { .. })) {
+        kinds.push(within(events.recv()).await.unwrap().kind);
+    }
+    assert!(kinds.contains(&EventKind::RepairStarted(DamageKind::Corrupt)));
+    let metrics = node.prometheus().to_string();
+    for line in [
+        "repairs_started_total 1",
+        "repairs_completed_total 1",
+        "repair_in_progress 0",
+    ] {
+        assert!(metrics.contains(&format!("\nquorate_state_{line}\n")), "{line}");
+    }
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_corrupt_or_deleted_checkpoint_is_rebuilt() {
+    let mut cluster = Cluster::start(3, false).await;
+    let file = cluster.file(3, "checkpoint");
+    cluster.stop_member(3).await;
+    let mut bytes = fs::read(&file).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(&file, bytes).unwrap();
+    cluster.start_member(3).await.unwrap();
+    let damage = cluster.repaired(3, 1).await.damage;
+    assert_eq!(
+        damage.to_string(),
+        "the file `checkpoint` is corrupt: checksum mismatch"
+    );
+
+    cluster.stop_member(3).await;
+    fs::remove_file(&file).unwrap();
+    // Its log needs a snapshot too.
+    let last = cluster.node(1).status().last_log.index;
+    compact_past(&[1, 2].map(|id| cluster.node(id)), last, ADD).await;
+    cluster.start_member(3).await.unwrap();
+    assert_eq!(cluster.repaired(3, 2).await.damage.kind(), DamageKind::Missing);
+
+    fs::remove_file(&file).unwrap();
+    assert_eq!(cluster.repaired(3, 3).await.damage.kind(), DamageKind::Missing);
+    assert!(file.exists());
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_diverged_member_is_repaired_but_all_stop_without_a_majority() {
+    let mut cluster = Cluster::start(3, true).await;
+    commit(cluster.node(1), &[b'w', 2]).await.unwrap();
+    assert_eq!(cluster.repaired(2, 1).await.damage.kind(), DamageKind::Diverged);
+    cluster.finish().await;
+
+    cluster = Cluster::start(3, true).await;
+    commit(cluster.node(1), ADD_OWN_ID).await;
+    for id in 1..=3 {
+        assert!(cluster.failure(id).await.contains("has diverged"));
+    }
+}
+
+#[tokio::test]
+async fn a_member_serves_nothing_until_a_majority_confirms_a_state() {
+    let mut cluster = Cluster::start(3, false).await;
+    cluster.stop_member(2).await;
+    cluster.node(3).report_damage(corrupt());
+    cluster.blocked(3, RepairObstacle::NoQuorum).await;
+    cluster.stop_member(3).await;
+    cluster.start_member(3).await.unwrap();
+
+    let node = cluster.node(3);
+    assert!(node.status().restoring);
+    assert_eq!(node.repair_status().current.unwrap().damage, corrupt());
+    assert_eq!(within(node.local(|_| ())).await, Err(ReadError(Reason::Busy)));
+    assert_eq!(within(node.read(|_| ())).await, Err(ReadError(Reason::Busy)));
+    let refused = within(node.propose(ADD.into())).await;
+    assert_eq!(refused, Err(ProposeError::NotDone(Reason::Busy)));
+    commit(cluster.node(1), ADD).await.expect("it still acknowledges");
+
+    cluster.start_member(2).await.unwrap();
+    cluster.repaired(3, 1).await;
+
+    // Without a state hash, nobody notices this before the next repair.
+    commit(cluster.node(1), &[b'w', 2]).await.unwrap();
+    cluster.node(3).report_damage(corrupt());
+    cluster.blocked(3, RepairObstacle::Disagreement).await;
+    assert_eq!(cluster.node(3).metrics().repair_blocked.get(), 1);
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_member_whose_rebuilds_go_wrong_keeps_its_copy_and_stops_at_the_limit() {
+    let mut cluster = Cluster::start(2, false).await;
+    cluster.stop_member(3).await;
+    let original = fs::read(cluster.file(3, "checkpoint")).unwrap();
+    cluster.start_member(3).await.unwrap();
+    cluster.has_lossy_load.store(true, SeqCst);
+    cluster.node(3).report_damage(corrupt());
+    let why = cluster.failure(3).await;
+    assert!(why.contains("reached its repair limit (2 recently)"), "{why}");
+    assert_eq!(fs::read(cluster.file(3, "checkpoint.damaged")).unwrap(), original);
+
+    cluster.has_lossy_load.store(false, SeqCst);
+    cluster.start_member(3).await.unwrap();
+    assert!(cluster.failure(3).await.contains("repair limit"));
+    cluster.limit = 0;
+    let error = cluster.start_member(3).await.unwrap_err().to_string();
+    assert!(error.contains("bad page") && error.contains("repairs"), "{error}");
+    cluster.limit = 3;
+    cluster.start_member(3).await.unwrap();
+    cluster.repaired(3, 3).await;
+
+    // A crash has left the copy behind.
+    cluster.stop_member(3).await;
+    fs::write(cluster.file(3, "checkpoint.damaged"), "").unwrap();
+    cluster.start_member(3).await.unwrap();
+    until(|| !cluster.file(3, "checkpoint.damaged").exists()).await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_rebuild_waits_for_disk_space_without_counting_toward_the_limit() {
+    let cluster = Cluster::start(1, false).await;
+    let is_full = cluster.node(3).local(|counter| counter.is_disk_full.clone());
+    let is_full = within(is_full).await.unwrap();
+    is_full.store(true, SeqCst);
+    cluster.node(3).report_damage(corrupt());
+    cluster.blocked(3, RepairObstacle::NoSpace).await;
+    is_full.store(false, SeqCst);
+    cluster.repaired(3, 1).await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_sole_voter_stops() {
+    let dir = TempDir::new();
+    let open = |disk| Checkpointed::open(disk, Counter::default());
+    let (node, running) = start(alone(dir.path()), open).await.unwrap();
+    commit(&node, ADD).await.unwrap();
+    node.report_damage(corrupt());
+    assert!(
+        matches!(fate(running).await, Fatal::Machine(why) if why.starts_with("bad page. A repair needs"))
+    );
+    assert!(!dir.path().join("repairs").exists());
+    fs::write(dir.path().join("checkpoint"), "garbage").unwrap();
+    let error = start(alone(dir.path()), open).await.unwrap_err();
+    assert!(error.to_string().contains("cannot continue"), "{error}");
+}
