@@ -34,6 +34,8 @@ pub struct Campaign {
     pub twice: bool,
     /// The clusters have ZooKeeper clients, and those of odd seeds also Consul clients.
     pub zookeeper: bool,
+    /// Stores are damaged, and rebuilt from a peer.
+    pub repairs: bool,
 }
 
 /// The kind of a client's request.
@@ -184,7 +186,9 @@ fn ended(call: &Call) -> Ended {
 impl Campaign {
     /// The parameters of a seed.
     pub fn params(&self, seed: u64) -> Params {
-        if self.zookeeper {
+        if self.repairs {
+            crate::repairs::draw(seed)
+        } else if self.zookeeper {
             zookeeper::draw(seed)
         } else {
             Params::draw(seed)
@@ -194,6 +198,7 @@ impl Campaign {
     /// The command that runs a seed again and draws a picture of it.
     pub fn replay(&self, seed: u64) -> String {
         let workload = if self.zookeeper { " --zookeeper" } else { "" };
+        let workload = if self.repairs { " --repairs" } else { workload };
         format!("cargo run --release -p quorate-sim --{workload} --seed {seed} --trace seed-{seed}.html")
     }
 
@@ -273,6 +278,7 @@ mod tests {
             threads: 2,
             twice: false,
             zookeeper: false,
+            repairs: false,
         }
     }
 

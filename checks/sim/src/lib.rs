@@ -13,6 +13,7 @@
 //! | disks that lose unsynced data, networks that lose messages | [`disk`], [`net`] |
 //! | faults; the links that a broken network loses | `nemesis`, `cuts` |
 //! | members that come back with older data; disks that corrupt logs and stores | `impostors`, `media`, `stores` |
+//! | stores that are damaged, and rebuilt from a peer | [`repairs`] |
 //! | faults that wait for a state, and for a rare one | `triggers`, `rare_states` |
 //! | which faults struck, and in which states | `states`, [`fault_matrix`], [`coverage`] |
 //! | requests; watchers; membership changes | `clients`, `watches`, `operator` |
@@ -49,6 +50,7 @@ pub mod params;
 pub mod picture;
 pub mod plan;
 pub mod rejoin;
+pub mod repairs;
 pub mod scenario;
 pub mod speed;
 pub mod trace;

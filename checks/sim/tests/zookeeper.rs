@@ -44,6 +44,7 @@ fn campaign(seeds: u64) -> Campaign {
         threads: std::thread::available_parallelism().map_or(2, usize::from),
         twice: false,
         zookeeper: true,
+        repairs: false,
     }
 }
 

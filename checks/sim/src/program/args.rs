@@ -9,14 +9,15 @@ pub const HELP: &str = "\
 Simulates whole clusters under faults, one seed after the other, and checks every step.
 
 usage: quorate-sim [--seeds N] [--seed S] [--operations N] [--threads T] [--twice] [--json FILE]
-                   [--matrix LEAST] [--zookeeper]
-       quorate-sim --seed S --trace [FILE.html [--events N]] [--lying-disks] [--zookeeper]
+                   [--matrix LEAST] [--zookeeper | --repairs]
+       quorate-sim --seed S --trace [FILE.html [--events N]] [--lying-disks] [--zookeeper | --repairs]
        quorate-sim --groups [--seeds N] [--seed S] [--threads T] [--twice | --trace]
        quorate-sim --rejoin [--seeds N] [--seed S]
 
   --groups        simulate hosts with many groups, instead of a server with one
   --rejoin        simulate members that lose their data and rejoin under new IDs
   --zookeeper     replace most etcd clients with ZooKeeper clients, and add Consul clients in odd seeds
+  --repairs       damage stores, which are then rebuilt from a peer
   --seeds N       run N seeds (default 100, or 1 with --seed)
   --seed S        begin with seed S (default 0)
   --operations N  run seeds until clients have done N operations
@@ -83,6 +84,7 @@ struct Given {
     groups: bool,
     rejoin: bool,
     zookeeper: bool,
+    repairs: bool,
     twice: bool,
     lying_disks: bool,
     matrix: Option<u64>,
@@ -109,6 +111,7 @@ pub fn parse(args: impl Iterator<Item = String>) -> Result<Wanted, String> {
             "--groups" => given.groups = true,
             "--rejoin" => given.rejoin = true,
             "--zookeeper" => given.zookeeper = true,
+            "--repairs" => given.repairs = true,
             "--twice" => given.twice = true,
             "--trace" => given.trace = Some(args.next_if(|next| !next.starts_with('-')).map(PathBuf::from)),
             other => return Err(format!("unknown argument {other:?}")),
@@ -141,6 +144,9 @@ impl Given {
             return Err("--lying-disks is for one seed that --trace shows".to_owned());
         }
         let has_report = self.json.is_some() || self.matrix.is_some() || matches!(self.trace, Some(Some(_)));
+        if self.repairs && (self.groups || self.zookeeper) {
+            return Err("--repairs goes with neither --groups nor --zookeeper".to_owned());
+        }
         if self.groups && (has_report || self.operations.is_some() || self.lying_disks || self.zookeeper) {
             return Err("--groups takes only --seeds, --seed, --threads, --twice and --trace".to_owned());
         }
@@ -156,6 +162,7 @@ impl Given {
             threads: self.threads.map_or(cores, |threads| threads.max(1) as usize),
             twice: self.twice,
             zookeeper: self.zookeeper,
+            repairs: self.repairs,
         };
         let show = match self.trace {
             None => Show::Sum,

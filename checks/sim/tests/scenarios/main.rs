@@ -9,6 +9,7 @@ mod log_damage;
 mod membership;
 mod partial_connectivity;
 mod rejoin;
+mod repairs;
 mod staged_snapshots;
 mod stalled_disks;
 mod stalled_machines;
