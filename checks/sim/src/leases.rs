@@ -39,7 +39,7 @@ pub(crate) type Origin = (NodeId, u64, Token);
 /// A process's part in leases.
 #[derive(Debug, Default)]
 pub struct LeaseDriver {
-    lease_leader: LeaderLeases,
+    pub(crate) lease_leader: LeaderLeases,
     /// The term that the node led at the last check.
     seen: Option<Term>,
     /// The number of the next turn. Earlier turns are void.
