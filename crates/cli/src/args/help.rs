@@ -38,7 +38,7 @@ pub const GROUPS: [(&str, &[&str]); 9] = [
     ("Security", &["auth", "user", "role", "cert"]),
     (
         "Backup and recovery",
-        &["revert", "snapshot", "backup", "restore", "recover"],
+        &["revert", "snapshot", "backup", "restore", "recover", "salvage"],
     ),
     ("Migration", &["migrate", "import", "make-mirror", "downgrade"]),
     (

@@ -113,7 +113,7 @@ pub fn rewrite(
 }
 
 /// Commands that etcdctl does not have. They must not make one of its abbreviations ambiguous.
-const NOT_IN_ETCDCTL: [&str; 21] = [
+const NOT_IN_ETCDCTL: [&str; 24] = [
     "backup",
     "bench",
     "cert",
@@ -129,12 +129,15 @@ const NOT_IN_ETCDCTL: [&str; 21] = [
     "recover",
     "restore",
     "revert",
+    "salvage",
     "scrub",
     "serve",
     "status",
     "top",
     "ui",
+    "upgrade",
     "member replace",
+    "member sync",
 ];
 
 /// The only command of etcdctl in this group whose name begins with `word`.

@@ -377,8 +377,8 @@ mod tests {
             };
             let flag = find(name).unwrap_or_else(|| panic!("--{name} is missing from the table"));
             assert_eq!(flag.kind.to_string(), kind, "--{name}");
-            // Our data directory has another default name. This difference is documented.
-            if name != "data-dir" {
+            // These defaults differ from etcd's, which is documented.
+            if !["data-dir", "corrupt-check-time"].contains(&name) {
                 assert!(
                     flag.kind.same(flag.default, default),
                     "--{name}: {:?} and {default:?}",
@@ -402,6 +402,8 @@ mod tests {
                 "auto-rejoin",
                 "auto-rejoin-limit",
                 "recover-from",
+                "scrub-interval",
+                "store-repair-limit",
             ]
             .contains(&flag.name)
                 || matches!(flag.section, Section::ZooKeeper | Section::Consul);
