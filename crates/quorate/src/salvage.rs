@@ -27,7 +27,9 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate_base::disk::is_full;
 use quorate_base::{Disk, Index, LogId, NodeId, StateMachine};
+use quorate_node::repair::{LEDGER, Ledger};
 use quorate_node::salvage::Salvage;
 use quorate_node::stored::checkpoint_mark;
 use quorate_node::{Boot, Survey};
@@ -191,7 +193,9 @@ pub fn salvage_on<S: StateMachine>(
     }
     let cannot_write = || StartError::io(format!("write to {}", dir.display()));
     let marker = marker.unwrap_or(Marker::new(cluster, report.applied.is_none()));
-    marker.set_aside(&*disk, machine_files).map_err(cannot_write())?;
+    // The record of the damage goes with the damaged state machine.
+    let machine_files: Vec<&str> = machine_files.iter().copied().chain([LEDGER]).collect();
+    marker.set_aside(&*disk, &machine_files).map_err(cannot_write())?;
 
     let (first, alone) = survey.begin_alone(report.id);
     let batches: Vec<Vec<Record>> = records
@@ -237,14 +241,20 @@ fn examine<S: StateMachine>(
     let (identity, identity_damage) = identity.ok_or(SalvageError::Nothing)?;
     Kind::OneGroup.claim(&**disk, dir, false)?;
     let marker = Marker::read(&**disk, dir)?;
-    let machine = match marker {
-        Some(marker) if marker.replaces_machine => Err("an interrupted salvage found it damaged".to_owned()),
-        _ => verify_machine(disk, open),
+    let ledger =
+        Ledger::load(&**disk).map_err(StartError::io(format!("read {}", dir.join(LEDGER).display())))?;
+    let machine = match (marker, ledger.damage()) {
+        (Some(marker), _) if marker.replaces_machine => {
+            Err("an interrupted salvage has found that".to_owned())
+        }
+        // Checksums do not show that a state has diverged.
+        (_, Some(damage)) => Err(damage.to_string()),
+        (_, None) => verify_machine(disk, open)?,
     };
     let applied = machine.as_ref().ok().copied();
     let machine_damage = machine
         .err()
-        .map(|why| format!("the state machine cannot be read: {why}"));
+        .map(|why| format!("the state machine is damaged: {why}"));
     let is_otherwise_intact = marker.is_none() && identity_damage.is_none() && machine_damage.is_none();
     let mut damage: Vec<String> = identity_damage.iter().map(StartError::to_string).collect();
     damage.extend(machine_damage.clone());
@@ -305,11 +315,11 @@ fn examine<S: StateMachine>(
     })
 }
 
-/// Reads all of the state machine. Returns its last entry, or what went wrong.
+/// Reads all of the state machine. Returns its last entry, or its damage. The outer error says nothing about its data.
 fn verify_machine<S: StateMachine>(
     disk: &Arc<dyn Disk>,
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
-) -> Result<LogId, String> {
+) -> Result<Result<LogId, String>, StartError> {
     let read = || {
         let machine = open(disk.clone())?;
         let mut snapshot = machine.snapshot()?;
@@ -317,9 +327,26 @@ fn verify_machine<S: StateMachine>(
         io::Result::Ok(machine.applied())
     };
     match catch_panic(|| Ok(read())) {
-        Ok(read) => read.map_err(|error| error.to_string()),
-        Err(Fatal::Panic(why)) => Err(why),
-        Err(other) => Err(other.to_string()),
+        Ok(Err(error)) if !may_be_damage(&error) => Err(StartError::Machine(error)),
+        Ok(read) => Ok(read.map_err(|error| error.to_string())),
+        Err(Fatal::Panic(why)) => Ok(Err(why)),
+        Err(other) => Ok(Err(other.to_string())),
+    }
+}
+
+fn may_be_damage(error: &io::Error) -> bool {
+    use io::ErrorKind::{OutOfMemory, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+    use rustix::io::Errno;
+    match Errno::from_io_error(error) {
+        Some(errno) => errno == Errno::IO || errno == Errno::NOENT,
+        None => {
+            let kind = error.kind();
+            !is_full(error)
+                && !matches!(
+                    kind,
+                    OutOfMemory | PermissionDenied | ReadOnlyFilesystem | Unsupported
+                )
+        }
     }
 }
 

@@ -275,6 +275,24 @@ async fn a_salvage_rebuilds_a_damaged_state_machine_and_corrects_the_identity() 
 }
 
 #[tokio::test]
+async fn a_salvage_replaces_a_state_machine_only_if_it_is_known_to_be_damaged() {
+    let dir = TempDir::new();
+    let dir = dir.path();
+    behind(dir).await;
+    let denied = |_: Arc<dyn Disk>| Err::<Sum, _>(std::io::Error::from(std::io::ErrorKind::PermissionDenied));
+    let error = salvage::inspect(dir, denied).unwrap_err();
+    assert!(
+        matches!(error, SalvageError::Open(StartError::Machine(_))),
+        "{error}"
+    );
+
+    // An unreadable record of repairs counts as recorded damage.
+    fs::write(dir.join("repairs"), "unreadable").unwrap();
+    assert_eq!(salvage::inspect(dir, Sum::open).unwrap().applied, None);
+    assert_eq!(salvaged_sum(dir).await, TOTAL);
+}
+
+#[tokio::test]
 async fn a_salvage_never_makes_an_empty_cluster() {
     let dir = TempDir::new();
     behind(dir.path()).await;

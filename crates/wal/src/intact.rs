@@ -30,7 +30,22 @@ pub enum Intact {
 /// If a segment cannot be opened, or has the format of a later release.
 pub fn read_intact(disk: &dyn Disk, identity: u64, visit: &mut dyn FnMut(Intact)) -> Result<(), OpenError> {
     let mut next_sequence = None;
+    let mut torn: Option<(u64, u32)> = None;
+    // The previous segment, and whether it has anything.
+    let mut previous: Option<(u64, bool)> = None;
     for number in segment::list(disk)? {
+        // If the last segment with frames is lost, no later frame shows that.
+        let lost = match previous {
+            Some((before, _)) if before + 1 != number => Some((before + 1, "the segment is missing")),
+            Some((before, false)) => Some((before, "an empty segment is followed by another segment")),
+            _ => None,
+        };
+        if let Some((segment, why)) = lost {
+            visit(Intact::Damage(Damage::at(segment, 0, why)));
+            visit(Intact::Gap);
+            next_sequence = None;
+        }
+        previous = Some((number, false));
         let id = SegmentId {
             identity,
             segment: number,
@@ -49,8 +64,21 @@ pub fn read_intact(disk: &dyn Disk, identity: u64, visit: &mut dyn FnMut(Intact)
         let mut image = Segment::open_unchecked(disk, id)?.readable_image();
         let mut at = SECTOR as u32;
         loop {
-            match scan::classify(id, &image, at) {
-                Found::Nothing | Found::Torn { .. } => break,
+            let found = scan::classify(id, &image, at);
+            if !matches!(found, Found::Nothing | Found::Torn { .. }) {
+                previous = Some((number, true));
+            }
+            match found {
+                Found::Nothing => break,
+                Found::Torn { .. } => {
+                    // Nothing is written after a frame that a crash has torn.
+                    if let Some((segment, offset)) = torn.replace((number, at)) {
+                        let why = "an incomplete frame is followed by later writes";
+                        visit(Intact::Damage(Damage::at(segment, offset, why)));
+                        visit(Intact::Gap);
+                    }
+                    break;
+                }
                 Found::Frame {
                     shape, end, lacks, ..
                 } => {
@@ -62,6 +90,7 @@ pub fn read_intact(disk: &dyn Disk, identity: u64, visit: &mut dyn FnMut(Intact)
                         )));
                         visit(Intact::Gap);
                     }
+                    torn = None;
                     if let Some(bit) = lacks {
                         bit.restore(&mut image);
                     }

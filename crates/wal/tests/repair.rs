@@ -453,4 +453,14 @@ fn a_salvage_finds_every_record_but_the_damaged_one() {
             .1
             .is_empty()
     );
+
+    // Only the spare follows the last segment with frames.
+    let (active, _) = frames(&disk).remove(8);
+    let mut missing = files.clone();
+    missing.remove(&active);
+    let emptied = changed(&files, &active, |bytes| bytes[SECTOR..].fill(0));
+    for image in [MemDisk::of(&missing), emptied] {
+        let (records, gaps) = read(&image);
+        assert_eq!(gaps, vec![records.len()], "the end of the log is lost");
+    }
 }

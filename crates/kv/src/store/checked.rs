@@ -119,7 +119,7 @@ impl ChecksummedFile {
                 "the file `{name}` has format version {version}, but this release supports version \
                      {VERSION}"
             );
-            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+            return Err(io::Error::new(io::ErrorKind::Unsupported, text));
         }
         let generation = u64::from_le_bytes(head[12..20].try_into().expect("eight bytes"));
         Ok(ChecksummedFile { generation, ..this })

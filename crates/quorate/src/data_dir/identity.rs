@@ -118,9 +118,13 @@ impl Identity {
             return Ok(None);
         };
         let found = Identity::decode(&bytes, dir)?;
-        let boots = Boots::load(disk, found.incarnation.0).map_err(|error| StartError::Identity {
-            file: dir.join(boots::NAME),
-            why: error.to_string(),
+        let file = dir.join(boots::NAME);
+        let boots = Boots::load(disk, found.incarnation.0).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => StartError::Identity {
+                file,
+                why: error.to_string(),
+            },
+            _ => StartError::io(format!("read {}", file.display()))(error),
         })?;
         Ok(Some(Identity { boots, ..found }))
     }
@@ -144,8 +148,17 @@ impl Identity {
             file: dir.join(NAME),
             why,
         };
-        let found: Identity = serde_json::from_slice(bytes).map_err(|error| unreadable(error.to_string()))?;
-        let lacks_checksum = match checksum::verify(bytes) {
+        // The file of a later release is not corrupt, and its member must not be replaced.
+        let unsupported = |why: String| {
+            let error = io::Error::new(io::ErrorKind::Unsupported, why);
+            StartError::io(format!("read {}", dir.join(NAME).display()))(error)
+        };
+        let checksum = checksum::verify(bytes);
+        let found: Identity = serde_json::from_slice(bytes).map_err(|error| match checksum {
+            Checksum::Matches => unsupported(format!("it was written by a later release: {error}")),
+            Checksum::Absent | Checksum::Differs => unreadable(error.to_string()),
+        })?;
+        let lacks_checksum = match checksum {
             Checksum::Matches => false,
             Checksum::Absent => true,
             Checksum::Differs => {
@@ -155,13 +168,13 @@ impl Identity {
             }
         };
         if found.format != FORMAT {
-            return Err(unreadable(format!(
+            return Err(unsupported(format!(
                 "format version {}, but this release supports version {FORMAT}",
                 found.format
             )));
         }
         if found.group.0 != 0 {
-            return Err(unreadable(format!(
+            return Err(unsupported(format!(
                 "it belongs to group {:016x}, but this release supports only group 0",
                 found.group.0
             )));
@@ -606,6 +619,22 @@ mod tests {
         assert_eq!(std::fs::read_to_string(&path).unwrap(), tagged("17"));
         std::fs::write(&path, tagged("0")).unwrap();
         start(&disk, &claim(7, 1)).unwrap();
+    }
+
+    #[test]
+    fn the_file_of_a_later_release_is_not_corrupt() {
+        let (dir, disk) = disk();
+        start(&disk, &claim(7, 1)).unwrap();
+        let path = dir.path().join(NAME);
+        let plain = std::fs::read_to_string(&path).unwrap();
+        for later in ["\"format\": 3,", "\"format\": 3, \"new\": true,"] {
+            let mut text = plain.trim_end().replace("\"format\": 2,", later).into_bytes();
+            text.push(b'\n');
+            text.extend(checksum::line(&text));
+            std::fs::write(&path, text).unwrap();
+            let error = start(&disk, &claim(7, 1)).unwrap_err();
+            assert!(!error.is_corruption(), "{error}");
+        }
     }
 
     #[test]
