@@ -15,6 +15,7 @@ use redb::{Builder, Database, ReadableDatabase, StorageBackend};
 use crate::store::checked::{ChecksummedFile, damage_error};
 use crate::store::file::{FILE, engine, open_if_there};
 use crate::store::flush::Shared;
+use crate::store::meta;
 use crate::store::rebuild::as_damage;
 use crate::store::row::TABLES;
 
@@ -108,6 +109,11 @@ fn walk(
     is_enough: &mut dyn FnMut() -> bool,
 ) -> io::Result<Option<ScrubPosition>> {
     let txn = db.begin_read().map_err(engine)?;
+    if *from == ScrubPosition::default() {
+        // The state record has a table of its own.
+        let state = txn.open_table(meta::TABLE).map_err(engine)?;
+        state.get(meta::KEY).map_err(engine)?;
+    }
     let mut has_advanced = false;
     for (table, definition) in (0..).zip(TABLES).skip(from.table.into()) {
         let Some(rows) = open_if_there(&txn, definition)? else {
