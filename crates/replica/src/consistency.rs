@@ -4,7 +4,7 @@
 
 mod leadership;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -41,8 +41,8 @@ pub struct ConsistencyChecks {
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Another member may take this many times as long for its hash as this one.
 const HASH_TIME_FACTOR: u32 = 4;
-/// The longest pause between two attempts of an initial check without a majority.
-const MAX_START_PAUSE: Duration = Duration::from_secs(60);
+/// The longest pause between two comparisons while no majority agrees.
+const MAX_UNDECIDED_PAUSE: Duration = Duration::from_secs(60);
 
 /// What to do when it is not known which member is right.
 const UNCLEAR: &str =
@@ -58,31 +58,49 @@ enum Verdict {
     Unclear,
 }
 
-/// Compares the known hashes. `members` is the size of the cluster, members without a known hash included.
-fn judge(hashes: &BTreeMap<NodeId, u32>, members: usize) -> Verdict {
-    let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
-    for hash in hashes.values() {
-        *counts.entry(*hash).or_default() += 1;
-    }
-    if counts.len() < 2 {
+/// The hash of a majority of the voters. Learners do not count: they may all have one leader's snapshot, and one that
+/// is down must not keep the voters from deciding.
+fn majority_hash(hashes: &BTreeMap<NodeId, u32>, voters: &BTreeSet<NodeId>) -> Option<u32> {
+    let votes = || voters.iter().filter_map(|id| hashes.get(id).copied());
+    votes().find(|hash| votes().filter(|other| other == hash).count() > voters.len() / 2)
+}
+
+/// Compares the known hashes.
+fn judge(hashes: &BTreeMap<NodeId, u32>, voters: &BTreeSet<NodeId>) -> Verdict {
+    if hashes.values().collect::<BTreeSet<_>>().len() < 2 {
         return Verdict::Consistent;
     }
-    let Some((right, _)) = counts.into_iter().find(|(_, count)| *count > members / 2) else {
+    let Some(right) = majority_hash(hashes, voters) else {
         return Verdict::Unclear;
     };
     let outliers = hashes.iter().filter(|(_, hash)| **hash != right);
     Verdict::Outliers(outliers.map(|(id, _)| *id).collect())
 }
 
+type PendingHash = BoxFuture<'static, Result<HashKv, Error>>;
+
 /// The hashes that are being computed, by revision.
 #[derive(Debug, Default)]
-pub(crate) struct Hashing(Mutex<BTreeMap<i64, WeakShared<BoxFuture<'static, Result<HashKv, Error>>>>>);
+pub(crate) struct Hashing(Mutex<BTreeMap<i64, WeakShared<PendingHash>>>);
 
 /// The hash of this member's keys at a revision (0: the latest), after everything that was committed before. A
 /// repeated request joins the computation that the first one began.
 pub(crate) async fn hash(replica: &Replica, revision: i64) -> Result<HashKv, Error> {
     let rebuilds = replica.repairs().rebuilds.load(Relaxed);
-    let view = replica.read_unchecked(false, Kv::read_view).await?;
+    let read = replica.read_unchecked(false, |kv| {
+        (kv.read_view(), kv.revision(), kv.compacted_revision())
+    });
+    let (view, latest, compact_revision) = read.await?;
+    if revision > latest {
+        // The asking member has this revision after the same entries, so one of the two has diverged. No real hash
+        // is 0, and all members that lack the revision agree on it.
+        replica.repairs().hashed.store(rebuilds, Relaxed);
+        return Ok(HashKv {
+            hash: 0,
+            compact_revision,
+            hash_revision: revision,
+        });
+    }
     let computation = {
         let hashing = &replica.store_status.hashing;
         let mut all = hashing.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -108,7 +126,7 @@ pub(crate) fn repair_divergence(replica: &Replica) -> bool {
 struct Hashes {
     revision: i64,
     known: BTreeMap<NodeId, u32>,
-    members: usize,
+    voters: BTreeSet<NodeId>,
     /// Why others are not compared.
     missing: Vec<(NodeId, String)>,
 }
@@ -116,17 +134,16 @@ struct Hashes {
 impl Hashes {
     /// Whether a majority has the same hash as this member.
     fn confirm(&self, id: NodeId) -> bool {
-        let equal = self
-            .known
-            .values()
-            .filter(|hash| self.known.get(&id) == Some(hash));
-        equal.count() > self.members / 2
+        majority_hash(&self.known, &self.voters).is_some_and(|right| self.known.get(&id) == Some(&right))
     }
 
-    /// Whether to stop asking: no member is missing, or a majority has the same hash.
+    fn has_all_voters(&self) -> bool {
+        self.voters.iter().all(|id| self.known.contains_key(id))
+    }
+
+    /// Whether to stop asking: no voter is missing, or a majority has the same hash.
     fn is_decided(&self) -> bool {
-        let equal = |hash: &u32| self.known.values().filter(|other| *other == hash).count();
-        self.missing.is_empty() || self.known.values().any(|hash| equal(hash) > self.members / 2)
+        self.has_all_voters() || majority_hash(&self.known, &self.voters).is_some()
     }
 }
 
@@ -156,7 +173,7 @@ async fn ask_all(replica: &Arc<Replica>) -> Result<Hashes, Error> {
     let mut hashes = Hashes {
         revision: own.hash_revision,
         known: BTreeMap::from([(replica.config.id, own.hash)]),
-        members: all().count(),
+        voters: membership.voters.iter().copied().collect(),
         missing: Vec::new(),
     };
     while let Some(Ok((id, response))) = asked.join_next().await {
@@ -193,7 +210,7 @@ async fn compare(replica: &Arc<Replica>) -> Result<(Verdict, Hashes), Error> {
             "consistency check skipped a member: it {why}"
         );
     }
-    let verdict = judge(&hashes.known, hashes.members);
+    let verdict = judge(&hashes.known, &hashes.voters);
     let (revision, compared) = (hashes.revision, hashes.known.len());
     match verdict {
         Verdict::Consistent if !hashes.missing.is_empty() => {
@@ -238,8 +255,7 @@ pub(crate) async fn check_at_start(replica: &Arc<Replica>) -> Result<(), Fatal> 
             Ok((Verdict::Unclear, hashes)) => {
                 tracing::error!("this member does not serve, because the members' keys differ. {UNCLEAR}");
                 has_differed = true;
-                is_raised =
-                    is_raised || hashes.missing.is_empty() && raise(replica, NodeId(0), UNCLEAR).await;
+                is_raised = is_raised || hashes.has_all_voters() && raise_for_all(replica).await;
             }
             Ok((_, hashes)) if !has_differed || hashes.confirm(replica.id()) => return Ok(()),
             Err(error) if !has_differed => {
@@ -250,7 +266,7 @@ pub(crate) async fn check_at_start(replica: &Arc<Replica>) -> Result<(), Fatal> 
             Ok(_) | Err(_) => {}
         }
         tokio::time::sleep(pause).await;
-        pause = MAX_START_PAUSE.min(pause * 2);
+        pause = MAX_UNDECIDED_PAUSE.min(pause * 2);
     }
 }
 
@@ -290,6 +306,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
     tokio::select! {
         () = periodic => {}
         () = after_compactions => {}
+        () = resolve_undecided(&replica) => {}
         () = leadership::avoid_while_damaged(&replica) => {}
         _ = status.wait_for(|now| now.stopping) => {}
     }
@@ -324,8 +341,7 @@ async fn check(replica: &Arc<Replica>) -> Result<(Verdict, Hashes), Error> {
                 }
             }
         }
-        // As in etcd, member 0 means the whole cluster.
-        Verdict::Unclear => drop(raise(replica, NodeId(0), UNCLEAR).await),
+        Verdict::Unclear => drop(raise_for_all(replica).await),
     }
     Ok((verdict, hashes))
 }
@@ -358,6 +374,68 @@ impl Replica {
     pub(crate) async fn matches_majority(self: &Arc<Self>) -> bool {
         ask_all(self).await.is_ok_and(|hashes| hashes.confirm(self.id()))
     }
+}
+
+/// As in etcd, an alarm for this member means the whole cluster.
+const ALL: NodeId = NodeId(0);
+
+/// Raises the CORRUPT alarm because no majority agrees. Returns whether it is raised.
+async fn raise_for_all(replica: &Replica) -> bool {
+    let is_raised = raise(replica, ALL, UNCLEAR).await;
+    // Even after an error, the alarm may have been committed.
+    replica.repairs().history.update(|saved| saved.undecided = true);
+    is_raised
+}
+
+/// Compares again while an alarm that this member raised for the whole cluster is on: a voter that was down may
+/// return and decide. Clears the alarm once all voters agree. Never completes.
+async fn resolve_undecided(replica: &Arc<Replica>) {
+    let (history, mut pause) = (&replica.repairs().history, replica.cut_off_after());
+    loop {
+        tokio::time::sleep(pause).await;
+        if !history.read(|saved| saved.undecided) {
+            pause = replica.cut_off_after();
+            continue;
+        }
+        pause = MAX_UNDECIDED_PAUSE.min(pause * 2);
+        let is_resolved = match has_alarm(replica, ALL).await {
+            Ok(true) => {
+                let agree =
+                    matches!(check(replica).await, Ok((Verdict::Consistent, all)) if all.has_all_voters());
+                agree && clear_alarm(replica, ALL).await.is_ok()
+            }
+            Ok(false) => true,
+            Err(_) => false,
+        };
+        if is_resolved {
+            history.update(|saved| saved.undecided = false);
+        }
+    }
+}
+
+/// Whether the CORRUPT alarm is on for a member, by a linearizable read.
+async fn has_alarm(replica: &Replica, id: NodeId) -> Result<bool, Error> {
+    let (member, kind) = (id.0, AlarmKind::Corrupt);
+    replica
+        .read_unchecked(false, move |kv| kv.alarms().contains(&Alarm { member, kind }))
+        .await
+}
+
+/// Clears the CORRUPT alarm for a member, if it is on.
+pub(crate) async fn clear_alarm(replica: &Replica, id: NodeId) -> Result<(), Error> {
+    if has_alarm(replica, id).await? {
+        tracing::info!(
+            member = hex(id),
+            "the damage is repaired: clearing the CORRUPT alarm"
+        );
+        let alarm = Command::Alarm {
+            action: AlarmAction::Deactivate,
+            member: id.0,
+            kind: Some(AlarmKind::Corrupt),
+        };
+        replica.propose_own(&alarm).await?;
+    }
+    Ok(())
 }
 
 /// Raises the CORRUPT alarm for a member. Returns whether it is raised.
@@ -414,7 +492,7 @@ mod tests {
     fn the_majority_is_right() {
         let judge = |hashes: &[u32], members| {
             let hashes = (1..).map(NodeId).zip(hashes.iter().copied());
-            super::judge(&hashes.collect(), members)
+            super::judge(&hashes.collect(), &(1..=members).map(NodeId).collect())
         };
         assert_eq!(judge(&[7], 3), Verdict::Consistent);
         assert_eq!(judge(&[7, 7, 7], 3), Verdict::Consistent);
@@ -426,18 +504,23 @@ mod tests {
         assert_eq!(judge(&[7, 8], 2), Verdict::Unclear);
         assert_eq!(judge(&[7, 8], 3), Verdict::Unclear, "one does not answer");
         assert_eq!(judge(&[7, 8, 9], 3), Verdict::Unclear);
+        assert_eq!(
+            judge(&[8, 7, 7, 8, 8], 3),
+            Verdict::Outliers(vec![NodeId(1), NodeId(4), NodeId(5)]),
+            "learners do not outvote voters"
+        );
     }
 
     #[test]
     fn members_are_asked_again_while_those_that_are_missing_could_decide() {
-        let decide = |hashes: &[u32], members| {
+        let decide = |hashes: &[u32], members: usize| {
             let known: BTreeMap<_, _> = (1..).map(NodeId).zip(hashes.iter().copied()).collect();
             let missing = (known.len()..members).map(|id| (NodeId(id as u64), String::new()));
             Hashes {
                 revision: 1,
                 missing: missing.collect(),
                 known,
-                members,
+                voters: (1..=members as u64).map(NodeId).collect(),
             }
             .is_decided()
         };

@@ -89,6 +89,7 @@ async fn follow(
             is_damaged = is_damaged => if !is_damaged { return Ok(()) },
             failed = serve => return failed,
         }
+        replica.kv.unpublish();
         state.send_replace(Lifecycle::Repairing);
         if repair.wait_for(|now| now.current.is_none()).await.is_err() {
             return Ok(());

@@ -380,6 +380,7 @@ impl StateMachine for KvMachine {
         self.observers.store_status.repairs.rebuilds.fetch_add(1, Relaxed);
         // This member may lead throughout its repair. Its leases would then lack the grants that it has skipped.
         self.observers.leases.follow(None);
+        self.kv.unpublish();
         self.replace_store(|kv| kv.rebuild(at, source))?;
         self.failure = None;
         Ok(())

@@ -48,6 +48,12 @@ impl SharedKv {
             .store(self.read().applied().index.0, Ordering::Release);
     }
 
+    /// Sends all reads to the node's thread until the next [`publish`](SharedKv::publish). The node refuses them
+    /// during a repair.
+    pub fn unpublish(&self) {
+        self.published.store(u64::MAX, Ordering::Release);
+    }
+
     /// The store for its owner.
     pub fn read(&self) -> Reading<'_> {
         Reading(self.kv.read().unwrap_or_else(PoisonError::into_inner))

@@ -11,8 +11,8 @@ use std::time::Duration;
 use quorate_kv::{Alarm, AlarmKind};
 use tokio::time::Instant;
 
-use super::{Verdict, ask_all, judge, repair_divergence};
-use crate::{Error, Replica, Root};
+use super::{Verdict, ask_all, clear_alarm, judge, repair_divergence};
+use crate::{Error, Replica, Root, now_millis};
 
 const MARKER: &str = "store.suspect";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -54,6 +54,7 @@ pub(super) async fn avoid_while_damaged(replica: &Arc<Replica>) {
         }
         if let Some(pending) = &mut suspicion
             && pending.is_refuted(replica).await
+            && clear_alarm_after_repair(replica).await.is_ok()
         {
             tracing::info!("this member's keys match those of a majority");
             suspicion = None;
@@ -63,6 +64,15 @@ pub(super) async fn avoid_while_damaged(replica: &Arc<Replica>) {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// An alarm may outlive the repair that it called for, through a restart or a late commit. Without a repair, an
+/// operator has raised it, and must clear it.
+async fn clear_alarm_after_repair(replica: &Replica) -> Result<(), Error> {
+    if replica.repairs().history.has_rebuilt_store(now_millis()) {
+        clear_alarm(replica, replica.id()).await?;
+    }
+    Ok(())
 }
 
 async fn is_named_by_alarm(replica: &Replica) -> Result<bool, Error> {
@@ -96,7 +106,7 @@ impl Suspicion {
         };
         self.pause = (self.pause * 2).min(MAX_COMPARISON_PAUSE);
         self.next_comparison = Instant::now() + self.pause;
-        if let Verdict::Outliers(outliers) = judge(&hashes.known, hashes.members)
+        if let Verdict::Outliers(outliers) = judge(&hashes.known, &hashes.voters)
             && outliers.contains(&replica.id())
         {
             repair_divergence(replica);

@@ -43,6 +43,8 @@ pub(crate) struct Saved {
     pub damage: Option<String>,
     /// When this member last compared the keys of all.
     pub compared: Millis,
+    /// This member has raised the CORRUPT alarm because no majority agreed, and has not seen it cleared.
+    pub undecided: bool,
 }
 
 /// See the module.
@@ -140,6 +142,13 @@ impl History {
 
     pub(super) fn total(&self, kind: RepairKind) -> u64 {
         self.lock().totals.get(&kind).copied().unwrap_or(0)
+    }
+
+    /// Whether a repair of the store has ended in the last 24 hours.
+    pub fn has_rebuilt_store(&self, now: Millis) -> bool {
+        let is_recent = |finished: Millis| now.abs_diff(finished) < RECENT_MS;
+        let is_rebuild = |it: &Repair| it.kind == RepairKind::Store && it.finished.is_some_and(is_recent);
+        self.lock().repairs.iter().any(is_rebuild)
     }
 
     /// The number of repairs that began in the last 24 hours.

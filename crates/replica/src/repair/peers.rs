@@ -8,11 +8,10 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate::RepairObstacle;
 use quorate_base::NodeId;
-use quorate_kv::{Alarm, AlarmAction, AlarmKind, Command};
 use tokio::time::{sleep, timeout};
 
 use crate::peer_requests::{self, Request};
-use crate::{Error, Replica, consistency};
+use crate::{Replica, consistency};
 
 /// How often a repair that makes no progress is looked at.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -70,7 +69,9 @@ pub(super) async fn follow_repairs(replica: &Replica) {
             () = async { drop(status.wait_for(|now| now.current.is_none()).await) } => {}
         }
         replica.repairs().is_blocked.store(false, Relaxed);
-        while status.borrow().current.is_none() && clear_alarm(replica).await.is_err() {
+        while status.borrow().current.is_none()
+            && consistency::clear_alarm(replica, replica.id()).await.is_err()
+        {
             sleep(POLL_INTERVAL).await;
         }
         if status.has_changed().is_err() {
@@ -108,18 +109,4 @@ async fn raise_alarm_if_blocked(replica: &Replica) {
             is_raised = is_raised || is_blocked && ask(replica, id, Message::Blocked).await;
         }
     }
-}
-
-/// Clears a CORRUPT alarm that names this member.
-async fn clear_alarm(replica: &Replica) -> Result<(), Error> {
-    let (member, kind) = (replica.id().0, AlarmKind::Corrupt);
-    let is_raised = replica.read_unchecked(false, move |kv| kv.alarms().contains(&Alarm { member, kind }));
-    if is_raised.await? {
-        tracing::info!("the store is repaired: clearing this member's CORRUPT alarm");
-        let (action, kind) = (AlarmAction::Deactivate, Some(kind));
-        replica
-            .propose_own(&Command::Alarm { action, member, kind })
-            .await?;
-    }
-    Ok(())
 }

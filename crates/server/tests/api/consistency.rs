@@ -28,6 +28,11 @@ fn config(scratch: &Scratch, ports: &[u16], id: u64) -> ServerConfig {
 
 /// Replaces a stopped member's store by one at the same entry and revision that has other keys.
 fn damage(data: &Path) {
+    replace_store(data, 0);
+}
+
+/// The same, with a revision that is lower by `lost`.
+fn replace_store(data: &Path, lost: i64) {
     let open = || {
         Store::open(
             Arc::new(DirDisk::open(data).expect("a directory")),
@@ -35,7 +40,7 @@ fn damage(data: &Path) {
         )
     };
     let store = open().expect("the store");
-    let (applied, revision) = (store.applied(), store.revision());
+    let (applied, revision) = (store.applied(), store.revision() - lost);
     drop(store);
     std::fs::remove_file(data.join("store")).expect("the store's file");
     let mut store = open().expect("a new store");
@@ -222,6 +227,47 @@ async fn a_member_with_other_keys_repairs_them_and_clears_the_alarm_that_names_i
     // A leader of version 0.1.2 does this.
     alarm(&servers[0], pb::alarm_request::AlarmAction::Activate).await;
     until_repaired(&start_with_high_priority(&scratch, &ports).await).await;
+}
+
+#[tokio::test]
+async fn an_alarm_for_lack_of_a_majority_ends_when_a_third_voter_decides() {
+    let checks = ConsistencyChecks {
+        every: Some(Duration::from_millis(200)),
+        ..ConsistencyChecks::default()
+    };
+    let (mut servers, scratch, ports) = with_a_damaged_member(checks).await;
+    servers
+        .pop()
+        .expect("two")
+        .shutdown()
+        .await
+        .expect("a clean shutdown");
+    let start = async |id| {
+        let mut config = config(&scratch, &ports, id);
+        config.consistency = checks;
+        quorate_server::start(config).await.expect("it starts")
+    };
+    let damaged = start(3).await;
+    let health = async || http(servers[0].addresses()[0], "GET", "/health", "").await.1;
+    eventually(async || health().await.contains("ALARM CORRUPT")).await;
+    assert_eq!(damaged.node().repair_status().recent, 0);
+    let _second = start(2).await;
+    until_repaired(&damaged).await;
+}
+
+#[tokio::test]
+async fn a_member_that_lacks_a_revision_is_repaired() {
+    let (servers, scratch, ports) = with_a_damaged_member(ConsistencyChecks::default()).await;
+    replace_store(&scratch.0.join("n3"), 1);
+    let damaged = quorate_server::start(config(&scratch, &ports, 3))
+        .await
+        .expect("it starts");
+    eventually(async || {
+        http(servers[0].addresses()[0], "POST", "/admin/v1/scrub", "{}").await;
+        damaged.node().repair_status().recent > 0
+    })
+    .await;
+    until_repaired(&damaged).await;
 }
 
 #[tokio::test]
