@@ -1,7 +1,7 @@
 //! Connects [repairs](crate::repair) to the rest of a node: it stops and resumes the state machine, and routes
 //! the messages and events.
 
-use quorate_base::{Damage, LogId, NodeId};
+use quorate_base::{Damage, Index, LogId, NodeId};
 use quorate_marks::reached;
 use quorate_raft::{Input, Priority, RoleKind};
 
@@ -27,6 +27,8 @@ pub(super) struct Repairs {
     /// The log is being compacted although the state machine is stopped, and when that may happen next.
     pub is_trimming: bool,
     next_trim: Nanos,
+    /// What was committed when that was last considered.
+    committed: Index,
     // The rest follows from the fields above. It is cached, since every step asks for it.
     pub is_repairing: bool,
     pub is_active: bool,
@@ -272,21 +274,22 @@ impl Node {
     /// A stopped state machine does not compact the log, since a damaged leader can only help its followers with
     /// entries. But a repair that waits for long must not fill the disk, where the snapshot needs room.
     fn trim_log(&mut self) {
-        let (log, committed) = (self.raft.log(), self.applier.target());
+        if self.now < self.repairs.next_trim {
+            return;
+        }
+        self.repairs.next_trim = self.now + self.config.election;
+        // The entries since the last time stay, since followers may not have them yet.
+        let committed = std::mem::replace(&mut self.repairs.committed, self.applier.target());
+        let (log, target) = (self.raft.log(), self.repairs.target.as_ref());
         let base = log.base().last.index;
-        let unneeded = self
-            .repairs
-            .target
-            .as_ref()
-            .map_or(base, |target| target.unneeded(committed));
-        if self.now < self.repairs.next_trim || unneeded <= base {
+        let unneeded = target.map_or(base, |target| target.unneeded(committed).min(committed));
+        if unneeded <= base {
             return;
         }
         if self.full_disk.has_room() && log.bytes_between(base, unneeded) <= self.config.lag_bytes {
             return;
         }
         reached!("node.repair.trims_log");
-        self.repairs.next_trim = self.now + self.config.election;
         self.applier.skip_to(unneeded);
         self.raft.step(Input::Applied(unneeded));
         self.machine_durable = unneeded;
