@@ -61,7 +61,7 @@ def passes(nodes: Nodes, name: str) -> bool:
         SCENARIOS[name](release)
         return True
     except Exception:
-        print(f"FAILED {name}: {traceback.format_exc()}{release.kubectl('get', 'pods,jobs,pvc')}")
+        print(f"FAILED {name}: {traceback.format_exc()}{release.kubectl('get', 'statefulsets,jobs,pvc')}")
         for pod in sorted(release.pods()):
             print(f"{pod}:", *release.log(pod).splitlines()[-8:], sep="\n  ", flush=True)
         return False

@@ -11,7 +11,8 @@ from nodes import Nodes
 from support import CHART, DEADLINE, Json, attempt, output_of, require, run, wait_for
 
 Done = subprocess.CompletedProcess[str]
-WAIT = ("--wait", "--wait-for-jobs", f"--timeout={DEADLINE}s")
+# A rolling update is a series of events, each of which may be slow.
+WAIT = ("--wait", "--wait-for-jobs", f"--timeout={3 * DEADLINE}s")
 
 
 class Release:

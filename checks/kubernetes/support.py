@@ -25,7 +25,7 @@ def require(holds: object, message: str) -> None:
 
 
 def attempt(*command: str | Path, stdin: str = "") -> subprocess.CompletedProcess[str]:
-    return subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=2 * DEADLINE)
+    return subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=4 * DEADLINE)
 
 
 def output_of(done: subprocess.CompletedProcess[str]) -> str:
