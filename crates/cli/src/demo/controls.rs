@@ -72,6 +72,11 @@ pub struct Process {
 impl Process {
     pub fn of(node: &Node, restart_after: Duration) -> Process {
         let down_since = node.down_since().filter(|_| !node.must_not_restart());
+        let restart_after = if node.restart_requested() {
+            Duration::ZERO
+        } else {
+            restart_after
+        };
         Process {
             name: node.plan().name.clone(),
             pid: node.pid(),

@@ -13,7 +13,7 @@ use serde::Serialize;
 use thiserror::Error;
 
 /// The members' `--scrub-interval`. It is short, so that they find corruption while somebody is watching.
-pub const SCRUB_INTERVAL_MS: Millis = 5000;
+pub const SCRUB_INTERVAL_MS: Millis = 10_000;
 
 const BLOCK_BYTES: u64 = 4096;
 const MAX_CORRUPT_BLOCKS: usize = 1024;
@@ -59,7 +59,7 @@ pub enum Refusal {
     #[error("a repair of {0} needs other members, and this demo has none")]
     Alone(String),
     #[error(
-        "a repair of {member} needs {needed} other members that are up and intact, and there are only {intact}"
+        "a repair of {member} needs {needed} other members that are up and intact, but the cluster has {intact}"
     )]
     NoMajority {
         member: String,
@@ -135,6 +135,6 @@ impl Unrepaired {
 fn is_repaired(report: &MemberRepairs, damaged_at: Millis) -> bool {
     let has_repaired = report.repairs.iter().any(|repair| repair.started >= damaged_at);
     // A snapshot or a defragmentation may have replaced the store before the damage was found.
-    let has_scrubbed = report.scrub.last_completed > Some(damaged_at + 4 * SCRUB_INTERVAL_MS);
+    let has_scrubbed = report.scrub.last_completed > Some(damaged_at + 3 * SCRUB_INTERVAL_MS);
     report.state == RepairState::Healthy && (has_repaired || has_scrubbed)
 }

@@ -359,10 +359,7 @@ fn spawn(plan: &Plan, blocked: &str) -> io::Result<Child> {
         .arg(format!("--listen-peer-urls={}", plan.peer_url))
         .arg(format!("--initial-cluster={}", plan.cluster))
         .arg("--initial-cluster-token=quorate-demo")
-        .arg("--auto-rejoin")
-        // The default limits would take a person's clicks for failing hardware.
-        .args(["--auto-rejoin-limit=1000000", "--store-repair-limit=1000000"])
-        .arg(format!("--scrub-interval={}ms", damage::SCRUB_INTERVAL_MS))
+        .args(repair_flags(plan))
         .args(plan.certs.iter().flat_map(|certs| certs.of_server(&plan.name)))
         .args(zookeeper)
         .args(
@@ -384,6 +381,20 @@ fn spawn(plan: &Plan, blocked: &str) -> io::Result<Child> {
         .process_group(0)
         .kill_on_drop(true)
         .spawn()
+}
+
+/// A single node has no peer to repair it from.
+fn repair_flags(plan: &Plan) -> Vec<String> {
+    if !plan.cluster.contains(',') {
+        return Vec::new();
+    }
+    vec![
+        "--auto-rejoin".to_owned(),
+        // The default limits would take a person's clicks for failing hardware.
+        "--auto-rejoin-limit=1000000".to_owned(),
+        "--store-repair-limit=1000000".to_owned(),
+        format!("--scrub-interval={}ms", damage::SCRUB_INTERVAL_MS),
+    ]
 }
 
 /// The last lines of a file.

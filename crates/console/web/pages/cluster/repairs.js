@@ -100,7 +100,7 @@ function repairItem({ name, kind, cause, started, finished }) {
     finished === null
       ? [badge("warning", "In progress"), `${name} is repairing its ${what}`]
       : [badge("ok", "Repaired"), `${name} repaired its ${what} in ${latency(Math.max(finished - started, 0))}`];
-  const text = h("div", null, h("p", null, headline), h("small", null, time(started), ` · ${cause}`));
+  const text = h("div", null, h("p", null, headline), h("small", null, time(started), " · ", withCode(cause)));
   return h("li", { "data-key": `${name} ${kind} ${started}` }, h("span", "label", label), text);
 }
 
