@@ -18,7 +18,7 @@ use quorate_base::{Damage, DamageKind, NodeId};
 use quorate_kv::{Alarm, AlarmAction, AlarmKind, Command, HashKv, Kv};
 use tokio::task::JoinSet;
 
-use crate::error::Error;
+use crate::error::{Code, Error};
 use crate::leases::Refusal;
 use crate::peer_requests::{self, Request};
 use crate::repair::peers::{self, Message};
@@ -186,6 +186,9 @@ async fn ask_all(replica: &Arc<Replica>) -> Result<Hashes, Error> {
             Err(Refusal::NotLeader | Refusal::NotTaken) => {
                 "cannot serve the request at the moment".to_owned()
             }
+            Err(Refusal::Failed(Error::Forwarded {
+                code: Code::Unknown, ..
+            })) => "is busy or being repaired".to_owned(),
             Err(Refusal::Failed(error)) => format!("did not respond: {error}"),
         };
         hashes.missing.push((id, why));
@@ -367,6 +370,7 @@ impl Replica {
             error: format!("it {why}"),
         });
         comparison.missing = missing.collect();
+        comparison.missing.sort_by(|a, b| a.member.cmp(&b.member));
         Ok(comparison)
     }
 

@@ -15,8 +15,8 @@ pub(super) fn repairs(evidence: &Evidence, check: &mut Check) {
             let (kind, cause) = (repair.kind.as_str(), &repair.cause);
             if report.state == RepairState::Blocked {
                 let message = format!("{name} cannot repair its {kind}: {detail}. Cause: {cause}.");
-                let fix = "Keep the data directories. Run `quorate recover` on a member with an intact store, or \
-                           restore a backup.";
+                let fix = "Stop the damaged members and move their data aside. Then run `quorate recover` on a \
+                           member with an intact store, or restore a backup.";
                 check.add(Critical, message, fix);
             } else {
                 let message = format!("{name} is repairing its {kind}: {detail}. Cause: {cause}.");
