@@ -43,7 +43,7 @@ pub(super) fn space(cluster: &Cluster, check: &mut Check) {
         let fix = match alarm.as_str() {
             "NOSPACE" => format!("{FREE_SPACE} The alarm then clears by itself."),
             "CORRUPT" => {
-                "Stop the member that `quorate alarm list` names, and use `quorate member replace`.".into()
+                "Start any voter that is down, and see the findings of `repairs` and `integrity`.".into()
             }
             _ => "See `quorate alarm list`.".into(),
         };

@@ -196,14 +196,23 @@ fn a_member_that_sends_no_vitals_is_not_taken_for_healthy() {
     evidence.vitals.insert(Id(3), Vitals::default());
     assert_eq!(
         incomplete(&evidence),
-        ["peers", "integrity", "requests", "clients", "memory", "files"]
+        [
+            "peers",
+            "integrity",
+            "repairs",
+            "scrub",
+            "requests",
+            "clients",
+            "memory",
+            "files"
+        ]
     );
     evidence.vitals.remove(&Id(3));
-    assert_eq!(incomplete(&evidence).len(), 8);
+    assert_eq!(incomplete(&evidence).len(), 10);
     // Advice about one member does not hide that another was not checked.
     let recent = evidence.vitals.get_mut(&Id(1)).unwrap().recent.as_mut().unwrap();
     recent.refused_origins = 1;
-    assert_eq!(incomplete(&evidence).len(), 8);
+    assert_eq!(incomplete(&evidence).len(), 10);
 }
 
 #[test]
