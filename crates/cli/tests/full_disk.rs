@@ -261,6 +261,13 @@ async fn a_member_with_a_full_disk_withdraws_and_resumes_from_a_snapshot() {
     }
     assert!(!first.log_text().contains("NOSPACE") && !full.log_text().contains("NOSPACE"));
 
+    for line in full.log_text().lines() {
+        assert!(
+            !line.contains("n3 is transferring") || line.contains("full disk"),
+            "{line}"
+        );
+    }
+
     // The others drop the log that it needs.
     assert!(full.ended().is_none(), "{}", full.log_text());
     full.kill();

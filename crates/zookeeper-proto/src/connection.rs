@@ -47,7 +47,7 @@ pub enum CloseReason {
     CutOff,
     #[error("the cluster did not execute the request")]
     Unavailable,
-    #[error("this member replaced its store with a snapshot")]
+    #[error("this member's store is being replaced, or its disk is full")]
     Snapshot,
     #[error(
         "the client has seen a higher zxid than this cluster has; restart the client, or restore with --bump-revision"

@@ -396,6 +396,12 @@ impl<S: StateMachine> Handle<S> {
         answer.await.unwrap_or(Err(ChangeError::Unknown(Reason::Stopped)))
     }
 
+    /// If this node leads, starts a transfer to the voter `to` because the state machine's disk is full. The node does
+    /// that by itself when its log lacks space.
+    pub fn transfer_from_full_disk(&self, to: NodeId) {
+        self.shared.inbox.request(Request::LeaveFullDisk(to));
+    }
+
     /// Makes this node hand over if it leads, and count as one of the lowest priority, whatever its
     /// [own](crate::Config::priority) is. `false` ends that. It still leads if no other can. This is for a
     /// state machine that may be damaged.

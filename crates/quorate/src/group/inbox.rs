@@ -56,6 +56,7 @@ pub(crate) enum Request<S: StateMachine> {
     RaftState(oneshot::Sender<Result<RaftState, ReadError>>),
     Checkpoint(CheckpointReply),
     Transfer(Option<NodeId>),
+    LeaveFullDisk(NodeId),
     AvoidLeading(bool),
     AllowLag(NodeId, Duration),
     Shutdown,
@@ -74,6 +75,7 @@ impl<S: StateMachine> Request<S> {
             Request::Reconfigure { .. }
             | Request::Checkpoint(_)
             | Request::Transfer(_)
+            | Request::LeaveFullDisk(_)
             | Request::AvoidLeading(_)
             | Request::AllowLag(..)
             | Request::Shutdown => false,
@@ -100,7 +102,11 @@ impl<S: StateMachine> Request<S> {
                 let _ = reply.send(Err(ChangeError::NotDone(ChangeRefusal::Request(why))));
             }
             Request::Checkpoint(reply) => drop(reply.send(Err(CheckpointError::Stopped))),
-            Request::Transfer(_) | Request::AvoidLeading(_) | Request::AllowLag(..) | Request::Shutdown => {}
+            Request::Transfer(_)
+            | Request::LeaveFullDisk(_)
+            | Request::AvoidLeading(_)
+            | Request::AllowLag(..)
+            | Request::Shutdown => {}
         }
     }
 }

@@ -378,11 +378,9 @@ impl Monitor {
         let matched = |id: &NodeId| status.peers.get(id).and_then(|peer| peer.matched);
         if let Some(successor) = candidates.max_by_key(matched) {
             spawn_if_idle(&mut self.transfer, async move {
-                if let Err(error) = handle.transfer(Some(successor)).await {
-                    tracing::warn!(%error, "cannot transfer leadership to a member with disk space");
-                    // A leader takes no proposals during an attempt.
-                    tokio::time::sleep(SETTLED).await;
-                }
+                handle.transfer_from_full_disk(successor);
+                // A leader takes no proposals during an attempt, so the next one waits.
+                tokio::time::sleep(SETTLED).await;
             });
         }
     }

@@ -55,6 +55,12 @@ impl<S: StateMachine> Driver<S> {
                 Request::RaftState(reply) => drop(reply.send(Ok(self.raft_state()))),
                 Request::Checkpoint(reply) => self.machine.checkpoint(Some(reply)),
                 Request::Transfer(to) => self.request_transfer(now, to),
+                Request::LeaveFullDisk(to) => {
+                    let to = self.attachment.member_id(self.node.raft().config(), to);
+                    if to.is_some() && self.node_leads() {
+                        self.transfer(now, to, TransferReason::FullDisk);
+                    }
+                }
                 Request::AvoidLeading(avoid) => {
                     self.observer.avoids_leading = avoid;
                     self.step_transfer(now, Event::AvoidLeading(avoid), TransferReason::Corrupt);
