@@ -383,7 +383,7 @@ impl Rejoin {
     }
 
     /// Notes why the node has ended, and its last status. Returns whether [`admit`](Rejoin::admit) should be
-    /// called again. `had_leader` says whether the node knew a leader at any time since it started.
+    /// called again. `had_leader` says whether the node was a member with a leader since it started.
     pub fn ended(&mut self, fatal: &Fatal, status: Status, had_leader: bool) -> bool {
         let rejoins = match fatal {
             Fatal::Refused(_) => self.is_automatic(),
@@ -414,7 +414,9 @@ impl Rejoin {
     ) {
         let (mut status, patience) = (node.subscribe(), node.shared().election * LEADERLESS);
         loop {
-            let led = status.wait_for(|now| now.leader.is_some());
+            // The leader also talks to a member that it has just removed.
+            let is_listed = |now: &Status| now.membership.members.contains_key(&now.id);
+            let led = status.wait_for(|now| now.leader.is_some() && is_listed(now));
             if tokio::time::timeout(patience, led).await.is_ok() {
                 *had_leader = true;
                 self.reporter.reset();
