@@ -64,11 +64,10 @@ impl Run {
                 self.add_candidate(address(id), None, false);
                 self.scenario.ask_change(any, vec![add], false);
             }
-            36 if config.voters.len() > 3 && self.survives_without(victim) => {
+            36..39 if config.voters.len() > 3 && victim != any && self.survives_without(victim) => {
                 // Its process keeps asking for a place.
                 self.damage(victim, false)?;
-                self.scenario
-                    .ask_change(leader, vec![Change::Remove(victim)], false);
+                self.scenario.ask_change(any, vec![Change::Remove(victim)], false);
             }
             60.. => drop(self.scenario.write(any)),
             _ => {}
