@@ -210,7 +210,7 @@ async fn a_member_under_repair_ends_its_streams_and_serves_only_its_health() {
     assert!(in_time(query).await.expect("a response").status >= 500);
     assert!(session.receive().await.is_none());
     let metrics = http(second.addresses()[0], "GET", "/metrics", "").await.1;
-    let closed = format!("{} 1", crate::zookeeper::disconnects("snapshot"));
+    let closed = format!("{} 1", crate::zookeeper::disconnects("unavailable"));
     assert!(
         metrics.contains(&closed),
         "the session has not merely expired: {metrics}"
