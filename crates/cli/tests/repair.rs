@@ -3,10 +3,11 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::time::Instant;
 
 use serde_json::{Value, json};
 
-use crate::common::load::{Fate, Load, check_stores};
+use crate::common::load::{Fate, Load, Write, check_stores};
 use crate::common::{Cluster, Server, http_get, quorate, quorate_until_ok, says, single, wait_for};
 
 /// The middle of a long value is in blocks that later writes leave alone.
@@ -23,6 +24,18 @@ async fn put_value(servers: &[Server]) {
         assert_has_value(server).await;
         quorate_until_ok(&["defrag", "--endpoints", &server.url()]).await;
     }
+}
+
+/// Checks that the stores are equal, and have the load's writes and nothing else but the value.
+async fn check_all(servers: &[&Server], mut writes: Vec<Write>) {
+    writes.push(Write {
+        key: "marked".into(),
+        value: value(),
+        begun: Instant::now(),
+        ended: Instant::now(),
+        fate: Fate::Unknown,
+    });
+    check_stores(servers, &writes).await;
 }
 
 async fn assert_has_value(server: &Server) {
@@ -118,7 +131,7 @@ async fn a_requested_scrub_repairs_a_follower_and_the_others_notice_nothing() {
     load.wait_for_writes(20).await;
     let writes = load.stop().await;
     assert!(writes.iter().all(|write| matches!(write.fate, Fate::Done(_))));
-    check_stores(&[leader, damaged, other], &writes).await;
+    check_all(&[leader, damaged, other], writes).await;
     assert_eq!(damaged.admin("member", &json!({}))["id"], id);
 
     let (_, events) = run("events", other);
@@ -187,7 +200,7 @@ async fn a_leader_repairs_each_kind_of_damage_until_it_reaches_its_limit() {
         &run("doctor", damaged).1,
         &["needed 3 repairs", "probably failing"],
     );
-    check_stores(&cluster.servers.iter().collect::<Vec<_>>(), &writes).await;
+    check_all(&cluster.servers.iter().collect::<Vec<_>>(), writes).await;
 
     let damaged = &mut cluster.servers[at];
     flip(damaged);
