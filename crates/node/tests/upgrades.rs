@@ -12,7 +12,7 @@ use quorate_raft::Change;
 
 use crate::common::{Cluster, Outcome};
 
-const PERIOD: Nanos = 60_000_000_000;
+const PERIOD: Nanos = 16_000_000_000;
 
 /// A cluster that the previous release has bootstrapped, and the releases that its members run.
 struct Rolling {
@@ -177,6 +177,6 @@ fn a_link_that_is_up_again_does_not_confirm_the_peers_release() {
     rolling.cluster.break_link(follower);
     rolling.cluster.link_up(leader, follower);
     assert_eq!(rolling.finalize(leader), waits_for(follower));
-    rolling.cluster.pass(PERIOD / 60);
+    rolling.cluster.pass(PERIOD / 16);
     assert_eq!(rolling.finalize(leader), Ok(()));
 }

@@ -28,6 +28,7 @@ const CONDITIONS: &[Condition] = &[
             "## A member does not start",
             "`is corrupt at offset`",
             "`has reached its repair limit`",
+            "`the disk is probably failing`",
             "`permanently removed from the cluster`",
             "`unhealthy cluster`",
             "`not enough started members`",

@@ -68,8 +68,6 @@ pub(super) fn upgrade(upgrade: Option<&Upgrade>, check: &mut Check) {
     let Some(upgrade) = upgrade else {
         return check.add(Unknown, "The state of the upgrade is not known.", retry);
     };
-    // The feature level is the cluster's, so members that are down do not matter.
-    check.unchecked = None;
     let (severity, fix) = match upgrade.state {
         UpgradeState::Finalized => return check.pass("No upgrade is in progress."),
         _ if upgrade.stale => (Unknown, retry),
