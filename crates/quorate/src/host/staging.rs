@@ -10,8 +10,9 @@ use quorate_base::disk::is_full;
 use quorate_node::event::{Event, StageOp};
 use quorate_node::staging::StagingReader;
 
-/// The shortest pause between two attempts to restore a snapshot.
+/// The shortest and the longest pause between two attempts to restore a snapshot.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(15);
 /// An attempt may write as much as the disk has space for, so the pause is this many times as long as the attempt.
 const PAUSE_FACTOR: u32 = 4;
 /// How often a pause looks whether the node has stopped.
@@ -34,7 +35,7 @@ pub(crate) fn restore(
         if !std::mem::replace(&mut is_reported, true) {
             tracing::error!(%error, "cannot restore the snapshot: retrying until the disk has space for it");
         }
-        let until = Instant::now() + MIN_PAUSE.max(began.elapsed() * PAUSE_FACTOR);
+        let until = Instant::now() + (began.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
         while Instant::now() < until {
             if waiting.strong_count() == 0 {
                 return Err(error);
