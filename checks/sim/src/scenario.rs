@@ -305,6 +305,15 @@ impl Scenario {
         self.world.pause(id, lasts);
     }
 
+    /// Waits until a leader's next heartbeat is at least half an interval away.
+    pub fn await_pause_in_heartbeats(&mut self, leader: NodeId) -> Result<(), Failure> {
+        self.until(self.election(), "pause in the heartbeats", |scenario| {
+            let (world, host) = (&scenario.world, &scenario.world.hosts[&leader]);
+            let next = host.process.as_ref().and_then(|it| it.node.next_deadline());
+            next.is_some_and(|next| host.global(next) >= world.now + world.params.heartbeat / 2)
+        })
+    }
+
     /// Tells a node that the process of another is gone. This may be false.
     pub fn hint(&mut self, id: NodeId, gone: NodeId) -> Result<(), Failure> {
         self.world.step_node(id, Event::Gone(gone))

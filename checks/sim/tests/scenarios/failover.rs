@@ -123,6 +123,9 @@ fn false_hints_at_all_followers_cost_an_election_each_and_no_more() {
             let (mut scenario, _) = led(nodes, seed);
             for _ in 0..20 {
                 let leader = scenario.elect().unwrap();
+                // A heartbeat that arrives between a pre-vote and the vote makes the voters refuse. The leader
+                // still steps down for the newer term, and the next election takes an election timeout.
+                scenario.await_pause_in_heartbeats(leader).unwrap();
                 let before = scenario.highest_term().0;
                 for id in scenario.others(leader) {
                     scenario.hint(id, leader).unwrap();
