@@ -260,6 +260,10 @@ impl World {
             self.coverage.hit(Kind::LogDamageSkipped);
             if at_rest {
                 self.coverage.hit(Kind::BitRotFound);
+                // An earlier start has failed, and only another power failure can end the doubt.
+                if self.hosts[&id].rotted_by.is_some() {
+                    self.after(2 * SEC, Happening::Suspect(id));
+                }
             }
         } else if at_rest {
             // The node did not read the flipped bits, and may never do so. So other bits flip later.
