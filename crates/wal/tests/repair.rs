@@ -346,6 +346,19 @@ fn a_scrub_finds_every_flipped_bit_and_the_repair_removes_it() {
 }
 
 #[test]
+fn a_finding_in_a_segment_that_was_removed_since_needs_no_repair() {
+    const OLDEST: &str = "wal-0000000000000001";
+    let (disk, mut wal, _) = written(&history());
+    flip(&disk, OLDEST, 520);
+    let scrubbed = wal.scrub(ScrubPosition::default()).run(1 << 20);
+    let finding = scrubbed.finding.expect("the flipped bit");
+    wal.append(&[vec![mark(8, b"compacted")]]).unwrap();
+    maintain_all(&mut wal).unwrap();
+    assert!(!disk.files().contains_key(OLDEST));
+    assert_eq!((wal.confirm(finding), wal.repair()), (None, None));
+}
+
+#[test]
 fn appends_and_removals_during_a_scrub_are_no_damage() {
     let (_disk, mut wal, _) = written(&history());
     let mut random = Random(8);
