@@ -383,6 +383,7 @@ impl Process<'_> {
         options.memory_limit = settings.memory_limit;
         options.finalize_after = settings.finalize_after;
         options.repair = settings.repair;
+        options.lease_checkpoints = settings.lease_checkpoints;
         options.console = values.is_true("enable-console");
         options.zookeeper_ports = settings.zookeeper_ports.clone();
         options.zookeeper = settings.zookeeper.clone();
@@ -651,7 +652,6 @@ pub fn server_config(settings: Settings, joined: Option<Joined>) -> ServerConfig
     config.auth = settings.auth;
     config.slow_request = settings.slow_request;
     config.consistency = settings.consistency;
-    config.lease_checkpoints = settings.lease_checkpoints;
     config.cors = settings.cors;
     config.host_whitelist = settings.host_whitelist;
     config.heartbeat = settings.heartbeat;

@@ -139,8 +139,6 @@ pub struct ServerConfig {
     /// Whether linearizable reads rely on the members' clocks running about equally fast, see
     /// [`quorate::Config::leases`].
     pub lease_reads: bool,
-    /// Whether the leader records the remaining TTL of leases, so that the next one does not restart them.
-    pub lease_checkpoints: bool,
     /// When members compare their keys.
     pub consistency: ConsistencyChecks,
     /// Whether membership changes that would cost the cluster its quorum are refused.
@@ -183,6 +181,8 @@ pub struct ServerOptions {
     pub consul: ConsulOptions,
     /// How long all members must have run this version before the upgrade is finalized. `None`: only on request.
     pub finalize_after: Option<Duration>,
+    /// Whether the leader records the remaining TTL of leases, so that the next one does not restart them.
+    pub lease_checkpoints: bool,
 }
 
 impl Default for ServerOptions {
@@ -192,6 +192,7 @@ impl Default for ServerOptions {
             memory_limit: replica.memory_limit,
             stall_timeout: replica.stall_timeout,
             finalize_after: replica.finalize_after,
+            lease_checkpoints: replica.lease_checkpoints,
             repair: replica.repair,
             console: true,
             zookeeper_ports: Vec::new(),
@@ -244,7 +245,6 @@ impl ServerConfig {
             election: Duration::from_secs(1),
             priority: quorate::Priority::Normal,
             lease_reads: false,
-            lease_checkpoints: false,
             consistency: ConsistencyChecks::default(),
             strict_reconfig_check: true,
             max_learners: 1,
@@ -299,7 +299,6 @@ impl ServerConfig {
         options.auth = self.auth.clone();
         options.auto_compaction = self.auto_compaction;
         options.quota = self.quota;
-        options.lease_checkpoints = self.lease_checkpoints;
         options.consistency = self.consistency;
         options.strict_reconfig_check = self.strict_reconfig_check;
         options.max_learners = self.max_learners;

@@ -173,6 +173,7 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
     }
     (options.memory_limit, options.stall_timeout) = (extra.memory_limit, extra.stall_timeout);
     options.finalize_after = extra.finalize_after;
+    options.lease_checkpoints = extra.lease_checkpoints;
     options.repair = extra.repair;
     options.archiver = backup.as_ref().map(Backup::archiver);
     options.watch_runtime = Some(clients_on.clone());
