@@ -93,6 +93,8 @@ class Rollback(Campaign):
         script.await_recovery()
         cluster.shut_down(member)
         older = subprocess.run([*member.place.prefix, str(released), *member.command[1:]], capture_output=True, text=True, timeout=COMMAND_TIMEOUT)
-        self.verdicts.add(older.returncode != 0 and "feature level" in older.stderr, f"{self.release} refuses a finalized directory")
+        # The log may have a record in a new format before the configuration is read.
+        is_refused = any(reason in older.stderr for reason in ("feature level", "unsupported format version"))
+        self.verdicts.add(older.returncode != 0 and is_refused, f"{self.release} refuses a finalized directory")
         member.start()
         script.await_recovery()
