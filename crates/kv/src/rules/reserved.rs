@@ -13,19 +13,13 @@ use crate::reserved::{self, END, LEASES, MARKER_VALUE, MARKER_VERSION, PREFIX};
 use crate::rules::apply::Writes;
 use crate::rules::kv::Kv;
 use crate::store::row::{Latest, Leases, Version};
-use crate::store::view::{ReadError, fatal};
+use crate::store::view::fatal;
 use crate::types::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
 impl Kv {
     /// Derives the reservation from the marker. It is not part of any stored format.
     pub(crate) fn load_reservation(&mut self) -> io::Result<()> {
-        let marker = self
-            .reader()
-            .latest(&Bytes::from_static(PREFIX))
-            .map_err(|error| match error {
-                ReadError::Damaged(damage) => io::Error::new(io::ErrorKind::InvalidData, damage),
-                other => io::Error::other(other),
-            })?;
+        let marker = self.reader().latest(&Bytes::from_static(PREFIX))?;
         let is_active = marker.is_some_and(|marker| marker.version == MARKER_VERSION);
         if is_active != self.meta.auth.has_reserved_keys() {
             Arc::make_mut(&mut self.meta.auth).set_reserved_keys(is_active);

@@ -8,6 +8,7 @@ mod keys;
 use std::cmp::Ordering;
 use std::collections::btree_map;
 use std::fmt;
+use std::io;
 use std::iter::Peekable;
 use std::ops::Bound;
 
@@ -59,6 +60,15 @@ impl ReadError {
 impl From<ReadError> for error::Error {
     fn from(e: ReadError) -> error::Error {
         error::Error::Storage(e.to_string())
+    }
+}
+
+impl From<ReadError> for io::Error {
+    fn from(error: ReadError) -> io::Error {
+        match error {
+            ReadError::Damaged(damage) => io::Error::new(io::ErrorKind::InvalidData, damage),
+            other => io::Error::other(other),
+        }
     }
 }
 

@@ -45,8 +45,7 @@ fn a_scrub_finds_what_any_read_would_find_although_it_is_cached() {
         put(&uncached, &damaged);
         let is_needed = answers(&reader) != right;
 
-        // In a debug build, redb reads every page when it opens a file. Damage that comes after that must be found
-        // by the walk itself, which has read only the first pages of the first table by then.
+        // Damage that comes after the first row must be found by the walk itself.
         let mut calls = 0;
         let walked = kv.scrubber().step(&ScrubPosition::default(), |_| {
             calls += 1;
