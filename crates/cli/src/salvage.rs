@@ -1,17 +1,20 @@
 //! `quorate salvage`: the last resort for a member with a damaged log or store when no other member has the data. It
 //! shows what is intact and what is lost, and changes the directory only after the cluster's ID was confirmed.
 
+mod store;
+
 use std::fmt::Write as _;
 use std::io::{self, BufRead, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quorate::salvage::{self, Report, SET_ASIDE, SalvageError};
-use quorate_kv::{Kv, Options};
+use quorate::salvage::{self, Report, SET_ASIDE, SalvageError, Salvaged};
+use quorate_kv::StoreLoss;
 
 use crate::args::cluster_id;
 use crate::client::Failure;
 use crate::{debug_log, output};
+use store::IntactPart;
 
 /// Without these files, the store opens empty and undamaged.
 const STORE_FILES: [&str; 3] = ["store", "store.damaged", "store.suspect"];
@@ -24,8 +27,8 @@ Examples:
   quorate salvage --data-dir n1.data --dry-run
   quorate salvage --data-dir n1.data
 
-Keeps the store and the intact log entries that follow it, or rebuilds a damaged store if the log still \
-has its first entry. Stop the server first. The command shows what is lost and asks you to confirm with \
+Keeps the store and the intact log entries that follow it, as far as they are readable. \
+Stop the server first. The command shows what is lost and asks you to confirm with \
 the cluster ID.
 
 The result is a new single-member cluster. If other members are healthy, let this one rejoin instead.")]
@@ -45,20 +48,36 @@ pub struct SalvageArgs {
 pub fn run(args: &SalvageArgs) -> Result<(), Failure> {
     let dir = &crate::data_dir::node_dir(&args.data_dir)?;
     let failed = |error: SalvageError| Failure::refused(format!("salvage: {}: {error}", dir.display()));
-    let open = |disk| Kv::open(disk, Options::default());
-    let report = salvage::inspect(dir, open).map_err(failed)?;
-    output::print(shown(&report).as_bytes());
+    let mut part = IntactPart::default();
+    let report = salvage::inspect_with(dir, store::open_verified, Some(&mut part)).map_err(failed)?;
+    let loss = part.loss(&report);
+    output::print(shown(&report, &loss).as_bytes());
     if args.dry_run {
         output::print(b"Dry run: nothing was changed.\n");
         return Ok(());
     }
     let confirmed = args.confirm.map_or_else(|| ask(report.cluster), Ok)?;
-    let salvaged = salvage::salvage(dir, confirmed, &STORE_FILES, open).map_err(failed)?;
-    output::print(done(&args.data_dir, salvaged.cluster, &salvaged.report).as_bytes());
+    let salvaged = salvage::salvage_with(
+        dir,
+        confirmed,
+        &STORE_FILES,
+        store::open_verified,
+        Some(&mut part),
+    );
+    let Salvaged {
+        cluster,
+        report: kept,
+        ..
+    } = salvaged.map_err(failed)?;
+    if (&kept, &part.loss(&kept)) != (&report, &loss) {
+        output::print(b"The damage has changed meanwhile:\n");
+        output::print(shown(&kept, &part.loss(&kept)).as_bytes());
+    }
+    output::print(done(&args.data_dir, cluster, &kept, &part.loss(&kept)).as_bytes());
     Ok(())
 }
 
-fn shown(report: &Report) -> String {
+fn shown(report: &Report, loss: &StoreLoss) -> String {
     let mut text = String::new();
     let mut line = |label: &str, what: &str| paragraph(&mut text, label, what);
     let member = format!(
@@ -74,8 +93,9 @@ fn shown(report: &Report) -> String {
         Some(applied) => format!("the store has those up to {applied}, and the log has the rest"),
     };
     line("Kept:", &format!("entries up to {kept}; {source}"));
+    store::describe(report, loss, &mut line);
     match report.lost().map(|lost| lost.into_inner()) {
-        None if !report.may_continue => line("Lost:", "nothing"),
+        None if !report.may_continue && *loss == StoreLoss::default() => line("Lost:", "nothing"),
         None => {}
         Some((first, last)) if first == last => line("Lost:", &format!("entry {first}")),
         Some((first, last)) => line("Lost:", &format!("entries {first} to {last}")),
@@ -138,17 +158,17 @@ fn ask(cluster: u64) -> Result<u64, Failure> {
         .ok_or_else(|| Failure::refused("salvage: not confirmed; nothing was changed"))
 }
 
-fn done(dir: &Path, cluster: u64, report: &Report) -> String {
+fn done(dir: &Path, cluster: u64, report: &Report, loss: &StoreLoss) -> String {
     let mut text = format!(
         "Done: this member now forms cluster {cluster:x}.\n\
          The damaged files are kept as {SET_ASIDE}*. Start the member as usual.\n"
     );
-    if report.lost().is_some() || report.may_continue {
+    if report.lost().is_some() || report.may_continue || loss.history {
         let dir = output::shell_word(dir);
         let _ = write!(
             text,
-            "\nThe revisions of lost writes will be used again. If clients watch or cache keys,\n\
-             restart them, or run this before you start the member:\n  \
+            "\nClients that watch or cache keys will not notice what was lost.\n\
+             Restart them, or run this before you start the member:\n  \
              quorate recover --data-dir {dir} \\\n    \
              --bump-revision 1000000000 --mark-compacted\n"
         );

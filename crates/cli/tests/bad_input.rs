@@ -194,6 +194,62 @@ async fn a_damaged_log_is_refused_with_file_offset_and_remedy() {
 }
 
 #[tokio::test]
+async fn a_salvage_keeps_the_intact_keys_of_a_damaged_store_whose_log_is_compacted() {
+    let mut server = single("salvage-store", &[]).await;
+    let value = |n: usize| format!("<value {n:0900}>");
+    for n in 0..30 {
+        put(&server, &format!("k{n}"), &value(n)).await;
+    }
+    let first_segment = server.data_dir.join("wal-0000000000000001");
+    common::wait_for("the log to be compacted", async || {
+        put(&server, "filler", &"f".repeat(1 << 20)).await;
+        (!first_segment.exists()).then_some(())
+    })
+    .await;
+    put(&server, "last", "in the log").await;
+    server.kill();
+    let store = server.data_dir.join("store");
+    let mut bytes = std::fs::read(&store).expect("the store");
+    let needle = value(12).into_bytes();
+    for at in 0..bytes.len() {
+        if bytes[at] == b'<' && bytes[at..].starts_with(&needle) {
+            bytes[at..][..100].fill(0);
+        }
+    }
+    std::fs::write(&store, bytes).expect("the store is written back");
+
+    let dir = server.data_dir.to_string_lossy().into_owned();
+    let shown = quorate_ok(&["salvage", "--data-dir", &dir, "--dry-run"]);
+    println!("{shown}");
+    says(&shown, &["`store` is corrupt", " k12\n", "the history"]);
+    assert!(shown.lines().all(|line| line.len() <= 80), "{shown}");
+    let cluster = shown
+        .split("of cluster ")
+        .nth(1)
+        .and_then(|rest| rest.lines().next());
+    quorate_ok(&[
+        "salvage",
+        "--data-dir",
+        &dir,
+        "--confirm",
+        cluster.expect("an ID"),
+    ]);
+    server.start_and_serve().await;
+    let is_lost = |n: &usize| shown.contains(&format!(" k{n}\n"));
+    assert!((0..30).filter(is_lost).count() <= 5, "{shown}");
+    for n in 0..30 {
+        let expected = (!is_lost(&n)).then(|| value(n).into_bytes());
+        assert_eq!(get(&server, &format!("k{n}")).await, expected, "k{n}");
+    }
+    assert_eq!(get(&server, "last").await.as_deref(), Some(&b"in the log"[..]));
+
+    server.kill();
+    std::fs::remove_file(&store).expect("removed");
+    quorate(&["salvage", "--data-dir", &dir, "--dry-run"], None);
+    assert!(!store.exists(), "a dry run creates nothing");
+}
+
+#[tokio::test]
 async fn debug_log_shows_a_log_without_changing_it() {
     let mut server = single("debuglog", &[]).await;
     put(&server, "greeting", "hello").await;

@@ -44,6 +44,7 @@ pub use rules::kv::{Kv, Size};
 pub use rules::list::ListError;
 pub use rules::range::Workers;
 pub use rules::read_view::ReadView;
+pub use rules::salvage::{REPLACEMENT_TTL, StoreLoss, StoreSalvage};
 pub use rules::streamed::{Operation, Part, ReadLimits, StreamedResponse};
 pub use rules::usage::{KeyUsage, UsageCursor};
 pub use rules::walk::KeyInfo;

@@ -4,6 +4,7 @@
 //! damage before any read does, and a repairable store reports it and is rebuilt.
 
 mod repair;
+mod salvage;
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -171,7 +172,7 @@ impl Right {
     }
 
     /// Checks a store on these bytes, and returns whether it noticed the damage. The file is damaged either
-    /// before it is opened or while it is in use, since redb reads all of such a small file when it opens it.
+    /// before it is opened or while it is in use.
     fn judge(&self, bytes: &[u8], what: &str) -> bool {
         let in_use = || {
             let disk = disk_of(&self.whole);

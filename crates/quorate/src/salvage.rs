@@ -2,8 +2,8 @@
 //! Nothing here happens by itself: an operator reads the result of [`inspect`] and decides.
 //!
 //! A salvage keeps the state machine and the intact entries that follow its last one. If the state machine is
-//! damaged, it starts from an empty one, provided that the log still has its first entry. Votes and acknowledged
-//! entries may be lost, so the result is a new cluster with one member, as after a [recovery](crate::recover). The
+//! damaged, it starts from an empty one if the log still has its first entry, or from its [intact part](Partial). Votes and
+//! acknowledged entries may be lost, so the result is a new cluster with one member, as after a [recovery](crate::recover). The
 //! damaged files stay in the directory, with the prefix [`SET_ASIDE`].
 //!
 //! ```no_run
@@ -66,6 +66,8 @@ pub struct Report {
     pub damage: Vec<String>,
     /// The last entry in the state machine, or `None` if it is damaged and the log replaces it.
     pub applied: Option<LogId>,
+    /// The state machine is damaged, and only its [intact part](Partial) is kept.
+    pub is_partial: bool,
     /// The last entry whose effect is kept.
     pub kept: LogId,
     /// The last entry that is known to have existed.
@@ -81,6 +83,22 @@ impl Report {
     pub fn lost(&self) -> Option<RangeInclusive<Index>> {
         (self.kept.index < self.last).then(|| self.kept.index.next()..=self.last)
     }
+}
+
+/// Keeps the intact part of a damaged state machine, when the log cannot replace it. The application knows what
+/// that part lacks, and must tell the operator.
+pub trait Partial {
+    /// Reads the damaged files, and returns the last entry that they had applied.
+    ///
+    /// # Errors
+    /// If nothing usable is left.
+    fn inspect(&mut self, damaged: Arc<dyn Disk>) -> io::Result<LogId>;
+
+    /// Durably writes a state machine with the part that [`inspect`](Partial::inspect) has found. `disk` has none.
+    ///
+    /// # Errors
+    /// Errors of the disks.
+    fn write(&mut self, damaged: Arc<dyn Disk>, disk: &dyn Disk) -> io::Result<()>;
 }
 
 /// The result of a [`salvage`].
@@ -130,14 +148,26 @@ pub fn inspect<S: StateMachine>(
     dir: &Path,
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
 ) -> Result<Report, SalvageError> {
+    inspect_with(dir, open, None)
+}
+
+/// Like [`inspect`], for a state machine that can be kept in part.
+///
+/// # Errors
+/// As [`inspect`].
+pub fn inspect_with<S: StateMachine>(
+    dir: &Path,
+    open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+    partial: Option<&mut (dyn Partial + '_)>,
+) -> Result<Report, SalvageError> {
     if !dir.is_dir() {
         return Err(SalvageError::Nothing);
     }
     let (disk, _lock) = open_directory(dir)?;
-    inspect_on(disk, dir, open)
+    inspect_on(disk, dir, open, partial)
 }
 
-/// Like [`inspect`], for the application's own disk. `dir` only appears in errors.
+/// Like [`inspect_with`], for the application's own disk. `dir` only appears in errors.
 ///
 /// # Errors
 /// As [`inspect`].
@@ -145,8 +175,9 @@ pub fn inspect_on<S: StateMachine>(
     disk: Arc<dyn Disk>,
     dir: &Path,
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+    partial: Option<&mut (dyn Partial + '_)>,
 ) -> Result<Report, SalvageError> {
-    examine(&disk, dir, open).map(|examined| examined.report)
+    examine(&disk, dir, open, partial).map(|examined| examined.report)
 }
 
 /// Makes what is intact of a member of `cluster` the only member of a new cluster. `machine_files` are the files
@@ -162,14 +193,28 @@ pub fn salvage<S: StateMachine>(
     machine_files: &[&str],
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
 ) -> Result<Salvaged, SalvageError> {
+    salvage_with(dir, cluster, machine_files, open, None)
+}
+
+/// Like [`salvage`], for a state machine that can be kept in part.
+///
+/// # Errors
+/// As [`salvage`].
+pub fn salvage_with<S: StateMachine>(
+    dir: &Path,
+    cluster: u64,
+    machine_files: &[&str],
+    open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+    partial: Option<&mut (dyn Partial + '_)>,
+) -> Result<Salvaged, SalvageError> {
     if !dir.is_dir() {
         return Err(SalvageError::Nothing);
     }
     let (disk, _lock) = open_directory(dir)?;
-    salvage_on(disk, dir, cluster, machine_files, open)
+    salvage_on(disk, dir, cluster, machine_files, open, partial)
 }
 
-/// Like [`salvage`], for the application's own disk, which must not be in use. `dir` only appears in errors.
+/// Like [`salvage_with`], for the application's own disk, which must not be in use. `dir` only appears in errors.
 ///
 /// # Errors
 /// As [`salvage`].
@@ -179,6 +224,7 @@ pub fn salvage_on<S: StateMachine>(
     cluster: u64,
     machine_files: &[&str],
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+    mut partial: Option<&mut (dyn Partial + '_)>,
 ) -> Result<Salvaged, SalvageError> {
     let Examined {
         mut identity,
@@ -186,16 +232,26 @@ pub fn salvage_on<S: StateMachine>(
         records,
         survey,
         report,
-    } = examine(&disk, dir, open)?;
+    } = examine(&disk, dir, open, partial.as_deref_mut())?;
     if cluster != report.cluster {
         let (found, named) = (report.cluster, cluster);
         return Err(SalvageError::NotConfirmed { found, named });
     }
     let cannot_write = || StartError::io(format!("write to {}", dir.display()));
-    let marker = marker.unwrap_or(Marker::new(cluster, report.applied.is_none()));
+    let marker = marker.unwrap_or(Marker::new(
+        cluster,
+        report.applied.is_none() || report.is_partial,
+    ));
     // The record of the damage goes with the damaged state machine.
     let machine_files: Vec<&str> = machine_files.iter().copied().chain([LEDGER]).collect();
-    marker.set_aside(&*disk, &machine_files).map_err(cannot_write())?;
+    let marker = Some(marker.set_aside(&*disk, &machine_files).map_err(cannot_write())?);
+    if let Some(partial) = partial.filter(|_| report.is_partial) {
+        let damaged = Arc::new(SetAside {
+            disk: disk.clone(),
+            marker,
+        });
+        partial.write(damaged, &*disk).map_err(cannot_write())?;
+    }
 
     let (first, alone) = survey.begin_alone(report.id);
     let batches: Vec<Vec<Record>> = records
@@ -236,6 +292,7 @@ fn examine<S: StateMachine>(
     disk: &Arc<dyn Disk>,
     dir: &Path,
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+    partial: Option<&mut (dyn Partial + '_)>,
 ) -> Result<Examined, SalvageError> {
     let identity = Identity::read_damaged(&**disk, dir)?.filter(|(identity, _)| identity.founded());
     let (identity, identity_damage) = identity.ok_or(SalvageError::Nothing)?;
@@ -251,30 +308,43 @@ fn examine<S: StateMachine>(
         (_, Some(damage)) => Err(damage.to_string()),
         (_, None) => verify_machine(disk, open)?,
     };
-    let applied = machine.as_ref().ok().copied();
-    let machine_damage = machine
+    let mut applied = machine.as_ref().ok().copied();
+    let mut machine_damage = machine
         .err()
         .map(|why| format!("the state machine is damaged: {why}"));
     let is_otherwise_intact = marker.is_none() && identity_damage.is_none() && machine_damage.is_none();
     let mut damage: Vec<String> = identity_damage.iter().map(StartError::to_string).collect();
     damage.extend(machine_damage.clone());
 
-    let base = applied.unwrap_or(LogId::ZERO);
-    let mut salvage = Salvage::new(base);
-    let visit = &mut |intact| match intact {
-        Intact::Damage(found) => damage.push(LogDamage::of(found).to_string()),
-        intact => salvage.take(intact),
+    let damaged = Arc::new(SetAside {
+        disk: disk.clone(),
+        marker,
+    });
+    let read_log = |base: Option<LogId>| {
+        let (mut salvage, mut damage) = (Salvage::new(base.unwrap_or(LogId::ZERO)), Vec::new());
+        let visit = &mut |intact| match intact {
+            Intact::Damage(found) => damage.push(LogDamage::of(found).to_string()),
+            intact => salvage.take(intact),
+        };
+        read_intact(&*damaged, identity.log(), visit).map_err(StartError::Log)?;
+        Ok::<_, StartError>((salvage.finish(alone(&identity)), damage))
     };
-    read_intact(
-        &SetAside {
-            disk: disk.clone(),
-            marker,
-        },
-        identity.log(),
-        visit,
-    )
-    .map_err(StartError::Log)?;
-    let log = salvage.finish(alone(&identity));
+    let (mut log, mut log_damage) = read_log(applied)?;
+    let is_replaced_by_log = log.kept > LogId::ZERO && log.kept.index == log.last && !log.may_continue;
+    let mut is_partial = false;
+    if let (Some(partial), Some(why), false) = (partial, &mut machine_damage, is_replaced_by_log) {
+        match partial.inspect(damaged.clone()) {
+            Ok(at) if at.index > log.kept.index => {
+                (applied, is_partial) = (Some(at), true);
+                (log, log_damage) = read_log(applied)?;
+            }
+            Ok(_) => {}
+            Err(error) if !may_be_damage(&error) => return Err(StartError::Machine(error).into()),
+            Err(error) => *why = format!("the state machine is damaged: {error}"),
+        }
+    }
+    damage.extend(log_damage);
+    let base = applied.unwrap_or(LogId::ZERO);
     if !(log.start..=log.last).contains(&base.index) {
         damage.extend(applied.map(|_| {
             format!(
@@ -300,6 +370,7 @@ fn examine<S: StateMachine>(
         membership: Membership::of(&survey.config),
         damage,
         applied,
+        is_partial,
         kept: log.kept,
         last: log.last.max(log.kept.index),
         // A log that ends before the state machine has lost its end.

@@ -310,7 +310,7 @@ async fn an_interrupted_salvage_starts_no_node_and_can_be_repeated() {
     fs::write(dir.join("sum"), "short").unwrap();
     flip(dir, NUMBERS[2]);
     let kept = salvage::inspect(dir, Sum::open).unwrap().kept;
-    let salvage = |disk| salvage::salvage_on(disk, dir, CLUSTER, &["sum"], Sum::open);
+    let salvage = |disk| salvage::salvage_on(disk, dir, CLUSTER, &["sum"], Sum::open, None);
     let mut refused = 0;
     for operations in 0.. {
         // The rest of the log is zeros, and leaving it out makes the test faster.

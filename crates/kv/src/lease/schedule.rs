@@ -108,7 +108,7 @@ impl Schedule {
         }
     }
 
-    /// A reset was applied, whoever proposed it. Every checkpoint taken until now is removed or void.
+    /// A reset was applied, whoever proposed it. Every checkpoint taken until now is removed or invalid.
     pub(super) fn was_reset(&mut self, id: i64) {
         if let Some(tracked) = self.leases.get_mut(&id) {
             (tracked.stored, tracked.resets) = (Stored::None, tracked.resets.wrapping_add(1));

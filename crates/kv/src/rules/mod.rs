@@ -17,6 +17,7 @@ pub(crate) mod range;
 pub(crate) mod read_view;
 mod repair;
 mod reserved;
+pub(crate) mod salvage;
 mod select;
 pub(crate) mod streamed;
 mod txn;

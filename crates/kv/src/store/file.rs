@@ -149,20 +149,25 @@ impl File {
 
     /// The state that the file holds.
     pub(crate) fn state(&self) -> io::Result<Flushed> {
-        let invalid = |text: String| io::Error::new(io::ErrorKind::InvalidData, text);
         let txn = self.db.begin_read().map_err(engine)?;
-        let table = txn.open_table(meta::TABLE).map_err(engine)?;
-        let row = table.get(meta::KEY).map_err(engine)?;
-        let row = row.ok_or_else(|| invalid(format!("{FILE} has no state record")))?;
-        let mut flushed = Flushed::decode(row.value(), &[Format::Store, Format::ExtendedStore])
-            .map_err(|e| invalid(format!("state record of {FILE}: {e}")))?;
+        let mut flushed = state_record(&txn)?;
         flushed.recent = recent(&txn)?;
         Ok(flushed)
     }
 }
 
+/// The state without the rows of the table `recent`.
+pub(crate) fn state_record(txn: &ReadTransaction) -> io::Result<Flushed> {
+    let invalid = |text: String| io::Error::new(io::ErrorKind::InvalidData, text);
+    let table = txn.open_table(meta::TABLE).map_err(engine)?;
+    let row = table.get(meta::KEY).map_err(engine)?;
+    let row = row.ok_or_else(|| invalid(format!("{FILE} has no state record")))?;
+    Flushed::decode(row.value(), &[Format::Store, Format::ExtendedStore])
+        .map_err(|e| invalid(format!("state record of {FILE}: {e}")))
+}
+
 /// The rows in the table `recent`.
-fn recent(txn: &ReadTransaction) -> io::Result<Recent> {
+pub(crate) fn recent(txn: &ReadTransaction) -> io::Result<Recent> {
     let Some(table) = open_if_there(txn, Parts::TABLE)? else {
         return Ok(Recent::default());
     };

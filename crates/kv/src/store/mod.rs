@@ -6,7 +6,7 @@
 //! | rows | their definition in [`row`], [`table`] in memory, [`view`] of the disk, [`recent`] ones on their way to the table `keys`, long values in [`pieces`], [`chain`] of a key's changes, [`meta`] about the whole |
 //! | writing | [`flush`] of a table, [`compaction`] of history, [`rewrite`] of the whole file, [`snapshot`] and its rows on the [`wire`] |
 //! | the file | [`file`], redb's [`backend`], [`checked`] blocks and their [`layout`], [`reserve`] of disk space, [`write_errors`] |
-//! | damage | [`scrub`], [`rebuild`] and its [`placeholder`], [`damage_marker`] |
+//! | damage | [`scrub`], [`rebuild`] and its [`placeholder`], [`damage_marker`], the rows that are still [`readable`] |
 
 pub(crate) mod backend;
 pub(crate) mod build;
@@ -21,6 +21,7 @@ mod lock;
 pub(crate) mod meta;
 pub(crate) mod pieces;
 mod placeholder;
+pub(crate) mod readable;
 pub(crate) mod rebuild;
 pub(crate) mod recent;
 mod reserve;
@@ -152,7 +153,7 @@ impl Store {
             options.slack_bytes,
         )?);
         let (file, flushed, full) = open_file(&disk, &options, &reserve)?;
-        let view = Arc::new(View::new(&file, flushed.recent.clone()).map_err(io::Error::other)?);
+        let view = Arc::new(View::new(&file, flushed.recent.clone())?);
         let shared = Arc::new(Shared::new(flushed.meta.applied.index, full));
         let was_damaged = damage_marker::exists(&disk)?;
         let mut store = Store {
@@ -481,7 +482,7 @@ impl Store {
             let views = std::mem::take(&mut self.views);
             self.replaced_files.push(ReplacedFile { file, views });
         }
-        self.view = Arc::new(View::new(&self.file, flushed.recent.clone()).map_err(io::Error::other)?);
+        self.view = Arc::new(View::new(&self.file, flushed.recent.clone())?);
         self.to_free = self.frozen.take();
         self.flushed = flushed;
         self.update_auto_rewrite()

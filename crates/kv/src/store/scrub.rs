@@ -87,12 +87,7 @@ impl Scrubber {
     fn verify(&self, from: &ScrubPosition, is_enough: &mut dyn FnMut(u64) -> bool) -> io::Result<ScrubStep> {
         let file = ChecksummedFile::open(FILE, self.disk.open(FILE, false)?)?.uncached();
         let (damage, read) = (file.damage().clone(), Arc::new(AtomicU64::new(0)));
-        let backend = ReadOnly {
-            file,
-            read: read.clone(),
-        };
-        let opened = Builder::new().set_cache_size(0).create_with_backend(backend);
-        let step = opened.map_err(engine).and_then(|db| {
+        let step = open_read_only(file, read.clone()).and_then(|db| {
             read.store(0, Relaxed);
             let next = walk(&db, from, &mut || is_enough(read.load(Relaxed)))?;
             let bytes = read.load(Relaxed);
@@ -100,6 +95,14 @@ impl Scrubber {
         });
         damage.get().map_or(step, |damage| Err(damage_error(damage)))
     }
+}
+
+/// A database that has no cache and never changes the file. `read` counts the bytes that it reads.
+pub(super) fn open_read_only(file: ChecksummedFile, read: Arc<AtomicU64>) -> io::Result<Database> {
+    let opened = Builder::new()
+        .set_cache_size(0)
+        .create_with_backend(ReadOnly { file, read });
+    opened.map_err(engine)
 }
 
 /// Visits rows, which makes redb read their pages and those above them. Returns the first row that is left.

@@ -69,7 +69,7 @@ impl Marker {
     }
 
     /// Leaves the directory without a log, and without a damaged state machine.
-    pub(super) fn set_aside(self, disk: &dyn Disk, machine_files: &[&str]) -> io::Result<()> {
+    pub(super) fn set_aside(self, disk: &dyn Disk, machine_files: &[&str]) -> io::Result<Marker> {
         let names = disk.list()?;
         let is_damaged =
             |name: &str| is_segment(name) || self.replaces_machine && machine_files.contains(&name);
@@ -93,11 +93,11 @@ impl Marker {
             }
         }
         disk.sync_dir()?;
-        Marker {
+        let moved = Marker {
             has_moved: true,
             ..self
-        }
-        .write(disk)
+        };
+        moved.write(disk).map(|()| moved)
     }
 }
 
@@ -111,7 +111,7 @@ pub(crate) fn check_finished(disk: &dyn Disk, dir: &Path) -> Result<(), StartErr
     })
 }
 
-/// The damaged log under its own names, wherever a salvage has left its segments. It can only be read.
+/// The damaged files under their own names, wherever a salvage has left them. They can only be read.
 #[derive(Debug)]
 pub(super) struct SetAside {
     pub disk: Arc<dyn Disk>,
