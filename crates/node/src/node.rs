@@ -155,6 +155,7 @@ impl Node {
                 self.changes.levels.set_connected(peer, true);
                 self.full_disk.link_up(peer);
                 self.outgoing.link_up(self.now, peer, &mut self.out);
+                self.incoming.link_up(peer, &mut self.out);
                 self.raft.step(Input::Reachable(peer));
             }
             Event::LinkDown(peer) => {

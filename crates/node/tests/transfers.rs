@@ -313,3 +313,18 @@ fn a_follower_slower_than_the_log_grows_does_not_hold_it_for_ever() {
     cluster.converge();
     assert!(traffic.streams() > 1);
 }
+
+/// Each direction has its own connection, and a restarted follower's may be the slower one.
+#[test]
+fn a_transfer_that_began_before_the_follower_could_answer_continues_at_once() {
+    let (mut cluster, slow, leader) = one_behind(small);
+    cluster.queue = Box::new(|_, _, message| !matches!(message, PeerMessage::SnapshotAck { .. }));
+    let traffic = Traffic::of(&mut cluster);
+    cluster.heal();
+    cluster.run_until("the offer", |_| traffic.begins() == 1);
+    cluster.settle();
+    cluster.queue = Box::new(|_, _, _| true);
+    cluster.step(slow, Event::LinkUp(NodeId(leader)));
+    until_restored(&mut cluster, &[slow]);
+    assert_eq!(traffic.begins(), 1, "the leader has waited for its timeout");
+}

@@ -39,6 +39,8 @@ struct Transfer {
     staged: u64,
     /// A sync is under way. The next one covers all that is written meanwhile.
     syncing: bool,
+    /// A piece has arrived, so the sender has had an answer.
+    is_flowing: bool,
     phase: Phase,
 }
 
@@ -238,6 +240,7 @@ impl Incoming {
             crc,
             staged: received,
             syncing: false,
+            is_flowing: false,
             phase: Phase::Receiving,
         });
     }
@@ -249,6 +252,18 @@ impl Incoming {
             return ack(id.from, id.stream, 0, SnapshotOutcome::Refused, out);
         }
         self.begin(raft, id, out);
+    }
+
+    /// The link to `peer` is up. The sender has its own connection, so its transfer may have begun while answers
+    /// could not be sent. It would ask again only after an election timeout.
+    pub(crate) fn link_up(&self, peer: NodeId, out: &mut Outbox) {
+        if let Some(current) = self
+            .current
+            .as_ref()
+            .filter(|current| current.id.from == peer && !current.is_flowing)
+        {
+            current.ack(current.staged, SnapshotOutcome::More, out);
+        }
     }
 
     /// Whether the staging file is used for a snapshot from the leader.
@@ -308,7 +323,7 @@ impl Incoming {
             self.drop_staging(out);
             return ack(from, stream, 0, SnapshotOutcome::Refused, out);
         }
-        current.crc = crc;
+        (current.crc, current.is_flowing) = (crc, true);
         if !piece.bytes.is_empty() {
             let (offset, bytes) = (piece.offset, piece.bytes);
             current.received += bytes.len() as u64;
