@@ -23,4 +23,4 @@ pub use applicant::{Obstacle, Step};
 pub use ids::{LIMIT_PERIOD, is_replacement, is_successor, keep_places, recent_replacements};
 pub use leader::{Denial, Evidence, Grant, judge, place_of};
 pub use message::{Applicant, Data, Question, Reply, View};
-pub use outage::{Outage, should_recover};
+pub use outage::{Outage, newer_log, should_recover};

@@ -260,6 +260,19 @@ fn a_named_member_recovers_only_if_the_others_cannot_be_a_working_cluster() {
         [decide(true, &both), decide(false, &both)],
         [Some(false), Some(true)]
     );
+    let intact = |awaits_recovery, index| {
+        [Reply::Waiting(changed(empty(3), |other| {
+            (other.data, other.last) = (Data::Intact, LogId::new(2, index));
+            other.awaits_recovery = awaits_recovery;
+        }))]
+    };
+    let held = |index| [intact(true, index)[0].clone(), Reply::Waiting(empty(2))];
+    assert_eq!(decide(true, &intact(false, 5)), None, "it is only starting");
+    assert_eq!(decide(true, &intact(true, 5)), Some(true));
+    assert_eq!(
+        [11, 12].map(|index| decide(true, &held(index))),
+        [Some(true), None]
+    );
     let recovered_before = changed(empty(3), |other| (other.data, other.cluster) = (Data::Intact, 8));
     assert_eq!(decide(true, &[Reply::Waiting(recovered_before)]), None);
     let mut config = Membership::of([NodeId(2)]);

@@ -19,7 +19,8 @@ use std::time::Duration;
 
 use quorate_base::{NodeId, StateMachine};
 use quorate_node::rejoin::{
-    Applicant, Data, Denial, Obstacle, Outage, Question, Reply, Step, View, is_replacement, should_recover,
+    Applicant, Data, Denial, Obstacle, Outage, Question, Reply, Step, View, is_replacement, newer_log,
+    should_recover,
 };
 use thiserror::Error;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -173,7 +174,8 @@ impl Rejoin {
     ) -> Result<Admission, RejoinError> {
         let (own, loss) = (config.clone(), self.loss.clone());
         let has_forgotten = std::mem::take(&mut self.has_forgotten);
-        let found = blocking(move || directory::inspect(&own, loss, has_forgotten)).await?;
+        let awaited = self.awaited.as_ref().map(|(_, cluster)| *cluster);
+        let found = blocking(move || directory::inspect(&own, loss, has_forgotten, awaited)).await?;
         let applicant = self.applicant(config, &found)?;
         let mut contacts = self.contacts(config, &found, &applicant.addresses);
         if found.data == Data::Intact && (!self.is_automatic() || contacts.is_empty()) {
@@ -227,6 +229,9 @@ impl Rejoin {
             Some((cluster, _)) if found.data != Data::Empty => cluster,
             _ => config.cluster,
         };
+        let is_awaited = |(_, cluster): &(String, u64)| *cluster == applicant.cluster;
+        applicant.awaits_recovery =
+            found.data == Data::Intact && self.awaited.as_ref().is_some_and(is_awaited);
         if !config.join {
             applicant.founders = config.members.keys().copied().collect();
         }
@@ -339,7 +344,8 @@ impl Rejoin {
 
     /// Waits until it is known whether to recover the cluster from this stopped member, and returns that. It is
     /// not needed if a quorum can run, or if another member has recovered it. It is safe once so many members
-    /// [wait](Rejoin::await_recovery) that the rest is no quorum. `transport` need not listen.
+    /// [wait](Rejoin::await_recovery) that the rest is no quorum, and none of them has a newer log.
+    /// `transport` need not listen.
     ///
     /// # Errors
     /// If the member's log cannot be read.
@@ -367,7 +373,9 @@ impl Rejoin {
             if let Some(recovers) = should_recover(&own, can_start, &replies) {
                 return Ok(recovers);
             }
-            self.reporter.log(report::AWAITS_OTHERS.to_owned());
+            let newer = newer_log(&own, &replies).map(|other| report::newer_log(&other.name));
+            self.reporter
+                .log(newer.unwrap_or_else(|| report::AWAITS_OTHERS.to_owned()));
             sleep(PAUSES.1).await;
         }
     }

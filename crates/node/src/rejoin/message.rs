@@ -109,6 +109,8 @@ pub struct Applicant {
     pub founders: BTreeSet<NodeId>,
     /// How many new IDs it may get within [`LIMIT_PERIOD`](super::LIMIT_PERIOD). `None`: it asks for none.
     pub limit: Option<u32>,
+    /// It does not start on its data, although that is intact, because an operator has requested a recovery.
+    pub awaits_recovery: bool,
 }
 
 /// A running member.
@@ -266,6 +268,7 @@ impl Applicant {
         self.founders.iter().for_each(|id| bytes.put_u64(id.0));
         bytes.put_u8(self.limit.is_some().into());
         bytes.put_u32(self.limit.unwrap_or(0));
+        bytes.put_u8(self.awaits_recovery.into());
     }
 
     fn read(reader: &mut Reader) -> Result<Applicant, DecodeError> {
@@ -290,6 +293,7 @@ impl Applicant {
                 .map(|_| reader.u64().map(NodeId))
                 .collect::<Result<_, _>>()?,
             limit: reader.bool()?.then_some(reader.u32()?),
+            awaits_recovery: reader.bool()?,
         })
     }
 }

@@ -4,7 +4,7 @@ use quorate_base::{LogId, NodeId};
 use quorate_raft::quorum::has_quorum;
 
 use super::ids::describe;
-use super::{Data, Reply, View, is_successor, place_of};
+use super::{Applicant, Data, Reply, View, is_successor, place_of};
 
 /// A cluster whose running members are no quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,14 +71,32 @@ pub fn should_recover(own: &View, can_start: bool, replies: &[Reply]) -> Option<
     {
         return Some(false);
     }
+    if newer_log(own, replies).is_some() {
+        return None;
+    }
     let waits = |id: NodeId| {
         replies.iter().any(|reply| match reply {
-            // Intact data of another cluster may be that of an earlier recovery.
-            Reply::Waiting(other) if other.data != Data::Intact || other.cluster == own.cluster => {
+            // Any other process with intact data is about to start.
+            Reply::Waiting(other) if other.data != Data::Intact || is_held(other, own) => {
                 place_of(&own.config, &other.addresses) == Ok(id)
             }
             _ => false,
         })
     };
     (!has_quorum(&own.config, |id| id != own.member && !waits(id))).then_some(true)
+}
+
+/// The member with the newest log among those that await a recovery from `own`, if that log is newer than its own.
+/// The request is then a mistake, or left over from an earlier outage.
+pub fn newer_log<'a>(own: &View, replies: &'a [Reply]) -> Option<&'a Applicant> {
+    let held = replies.iter().filter_map(|reply| match reply {
+        Reply::Waiting(other) if is_held(other, own) => Some(other),
+        _ => None,
+    });
+    held.max_by_key(|other| other.last)
+        .filter(|other| other.last > own.last)
+}
+
+fn is_held(other: &Applicant, own: &View) -> bool {
+    other.awaits_recovery && other.cluster == own.cluster
 }

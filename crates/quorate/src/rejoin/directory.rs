@@ -85,11 +85,13 @@ pub(super) fn read_log(dir: &Path) -> Result<(View, bool), RecoverError> {
 }
 
 /// Looks at a directory. `loss` says why its data is unusable, if a start or a run has shown that.
-/// `has_forgotten` says that the next start might not notice.
+/// `has_forgotten` says that the next start might not notice. The end of the log is read if the data is unusable, or
+/// belongs to the cluster whose recovery is `awaited`.
 pub(super) fn inspect(
     config: &Config,
     loss: Option<String>,
     has_forgotten: bool,
+    awaited: Option<u64>,
 ) -> Result<Found, StartError> {
     let dir = &config.data_dir;
     let unreadable = || StartError::io(format!("read the data directory {}", dir.display()));
@@ -122,7 +124,8 @@ pub(super) fn inspect(
                 {
                     tracing::error!(%error, "cannot record that this data directory was rejected");
                 }
-                found.examine(identity, &disk, dir, config.features)?;
+                let is_awaited = awaited == Some(identity.cluster());
+                found.examine(identity, &disk, dir, config.features, is_awaited)?;
             }
             Ok(None) => {
                 let missing = || format!("{} has no identity file", dir.display());
@@ -146,6 +149,7 @@ impl Found {
         disk: &Arc<dyn Disk>,
         dir: &Path,
         features: u32,
+        is_awaited: bool,
     ) -> Result<(), StartError> {
         self.owner = Some((identity.cluster(), identity.member()));
         self.members = identity.members();
@@ -156,12 +160,15 @@ impl Found {
         if identity.joins() || is_written || is_refused || (identity.founded() && !has_log) {
             self.data = Data::Intact;
         }
-        if let Some(why) = self.cause.clone().filter(|_| identity.founded())
+        if (self.cause.is_some() || is_awaited)
+            && identity.founded()
             && let Ok((wal, log)) = open_log(&mut identity, disk, dir)
             && let Ok(survey) = log.survey()
         {
             // Nothing is lost if the log is only not meant for this program.
-            if survey.config.level > features || wal.groups().next().is_some() {
+            if let Some(why) = self.cause.clone()
+                && (survey.config.level > features || wal.groups().next().is_some())
+            {
                 let dir = dir.to_owned();
                 return Err(StartError::Boot { dir, why });
             }

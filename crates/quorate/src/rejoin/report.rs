@@ -20,6 +20,13 @@ pub(super) const AWAITS_OTHERS: &str = "not recovering yet, since the other memb
     cluster: restart them with the same request, even if their data is lost. If their machines are gone, stop \
     this member and recover its data directory offline";
 
+pub(super) fn newer_log(name: &str) -> String {
+    format!(
+        "not recovering, since {name} has a newer log: request the recovery from that member instead. If the \
+         request is left over from an earlier outage, remove it and restart the members"
+    )
+}
+
 #[derive(Debug)]
 pub(super) struct Reporter {
     /// See [`Rejoin::recovery_advice`](super::Rejoin::recovery_advice).

@@ -99,6 +99,9 @@ impl Listener {
             view.knows_asker = place.is_ok_and(|id| self.known_peers.knows(id));
             return Reply::Member(view);
         };
+        let Ok(_permit) = self.admissions.try_acquire() else {
+            return Reply::Denied(Denial::Busy);
+        };
         let place = match place {
             Ok(place) if self.represents(&**stream, place) => place,
             Ok(_) => return Reply::Denied(Denial::Certificate),
@@ -110,9 +113,6 @@ impl Listener {
                     committed.is_some_and(|config| place_of(&config, &hello.info.addresses) == place);
                 return Reply::Denied(if is_certain { denial } else { Denial::Busy });
             }
-        };
-        let Ok(_permit) = self.admissions.try_acquire() else {
-            return Reply::Denied(Denial::Busy);
         };
         let granted = timeout(ADMIT_TIMEOUT, self.grant(&config, place, nonce)).await;
         granted.unwrap_or(Err(Denial::Busy)).unwrap_or_else(Reply::Denied)
