@@ -318,6 +318,17 @@ async fn a_full_disk_raises_the_alarm_while_another_member_is_down() {
     full.kill();
     second.start();
     put_all(first, 1..2).await;
+
+    // It also ends if no running member remembers the full disk.
+    full.start();
+    put_all(first, 2..42).await;
+    until_withdrawn(full).await;
+    second.kill();
+    until_alarms(first, 1).await;
+    [&mut *full, &mut *first].into_iter().for_each(Server::kill);
+    second.start();
+    first.start_and_serve().await;
+    put_all(first, 1..2).await;
 }
 
 /// With compression or copy-on-write, the zeros of a log segment would hold no space for its frames.

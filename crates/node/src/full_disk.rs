@@ -100,7 +100,7 @@ impl FullDisk {
         self.space == Space::Out
     }
 
-    /// Whether this node refuses commands, for good or until its writes have completed.
+    /// Whether this node refuses commands, permanently or until its writes have completed.
     pub(crate) fn refuses_commands(&self, raft: &Raft) -> bool {
         let unwritten = || {
             let (log, last) = (raft.log(), raft.log().last_index());
@@ -123,6 +123,11 @@ impl FullDisk {
 
     pub(crate) fn snapshot_failed(&mut self, raft: &Raft) {
         self.snapshot_failed_at = Some(raft.commit());
+    }
+
+    /// A repair has received its snapshot. That does not advance the commit index.
+    pub(crate) fn snapshot_fitted(&mut self) {
+        self.snapshot_failed_at = None;
     }
 
     /// Whether a snapshot has found no room, and this node has made no progress since.

@@ -321,8 +321,8 @@ pub(crate) async fn serve(replica: Arc<Replica>, mut requests: mpsc::Receiver<Pe
             // A later version sent this. Dropping the reply refuses it.
             continue;
         };
-        // A refused question would mean that this member's version is too old for it.
-        if replica.is_stopping() && !matches!(request, Request::Question(_)) {
+        // A refusal of these would mean that this member's version is too old for them.
+        if replica.is_stopping() && !matches!(request, Request::Question(_) | Request::Space(_)) {
             continue;
         }
         let replica = replica.clone();

@@ -12,6 +12,7 @@ use quorate_base::NodeId;
 use quorate_kv::{Alarm, AlarmAction, AlarmKind, Command, Size};
 use tokio::time::Instant;
 
+use crate::Lifecycle;
 use crate::replica::Replica;
 
 /// The pause before another try to raise or to clear the alarm.
@@ -43,31 +44,32 @@ enum Room {
 /// Raises and clears this member's alarm until the server ends.
 pub(crate) async fn run(replica: Arc<Replica>) {
     let mut status = replica.status.clone();
-    // This member clears only an alarm that its quota or its disk has caused. An alarm of its own from before a
-    // restart is one, too.
-    let mut own = loop {
-        // Not before this member has applied its log.
+    // Not before this member has applied its log.
+    while !replica.lifecycle().is_serving() {
         replica.serving().await;
-        if replica.lifecycle().is_serving() {
-            break alarms(&replica).await.contains(&own_alarm(&replica));
-        }
         if status.borrow().stopping {
             return;
         }
-    };
+    }
+    // This member clears only an alarm that its quota or its disk has caused. An alarm of its own from before it had
+    // caught up is one, too.
+    let (mut own, mut was_ready) = (false, false);
+    let mut lifecycle = replica.lifecycle.clone();
     let mut enough_since = None;
     let mut shrunk = None;
     loop {
         if status.borrow_and_update().stopping {
             return;
         }
+        let is_ready = *lifecycle.borrow_and_update() == Lifecycle::Ready;
         let alarms = alarms(&replica).await;
         clear_alarms_of_removed(&replica, &alarms).await;
         let is_raised = alarms.contains(&own_alarm(&replica));
         let room = room(&replica, is_raised, &mut shrunk).await;
         let is_full = replica.disk_full();
         replica.disks.store_checked(is_full, room != Room::Enough);
-        own |= is_full;
+        own |= is_full || is_raised && !was_ready;
+        was_ready |= is_ready;
         if room != Room::Enough || is_full {
             enough_since = None;
         }
@@ -104,6 +106,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
         }
         tokio::select! {
             changed = status.changed() => if changed.is_err() { return },
+            Ok(()) = lifecycle.changed() => {}
             () = replica.store_status.work_done.notified() => {}
             () = tokio::time::sleep(pause.unwrap_or(Duration::MAX)) => {}
         }

@@ -98,7 +98,7 @@ impl Run {
         configs.all(|config| survives(config, &config.voters) && survives(config, &config.outgoing))
     }
 
-    /// Ends a member's process for good. An applicant at its address takes over.
+    /// Ends a member's process permanently. An applicant at its address takes over.
     pub(super) fn damage(&mut self, id: NodeId, is_wiped: bool) -> Result<(), Failure> {
         let config = self.scenario.config().clone();
         let hosts = &self.scenario.world.hosts;

@@ -116,6 +116,7 @@ impl Node {
             RepairEvent::NoSpace => self.with_target(|target, cx| target.rebuild_failed(cx)),
             RepairEvent::Rebuilt(digest) => {
                 if let Some(at) = self.with_target(|target, cx| target.rebuilt(cx, digest)) {
+                    self.full_disk.snapshot_fitted();
                     self.resume_machine(at);
                 }
             }

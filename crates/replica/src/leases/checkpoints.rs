@@ -22,7 +22,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
     let mut term = replica.leases.term.subscribe();
     while term.wait_for(Option::is_some).await.is_ok() {
         // Under NOSPACE, what is left of the disks is for deletions.
-        if replica.handle.feature_level() >= CHECKPOINT_LEVEL && !replica.store_status.no_space_alarm() {
+        if replica.handle.feature_level() >= CHECKPOINT_LEVEL && replica.check_room().is_ok() {
             let now = replica.leases.now();
             let due = replica.leases.lock().checkpoints(now, MAX_AT_ONCE);
             if let Some(command) = due

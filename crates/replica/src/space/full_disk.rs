@@ -254,7 +254,12 @@ impl Monitor {
         let disks: BTreeMap<_, _> = peers.chain([(id, self.disk)]).collect();
         let leaders_count = leader.and_then(|leader| known.peers.get(&leader)?.0.capacity);
         let below_quota = known.were_full.iter().filter(|(_, at_quota)| !**at_quota);
-        let below_quota: Vec<Alarm> = below_quota.map(|(id, _)| alarm_of(*id)).collect();
+        // A member may have gone down with its alarm before this one started. Its store is as large as this one's.
+        let peers = replica.handle.status().peers;
+        let is_down = |id: &&NodeId| !peers[*id].connected && !known.were_full.contains_key(*id);
+        let down = peers.keys().filter(is_down).filter(|_| !known.own.at_quota);
+        let below_quota = below_quota.map(|(id, _)| id).chain(down);
+        let below_quota: Vec<Alarm> = below_quota.map(|id| alarm_of(*id)).collect();
         drop(known);
 
         let capacity = leaders_count.unwrap_or_else(|| Capacity::of(&membership, &disks));
@@ -296,10 +301,18 @@ impl Monitor {
         let lifetime = self.replica.cut_off_after().max(3 * INTERVAL);
         let mut known = self.replica.disks.known();
         known.peers.retain(|_, (_, at)| at.elapsed() < lifetime);
+        let is_any_down = || {
+            self.replica
+                .handle
+                .status()
+                .peers
+                .values()
+                .any(|peer| !peer.connected)
+        };
         self.disk != Disk::Room
             || known.peers.values().any(|(report, _)| report.disk != Disk::Room)
             // The alarm of a member that has gone down must end when the others are a quorum.
-            || !known.were_full.is_empty() && self.replica.store_status.no_space_alarm()
+            || self.replica.store_status.no_space_alarm() && (!known.were_full.is_empty() || is_any_down())
     }
 
     /// Exchanges reports with all members. Returns those that do not know the request.
