@@ -230,6 +230,13 @@ async fn two_damaged_members_of_three_raise_the_alarm_and_repair_nothing() {
     let report = until_reported(&cluster.servers[0], &cluster.servers[1], is_waiting).await;
     assert_eq!(report["state"], "waiting");
     quorate_until_ok(&["put", "k", "v", "--endpoints", &cluster.servers[0].url()]).await;
+    // Only this text makes etcd's Go client send a write to the next endpoint.
+    let put = quorate_proto::etcdserverpb::PutRequest {
+        key: "k".into(),
+        ..Default::default()
+    };
+    let refusal = cluster.servers[1].kv().await.put(put).await.unwrap_err();
+    assert_eq!(refusal.message(), "there is no connection available");
 
     cluster.servers[2].start();
     let intact = &cluster.servers[0];

@@ -8,7 +8,7 @@ use tonic::{Code, Status};
 pub(crate) fn status(error: impl Into<Error>) -> Status {
     let error = error.into();
     let mut status = Status::new(Code::from_i32(error.code() as i32), error.to_string());
-    if matches!(error, Error::DiskFull)
+    if matches!(error, Error::DiskFull | Error::Joining)
         && let Ok(reason) = MetadataValue::try_from(status.message())
     {
         status.metadata_mut().insert(REFUSAL, reason);

@@ -322,7 +322,12 @@ async fn send<E: Encoder>(mut job: Box<Job<E>>, refusal: Refusal, lifecycle: wat
             return;
         }
         if *lifecycle.borrow() == Lifecycle::Repairing {
-            break Error::Joining;
+            // Not `Joining`, after which clients repeat a request: this may be the response of a transaction.
+            break Error::Refused {
+                code: crate::Code::Unavailable,
+                message: "etcdserver: the response is incomplete because the member is repairing its store"
+                    .into(),
+            };
         }
         let progress;
         (job, progress) = match step(&threads, job, Job::advance).await {
