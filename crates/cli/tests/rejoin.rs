@@ -78,6 +78,14 @@ async fn waits(server: &Server) {
         &probe("/v3/kv/range").expect("a response"),
         &["503", r#""code":14"#],
     );
+    let get = ["get", "k", "--endpoints", &server.url(), "--command-timeout=2s"];
+    wait_for("the client to say why it fails", async || {
+        let error = common::quorate(&get, None).stderr;
+        String::from_utf8_lossy(&error)
+            .contains("waiting to join")
+            .then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -281,6 +289,15 @@ async fn volume_snapshots_of_different_times_are_recovered_from_the_newest() {
     cluster.servers[2].kill();
 
     for server in &mut cluster.servers {
+        server.add_flag(&format!("--recover-from=n2/{former:x}"));
+    }
+    cluster.servers[2].start();
+    logs(&cluster.servers[2], "waiting for the member from which").await;
+    cluster.servers[1].start();
+    logs(&cluster.servers[1], "since n3 has a newer log").await;
+
+    for server in &mut cluster.servers {
+        server.kill();
         server.add_flag(&format!("--recover-from=n3/{former:x}"));
     }
     cluster.servers[2].start();

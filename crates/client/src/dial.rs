@@ -198,6 +198,9 @@ impl<T> Observed<T> {
 const NO_API: &str =
     "the server does not speak the etcd API: use a port from --listen-client-urls, not the peer port";
 
+/// The error for a process that has no place in the cluster yet.
+const WAITING: &str = "the member is waiting to join the cluster; its log says why";
+
 /// The error for a server that hangs up on plain HTTP, most often because it wants TLS. A peer port may also
 /// hang up before its answer has arrived.
 const WANTS_TLS: &str = "the server closed the unencrypted connection: if it requires TLS, use https:// or --cacert; also check \
@@ -216,6 +219,7 @@ fn no_api(first: &[u8], is_plain: bool) -> Option<&'static str> {
         [] => is_plain.then_some(WANTS_TLS),
         [TLS_ALERT, 3, ..] if is_plain => Some(WANTS_TLS),
         _ if String::from_utf8_lossy(first).contains("needs https://") => Some(WANTS_TLS),
+        _ if first.starts_with(b"HTTP/1.1 503 Waiting To Join") => Some(WAITING),
         [_, _, _, kind, ..] if *kind != SETTINGS => Some(NO_API),
         _ => None,
     }

@@ -12,6 +12,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use tokio::io::AsyncWriteExt;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -26,6 +27,8 @@ const MAX_CONNECTIONS: usize = 256;
 /// The time limit of a connection.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const WHY: &str = "this member is waiting to join the cluster; its log says why";
+/// The response to HTTP/2's preface, from which Quorate's own client learns why it cannot connect.
+const NOT_YET: &[u8] = b"HTTP/1.1 503 Waiting To Join\r\ncontent-length: 0\r\n\r\n";
 
 /// Answers health checks on the client and metrics ports until it is closed.
 #[derive(Debug)]
@@ -79,9 +82,19 @@ impl ConnectionHandler for Probes {
         Box::pin(async move {
             let _slot = connection.slot;
             let service = service_fn(|request| async move { Ok::<_, Infallible>(respond(&request)) });
-            let served = http1::Builder::new()
-                .keep_alive(false)
-                .serve_connection(TokioIo::new(connection.stream), service);
+            let mut stream = connection.stream;
+            let served = async {
+                let served = http1::Builder::new()
+                    .keep_alive(false)
+                    .serve_connection(TokioIo::new(&mut stream), service);
+                if served.await.is_err_and(|error| error.is_parse_version_h2()) {
+                    stream.write_all(NOT_YET).await?;
+                    stream.shutdown().await?;
+                    // Closing with unread data would reset the connection, and the client might lose the response.
+                    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
+                }
+                std::io::Result::Ok(())
+            };
             // A client's failure concerns only that client.
             let _ = tokio::time::timeout(TIMEOUT, served).await;
         })
