@@ -81,7 +81,11 @@ type PendingHash = BoxFuture<'static, Result<HashKv, Error>>;
 
 /// The hashes that are being computed, by revision.
 #[derive(Debug, Default)]
-pub(crate) struct Hashing(Mutex<BTreeMap<i64, WeakShared<PendingHash>>>);
+pub(crate) struct Hashing {
+    running: Mutex<BTreeMap<i64, WeakShared<PendingHash>>>,
+    /// Held during a comparison that a client has requested, since each one scans every member's store.
+    requested: Arc<tokio::sync::Mutex<()>>,
+}
 
 /// The hash of this member's keys at a revision (0: the latest), after everything that was committed before. A
 /// repeated request joins the computation that the first one began.
@@ -103,7 +107,7 @@ pub(crate) async fn hash(replica: &Replica, revision: i64) -> Result<HashKv, Err
     }
     let computation = {
         let hashing = &replica.store_status.hashing;
-        let mut all = hashing.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = hashing.running.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, running| running.upgrade().is_some());
         let running = all.get(&revision).filter(|_| revision > 0);
         running.and_then(WeakShared::upgrade).unwrap_or_else(|| {
@@ -355,7 +359,15 @@ impl Replica {
     /// # Errors
     /// If this member cannot hash its own keys, which takes a leader.
     pub async fn compare_keys(self: &Arc<Self>, _root: &Root) -> Result<Comparison, Error> {
-        let (verdict, hashes) = check(self).await?;
+        let turn = self.store_status.hashing.requested.clone().lock_owned().await;
+        let replica = self.clone();
+        // The scans continue if the client leaves, so its turn must, too.
+        let checked = tokio::spawn(async move {
+            let _turn = turn;
+            check(&replica).await
+        });
+        let failed = |error| Error::Internal(format!("etcdserver: the comparison failed: {error}"));
+        let (verdict, hashes) = checked.await.map_err(failed)??;
         let mut comparison = Comparison::default();
         comparison.revision = hashes.revision;
         comparison.compared = hashes.known.keys().map(|id| self.member_name(*id)).collect();
