@@ -114,6 +114,10 @@ spec:
             - name: POD_NAMESPACE
               valueFrom:
                 fieldRef: {fieldPath: metadata.namespace}
+            # `existing` once the cluster has formed, so that pods that lose all volumes do not bootstrap an empty one.
+            - name: ETCD_INITIAL_CLUSTER_STATE
+              valueFrom:
+                configMapKeyRef: {name: quorate-formed, key: state, optional: true}
             - {name: ETCD_AUTO_REJOIN, value: "true"}
             - {name: ETCD_REFUSE_EMPTY_START, value: "true"}
           ports:

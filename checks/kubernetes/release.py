@@ -41,8 +41,21 @@ class Release:
     def kubectl(self, *args: str | Path, stdin: str = "") -> str:
         return run("kubectl", "--namespace", self.namespace, *args, stdin=stdin)
 
+    def try_install(self, *values: str, options: tuple[str, ...] = WAIT) -> Done:
+        return self.try_helm("install", "quorate", CHART, *options, *(f"--set={value}" for value in values))
+
     def install(self, *values: str, options: tuple[str, ...] = WAIT) -> None:
-        self.helm("install", "quorate", CHART, *options, *(f"--set={value}" for value in values))
+        output_of(self.try_install(*values, options=options))
+
+    def uninstall(self, *options: str, volumes: bool = False) -> None:
+        done = self.try_helm("uninstall", "quorate", "--cascade=foreground", "--wait", *options)
+        # Helm sometimes stops waiting early, and reports an object that is still being deleted.
+        if "status: Terminating" not in done.stderr:
+            output_of(done)
+        objects = ("get", "statefulsets,jobs,services,pdb,pods", "--selector=app=quorate", "--output=name")
+        wait_for("the release's objects to be deleted", lambda: not self.kubectl(*objects))
+        if volumes:
+            self.kubectl("delete", "pvc", "--selector=app=quorate")
 
     def try_upgrade(self, *values: str, options: tuple[str, ...] = WAIT) -> Done:
         return self.try_helm("upgrade", "quorate", CHART, "--reuse-values", *options, *(f"--set={value}" for value in values))

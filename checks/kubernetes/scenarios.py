@@ -4,6 +4,7 @@ import json
 import re
 import socket
 import ssl
+import time
 import urllib.request
 from collections.abc import Callable
 from pathlib import Path
@@ -31,6 +32,32 @@ def lose_volume(release: Release, pod: str, replicas: int = 3) -> None:
     require(changed == [pod], f"{pod} alone should have a new ID, but {changed} have")
 
 
+def lose_nodes(release: Release, *pods: str) -> None:
+    """Ties the pods' volumes to a node that is gone, as with local storage, so that the pods stay pending."""
+    terms = [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["gone"]}]}]
+    for pod in pods:
+        volume = release.api.call("GET", f"{release.path}/persistentvolumeclaims/data-{pod}")["spec"]["volumeName"]
+        release.api.call("PATCH", f"/api/v1/persistentvolumes/{volume}", {"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}})
+    release.delete_pods(*pods)
+    for pod in pods:
+        wait_for(f"{pod} to be unschedulable", lambda: "Unschedulable" in json.dumps(release.pods().get(pod)))
+
+
+def lose_all_volumes(release: Release) -> None:
+    """Requires that the pods wait instead of bootstrapping an empty cluster."""
+    release.stop_writing()
+    release.acknowledged.clear()
+    pods = list(release.pods())
+    release.delete_pods(volumes=True)
+    wait_for("new pods", lambda: [pod["status"]["phase"] for pod in release.pods().values()] == ["Running"] * len(pods))
+    # A bootstrap takes a few seconds.
+    deadline = time.monotonic() + 15
+    while time.monotonic() < deadline:
+        require(not any(map(is_ready, release.pods().values())), "the pods have bootstrapped an empty cluster")
+        time.sleep(0.25)
+    release.passed("no empty cluster replaces one that lost all volumes")
+
+
 def scale(release: Release, *counts: int) -> None:
     for replicas in counts:
         release.upgrade(f"replicas={replicas}")
@@ -45,6 +72,31 @@ def failures(release: Release) -> None:
     lose_volume(release, next(pod for pod in release.pods() if "leader" in release.client("status", pod=pod).split()))
     release.delete_pods()
     release.verify("delete all pods", 3)
+    lose_all_volumes(release)
+    release.kubectl("delete", "configmap", "quorate-formed")
+    release.delete_pods()
+    release.verify("start empty on request", 3)
+
+
+def reinstall(release: Release) -> None:
+    """One member with authentication: which installations may bootstrap a cluster."""
+    settings = ("replicas=1", *require_authentication(release))
+    refused(release.try_install(*settings, "image.tag=missing", f"jobs.image=quorate:{CURRENT}", options=("--timeout=3s",)), "post-install")
+    release.upgrade(f"image.tag={CURRENT}")
+    release.verify("upgrade a cluster that never formed", 1)
+    lose_all_volumes(release)
+    release.upgrade("podAnnotations.a=b", options=())
+    lose_all_volumes(release)
+
+    release.uninstall("--no-hooks", volumes=True)
+    release.install(*settings)
+    release.verify("install again on new volumes", 1)
+    refused(release.try_client("get", "a", credentials=[]), "user name is empty")
+    release.uninstall()
+    require("quorate-formed" not in release.kubectl("get", "configmaps"), "the release has left its ConfigMap")
+    release.install(*settings)
+    release.verify("install again on the same volumes", 1)
+    lose_all_volumes(release)
 
 
 def scaling(release: Release) -> None:
@@ -56,8 +108,11 @@ def scaling(release: Release) -> None:
 
 
 def single(release: Release) -> None:
-    release.install("replicas=1")
-    release.verify("install", 1)
+    release.install("replicas=1", "jobs.enabled=false")
+    release.verify("install without Jobs", 1)
+    release.upgrade("jobs.enabled=true")
+    release.verify("enable the Jobs", 1)
+    release.kubectl("get", "configmap", "quorate-formed")
     scale(release, 3, 1)
     release.roll_back()
     release.verify("roll back to 3 members", 3)
@@ -82,6 +137,27 @@ def upgrade(release: Release) -> None:
     wait_for("a pod with the missing image", lambda: "waits for the image" in release.log("quorate-2"))
     release.roll_back()
     release.verify("roll back an upgrade to an image that does not exist", 3)
+
+
+def degraded(release: Release) -> None:
+    """Upgrades while a pod is not ready."""
+    release.install()
+    release.verify("install", 3)
+    release.upgrade("image.tag=missing", options=("--no-hooks",))
+    wait_for("a pod with the missing image", lambda: "waits for the image" in release.log("quorate-2"))
+    release.upgrade("image.tag=")
+    release.verify("correct an image that does not exist", 3)
+
+    lose_nodes(release, "quorate-0")
+    refused(release.try_upgrade("podAnnotations.a=b", options=()), "allowOutageInRevision=4")
+    highest = release.pods()["quorate-2"]["metadata"]["uid"]
+    release.upgrade("podAnnotations.a=b", "allowOutageInRevision=4", options=())
+    # This is the reason for the refusal.
+    wait_for("the controller to delete quorate-2 while quorate-0 is down", lambda: highest not in release.nodes.pods.objects)
+    wait_for("the update to reach quorate-0", lambda: "a" in release.pods().get("quorate-0", {}).get("metadata", {}).get("annotations", {}))
+    refused(release.try_upgrade("podAnnotations.a=c", options=()), "allowOutageInRevision=5")
+    release.delete_pods("quorate-0", volumes=True)
+    release.verify("upgrade with a bare majority only on request", 3)
 
 
 def manifest(release: Release) -> None:
@@ -214,30 +290,40 @@ def backup(release: Release) -> None:
 
     restore = (*backups, "restore.from=/backup", f"restore.at={target}")
     refused(release.try_upgrade(*restore), "only `helm install` restores")
-    release.helm("uninstall", "quorate", "--cascade=foreground", "--wait")
-    refused(release.try_helm("install", "quorate", CHART, *(f"--set={value}" for value in restore)), "a restore needs new volumes")
+    release.uninstall()
+    refused(release.try_install(*restore), "To continue with its data, remove the restore values")
     release.kubectl("delete", "pvc", "--selector=app=quorate")
+    refused(release.try_install(*restore, "backup.credentialsSecret=missing", options=("--timeout=3s",)), "post-install")
+    refused(release.try_upgrade("backup.credentialsSecret=", options=()), "the restore has not finished")
+    release.uninstall(volumes=True)
     release.install(*restore)
     release.verify("restore to before a deletion", 3)
     revision = int(json.loads(release.client("get", "target", "-o", "json"))["header"]["revision"])
     require(revision > 1_000_000_000, f"the revision is {revision}")
 
-    # The values stay in the release. No pod may go back to the backup.
+    # While the values are in the release, no pod may go back to the backup.
     lose_volume(release, "quorate-0")
     release.upgrade("replicas=5")
     release.verify("scale to 5", 5)
     restores = {pod: release.log(pod).count("now has revision") for pod in release.pods()}
     require(all(count <= (pod < "quorate-3") for pod, count in restores.items()), f"the pods restored {restores} times")
+    release.helm("upgrade", "quorate", CHART, *WAIT, *(f"--set={value}" for value in backups))
+    release.verify("remove the restore values, and scale to 3", 3)
+    release.uninstall()
+    release.install(*backups)
+    release.verify("install again on the restored volumes", 3)
 
 
 def majority(release: Release) -> None:
     release.install()
     release.verify("install", 3)
+    refused(release.try_upgrade("recoverFrom=quorate-1/8f3a", options=()), "the cluster has a quorum")
     # A recovery keeps only what the survivor has.
     release.stop_writing()
     release.client("get", "--prefix", "/written/", pod="quorate-1")
-    release.delete_pods("quorate-0", "quorate-2", volumes=True)
+    lose_nodes(release, "quorate-0", "quorate-2")
     wait_for("the survivor to be unready", lambda: not is_ready(release.pods()["quorate-1"]))
+    release.delete_pods("quorate-0", "quorate-2", volumes=True)
     advice = wait_for("the survivor's advice", lambda: re.search(r"quorate-1/[0-9a-f]+", release.log("quorate-1")))
     require(not any(map(is_ready, release.pods().values())), "the empty members have formed a cluster")
 
@@ -249,8 +335,16 @@ def majority(release: Release) -> None:
     release.verify("delete all pods with recoverFrom still set", 3)
     require(release.members() == members, "the recovery ran again")
     lose_volume(release, "quorate-1")
+    refused(release.try_upgrade(), "remove recoverFrom")
+    release.upgrade("recoverFrom=")
+    release.verify("remove recoverFrom", 3)
+    release.stop_writing()
+    release.uninstall(volumes=True)
+    refused(release.try_install(f"recoverFrom={advice[0]}"), "no volume data-quorate-1")
+    release.passed("a new cluster is not installed with recoverFrom")
 
 
 SCENARIOS: dict[str, Callable[[Release], None]] = {
-    scenario.__name__: scenario for scenario in (scaling, failures, upgrade, values, secure, single, backup, majority, manifest, securing)
+    scenario.__name__: scenario
+    for scenario in (scaling, failures, upgrade, values, secure, single, backup, majority, manifest, securing, degraded, reinstall)
 }

@@ -56,6 +56,8 @@ def values(release: Release) -> None:
         refused(attempt("helm", "template", "quorate", CHART, f"--set={mistake}"), reason)
     release.passed(f"{len(MISTAKES)} mistakes are rejected")
 
+    # Tools such as Argo CD render the chart without access to the cluster.
+    run("helm", "template", "quorate", CHART, "--set=recoverFrom=quorate-1/8f3a")
     rendered = run("helm", "template", "other", CHART, "--values=-", stdin=json.dumps(OTHERS))
     created = release.kubectl("create", "--dry-run=server", "--warnings-as-errors", "--filename=-", "--output=json", stdin=rendered)
     for part in ('"--at=2000000017"', '"--bump-revision=1000000000"', '"memory": "256Mi"', '"secretRef"', '"fast"', '"ssd"', '"dedicated"'):

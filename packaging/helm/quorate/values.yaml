@@ -55,7 +55,7 @@ backup:
   # Refuse to bootstrap an empty cluster while the archive has this cluster's data.
   refuseEmptyStart: true
 
-# Makes `helm install` restore a continuous backup. Nothing is restored later, so these values can stay.
+# Makes `helm install` restore a continuous backup. Remove these values once the pods are ready.
 restore:
   # The archive, as in backup.to.
   from: ""
@@ -66,8 +66,11 @@ restore:
   # Raise the revision by this much and compact the history, so that clients notice the restore. 0 does neither.
   bumpRevision: 1000000000
 
-# After the loss of a majority: the survivor, as POD/CLUSTER_ID. It applies to that cluster ID only, so it can stay.
+# After the loss of a majority: the survivor, as POD/CLUSTER_ID. Remove it once the cluster has a quorum again.
 recoverFrom: ""
+
+# Lets the upgrade to this Helm revision restart pods although that loses the quorum. The refusal names the number.
+allowOutageInRevision: 0
 
 # Port 2181. Users and roles do not apply to ZooKeeper clients.
 zookeeper:
@@ -87,7 +90,8 @@ monitoring:
   # Labels by which Prometheus and Grafana select these objects.
   labels: {}
 
-# The Jobs that change the membership and enable authentication. Without them, run `quorate member sync` yourself.
+# The Jobs that change the membership, enable authentication and record that the cluster has formed. To do without
+# them, see "Without Helm" in the manual.
 jobs:
   enabled: true
   # Default: the members' image. If their tag is 0.1.2 or older, the same repository at this chart's appVersion.

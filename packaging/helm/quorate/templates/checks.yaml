@@ -50,9 +50,27 @@
 {{- range $i := until 5 }}
 {{- $claim := printf "data-%s-%d" $name $i }}
 {{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim }}
-{{- fail (printf "a restore needs new volumes, but %s exists: delete the old volumes, or install under another name" $claim) }}
+{{- fail (printf "a restore needs new volumes, but %s exists. To continue with its data, remove the restore values. To restore, install under another name, or delete the volumes if their data is no longer needed" $claim) }}
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{- /* The number of pods that the StatefulSet has now, and the ordinals of those that are ready. */}}
+{{- $pods := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 | int }}
+{{- $majority := add1 (div $pods 2) }}
+{{- $ready := list }}
+{{- range $i := until $pods }}
+{{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name $i) }}
+{{- range dig "status" "conditions" list $pod }}
+{{- if and (eq .type "Ready") (eq .status "True") (not $pod.metadata.deletionTimestamp) }}
+{{- $ready = append $ready $i }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* An upgrade withdraws the request, and pods that have not restored the backup yet would wait forever. */}}
+{{- if and (get $deployed "restore") (not $ready) (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-restore" $name)) }}
+{{- fail (printf "the restore has not finished: wait until the pods are ready or, to correct its values, uninstall the release, delete its volumes and install it again. If the restored cluster has already served clients, delete the ConfigMap %s-restore instead" $name) }}
 {{- end }}
 {{- if and $restore $deployed (ne $restore (get $deployed "restore")) }}
 {{- fail "only `helm install` restores a backup: uninstall this release first" }}
@@ -64,5 +82,21 @@
 {{- end }}
 {{- if and $restore .Release.IsInstall }}
 {{- fail "a restore needs version 0.1.3 or later" }}
+{{- end }}
+{{- end }}
+
+{{- /* With the Parallel policy, a rolling update deletes the highest pod even if a lower one is not ready. */}}
+{{- if and (gt $pods 1) (eq (len $ready) $majority) (has (sub $pods 1 | int) $ready) (ne (int $values.allowOutageInRevision) .Release.Revision) }}
+{{- fail (printf "only %d of %d pods are ready, so restarting %s-%d would lose the quorum: repair the other pods first, or set allowOutageInRevision=%d" (len $ready) $pods $name (sub $pods 1) .Release.Revision) }}
+{{- end }}
+
+{{- with $values.recoverFrom }}
+{{- if ge (len $ready) $majority }}
+{{- fail "the cluster has a quorum: remove recoverFrom, which could otherwise take effect when the pods restart" }}
+{{- end }}
+{{- /* A new cluster of the same name has the ID of the first one. The list is empty only under `helm template`. */}}
+{{- $claim := printf "data-%s" (dir .) }}
+{{- if and (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace "") (not (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim)) }}
+{{- fail (printf "there is no volume %s to recover from: remove recoverFrom" $claim) }}
 {{- end }}
 {{- end }}

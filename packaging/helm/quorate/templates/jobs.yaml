@@ -1,17 +1,6 @@
 {{- if .Values.jobs.enabled }}
 {{- $name := include "quorate.name" . }}
 {{- $configure := include "quorate.configureJob" . -}}
-# What is running now. A hook reads it before an upgrade or a rollback replaces it.
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: {{ $name }}-deployed
-  labels:
-    {{- include "quorate.labels" . | nindent 4 }}
-data:
-  members: {{ include "quorate.members" . | quote }}
-  restore: {{ include "quorate.restore" . | quote }}
----
 # Removes members before their pods are deleted. It contacts the cluster only if the release shrinks, so it does not
 # block an upgrade that repairs a cluster without a quorum.
 apiVersion: batch/v1
@@ -42,19 +31,4 @@ metadata:
     {{- include "quorate.labels" . | nindent 4 }}
 spec:
   {{- $configure | nindent 2 }}
-{{- if or .Values.auth.rootPasswordSecret .Values.restore.from }}
----
-# Keeps `helm install` from returning before the cluster has a quorum and requires authentication.
-apiVersion: batch/v1
-kind: Job
-metadata:
-  name: {{ $name }}-install
-  labels:
-    {{- include "quorate.labels" . | nindent 4 }}
-  annotations:
-    helm.sh/hook: post-install
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-spec:
-  {{- $configure | nindent 2 }}
-{{- end }}
 {{- end }}

@@ -112,6 +112,12 @@ spec:
             - name: POD_NAMESPACE
               valueFrom:
                 fieldRef: {fieldPath: metadata.namespace}
+            {{- if not .Values.restore.from }}
+            # `existing` once the cluster has formed, so that pods that lose all volumes do not bootstrap an empty one.
+            - name: ETCD_INITIAL_CLUSTER_STATE
+              valueFrom:
+                configMapKeyRef: {name: {{ $name }}-formed, key: state, optional: true}
+            {{- end }}
             - {name: ETCD_AUTO_REJOIN, value: "true"}
             - {name: ETCD_REFUSE_EMPTY_START, value: "{{ .Values.backup.refuseEmptyStart }}"}
             {{- with .Values.recoverFrom }}

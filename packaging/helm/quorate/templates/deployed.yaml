@@ -1,0 +1,10 @@
+# What is running now. A hook and the chart's checks read it before an upgrade or a rollback replaces it.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "quorate.name" . }}-deployed
+  labels:
+    {{- include "quorate.labels" . | nindent 4 }}
+data:
+  members: {{ include "quorate.members" . | quote }}
+  restore: {{ include "quorate.restore" . | quote }}
