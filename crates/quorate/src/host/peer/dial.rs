@@ -173,10 +173,19 @@ impl Dialer {
 
     /// Logs the reason, unless it is the same as the last time.
     fn complain(&self, said: &mut String, why: String) {
-        if *said != why {
+        if *said != why && !self.has_successor() {
             tracing::warn!(peer = %format_args!("{:x}", self.peer.0), addresses = ?*self.addresses.borrow(), %why, "peer is not reachable");
             *said = why;
         }
+    }
+
+    /// Whether another member has the peer's address, as during a rejoin under a new ID. The peer is then expected
+    /// to be unreachable.
+    fn has_successor(&self) -> bool {
+        let membership = crate::Membership::of(&self.shared.links.config());
+        let addresses = self.addresses.borrow();
+        let mut others = membership.members.iter().filter(|(id, _)| **id != self.peer);
+        others.any(|(_, other)| other.addresses.iter().any(|it| addresses.contains(it)))
     }
 
     /// Ends this node. A peer has seen newer data of it, or another data directory, or knows that it was

@@ -264,6 +264,10 @@ impl Listener {
         let answer = answered.as_ref().map_or_else(Answer::from, Clone::clone);
         let written = write_answer(stream, &answer).await;
         match (hello, answered) {
+            (_, Err(Refusal::WrongMember { ours, meant })) if !self.is_listed_elsewhere(meant, ours) => {
+                tracing::debug!(meant = %format_args!("{:x}", meant.0), "a peer dialed a former member at this address");
+                Ok(Greeted::Answered)
+            }
             (_, Err(refusal)) => {
                 if refusal.verdict() == Verdict::Final {
                     self.metrics.impostors_refused.add(1);
@@ -282,6 +286,14 @@ impl Listener {
             }
             _ => Ok(Greeted::Answered),
         }
+    }
+
+    /// Whether the configuration has both members, at different addresses. Otherwise `meant` is probably this
+    /// member's former ID, which the others dial until they know of its removal. If not, the dialler logs the refusal.
+    fn is_listed_elsewhere(&self, meant: NodeId, ours: NodeId) -> bool {
+        let members = crate::Membership::of(&self.links.config()).members;
+        let both = members.get(&meant).zip(members.get(&ours));
+        both.is_some_and(|(meant, ours)| !meant.addresses.iter().any(|it| ours.addresses.contains(it)))
     }
 
     /// The membership, for a node that may ask.
