@@ -143,6 +143,8 @@ records! {
         pub bytes: u64,
         /// What was found. A scrub of the store ends at its first corrupt block.
         pub damage: Vec<String>,
+        /// Whether that damage was repaired before the call ended.
+        pub repaired: bool,
     }
 
     /// A comparison of the members' keys by their hashes.

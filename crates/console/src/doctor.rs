@@ -39,10 +39,18 @@ struct Evidence {
     upgrade: Option<Upgrade>,
 }
 
+impl Evidence {
+    /// Whether the member's disk is full, or the member has not recovered from that yet. Earlier versions do not
+    /// report this. They raise the NOSPACE alarm instead.
+    fn is_disk_full(&self, id: Id) -> bool {
+        self.vitals.get(&id).is_some_and(|it| it.disk_full == Some(true))
+    }
+}
+
 type Rule = fn(&Evidence, &mut Check);
 
 const CHECKS: &[(&str, Rule)] = &[
-    ("quorum", |it, check| consensus::quorum(&it.cluster, check)),
+    ("quorum", consensus::quorum),
     ("elections", stability::elections),
     ("restarts", stability::restarts),
     ("connections", |it, check| {
@@ -51,7 +59,7 @@ const CHECKS: &[(&str, Rule)] = &[
     ("peers", stability::peers),
     ("replication", |it, check| {
         stability::joining(it, check);
-        consensus::replication(&it.cluster, check)
+        consensus::replication(it, check)
     }),
     ("integrity", stability::integrity),
     ("repairs", repairs::repairs),
@@ -64,7 +72,7 @@ const CHECKS: &[(&str, Rule)] = &[
     ("files", clients::files),
     ("space", |it, check| {
         storage::full_disks(it, check);
-        storage::space(&it.cluster, check)
+        storage::space(it, check)
     }),
     ("history", history::history),
     ("backup", |it, check| {

@@ -5,8 +5,10 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use quorate_admin::Missing;
-use quorate_admin::repair::{MemberRepairs, MemberScrubbed, Repairs, RepairsRequest, ScrubRequest, Scrubbed};
+use quorate_admin::repair::{
+    MemberRepairs, MemberScrubbed, RepairState, Repairs, RepairsRequest, ScrubRequest, Scrubbed,
+};
+use quorate_admin::{Id, Missing};
 use quorate_base::NodeId;
 use quorate_replica::{Root, Unanswered};
 use serde::{Deserialize, Serialize};
@@ -18,6 +20,8 @@ use crate::{Console, Context, Error};
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A member that has begun its scrub may be silent for this long.
 const MAX_SILENCE: Duration = Duration::from_secs(15);
+/// A member truncates the cause of a repair to this length.
+const MAX_CAUSE_CHARS: usize = 300;
 
 /// Asks a member for its repairs.
 #[derive(Clone, Serialize, Deserialize)]
@@ -38,7 +42,29 @@ pub(crate) async fn repairs(ctx: &Context, _: RepairsRequest) -> Result<Repairs,
     repairs.missing = answers.missing();
     repairs.members = answers.answers.into_iter().map(|(_, report)| report).collect();
     repairs.members.sort_by(|a, b| a.name.cmp(&b.name));
+    for repair in repairs.members.iter_mut().flat_map(|it| &mut it.repairs) {
+        repair.cause = first_sentence(&repair.cause).to_owned();
+    }
     Ok(repairs)
+}
+
+/// The first sentence of a recorded cause, or its complete clauses if it was truncated. The later sentences are advice
+/// that the repair has made obsolete.
+pub(crate) fn first_sentence(cause: &str) -> &str {
+    let is_truncated = cause.chars().count() == MAX_CAUSE_CHARS;
+    let clauses = || cause.rsplit_once(": ").filter(|_| is_truncated);
+    cause
+        .split_once(". ")
+        .or_else(clauses)
+        .map_or(cause, |(first, _)| first)
+}
+
+/// Whether a member has completed a repair between two reports, and has no damage left.
+fn was_repaired(id: Id, before: &Repairs, after: &Repairs) -> bool {
+    let [before, after] = [before, after].map(|all| all.members.iter().find(|it| it.id == id));
+    before
+        .zip(after)
+        .is_some_and(|(before, after)| after.state == RepairState::Healthy && after.repairs != before.repairs)
 }
 
 /// Requests a scrub of a member, or asks about the request with this number.
@@ -113,13 +139,14 @@ pub(crate) async fn scrub(ctx: &Context, _: ScrubRequest) -> Result<Scrubbed, Er
         all[at] = (done, total);
         let (done, total) = all.iter().fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
         if total > 0 {
-            ctx.progress.set("Verifying logs and stores", done, Some(total));
+            ctx.progress.set("Verifying data", done, Some(total));
         }
     };
     let scrubs = members.iter().enumerate().map(|(at, member)| {
         let report = &report;
         scrub_member(ctx, &root, member.id, move |done, total| report(at, done, total))
     });
+    let before = repairs(ctx, RepairsRequest {}).await?;
     let results = join_all(scrubs).await;
     let mut scrubbed = Scrubbed::default();
     for (member, result) in members.iter().zip(results) {
@@ -131,7 +158,7 @@ pub(crate) async fn scrub(ctx: &Context, _: ScrubRequest) -> Result<Scrubbed, Er
             }),
         }
     }
-    ctx.progress.set("Comparing keys", 0, Some(1));
+    ctx.progress.set("Comparing keys", 0, None);
     match replica.compare_keys(&root).await {
         Ok(comparison) => scrubbed.comparison = comparison,
         Err(error) => {
@@ -141,6 +168,12 @@ pub(crate) async fn scrub(ctx: &Context, _: ScrubRequest) -> Result<Scrubbed, Er
                 error: error.clone(),
             });
             scrubbed.comparison.missing = missing.collect();
+        }
+    }
+    if scrubbed.members.iter().any(|member| !member.damage.is_empty()) {
+        let after = repairs(ctx, RepairsRequest {}).await.unwrap_or_default();
+        for member in &mut scrubbed.members {
+            member.repaired = !member.damage.is_empty() && was_repaired(member.id, &before, &after);
         }
     }
     Ok(scrubbed)

@@ -53,7 +53,12 @@ fn summary(upgrade: &Upgrade) -> String {
         text += &format!(" Finalization waits for {}.", upgrade.unreachable.join(", "));
     }
     if let Some(left) = upgrade.finalizes_in_ms.filter(|left| *left > 0 && !upgrade.stale) {
-        text += &format!(" It is finalized automatically in {}.", duration(left));
+        let left = duration(left);
+        text += &if upgrade.unreachable.is_empty() {
+            format!(" It is finalized automatically in {left}.")
+        } else {
+            format!(" Automatic finalization also waits another {left}.")
+        };
     }
     text
 }
@@ -89,5 +94,23 @@ impl Question for UpgradeQuestion {
             finalizes_in_ms: upgrade.finalizes_in.map(|left| left.as_millis() as u64),
             ..Upgrade::default()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_time_is_promised_while_a_member_is_missing() {
+        let mut upgrade = Upgrade {
+            state: UpgradeState::Reversible,
+            finalizes_in_ms: Some(23 * 3_600_000),
+            ..Upgrade::default()
+        };
+        assert!(summary(&upgrade).ends_with("It is finalized automatically in 23 hours."));
+        upgrade.unreachable = vec!["n3".into()];
+        let end = "Finalization waits for n3. Automatic finalization also waits another 23 hours.";
+        assert!(summary(&upgrade).ends_with(end));
     }
 }

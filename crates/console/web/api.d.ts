@@ -500,7 +500,7 @@ export interface Scrub {
   damage: string[];
 }
 export interface Scrubbed {
-  members: { id: Id; name: string; bytes: number; damage: string[] }[];
+  members: { id: Id; name: string; bytes: number; damage: string[]; repaired: boolean }[];
   missing: Missing[];
   comparison: { revision: number; compared: string[]; different: string[]; missing: Missing[] };
 }

@@ -179,6 +179,18 @@ async fn a_suspect_member_and_a_wiped_one_are_reported() {
     assert_eq!(n3.wait_for_end().await.code(), Some(5));
     until_found(&cluster.servers[0], "peers", "critical", "has rejected a member").await;
     until_found(&cluster.servers[0], "integrity", "unknown", "Not checked: n3.").await;
+
+    let n3 = &mut cluster.servers[2];
+    n3.add_flag("--auto-rejoin");
+    n3.start_and_serve().await;
+    until_found(&cluster.servers[0], "peers", "ok", "").await;
+    for server in &cluster.servers {
+        assert!(
+            !server.log_text().contains("member ID mismatch"),
+            "{}",
+            server.log_text()
+        );
+    }
 }
 
 #[tokio::test]

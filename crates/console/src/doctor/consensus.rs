@@ -3,8 +3,8 @@
 use quorate_admin::cluster::{Cluster, Contact, Member, Replication};
 use quorate_admin::doctor::Severity::{Critical, Info, Unknown, Warning};
 
-use super::{Check, counted, duration};
-use crate::cluster::health::{leaders_report, margin, name, names, reports, voter_sets};
+use super::{Check, Evidence, counted, duration, repairs};
+use crate::cluster::health::{leaders_report, margin, margin_without, name, names, reports, voter_sets};
 
 /// A member lags if it is more than this many entries behind the leader.
 const MAX_LAG: u64 = 10_000;
@@ -12,11 +12,13 @@ const MAX_LAG: u64 = 10_000;
 const STUCK_MS: u64 = 10_000;
 
 const START_OR_REPLACE: &str = "Start each member that is down; its log says why it stopped. If its \
-                                data is lost, use `quorate member replace`.";
+                                data is lost, start it with `--auto-rejoin`. If its host is lost, use \
+                                `quorate member replace`.";
 const CHECK_NETWORK: &str = "Check the peer URLs in `quorate member list`, the firewall, and both \
                              members' logs for TLS errors.";
 
-pub(super) fn quorum(cluster: &Cluster, check: &mut Check) {
+pub(super) fn quorum(evidence: &Evidence, check: &mut Check) {
+    let cluster = &evidence.cluster;
     let (margin, sets) = (margin(cluster), voter_sets(cluster));
     if !cluster.has_quorum {
         let fix = if margin < 0 {
@@ -30,14 +32,25 @@ pub(super) fn quorum(cluster: &Cluster, check: &mut Check) {
     }
     let votes = |member: &Member| sets.iter().any(|voters| voters.contains(&member.id));
     let voters = sets[0].len();
+    let full = names(cluster, |it| evidence.is_disk_full(it.id) && votes(it));
+    let margin = margin_without(cluster, |id| evidence.is_disk_full(id));
     let tolerated = match margin {
+        ..0 => "Puts need a majority of the voters with disk space".to_owned(),
+        0 if full.is_some() => "One more failure stops puts".to_owned(),
         0 => "One more failure stops the cluster".to_owned(),
         _ => format!("The cluster tolerates {}", counted(margin as u64, "more failure")),
     };
-    let severity = if margin == 0 { Critical } else { Warning };
+    let severity = if margin <= 0 { Critical } else { Warning };
+    let full = full.map(|full| format!("A full disk has put {full} out of service. "));
     if let Some(down) = names(cluster, |it| it.contact == Contact::None && votes(it)) {
-        let message = format!("No response from {down}. {tolerated}.");
+        let message = format!(
+            "No response from {down}. {}{tolerated}.",
+            full.unwrap_or_default()
+        );
         check.add(severity, message, START_OR_REPLACE);
+    } else if let Some(full) = full {
+        let fix = "See the findings of `space`, and restart no other member meanwhile.";
+        check.add(severity, format!("{full}{tolerated}."), fix);
     } else if sets.len() > 1 {
         let message = format!("The voters are being changed (joint consensus). {tolerated}.");
         check.add(
@@ -62,7 +75,7 @@ pub(super) fn quorum(cluster: &Cluster, check: &mut Check) {
     }
     // Every voter was found to be running, with or without a report.
     check.unchecked = None;
-    let failures = counted(margin as u64, "failure");
+    let failures = counted(margin.max(0) as u64, "failure");
     check.pass(format!(
         "{voters} voters are running; the cluster tolerates {failures}."
     ));
@@ -89,7 +102,8 @@ pub(super) fn connections(cluster: &Cluster, check: &mut Check) {
     check.pass("No connection between running members is missing.");
 }
 
-pub(super) fn replication(cluster: &Cluster, check: &mut Check) {
+pub(super) fn replication(evidence: &Evidence, check: &mut Check) {
+    let cluster = &evidence.cluster;
     let leader = leaders_report(cluster);
     // An older leader sends no report. Its followers know nearly the same commit index.
     let commit = reports(cluster).map(|(_, it)| it.raft.commit).max().unwrap_or(0);
@@ -101,7 +115,11 @@ pub(super) fn replication(cluster: &Cluster, check: &mut Check) {
             .map(|it| it.raft.applied)
             .or(followed.map(|it| it.match_index));
         let lag = reached.map_or(0, |reached| commit.saturating_sub(reached));
-        if report.is_some_and(|report| report.raft.restoring)
+        // Raft also reports `restoring` while a damaged store is out of use.
+        if repairs::is_without_store(evidence, member) {
+            let message = format!("{name} applies no entries until its store is repaired.");
+            check.add(Info, message, "See the findings of `repairs`.");
+        } else if report.is_some_and(|report| report.raft.restoring)
             || followed.is_some_and(|follower| follower.state == Replication::Snapshot)
         {
             let fix = "Wait until `quorate status` shows that it has caught up, and restart no other member \

@@ -1,19 +1,34 @@
 //! The checks `repairs` and `scrub`: what the members have repaired, and whether they look for damage.
 
+use quorate_admin::cluster::Member;
 use quorate_admin::doctor::Severity::{Critical, Info, Warning};
-use quorate_admin::repair::RepairState;
+use quorate_admin::repair::{Repair, RepairKind, RepairState};
 
 use super::{Check, Evidence, counted};
+use crate::repairs::first_sentence;
 
 /// A member with this many repairs in a day probably has failing hardware.
 const REPEATED: u64 = 3;
 
+/// Whether the member's store is under repair, and the new one is not in use yet.
+pub(super) fn is_without_store(evidence: &Evidence, member: &Member) -> bool {
+    let report = evidence.vitals.get(&member.id).and_then(|it| it.repairs.as_ref());
+    let is_open = |it: &Repair| it.kind == RepairKind::Store && it.finished.is_none();
+    report.is_some_and(|it| it.state != RepairState::Verifying && it.repairs.iter().any(is_open))
+}
+
 pub(super) fn repairs(evidence: &Evidence, check: &mut Check) {
-    for (member, report) in check.inspect(evidence, |vitals| vitals.repairs.as_ref()) {
+    let known = check.inspect(evidence, |it| Some((it.repairs.as_ref()?, it.repair_needs_space)));
+    for (member, (report, needs_space)) in known {
         let (name, detail) = (&member.name, report.detail.as_deref().unwrap_or("in progress"));
         for repair in report.repairs.iter().filter(|repair| repair.finished.is_none()) {
-            let (kind, cause) = (repair.kind.as_str(), &repair.cause);
-            if report.state == RepairState::Blocked {
+            let (kind, cause) = (repair.kind.as_str(), first_sentence(&repair.cause));
+            if needs_space == Some(true) && repair.kind == RepairKind::Store {
+                let message = format!("{name} cannot repair its {kind}: {detail}. Cause: {cause}.");
+                let fix = "Enlarge the file system of `--data-dir`, or free space on it: a repair needs twice the \
+                           store's size. It then continues by itself.";
+                check.add(Critical, message, fix);
+            } else if report.state == RepairState::Blocked {
                 let message = format!("{name} cannot repair its {kind}: {detail}. Cause: {cause}.");
                 let fix = "Stop the damaged members and move their data aside. Then run `quorate recover` on a \
                            member with an intact store, or restore a backup.";
@@ -29,7 +44,7 @@ pub(super) fn repairs(evidence: &Evidence, check: &mut Check) {
             let (count, kind) = (counted(report.recent, "repair"), last.kind.as_str());
             let message = format!(
                 "{name} needed {count} in the last 24 hours, most recently of its {kind}: {}.",
-                last.cause
+                first_sentence(&last.cause)
             );
             if report.recent >= REPEATED {
                 let fix = "Its disk or memory is probably failing. Move the member to another machine.";
@@ -65,7 +80,7 @@ pub(super) fn scrub(evidence: &Evidence, check: &mut Check) {
 #[cfg(test)]
 pub(super) mod tests {
     use quorate_admin::doctor::Severity;
-    use quorate_admin::repair::{MemberRepairs, Repair};
+    use quorate_admin::repair::MemberRepairs;
 
     use super::super::tests::Scene;
     use super::*;
@@ -83,8 +98,39 @@ pub(super) mod tests {
     /// Adds a repair, which has ended if the state is healthy.
     pub fn repair(scene: &mut Scene, state: RepairState, recent: u64) {
         let (report, mut repair) = (report(scene), Repair::default());
+        repair.kind = RepairKind::Store;
         repair.finished = (state == RepairState::Healthy).then_some(1);
         (report.state, report.recent, report.repairs) = (state, recent, vec![repair]);
+    }
+
+    #[test]
+    fn a_repair_that_needs_space_says_so() {
+        let mut scene = Scene::healthy();
+        repair(&mut scene, RepairState::Waiting, 1);
+        scene.vitals.repair_needs_space = Some(true);
+        let finding = scene.worst("repairs");
+        assert_eq!(finding.severity, Critical);
+        assert!(finding.fix.unwrap().contains("free space"));
+    }
+
+    #[test]
+    fn a_member_that_waits_for_a_repair_is_not_catching_up() {
+        let mut scene = Scene::healthy();
+        repair(&mut scene, RepairState::Blocked, 1);
+        scene.members[0].report.as_mut().unwrap().raft.restoring = true;
+        let message = scene.worst("replication").message;
+        assert_eq!(message, "n1 applies no entries until its store is repaired.");
+    }
+
+    #[test]
+    fn a_cause_ends_with_its_first_sentence() {
+        let mut scene = Scene::healthy();
+        repair(&mut scene, RepairState::Healthy, 1);
+        let truncated = format!("{:x<300}", "it has diverged: ");
+        for cause in ["it has diverged. Another process runs from a", &truncated] {
+            report(&mut scene).repairs[0].cause = cause.into();
+            assert!(scene.worst("repairs").message.ends_with(": it has diverged."));
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use quorate_admin::doctor::Severity::{Critical, Info, Warning};
 
 use super::vitals::EVENT_WINDOW_MS;
 use super::{Check, Evidence, counted, duration};
-use crate::cluster::health::names;
+use crate::cluster::health::{alarms, names, voter_sets};
 
 /// This many unplanned leader changes are a problem, as for the alert `QuorateLeaderChanges`.
 const FAILOVERS_WARNING: u64 = 4;
@@ -59,6 +59,14 @@ pub(super) fn restarts(evidence: &Evidence, check: &mut Check) {
 }
 
 pub(super) fn integrity(evidence: &Evidence, check: &mut Check) {
+    if alarms(&evidence.cluster).iter().any(|alarm| alarm == "CORRUPT") {
+        let fix = "Start any voter that is down, and see the other findings of `integrity` and `repairs`.";
+        check.add(
+            Critical,
+            "The CORRUPT alarm is active, so writes are rejected.",
+            fix,
+        );
+    }
     let known = check.inspect(evidence, |vitals| {
         // One kind of damage is reported even if the other could not be checked.
         match (vitals.corrupt_block, vitals.suspect) {
@@ -72,8 +80,13 @@ pub(super) fn integrity(evidence: &Evidence, check: &mut Check) {
             let message = format!(
                 "The store of {name} has a corrupt block. The member exits whenever it reads that block."
             );
-            let fix = "A repair needs a majority of other voters and `--store-repair-limit` above 0. Check its disk, \
-                       and replace the member or restore a backup.";
+            let fix = if voter_sets(&evidence.cluster) == [[member.id]] {
+                "There is no other voter to repair it from. Check its disk. Then restore a backup, or stop the \
+                 member and keep its intact keys with `quorate salvage`; `--dry-run` shows what would be lost."
+            } else {
+                "A repair needs a majority of other voters and `--store-repair-limit` above 0. Check its disk, \
+                 and replace the member or restore a backup."
+            };
             check.add(Critical, message, fix);
         }
         if suspect {
@@ -94,12 +107,23 @@ pub(super) fn peers(evidence: &Evidence, check: &mut Check) {
             let message = format!(
                 "In the last five minutes, {name} has rejected a member whose data was lost, outdated or copied."
             );
-            let fix = format!(
-                "The log of {name} names that member. Do not restart it with this data; use \
-                 `quorate member replace`."
+            // The count restarts when a member is removed or gets a new ID. So if all members run, this was a
+            // second copy of one, or one that has its own data again.
+            let (severity, remedy) = if down.is_some() {
+                let remedy = "Start it with `--auto-rejoin`: it gets a new ID and fetches the data from the others. \
+                              If it is a second copy of a running member, keep it stopped instead.";
+                (Critical, remedy)
+            } else {
+                (
+                    Warning,
+                    "All members are running now. Make sure that no second copy of it starts again.",
+                )
+            };
+            check.add(
+                severity,
+                message,
+                format!("The log of {name} names that member. {remedy}"),
             );
-            // If all members run, it has been replaced, or it was a second copy of one.
-            check.add(if down.is_some() { Critical } else { Warning }, message, fix);
         } else if recent.rejected_peer_connections > 0 {
             let connections = counted(recent.rejected_peer_connections, "connection");
             let message =

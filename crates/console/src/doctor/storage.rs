@@ -1,6 +1,6 @@
 //! The checks of the stored data: space and alarms, the growth of history, and the continuous backup.
 
-use quorate_admin::cluster::{BackupState, Cluster, Contact, MemberReport};
+use quorate_admin::cluster::{BackupState, Cluster, Contact, MemberReport, Store};
 use quorate_admin::doctor::Severity::{Critical, Info, Unknown, Warning};
 
 use super::{Check, Evidence, counted, duration, grade, size};
@@ -22,29 +22,45 @@ const FREE_SPACE: &str = "Find what fills the store with `quorate du`, delete wh
 const ENABLE_COMPACTION: &str = "Unless a client such as Kubernetes compacts, set \
                                  `--auto-compaction-retention=8h`, or another period, on all members.";
 
-/// Earlier versions do not report this. They raise the NOSPACE alarm instead.
 pub(super) fn full_disks(evidence: &Evidence, check: &mut Check) {
     for member in &evidence.cluster.members {
-        if evidence
-            .vitals
-            .get(&member.id)
-            .is_some_and(|it| it.disk_full == Some(true))
-        {
+        if evidence.is_disk_full(member.id) {
             let name = &member.name;
-            let message = format!("The disk of {name} is full, so the cluster cannot rely on that member.");
-            let fix = "Enlarge the file system of `--data-dir`, or free space on it. The member then resumes by itself.";
+            let message = format!("The disk of {name} is full, or was full and {name} has not resumed yet.");
+            let fix = "If it is still full, enlarge the file system of `--data-dir`, or free space on it. The member \
+                       resumes by itself once it has caught up.";
             check.add(Critical, message, fix);
         }
     }
 }
 
-pub(super) fn space(cluster: &Cluster, check: &mut Check) {
+/// What ends the NOSPACE alarm. Either a store has reached its quota, or no majority is running with disk space.
+fn no_space_fix(evidence: &Evidence) -> String {
+    let cluster = &evidence.cluster;
+    // A member keeps its alarm until its store is below 98% of the quota.
+    let is_at_quota = |store: &Store| {
+        store
+            .quota_bytes
+            .is_some_and(|quota| store.size_bytes >= quota / 100 * 98)
+    };
+    let full = names(cluster, |it| evidence.is_disk_full(it.id));
+    let Some(full) = full.filter(|_| !reports(cluster).any(|(_, it)| is_at_quota(&it.store))) else {
+        return format!("{FREE_SPACE} The alarm then clears by itself.");
+    };
+    let action = match names(cluster, |it| it.contact == Contact::None && !it.learner) {
+        Some(down) => format!("Start {down}, or free disk space on {full}."),
+        None => format!("Free disk space on {full}. {FREE_SPACE}"),
+    };
+    format!("{action} The alarm clears by itself once a majority of the voters is running and has space.")
+}
+
+pub(super) fn space(evidence: &Evidence, check: &mut Check) {
+    let cluster = &evidence.cluster;
     for alarm in alarms(cluster) {
         let fix = match alarm.as_str() {
-            "NOSPACE" => format!("{FREE_SPACE} The alarm then clears by itself."),
-            "CORRUPT" => {
-                "Start any voter that is down, and see the findings of `repairs` and `integrity`.".into()
-            }
+            "NOSPACE" => no_space_fix(evidence),
+            // The check `integrity` reports it.
+            "CORRUPT" => continue,
             _ => "See `quorate alarm list`.".into(),
         };
         check.add(

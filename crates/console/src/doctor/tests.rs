@@ -391,13 +391,9 @@ fn quota_disk_and_alarms() {
     expect("space", &[(100, Ok), (101, Warning)], |it, gigabytes| {
         it.store.used_bytes = gigabytes * 1_000_000_000;
     });
-    expect(
-        "space",
-        &[("NOSPACE", Critical), ("CORRUPT", Critical)],
-        |it, alarm| {
-            it.store.alarms = vec![alarm.into()];
-        },
-    );
+    expect("space", &[("NOSPACE", Critical), ("CORRUPT", Ok)], |it, alarm| {
+        it.store.alarms = vec![alarm.into()];
+    });
     expect("space", &[(true, Unknown)], |it, stale| it.store.stale = stale);
 }
 
@@ -549,4 +545,79 @@ fn an_upgrade_is_reported_until_it_is_finalized() {
     assert!(finding.fix.unwrap().contains("quorate upgrade finalize"));
     scene.upgrade.stale = true;
     assert_eq!(scene.worst("upgrade").severity, Unknown);
+}
+
+#[test]
+fn a_rejected_member_is_told_to_rejoin() {
+    let mut scene = Scene::healthy();
+    scene.recent().rejected_members = 1;
+    assert!(!scene.worst("peers").fix.unwrap().contains("--auto-rejoin"));
+    silence(&mut scene.members, 3, Contact::None);
+    for check in ["peers", "quorum"] {
+        assert!(
+            scene.worst(check).fix.unwrap().contains("`--auto-rejoin`"),
+            "{check}"
+        );
+    }
+}
+
+#[test]
+fn only_a_sole_voter_is_told_to_salvage() {
+    for size in 1..=3 {
+        let mut scene = Scene::of(&healthy(size));
+        scene.vitals.corrupt_block = Some(true);
+        let fix = scene.worst("integrity").fix.unwrap();
+        assert_eq!(fix.contains("quorate salvage"), size == 1, "{fix}");
+    }
+}
+
+#[test]
+fn a_full_disk_reduces_the_margin() {
+    for (size, severity) in [(1, Critical), (3, Critical), (5, Warning)] {
+        let mut scene = Scene::of(&healthy(size));
+        scene.vitals.disk_full = Some(true);
+        let finding = scene.worst("quorum");
+        assert_eq!(finding.severity, severity, "{finding:?}");
+        assert!(
+            finding
+                .message
+                .starts_with("A full disk has put n1 out of service.")
+        );
+    }
+}
+
+#[test]
+fn the_fix_for_nospace_depends_on_its_cause() {
+    let fix = |scene: &Scene| {
+        let mut findings = diagnosis_of(&scene.evidence()).findings.into_iter();
+        let alarm = findings.find(|it| it.message.starts_with("The NOSPACE alarm"));
+        alarm.unwrap().fix.unwrap()
+    };
+    let mut scene = Scene::healthy();
+    report(&mut scene.members, 1).store.alarms = vec!["NOSPACE".into()];
+    scene.vitals.disk_full = Some(true);
+    assert!(fix(&scene).starts_with("Free disk space on n1."));
+    silence(&mut scene.members, 3, Contact::None);
+    assert!(fix(&scene).starts_with("Start n3, or free disk space on n1."));
+    let store = &mut report(&mut scene.members, 1).store;
+    (store.size_bytes, store.quota_bytes) = (1000, Some(1000));
+    assert!(fix(&scene).starts_with("Find what fills the store"));
+}
+
+#[test]
+fn a_changed_default_is_not_a_difference() {
+    for (old, new, severity) in [
+        ("0", "24h", Ok),
+        ("0", "0", Ok),
+        ("0", "1h", Warning),
+        ("1h", "24h", Warning),
+    ] {
+        let mut members = healthy(2);
+        for (id, version, value) in [(1, "0.1.2", old), (2, "0.1.3", new)] {
+            let report = report(&mut members, id);
+            report.version = version.into();
+            report.settings.insert("corrupt-check-time".into(), value.into());
+        }
+        assert_eq!(worst("settings", &members).severity, severity, "{old}, {new}");
+    }
 }

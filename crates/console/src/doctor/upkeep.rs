@@ -72,6 +72,10 @@ pub(super) fn upgrade(upgrade: Option<&Upgrade>, check: &mut Check) {
         UpgradeState::Finalized => return check.pass("No upgrade is in progress."),
         _ if upgrade.stale => (Unknown, retry),
         UpgradeState::Mixed => (Info, "Upgrade the remaining members, or roll the others back."),
+        UpgradeState::Reversible if !upgrade.unreachable.is_empty() => (
+            Info,
+            "Start or remove the members that are down. Then you can run `quorate upgrade finalize`.",
+        ),
         UpgradeState::Reversible => (
             Info,
             "When you no longer want to roll back, run `quorate upgrade finalize`.",
@@ -82,7 +86,7 @@ pub(super) fn upgrade(upgrade: Option<&Upgrade>, check: &mut Check) {
 
 pub(super) fn settings(cluster: &Cluster, check: &mut Check) {
     let flags: BTreeSet<&String> = reports(cluster).flat_map(|(_, it)| it.settings.keys()).collect();
-    for flag in &flags {
+    for flag in flags.iter().filter(|flag| !has_only_defaults(cluster, flag)) {
         // A member of another version may not report this flag.
         let values: Vec<(&str, &str)> = reports(cluster)
             .filter_map(|(member, report)| Some((member.name.as_str(), report.settings.get(*flag)?.as_str())))
@@ -93,6 +97,15 @@ pub(super) fn settings(cluster: &Cluster, check: &mut Check) {
         }
     }
     check.pass(format!("None of the {} compared settings differs.", flags.len()));
+}
+
+/// Whether the flag's default has changed between versions, and every member has the default of its own.
+fn has_only_defaults(cluster: &Cluster, flag: &str) -> bool {
+    flag == "corrupt-check-time"
+        && reports(cluster).all(|(_, report)| {
+            let default = if report.version == "0.1.2" { "0" } else { "24h" };
+            report.settings.get(flag).is_none_or(|value| value == default)
+        })
 }
 
 /// Says which members have which value. `None` if all have the same.

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate::RepairObstacle;
 use quorate_admin::repair::MemberRepairs;
 use quorate_replica::events::Record;
 use quorate_replica::{Lifecycle, Root, now_millis};
@@ -30,6 +31,8 @@ pub(crate) struct Vitals {
     /// Whether a CORRUPT alarm has named the member, and no comparison has cleared it since.
     pub suspect: Option<bool>,
     pub repairs: Option<MemberRepairs>,
+    /// Whether the repair of its store waits for disk space.
+    pub repair_needs_space: Option<bool>,
     /// Whether its disk is full, or it has not recovered from that yet.
     pub disk_full: Option<bool>,
     /// The recent terms that began with an unplanned leader change.
@@ -62,11 +65,13 @@ impl Question for VitalsQuestion {
         // An event that a wrong clock has dated far ahead must not count until that date.
         events.retain(|record| record.event.time <= now + EVENT_WINDOW_MS);
         let sampled = replica.vitals(root);
+        let obstacle = replica.node().repair_status().current.and_then(|it| it.obstacle);
         Ok(Vitals {
             is_joining: replica.lifecycle() == Lifecycle::Joining,
             corrupt_block,
             suspect: suspect.ok(),
             repairs: Some(replica.repair_report(root)),
+            repair_needs_space: Some(matches!(obstacle, Some(RepairObstacle::NoSpace))),
             disk_full: Some(replica.is_disk_full()),
             failovers: events.iter().filter_map(Record::failover_term).collect(),
             crashes: events.iter().filter(|it| it.is_start_after_crash()).count() as u64,

@@ -26,6 +26,8 @@ pub(crate) struct Recent {
     pub refused_origins: AtomicU64,
     /// The totals when this member began to serve. Calls that fail while it starts or joins are not a fault.
     at_start: OnceLock<Counts>,
+    /// The rejected members and peer connections up to the last removal of a member.
+    at_removal: Mutex<(u64, u64)>,
     /// The oldest first.
     samples: Mutex<VecDeque<Counts>>,
 }
@@ -33,6 +35,15 @@ pub(crate) struct Recent {
 impl Recent {
     fn samples(&self) -> MutexGuard<'_, VecDeque<Counts>> {
         self.samples.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn at_removal(&self) -> MutexGuard<'_, (u64, u64)> {
+        self.at_removal.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Stops counting the rejections among these totals.
+    fn forget_rejections(&self, totals: &Counts) {
+        *self.at_removal() = (totals.rejected_members, totals.rejected_peer_connections);
     }
 
     fn record(&self, totals: Counts) {
@@ -46,10 +57,12 @@ impl Recent {
     /// The recent part of these totals. In the first five minutes, that is all of them.
     fn window(&self, totals: Counts) -> Counts {
         let samples = self.samples();
-        match samples.front().filter(|_| samples.len() == SAMPLES) {
-            Some(oldest) => totals.since(oldest),
-            None => totals,
-        }
+        let oldest = samples.front().filter(|_| samples.len() == SAMPLES);
+        let mut earlier = oldest.cloned().unwrap_or_default();
+        let (members, connections) = *self.at_removal();
+        earlier.rejected_members = earlier.rejected_members.max(members);
+        earlier.rejected_peer_connections = earlier.rejected_peer_connections.max(connections);
+        totals.since(&earlier)
     }
 }
 
@@ -72,8 +85,23 @@ pub(crate) async fn sample(ctx: Arc<Context>) {
             tokio::time::sleep(INTERVAL).await;
         }
     };
+    // Every remedy for a rejected member removes its ID. A member that is still rejected afterwards counts again.
+    let removals = async {
+        let mut status = ctx.replica.node().subscribe();
+        loop {
+            let known = status.borrow().membership.removed.len();
+            if status
+                .wait_for(|now| now.membership.removed.len() != known)
+                .await
+                .is_err()
+            {
+                return;
+            }
+            ctx.recent.forget_rejections(&totals(&ctx));
+        }
+    };
     tokio::select! {
-        _ = async { tokio::join!(start, regularly) } => {}
+        _ = async { tokio::join!(start, regularly, removals) } => {}
         () = ctx.replica.stopping() => {}
     }
 }
@@ -107,6 +135,19 @@ fn totals(ctx: &Context) -> Counts {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rejections_are_forgotten_when_a_member_is_removed() {
+        let totals = |count| {
+            let mut totals = Counts::default();
+            (totals.rejected_members, totals.rejected_peer_connections) = (count, count);
+            totals
+        };
+        let recent = Recent::default();
+        recent.forget_rejections(&totals(3));
+        assert_eq!(recent.window(totals(3)), totals(0));
+        assert_eq!(recent.window(totals(4)), totals(1));
+    }
 
     #[test]
     fn counts_are_forgotten_after_five_minutes() {
