@@ -14,6 +14,7 @@ pub mod upgrade;
 use std::sync::{Mutex, PoisonError};
 
 use chrono::DateTime;
+use quorate_admin::repair::ScrubRequest;
 use quorate_admin::{Call, Millis};
 use quorate_client::Error;
 use serde::Serialize;
@@ -44,7 +45,9 @@ pub async fn call<C: Call>(cluster: &Cluster, request: &C) -> Result<C::Response
         let mut shown = shown.lock().unwrap_or_else(PoisonError::into_inner);
         match total {
             _ if step.is_empty() => {}
+            Some(all) if C::NAME == ScrubRequest::NAME => shown.show_bytes(&step, Done { done, all }),
             Some(all) => shown.show(&step, Some(Done { done, all })),
+            None if done == 0 => shown.show(&step, None),
             None => shown.show_count(&step, done),
         }
     };
@@ -57,8 +60,20 @@ pub async fn call<C: Call>(cluster: &Cluster, request: &C) -> Result<C::Response
                 status.message()
             )))
         }
+        Err(Error::Rejected(status)) if status.code() == Code::Unimplemented => {
+            Err(Failure::refused(unsupported(C::NAME)))
+        }
         result => Ok(result?),
     }
+}
+
+/// The error for a call that a server does not know. It names the version that added the call.
+pub fn unsupported(call: &str) -> String {
+    let version = match call {
+        "repairs" | "scrub" | "upgrade" | "upgrade/finalize" => "0.1.3",
+        _ => "0.1.2",
+    };
+    format!("this server does not support the request; it needs Quorate {version} or later")
 }
 
 /// Whether the options ask for JSON. These commands have none of etcdctl's other formats.

@@ -9,6 +9,7 @@ use std::path::Path;
 use quorate::recover::{RecoverError, Recovered, Recovery, Remains};
 use quorate_server::backup::{Bump, recover_and_bump};
 
+use crate::admin::doctor::paragraph;
 use crate::args::RecoverArgs;
 use crate::client::Failure;
 use crate::output;
@@ -105,22 +106,65 @@ fn shown(dir: &Path, remains: &Remains, revision: i64, keeps_members: bool) -> S
     } else {
         "Never restart another member with its old data."
     };
-    let mut remains = remains.clone();
-    let members = remains.membership.members.values_mut();
-    let texts = members.flat_map(|member| member.addresses.iter_mut().chain([&mut member.name]));
-    for text in texts.chain([&mut remains.name]) {
-        *text = output::readable(text.as_bytes());
+    // Scripts read the cluster ID from this line, so it is never wrapped.
+    let mut text = format!(
+        "Data:    {}\nMember:  {:x} ({}) of cluster {:x}\n",
+        output::readable(dir.as_os_str().as_encoded_bytes()),
+        remains.id.0,
+        output::readable(remains.name.as_bytes()),
+        remains.cluster,
+    );
+    let mut row = |label: &str, value: &str| text += &paragraph(&format!("{label:<9}"), value);
+    let (last, membership) = (remains.last_log, &remains.membership);
+    row(
+        "Log:",
+        &format!("its last entry has term {} and index {}", last.term, last.index),
+    );
+    row(
+        "",
+        &format!("it is committed up to at least index {}", remains.commit),
+    );
+    if remains.uncommitted() > 0 {
+        let entries = output::counted(remains.uncommitted(), "later entry", "later entries");
+        row(
+            "",
+            &format!("{entries} will be kept, although perhaps never acknowledged"),
+        );
     }
+    row(
+        "Store:",
+        &format!("revision {revision}, as of index {}", remains.applied.index),
+    );
+    for (id, member) in &membership.members {
+        let role = if membership.is_voter(*id) {
+            "Voter:"
+        } else {
+            "Learner:"
+        };
+        row(
+            role,
+            &format!("{:x} {} {}", id.0, member.name, member.addresses.join(" ")),
+        );
+    }
+    if !membership.members.contains_key(&remains.id) {
+        row(
+            "Warning:",
+            "its own log shows that it is no longer a member: its data is out of date",
+        );
+    }
+    row(
+        "Lost:",
+        &format!(
+            "anything that the other members acknowledged after index {}",
+            last.index
+        ),
+    );
     format!(
-        "{} contains the data of\n\
-         {remains}\n\
-         its store is at revision {revision} as of entry {}\n\n\
+        "{text}\n\
          Recovery creates a single-member cluster with a new cluster ID from this data.\n\
          Continue only if a majority of the members is permanently lost. If several\n\
          members survive, use the one whose last log entry has the highest term and,\n\
-         among those, the highest index. {others}\n",
-        output::readable(dir.as_os_str().as_encoded_bytes()),
-        remains.applied.index,
+         among those, the highest index. {others}\n"
     )
 }
 
@@ -173,11 +217,11 @@ fn done(recovered: &Recovered, raised_to: Option<i64>, keeps_members: bool) -> S
     let name = output::shell_word(&recovered.before.name);
     format!(
         "Done: member {:x} now forms cluster {:x}.\n\
-         Its log starts at entry {}.\n\
+         Its log starts at index {}.\n\
          {revision}\n\n\
          Next steps:\n  \
          1. Start it with its usual flags: quorate serve --name {name} ...\n  \
          2. {others}\n",
-        recovered.id.0, recovered.cluster, recovered.first,
+        recovered.id.0, recovered.cluster, recovered.first.index,
     )
 }

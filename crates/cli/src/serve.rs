@@ -409,7 +409,12 @@ impl Process<'_> {
                     _ => Failure::refused(error.to_string()),
                 };
                 return if rejoin.start_failed(&error) {
-                    Ok(Ended::Rejoins(Some(failure)))
+                    let has_peers = self.settings.joins || self.settings.members.len() > 1;
+                    Ok(Ended::Rejoins(Some(if has_peers && !rejoin.is_automatic() {
+                        rejoin::with_remedy(failure)
+                    } else {
+                        failure
+                    })))
                 } else {
                     Err(failure)
                 };
@@ -418,7 +423,11 @@ impl Process<'_> {
         };
         let (node, mut had_leader) = (server.node().clone(), false);
         let patience = tokio::time::sleep(notify::READY_WITHOUT_MAJORITY);
+        let is_manual = !rejoin.is_automatic();
         let failure = |fatal: &Fatal| match fatal {
+            Fatal::Refused(_) if is_manual && node.status().membership.voters.len() > 1 => {
+                rejoin::with_remedy(Failure::must_not_restart(fatal.to_string()))
+            }
             Fatal::Removed | Fatal::Refused(_) => Failure::must_not_restart(fatal.to_string()),
             _ => Failure::refused(fatal.to_string()),
         };
@@ -552,7 +561,11 @@ async fn join(settings: &Settings, transport: Option<Arc<dyn Transport>>) -> Res
             ),
             _ => String::new(),
         };
-        Failure::refused(format!("cannot join the cluster: {error}{how}"))
+        let failure = Failure::refused(format!("cannot join the cluster: {error}{how}"));
+        match error {
+            JoinError::Votes(_) => rejoin::with_remedy(failure),
+            _ => failure,
+        }
     })?;
     Ok(announce_joining(joined))
 }

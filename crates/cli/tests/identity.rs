@@ -53,6 +53,7 @@ async fn a_member_whose_data_was_wiped_does_not_come_back_under_its_id() {
             "a different data directory",
             "remove the member",
             "add it as a new",
+            "--auto-rejoin",
         ],
     )
     .await;
@@ -63,7 +64,7 @@ async fn a_member_whose_data_was_wiped_does_not_come_back_under_its_id() {
     flags.push("--initial-cluster-state=existing".into());
     let (code, text) = run_to_end(&flags).await;
     assert!(
-        code == 1 && text.contains("is already a voter in this cluster"),
+        code == 1 && text.contains("is already a voter in this cluster") && text.contains("--auto-rejoin"),
         "{code}: {text}"
     );
     put(&cluster, "after").await;
@@ -85,7 +86,11 @@ async fn a_member_restored_from_an_old_backup_is_refused() {
     copy(&backup, &cluster.servers[1].data_dir);
     assert_refused(
         cluster.servers[1].flags(),
-        &["older than when it was last seen", "remove the member"],
+        &[
+            "older than when it was last seen",
+            "remove the member",
+            "--auto-rejoin",
+        ],
     )
     .await;
     put(&cluster, "after").await;

@@ -75,9 +75,13 @@ async fn one_survivor_of_three_becomes_a_cluster_that_grows_again() {
         "permanently lost",
         "--bump-revision 1000000000 --mark-compacted",
         "is committed up to at least",
+        "its last entry has term ",
+        &format!("of cluster {old_cluster}\n"),
     ] {
         assert!(said.contains(part), "{part:?} in {said}");
     }
+    // The first line has the path.
+    assert!(said.lines().skip(1).all(|line| line.len() <= 80), "{said}");
 
     let said = quorate_ok(&["recover", "--data-dir", &dir, "--confirm", &old_cluster]);
     assert!(

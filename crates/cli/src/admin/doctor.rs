@@ -74,8 +74,8 @@ pub async fn run(args: Args) -> Result<(), Failure> {
 
 fn describe(diagnosis: &Diagnosis) -> String {
     let findings = &diagnosis.findings;
-    // A member that is down leaves most checks incomplete, all with the same fix.
-    let groups = findings.chunk_by(|a, b| (a.severity, &a.fix) == (b.severity, &b.fix));
+    let merged = merge_incomplete(findings);
+    let groups = merged.chunk_by(|a, b| (a.severity, &a.fix) == (b.severity, &b.fix));
     let mut text = String::new();
     for group in groups {
         text.extend(group.iter().map(describe_finding));
@@ -99,6 +99,31 @@ fn describe(diagnosis: &Diagnosis) -> String {
         text += &format!("\n{}.\n", counts.join(", "));
     }
     text
+}
+
+/// A member that is down leaves most checks incomplete, all for the same reason. They become one finding, so that
+/// the problems stay on the screen.
+fn merge_incomplete(findings: &[Finding]) -> Vec<Finding> {
+    let mut groups: Vec<(&Finding, Vec<&str>)> = Vec::new();
+    for finding in findings {
+        let is_same = |first: &Finding| {
+            [first.severity, finding.severity] == [Severity::Unknown; 2]
+                && (&first.message, &first.fix) == (&finding.message, &finding.fix)
+        };
+        match groups.iter_mut().find(|(first, _)| is_same(first)) {
+            Some((_, checks)) => checks.push(&finding.check),
+            None => groups.push((finding, vec![&finding.check])),
+        }
+    }
+    let merge = |(first, checks): (&Finding, Vec<&str>)| match checks.len() {
+        1 => first.clone(),
+        count => Finding {
+            check: format!("{count} checks"),
+            message: format!("{} This concerns {}.", first.message, checks.join(", ")),
+            ..first.clone()
+        },
+    };
+    groups.into_iter().map(merge).collect()
 }
 
 fn describe_finding(finding: &Finding) -> String {
@@ -126,6 +151,28 @@ pub fn paragraph(label: &str, text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn checks_that_are_incomplete_for_one_reason_share_a_line() {
+        let findings = [("disk", "n3"), ("backup", "n2"), ("files", "n3")].map(|(check, member)| Finding {
+            check: check.into(),
+            severity: Severity::Unknown,
+            message: format!("Not checked: {member}."),
+            fix: Some("Retry.".into()),
+        });
+        let text = describe(&Diagnosis {
+            severity: Severity::Unknown,
+            findings: findings.into(),
+        });
+        let lines = [
+            "unknown  2 checks      Not checked: n3. This concerns disk, files.",
+            "unknown  backup        Not checked: n2.",
+            "                  Fix: Retry.",
+            "",
+            "3 incomplete checks.",
+        ];
+        assert_eq!(Vec::from_iter(text.lines()), lines);
+    }
 
     #[test]
     fn findings_are_escaped_and_fit_80_columns() {

@@ -1,6 +1,7 @@
 //! `quorate scrub`: verifies the data of all members, and prints what was found.
 
-use quorate_admin::repair::{ScrubRequest, Scrubbed};
+use quorate_admin::Missing;
+use quorate_admin::repair::{MemberScrubbed, ScrubRequest, Scrubbed};
 
 use super::doctor::paragraph;
 use crate::args::ClientArgs;
@@ -59,6 +60,9 @@ fn describe(scrubbed: &Scrubbed) -> String {
         for damage in &member.damage {
             line("DAMAGED", format!("{name}: {damage}"));
         }
+        if member.repaired {
+            line("ok", format!("{name} has repaired this damage meanwhile"));
+        }
     }
     for missing in &scrubbed.missing {
         line(
@@ -80,20 +84,37 @@ fn describe(scrubbed: &Scrubbed) -> String {
             format!("The keys of {names} are equal at revision {}", keys.revision),
         );
     }
-    for group in keys.missing.chunk_by(|a, b| a.error == b.error) {
-        let names: Vec<&str> = group.iter().map(|missing| &missing.member[..]).collect();
+    for Missing { member, error } in &keys.missing {
         line(
             "unknown",
-            format!(
-                "The keys of {} were not compared: {}",
-                names.join(", "),
-                group[0].error
-            ),
+            format!("The keys of {member} were not compared: {error}"),
         );
     }
+    let is_repaired = |member: &MemberScrubbed| member.damage.is_empty() || member.repaired;
+    let is_all_repaired = keys.different.is_empty() && scrubbed.members.iter().all(is_repaired);
     text + match (has_damage(scrubbed), is_complete(scrubbed)) {
+        (true, true) if is_all_repaired => "\nDamage was found and repaired.\n",
         (true, _) => "\nDamage was found. `quorate status` shows whether it is being repaired.\n",
         (false, false) => "\nNo damage found, but not all members were checked.\n",
         (false, true) => "\nNo damage found.\n",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_repair_during_the_scrub_is_reported() {
+        let text = |repaired: bool| {
+            let member = json!({ "name": "n3", "damage": ["a bad block"], "repaired": repaired });
+            describe(&serde_json::from_value(json!({ "members": [member] })).unwrap())
+        };
+        assert!(
+            text(true).ends_with("n3 has repaired this damage meanwhile\n\nDamage was found and repaired.\n")
+        );
+        assert!(text(false).ends_with("shows whether it is being repaired.\n"));
     }
 }

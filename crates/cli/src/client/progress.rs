@@ -34,7 +34,13 @@ impl Progress {
     /// Shows the current work and, if it is known, how much of it is done.
     pub fn show(&mut self, what: &str, done: Option<Done>) {
         let what = &output::readable(what.as_bytes());
-        self.draw(what, &text(what, done, self.terminal));
+        self.draw(what, &text(what, done, self.terminal, |count| count.to_string()));
+    }
+
+    /// Like [`show`](Progress::show), for work that is measured in bytes.
+    pub fn show_bytes(&mut self, what: &str, done: Done) {
+        let what = &output::readable(what.as_bytes());
+        self.draw(what, &text(what, Some(done), self.terminal, size));
     }
 
     /// Shows work whose size is not known, and how much of it is done.
@@ -90,7 +96,11 @@ pub struct Done {
     pub all: u64,
 }
 
-fn text(what: &str, done: Option<Done>, with_bar: bool) -> String {
+fn size(bytes: u64) -> String {
+    output::size(bytes.try_into().unwrap_or(i64::MAX))
+}
+
+fn text(what: &str, done: Option<Done>, with_bar: bool, amount: fn(u64) -> String) -> String {
     let Some(Done { done, all }) = done else {
         return what.to_owned();
     };
@@ -100,6 +110,7 @@ fn text(what: &str, done: Option<Done>, with_bar: bool) -> String {
     };
     // Rounds down, so that only complete work shows 100 %.
     let percent = (share * 100.0).floor();
+    let (done, all) = (amount(done), amount(all));
     if !with_bar {
         return format!("{what}: {percent} % ({done} of {all})");
     }
@@ -120,7 +131,7 @@ mod tests {
 
     #[test]
     fn a_bar_is_full_only_at_the_end() {
-        let at = |done, all| text("copying", Some(Done { done, all }), true);
+        let at = |done, all| text("copying", Some(Done { done, all }), true, size);
         assert!(at(0, 100).starts_with("[-----"));
         assert!(at(999, 1000).contains("-]  99 %"));
         assert!(at(1000, 1000).starts_with(&format!("[{}] 100 %", "#".repeat(WIDTH))));
@@ -134,7 +145,7 @@ mod tests {
     #[test]
     fn without_a_terminal_there_are_lines() {
         let done = Some(Done { done: 1, all: 4 });
-        assert_eq!(text("copying", done, false), "copying: 25 % (1 of 4)");
-        assert_eq!(text("waiting", None, false), "waiting");
+        assert_eq!(text("copying", done, false, size), "copying: 25 % (1 B of 4 B)");
+        assert_eq!(text("waiting", None, false, size), "waiting");
     }
 }

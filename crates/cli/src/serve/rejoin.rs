@@ -132,7 +132,20 @@ pub(super) fn failure(error: RejoinError, earlier: Option<Failure>, rejoin: &Rej
         }
         (RejoinError::Alone(_) | RejoinError::Start(StartError::Boot { .. }), Some(earlier)) => earlier,
         (_, Some(earlier)) if !rejoin.is_automatic() => earlier,
+        (RejoinError::Refused(why), _) if !rejoin.is_automatic() => {
+            with_remedy(Failure::must_not_restart(why))
+        }
         (RejoinError::Refused(why), _) => Failure::must_not_restart(why),
         (error, _) => Failure::refused(error.to_string()),
     }
+}
+
+/// Names the flag to a member that has peers, cannot use its data, and was started without the flag.
+pub(super) fn with_remedy(mut failure: Failure) -> Failure {
+    failure.message = format!(
+        "{}. If it is still a member, the others have a quorum, and no other process runs as this member, the \
+         simplest remedy is to start it with --auto-rejoin: it then gets a new ID and fetches the data from them",
+        failure.message.trim_end_matches('.')
+    );
+    failure
 }

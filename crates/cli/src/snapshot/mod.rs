@@ -58,7 +58,7 @@ fn readable(path: &Path) -> String {
 /// Saves the state of a running member in a file, and shows the progress.
 async fn fetch(cluster: &Cluster, file: &Path) -> Result<Downloaded, Failure> {
     let mut progress = Progress::new();
-    let mut show = |done, all| progress.show("saving", Some(Done { done, all }));
+    let mut show = |done, all| progress.show_bytes("saving", Done { done, all });
     let saved = download_snapshot_even_if_stale(cluster.client(), file, &mut show).await;
     drop(progress);
     let (downloaded, is_stale) = saved.map_err(|error| match error {
