@@ -139,12 +139,11 @@ impl fmt::Display for Remains {
                 "its own log shows that it is no longer a member: its data is out of date"
             )?;
         }
-        if self.uncommitted() > 0 {
-            writeln!(
-                f,
-                "its last {} entries may never have been acknowledged to a client: they are kept",
-                self.uncommitted()
-            )?;
+        let unsure = "may never have been acknowledged to a client";
+        match self.uncommitted() {
+            0 => {}
+            1 => writeln!(f, "its last entry {unsure}: it is kept")?,
+            count => writeln!(f, "its last {count} entries {unsure}: they are kept")?,
         }
         write!(
             f,
