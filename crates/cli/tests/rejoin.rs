@@ -296,8 +296,8 @@ async fn volume_snapshots_of_different_times_are_recovered_from_the_newest() {
     cluster.servers[1].start();
     logs(&cluster.servers[1], "since n3 has a newer log").await;
 
+    cluster.servers[1..].iter_mut().for_each(Server::kill);
     for server in &mut cluster.servers {
-        server.kill();
         server.add_flag(&format!("--recover-from=n3/{former:x}"));
     }
     cluster.servers[2].start();

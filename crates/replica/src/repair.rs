@@ -114,6 +114,12 @@ impl Replica {
         report
     }
 
+    /// Whether the repair of this member's store waits for disk space.
+    pub fn repair_needs_space(&self, _root: &Root) -> bool {
+        let repair = self.handle.repair_status().current;
+        repair.is_some_and(|repair| repair.obstacle == Some(RepairObstacle::NoSpace))
+    }
+
     fn repair_state(&self) -> (RepairState, Option<String>) {
         let history = &self.repairs().history;
         let (state, detail) = if let Some(repair) = self.handle.repair_status().current {

@@ -236,7 +236,7 @@ const CONDITIONS: &[Condition] = &[
         Critical,
         |it| it.vitals.disk_full = Some(true),
     ),
-    (&["`corrupt cluster`"], "integrity", Critical, |it| {
+    (&["`corrupt cluster`"], "space", Critical, |it| {
         leader(it).store.alarms = vec!["CORRUPT".into()]
     }),
     (&["QuorateQuotaNearlyReached"], "space", Warning, |it| {

@@ -8,7 +8,7 @@ use quorate_admin::doctor::Severity::{Critical, Info, Warning};
 
 use super::vitals::EVENT_WINDOW_MS;
 use super::{Check, Evidence, counted, duration};
-use crate::cluster::health::{alarms, names, voter_sets};
+use crate::cluster::health::{names, voter_sets};
 
 /// This many unplanned leader changes are a problem, as for the alert `QuorateLeaderChanges`.
 const FAILOVERS_WARNING: u64 = 4;
@@ -59,14 +59,6 @@ pub(super) fn restarts(evidence: &Evidence, check: &mut Check) {
 }
 
 pub(super) fn integrity(evidence: &Evidence, check: &mut Check) {
-    if alarms(&evidence.cluster).iter().any(|alarm| alarm == "CORRUPT") {
-        let fix = "Start any voter that is down, and see the other findings of `integrity` and `repairs`.";
-        check.add(
-            Critical,
-            "The CORRUPT alarm is active, so writes are rejected.",
-            fix,
-        );
-    }
     let known = check.inspect(evidence, |vitals| {
         // One kind of damage is reported even if the other could not be checked.
         match (vitals.corrupt_block, vitals.suspect) {

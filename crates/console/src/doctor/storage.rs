@@ -59,8 +59,9 @@ pub(super) fn space(evidence: &Evidence, check: &mut Check) {
     for alarm in alarms(cluster) {
         let fix = match alarm.as_str() {
             "NOSPACE" => no_space_fix(evidence),
-            // The check `integrity` reports it.
-            "CORRUPT" => continue,
+            "CORRUPT" => {
+                "Start any voter that is down, and see the findings of `repairs` and `integrity`.".into()
+            }
             _ => "See `quorate alarm list`.".into(),
         };
         check.add(

@@ -391,9 +391,13 @@ fn quota_disk_and_alarms() {
     expect("space", &[(100, Ok), (101, Warning)], |it, gigabytes| {
         it.store.used_bytes = gigabytes * 1_000_000_000;
     });
-    expect("space", &[("NOSPACE", Critical), ("CORRUPT", Ok)], |it, alarm| {
-        it.store.alarms = vec![alarm.into()];
-    });
+    expect(
+        "space",
+        &[("NOSPACE", Critical), ("CORRUPT", Critical)],
+        |it, alarm| {
+            it.store.alarms = vec![alarm.into()];
+        },
+    );
     expect("space", &[(true, Unknown)], |it, stale| it.store.stale = stale);
 }
 

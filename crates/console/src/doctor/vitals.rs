@@ -4,7 +4,6 @@
 
 use std::collections::BTreeSet;
 
-use quorate::RepairObstacle;
 use quorate_admin::repair::MemberRepairs;
 use quorate_replica::events::Record;
 use quorate_replica::{Lifecycle, Root, now_millis};
@@ -65,13 +64,12 @@ impl Question for VitalsQuestion {
         // An event that a wrong clock has dated far ahead must not count until that date.
         events.retain(|record| record.event.time <= now + EVENT_WINDOW_MS);
         let sampled = replica.vitals(root);
-        let obstacle = replica.node().repair_status().current.and_then(|it| it.obstacle);
         Ok(Vitals {
             is_joining: replica.lifecycle() == Lifecycle::Joining,
             corrupt_block,
             suspect: suspect.ok(),
             repairs: Some(replica.repair_report(root)),
-            repair_needs_space: Some(matches!(obstacle, Some(RepairObstacle::NoSpace))),
+            repair_needs_space: Some(replica.repair_needs_space(root)),
             disk_full: Some(replica.is_disk_full()),
             failovers: events.iter().filter_map(Record::failover_term).collect(),
             crashes: events.iter().filter(|it| it.is_start_after_crash()).count() as u64,

@@ -16,8 +16,9 @@ use super::routes::{Protocol, Route};
 use crate::support::{channel, in_time};
 
 const DENIED: [&str; 3] = ["permission denied", "Permission denied", "user name is empty"];
-const UNAVAILABLE: [&str; 7] = [
+const UNAVAILABLE: [&str; 8] = [
     "no leader",
+    "there is no connection available",
     "No cluster leader",
     "has not caught up",
     "timed out",
