@@ -86,7 +86,7 @@ fn machine_memory() -> Option<u64> {
 }
 
 /// The lowest limit of this process's control group and its ancestors. In a container, the mount may begin below
-/// the root of the hierarchy; then only its own directory has a limit.
+/// the root of the hierarchy. Version 1 then reports the limit of the hidden ancestors in `memory.stat`.
 fn cgroup_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let groups = read(Path::new("/proc/self/cgroup"))?;
     let of_line = |line: &str| {
@@ -94,7 +94,7 @@ fn cgroup_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
         let (mount, files): (_, &[&str]) = if controllers.is_empty() {
             ("/sys/fs/cgroup", &["memory.max", "memory.high"])
         } else if controllers.split(',').any(|controller| controller == "memory") {
-            ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
+            ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes", "memory.stat"])
         } else {
             return None;
         };
@@ -104,10 +104,17 @@ fn cgroup_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
                 .iter()
                 .map(move |file| Path::new(mount).join(group).join(file))
         });
-        // The absence of a limit reads as "max".
-        paths.filter_map(|path| read(&path)?.trim().parse().ok()).min()
+        paths.filter_map(|path| parse_limit(&read(&path)?)).min()
     };
     groups.lines().filter_map(of_line).min()
+}
+
+/// Reads a file that holds only a limit, or `memory.stat`. The absence of a limit reads as "max".
+fn parse_limit(file: &str) -> Option<u64> {
+    let inherited = file
+        .lines()
+        .find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
+    inherited.unwrap_or(file).trim().parse().ok()
 }
 
 #[cfg(test)]
@@ -141,6 +148,20 @@ mod tests {
                 "5:cpu,cpuacct:/docker/x\n4:memory:/docker/x\n",
             ),
             ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "500\n"),
+        ];
+        assert_eq!(limit_with(&files), Some(500));
+    }
+
+    #[test]
+    fn a_version_1_container_finds_the_limit_of_a_parent_that_is_not_mounted() {
+        let stat = "cache 1\nhierarchical_memory_limit 500\nhierarchical_memsw_limit 400\n";
+        let files = [
+            ("/proc/self/cgroup", "4:memory:/ecs/task/container\n"),
+            (
+                "/sys/fs/cgroup/memory/memory.limit_in_bytes",
+                "9223372036854771712\n",
+            ),
+            ("/sys/fs/cgroup/memory/memory.stat", stat),
         ];
         assert_eq!(limit_with(&files), Some(500));
     }
