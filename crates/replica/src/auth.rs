@@ -6,6 +6,7 @@
 //! | [`tokens`] | the tokens of users who have logged in |
 //! | [`jwt`] | tokens that are signed instead of stored |
 //! | [`passwords`] | hashes passwords, off the path of other requests |
+//! | [`login_queue`] | the order in which logins are checked |
 //! | [`checks`] | identifies and checks senders before a request goes on |
 //! | [`leader`] | the leader's check of changes that are not checked when they are applied |
 //!
@@ -15,6 +16,7 @@
 mod checks;
 pub(crate) mod jwt;
 pub(crate) mod leader;
+mod login_queue;
 mod passwords;
 mod tokens;
 mod users;

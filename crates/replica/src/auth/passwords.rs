@@ -1,8 +1,8 @@
 //! Hashes passwords with bcrypt, which takes tens of milliseconds on purpose. So hashes run on tokio's
 //! blocking threads, a few at a time, and each address has at most one login among them.
 //!
-//! A wrong password costs its sender a pause. Only logins from the same address wait for it, so guessing
-//! locks nobody out who logs in from elsewhere. A password that was right before needs no second hash.
+//! Each new wrong password costs a pause, for which only logins of the same user from the same address
+//! [wait](super::login_queue). A password that was right before needs no second hash, and does not wait.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -16,12 +16,13 @@ use ring::hmac;
 use ring::rand::SystemRandom;
 use tokio::sync::Semaphore;
 
+use super::login_queue::{LoginQueue, Mac};
 use crate::Error;
 
-/// After a wrong password the next login from that address waits.
+/// After a wrong password, the next login of that user from that address waits.
 const PAUSE: Duration = Duration::from_millis(500);
-/// At most this many logins from one address may wait.
-const MAX_WAITING: usize = 1000;
+/// The log shows this many characters of a rejected name.
+const MAX_LOGGED_CHARS: usize = 128;
 /// bcrypt ignores what a password has beyond this many bytes.
 const MAX_BYTES: usize = 72;
 
@@ -52,11 +53,10 @@ struct Shared {
     cost: u32,
     /// Hashes that may run at once: half the machine's cores.
     workers: Semaphore,
-    /// One login at a time from each address.
-    logins_by_address: Mutex<HashMap<Option<IpAddr>, Arc<Semaphore>>>,
+    queue: LoginQueue,
     /// Passwords that were right, by user.
     known: Mutex<HashMap<String, Known>>,
-    /// The key of [`Known::credentials_mac`]. It never leaves the process.
+    /// The key of every [`Mac`]. It never leaves the process.
     key: hmac::Key,
     /// Compared for users who do not exist, so that their logins take as long as others.
     dummy_hash: Mutex<Option<Bytes>>,
@@ -67,7 +67,7 @@ struct Shared {
 struct Known {
     /// The user's stored hash.
     hash: Bytes,
-    credentials_mac: hmac::Tag,
+    password_mac: hmac::Tag,
 }
 
 impl Passwords {
@@ -77,7 +77,7 @@ impl Passwords {
         Passwords(Arc::new(Shared {
             cost,
             workers: Semaphore::new(cores.div_ceil(2)),
-            logins_by_address: Mutex::default(),
+            queue: LoginQueue::default(),
             known: Mutex::default(),
             key: key.expect("the system has random numbers"),
             dummy_hash: Mutex::default(),
@@ -96,12 +96,16 @@ impl Passwords {
 
     /// Whether [`check`](Passwords::check) has accepted this password for this hash before.
     pub fn is_known(&self, user: &str, password: &str, hash: &Bytes) -> bool {
-        self.0.is_known(user, hash, &[user, "\0", password].concat())
+        let known = lock(&self.0.known);
+        let known = known.get(user).filter(|known| known.hash == hash);
+        known.is_some_and(|it| {
+            hmac::verify(&self.0.key, significant(password), it.password_mac.as_ref()).is_ok()
+        })
     }
 
-    /// Whether a password is that of `user`, whose stored hash is `hash`; `None` if there is no such user. A
-    /// check that has begun runs to its end even if the client hangs up, so a wrong password is always logged
-    /// and costs its pause.
+    /// Whether a password is that of `user`, whose stored hash is `hash`; `None` if there is no such user. A login
+    /// whose client hangs up leaves the queue. Once its hash has begun, it runs to its end, so that a wrong password
+    /// is logged and costs its pause.
     pub async fn check(
         &self,
         from: Option<IpAddr>,
@@ -109,87 +113,76 @@ impl Passwords {
         password: &str,
         hash: Option<&Bytes>,
     ) -> Result<bool, Error> {
-        let credentials = [user, "\0", password].concat();
-        if hash.is_some_and(|hash| self.0.is_known(user, hash, &credentials)) {
+        let is_known = || hash.is_some_and(|hash| self.is_known(user, password, hash));
+        if is_known() {
             return Ok(true);
         }
-        let login = Login {
-            shared: self.0.clone(),
-            from,
-            user: user.to_owned(),
-            password: password.to_owned(),
-            hash: hash.cloned(),
-        };
-        let checked = tokio::spawn(login.check(credentials)).await;
+        let shared = self.0.clone();
+        let (name, bytes) = (shared.mac(&[user.as_bytes()]), user.len() + password.len());
+        let head = shared.queue.enter(from, name, bytes).await?;
+        // After a restart, many requests with one password arrive together.
+        if is_known() {
+            return Ok(true);
+        }
+        // So do those with an outdated password. A repetition is not a guess, and costs no pause of its own.
+        let attempt = shared.mac(&[hash.map_or(&[], |hash| &hash[..]), significant(password)]);
+        if head.was_rejected(&attempt) {
+            return Ok(false);
+        }
+        let turn = head.turn_to_hash().await;
+        let (user, password, hash) = (user.to_owned(), significant(password).to_vec(), hash.cloned());
+        let checked = tokio::spawn(async move {
+            let is_right = shared.verify(&user, password, hash).await?;
+            drop(turn);
+            if !is_right {
+                tokio::time::sleep(PAUSE).await;
+                let user: String = user.chars().take(MAX_LOGGED_CHARS).collect();
+                let (from, attempts) = (from.map(tracing::field::display), head.reject(attempt));
+                tracing::warn!(user, from, attempts, "rejected a login");
+            }
+            Ok(is_right)
+        });
+        let checked = checked.await;
         checked.map_err(|error| Error::Internal(format!("cannot verify the password: {error}")))?
     }
 }
 
-/// A login whose password must be hashed.
-struct Login {
-    shared: Arc<Shared>,
-    from: Option<IpAddr>,
-    user: String,
-    password: String,
-    hash: Option<Bytes>,
-}
-
-impl Login {
-    async fn check(self, credentials: String) -> Result<bool, Error> {
-        let shared = &self.shared;
-        let network = self.from.map(network);
-        let logins = {
-            let mut by_address = lock(&shared.logins_by_address);
-            by_address.retain(|_, logins| Arc::strong_count(logins) > 1);
-            by_address
-                .entry(network)
-                .or_insert_with(|| Arc::new(Semaphore::new(1)))
-                .clone()
-        };
-        if Arc::strong_count(&logins) > MAX_WAITING {
-            return Err(LoginError::TooManyAttempts.into());
-        }
-        let _permit = logins.acquire().await.expect("it is never closed");
-        // After a restart, many requests with one password arrive together.
-        if self
-            .hash
-            .as_ref()
-            .is_some_and(|hash| shared.is_known(&self.user, hash, &credentials))
-        {
-            return Ok(true);
-        }
-        let (exists, stored) = match &self.hash {
-            Some(hash) => (true, hash.clone()),
-            None => (false, shared.dummy_hash().await?),
-        };
-        let (password, text) = (self.password, String::from_utf8_lossy(&stored).into_owned());
-        // A client may have stored a text that is no bcrypt hash. Then no password is right.
-        let is_right = shared
-            .work(move || bcrypt::verify(password, &text).unwrap_or(false))
-            .await?;
-        if is_right && exists {
-            let known = Known {
-                hash: stored,
-                credentials_mac: hmac::sign(&shared.key, credentials.as_bytes()),
-            };
-            lock(&shared.known).insert(self.user, known);
-            return Ok(true);
-        }
-        let from = self.from.map(tracing::field::display);
-        tracing::warn!(user = self.user, from, "rejected a login");
-        tokio::time::sleep(PAUSE).await;
-        Ok(false)
-    }
+/// The part of a password that bcrypt uses.
+fn significant(password: &str) -> &[u8] {
+    &password.as_bytes()[..password.len().min(MAX_BYTES)]
 }
 
 impl Shared {
-    fn is_known(&self, user: &str, hash: &Bytes, credentials: &str) -> bool {
-        let known = lock(&self.known);
-        let known = known.get(user).filter(|known| known.hash == hash);
-        let is_same = |known: &Known| {
-            hmac::verify(&self.key, credentials.as_bytes(), known.credentials_mac.as_ref()).is_ok()
+    /// Hashes the password, and remembers it if it is right.
+    async fn verify(
+        self: &Arc<Shared>,
+        user: &str,
+        password: Vec<u8>,
+        hash: Option<Bytes>,
+    ) -> Result<bool, Error> {
+        let (exists, hash) = match hash {
+            Some(hash) => (true, hash),
+            None => (false, self.dummy_hash().await?),
         };
-        known.is_some_and(is_same)
+        let password_mac = hmac::sign(&self.key, &password);
+        let text = String::from_utf8_lossy(&hash).into_owned();
+        // A client may have stored a text that is no bcrypt hash. Then no password is right.
+        let matches = self.work(move || bcrypt::verify(password, &text).unwrap_or(false));
+        let is_right = matches.await? && exists;
+        if is_right {
+            lock(&self.known).insert(user.to_owned(), Known { hash, password_mac });
+        }
+        Ok(is_right)
+    }
+
+    fn mac(&self, parts: &[&[u8]]) -> Mac {
+        let mut context = hmac::Context::with_key(&self.key);
+        for part in parts {
+            context.update(&part.len().to_le_bytes());
+            context.update(part);
+        }
+        let tag = context.sign();
+        tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
     }
 
     async fn dummy_hash(self: &Arc<Shared>) -> Result<Bytes, Error> {
@@ -224,16 +217,12 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Whoever has one IPv6 address usually has its whole /64 network, so these 2^64 addresses count as one.
-fn network(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
-        v4 => v4,
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use futures_util::future::join_all;
+    use futures_util::{FutureExt, poll};
+    use tokio::time::Instant;
+
     use super::*;
 
     #[tokio::test]
@@ -247,28 +236,84 @@ mod tests {
                 .expect("checked")
         };
         assert!(!check("wrong", Some(&hash)).await && !check("right", None).await);
-        let known = || passwords.0.is_known("ann", &hash, "ann\0right");
+        let known = || passwords.is_known("ann", "right", &hash);
         assert!(!known() && check("right", Some(&hash)).await && known());
         let other = Bytes::from(passwords.hash("other".to_owned()).await.expect("a hash"));
         assert!(!check("right", Some(&other)).await, "the password has changed");
     }
 
-    #[tokio::test]
-    async fn a_client_that_hangs_up_does_not_skip_the_pause() {
-        let passwords = Passwords::new(4);
-        let from = Some(IpAddr::from([127, 0, 0, 1]));
-        let guess = passwords.check(from, "ann", "a guess", None);
-        assert!(
-            tokio::time::timeout(Duration::ZERO, guess).await.is_err(),
-            "it takes a while"
-        );
-        let began = std::time::Instant::now();
-        assert!(
-            !passwords
-                .check(from, "ann", "another", None)
-                .await
-                .expect("checked")
-        );
-        assert!(began.elapsed() >= 2 * PAUSE, "both guesses cost a pause");
+    /// A cluster in which every user has the password "right", and all clients have one address.
+    struct Logins(Passwords, Bytes);
+
+    impl Logins {
+        async fn new() -> Logins {
+            let passwords = Passwords::new(4);
+            let hash = passwords.hash("right".to_owned()).await.expect("a hash");
+            Logins(passwords, hash.into())
+        }
+
+        async fn check(&self, user: &str, password: &str) -> Result<bool, Error> {
+            let from = Some(IpAddr::from([127, 0, 0, 1]));
+            self.0.check(from, user, password, Some(&self.1)).await
+        }
+
+        /// Sends these wrong passwords for "ann", and then the right one for `user`. Returns how many pauses that
+        /// login takes on the paused clock.
+        async fn pauses_behind(&self, wrong: &[&str], user: &str) -> u128 {
+            let mut wrong: Vec<_> = wrong.iter().map(|it| Box::pin(self.check("ann", it))).collect();
+            for login in &mut wrong {
+                assert!(poll!(login).is_pending());
+            }
+            let (rejected, pauses) = tokio::join!(join_all(wrong), self.pauses(user));
+            assert!(rejected.iter().all(|it| matches!(it, Ok(false))));
+            pauses
+        }
+
+        async fn pauses(&self, user: &str) -> u128 {
+            let began = Instant::now();
+            assert!(self.check(user, "right").await.expect("checked"));
+            began.elapsed().as_millis() / PAUSE.as_millis()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_guess_costs_a_pause_for_its_user_only() {
+        let (logins, guesses) = (Logins::new().await, ["a", "b", "c", "d"]);
+        assert_eq!(logins.pauses_behind(&guesses, "bob").await, 0);
+        assert_eq!(logins.pauses_behind(&guesses, "ann").await, 4);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn outdated_passwords_cost_one_pause_each_however_often_they_are_sent() {
+        let outdated = ["old", "older"].repeat(50);
+        assert_eq!(Logins::new().await.pauses_behind(&outdated, "ann").await, 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_hangs_up_leaves_the_queue_but_not_a_pause_that_has_begun() {
+        let logins = Logins::new().await;
+        for guess in ["a", "b", "c", "d"] {
+            assert!(logins.check("ann", guess).now_or_never().is_none());
+        }
+        assert_eq!(logins.pauses("ann").await, 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_rejected_password_is_checked_again_after_it_has_become_the_users() {
+        let before = Logins::new().await;
+        let hash = before.0.hash("new".to_owned()).await.expect("a hash");
+        let after = Logins(before.0.clone(), hash.into());
+        let checked = tokio::join!(before.check("ann", "new"), after.check("ann", "new"));
+        assert!(matches!(checked, (Ok(false), Ok(true))), "{checked:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_oversized_login_is_checked_but_never_waits() {
+        let (logins, long) = (Logins::new().await, "p".repeat(5000));
+        for (user, password) in [("ann", long.as_str()), (long.as_str(), "wrong")] {
+            let (first, second) = tokio::join!(logins.check(user, password), logins.check(user, password));
+            assert!(matches!(first, Ok(false)));
+            assert!(matches!(second, Err(Error::Login(LoginError::TooManyAttempts))));
+        }
     }
 }

@@ -1,0 +1,101 @@
+//! The order in which logins are checked. A login waits first for other logins of the same user from its address,
+//! including their pauses after a wrong password, and then for the address's turn to hash. Users who share an address,
+//! as behind a load balancer, therefore do not wait for each other's pauses.
+
+use std::collections::{HashMap, VecDeque};
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, PoisonError};
+
+use tokio::sync::{Mutex, OwnedMutexGuard};
+
+use super::LoginError;
+
+/// At most this many logins from one address may wait.
+const MAX_WAITING: usize = 1000;
+/// A login with a longer name and password does not wait, so that waiting logins hold little memory.
+const MAX_WAITING_BYTES: usize = 4096;
+/// This many wrong passwords are remembered for each user and address, while any login waits for them.
+const MAX_REJECTED: usize = 64;
+
+/// The keyed hash of a name or a password.
+pub(super) type Mac = [u8; 32];
+
+/// The logins in progress.
+#[derive(Debug, Default)]
+pub(super) struct LoginQueue(std::sync::Mutex<HashMap<Option<IpAddr>, Address>>);
+
+#[derive(Debug, Default)]
+struct Address {
+    /// Locked during a hash. Each login holds a clone.
+    turn: Arc<Mutex<()>>,
+    users: HashMap<Mac, User>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct User {
+    /// Locked during a hash and the pause after it.
+    rejected: Arc<Mutex<VecDeque<Mac>>>,
+    arrivals: Arc<AtomicU64>,
+}
+
+/// The first login in the queue of its user and address.
+pub(super) struct Head {
+    turn: Arc<Mutex<()>>,
+    rejected: OwnedMutexGuard<VecDeque<Mac>>,
+    arrivals: Arc<AtomicU64>,
+}
+
+impl LoginQueue {
+    /// Waits for the earlier logins of this user from this address. The login leaves the queue if this is cancelled.
+    pub async fn enter(&self, from: Option<IpAddr>, user: Mac, bytes: usize) -> Result<Head, LoginError> {
+        let (turn, User { rejected, arrivals }) = {
+            let mut addresses = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            addresses.retain(|_, address| Arc::strong_count(&address.turn) > 1);
+            let address = addresses.entry(from.map(network)).or_default();
+            let waiting = Arc::strong_count(&address.turn) - 1;
+            if waiting >= MAX_WAITING || waiting > 0 && bytes > MAX_WAITING_BYTES {
+                return Err(LoginError::TooManyAttempts);
+            }
+            address
+                .users
+                .retain(|_, user| Arc::strong_count(&user.rejected) > 1);
+            (
+                address.turn.clone(),
+                address.users.entry(user).or_default().clone(),
+            )
+        };
+        arrivals.fetch_add(1, Relaxed);
+        Ok(Head {
+            turn,
+            rejected: rejected.lock_owned().await,
+            arrivals,
+        })
+    }
+}
+
+impl Head {
+    /// Waits until no other login from this address is being hashed.
+    pub async fn turn_to_hash(&self) -> OwnedMutexGuard<()> {
+        self.turn.clone().lock_owned().await
+    }
+
+    pub fn was_rejected(&self, attempt: &Mac) -> bool {
+        self.rejected.contains(attempt)
+    }
+
+    /// Remembers a wrong password. Returns the number of logins that have joined this queue since the last call.
+    pub fn reject(mut self, attempt: Mac) -> u64 {
+        self.rejected.truncate(MAX_REJECTED - 1);
+        self.rejected.push_front(attempt);
+        self.arrivals.swap(0, Relaxed)
+    }
+}
+
+/// Whoever has one IPv6 address usually has its whole /64 network, so these 2^64 addresses count as one.
+fn network(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
+        v4 => v4,
+    }
+}
