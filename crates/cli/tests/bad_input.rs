@@ -339,9 +339,10 @@ async fn ten_thousand_idle_connections_disturb_nobody() {
 }
 
 #[tokio::test]
-async fn client_connections_leave_file_descriptors_for_the_log() {
-    let dir = fresh_dir("files");
-    let mut server = Server::single(dir.path(), &[]);
+async fn one_hosts_connections_leave_file_descriptors_for_the_log_and_for_other_clients() {
+    let (dir, metrics) = (fresh_dir("files"), common::free_port());
+    let listen = format!("--listen-metrics-urls=http://127.0.0.1:{metrics}");
+    let mut server = Server::single(dir.path(), &[&listen]);
     let mut command = Command::new("sh");
     command.args(["-c", "ulimit -n 256 && exec \"$0\" serve \"$@\"", QUORATE]);
     command.args(server.flags());
@@ -359,6 +360,23 @@ async fn client_connections_leave_file_descriptors_for_the_log() {
         kv.put(request).await.expect("a put is acknowledged");
     }
     assert!(server.ended().is_none(), "it goes on");
+    // Only Linux has more than one loopback address by default.
+    let other_host = cfg!(target_os = "linux").then_some((2, server.client_port));
+    let mut others = Vec::new();
+    for (host, port) in [(1, metrics); 2].into_iter().chain(other_host) {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, host], 0).into()).unwrap();
+        let mut stream = socket.connect(([127, 0, 0, 1], port).into()).await.unwrap();
+        stream
+            .write_all(b"GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n")
+            .await
+            .unwrap();
+        let mut status = [0; 12];
+        let read = tokio::time::timeout(common::WAIT_LIMIT, stream.read_exact(&mut status));
+        read.await.expect("an answer in time").expect("an answer");
+        assert_eq!(&status, b"HTTP/1.1 200");
+        others.push(stream);
+    }
     drop(idle);
-    put(&server, "after", "the crowd").await;
+    common::quorate_until_ok(&["put", "after", "the crowd", "--endpoints", &server.url()]).await;
 }

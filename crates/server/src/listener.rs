@@ -2,6 +2,8 @@
 //! a protocol's [`ConnectionHandler`] on the least busy thread. Each connection has one task, and an idle one
 //! costs its socket and little more.
 
+mod shares;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -13,6 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
+use self::shares::{Share, Shares};
 use crate::config::{Port, ServerConfig};
 use crate::sockets::{Detached, Socket, Stream};
 use crate::tls::{ClientTls, SchemeMismatches, begins_with_tls, refuse_scheme};
@@ -21,7 +24,7 @@ use crate::zookeeper::subject;
 /// The pause when the process has no descriptors left, so that accepting does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// How often the log warns that no slot is free.
+/// How often the log warns that slots are scarce.
 const WARN_AGAIN: Duration = Duration::from_secs(10);
 
 /// How long a client may take to begin, unless it may use plain HTTP.
@@ -154,6 +157,7 @@ pub(crate) struct ConnectionSlot {
 /// What ends with a connection. One `Arc` holds all of it, since each request clones it.
 struct Guards {
     _slot: OwnedSemaphorePermit,
+    _share: Share,
     /// The server waits for its end.
     _connected: mpsc::Sender<()>,
     count: Arc<AtomicUsize>,
@@ -161,10 +165,16 @@ struct Guards {
 }
 
 impl ConnectionSlot {
-    fn new(permit: OwnedSemaphorePermit, connections: &Connections, worker: &Worker) -> ConnectionSlot {
+    fn new(
+        permit: OwnedSemaphorePermit,
+        share: Share,
+        connections: &Connections,
+        worker: &Worker,
+    ) -> ConnectionSlot {
         connections.count.fetch_add(1, Relaxed);
         let guards = Guards {
             _slot: permit,
+            _share: share,
             _connected: connections.open.clone(),
             count: connections.count.clone(),
             _on_thread: worker.load.clone(),
@@ -182,7 +192,7 @@ impl Drop for Guards {
 }
 
 /// Accepts connections for these workers until `stop` becomes true. It runs on the thread of the first. Without
-/// a free slot, connections wait.
+/// a free slot, connections wait. Those beyond their address's [share](shares) are closed.
 pub(crate) async fn accept(
     listener: Listener,
     workers: Vec<Worker>,
@@ -190,21 +200,28 @@ pub(crate) async fn accept(
     mut stop: watch::Receiver<bool>,
 ) {
     let slots = &connections.slots;
+    let mut shares = Shares::default();
     let mut warned: Option<Instant> = None;
-    loop {
-        if slots.available_permits() == 0 && warned.is_none_or(|at| at.elapsed() > WARN_AGAIN) {
-            tracing::warn!("the open file limit is reached: new client connections wait until others close");
+    let mut may_warn = || {
+        let is_due = warned.is_none_or(|at| at.elapsed() > WARN_AGAIN);
+        if is_due {
             warned = Some(Instant::now());
+        }
+        is_due
+    };
+    loop {
+        if slots.available_permits() == 0 && may_warn() {
+            tracing::warn!("the open file limit is reached: new client connections wait until others close");
         }
         let next = async {
             let slot = slots.clone().acquire_owned().await.expect("it is never closed");
-            listener.socket.accept().await.map(|stream| (stream, slot))
+            listener.socket.accept().await.map(|client| (client, slot))
         };
         let accepted = tokio::select! {
             accepted = next => accepted,
             _ = stop.wait_for(|stop| *stop) => return,
         };
-        let (stream, permit) = match accepted {
+        let ((stream, from), permit) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a client connection");
@@ -212,13 +229,22 @@ pub(crate) async fn accept(
                 continue;
             }
         };
+        let Some(share) = shares.take(from, slots.available_permits()) else {
+            if may_warn() {
+                tracing::warn!(
+                    from = from.map(tracing::field::display),
+                    "the open file limit is nearly reached: refusing new connections from a client that has many"
+                );
+            }
+            continue;
+        };
         let by_load = workers.iter().enumerate();
         let least_busy = by_load.min_by_key(|(_, worker)| Arc::strong_count(&worker.load));
         let (at, worker) = least_busy.expect("there is at least one worker");
         let client = Accepted {
             schemes: listener.schemes.clone(),
             handler: worker.handler.clone(),
-            slot: ConnectionSlot::new(permit, &connections, worker),
+            slot: ConnectionSlot::new(permit, share, &connections, worker),
             failed_handshakes: connections.failed_handshakes.clone(),
             stop: stop.clone(),
         };

@@ -1,7 +1,7 @@
 //! The sockets that clients connect to: TCP ports, and sockets in the file system (`unix://`).
 
 use std::io;
-use std::net::{SocketAddr, TcpListener as StdListener, TcpStream as StdTcpStream};
+use std::net::{IpAddr, SocketAddr, TcpListener as StdListener, TcpStream as StdTcpStream};
 use std::os::unix::net::UnixStream as StdUnixStream;
 use std::sync::Arc;
 use std::time::Duration;
@@ -112,11 +112,14 @@ impl Socket {
         }
     }
 
-    /// The next connection.
-    pub async fn accept(&self) -> io::Result<Stream> {
+    /// The next connection, and the client's address unless this is a file.
+    pub async fn accept(&self) -> io::Result<(Stream, Option<IpAddr>)> {
         match self {
-            Socket::Tcp(listener) => listener.accept().await.map(|(stream, _)| Stream::Tcp(stream)),
-            Socket::Unix { listener, .. } => listener.accept().await.map(|(stream, _)| Stream::Unix(stream)),
+            Socket::Tcp(listener) => {
+                let (stream, from) = listener.accept().await?;
+                Ok((Stream::Tcp(stream), Some(from.ip())))
+            }
+            Socket::Unix { listener, .. } => Ok((Stream::Unix(listener.accept().await?.0), None)),
         }
     }
 }

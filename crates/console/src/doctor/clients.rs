@@ -129,8 +129,8 @@ pub(super) fn files(evidence: &Evidence, check: &mut Check) {
         let is_high = |used, limit| exceeds(used, FILES_WARNING_PERCENT, limit);
         if let Some(severity) = grade(is_high(connections, most), connections >= most) {
             let message = format!(
-                "{name} has {connections} client connections, and its open file limit allows {most}. At the \
-                 limit, new connections wait."
+                "{name} has {connections} client connections, and its open file limit allows {most}. Near the \
+                 limit, new connections are refused or wait."
             );
             check.add(severity, message, RAISE_LIMIT);
         } else if is_high(files.open, files.limit) {

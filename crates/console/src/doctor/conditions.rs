@@ -217,9 +217,12 @@ const CONDITIONS: &[Condition] = &[
     (&["QuorateOpenFiles"], "files", Warning, |it| {
         it.files().open = 801
     }),
-    (&["New connections hang"], "files", Critical, |it| {
-        it.files().connections = 850
-    }),
+    (
+        &["New connections hang or are closed at once"],
+        "files",
+        Critical,
+        |it| it.files().connections = 850,
+    ),
     (
         &[
             "QuorateAlarm",
