@@ -4,15 +4,15 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, PoisonError};
 
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::LoginError;
 
-/// At most this many logins from one address may wait.
-const MAX_WAITING: usize = 1000;
+/// At most this many logins of one user may wait for each address.
+pub(super) const MAX_WAITING_PER_USER: usize = 1000;
+const MAX_WAITING_PER_ADDRESS: usize = 4 * MAX_WAITING_PER_USER;
 /// A login with a longer name and password does not wait, so that waiting logins hold little memory.
 const MAX_WAITING_BYTES: usize = 4096;
 /// This many wrong passwords are remembered for each user and address, while any login waits for them.
@@ -29,48 +29,36 @@ pub(super) struct LoginQueue(std::sync::Mutex<HashMap<Option<IpAddr>, Address>>)
 struct Address {
     /// Locked during a hash. Each login holds a clone.
     turn: Arc<Mutex<()>>,
-    users: HashMap<Mac, User>,
-}
-
-#[derive(Clone, Debug, Default)]
-struct User {
-    /// Locked during a hash and the pause after it.
-    rejected: Arc<Mutex<VecDeque<Mac>>>,
-    arrivals: Arc<AtomicU64>,
+    /// The wrong passwords of each user. Locked during a hash and the pause after it. Each login holds a clone.
+    users: HashMap<Mac, Arc<Mutex<VecDeque<Mac>>>>,
 }
 
 /// The first login in the queue of its user and address.
 pub(super) struct Head {
     turn: Arc<Mutex<()>>,
     rejected: OwnedMutexGuard<VecDeque<Mac>>,
-    arrivals: Arc<AtomicU64>,
 }
 
 impl LoginQueue {
     /// Waits for the earlier logins of this user from this address. The login leaves the queue if this is cancelled.
     pub async fn enter(&self, from: Option<IpAddr>, user: Mac, bytes: usize) -> Result<Head, LoginError> {
-        let (turn, User { rejected, arrivals }) = {
+        let (turn, rejected) = {
             let mut addresses = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             addresses.retain(|_, address| Arc::strong_count(&address.turn) > 1);
             let address = addresses.entry(from.map(network)).or_default();
+            address.users.retain(|_, user| Arc::strong_count(user) > 1);
+            let rejected = address.users.entry(user).or_default();
             let waiting = Arc::strong_count(&address.turn) - 1;
-            if waiting >= MAX_WAITING || waiting > 0 && bytes > MAX_WAITING_BYTES {
+            if waiting >= MAX_WAITING_PER_ADDRESS
+                || Arc::strong_count(rejected) > MAX_WAITING_PER_USER
+                || waiting > 0 && bytes > MAX_WAITING_BYTES
+            {
                 return Err(LoginError::TooManyAttempts);
             }
-            address
-                .users
-                .retain(|_, user| Arc::strong_count(&user.rejected) > 1);
-            (
-                address.turn.clone(),
-                address.users.entry(user).or_default().clone(),
-            )
+            (address.turn.clone(), rejected.clone())
         };
-        arrivals.fetch_add(1, Relaxed);
-        Ok(Head {
-            turn,
-            rejected: rejected.lock_owned().await,
-            arrivals,
-        })
+        let rejected = rejected.lock_owned().await;
+        Ok(Head { turn, rejected })
     }
 }
 
@@ -84,11 +72,10 @@ impl Head {
         self.rejected.contains(attempt)
     }
 
-    /// Remembers a wrong password. Returns the number of logins that have joined this queue since the last call.
-    pub fn reject(mut self, attempt: Mac) -> u64 {
+    /// Remembers a wrong password for the logins that wait behind this one.
+    pub fn reject(mut self, attempt: Mac) {
         self.rejected.truncate(MAX_REJECTED - 1);
         self.rejected.push_front(attempt);
-        self.arrivals.swap(0, Relaxed)
     }
 }
 

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -54,6 +54,8 @@ struct Shared {
     /// Hashes that may run at once: half the machine's cores.
     workers: Semaphore,
     queue: LoginQueue,
+    /// When an [`Unchecked`] login was last logged.
+    unchecked_logged: Mutex<Option<Instant>>,
     /// Passwords that were right, by user.
     known: Mutex<HashMap<String, Known>>,
     /// The key of every [`Mac`]. It never leaves the process.
@@ -78,6 +80,7 @@ impl Passwords {
             cost,
             workers: Semaphore::new(cores.div_ceil(2)),
             queue: LoginQueue::default(),
+            unchecked_logged: Mutex::default(),
             known: Mutex::default(),
             key: key.expect("the system has random numbers"),
             dummy_hash: Mutex::default(),
@@ -119,32 +122,68 @@ impl Passwords {
         }
         let shared = self.0.clone();
         let (name, bytes) = (shared.mac(&[user.as_bytes()]), user.len() + password.len());
+        let unchecked = Unchecked {
+            shared: &self.0,
+            from,
+            user,
+        };
         let head = shared.queue.enter(from, name, bytes).await?;
-        // After a restart, many requests with one password arrive together.
-        if is_known() {
-            return Ok(true);
-        }
-        // So do those with an outdated password. A repetition is not a guess, and costs no pause of its own.
+        // After a restart, many requests with one password arrive together. So do those with an outdated password:
+        // a repetition is not a guess, and costs no pause of its own.
         let attempt = shared.mac(&[hash.map_or(&[], |hash| &hash[..]), significant(password)]);
-        if head.was_rejected(&attempt) {
-            return Ok(false);
+        let is_right = is_known();
+        if is_right || head.was_rejected(&attempt) {
+            unchecked.dismiss();
+            return Ok(is_right);
         }
         let turn = head.turn_to_hash().await;
+        unchecked.dismiss();
         let (user, password, hash) = (user.to_owned(), significant(password).to_vec(), hash.cloned());
         let checked = tokio::spawn(async move {
             let is_right = shared.verify(&user, password, hash).await?;
             drop(turn);
             if !is_right {
+                warn(&user, from, "rejected a login");
                 tokio::time::sleep(PAUSE).await;
-                let user: String = user.chars().take(MAX_LOGGED_CHARS).collect();
-                let (from, attempts) = (from.map(tracing::field::display), head.reject(attempt));
-                tracing::warn!(user, from, attempts, "rejected a login");
+                head.reject(attempt);
             }
             Ok(is_right)
         });
         let checked = checked.await;
         checked.map_err(|error| Error::Internal(format!("cannot verify the password: {error}")))?
     }
+}
+
+/// Logs a login that ends while it waits. Its sender has learned that the password is not a known one.
+struct Unchecked<'a> {
+    shared: &'a Shared,
+    from: Option<IpAddr>,
+    user: &'a str,
+}
+
+impl Unchecked<'_> {
+    fn dismiss(self) {
+        std::mem::forget(self);
+    }
+}
+
+impl Drop for Unchecked<'_> {
+    fn drop(&mut self) {
+        let mut logged = lock(&self.shared.unchecked_logged);
+        if logged.is_none_or(|at| at.elapsed() >= PAUSE) {
+            *logged = Some(Instant::now());
+            warn(
+                self.user,
+                self.from,
+                "a login was abandoned or refused while it waited",
+            );
+        }
+    }
+}
+
+fn warn(user: &str, from: Option<IpAddr>, what: &str) {
+    let user: String = user.chars().take(MAX_LOGGED_CHARS).collect();
+    tracing::warn!(user, from = from.map(tracing::field::display), "{what}");
 }
 
 /// The part of a password that bcrypt uses.
@@ -219,10 +258,11 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
     use futures_util::future::join_all;
-    use futures_util::{FutureExt, poll};
     use tokio::time::Instant;
 
+    use super::super::login_queue::MAX_WAITING_PER_USER;
     use super::*;
 
     #[tokio::test]
@@ -242,7 +282,7 @@ mod tests {
         assert!(!check("right", Some(&other)).await, "the password has changed");
     }
 
-    /// A cluster in which every user has the password "right", and all clients have one address.
+    /// Every user has the password "right", and all clients have one address.
     struct Logins(Passwords, Bytes);
 
     impl Logins {
@@ -262,7 +302,7 @@ mod tests {
         async fn pauses_behind(&self, wrong: &[&str], user: &str) -> u128 {
             let mut wrong: Vec<_> = wrong.iter().map(|it| Box::pin(self.check("ann", it))).collect();
             for login in &mut wrong {
-                assert!(poll!(login).is_pending());
+                assert!(login.now_or_never().is_none());
             }
             let (rejected, pauses) = tokio::join!(join_all(wrong), self.pauses(user));
             assert!(rejected.iter().all(|it| matches!(it, Ok(false))));
@@ -284,7 +324,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn outdated_passwords_cost_one_pause_each_however_often_they_are_sent() {
+    async fn waiting_logins_with_the_same_wrong_password_share_one_pause() {
         let outdated = ["old", "older"].repeat(50);
         assert_eq!(Logins::new().await.pauses_behind(&outdated, "ann").await, 2);
     }
@@ -295,7 +335,22 @@ mod tests {
         for guess in ["a", "b", "c", "d"] {
             assert!(logins.check("ann", guess).now_or_never().is_none());
         }
+        assert!(lock(&logins.0.0.unchecked_logged).is_some());
         assert_eq!(logins.pauses("ann").await, 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_queue_refuses_only_its_user() {
+        let logins = Logins::new().await;
+        let mut waiting: Vec<_> = (0..=MAX_WAITING_PER_USER)
+            .map(|_| Box::pin(logins.check("ann", "old")))
+            .collect();
+        let ended: Vec<_> = waiting.iter_mut().filter_map(FutureExt::now_or_never).collect();
+        assert!(matches!(
+            ended[..],
+            [Err(Error::Login(LoginError::TooManyAttempts))]
+        ));
+        assert_eq!(logins.pauses("bob").await, 0);
     }
 
     #[tokio::test(start_paused = true)]
