@@ -300,7 +300,7 @@ async fn sigterm_hands_leadership_over_and_exits_0() {
 #[tokio::test]
 async fn ten_thousand_idle_connections_disturb_nobody() {
     const IDLE: usize = 10_000;
-    let needed = IDLE as u64 + 500;
+    let needed = IDLE as u64 * 17 / 16 + 500;
     let mut limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     if limit.maximum.is_some_and(|maximum| maximum < needed) {
         println!(

@@ -201,16 +201,9 @@ pub(crate) async fn accept(
 ) {
     let slots = &connections.slots;
     let mut shares = Shares::default();
-    let mut warned: Option<Instant> = None;
-    let mut may_warn = || {
-        let is_due = warned.is_none_or(|at| at.elapsed() > WARN_AGAIN);
-        if is_due {
-            warned = Some(Instant::now());
-        }
-        is_due
-    };
+    let (mut warned_full, mut warned_refusal) = (None, None);
     loop {
-        if slots.available_permits() == 0 && may_warn() {
+        if slots.available_permits() == 0 && may_warn(&mut warned_full) {
             tracing::warn!("the open file limit is reached: new client connections wait until others close");
         }
         let next = async {
@@ -230,7 +223,7 @@ pub(crate) async fn accept(
             }
         };
         let Some(share) = shares.take(from, slots.available_permits()) else {
-            if may_warn() {
+            if may_warn(&mut warned_refusal) {
                 tracing::warn!(
                     from = from.map(tracing::field::display),
                     "the open file limit is nearly reached: refusing new connections from a client that has many"
@@ -260,6 +253,14 @@ pub(crate) async fn accept(
             }
         });
     }
+}
+
+fn may_warn(warned: &mut Option<Instant>) -> bool {
+    let is_due = warned.is_none_or(|at| at.elapsed() > WARN_AGAIN);
+    if is_due {
+        *warned = Some(Instant::now());
+    }
+    is_due
 }
 
 /// A client whose transport is not known yet.

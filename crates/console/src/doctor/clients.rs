@@ -23,6 +23,8 @@ const FAILED_CALLS_PERCENT: u64 = 5;
 const SLOW_WRITES_PERCENT: u64 = 1;
 const MEMORY_WAIT_MS: u64 = 10_000;
 const FILES_WARNING_PERCENT: u64 = 80;
+/// Soon after this, the listener refuses an address that has most of the connections.
+const CONNECTIONS_CRITICAL_PERCENT: u64 = 90;
 
 fn exceeds(part: u64, percent: u64, all: u64) -> bool {
     u128::from(part) * 100 > u128::from(all) * u128::from(percent)
@@ -127,7 +129,10 @@ pub(super) fn files(evidence: &Evidence, check: &mut Check) {
         let name = &member.name;
         let (connections, most) = (files.connections, files.max_connections);
         let is_high = |used, limit| exceeds(used, FILES_WARNING_PERCENT, limit);
-        if let Some(severity) = grade(is_high(connections, most), connections >= most) {
+        if let Some(severity) = grade(
+            is_high(connections, most),
+            exceeds(connections, CONNECTIONS_CRITICAL_PERCENT, most),
+        ) {
             let message = format!(
                 "{name} has {connections} client connections, and its open file limit allows {most}. Near the \
                  limit, new connections are refused or wait."

@@ -221,7 +221,7 @@ const CONDITIONS: &[Condition] = &[
         &["New connections hang or are closed at once"],
         "files",
         Critical,
-        |it| it.files().connections = 850,
+        |it| it.files().connections = 800,
     ),
     (
         &[

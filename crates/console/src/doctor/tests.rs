@@ -265,7 +265,7 @@ fn memory_and_open_files() {
     expect_of_scene("files", &[(800, Ok), (801, Warning)], |it, open| {
         it.files().open = open
     });
-    let connections = [(680, Ok), (681, Warning), (849, Warning), (850, Critical)];
+    let connections = [(680, Ok), (681, Warning), (765, Warning), (766, Critical)];
     expect_of_scene("files", &connections, |it, count| it.files().connections = count);
 }
 
