@@ -103,7 +103,8 @@ def full_all(stage):
             gateway(endpoint, "kv/put", {"key": key, "value": key})
             for disk in disks:
                 take_space(disk)
-            wait_for("the alarm", lambda: gateway(endpoint, "maintenance/alarm", {}).get("alarms"))
+            # The member that notices first refuses its clients until the others are full too.
+            wait_for("the alarm", lambda: "NOSPACE" in refusal(endpoint, "maintenance/alarm", {}))
             refused = load.counted(REFUSED)
             wait_for("clients to be refused", lambda: load.counted(REFUSED) > refused)
             why = refusal(endpoint, "kv/put", {"key": key, "value": key})
