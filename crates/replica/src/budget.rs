@@ -11,6 +11,7 @@ mod message;
 mod pool;
 
 use std::collections::HashMap;
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
@@ -189,6 +190,22 @@ impl Budget {
     /// The most memory that one request can get.
     pub fn max_request(&self) -> usize {
         self.requests.max(Lane::Large)
+    }
+
+    /// Waits for memory for a small response that is about to be encoded.
+    pub async fn reserve_response(&self, bytes: usize) -> Reservation {
+        self.responses.reserve(Lane::Small, bytes).await
+    }
+
+    /// Reserves as many of `bytes` as are free, for a response that is built as a whole.
+    pub(crate) async fn reserve_whole(
+        &self,
+        bytes: RangeInclusive<usize>,
+    ) -> Result<Reservation, MemoryError> {
+        // Connections that have stalled are closed within this time. Whoever still holds memory then is reading slowly.
+        let max_wait = self.stall_timeout / 3 * 2;
+        let reserved = self.responses.reserve_whole(bytes, max_wait).await;
+        reserved.ok_or_else(|| self.refuse(MemoryError::Overloaded))
     }
 
     /// Accounts for bytes of a response that exist already.

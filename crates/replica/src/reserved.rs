@@ -80,11 +80,13 @@ impl Replica {
         read: impl Fn(&ReadView, Limit) -> Result<(R, usize), ListError> + Send + Sync + 'static,
     ) -> Result<(R, Reservation), Error> {
         let job = Arc::new((view, read));
-        let (pool, mut wanted) = (&self.budget.responses, 4 * QUICK.bytes);
+        let max = self.budget.responses.max(Lane::Large);
+        let mut wanted = 4 * QUICK.bytes..=4 * QUICK.bytes;
         loop {
-            let mut memory = pool.reserve(Lane::Large, wanted).await;
+            let mut memory = self.unless_stopping(self.budget.reserve_whole(wanted)).await??;
+            let granted = memory.bytes();
             let limit = Limit {
-                bytes: memory.bytes() / copies,
+                bytes: granted / copies,
                 ..Limit::NONE
             };
             let job = job.clone();
@@ -98,10 +100,10 @@ impl Replica {
             });
             match attempt.await? {
                 Some(result) => return Ok(result),
-                None if wanted >= pool.max(Lane::Large) => {
+                None if granted >= max => {
                     return Err(self.budget.refuse(MemoryError::Response).into());
                 }
-                None => wanted = wanted.saturating_mul(4),
+                None => wanted = max.min(granted + granted / 4)..=granted.saturating_mul(4),
             }
         }
     }

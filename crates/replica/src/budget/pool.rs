@@ -1,11 +1,23 @@
 //! [`Pool`]: a number of bytes from which requests reserve. Each of its two lanes is served first come, first
 //! served. The large lane cannot use the last quarter of the pool, so small requests pass a queue of large ones.
 //! Without contention, reserving and releasing take no lock.
+//!
+//! A response that is built as a whole may need most of the pool, which one slow download can prevent for minutes. It
+//! then moves from the large lane to a side queue, where it delays nobody.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
 
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::{Mutex, MutexGuard, Notify};
+use tokio::time::timeout;
+
+/// How long a whole response may hold up the large lane while the pool does not drain.
+const MAX_BLOCKING: Duration = Duration::from_secs(1);
+
+/// The index of the side queue, after those of the lanes. It has no order.
+const SIDE: usize = 2;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Lane {
@@ -25,7 +37,7 @@ pub(crate) struct Pool {
     capacity: usize,
     /// [`Pool::charge`] may take this beyond the capacity.
     used: AtomicUsize,
-    queues: [Queue; 2],
+    queues: [Queue; 3],
     released: Notify,
 }
 
@@ -38,6 +50,23 @@ pub struct Reservation {
 
 /// A place in a queue.
 struct Waiting<'a>(&'a Queue);
+
+impl Queue {
+    fn is_empty(&self) -> bool {
+        self.length.load(SeqCst) == 0
+    }
+
+    fn join(&self) -> Waiting<'_> {
+        self.length.fetch_add(1, SeqCst);
+        Waiting(self)
+    }
+
+    /// Joins the queue, and waits to be first.
+    async fn head(&self) -> (MutexGuard<'_, ()>, Waiting<'_>) {
+        let waiting = self.join();
+        (self.turn.lock().await, waiting)
+    }
+}
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
@@ -85,9 +114,20 @@ impl Pool {
         }
     }
 
-    fn take(&self, lane: Lane, bytes: usize) -> bool {
-        let add = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= self.max(lane));
-        self.used.fetch_update(SeqCst, SeqCst, add).is_ok()
+    /// Reserves as many of `bytes` as are free, regardless of the queues.
+    fn take_free(self: &Arc<Self>, lane: Lane, bytes: &RangeInclusive<usize>) -> Option<Reservation> {
+        let share = |used| {
+            let free = self.max(lane).checked_sub(used)?;
+            (free >= *bytes.start()).then(|| free.min(*bytes.end()))
+        };
+        let before = self
+            .used
+            .fetch_update(SeqCst, SeqCst, |used| Some(used + share(used)?))
+            .ok()?;
+        Some(Reservation {
+            pool: self.clone(),
+            bytes: share(before)?,
+        })
     }
 
     fn release(&self, bytes: usize) {
@@ -106,11 +146,8 @@ impl Pool {
 
     /// Reserves memory if it is free and nobody in this lane waits.
     pub fn try_reserve(self: &Arc<Self>, lane: Lane, bytes: usize) -> Option<Reservation> {
-        let is_first = self.queues[lane as usize].length.load(SeqCst) == 0;
-        (is_first && self.take(lane, bytes)).then(|| Reservation {
-            pool: self.clone(),
-            bytes,
-        })
+        let is_first = self.queues[lane as usize].is_empty();
+        is_first.then(|| self.take_free(lane, &(bytes..=bytes)))?
     }
 
     /// Waits for memory. A request for more than the lane's maximum gets that maximum.
@@ -119,16 +156,37 @@ impl Pool {
         if let Some(reservation) = self.try_reserve(lane, bytes) {
             return reservation;
         }
-        let queue = &self.queues[lane as usize];
-        queue.length.fetch_add(1, SeqCst);
-        let _waiting = Waiting(queue);
-        let _turn = queue.turn.lock().await;
+        let _head = self.queues[lane as usize].head().await;
+        self.when_free(lane, &(bytes..=bytes)).await
+    }
+
+    /// Reserves as many of `bytes` as are free in the large lane. Gives up after `max_wait` in the side queue.
+    pub async fn reserve_whole(
+        self: &Arc<Self>,
+        bytes: RangeInclusive<usize>,
+        max_wait: Duration,
+    ) -> Option<Reservation> {
+        let (head, side) = (self.queues[Lane::Large as usize].head().await, &self.queues[SIDE]);
+        // If another request has found that the pool does not drain, this one need not delay the lane too.
+        let mut is_draining = side.is_empty();
+        while is_draining {
+            let before = self.used();
+            if let Ok(reserved) = timeout(MAX_BLOCKING, self.when_free(Lane::Large, &bytes)).await {
+                return Some(reserved);
+            }
+            is_draining = self.used() + self.capacity / 16 < before;
+        }
+        let _waiting = side.join();
+        drop(head);
+        timeout(max_wait, self.when_free(Lane::Large, &bytes)).await.ok()
+    }
+
+    async fn when_free(self: &Arc<Self>, lane: Lane, bytes: &RangeInclusive<usize>) -> Reservation {
         loop {
             // This sees every release from now on, even before it is polled.
             let released = self.released.notified();
-            if self.take(lane, bytes) {
-                let pool = self.clone();
-                return Reservation { pool, bytes };
+            if let Some(reservation) = self.take_free(lane, bytes) {
+                return reservation;
             }
             released.await;
         }
@@ -212,6 +270,37 @@ mod tests {
         drop(first);
         assert_eq!(second.now_or_never().unwrap().bytes(), 10);
         assert_eq!((pool.used(), pool.waiting()), (0, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn whole_responses_that_do_not_fit_delay_the_large_lane_only_once() {
+        let (pool, begun) = (Pool::new(100), tokio::time::Instant::now());
+        let mut slow_download = pool.charge(20);
+        let whole = async |bytes| Some(pool.reserve_whole(bytes, 10 * MAX_BLOCKING).await?.bytes());
+        let list = async {
+            pool.reserve(Lane::Large, 20).await;
+            assert_eq!(whole(30..=75).await, Some(55));
+            assert_eq!(begun.elapsed(), MAX_BLOCKING);
+            tokio::time::sleep(5 * MAX_BLOCKING).await;
+            slow_download.shrink_to(10);
+        };
+        let (first, second, ()) = tokio::join!(whole(70..=70), whole(60..=70), list);
+        assert_eq!((first, second), (None, Some(65)));
+        assert_eq!((pool.used(), pool.waiting()), (10, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_whole_response_keeps_its_place_while_the_pool_drains() {
+        let pool = Pool::new(100);
+        let downloads = [20; 3].map(|bytes| pool.charge(bytes));
+        let finish = async {
+            for download in downloads {
+                tokio::time::sleep(MAX_BLOCKING * 9 / 10).await;
+                drop(download);
+            }
+        };
+        let (whole, ()) = tokio::join!(pool.reserve_whole(70..=70, Duration::ZERO), finish);
+        assert!(whole.is_some());
     }
 
     #[test]
