@@ -47,14 +47,14 @@ fn with_type(body: Body, kind: &'static str) -> Response {
 }
 
 /// How JSON is written.
-#[derive(Clone, Copy)]
 pub(crate) struct Encoder {
     is_pretty: bool,
+    buffer: Vec<u8>,
 }
 
 impl Encoder {
     pub fn encode(self, value: &impl Serialize) -> Vec<u8> {
-        let mut json = Vec::with_capacity(512);
+        let mut json = self.buffer;
         let written = if self.is_pretty {
             let formatter = serde_json::ser::PrettyFormatter::with_indent(b"    ");
             let written = value.serialize(&mut serde_json::Serializer::with_formatter(&mut json, formatter));
@@ -71,7 +71,8 @@ impl Encoder {
 impl Request {
     fn encoder(&self) -> Encoder {
         let is_pretty = self.has("pretty");
-        Encoder { is_pretty }
+        let buffer = Vec::with_capacity(512);
+        Encoder { is_pretty, buffer }
     }
 
     /// A small response.
@@ -85,11 +86,13 @@ impl Request {
         result: Charged<T>,
         encode: impl FnOnce(Encoder, &T) -> Vec<u8> + Send + 'static,
     ) -> Result<Response, Error> {
-        let encoder = self.encoder();
-        let is_large = result
-            .memory
-            .as_ref()
-            .is_some_and(|memory| memory.bytes() > MAX_INLINE_BYTES);
+        let mut encoder = self.encoder();
+        let reserved = result.memory.as_ref().map_or(0, |memory| memory.bytes());
+        let is_large = reserved > MAX_INLINE_BYTES;
+        if is_large {
+            // This thread will free the buffer. The allocator would keep one for each blocking thread that allocated it.
+            encoder.buffer.reserve(reserved / 3 * 2);
+        }
         let job = move || (encode(encoder, &result.value), result.memory);
         let (json, _memory) = if is_large {
             let encoded = tokio::task::spawn_blocking(job).await;

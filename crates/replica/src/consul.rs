@@ -3,11 +3,13 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `outcomes` | Passes the outcome of a command from the state machine to its request |
+//! | `results` | Reserves memory for the results of a write |
 //! | `waiters` | The blocked queries, by the keys that they wait for |
 //! | `delays` | Ends lock-delays, on the leader |
 
 pub(crate) mod delays;
 mod outcomes;
+mod results;
 pub(crate) mod waiters;
 
 use std::net::IpAddr;
@@ -26,7 +28,7 @@ use ring::rand::{SystemRandom, generate};
 use tokio::time::Instant;
 
 use crate::activity::{ForeignClient, Kind, Touch};
-use crate::budget::{Lane, Reservation};
+use crate::budget::Reservation;
 use crate::reserved::Latest;
 use crate::{Caller, Code, Error, MemberInfo, Replica};
 use outcomes::Outcomes;
@@ -96,7 +98,7 @@ impl Replica {
         loop {
             let (begun, shared) = (std::time::Instant::now(), query.clone());
             let read = move |state: State<'_>, limit: &mut Limit| state.query(&shared, limit);
-            let (found, who) = self.read_consul(caller, is_local, read).await?;
+            let (found, who) = self.read_consul(caller, is_local, RESPONSE_COPIES, read).await?;
             let is_unchanged = found.value.index.cast_unsigned() <= options.index;
             let Some(waiter) = waiter
                 .as_mut()
@@ -132,14 +134,15 @@ impl Replica {
             let ops = Arc::new(ops);
             let shared = ops.clone();
             let read = move |state: State<'_>, limit: &mut Limit| state.evaluate(&shared, limit);
-            let (result, who) = self.read_consul(caller, stale, read).await?;
+            let (result, who) = self.read_consul(caller, stale, RESPONSE_COPIES, read).await?;
             self.record_txn(client(caller, who.as_ref(), begun), Kind::Read, &ops);
             return Ok(result);
         }
-        if ops.iter().any(|op| !op.verb.is_write()) && !self.budget.responses.admits_quick(0) {
-            // The results are built when the command is applied, where nothing can wait. So this waits before.
-            Box::pin(self.unless_stopping(self.budget.responses.reserve(Lane::Small, 0))).await?;
-        }
+        let _estimated = if ops.iter().any(results::has_values) {
+            Box::pin(results::reserve(self, caller, &ops)).await?
+        } else {
+            None
+        };
         let mut elapsed_delay = 0;
         loop {
             let command = Command::Txn {
@@ -158,9 +161,8 @@ impl Replica {
                 continue;
             }
             self.record_txn(client(caller, who.as_ref(), begun), Kind::Write, &ops);
-            let memory = self
-                .budget
-                .charge_if_large(value.iter().flatten().map(Entry::memory).sum());
+            let size: usize = value.iter().flatten().map(Entry::memory).sum();
+            let memory = self.budget.charge_if_large(size * RESPONSE_COPIES);
             return Ok(Charged { value, memory });
         }
     }
@@ -205,7 +207,12 @@ impl Replica {
     ) -> Result<Option<Session>, Error> {
         self.admit(caller).await?;
         let read = move |state: State<'_>, _: &mut Limit| Ok(state.own_session(id)?);
-        let Some(session) = self.read_consul(caller, false, read).await?.0.value else {
+        let Some(session) = self
+            .read_consul(caller, false, RESPONSE_COPIES, read)
+            .await?
+            .0
+            .value
+        else {
             return Ok(None);
         };
         let left = crate::leases::renew(self, &[id.lease()]).await?;
@@ -323,11 +330,12 @@ impl Replica {
         }
     }
 
-    /// Reads between two entries if that is quick, and otherwise on a view.
+    /// Reads between two entries if that is quick, and otherwise on a view, with memory for `copies` of the result.
     async fn read_consul<R: Send + 'static>(
         &self,
         caller: &Caller,
         is_local: bool,
+        copies: usize,
         read: impl Fn(State<'_>, &mut Limit) -> Result<R, ListError> + Clone + Send + Sync + 'static,
     ) -> Result<(Charged<R>, Option<Requester>), Error> {
         let attempt = |who: Option<Requester>| async {
@@ -342,7 +350,7 @@ impl Replica {
             match quick.await? {
                 Ok(result) => Ok(result),
                 Err(ListError::Store(error)) => Err(error.into()),
-                Err(_) => Box::pin(self.read_consul_view(who, read.clone())).await,
+                Err(_) => Box::pin(self.read_consul_view(who, copies, read.clone())).await,
             }
         };
         self.as_user(caller, attempt).await
@@ -351,17 +359,14 @@ impl Replica {
     async fn read_consul_view<R: Send + 'static>(
         &self,
         who: Option<Requester>,
+        copies: usize,
         read: impl Fn(State<'_>, &mut Limit) -> Result<R, ListError> + Send + Sync + 'static,
     ) -> Result<Charged<R>, Error> {
-        let long = self.read_long(
-            self.pinned_view().await?,
-            RESPONSE_COPIES,
-            move |view, allowed| {
-                let mut limit = allowed;
-                let value = read(view.consul(who.as_ref()), &mut limit)?;
-                Ok((value, (allowed.bytes - limit.bytes) * RESPONSE_COPIES))
-            },
-        );
+        let long = self.read_long(self.pinned_view().await?, copies, move |view, allowed| {
+            let mut limit = allowed;
+            let value = read(view.consul(who.as_ref()), &mut limit)?;
+            Ok((value, (allowed.bytes - limit.bytes) * copies))
+        });
         let (value, memory) = long.await?;
         let memory = Some(memory);
         Ok(Charged { value, memory })

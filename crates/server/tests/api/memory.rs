@@ -94,7 +94,7 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 
 /// Waits until the sum of the series with this prefix satisfies `wanted`.
-async fn metric_when(one: &One, prefix: &str, wanted: impl Fn(usize) -> bool) {
+pub async fn metric_when(one: &One, prefix: &str, wanted: impl Fn(usize) -> bool) {
     in_time(async {
         loop {
             let (_, page) = http(one.address, "GET", "/metrics", "").await;

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 
 use super::client::{Client, MAX_VALUE, base64, op, set};
 use super::{options, start, start_with, until_blocked};
-use crate::memory::NEVER;
+use crate::memory::{NEVER, metric_when};
 use crate::support::{One, get, in_time, ok};
 use crate::zookeeper::limits::all_released;
 
@@ -257,4 +257,46 @@ async fn blocked_queries_keep_no_memory_for_their_bodies() {
     until_blocked(&one.server, 4).await;
     all_released(&one).await;
     until_blocked(&one.server, 4).await;
+}
+
+#[tokio::test]
+async fn a_write_waits_for_the_memory_of_its_reads_without_blocking_others() {
+    // The large lane has 24 MiB. A transaction needs 16 of them to begin, and 10 for its response.
+    let mut options = options();
+    (options.memory_limit, options.stall_timeout) = (Some(MemoryLimit::new(320 << 20).unwrap()), NEVER);
+    let (one, consul) = start_with(options, |_| {}).await;
+    for n in 0..15 {
+        assert!(consul.put(&format!("kv/big/{n:02}"), vec![n; MAX_VALUE]).await);
+    }
+    let txn = |key: &str| [set(key, "v"), op("get-tree", "big/")];
+    // The sockets cannot take this response, so it keeps its memory.
+    let body = json!(txn("first").map(|op| json!({ "KV": op }))).to_string();
+    let request = format!(
+        "PUT /v1/txn HTTP/1.1\r\nhost: a\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.set_recv_buffer_size(4096).unwrap();
+    let mut unread = socket.connect(consul.address).await.unwrap();
+    unread.write_all(request.as_bytes()).await.unwrap();
+    let mut status = [0; 12];
+    in_time(unread.read_exact(&mut status)).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+
+    let others = async {
+        metric_when(&one, "quorate_memory_pool_waiting", |waiting| waiting > 0).await;
+        assert_eq!(consul.get("kv/big/1?recurse").await.keys().len(), 5);
+        assert_eq!(consul.get("kv/second").await.status, 404);
+        assert_eq!(
+            consul
+                .txn([set("small", "v"), op("get-tree", "small")])
+                .await
+                .status,
+            200
+        );
+        drop(unread);
+    };
+    let (second, ()) = tokio::join!(consul.txn(txn("second")), others);
+    assert_eq!(second.json()["Results"].as_array().unwrap().len(), 16);
+    all_released(&one).await;
 }
