@@ -3,6 +3,7 @@
 
 mod body;
 mod encoder;
+mod watch;
 mod websocket;
 
 use std::sync::Arc;
@@ -40,7 +41,7 @@ use crate::caller::{self, Peer, request_from};
 use crate::errors;
 use crate::grpc::failures::{Attempt, FindKey, HasKey};
 use crate::grpc::unary::nested_too_deep;
-use crate::grpc::{Api, FramedResponse, Reply, Shared, slow};
+use crate::grpc::{Api, Reply, Shared, slow};
 use crate::time_limit::{self, UntilDeadline};
 use crate::transfer::{self, Admitted, Outgoing, SharedUpload};
 use body::{Lines, MAX_INLINE};
@@ -53,7 +54,7 @@ const TEXT: &str = "text/plain; charset=utf-8";
 const OBJECT_BYTES: usize = 1024;
 const ELEMENT_BYTES: usize = 64;
 
-/// Marks a response whose frames are the pieces of one JSON value, and not a line each.
+/// Marks a response whose frames may be pieces of a JSON value. A value ends with its line, or with the body.
 #[derive(Clone, Copy)]
 struct Fragmented;
 
@@ -265,10 +266,7 @@ async fn dispatch(
             )
             .await
         {
-            Ok(responses) => {
-                let responses = responses.map(|response| response.map(FramedResponse::into_message));
-                streamed(responses, deadline)
-            }
+            Ok(responses) => of_lines(watch::lines(api, UntilDeadline::new(responses, deadline))),
             Err(status) => stream_failed(&status),
         },
         "lease/keepalive" => {
@@ -412,9 +410,13 @@ where
     S: Stream<Item = Result<M, Status>> + Send + Unpin + 'static,
     M: Message + Name + 'static,
 {
-    let responses = UntilDeadline::new(responses, deadline);
+    of_lines(Body::new(Lines::new(UntilDeadline::new(responses, deadline))))
+}
+
+fn of_lines(body: Body) -> Response<Body> {
     let mut response = text(StatusCode::OK, JSON, "");
-    *response.body_mut() = Body::new(Lines::new(responses));
+    *response.body_mut() = body;
+    response.extensions_mut().insert(Fragmented);
     with_grpc_header(response)
 }
 

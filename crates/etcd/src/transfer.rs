@@ -212,7 +212,7 @@ struct Holding<T> {
     _held: T,
 }
 
-fn holding(bytes: Bytes, held: impl Send + 'static) -> Bytes {
+pub(crate) fn holding(bytes: Bytes, held: impl Send + 'static) -> Bytes {
     Bytes::from_owner(Holding { bytes, _held: held })
 }
 

@@ -39,7 +39,7 @@ impl JsonEncoder {
     }
 }
 
-fn number(name: &str, value: i64, out: &mut Vec<u8>) {
+pub(super) fn number(name: &str, value: i64, out: &mut Vec<u8>) {
     if value != 0 {
         write!(out, r#","{name}":"{value}""#).expect("a vector takes all bytes");
     }
@@ -47,6 +47,11 @@ fn number(name: &str, value: i64, out: &mut Vec<u8>) {
 
 fn base64(before: &str, bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(before.as_bytes());
+    append_base64(bytes, out);
+    out.push(b'"');
+}
+
+pub(super) fn append_base64(bytes: &[u8], out: &mut Vec<u8>) {
     let (start, length) = (out.len(), bytes.len().div_ceil(3) * 4);
     // The fields that follow must not make a vector with a large value grow again.
     out.reserve(length + 128);
@@ -54,7 +59,6 @@ fn base64(before: &str, bytes: &[u8], out: &mut Vec<u8>) {
     BASE64
         .encode_slice(bytes, &mut out[start..])
         .expect("there is room");
-    out.push(b'"');
 }
 
 impl Encoder for JsonEncoder {

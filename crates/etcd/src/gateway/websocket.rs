@@ -198,13 +198,14 @@ async fn run(api: Api, call: String, request: Request<Body>, upgrade: OnUpgrade)
                 return CloseCode::Error;
             };
             let mut text = frame.into_data().unwrap_or_default();
-            if !is_fragmented {
+            let ends_value = !is_fragmented || text.ends_with(b"\n");
+            if ends_value {
                 text.truncate(text.trim_ascii_end().len());
             }
             let _memory = api.budget().charge_response(text.len());
             while !text.is_empty() {
                 let piece = text.split_to(text.len().min(MAX_FRAME));
-                let is_last = !is_fragmented && text.is_empty();
+                let is_last = ends_value && text.is_empty();
                 let frame = WebSocketFrame::message(piece, OpCode::Data(kind), is_last);
                 kind = if is_last { Data::Text } else { Data::Continue };
                 let _transfer = api.link.begin();

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
+use quorate_proto::{etcdserverpb as pb, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_tungstenite::WebSocketStream;
@@ -11,7 +12,7 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
 use crate::memory;
-use crate::support::{One, post};
+use crate::support::{One, ok, post, put};
 
 const CREATE: &str = r#"{"create_request":{"key":"YQ=="}}"#;
 
@@ -78,6 +79,44 @@ async fn a_watch_stream_takes_requests_while_it_delivers() {
     socket.close(None).await.expect("sent");
     assert!(matches!(next(&mut socket).await, Message::Close(_)));
     assert!(socket.next().await.is_none(), "the connection ends");
+}
+
+#[tokio::test]
+async fn watch_responses_of_any_size_are_one_message_of_canonical_json() {
+    let one = One::start().await;
+    let mut socket = open(one.address, "/v3/watch").await;
+    let create = r#"{"create_request":{"key":"YQ==","range_end":"Yg==","prev_kv":true}}"#;
+    socket.send(create.into()).await.expect("sent");
+    next_text(&mut socket).await;
+    let mut events = async || {
+        let text = next_text(&mut socket).await;
+        let text = &text.as_bytes()[r#"{"result":"#.len()..text.len() - 1];
+        let response: pb::WatchResponse = json::decode(text).expect("a response");
+        assert!(json::encode(&response) == text);
+        response.events
+    };
+    post(one.address, "/v3/lease/grant", r#"{"ID":7,"TTL":3600}"#).await;
+    for (key, length, lease) in [("a", 0, 0), ("a", 50_000, 7), ("a1", 1, 0), ("a", 1_000_000, 7)] {
+        let value = "v".repeat(length);
+        ok(one.kv().put(pb::PutRequest {
+            lease,
+            ..put(key, &value)
+        }))
+        .await;
+        let kv = events().await.remove(0).kv.expect("a key");
+        assert!(kv.key == key && kv.value == value && kv.lease == lease);
+    }
+    post(
+        one.address,
+        "/v3/kv/deleterange",
+        r#"{"key":"YQ==","range_end":"Yg=="}"#,
+    )
+    .await;
+    let deleted = events()
+        .await
+        .into_iter()
+        .map(|event| (event.r#type, event.prev_kv.expect("a version").value.len()));
+    assert_eq!(Vec::from_iter(deleted), [(1, 1_000_000), (1, 1)]);
 }
 
 #[tokio::test]

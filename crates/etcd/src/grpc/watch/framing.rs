@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use quorate_kv::watch::WatchResponse;
 use quorate_kv::{AuthError, Event, convert};
-use quorate_proto::etcdserverpb as pb;
+use quorate_proto::{etcdserverpb as pb, mvccpb};
 use quorate_replica::WatchSink;
 use tonic::Status;
 
@@ -130,19 +130,20 @@ impl FramedResponse {
 
     /// The message.
     pub fn into_message(self) -> pb::WatchResponse {
-        let WatchResponse { events, prev_kv, .. } = &self.response;
-        let events = events
-            .iter()
-            .map(|event| convert::event(event, *prev_kv))
-            .collect();
         pb::WatchResponse {
-            events,
+            events: self.event_messages().collect(),
             ..self.head()
         }
     }
 
+    /// The events of the message.
+    pub fn event_messages(&self) -> Box<dyn Iterator<Item = mvccpb::Event> + Send + '_> {
+        let WatchResponse { events, prev_kv, .. } = &self.response;
+        Box::new(events.iter().map(|event| convert::event(event, *prev_kv)))
+    }
+
     /// The message without its events.
-    fn head(&self) -> pb::WatchResponse {
+    pub fn head(&self) -> pb::WatchResponse {
         pb::WatchResponse {
             header: Some(self.header),
             watch_id: self.response.watch_id,
