@@ -7,6 +7,7 @@ use quorate_kv::zookeeper::{Attach, Id, Writer};
 
 use crate::identities::Identities;
 use crate::liveness::Liveness;
+use crate::output::Output;
 use crate::sasl::{Sasl, SaslError};
 use crate::wire::Request;
 
@@ -127,46 +128,6 @@ pub(crate) struct Connection {
     pub is_woken: bool,
     pub received: u64,
     pub sent: u64,
-}
-
-/// The frames to send.
-#[derive(Debug, Default)]
-pub(crate) struct Output {
-    ready: Vec<u8>,
-    /// While a long read runs: the notifications of later changes, which follow its reply.
-    behind_read: Option<Vec<u8>>,
-}
-
-impl Output {
-    pub fn len(&self) -> usize {
-        self.ready.len() + self.behind_read.as_ref().map_or(0, Vec::len)
-    }
-
-    /// Where frames are appended.
-    pub fn tail(&mut self) -> &mut Vec<u8> {
-        self.behind_read.as_mut().unwrap_or(&mut self.ready)
-    }
-
-    pub fn append(&mut self, mut frames: Vec<u8>) {
-        match self.tail() {
-            tail if tail.is_empty() => *tail = frames,
-            tail => tail.append(&mut frames),
-        }
-    }
-
-    pub fn reserve_reply(&mut self) {
-        self.behind_read = Some(Vec::new());
-    }
-
-    pub fn fill_reply(&mut self, reply: Vec<u8>) {
-        let later = self.behind_read.take().unwrap_or_default();
-        self.append(reply);
-        self.append(later);
-    }
-
-    pub fn take(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.ready)
-    }
 }
 
 impl Connection {

@@ -16,7 +16,7 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | [`jute`], `wire` | The record encoding; requests and responses |
-//! | `sessions`, `connection` | All connections; the queues of one |
+//! | `sessions`, `connection`, `output` | All connections; the queues of one |
 //! | `read`, `watches` | Reads of the tree; who is notified of a change |
 //! | `liveness` | When to renew a session, and when to disconnect |
 //! | `identities`, `sasl` | Authentication |
@@ -25,6 +25,7 @@ mod connection;
 mod identities;
 pub mod jute;
 mod liveness;
+mod output;
 mod read;
 mod sasl;
 mod sessions;

@@ -1,6 +1,6 @@
 //! The memory limits and deadlines of sessions, on one store with a manual clock. The simulator checks ordering.
 
-use bytes::{BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use quorate_base::{LogId, StateMachine};
 use quorate_kv::zookeeper::Limit;
 use quorate_kv::{Kv, Options};
@@ -9,6 +9,16 @@ use quorate_zookeeper_proto::jute::{Reader, put_acl, put_string};
 use quorate_zookeeper_proto::*;
 
 const TIMEOUT_MS: u64 = 6000;
+
+fn put_create(out: &mut Vec<u8>, path: &str, data: &[u8]) {
+    put_string(out, path.as_bytes());
+    put_string(out, data);
+    put_acl(
+        out,
+        &Vec::from_iter(quorate_kv::zookeeper::Acl::default().entries()),
+    );
+    out.put_i32(0);
+}
 
 struct Member {
     kv: Kv,
@@ -41,14 +51,21 @@ impl Member {
     }
 
     fn connect(&mut self) -> ConnectionId {
+        let (id, response) = self.handshake(0);
+        assert_eq!(response.len(), 1);
+        id
+    }
+
+    /// Resumes a session, or creates one if it is 0.
+    fn handshake(&mut self, session: i64) -> (ConnectionId, Vec<Bytes>) {
         let id = self.open();
         let mut handshake = vec![0; 12];
         handshake.put_u32(TIMEOUT_MS as u32);
-        handshake.put_bytes(0, 12);
+        handshake.put_i64(session);
+        put_string(&mut handshake, &[1; 16]);
         self.sessions.receive(id, handshake.into(), self.now);
         self.work(id);
-        assert_eq!(self.frames(id).len(), 1);
-        id
+        (id, self.frames(id))
     }
 
     fn send(&mut self, id: ConnectionId, opcode: i32, body: impl FnOnce(&mut Vec<u8>)) {
@@ -89,15 +106,7 @@ impl Member {
     }
 
     fn create(&mut self, id: ConnectionId, path: &str, data: &[u8]) {
-        self.send(id, opcode::CREATE, |out| {
-            put_string(out, path.as_bytes());
-            put_string(out, data);
-            put_acl(
-                out,
-                &Vec::from_iter(quorate_kv::zookeeper::Acl::default().entries()),
-            );
-            out.put_i32(0);
-        });
+        self.send(id, opcode::CREATE, |out| put_create(out, path, data));
     }
 
     fn get(&mut self, id: ConnectionId, path: &str) {
@@ -280,4 +289,91 @@ fn a_large_set_watches_takes_several_jobs_and_misses_no_change_between_them() {
         .map(|frame| Reader(frame).int().unwrap());
     assert_eq!(Vec::from_iter(xids), [-1, -1, -8]);
     assert_eq!(member.sessions.statistics().watches, 5998);
+}
+
+#[test]
+fn watchers_share_the_notifications_of_a_burst() {
+    const NODES: usize = 500;
+    let mut member = Member::new(|config| config.max_output_bytes = 400_000);
+    let watchers = [(); 20].map(|()| member.connect());
+    for watcher in watchers {
+        member.watch_recursively(watcher, "/");
+        member.frames(watcher);
+    }
+    let paths = Vec::from_iter((0..NODES).map(|n| format!("/{n:0100}")));
+    member.send(watchers[0], opcode::MULTI, |out| {
+        for path in &paths {
+            out.put_i32(opcode::CREATE);
+            out.put_bytes(0, 5);
+            put_create(out, path, b"");
+        }
+        out.put_i32(-1);
+        out.put_u8(1);
+        out.put_i32(-1);
+    });
+    for watcher in watchers {
+        let mut frames = Vec::new();
+        loop {
+            member.sessions.take_woken();
+            assert_eq!(member.closed(watcher), None);
+            frames.extend(member.frames(watcher));
+            if member.sessions.take_woken().is_empty() {
+                break;
+            }
+        }
+        // The writer's reply follows its notifications.
+        assert_eq!(frames.len(), NODES + usize::from(watcher == watchers[0]));
+        assert!(
+            frames
+                .iter()
+                .zip(&paths)
+                .all(|(frame, path)| frame.ends_with(path.as_bytes()))
+        );
+    }
+}
+
+#[test]
+fn output_borrows_memory_until_watches_need_it() {
+    let mut member = Member::new(|config| {
+        (config.max_watch_bytes, config.max_output_bytes) = (50_000, 10_000);
+        config.output_borrows_watch_memory = true;
+    });
+    let [writer, stuck, also_stuck] = [(); 3].map(|()| member.connect());
+    member.watch_recursively(stuck, "/");
+    member.watch_recursively(also_stuck, "/");
+    for n in 0..30 {
+        member.create(writer, &format!("/{n:01000}"), b"");
+        member.frames(writer);
+    }
+    assert_eq!([stuck, also_stuck].map(|id| member.closed(id)), [None; 2]);
+    member.watch_recursively(writer, &format!("/{}", "x".repeat(45_000)));
+    member.create(writer, "/last", b"");
+    assert_eq!(
+        [stuck, also_stuck].map(|id| member.closed(id)),
+        [Some(CloseReason::SlowWatcher); 2]
+    );
+}
+
+#[test]
+fn a_session_whose_watches_never_fit_is_not_renewed_by_its_reconnects() {
+    let mut member = Member::new(|config| config.max_watch_bytes = 10_000);
+    let path = format!("/{}", "x".repeat(20_000));
+    let (mut id, mut response) = member.handshake(0);
+    let session = (&response.remove(0)[8..]).get_i64();
+    for is_accepted in [true, false] {
+        member.watch_recursively(id, &path);
+        assert_eq!(member.closed(id), Some(CloseReason::TooManyWatches));
+        let applied = member.kv.applied();
+        (id, response) = member.handshake(session);
+        assert_eq!(
+            (!response.is_empty(), member.kv.applied() != applied),
+            (is_accepted, is_accepted)
+        );
+    }
+    member.connect();
+    member.now += 2 * TIMEOUT_MS;
+    assert!(member.handshake(session).1.is_empty());
+    // The client must be able to learn what became of its session.
+    member.now += 60_000;
+    assert_eq!(member.handshake(session).1.len(), 1);
 }

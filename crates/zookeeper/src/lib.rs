@@ -96,7 +96,8 @@ impl Frontend {
         config.max_timeout_ms = max_timeout_ms as u32;
         config.credentials = options.credentials;
         config.max_batch_bytes = config.max_batch_bytes.min(replica.max_request_bytes() / 2);
-        (config.max_watch_bytes, config.max_output_bytes) = (memory / 16, memory / 32);
+        (config.max_watch_bytes, config.max_output_bytes) = (memory / 12, memory / 96);
+        config.output_borrows_watch_memory = true;
         let shared = Arc::new(Shared::new(config, member));
         replica.observe_tree(shared.clone());
         Frontend { replica, shared }

@@ -1,22 +1,25 @@
 //! Follows the state machine: turns the effects of each applied entry into replies and notifications.
 
-use quorate_kv::zookeeper::permission::READ;
-use quorate_kv::zookeeper::{Change, Effect, Failure, OpResult, Refusal};
+use quorate_kv::zookeeper::{Effect, Failure, OpResult, Refusal};
 
 use super::Sessions;
+use super::notifications::Batch;
 use crate::connection::Phase;
 use crate::wire::{Body, response};
 use crate::{CloseReason, ConnectionId};
 
-/// A connection with at most this much output is never closed as slow.
-const SMALL_BACKLOG_BYTES: usize = 4 << 10;
-
 impl Sessions {
     /// Takes the effects of an entry. Call this for every entry, in order, before the store is read again.
     pub fn applied(&mut self, effects: &[Effect], now: u64) {
+        let mut batch = Batch::default();
         for effect in effects {
             match *effect {
-                Effect::Changed(ref change) => self.notify(change),
+                Effect::Changed(_) => {}
+                Effect::Written { connection, .. } => self.flush_to(&mut batch, ConnectionId(connection)),
+                _ => self.flush(&mut batch),
+            }
+            match *effect {
+                Effect::Changed(ref change) => self.notify(&mut batch, change),
                 Effect::Attached { session, connection } => {
                     self.attached(session, ConnectionId(connection), now)
                 }
@@ -39,6 +42,7 @@ impl Sessions {
                 Effect::Ended { session, zxid } => self.ended(session, zxid, now),
             }
         }
+        self.flush(&mut batch);
     }
 
     /// Closes all connections, because a snapshot has replaced the store and the effects in between are unknown.
@@ -46,41 +50,6 @@ impl Sessions {
     pub fn store_replaced(&mut self) {
         for id in Vec::from_iter(self.connections.keys().copied()) {
             self.abort(id, CloseReason::Snapshot);
-        }
-    }
-
-    fn notify(&mut self, change: &Change) {
-        for id in self.watches.trigger(change.kind, &change.path) {
-            self.make_room(id, change.path.len());
-            let connection = self.serving(id);
-            if !connection.is_some_and(|connection| change.acl.allows(READ, &connection.identities.0)) {
-                continue;
-            }
-            self.statistics.notifications += 1;
-            self.write_output(id, 1, |output| {
-                response::notification(output.tail(), change.zxid, change.kind, &change.path)
-            });
-        }
-    }
-
-    /// Closes the connections with the largest backlogs while there is too much output to add `bytes` to this one's.
-    fn make_room(&mut self, id: ConnectionId, bytes: usize) {
-        while self.output_bytes > self.config.max_output_bytes
-            && self
-                .serving(id)
-                .is_some_and(|connection| connection.output.len() + bytes > SMALL_BACKLOG_BYTES)
-        {
-            let serving = self
-                .connections
-                .iter()
-                .filter(|(_, connection)| connection.is_serving());
-            let largest = serving.max_by_key(|(other, connection)| {
-                connection.output.len() + if **other == id { bytes } else { 0 }
-            });
-            self.abort(
-                *largest.expect("this connection is serving").0,
-                CloseReason::SlowWatcher,
-            );
         }
     }
 

@@ -121,7 +121,7 @@ impl Sessions {
             self.write_output(id, 0, |queue| queue.reserve_reply());
         }
         for (path, kinds) in watches {
-            self.add_watch(id, &path, kinds);
+            self.add_watch(id, &path, kinds, now);
         }
         long
     }

@@ -22,7 +22,7 @@ impl Sessions {
             unreachable!("the caller saw a local request")
         };
         let mut body = Vec::new();
-        let result = self.execute_local(id, local, &mut body);
+        let result = self.execute_local(id, local, &mut body, now);
         if self.serving(id).is_none() {
             return;
         }
@@ -36,7 +36,13 @@ impl Sessions {
         }
     }
 
-    fn execute_local(&mut self, id: ConnectionId, local: Local, body: &mut Vec<u8>) -> Result<(), Refusal> {
+    fn execute_local(
+        &mut self,
+        id: ConnectionId,
+        local: Local,
+        body: &mut Vec<u8>,
+        now: u64,
+    ) -> Result<(), Refusal> {
         let connection = self.connections.get_mut(&id).expect("the connection is serving");
         let credentials = &self.config.credentials;
         let authenticated = |is_accepted: bool| {
@@ -61,7 +67,7 @@ impl Sessions {
             }
             Local::WhoAmI => connection.identities.put_description(body),
             Local::AddWatch(path, kinds) => {
-                self.add_watch(id, &path, kinds);
+                self.add_watch(id, &path, kinds, now);
                 // The reply has an error code of its own.
                 body.put_i32(0);
             }

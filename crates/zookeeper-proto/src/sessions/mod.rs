@@ -4,28 +4,36 @@
 //! `now` is always a monotonic time in milliseconds. Calls for a connection that is closed or removed do nothing.
 
 mod effects;
+mod evictions;
 mod jobs;
 mod local;
+mod notifications;
 mod renewals;
 mod statistics;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorate_kv::watch::Meter;
 use quorate_kv::zookeeper::{Attach, Id};
 use ring::digest::{SHA256, digest};
 
-use crate::connection::{Attaching, Connection, Output, Phase, Queued, REQUEST_OVERHEAD};
+use crate::connection::{Attaching, Connection, Phase, Queued, REQUEST_OVERHEAD};
+use crate::output::Output;
 use crate::watches::{Kinds, Watches};
 use crate::wire::{Handshake, Request};
 use crate::{CloseReason, ConnectionId, Credentials, Entropy};
 
+use evictions::Evictions;
 pub use jobs::{Job, Outcome};
 pub use renewals::Renewal;
 pub use statistics::{ConnectionInfo, Statistics};
 
 /// The shortest session timeout, as in ZooKeeper's default configuration.
 pub const MIN_TIMEOUT_MS: u32 = 4000;
+
+/// Shared notifications are copied for the driver in pieces of about this size.
+const PIECE_BYTES: usize = 16 << 10;
 
 /// The settings of one member.
 #[derive(Clone, Debug)]
@@ -42,6 +50,8 @@ pub struct Config {
     /// The memory for the output that the driver has not taken. Beyond it, a notification closes the
     /// connection with the largest backlog.
     pub max_output_bytes: usize,
+    /// Whether output may also use the part of `max_watch_bytes` that is free.
+    pub output_borrows_watch_memory: bool,
 }
 
 impl Default for Config {
@@ -52,6 +62,7 @@ impl Default for Config {
             max_batch_bytes: 256 << 10,
             max_watch_bytes: 64 << 20,
             max_output_bytes: 32 << 20,
+            output_borrows_watch_memory: false,
         }
     }
 }
@@ -75,8 +86,10 @@ pub struct Sessions {
     /// The connections that are serving, by session.
     attached: BTreeMap<i64, ConnectionId>,
     watches: Watches,
-    /// The sum over the connections.
+    evictions: Evictions,
+    /// The memory of the output that connections do not share.
     output_bytes: usize,
+    shared_output: Meter,
     woken: Vec<ConnectionId>,
     statistics: Statistics,
 }
@@ -106,7 +119,7 @@ impl Sessions {
         let output = self
             .connections
             .remove(&id)
-            .map_or(0, |connection| connection.output.len());
+            .map_or(0, |connection| connection.output.memory());
         self.output_bytes -= output;
     }
 
@@ -119,6 +132,9 @@ impl Sessions {
         self.statistics.received += 1;
         if let Phase::Handshake(entropy) = connection.phase {
             match Handshake::decode(frame) {
+                Ok(handshake) if self.evictions.refuses(handshake.session, now) => {
+                    self.abort(id, CloseReason::TooManyWatches);
+                }
                 Ok(handshake) => begin_attaching(connection, &handshake, entropy, self.config.max_timeout_ms),
                 Err(_) => self.abort(id, CloseReason::Malformed),
             }
@@ -140,7 +156,8 @@ impl Sessions {
     }
 
     /// The frames to send now. The driver takes them when it has sent the previous ones. Until then, the connection
-    /// executes only as many requests as fill a small buffer.
+    /// executes only as many requests as fill a small buffer. If more frames are ready, the connection is
+    /// [woken](Sessions::take_woken) again.
     pub fn take_output(&mut self, id: ConnectionId, now: u64) -> Vec<u8> {
         let Some(connection) = self.connections.get_mut(&id) else {
             return Vec::new();
@@ -152,8 +169,17 @@ impl Sessions {
         {
             return Vec::new();
         }
-        let output = connection.output.take();
-        self.output_bytes -= output.len();
+        let limit = if connection.is_closed() {
+            usize::MAX
+        } else {
+            PIECE_BYTES
+        };
+        let before = connection.output.memory();
+        let output = connection.output.take(limit);
+        self.output_bytes -= before - connection.output.memory();
+        if connection.output.is_ready() {
+            self.wake(id);
+        }
         output
     }
 
@@ -207,9 +233,9 @@ impl Sessions {
         let Some(connection) = self.connections.get_mut(&id) else {
             return;
         };
-        self.output_bytes -= connection.output.len();
+        self.output_bytes -= connection.output.memory();
         write(&mut connection.output);
-        self.output_bytes += connection.output.len();
+        self.output_bytes += connection.output.memory();
         connection.sent += frames as u64;
         self.statistics.sent += frames as u64;
         if !std::mem::replace(&mut connection.is_woken, true) {
@@ -238,7 +264,7 @@ impl Sessions {
         Some(queued.request)
     }
 
-    fn add_watch(&mut self, id: ConnectionId, path: &[u8], kinds: Kinds) {
+    fn add_watch(&mut self, id: ConnectionId, path: &[u8], kinds: Kinds, now: u64) {
         if self.serving(id).is_none() {
             return;
         }
@@ -246,6 +272,9 @@ impl Sessions {
         while self.watches.bytes() > self.config.max_watch_bytes
             && let Some(largest) = self.watches.largest_watcher()
         {
+            let connection = &self.connections[&largest];
+            self.evictions
+                .record(connection.writer.session, connection.timeout_ms, now);
             self.abort(largest, CloseReason::TooManyWatches);
         }
     }
