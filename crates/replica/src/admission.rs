@@ -71,8 +71,16 @@ impl Replica {
             self.check_learner()?;
         }
         self.check_leader(caller).await?;
+        if self.lifecycle().is_serving() {
+            return Ok(());
+        }
         // A request that needs a leader may wait for the election of a cluster that is just starting.
-        self.until_serving(!serializable).await
+        self.until_serving(!serializable).await?;
+        if serializable {
+            Ok(())
+        } else {
+            self.check_learner()
+        }
     }
 
     /// Like [`admit`](Replica::admit), for a request that needs the `root` role.
@@ -109,7 +117,15 @@ impl Replica {
         }
     }
 
-    pub(crate) fn check_learner(&self) -> Result<(), Error> {
+    /// Like [`ready`](Replica::ready), for a request that learners do not serve. A joining member may learn its role
+    /// only during the wait.
+    pub(crate) async fn ready_as_voter(&self) -> Result<(), Error> {
+        self.check_learner()?;
+        self.ready().await?;
+        self.check_learner()
+    }
+
+    fn check_learner(&self) -> Result<(), Error> {
         if self.is_learner() {
             Err(Error::Learner)
         } else {

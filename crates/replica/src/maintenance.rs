@@ -111,7 +111,7 @@ impl Replica {
     /// # Errors
     /// [`Error::Defragment`] if the disk has no space for the copy.
     pub async fn defragment(&self, caller: &Caller) -> Result<(), Error> {
-        self.check_learner()?;
+        self.ready_as_voter().await?;
         self.check_root(caller).await?;
         for _ in 1..DEFRAGMENTATIONS {
             if self.defragment_once().await?.is_ok() {
@@ -127,7 +127,7 @@ impl Replica {
     /// # Errors
     /// See [`Error`].
     pub async fn hash(&self, caller: &Caller) -> Result<u32, Error> {
-        self.check_learner()?;
+        self.ready_as_voter().await?;
         let view = self.view_for_root(caller).await?;
         blocking_read(move || view.hash()).await
     }
@@ -137,7 +137,7 @@ impl Replica {
     /// # Errors
     /// See [`Error`].
     pub async fn hash_kv(&self, caller: &Caller, revision: i64) -> Result<HashKv, Error> {
-        self.check_learner()?;
+        self.ready_as_voter().await?;
         let view = self.view_for_root(caller).await?;
         blocking_read(move || view.hash_kv(revision)).await
     }

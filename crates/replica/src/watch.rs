@@ -75,8 +75,7 @@ impl Replica {
     ) -> Result<(WatchControl, WatchStream<S::Message>), Error> {
         self.check_withdrawn()?;
         self.check_leader(&caller).await?;
-        self.check_learner()?;
-        self.ready().await?;
+        self.ready_as_voter().await?;
         let (out, responses) = queue(STREAM_QUEUE);
         let ending = Ending::default();
         let queued_bytes = Arc::new(AtomicUsize::new(0));

@@ -120,8 +120,7 @@ impl Replica {
     /// If this member does not serve the request.
     pub async fn lease_renewer(self: &Arc<Self>, caller: Caller) -> Result<LeaseRenewer, Error> {
         self.check_leader(&caller).await?;
-        self.check_learner()?;
-        self.ready().await?;
+        self.ready_as_voter().await?;
         let replica = self.clone();
         let client = OnceLock::new();
         Ok(LeaseRenewer {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_base::NodeId;
 use quorate_proto::etcdserverpb as pb;
-use quorate_server::{Member, Server};
+use quorate_server::{Member, Server, ServerConfig};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -277,7 +277,8 @@ struct Two {
 }
 
 impl Two {
-    async fn start(as_learner: bool) -> Two {
+    /// Starts the first member and adds the second. Returns the configurations of both.
+    async fn prepare(as_learner: bool) -> (Server, [ServerConfig; 2], Scratch) {
         let scratch = Scratch::new();
         let ports = free_ports(2);
         let urls: Vec<String> = ports
@@ -287,6 +288,7 @@ impl Two {
         let mut config = configure(NodeId(1), 77, members(&[(1, ports[0])]), scratch.0.join("first"));
         config.listen_clients = vec![([127, 0, 0, 1], 0).into()];
         config.listen_peers = vec![([127, 0, 0, 1], ports[0]).into()];
+        let of_first = config.clone();
         let first = quorate_server::start(config).await.expect("the first starts");
         wait_for_leader(&first).await;
         let to_first = channel(first.addresses()[0]).await;
@@ -324,6 +326,12 @@ impl Two {
         config.join = true;
         config.listen_clients = vec![([127, 0, 0, 1], 0).into()];
         config.listen_peers = vec![([127, 0, 0, 1], ports[1]).into()];
+        (first, [of_first, config], scratch)
+    }
+
+    async fn start(as_learner: bool) -> Two {
+        let (first, [_, config], scratch) = Two::prepare(as_learner).await;
+        let (id, to_first) = (config.id.0, channel(first.addresses()[0]).await);
         let second = quorate_server::start(config).await.expect("the second starts");
         wait_for_leader(&second).await;
         let to_second = channel(second.addresses()[0]).await;
@@ -367,6 +375,22 @@ impl Two {
             in_time(listed).await;
         }
     }
+}
+
+#[tokio::test]
+async fn a_learner_refuses_requests_that_waited_for_it_to_join() {
+    let (first, [of_first, of_second], _scratch) = Two::prepare(true).await;
+    first.shutdown().await.expect("the first stops");
+    let second = quorate_server::start(of_second).await.expect("the second starts");
+    let here = channel(second.addresses()[0]).await;
+    let (mut kv, mut maintenance) = (Kv::new(here.clone()), Maintenance::new(here));
+    let (range, hash, _first) = tokio::join!(
+        settled("range", async || kv.range(get("a")).await),
+        settled("hash", async || maintenance.hash(pb::HashRequest {}).await),
+        async { quorate_server::start(of_first).await.expect("the first restarts") },
+    );
+    let learner = precondition("rpc not supported for learner");
+    assert_eq!([refused(range), refused(hash)], [learner.clone(), learner]);
 }
 
 #[tokio::test]
