@@ -13,6 +13,7 @@ use quorate::*;
 use quorate_node::handshake::{
     ANSWER_HEAD, Answer, FEATURE_LEVEL, HELLO_LEN, Hello, NodeInfo, Verdict, answer_len,
 };
+use quorate_node::known_peers::{self, KnownPeers};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -384,6 +385,69 @@ async fn a_node_left_over_from_an_earlier_cluster_ends_no_member() {
         let (mut back, _) = answer(&listener).await;
         back.write_all(&refusal.encode()).await.unwrap();
     }
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn an_old_copy_ends_when_a_member_that_it_does_not_know_rejects_it() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.connected().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let greeting = Hello {
+        info: info(|info| info.addresses = vec![address]),
+        ..guest()
+    };
+    let _stream = accepted(cluster.address(1), &greeting).await;
+    let refusal = Answer::Refused {
+        verdict: Verdict::Final,
+        why: "the data directory of member 1 is older than when it was last seen".to_owned(),
+    };
+    let (mut back, _) = answer(&listener).await;
+    back.write_all(&refusal.encode()).await.unwrap();
+    let member = cluster.members.remove(&1).unwrap();
+    assert!(matches!(fate(member.running).await, Fatal::Refused(_)));
+    member.runtime.shutdown_background();
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_follower_rejects_another_that_has_lost_acknowledged_entries() {
+    let cluster = Cluster::start_patient().await;
+    let leader = cluster.leader().await;
+    let (witness, other) = (leader % 3 + 1, NodeId((leader + 1) % 3 + 1));
+    reach(cluster.handle(leader), add(1), 1).await;
+    let written = cluster.handle(leader).status().commit;
+    let file = cluster.dirs[&witness].path().join(known_peers::FILE);
+    let record = || {
+        let peers = KnownPeers::decode(&std::fs::read(&file).unwrap()).unwrap();
+        peers
+            .known(other)
+            .copied()
+            .filter(|known| known.matched >= written)
+    };
+    until(|| record().is_some()).await;
+    let known = record().unwrap();
+    let rolled_back = Hello {
+        from: other,
+        to: NodeId(witness),
+        boot: known.boot + 1,
+        info: NodeInfo {
+            incarnation: known.incarnation,
+            nonces: vec![known.nonce, 1],
+            term: known.term,
+            last: Index(written.0 - 1),
+            ..NodeInfo::default()
+        },
+        ..guest()
+    };
+    refused_for(
+        cluster.address(witness),
+        &rolled_back.encode(),
+        Verdict::Final,
+        "is older",
+    )
+    .await;
     cluster.stop_all().await;
 }
 

@@ -79,9 +79,11 @@ pub enum Content {
         /// Whether the sender wants the receiver's hash for that entry.
         asks: bool,
     },
-    /// The leader has the committed entries on its disk, so it is [rejected](crate::known_peers) if it returns
-    /// without them. Its commit index does not show that, since a majority of followers is enough to commit.
+    /// From the leader: a voter has these committed entries on its disk, so it is [rejected](crate::known_peers) if it
+    /// returns without them. Followers see no acknowledgements, and the commit index does not say who has an entry.
     Durable {
+        /// The voter, which may be the leader.
+        member: NodeId,
         /// The last of these entries.
         index: Index,
     },
@@ -131,7 +133,7 @@ impl Envelope {
                 put(STATE_HASH, &[index.0, *hash]);
                 head.put_u8((*asks).into());
             }
-            Content::Durable { index } => put(DURABLE, &[index.0]),
+            Content::Durable { member, index } => put(DURABLE, &[member.0, index.0]),
             Content::Repair(message) => {
                 put(REPAIR, &[]);
                 message.encode(&mut head);
@@ -171,6 +173,7 @@ impl Envelope {
                 asks: reader.bool()?,
             },
             DURABLE => Content::Durable {
+                member: NodeId(reader.u64()?),
                 index: reader.index()?,
             },
             REPAIR => RepairMessage::decode(&mut reader)?.map_or(Content::Unknown, Content::Repair),

@@ -198,6 +198,8 @@ mod tests {
         refusals.extend(older.map(|older| Refusal::OlderData { id, older }));
         for refusal in &refusals {
             let (verdict, why) = (refusal.verdict(), refusal.to_string());
+            let is_copy = matches!(refusal, Refusal::OlderData { .. } | Refusal::Duplicate { .. });
+            assert_eq!(Refusal::reports_a_copy(&why), is_copy, "{why}");
             assert_eq!(round_trip(&refusal.into()), Ok(Answer::Refused { verdict, why }));
         }
         assert_eq!(round_trip(&Answer::Accepted), Ok(Answer::Accepted));

@@ -144,7 +144,7 @@ pub enum Refusal {
     },
     /// The data directory is older than the listener has seen it.
     #[error(
-        "the data directory of member {:x} is older than when it was last seen: {older}. It was restored \
+        "{COPY} {:x} is older than when it was last seen: {older}. It was restored \
          from an old copy, or another process started from a copy now runs as this member. It is rejected \
          because it could vote twice and lose committed entries. If another process runs as this member, \
          stop this one permanently. Otherwise, {REMEDY}", .id.0
@@ -157,7 +157,7 @@ pub enum Refusal {
     },
     /// The data directory has another history than the listener has seen: it comes from a copy.
     #[error(
-        "the data directory of member {:x} has diverged from the one last seen, at start number {boot}. It \
+        "{COPY} {:x} has diverged from the one last seen, at start number {boot}. It \
          was restored from an old copy, or another process runs from a copy of it. It is rejected because \
          it could vote twice and lose committed entries. If another process runs as this member, stop this \
          one permanently. Otherwise, {REMEDY}", .id.0
@@ -174,6 +174,10 @@ pub enum Refusal {
 const REMEDY: &str = "remove the member from the cluster, empty its data directory, and add it as a new \
     member with a new ID. That needs a quorum: if most members are rejected, as after restoring volume \
     snapshots, keep their data and recover the cluster from the member with the newest log";
+
+/// How the refusals of a copied data directory begin. This is part of the protocol: they have no verdict of their own,
+/// because released versions retry after a verdict that they do not know.
+const COPY: &str = "the data directory of member";
 
 /// In which respect a data directory is older than it was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -225,6 +229,12 @@ impl Refusal {
             self,
             Refusal::ClientCertificate | Refusal::OtherCertificate { .. }
         )
+    }
+
+    /// Whether `why` is the text of [`Refusal::OlderData`] or [`Refusal::Duplicate`]. Its sender has a record of the
+    /// dialer's random incarnation, so it is not left over from another cluster with the same ID.
+    pub fn reports_a_copy(why: &str) -> bool {
+        why.starts_with(COPY)
     }
 
     /// What the dialler should do.

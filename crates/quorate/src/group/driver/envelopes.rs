@@ -37,9 +37,9 @@ impl<S: StateMachine> Driver<S> {
                 self.node.step_repair(now, RepairEvent::Message(from, message));
             }
             Content::StateHash { index, hash, asks } => self.take_state_hash(from, (index, hash), asks),
-            Content::Durable { index } => {
+            Content::Durable { member, index } => {
                 if let Attachment::Root(root) = &self.attachment {
-                    root.links.note(from, Term::ZERO, index);
+                    root.links.note(member, Term::ZERO, index);
                 }
             }
             _ => {}

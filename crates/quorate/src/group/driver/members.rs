@@ -175,19 +175,26 @@ impl<S: StateMachine> Driver<S> {
         );
     }
 
-    /// Records what the leader knows its followers to have, and has them record what it has itself. A member that
-    /// comes back with less is refused.
+    /// As the leader, records which committed entries each follower has, and tells the followers which ones each voter
+    /// has. A member that comes back with less is rejected.
     pub(super) fn note_peers(&self, links: &Links) {
         let raft = self.node.raft();
         links.check_answers(raft.peers().map(|(id, _)| id));
-        for (id, peer) in raft.peers() {
-            // Zero means that the peer has not answered in this term.
-            if peer.matched > Index::ZERO {
-                links.note(id, raft.term(), peer.matched.min(raft.commit()));
-                if self.node.peer_features(id) >= Some(DURABLE_LEVEL) {
-                    let index = raft.durable().min(raft.commit());
-                    self.send_content(id, Content::Durable { index });
-                }
+        // Zero means that the peer has not answered in this term.
+        let followers = || {
+            let all = raft.peers().map(|(id, peer)| (id, peer.matched));
+            all.filter(|(_, matched)| *matched > Index::ZERO)
+        };
+        let members = followers().chain([(raft.id(), raft.durable())]);
+        let voters: Vec<_> = members.filter(|(id, _)| raft.config().is_voter(*id)).collect();
+        for (id, matched) in followers() {
+            links.note(id, raft.term(), matched.min(raft.commit()));
+            if self.node.peer_features(id) < Some(DURABLE_LEVEL) {
+                continue;
+            }
+            for &(member, durable) in voters.iter().filter(|(member, _)| *member != id) {
+                let index = durable.min(raft.commit());
+                self.send_content(id, Content::Durable { member, index });
             }
         }
     }

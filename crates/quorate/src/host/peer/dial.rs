@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use quorate_base::NodeId;
 use quorate_node::event::Event;
-use quorate_node::handshake::{Answer, Verdict};
+use quorate_node::handshake::{Answer, Refusal, Verdict};
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
@@ -142,7 +142,7 @@ impl Dialer {
                     }
                 }
                 Err(end @ (Failed::ForGood(_) | Failed::Removed)) => {
-                    if self.shared.links.must_end(self.peer) {
+                    if self.must_end(&end) {
                         return self.end_node(end);
                     }
                     self.complain(&mut said, LEFT_OVER.to_owned());
@@ -186,6 +186,15 @@ impl Dialer {
         let addresses = self.addresses.borrow();
         let mut others = membership.members.iter().filter(|(id, _)| **id != self.peer);
         others.any(|(_, other)| other.addresses.iter().any(|it| addresses.contains(it)))
+    }
+
+    fn must_end(&self, failed: &Failed) -> bool {
+        match failed {
+            // An old copy does not know the members that have joined since, so the peer need not be listed.
+            Failed::ForGood(why) if Refusal::reports_a_copy(why) => true,
+            Failed::ForGood(_) | Failed::Removed => self.shared.links.must_end(self.peer),
+            Failed::Now(_) | Failed::Nobody(_) => false,
+        }
     }
 
     /// Ends this node. A peer has seen newer data of it, or another data directory, or knows that it was
@@ -242,9 +251,7 @@ impl Dialer {
                     self.carry(connection, Some(items)).await;
                 }
                 Err(failed) => {
-                    if matches!(failed, Failed::ForGood(_) | Failed::Removed)
-                        && self.shared.links.must_end(self.peer)
-                    {
+                    if self.must_end(&failed) {
                         self.end_node(failed);
                     }
                     self.report_dropped(items);

@@ -500,9 +500,6 @@ impl Links {
     /// peer may also be left over from an earlier cluster of the same name. So such peers count only if they
     /// are as many as the voters that are connected now, this node included, and as a majority of all voters:
     /// a member that is up before the others has only itself.
-    ///
-    /// An old copy of a data directory does not know the new IDs of members that have rejoined since. If
-    /// such peers have the addresses of a majority of the voters, one refusal among them is enough.
     pub(crate) fn must_end(&self, refused_by: NodeId) -> bool {
         let mut state = self.lock();
         let config = state.config.clone();
@@ -515,26 +512,11 @@ impl Links {
             |(id, link): &(&NodeId, &Link)| config.is_voter(**id) && link.connected_at.get().is_some();
         let voters = usize::from(config.is_voter(state.me)) + state.peers.iter().filter(lets_in).count();
         let majority = config.voters.len() / 2 + 1;
-        let replaced_by = |peer| config.voters.iter().any(|voter| state.has_replaced(peer, *voter));
-        let is_replaced = |voter: &&NodeId| state.peers.keys().any(|peer| state.has_replaced(*peer, **voter));
         strangers.count() >= voters.max(majority)
-            || replaced_by(refused_by) && config.voters.iter().filter(is_replaced).count() >= majority
     }
 }
 
 impl State {
-    /// Whether `peer` is no member, and has an address of a voter that is not connected.
-    fn has_replaced(&self, peer: NodeId, voter: NodeId) -> bool {
-        let (Some(new), Some(old)) = (self.peers.get(&peer), self.peers.get(&voter)) else {
-            return false;
-        };
-        if self.config.is_member(peer) || old.connected_at.get().is_some() {
-            return false;
-        }
-        let addresses = old.addresses.borrow().clone();
-        new.addresses.borrow().iter().any(|it| addresses.contains(it))
-    }
-
     /// The members with their names and addresses, to check the certificate of `dialler`. The dialler gets
     /// every address that this node knows of it, except those that only a greeting has named. Each other
     /// member gets its addresses in the log, or those from other sources as long as the log has none.
@@ -708,18 +690,6 @@ mod tests {
         connect(3);
         assert!(!links.must_end(NodeId(9)));
         assert!(links.must_end(NodeId(2)), "a member");
-    }
-
-    #[test]
-    fn one_refusal_is_enough_if_a_majority_of_the_voters_has_rejoined() {
-        for (address_of_9, ends) in [("c:1", true), ("b:1", false), ("d:1", false)] {
-            let links = Links::new(NodeId(1));
-            let peers = [(2, "b:1"), (3, "c:1"), (8, "b:1"), (9, address_of_9)];
-            let peers = peers.map(|(id, address)| (NodeId(id), vec![address.to_owned()]));
-            let config = Membership::of([1, 2, 3].map(NodeId));
-            links.set_members(peers.into(), config, BTreeSet::new());
-            assert_eq!(links.must_end(NodeId(8)), ends, "{address_of_9}");
-        }
     }
 
     /// An operator can so let in a member that has taken over the address of another one.
