@@ -6,7 +6,7 @@
 use quorate::{ProposeError, ReadError, Reason, TransferError};
 use quorate_kv::{AuthError, NoRoom};
 
-use crate::budget::MemoryError;
+use crate::gate::budget::MemoryError;
 use crate::{LoginError, MembershipError, UnpageableRange};
 
 /// Why a request failed.

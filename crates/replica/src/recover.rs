@@ -11,9 +11,9 @@ use quorate_base::Disk;
 use quorate_kv::Options;
 use tokio::sync::mpsc;
 
-use crate::auth::{AuthOptions, Authentication};
-use crate::budget::{Budget, MemoryLimit};
-use crate::machine::{KvMachine, Observers};
+use crate::gate::auth::{AuthOptions, Authentication};
+use crate::gate::budget::{Budget, MemoryLimit};
+use crate::store::machine::{KvMachine, Observers};
 
 /// What the directory holds, and the revision of the store on the disk. The log may hold entries after that
 /// revision.

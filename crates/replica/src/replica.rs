@@ -14,22 +14,22 @@ use quorate_kv::{Applied, Command, Kv, Requester};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::{Semaphore, mpsc, watch};
 
-use crate::activity::Activity;
-use crate::auth::Authentication;
-use crate::budget::Budget;
-use crate::events::EventLog;
-use crate::flow_control::FlowControl;
-use crate::hub::HubClient;
-use crate::journal::Journal;
-use crate::keys::Deferred;
-use crate::leases::Leases;
-use crate::list_threads::ListThreads;
-use crate::machine::{KvMachine, StoreStatus};
-use crate::members::{self, MemberAttributes};
-use crate::operator::Questions;
+use crate::cluster::members::{self, MemberAttributes};
+use crate::diagnostics::operator::Questions;
+use crate::diagnostics::scan::ScanLimits;
+use crate::gate::auth::Authentication;
+use crate::gate::budget::Budget;
+use crate::gate::flow_control::FlowControl;
+use crate::gate::list_threads::ListThreads;
+use crate::keyspaces::etcd::hub::HubClient;
 use crate::options::NodeConfig;
-use crate::scan::ScanLimits;
-use crate::shared_kv::SharedKv;
+use crate::records::activity::Activity;
+use crate::records::events::EventLog;
+use crate::records::journal::Journal;
+use crate::store::deferred::Deferred;
+use crate::store::leases::Leases;
+use crate::store::machine::{KvMachine, StoreStatus};
+use crate::store::shared_kv::SharedKv;
 use crate::{Caller, Error, Lifecycle, MemberInfo, Options, TreeObserver};
 
 /// Without a leader for this many election timeouts, a member counts as cut off: etcd's number.
@@ -49,7 +49,7 @@ pub struct Replica {
     /// The node's status, which can be read without a copy.
     pub(crate) status: watch::Receiver<NodeStatus>,
     pub(crate) store_status: Arc<StoreStatus>,
-    pub(crate) disks: Arc<crate::space::full_disk::Disks>,
+    pub(crate) disks: Arc<crate::cluster::space::full_disk::Disks>,
     pub(crate) leases: Arc<Leases>,
     pub(crate) auth: Arc<Authentication>,
     pub(crate) hub: HubClient,
@@ -68,7 +68,7 @@ pub struct Replica {
     pub(crate) activity: Arc<Activity>,
     pub(crate) events: Arc<EventLog>,
     pub(crate) journal: Arc<Journal>,
-    pub(crate) consul: Arc<crate::consul::Shared>,
+    pub(crate) consul: Arc<crate::keyspaces::consul::Shared>,
     pub(crate) tree_observer: Arc<OnceLock<Arc<dyn TreeObserver>>>,
 }
 

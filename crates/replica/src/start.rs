@@ -9,24 +9,24 @@ use tokio::runtime::Handle as Runtime;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 
-use crate::activity::Activity;
-use crate::auth::Authentication;
-use crate::budget::{Budget, MemoryLimit};
-use crate::events::EventLog;
-use crate::flow_control::{self, FlowControl};
-use crate::journal::Journal;
-use crate::keys::Deferred;
-use crate::leases::Leases;
-use crate::lifecycle::JoiningMarker;
-use crate::list_threads::ListThreads;
-use crate::machine::{KvMachine, Observers, StoreStatus};
-use crate::members::MemberAttributes;
+use crate::cluster::lifecycle::{self, JoiningMarker};
+use crate::cluster::members::{self, MemberAttributes};
+use crate::cluster::{auto_compaction, checkpoints, consistency, space};
+use crate::gate::auth::Authentication;
+use crate::gate::budget::{Budget, MemoryLimit};
+use crate::gate::flow_control::{self, FlowControl};
+use crate::gate::list_threads::ListThreads;
+use crate::keyspaces::etcd::hub;
 use crate::options::NodeConfig;
+use crate::records::activity::Activity;
+use crate::records::events::EventLog;
+use crate::records::journal::Journal;
+use crate::store::deferred::Deferred;
+use crate::store::leases::{self, Leases};
+use crate::store::machine::{KvMachine, Observers, StoreStatus};
+use crate::store::peer_requests;
 use crate::supervise::{first_panic, supervise};
-use crate::{
-    Options, Replica, auto_compaction, checkpoints, consistency, hub, leases, lifecycle, members,
-    peer_requests, space,
-};
+use crate::{Options, Replica};
 
 /// At most this many clients get a snapshot at a time. Others wait.
 const SNAPSHOTS: usize = 4;
@@ -61,7 +61,7 @@ impl Replica {
         let deferred = Arc::new(Deferred::default());
         let (journal, event_log) = (Arc::new(Journal::default()), Arc::new(EventLog::default()));
         let tree_observer = Arc::new(OnceLock::new());
-        let consul = Arc::new(crate::consul::Shared::default());
+        let consul = Arc::new(crate::keyspaces::consul::Shared::default());
         let observers = Observers {
             consul: consul.clone(),
             tree: tree_observer.clone(),
@@ -79,7 +79,7 @@ impl Replica {
         let store_options = budget.store_options(quorate_kv::Options::of_member(node.id.0));
         let mut at_open = None;
         let builder = Builder::from(node).finalize_after(options.finalize_after);
-        let builder = builder.repair_limit(options.repair.store_limit, crate::repair::LIMIT_PERIOD);
+        let builder = builder.repair_limit(options.repair.store_limit, crate::cluster::repair::LIMIT_PERIOD);
         let (handle, node) = builder
             .start(|disk| {
                 let marker = JoiningMarker::open(disk.clone())?;
@@ -156,29 +156,45 @@ impl Replica {
             members::exchange_attributes,
         ));
         tasks.spawn(optional(&replica, "member publication", members::publish));
-        tasks.spawn(optional(&replica, "replication batching", crate::lag::run));
-        tasks.spawn(optional(&replica, "finalization event", crate::upgrade::announce));
+        tasks.spawn(optional(
+            &replica,
+            "replication batching",
+            crate::keyspaces::lag::run,
+        ));
+        tasks.spawn(optional(
+            &replica,
+            "finalization event",
+            crate::cluster::upgrade::announce,
+        ));
         tasks.spawn(optional(&replica, "flow control", flow_control::run));
-        tasks.spawn(optional(&replica, "activity", crate::activity::run));
-        tasks.spawn(optional(&replica, "health sampling", crate::inspect::run));
-        tasks.spawn(optional(&replica, "event log", crate::events::run));
-        tasks.spawn(optional(&replica, "revision journal", crate::journal::run));
+        tasks.spawn(optional(&replica, "activity", crate::records::activity::run));
+        tasks.spawn(optional(
+            &replica,
+            "health sampling",
+            crate::diagnostics::inspect::run,
+        ));
+        tasks.spawn(optional(&replica, "event log", crate::records::events::run));
+        tasks.spawn(optional(
+            &replica,
+            "revision journal",
+            crate::records::journal::run,
+        ));
         tasks.spawn(optional(&replica, "auto compaction", auto_compaction::run));
         tasks.spawn(optional(&replica, "consistency checks", consistency::run));
-        tasks.spawn(optional(&replica, "repair reports", crate::repair::run));
-        tasks.spawn(optional(&replica, "scrubbing", crate::scrub::run));
-        tasks.spawn(crate::admission::end_waits_when_refusing(replica.clone()));
+        tasks.spawn(optional(&replica, "repair reports", crate::cluster::repair::run));
+        tasks.spawn(optional(&replica, "scrubbing", crate::cluster::scrub::run));
+        tasks.spawn(crate::gate::admission::end_waits_when_refusing(replica.clone()));
         tasks.spawn(optional(
             &replica,
             "ZooKeeper sweeper",
-            crate::zookeeper::sweeper::run,
+            crate::keyspaces::zookeeper::sweeper::run,
         ));
         tasks.spawn(optional(
             &replica,
             "Consul lock-delays",
-            crate::consul::delays::run,
+            crate::keyspaces::consul::delays::run,
         ));
-        tasks.spawn(crate::consul::waiters::interrupt(replica.clone()));
+        tasks.spawn(crate::keyspaces::consul::waiters::interrupt(replica.clone()));
         tasks.spawn_on(hub_task.run(), &watch_runtime);
         let running = Running {
             handle,

@@ -1,0 +1,260 @@
+//! A member's repairs. The node rebuilds a damaged store by itself ([`quorate::Handle::watch_repair`]), and repairs its
+//! log. This module starts a repair for damage that only the server can see, and reports all repairs as events,
+//! metrics and answers of the admin API.
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | `history` | The list of repairs and the position of the scrub, in the file `repair-history` |
+//! | `identity` | The end of a rejoin under a new ID |
+//! | `peers` | What members tell each other about damage, and the CORRUPT alarm for a blocked repair |
+
+mod history;
+mod identity;
+pub(crate) mod peers;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use quorate::{MetricsText, RepairObstacle, RepairPhase};
+use quorate_admin::Id;
+use quorate_admin::repair::{MemberRepairs, RepairKind, RepairState};
+use quorate_base::Damage;
+
+use super::scrub::Scrubs;
+use crate::{Replica, Root, now_millis};
+use history::History;
+
+const KINDS: [RepairKind; 3] = [RepairKind::Store, RepairKind::Log, RepairKind::Identity];
+/// How often the node is asked about repairs of its log.
+const LOG_POLL: Duration = Duration::from_secs(1);
+/// The period of [`RepairOptions::store_limit`].
+pub(crate) const LIMIT_PERIOD: Duration = Duration::from_secs(3600);
+
+/// How a member looks for damage and repairs it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RepairOptions {
+    /// How often the store may be rebuilt within an hour. A member that needs more stops. 0 turns repair off.
+    pub store_limit: u32,
+    /// Every block of the log and the store is verified within this time. `None`: only on request.
+    pub scrub_interval: Option<Duration>,
+}
+
+impl Default for RepairOptions {
+    fn default() -> RepairOptions {
+        RepairOptions {
+            store_limit: 3,
+            scrub_interval: Some(Duration::from_secs(24 * 3600)),
+        }
+    }
+}
+
+/// What a member knows about its damage and repairs.
+#[derive(Debug, Default)]
+pub(crate) struct Repairs {
+    pub history: History,
+    pub scrubs: Scrubs,
+    /// How often the store was rebuilt. A finding about an earlier store is outdated.
+    pub rebuilds: AtomicU64,
+    /// The value of `rebuilds` when the keys were last hashed.
+    pub hashed: AtomicU64,
+    /// A CORRUPT alarm has named this member, and its keys may differ from the majority's.
+    pub is_suspect: AtomicBool,
+    /// The member has run before, and found no store at this start.
+    pub lost_store: AtomicBool,
+    /// The repair in progress cannot end without an operator.
+    is_blocked: AtomicBool,
+    /// The repairs of the log in this run that the history has.
+    log_found: AtomicU64,
+}
+
+impl Replica {
+    pub(crate) fn repairs(&self) -> &Repairs {
+        &self.store_status.repairs
+    }
+
+    /// Records that a repair has begun, unless one of this kind is in progress.
+    pub(crate) fn repair_started(&self, kind: RepairKind, cause: &str) {
+        if self.repairs().history.start(kind, cause, now_millis()) {
+            let (name, what) = (self.name(), kind.as_str());
+            self.record_repair_event(format!("{name} is repairing its {what}: {cause}"));
+        }
+    }
+
+    /// Records that the repair of this kind has ended, if one is in progress.
+    pub(crate) fn repair_finished(&self, kind: RepairKind) {
+        if let Some(took) = self.repairs().history.finish(kind, now_millis()) {
+            let (name, what, seconds) = (self.name(), kind.as_str(), took.as_secs_f64());
+            self.record_repair_event(format!("{name} has repaired its {what} in {seconds:.1} s"));
+        }
+    }
+
+    /// Starts a repair of the store, for damage that was found when it had been rebuilt `rebuilds` times. Returns
+    /// false if no repair could succeed: it is turned off, or the other voters are no majority.
+    pub(crate) fn repair_store(&self, damage: Damage, rebuilds: u64) -> bool {
+        let voters = &self.membership().voters;
+        let others = voters.iter().filter(|id| **id != self.id()).count();
+        if self.options.repair.store_limit == 0 || others <= voters.len() / 2 {
+            return false;
+        }
+        if self.repairs().rebuilds.load(Relaxed) == rebuilds {
+            self.handle.report_damage(damage);
+        }
+        true
+    }
+
+    /// This member's damage, repairs and scrubs. It does not wait for the store.
+    pub fn repair_report(&self, _root: &Root) -> MemberRepairs {
+        let (history, mut report) = (&self.repairs().history, MemberRepairs::default());
+        (report.id, report.name) = (Id(self.id().0), self.name().to_owned());
+        (report.state, report.detail) = self.repair_state();
+        (report.repairs, report.recent) = (history.repairs(), history.recent(now_millis()));
+        report.scrub = self.scrub_report();
+        report
+    }
+
+    /// Whether the repair of this member's store waits for disk space.
+    pub fn repair_needs_space(&self, _root: &Root) -> bool {
+        let repair = self.handle.repair_status().current;
+        repair.is_some_and(|repair| repair.obstacle == Some(RepairObstacle::NoSpace))
+    }
+
+    fn repair_state(&self) -> (RepairState, Option<String>) {
+        let history = &self.repairs().history;
+        let (state, detail) = if let Some(repair) = self.handle.repair_status().current {
+            self.describe_store_repair(&repair)
+        } else if history.is_open(RepairKind::Identity) {
+            (RepairState::Verifying, "catching up under its new ID".into())
+        } else if history.is_open(RepairKind::Store) {
+            (RepairState::Rebuilding, "replaying its log".into())
+        } else if history.is_open(RepairKind::Log) {
+            (RepairState::Rebuilding, "replacing a segment of its log".into())
+        } else if let Some(damage) = history.read(|saved| saved.damage.clone()) {
+            (RepairState::Damaged, damage)
+        } else if self.store_status.was_damaged() {
+            (
+                RepairState::Damaged,
+                "a read hit a corrupt block of its store".into(),
+            )
+        } else {
+            return (RepairState::Healthy, None);
+        };
+        (state, Some(detail))
+    }
+
+    fn describe_store_repair(&self, repair: &quorate::Repair) -> (RepairState, String) {
+        let (state, detail) = match (repair.phase, repair.obstacle) {
+            (_, Some(RepairObstacle::Disagreement)) => (
+                RepairState::Blocked,
+                "the other members' stores differ from each other",
+            ),
+            (_, Some(RepairObstacle::NoSpace)) => {
+                (RepairState::Waiting, "its disk is too full for a new store")
+            }
+            (_, Some(_)) if self.repairs().is_blocked.load(Relaxed) => (
+                RepairState::Blocked,
+                "no majority of the voters has an intact store",
+            ),
+            (_, Some(_)) => (
+                RepairState::Waiting,
+                "too few healthy voters respond to verify a copy",
+            ),
+            (RepairPhase::Fetching, _) => {
+                let source = repair.source.map(|id| self.member_name(id)).unwrap_or_default();
+                let detail = format!("received {} MB from {source}", repair.bytes / 1_000_000);
+                return (RepairState::Rebuilding, detail);
+            }
+            (RepairPhase::Rebuilding, _) => (RepairState::Rebuilding, "writing the new store"),
+            (RepairPhase::CatchingUp, _) => (RepairState::Verifying, "catching up with the log"),
+            (RepairPhase::Failed, _) => (RepairState::Blocked, "it has reached --store-repair-limit"),
+            _ => (RepairState::Waiting, "the other members are hashing their stores"),
+        };
+        (state, detail.to_owned())
+    }
+
+    /// Adds the series of damage, repairs and scrubs.
+    pub(crate) fn render_repairs(&self, page: &mut MetricsText) {
+        let history = &self.repairs().history;
+        let label = |kind: RepairKind| format!("kind=\"{}\"", kind.as_str());
+        let about = "Repairs that this member has begun, including those before a restart.";
+        page.family("quorate_repairs_total", "counter", about);
+        for kind in KINDS {
+            page.sample("quorate_repairs_total", &label(kind), history.total(kind));
+        }
+        let about = "1 while this member repairs its store, its log or its identity.";
+        page.family("quorate_repair_in_progress", "gauge", about);
+        for kind in KINDS {
+            let is_open = u8::from(history.is_open(kind));
+            page.sample("quorate_repair_in_progress", &label(kind), is_open);
+        }
+        let about = "Repairs that this member has begun in the last 24 hours.";
+        page.gauge("quorate_repairs_recent", about, history.recent(now_millis()));
+        let about = "1 if this member's store has a corrupt block, and no repair is possible.";
+        let is_damaged = self.repair_state().0 == RepairState::Damaged;
+        page.gauge("quorate_store_damaged", about, u8::from(is_damaged));
+        self.render_scrubs(page);
+    }
+
+    /// Brings the history up to date with the repairs of the log.
+    pub(crate) fn record_log_repairs(&self) {
+        let now = self.handle.log_repairs();
+        let found = self.repairs().log_found.fetch_max(now.found, Relaxed);
+        if let Some(damage) = now.last.filter(|_| found < now.found) {
+            if found > 0 {
+                // An earlier repair has ended since the last look.
+                self.repair_finished(RepairKind::Log);
+            }
+            self.repair_started(RepairKind::Log, &damage.to_string());
+        }
+        if now.pending.is_none() {
+            self.repair_finished(RepairKind::Log);
+        }
+    }
+}
+
+/// Records and saves the repairs until the member stops.
+pub(crate) async fn run(replica: Arc<Replica>) {
+    let log = async {
+        loop {
+            replica.record_log_repairs();
+            tokio::time::sleep(LOG_POLL).await;
+        }
+    };
+    let others = futures_util::future::join(log, identity::finish(&replica));
+    tokio::select! {
+        () = record_store_repairs(&replica) => {}
+        _ = others => {}
+        () = peers::follow_repairs(&replica) => {}
+        () = replica.repairs().history.save_changes() => {}
+        () = replica.stopping() => {}
+    }
+}
+
+async fn record_store_repairs(replica: &Replica) {
+    let mut status = replica.handle.watch_repair();
+    let mut last = status.borrow().last.clone();
+    // While the log has its first entry, the node needs no peer to replace a missing store.
+    if replica.repairs().lost_store.swap(false, Relaxed) && !identity::is_unfinished(replica).await {
+        replica.repair_started(RepairKind::Store, "the file `store` is missing");
+        replica.serving().await;
+        last = status.borrow().last.clone();
+    }
+    loop {
+        let now = status.borrow_and_update().clone();
+        if let Some(ended) = now.last.as_ref().filter(|_| now.last != last) {
+            // This task may not have seen it in progress.
+            replica.repair_started(RepairKind::Store, &ended.damage.to_string());
+            replica.repair_finished(RepairKind::Store);
+        }
+        match &now.current {
+            Some(repair) => replica.repair_started(RepairKind::Store, &repair.damage.to_string()),
+            // The last process may have ended before it saved the end of its repair.
+            None => replica.repair_finished(RepairKind::Store),
+        }
+        last = now.last;
+        if status.changed().await.is_err() {
+            return;
+        }
+    }
+}

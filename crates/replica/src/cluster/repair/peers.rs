@@ -1,0 +1,113 @@
+//! What members tell each other about damage, and the CORRUPT alarm for a repair that cannot end. A member under
+//! repair cannot propose, so it asks another one to raise the alarm. It clears the alarm itself once it is repaired.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use quorate::RepairObstacle;
+use quorate_base::NodeId;
+use tokio::time::{sleep, timeout};
+
+use crate::Replica;
+use crate::cluster::consistency;
+use crate::store::peer_requests::{self, Request};
+
+/// How often a repair that makes no progress is looked at.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A request with the answer yes or no. Earlier releases refuse it.
+#[derive(Clone, Copy, Debug, PartialEq)]
+#[repr(u8)]
+pub(crate) enum Message {
+    /// Whether the receiver's own repair waits for a majority.
+    IsStuck = 1,
+    /// The receiver's keys differ from a majority's. It answers whether it repairs them.
+    Diverged = 2,
+    /// The sender's repair is blocked. The receiver answers whether it has raised the alarm.
+    Blocked = 3,
+}
+
+impl Message {
+    pub fn decode(byte: u8) -> Option<Message> {
+        let all = [Message::IsStuck, Message::Diverged, Message::Blocked];
+        all.into_iter().find(|message| *message as u8 == byte)
+    }
+}
+
+/// Asks a member. No answer counts as no.
+pub(crate) async fn ask(replica: &Replica, to: NodeId, message: Message) -> bool {
+    let answer = peer_requests::send::<Bytes>(replica, to, &Request::Repair(message)).await;
+    answer.is_ok_and(|answer| answer[..] == [1])
+}
+
+/// Answers another member.
+pub(crate) async fn answer(replica: &Replica, from: NodeId, message: Message) -> Bytes {
+    let yes = match message {
+        Message::IsStuck => obstacle(replica).is_some(),
+        Message::Diverged => consistency::repair_divergence(replica),
+        Message::Blocked => {
+            let why = "Its store is damaged, and no majority agrees on a hash to repair it from";
+            consistency::raise(replica, from, why).await
+        }
+    };
+    vec![u8::from(yes)].into()
+}
+
+/// What the repair waits for from the other members.
+fn obstacle(replica: &Replica) -> Option<RepairObstacle> {
+    let obstacle = replica.handle.repair_status().current?.obstacle;
+    obstacle.filter(|obstacle| *obstacle != RepairObstacle::NoSpace)
+}
+
+/// Has the alarm raised while a repair is blocked, and clears it afterwards. Completes when the node has ended.
+pub(super) async fn follow_repairs(replica: &Replica) {
+    let mut status = replica.handle.watch_repair();
+    while status.wait_for(|now| now.current.is_some()).await.is_ok() {
+        tokio::select! {
+            () = raise_alarm_if_blocked(replica) => {}
+            () = async { drop(status.wait_for(|now| now.current.is_none()).await) } => {}
+        }
+        replica.repairs().is_blocked.store(false, Relaxed);
+        while status.borrow().current.is_none()
+            && consistency::clear_alarm(replica, replica.id()).await.is_err()
+        {
+            sleep(POLL_INTERVAL).await;
+        }
+        if status.has_changed().is_err() {
+            return;
+        }
+    }
+}
+
+/// Never completes. The alarm is raised only once, so that an operator can disarm it.
+async fn raise_alarm_if_blocked(replica: &Replica) {
+    let mut is_raised = false;
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let voters = replica.membership().voters.clone();
+        let others = || voters.iter().copied().filter(|id| *id != replica.id());
+        let is_blocked = match obstacle(replica) {
+            None => false,
+            Some(RepairObstacle::Disagreement) => true,
+            // A member that is merely down may return with an intact store.
+            Some(_) => {
+                let asked = others().map(|id| timeout(POLL_INTERVAL, ask(replica, id, Message::IsStuck)));
+                let answers = join_all(asked).await;
+                let maybe_intact = answers.iter().filter(|stuck| !matches!(stuck, Ok(true)));
+                maybe_intact.count() <= voters.len() / 2
+            }
+        };
+        let was_blocked = replica.repairs().is_blocked.swap(is_blocked, Relaxed);
+        if is_blocked && !was_blocked {
+            let name = replica.name();
+            replica.record_repair_event(format!(
+                "{name} cannot repair its store: no majority of the voters agrees on a hash"
+            ));
+        }
+        for id in others() {
+            is_raised = is_raised || is_blocked && ask(replica, id, Message::Blocked).await;
+        }
+    }
+}

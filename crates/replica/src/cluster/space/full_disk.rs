@@ -1,0 +1,407 @@
+//! What the cluster does about full disks. While any is full, the members survey each other every second, and
+//! [`capacity`](crate::gate::capacity) decides.
+//!
+//! - If a quorum has space, a member with a full disk *withdraws*: it hands over leadership, is not ready and refuses
+//!   clients. The others continue without an alarm.
+//! - Otherwise the leader raises NOSPACE for the full voters, since they may be unable to propose it themselves.
+//!
+//! The leader's count prevails, so that a member which has merely lost one link does not stop the cluster. Members of
+//! version 0.1.2 and earlier refuse the survey. They count as having space, because they raise their own alarm.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use quorate_admin::cluster::EventKind;
+use quorate_base::NodeId;
+use quorate_kv::{Alarm, AlarmAction};
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+
+use super::{SETTLED, alarm_of, alarms, propose};
+use crate::gate::capacity::{Capacity, Disk, Report, Situation};
+use crate::store::leases::Refusal;
+use crate::store::peer_requests::{self, Request};
+use crate::{Error, Replica};
+
+/// The pause between two looks at the disk, and between two surveys.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// What a member knows about its own disk and those of the others.
+#[derive(Debug, Default)]
+pub(crate) struct Disks {
+    /// A copy of `withdrawn` for the path of every request.
+    is_withdrawn: AtomicBool,
+    withdrawn: watch::Sender<bool>,
+    is_stalled: AtomicBool,
+    known: Mutex<Known>,
+    changed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    own: Report,
+    /// The last report of each member that can be reached, and when it came.
+    peers: BTreeMap<NodeId, (Report, Instant)>,
+    /// The members that have not reported space since their disk was full, and whether each was at its quota.
+    were_full: BTreeMap<NodeId, bool>,
+    /// The alarms that a stalled cluster cannot commit.
+    pending: Vec<Alarm>,
+}
+
+impl Known {
+    fn note(&mut self, member: NodeId, report: Report) {
+        if report.disk == Disk::Room {
+            self.were_full.remove(&member);
+        } else {
+            self.were_full.insert(member, report.at_quota);
+        }
+    }
+
+    /// Returns whether the state of the peer's disk is news.
+    fn heard(&mut self, peer: NodeId, report: Report) -> bool {
+        self.note(peer, report);
+        let before = self.peers.insert(peer, (report, Instant::now()));
+        before.map_or(Disk::Room, |(before, _)| before.disk) != report.disk
+    }
+}
+
+impl Disks {
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes another member's report, and returns this member's.
+    pub(crate) fn exchange(&self, from: NodeId, report: &[u8]) -> Bytes {
+        let mut known = self.known();
+        if Report::decode(report).is_some_and(|report| known.heard(from, report)) {
+            self.changed.notify_one();
+        }
+        Bytes::copy_from_slice(&known.own.encode())
+    }
+
+    /// The store has done some work, and may have found the disk full.
+    pub(super) fn store_checked(&self, is_full: bool, at_quota: bool) {
+        let own = &mut self.known().own;
+        own.at_quota = at_quota;
+        if is_full != (own.disk >= Disk::Full) {
+            self.changed.notify_one();
+        }
+    }
+}
+
+impl Replica {
+    /// Whether this member's disk is full, or the member has not recovered from that yet.
+    pub fn is_disk_full(&self) -> bool {
+        self.disks.known().own.disk != Disk::Room
+    }
+
+    /// Whether this member refuses clients because its disk is full and others can serve them.
+    pub fn is_withdrawn(&self) -> bool {
+        self.disks.is_withdrawn.load(Relaxed)
+    }
+
+    pub(crate) fn check_withdrawn(&self) -> Result<(), Error> {
+        if self.is_withdrawn() {
+            Err(Error::DiskFull)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Completes when this member [is withdrawn](Replica::is_withdrawn).
+    pub(crate) async fn withdrawn(&self) {
+        // The sender lives as long as `self`.
+        let _ = self.disks.withdrawn.subscribe().wait_for(|is| *is).await;
+    }
+
+    /// Adds the NOSPACE alarms that are in force although too few members have the space to commit them.
+    pub fn with_pending_alarms(&self, mut alarms: Vec<Alarm>) -> Vec<Alarm> {
+        alarms.extend(&self.disks.known().pending);
+        alarms.sort_unstable();
+        alarms.dedup();
+        alarms
+    }
+
+    /// Whether too few members have the space to commit anything.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.disks.is_stalled.load(Relaxed)
+    }
+
+    /// Fails if this member must refuse a request that would grow the stores.
+    #[inline]
+    pub(crate) fn check_room(&self) -> Result<(), Error> {
+        if self.store_status.no_space_alarm() || self.is_stalled() {
+            Err(quorate_kv::Error::NoSpace.into())
+        } else if self.disk_full() {
+            Err(self.own_disk_error())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Unless the whole cluster is known to be short of space, the client should try another member.
+    #[cold]
+    fn own_disk_error(&self) -> Error {
+        let is_alone = self.membership().voters.iter().all(|id| *id == self.id());
+        if is_alone || self.disks.known().own.capacity.is_some_and(Capacity::is_short) {
+            quorate_kv::Error::NoSpace.into()
+        } else {
+            Error::DiskFull
+        }
+    }
+}
+
+/// Watches the disks until the member stops.
+pub(crate) async fn run(replica: Arc<Replica>) {
+    let mut status = replica.status.clone();
+    let mut monitor = Monitor {
+        replica: replica.clone(),
+        disk: Disk::Room,
+        full_at: Instant::now(),
+        has_caught_up: false,
+        announced: false,
+        alarm_change: JoinSet::new(),
+        transfer: JoinSet::new(),
+    };
+    while !status.borrow_and_update().stopping {
+        monitor.look_at_disk().await;
+        monitor.survey().await;
+        monitor.announce();
+        tokio::select! {
+            changed = status.changed() => if changed.is_err() { return },
+            () = replica.disks.changed.notified() => {}
+            () = tokio::time::sleep(INTERVAL) => {}
+        }
+    }
+}
+
+struct Monitor {
+    replica: Arc<Replica>,
+    disk: Disk,
+    /// When the disk was last seen full.
+    full_at: Instant,
+    has_caught_up: bool,
+    /// Whether the last event said that the disk is full.
+    announced: bool,
+    /// These may take until their timeout, so they run beside the surveys, one of each at a time.
+    alarm_change: JoinSet<()>,
+    transfer: JoinSet<()>,
+}
+
+impl Monitor {
+    async fn look_at_disk(&mut self) {
+        let replica = &self.replica;
+        let was_full = self.disk != Disk::Room;
+        if replica.disk_full() {
+            let status = replica.status.borrow();
+            let is_exhausted = status.space == quorate::Space::Out || status.restoring;
+            self.disk = if is_exhausted { Disk::Exhausted } else { Disk::Full };
+            (self.full_at, self.has_caught_up) = (Instant::now(), false);
+        } else if was_full {
+            self.disk = Disk::Recovering;
+            self.publish_disk();
+            if !self.has_caught_up {
+                self.has_caught_up = matches!(timeout(INTERVAL, replica.sync()).await, Ok(Ok(())));
+            }
+            if self.has_caught_up && self.full_at.elapsed() >= SETTLED && !replica.disk_full() {
+                tracing::info!("this member has disk space again, and has caught up");
+                self.disk = Disk::Room;
+            }
+        }
+        if !was_full && self.disk != Disk::Room {
+            tracing::error!("this member's disk is full: free space on it, or enlarge it");
+        }
+        self.publish_disk();
+    }
+
+    fn publish_disk(&self) {
+        let mut known = self.replica.disks.known();
+        known.own.disk = self.disk;
+        let own = known.own;
+        known.note(self.replica.id(), own);
+    }
+
+    /// Records an event. The event log takes none while the member replays its log.
+    fn announce(&mut self) {
+        let is_full = self.disk != Disk::Room;
+        if is_full != self.announced && self.replica.lifecycle().is_serving() {
+            self.announced = is_full;
+            let name = &self.replica.config.name;
+            let message = if is_full {
+                format!("the disk of {name} is full")
+            } else {
+                format!("{name} has disk space again")
+            };
+            self.replica.events.record(EventKind::Alarm, None, message);
+        }
+    }
+
+    /// Asks the others about their disks, if any disk is full, and acts on the answers.
+    async fn survey(&mut self) {
+        let replica = self.replica.clone();
+        if !self.is_survey_needed() {
+            return self.publish(None, false, Vec::new());
+        }
+        let refusers = self.ask_all().await;
+        let (id, leader, membership) = (replica.id(), replica.leader(), replica.membership());
+        let known = replica.disks.known();
+        let peers = known.peers.iter().map(|(id, (report, _))| (*id, report.disk));
+        let disks: BTreeMap<_, _> = peers.chain([(id, self.disk)]).collect();
+        let leaders_count = leader.and_then(|leader| known.peers.get(&leader)?.0.capacity);
+        let below_quota = known.were_full.iter().filter(|(_, at_quota)| !**at_quota);
+        // A member may have gone down with its alarm before this one started. Its store is as large as this one's.
+        let peers = replica.handle.status().peers;
+        let is_down = |id: &&NodeId| !peers[*id].connected && !known.were_full.contains_key(*id);
+        let down = peers.keys().filter(is_down).filter(|_| !known.own.at_quota);
+        let below_quota = below_quota.map(|(id, _)| id).chain(down);
+        let below_quota: Vec<Alarm> = below_quota.map(|id| alarm_of(*id)).collect();
+        drop(known);
+
+        let capacity = leaders_count.unwrap_or_else(|| Capacity::of(&membership, &disks));
+        let voters = || disks.iter().filter(|(id, _)| membership.is_voter(**id));
+        let full = voters().filter(|(_, disk)| **disk >= Disk::Full);
+        let full: Vec<Alarm> = full.map(|(id, _)| alarm_of(*id)).collect();
+        let situation = Situation {
+            disk: self.disk,
+            capacity,
+            is_voter: membership.is_voter(id),
+            was_withdrawn: replica.is_withdrawn(),
+            has_caught_up: self.has_caught_up,
+            leader: leader.and_then(|leader| disks.get(&leader).copied()),
+        };
+        let pending = if capacity == Capacity::Stalled {
+            full.clone()
+        } else {
+            Vec::new()
+        };
+        self.publish(Some(capacity), situation.withdraws(), pending);
+
+        if leader.is_some_and(|leader| leader == id || refusers.contains(&leader)) {
+            match capacity {
+                Capacity::Short => self.change_alarms(AlarmAction::Activate, full),
+                Capacity::Enough if replica.store_status.no_space_alarm() => {
+                    self.change_alarms(AlarmAction::Deactivate, below_quota);
+                }
+                _ => {}
+            }
+        }
+        if leader == Some(id) && replica.is_withdrawn() {
+            let with_room = voters().filter(|(_, disk)| **disk == Disk::Room);
+            self.hand_over(with_room.map(|(id, _)| *id));
+        }
+    }
+
+    fn is_survey_needed(&self) -> bool {
+        // A member that is slow to answer keeps its last report for a while.
+        let lifetime = self.replica.cut_off_after().max(3 * INTERVAL);
+        let mut known = self.replica.disks.known();
+        known.peers.retain(|_, (_, at)| at.elapsed() < lifetime);
+        let is_any_down = || {
+            self.replica
+                .handle
+                .status()
+                .peers
+                .values()
+                .any(|peer| !peer.connected)
+        };
+        self.disk != Disk::Room
+            || known.peers.values().any(|(report, _)| report.disk != Disk::Room)
+            // The alarm of a member that has gone down must end when the others are a quorum.
+            || self.replica.store_status.no_space_alarm() && (!known.were_full.is_empty() || is_any_down())
+    }
+
+    /// Exchanges reports with all members. Returns those that do not know the request.
+    async fn ask_all(&self) -> BTreeSet<NodeId> {
+        let replica = &self.replica;
+        let request = Request::Space(Bytes::copy_from_slice(&replica.disks.known().own.encode()));
+        let membership = replica.membership();
+        let peers = membership
+            .members
+            .keys()
+            .copied()
+            .filter(|id| *id != replica.id());
+        let asked = peers.map(async |peer| {
+            let response = peer_requests::send::<Bytes>(replica, peer, &request);
+            let response = timeout(replica.config.election.max(INTERVAL), response)
+                .await
+                .ok()?;
+            let mut known = replica.disks.known();
+            match response.map(|bytes| Report::decode(&bytes)) {
+                Ok(Some(report)) => drop(known.heard(peer, report)),
+                Err(Refusal::NotTaken) => {
+                    known.heard(peer, Report::default());
+                    return Some(peer);
+                }
+                _ => drop(known.peers.remove(&peer)),
+            }
+            None
+        });
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    fn publish(&self, capacity: Option<Capacity>, withdraws: bool, pending: Vec<Alarm>) {
+        let disks = &self.replica.disks;
+        disks.is_stalled.store(!pending.is_empty(), Relaxed);
+        {
+            let mut known = disks.known();
+            (known.own.capacity, known.pending) = (capacity, pending);
+        }
+        if disks.is_withdrawn.swap(withdraws, Relaxed) != withdraws {
+            disks.withdrawn.send_replace(withdraws);
+            if withdraws {
+                tracing::warn!("refusing clients until this member has disk space; other members serve them");
+            } else {
+                tracing::info!("serving clients again");
+            }
+        }
+    }
+
+    /// Raises or clears those of `wanted` that need it.
+    fn change_alarms(&mut self, action: AlarmAction, wanted: Vec<Alarm>) {
+        let replica = self.replica.clone();
+        spawn_if_idle(&mut self.alarm_change, async move {
+            let (active, raises) = (alarms(&replica).await, action == AlarmAction::Activate);
+            for alarm in wanted
+                .into_iter()
+                .filter(|alarm| active.contains(alarm) != raises)
+            {
+                let member = format!("{:x}", alarm.member);
+                if raises {
+                    tracing::error!(
+                        member,
+                        "the disk is full, and no majority has space: raising the NOSPACE alarm; writes are \
+                         refused until space is freed"
+                    );
+                } else {
+                    tracing::info!(member, "a majority has space: clearing the NOSPACE alarm");
+                }
+                propose(&replica, action, alarm).await;
+            }
+        });
+    }
+
+    /// The node does this itself when its log lacks space, but knows nothing of the store.
+    fn hand_over(&mut self, candidates: impl Iterator<Item = NodeId>) {
+        let (handle, status) = (self.replica.handle.clone(), self.replica.handle.status());
+        let matched = |id: &NodeId| status.peers.get(id).and_then(|peer| peer.matched);
+        if let Some(successor) = candidates.max_by_key(matched) {
+            spawn_if_idle(&mut self.transfer, async move {
+                handle.transfer_from_full_disk(successor);
+                // A leader takes no proposals during an attempt, so the next one waits.
+                tokio::time::sleep(SETTLED).await;
+            });
+        }
+    }
+}
+
+fn spawn_if_idle(tasks: &mut JoinSet<()>, task: impl Future<Output = ()> + Send + 'static) {
+    tasks.try_join_next();
+    if tasks.is_empty() {
+        tasks.spawn(task);
+    }
+}

@@ -1,0 +1,13 @@
+//! The requests of the admin API, and the metrics. No other layer calls them.
+
+pub(crate) mod browse;
+pub mod history;
+pub(crate) mod inspect;
+pub(crate) mod leases;
+pub(crate) mod locks;
+pub(crate) mod metrics;
+pub(crate) mod operator;
+pub(crate) mod raft_state;
+pub mod revert;
+pub(crate) mod scan;
+pub(crate) mod usage;

@@ -1,0 +1,171 @@
+//! The tokens of users who have logged in. A login goes through the log, so every member knows the token. As
+//! in etcd, each member counts the token's lifetime for itself, and begins again when the token is used
+//! there.
+//!
+//! A member that restarts or installs a snapshot may not know a token any more; the client logs in again
+//! then.
+//!
+//! A token is `secret.index`: random letters, and the index of the login's entry. The log and the members
+//! have only the secret's hash.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use quorate_kv::{Auth, AuthError};
+use quorate_proto::quoratepb::Login;
+use ring::digest::{SHA256, digest};
+use ring::rand::{SecureRandom, SystemRandom};
+
+/// At most this many tokens may live. Beyond that, the tenth of them that would expire first is removed.
+const MAX_LIVE: usize = 100_000;
+
+/// The index in a token that one member has issued without the log. No entry has it.
+pub(crate) const LOCAL_INDEX: u64 = 0;
+
+/// Random letters in a token. They have 114 bits.
+const SECRET: usize = 20;
+const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
+
+#[derive(Debug)]
+pub(crate) struct Tokens {
+    ttl: Duration,
+    live: Mutex<Live>,
+}
+
+#[derive(Debug, Default)]
+struct Live {
+    /// By the hashes of their secrets.
+    tokens: HashMap<Bytes, Token>,
+    /// Expired tokens are removed when there are this many.
+    sweep_at: usize,
+}
+
+#[derive(Debug)]
+struct Token {
+    user: String,
+    /// The hash of the user's password at the login. A snapshot may bring another password, or another user
+    /// of the same name: the token is invalid then.
+    password: Bytes,
+    index: u64,
+    expires: Instant,
+}
+
+impl Live {
+    /// Makes room if there are too many tokens.
+    fn drop_oldest(&mut self) {
+        if self.tokens.len() < MAX_LIVE {
+            return;
+        }
+        let mut ends: Vec<Instant> = self.tokens.values().map(|token| token.expires).collect();
+        let (_, end, _) = ends.select_nth_unstable(MAX_LIVE / 10);
+        let end = *end;
+        self.tokens.retain(|_, token| token.expires > end);
+    }
+}
+
+impl Tokens {
+    pub fn new(ttl: Duration) -> Tokens {
+        let live = Mutex::default();
+        Tokens { ttl, live }
+    }
+
+    fn live(&self) -> MutexGuard<'_, Live> {
+        self.live.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn add(&self, auth: &Auth, login: &Login, index: u64) {
+        let Some(user) = auth.users().get(&login.user) else {
+            return;
+        };
+        let now = Instant::now();
+        let token = Token {
+            user: login.user.clone(),
+            password: user.password.clone(),
+            index,
+            expires: now + self.ttl,
+        };
+        let mut live = self.live();
+        live.tokens
+            .insert(Bytes::copy_from_slice(&login.token_hash), token);
+        if live.tokens.len() >= live.sweep_at {
+            live.tokens.retain(|_, token| token.expires > now);
+            live.drop_oldest();
+            live.sweep_at = (live.tokens.len() * 2 + 64).min(MAX_LIVE);
+        }
+    }
+
+    /// Ends the tokens of a user.
+    pub fn end(&self, user: &str) {
+        self.live().tokens.retain(|_, token| token.user != user);
+    }
+
+    pub fn clear(&self) {
+        self.live().tokens.clear();
+    }
+
+    /// The user of a token, whose lifetime begins again.
+    pub fn user(&self, token: &str, auth: &Auth) -> Result<String, AuthError> {
+        let (secret, index) = split(token).ok_or(AuthError::InvalidToken)?;
+        let now = Instant::now();
+        let mut live = self.live();
+        let known = live.tokens.get_mut(&hash(secret)[..]);
+        let known = known.filter(|known| {
+            let user = auth.users().get(&known.user);
+            known.index == index
+                && known.expires > now
+                && user.is_some_and(|user| user.password == known.password)
+        });
+        let known = known.ok_or(AuthError::InvalidToken)?;
+        known.expires = now + self.ttl;
+        Ok(known.user.clone())
+    }
+}
+
+/// The secret of a new token.
+pub(crate) fn new_secret() -> String {
+    let random = SystemRandom::new();
+    let mut secret = String::with_capacity(SECRET);
+    while secret.len() < SECRET {
+        let mut bytes = [0; SECRET];
+        random.fill(&mut bytes).expect("the system has random numbers");
+        // Bytes from 208 on would make some letters more likely than others.
+        let fair = bytes.iter().filter(|byte| **byte < 208);
+        let letters = fair.map(|byte| char::from(LETTERS[usize::from(*byte) % LETTERS.len()]));
+        secret.extend(letters.take(SECRET - secret.len()));
+    }
+    secret
+}
+
+/// What members keep of a secret.
+pub(crate) fn hash(secret: &str) -> Bytes {
+    Bytes::copy_from_slice(digest(&SHA256, secret.as_bytes()).as_ref())
+}
+
+/// The token for a login that was applied at `index`.
+pub(crate) fn join(secret: &str, index: u64) -> String {
+    format!("{secret}.{index}")
+}
+
+/// A token's secret, and the index of its login.
+pub(crate) fn split(token: &str) -> Option<(&str, u64)> {
+    let (secret, index) = token.split_once('.')?;
+    Some((secret, index.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_are_letters_and_differ() {
+        let (one, two) = (new_secret(), new_secret());
+        assert_ne!(one, two);
+        assert!(one.len() == SECRET && one.bytes().all(|letter| letter.is_ascii_alphabetic()));
+        assert_eq!(split(&join(&one, 17)), Some((&one[..], 17)));
+        for wrong in ["", "abc", "abc.", "abc.x", "abc.1.2", "abc.-1"] {
+            assert_eq!(split(wrong), None, "{wrong}");
+        }
+    }
+}

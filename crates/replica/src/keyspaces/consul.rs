@@ -1,0 +1,415 @@
+//! The requests of the Consul front end: transactions, sessions, and queries that may block.
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | `outcomes` | Passes the outcome of a command from the state machine to its request |
+//! | `results` | Reserves memory for the results of a write |
+//! | `waiters` | The blocked queries, by the keys that they wait for |
+//! | `delays` | Ends lock-delays, on the leader |
+
+pub(crate) mod delays;
+mod outcomes;
+mod results;
+pub(crate) mod waiters;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_base::NodeId;
+use quorate_kv::consul::{
+    Command, Entry, FEATURE_LEVEL, Failure, Found, Items, KEY_PREFIX, MAX_HELD_BYTES, MAX_OVERLAPPING_TREES,
+    MAX_WRITE_TXN_READ_BYTES, Op, Outcome, Proposal, Query, Session, SessionId, State, TxnResult,
+};
+use quorate_kv::reserved::Limit;
+use quorate_kv::{AuthError, ListError, Requester};
+use ring::rand::{SystemRandom, generate};
+use tokio::time::Instant;
+
+use crate::gate::budget::Reservation;
+use crate::gate::views::Latest;
+use crate::records::activity::{ForeignClient, Kind, Touch};
+use crate::{Caller, Code, Error, MemberInfo, Replica};
+use outcomes::Outcomes;
+use waiters::Waiters;
+
+/// A request waits out a lock-delay of up to this many milliseconds instead of failing. Ending a delay takes a round
+/// of consensus, which would otherwise prolong Patroni's delay of 1 ms enough to cost it a whole cycle.
+const SHORT_DELAY_MS: u64 = 50;
+
+/// How often a request is tried while users or roles keep changing.
+const ATTEMPTS: usize = 5;
+
+/// A result exists this many times while it is sent: as entries, and as JSON with base64.
+const RESPONSE_COPIES: usize = 3;
+
+/// What the state machine and the requests share.
+#[derive(Debug, Default)]
+pub(crate) struct Shared {
+    pub outcomes: Outcomes,
+    pub waiters: Waiters,
+    /// Since when this member has known no leader.
+    pub leader_lost: tokio::sync::watch::Sender<Option<Instant>>,
+}
+
+/// How a query reads.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct QueryOptions {
+    /// Read this member's state, even without a leader. Otherwise the read is linearizable.
+    pub stale: bool,
+    /// Wait until the result's index exceeds this one.
+    pub index: u64,
+    /// How long to wait for that.
+    pub wait: Duration,
+}
+
+/// A result with its share of the memory budget. Keep that until the result is encoded.
+#[derive(Debug)]
+pub struct Charged<T> {
+    /// The result.
+    pub value: T,
+    /// `None` if the result is small.
+    pub memory: Option<Reservation>,
+}
+
+/// The methods for Consul's clients. A caller's token is `USER:PASSWORD` here.
+impl Replica {
+    /// Runs a query. While its index has not passed the one in `options`, it waits for a change of its own keys.
+    ///
+    /// # Errors
+    /// See [`Error`]. A query that is not stale fails when this member loses contact with the majority.
+    pub async fn consul_query(
+        &self,
+        caller: &Caller,
+        query: Query,
+        options: QueryOptions,
+    ) -> Result<Charged<Found>, Error> {
+        self.admit_read(caller, options.stale).await?;
+        let deadline = Instant::now() + options.wait;
+        // It is registered before the read, so no change is missed.
+        let mut waiter = (options.index > 0).then(|| {
+            self.consul
+                .waiters
+                .register(query.rows())
+                .of_client(caller.address)
+        });
+        let (query, mut is_local) = (Arc::new(query), options.stale);
+        loop {
+            let (begun, shared) = (std::time::Instant::now(), query.clone());
+            let read = move |state: State<'_>, limit: &mut Limit| state.query(&shared, limit);
+            let (found, who) = self.read_consul(caller, is_local, RESPONSE_COPIES, read).await?;
+            let is_unchanged = found.value.index.cast_unsigned() <= options.index;
+            let Some(waiter) = waiter
+                .as_mut()
+                .filter(|_| is_unchanged && Instant::now() < deadline)
+            else {
+                self.record_query(client(caller, who.as_ref(), begun), &query, &found.value);
+                return Ok(found);
+            };
+            drop(found);
+            if self.is_stopping() {
+                return Err(Error::Stopped);
+            }
+            self.check_withdrawn()?;
+            let was_woken = tokio::time::timeout_at(deadline, waiter.changed()).await.is_ok();
+            // Any later state is still linearizable. But a client must learn that it may be missing changes.
+            is_local = options.stale || (was_woken && self.leader().is_some());
+        }
+    }
+
+    /// Runs a transaction. If it only reads, `stale` allows this member's state.
+    ///
+    /// # Errors
+    /// See [`Error`]. After [`Error::OutcomeUnknown`] it may have been executed.
+    pub async fn consul_txn(
+        &self,
+        caller: &Caller,
+        ops: Vec<Op>,
+        stale: bool,
+    ) -> Result<Charged<TxnResult>, Error> {
+        let begun = std::time::Instant::now();
+        if !ops.iter().any(|op| op.verb.is_write()) {
+            self.admit_read(caller, stale).await?;
+            let ops = Arc::new(ops);
+            let shared = ops.clone();
+            let read = move |state: State<'_>, limit: &mut Limit| state.evaluate(&shared, limit);
+            let (result, who) = self.read_consul(caller, stale, RESPONSE_COPIES, read).await?;
+            self.record_txn(client(caller, who.as_ref(), begun), Kind::Read, &ops);
+            return Ok(result);
+        }
+        let _estimated = if ops.iter().any(results::has_values) {
+            Box::pin(results::reserve(self, caller, &ops)).await?
+        } else {
+            None
+        };
+        let mut elapsed_delay = 0;
+        loop {
+            let command = Command::Txn {
+                ops: ops.clone(),
+                elapsed_delay,
+            };
+            let (Outcome::Txn(value), who) = self.write_consul(caller, command).await? else {
+                return Err(Error::mismatched_response());
+            };
+            if let Err([(_, Failure::Delayed(delay))]) = value.as_ref().map_err(Vec::as_slice)
+                && delay.millis <= SHORT_DELAY_MS
+                && elapsed_delay == 0
+            {
+                tokio::time::sleep(Duration::from_millis(delay.millis)).await;
+                elapsed_delay = delay.revision;
+                continue;
+            }
+            self.record_txn(client(caller, who.as_ref(), begun), Kind::Write, &ops);
+            let size: usize = value.iter().flatten().map(Entry::memory).sum();
+            let memory = self.budget.charge_if_large(size * RESPONSE_COPIES);
+            return Ok(Charged { value, memory });
+        }
+    }
+
+    /// Creates a session, and returns the ID that it got in place of its own.
+    ///
+    /// # Errors
+    /// As for [`consul_txn`](Replica::consul_txn).
+    pub async fn create_consul_session(&self, caller: &Caller, session: Session) -> Result<SessionId, Error> {
+        loop {
+            let random = generate::<[u8; 16]>(&SystemRandom::new());
+            let random =
+                random.map_err(|_| Error::Internal("the system's random number generator failed".into()))?;
+            let id = SessionId(u128::from_be_bytes(random.expose()));
+            let command = Command::CreateSession(Session {
+                id,
+                ..session.clone()
+            });
+            if self.write_consul(caller, command).await?.0 != Outcome::IdInUse {
+                return Ok(id);
+            }
+        }
+    }
+
+    /// Ends a session, if it exists. Only its creator and `root` may do this.
+    ///
+    /// # Errors
+    /// As for [`consul_txn`](Replica::consul_txn).
+    pub async fn destroy_consul_session(&self, caller: &Caller, id: SessionId) -> Result<(), Error> {
+        self.write_consul(caller, Command::DestroySession(id)).await?;
+        Ok(())
+    }
+
+    /// Renews a session. Returns `None` if it does not exist or has expired.
+    ///
+    /// # Errors
+    /// If no leader confirms the renewal in time.
+    pub async fn renew_consul_session(
+        self: &Arc<Self>,
+        caller: &Caller,
+        id: SessionId,
+    ) -> Result<Option<Session>, Error> {
+        self.admit(caller).await?;
+        let read = move |state: State<'_>, _: &mut Limit| Ok(state.own_session(id)?);
+        let Some(session) = self
+            .read_consul(caller, false, RESPONSE_COPIES, read)
+            .await?
+            .0
+            .value
+        else {
+            return Ok(None);
+        };
+        let left = crate::store::leases::renew(self, &[id.lease()]).await?;
+        Ok(matches!(left[..], [Some(_)]).then_some(session))
+    }
+
+    /// The members as this one knows them, and the index of its last applied entry.
+    ///
+    /// # Errors
+    /// If the token is missing or wrong.
+    pub async fn consul_nodes(&self, caller: &Caller) -> Result<(u64, Vec<MemberInfo>), Error> {
+        self.ready().await?;
+        let who = self.password_requester(caller).await?;
+        self.auth.state().check_user(who.as_ref())?;
+        let applied = self.status.borrow().applied.0;
+        Ok((applied, self.members_unchecked()))
+    }
+
+    /// The peer URL of each voter. As in Consul, whose health probes ask for them, they need no token.
+    pub fn voter_urls(&self) -> Vec<(NodeId, String)> {
+        let voters = self
+            .members_unchecked()
+            .into_iter()
+            .filter(|member| !member.is_learner);
+        voters
+            .filter_map(|member| Some((member.id, member.peer_urls.into_iter().next()?)))
+            .collect()
+    }
+
+    /// For how long this member has known no leader; `None` if it knows one.
+    pub fn time_without_leader(&self) -> Option<Duration> {
+        let since = || self.consul.leader_lost.borrow().map(|at| at.elapsed());
+        self.leader().is_none().then(|| since().unwrap_or_default())
+    }
+
+    /// The number of queries that wait for a change.
+    pub fn blocked_queries(&self) -> usize {
+        self.consul.waiters.len()
+    }
+
+    /// Runs a request as the caller's user. It is repeated if it was refused because users or roles had changed.
+    async fn as_user<R, F: Future<Output = Result<R, Error>>>(
+        &self,
+        caller: &Caller,
+        request: impl Fn(Option<Requester>) -> F,
+    ) -> Result<(R, Option<Requester>), Error> {
+        for _ in 0..ATTEMPTS {
+            let who = self.password_requester(caller).await?;
+            // Authentication may have been enabled since.
+            let ignored_token = who.is_none() && caller.credentials.token.is_some();
+            match request(who.clone()).await {
+                Err(Error::Store(quorate_kv::Error::Auth(AuthError::OldRevision))) => {}
+                Err(Error::Store(quorate_kv::Error::Auth(AuthError::UserEmpty))) if ignored_token => {}
+                result => return Ok((result?, who)),
+            }
+            self.sync_if_led().await?;
+        }
+        Err(Error::NotExecuted(quorate::Reason::Busy))
+    }
+
+    async fn write_consul(
+        &self,
+        caller: &Caller,
+        command: Command,
+    ) -> Result<(Outcome, Option<Requester>), Error> {
+        self.admit(caller).await?;
+        self.check_level(FEATURE_LEVEL).map_err(|_| Error::Refused {
+            code: Code::FailedPrecondition,
+            message: "upgrade every member before Consul clients write".into(),
+        })?;
+        let write = |who: Option<Requester>| async {
+            // What is refused in any case must not fill the log.
+            self.auth.state().check_user(who.as_ref())?;
+            if command.takes_space() {
+                self.check_room()?;
+            }
+            self.flow_control.admit().await;
+            self.propose_consul(who, caller.address, command.clone()).await
+        };
+        self.as_user(caller, write).await
+    }
+
+    async fn propose_consul(
+        &self,
+        who: Option<Requester>,
+        client: Option<IpAddr>,
+        command: Command,
+    ) -> Result<Outcome, Error> {
+        let expected = self.consul.outcomes.expect();
+        expected.note_client(client, &command);
+        let id = expected.id;
+        self.handle
+            .propose(Proposal { who, id, command }.encode())
+            .await??;
+        match expected.take().ok_or_else(Error::mismatched_response)? {
+            Outcome::TooLarge => Err(Error::Refused {
+                code: Code::InvalidArgument,
+                message: format!(
+                    "the results are too large: a transaction with writes may read {MAX_WRITE_TXN_READ_BYTES} bytes, \
+                     and repeat {MAX_OVERLAPPING_TREES} trees"
+                ),
+            }),
+            Outcome::HoldsTooMuch => Err(Error::Refused {
+                code: Code::InvalidArgument,
+                message: format!(
+                    "the keys of the session would be too large: it may hold {MAX_HELD_BYTES} bytes"
+                ),
+            }),
+            Outcome::Occupied => Err(Error::Refused {
+                code: Code::FailedPrecondition,
+                message: "etcd clients use keys under __quorate/ or reserved lease IDs; remove them first"
+                    .into(),
+            }),
+            outcome => Ok(outcome),
+        }
+    }
+
+    /// Reads between two entries if that is quick, and otherwise on a view, with memory for `copies` of the result.
+    async fn read_consul<R: Send + 'static>(
+        &self,
+        caller: &Caller,
+        is_local: bool,
+        copies: usize,
+        read: impl Fn(State<'_>, &mut Limit) -> Result<R, ListError> + Clone + Send + Sync + 'static,
+    ) -> Result<(Charged<R>, Option<Requester>), Error> {
+        let attempt = |who: Option<Requester>| async {
+            let (budget, quick_read, quick_who) = (self.budget.clone(), read.clone(), who.clone());
+            let quick = self.read_on_node(is_local, move |kv| {
+                let latest = Latest::new(kv, &budget);
+                let (allowed, mut limit) = (latest.limit(), latest.limit());
+                let value = quick_read(kv.consul(quick_who.as_ref()), &mut limit)?;
+                let memory = latest.charge(allowed.bytes - limit.bytes);
+                Ok(Charged { value, memory })
+            });
+            match quick.await? {
+                Ok(result) => Ok(result),
+                Err(ListError::Store(error)) => Err(error.into()),
+                Err(_) => Box::pin(self.read_consul_view(who, copies, read.clone())).await,
+            }
+        };
+        self.as_user(caller, attempt).await
+    }
+
+    async fn read_consul_view<R: Send + 'static>(
+        &self,
+        who: Option<Requester>,
+        copies: usize,
+        read: impl Fn(State<'_>, &mut Limit) -> Result<R, ListError> + Send + Sync + 'static,
+    ) -> Result<Charged<R>, Error> {
+        let long = self.read_long(self.pinned_view().await?, copies, move |view, allowed| {
+            let mut limit = allowed;
+            let value = read(view.consul(who.as_ref()), &mut limit)?;
+            Ok((value, (allowed.bytes - limit.bytes) * copies))
+        });
+        let (value, memory) = long.await?;
+        let memory = Some(memory);
+        Ok(Charged { value, memory })
+    }
+
+    fn record_query(&self, client: ForeignClient<'_>, query: &Query, found: &Found) {
+        let (Query::Key(key) | Query::Tree(key) | Query::Keys { prefix: key, .. }) = query else {
+            return;
+        };
+        let read = match &found.items {
+            Items::Entries(entries) => entries
+                .iter()
+                .map(|entry| entry.key.len() + entry.value.len())
+                .sum(),
+            Items::Keys(keys) => keys.iter().map(Bytes::len).sum(),
+            Items::Sessions(_) => 0,
+        };
+        let touch = Touch {
+            key,
+            read,
+            written: 0,
+        };
+        self.record_foreign(client, KEY_PREFIX, Kind::Read, std::iter::once(touch));
+    }
+
+    fn record_txn(&self, client: ForeignClient<'_>, kind: Kind, ops: &[Op]) {
+        let touches = ops.iter().map(|op| Touch {
+            key: &op.key,
+            read: 0,
+            written: if op.verb.is_write() {
+                op.key.len() + op.value.len()
+            } else {
+                0
+            },
+        });
+        self.record_foreign(client, KEY_PREFIX, kind, touches);
+    }
+}
+
+fn client<'a>(caller: &Caller, who: Option<&'a Requester>, begun: std::time::Instant) -> ForeignClient<'a> {
+    ForeignClient {
+        address: caller.address,
+        user: who.map(|who| who.user.as_str()),
+        begun,
+    }
+}

@@ -1,0 +1,256 @@
+//! Clients' requests about leases. Grants and revocations go through the log; the leader handles renewals and
+//! remaining times.
+
+pub(crate) mod permitted;
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_kv::lease::granted_ttl;
+use quorate_kv::{Access, AuthError, Command, Response, reserved};
+use ring::rand::{SystemRandom, generate};
+
+use crate::records::activity::{Client, Kind, Served};
+use crate::replica::{Rows, blocking_read};
+use crate::store::leases::{self, Remaining};
+use crate::{Caller, Error, Replica, Reply};
+
+impl Replica {
+    /// Grants a lease for `ttl` seconds, and returns its ID and the TTL granted, which may be longer. If `id`
+    /// is 0, a random one is chosen.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn grant_lease(&self, caller: &Caller, id: i64, ttl: i64) -> Result<Reply<(i64, i64)>, Error> {
+        self.admit(caller).await?;
+        self.check_user(caller).await?;
+        self.check_space(caller).await?;
+        let ttl = granted_ttl(ttl, min_ttl(self.config.election))?;
+        let ticket = self.begin_request(Kind::Write);
+        loop {
+            let command = Command::grant(if id == 0 { random_id()? } else { id }, ttl);
+            let applied = match self.propose(&command, caller).await {
+                // The random ID is in use.
+                Err(Error::Store(quorate_kv::Error::LeaseExists)) if id == 0 => continue,
+                other => other?,
+            };
+            let Response::LeaseGrant { id, ttl } = applied.response else {
+                return Err(Error::mismatched_response());
+            };
+            self.record(&ticket, caller, Served::Write(&command, None));
+            self.leases.owners.record(&Arc::new(self.client(caller)), [id]);
+            return Ok(Reply {
+                revision: applied.revision,
+                value: (id, ttl),
+            });
+        }
+    }
+
+    /// Revokes a lease and deletes its keys. Returns the store's revision.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn revoke_lease(&self, caller: &Caller, id: i64) -> Result<i64, Error> {
+        self.admit(caller).await?;
+        self.check_user(caller).await?;
+        let command = Command::LeaseRevoke { id, expiry: None };
+        let ticket = self.begin_request(Kind::Write);
+        let before = self.revision();
+        let revision = self.propose(&command, caller).await?.revision;
+        // A lease without keys makes no revision, so this may be that of another command.
+        if revision > before
+            && self
+                .journal
+                .deletion(revision)
+                .is_some_and(|note| note.is_revocation_of(id))
+        {
+            self.journal.note_client(revision, caller.address);
+        }
+        self.record(&ticket, caller, Served::Write(&command, None));
+        Ok(revision)
+    }
+
+    /// The remaining time of a lease, with its keys if `keys` is set. `None` if there is no such lease.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn lease_time_to_live(
+        &self,
+        caller: &Caller,
+        id: i64,
+        keys: bool,
+    ) -> Result<Option<Remaining>, Error> {
+        self.admit(caller).await?;
+        self.check_user(caller).await?;
+        if self.is_reserved_lease(id) {
+            return Ok(None);
+        }
+        let remaining = leases::time_to_live(self, id, keys).await?;
+        if let Some(remaining) = &remaining {
+            let (who, auth) = (self.requester(caller).await?, self.auth.state());
+            for key in &remaining.keys {
+                auth.check_keys(who.as_ref(), Access::Read, key, &Bytes::new())?;
+            }
+        }
+        Ok(remaining)
+    }
+
+    /// The IDs of all leases.
+    ///
+    /// # Errors
+    /// As in etcd, a user who may not read some key of a lease sees no leases at all.
+    pub async fn list_leases(&self, caller: &Caller) -> Result<Vec<i64>, Error> {
+        self.admit(caller).await?;
+        let viewed = self.read_for(caller, false, Rows::InMemory, |kv, who| {
+            Ok((kv.read_view(), who.cloned()))
+        });
+        let (view, who) = viewed.await?;
+        let listed = blocking_read(move || view.leases_for(who.as_ref())).await?;
+        let ids = listed.into_iter().map(|lease| lease.id);
+        Ok(ids.filter(|id| !self.is_reserved_lease(*id)).collect())
+    }
+
+    /// Whether this lease belongs to a session of another protocol. etcd clients neither see nor renew it.
+    fn is_reserved_lease(&self, id: i64) -> bool {
+        reserved::is_lease(id) && self.auth.state().has_reserved_keys()
+    }
+
+    /// Admits a stream of lease renewals. It should end at the next [`interruption`](Replica::interruption).
+    ///
+    /// # Errors
+    /// If this member does not serve the request.
+    pub async fn lease_renewer(self: &Arc<Self>, caller: Caller) -> Result<LeaseRenewer, Error> {
+        self.check_leader(&caller).await?;
+        self.ready_as_voter().await?;
+        let replica = self.clone();
+        let client = OnceLock::new();
+        Ok(LeaseRenewer {
+            replica,
+            caller,
+            client,
+        })
+    }
+}
+
+/// Renews leases for one caller.
+#[derive(Debug)]
+pub struct LeaseRenewer {
+    replica: Arc<Replica>,
+    caller: Caller,
+    /// The caller as the owner of leases, from its first renewal on.
+    client: OnceLock<Arc<Client>>,
+}
+
+/// The result of [`LeaseRenewer::renew`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Renewed {
+    /// The remaining seconds of each lease before the first refused one. `None` if a lease does not exist.
+    pub ttls: Vec<Option<i64>>,
+    /// Why the next lease was refused. The leases after it are not renewed either.
+    pub refusal: Option<Error>,
+}
+
+impl LeaseRenewer {
+    /// Renews leases with one round trip to a majority. A user may renew a lease only with write permission
+    /// for all of its keys.
+    ///
+    /// # Errors
+    /// See [`Error`]. A renewal is always safe to retry.
+    pub async fn renew(&self, ids: &[i64]) -> Result<Renewed, Error> {
+        let reserved = ids.iter().position(|id| self.replica.is_reserved_lease(*id));
+        let refused = self.first_refused(&ids[..reserved.unwrap_or(ids.len())]).await?;
+        let refused = refused.or(reserved.map(|at| (at, AuthError::PermissionDenied.into())));
+        let allowed = refused.as_ref().map_or(ids.len(), |(at, _)| *at);
+        let ttls = leases::renew(&self.replica, &ids[..allowed]).await?;
+        let client = self
+            .client
+            .get_or_init(|| Arc::new(self.replica.client(&self.caller)));
+        for _ in ttls.iter().filter(|ttl| ttl.is_none()) {
+            // etcd's API reports this as a TTL of 0.
+            let describe = || (Client::clone(client), None);
+            self.replica
+                .activity
+                .add_failure(&quorate_kv::Error::LeaseNotFound, describe);
+        }
+        let renewed = ids.iter().zip(&ttls).filter_map(|(id, ttl)| ttl.map(|_| *id));
+        self.replica.leases.owners.record(client, renewed);
+        Ok(Renewed {
+            ttls,
+            refusal: refused.map(|(_, error)| error.into()),
+        })
+    }
+
+    /// The first lease that the caller may not renew. The check reads the keys of the leases, and so has to wait
+    /// while a command is applied. If that takes long, an earlier permission stays in force.
+    async fn first_refused(&self, ids: &[i64]) -> Result<Option<(usize, quorate_kv::Error)>, Error> {
+        if !self.replica.auth.is_enabled() {
+            return Ok(None);
+        }
+        let (who, auth) = (
+            self.replica.requester(&self.caller).await?,
+            self.replica.auth.state(),
+        );
+        let all = Bytes::from_static(&[0]);
+        if auth.check_keys(who.as_ref(), Access::Write, &all, &all).is_ok() {
+            return Ok(None);
+        }
+        let Some(who) = who else {
+            return self.check_keys(ids).await;
+        };
+        let permitted = &self.replica.leases.permitted;
+        let were_permitted = permitted.includes(auth.revision(), &who.user, ids);
+        let checked = tokio::select! {
+            biased;
+            checked = self.check_keys(ids) => checked,
+            () = tokio::time::sleep(self.replica.config.heartbeat), if were_permitted => return Ok(None),
+        };
+        match &checked {
+            Ok(None) => permitted.add(auth.revision(), &who.user, ids),
+            Ok(Some((at, _))) => permitted.remove(&who.user, &ids[*at..]),
+            Err(Error::NotExecuted(quorate::Reason::Busy)) if were_permitted => return Ok(None),
+            Err(_) => {}
+        }
+        checked
+    }
+
+    async fn check_keys(&self, ids: &[i64]) -> Result<Option<(usize, quorate_kv::Error)>, Error> {
+        let ids = ids.to_vec();
+        let check = self
+            .replica
+            .read_for(&self.caller, true, Rows::OnDisk, move |kv, who| {
+                kv.auth().check_user(who)?;
+                let refused = |id: &i64| kv.check_lease_keys(who, Access::Write, *id).err();
+                Ok(ids
+                    .iter()
+                    .enumerate()
+                    .find_map(|(at, id)| Some((at, refused(id)?))))
+            });
+        check.await
+    }
+}
+
+/// The shortest lease in seconds: one and a half election timeouts, rounded up, so that an election alone
+/// never expires a lease.
+fn min_ttl(election: Duration) -> i64 {
+    let millis = election.as_millis().saturating_mul(3).div_ceil(2);
+    i64::try_from(millis.div_ceil(1000)).unwrap_or(i64::MAX).max(1)
+}
+
+/// A positive 63-bit number that is almost certainly unused.
+fn random_id() -> Result<i64, Error> {
+    let random = generate::<[u8; 8]>(&SystemRandom::new())
+        .map_err(|_| Error::Internal("the system's random number generator failed".into()))?;
+    Ok((i64::from_le_bytes(random.expose()) & i64::MAX).max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_minimum_ttl_follows_the_election_timeout() {
+        assert_eq!(min_ttl(Duration::from_secs(1)), 2);
+        assert_eq!(min_ttl(Duration::from_secs(5)), 8);
+    }
+}

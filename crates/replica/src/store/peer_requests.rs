@@ -1,0 +1,448 @@
+//! What the servers of a cluster ask each other over the peer link: lease operations, which only the leader
+//! may do, the attributes of members, hashes of their keys, and the position of the backup. Only this file
+//! knows the encoding. The first byte is the kind of request, so later versions can add more.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use prost::Message;
+use quorate::{PeerRequest, PeerRequestError, Reason};
+use quorate_base::NodeId;
+use quorate_kv::HashKv;
+use quorate_proto::etcdserverpb as pb;
+use tokio::sync::mpsc;
+
+use super::leases::{self, Refusal, Remaining};
+use crate::cluster::{consistency, members, repair};
+use crate::error::{Code, Error};
+use crate::gate::auth;
+use crate::keyspaces::lag;
+use crate::replica::Replica;
+
+/// A request to another member.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Request {
+    /// Renew a lease. Only a leader does that.
+    Renew { id: i64 },
+    /// Renew leases, all with one round. The first release does not know this request and refuses it.
+    RenewAll { ids: Vec<i64> },
+    /// The remaining time of a lease. Only a leader knows it.
+    TimeToLive { id: i64 },
+    /// The hash of all keys at a revision. The first release does not know this request and refuses it.
+    Hash { revision: i64 },
+    /// The sender's attributes. The receiver responds with its own.
+    Attributes(pb::Member),
+    /// How far the backup is. Earlier releases do not know this request and refuse it.
+    BackupPosition,
+    /// Whether the leader may batch entries for the sender. Earlier releases refuse this request.
+    AllowLag(bool),
+    /// The sender's store is this far behind the log. Earlier releases refuse this request.
+    Behind(Duration),
+    /// A question of the admin API. Earlier releases refuse this request.
+    Question(Bytes),
+    /// An event for the receiver's event log, as JSON. Earlier releases refuse this request.
+    Event(Bytes),
+    /// A question about damage. Earlier releases refuse this request.
+    Repair(repair::peers::Message),
+    /// Whether this user, or an anonymous caller, has the `root` role. Earlier releases refuse this request.
+    CheckRoot(Option<String>),
+    /// The state of the sender's disk. The receiver responds with its own. Earlier releases refuse this request.
+    Space(Bytes),
+}
+
+const RENEW: u8 = 1;
+const TIME_TO_LIVE: u8 = 2;
+const ATTRIBUTES: u8 = 3;
+const RENEW_ALL: u8 = 4;
+const HASH: u8 = 5;
+const BACKUP_POSITION: u8 = 6;
+const ALLOW_LAG: u8 = 7;
+const BEHIND: u8 = 8;
+const QUESTION: u8 = 9;
+const EVENT: u8 = 10;
+const REPAIR: u8 = 21;
+const CHECK_ROOT: u8 = 11;
+const SPACE: u8 = 20;
+
+const OK: u8 = 0;
+const FAILED: u8 = 1;
+const NOT_LEADER: u8 = 2;
+
+impl Request {
+    fn encode(&self) -> Bytes {
+        match self {
+            Request::Renew { id } => tagged(RENEW, &pb::LeaseKeepAliveRequest { id: *id }),
+            Request::TimeToLive { id } => {
+                tagged(TIME_TO_LIVE, &pb::LeaseTimeToLiveRequest { id: *id, keys: false })
+            }
+            Request::Hash { revision } => tagged(HASH, &pb::HashKvRequest { revision: *revision }),
+            Request::Attributes(member) => tagged(ATTRIBUTES, member),
+            Request::Repair(message) => Bytes::from(vec![REPAIR, *message as u8]),
+            Request::BackupPosition => Bytes::from_static(&[BACKUP_POSITION]),
+            Request::AllowLag(allow) => Bytes::from(vec![ALLOW_LAG, u8::from(*allow)]),
+            Request::Behind(lag) => tagged_numbers(BEHIND, [lag.as_millis() as i64].into_iter()),
+            Request::Question(question) => [&[QUESTION][..], question].concat().into(),
+            Request::Event(event) => [&[EVENT][..], event].concat().into(),
+            Request::Space(report) => [&[SPACE][..], report].concat().into(),
+            // A user's name is never empty.
+            Request::CheckRoot(user) => [&[CHECK_ROOT], user.as_deref().unwrap_or("").as_bytes()]
+                .concat()
+                .into(),
+            Request::RenewAll { ids } => tagged_numbers(RENEW_ALL, ids.iter().copied()),
+        }
+    }
+
+    fn decode(mut bytes: Bytes) -> Option<Request> {
+        if bytes.is_empty() {
+            return None;
+        }
+        let kind = bytes.split_to(1)[0];
+        match kind {
+            RENEW => pb::LeaseKeepAliveRequest::decode(bytes)
+                .ok()
+                .map(|r| Request::Renew { id: r.id }),
+            TIME_TO_LIVE => pb::LeaseTimeToLiveRequest::decode(bytes)
+                .ok()
+                .map(|r| Request::TimeToLive { id: r.id }),
+            HASH => pb::HashKvRequest::decode(bytes)
+                .ok()
+                .map(|r| Request::Hash { revision: r.revision }),
+            ATTRIBUTES => <pb::Member as Message>::decode(bytes)
+                .ok()
+                .map(Request::Attributes),
+            BACKUP_POSITION => Some(Request::BackupPosition),
+            ALLOW_LAG => bytes.first().map(|allow| Request::AllowLag(*allow != 0)),
+            BEHIND => {
+                let millis = u64::try_from(*decode_numbers(&bytes)?.first()?).ok()?;
+                Some(Request::Behind(Duration::from_millis(millis)))
+            }
+            REPAIR => repair::peers::Message::decode(*bytes.first()?).map(Request::Repair),
+            QUESTION => Some(Request::Question(bytes)),
+            EVENT => Some(Request::Event(bytes)),
+            SPACE => Some(Request::Space(bytes)),
+            CHECK_ROOT => {
+                let user = String::from_utf8(bytes.into()).ok()?;
+                Some(Request::CheckRoot(Some(user).filter(|user| !user.is_empty())))
+            }
+            RENEW_ALL => decode_numbers(&bytes).map(|ids| Request::RenewAll { ids }),
+            _ => None,
+        }
+    }
+}
+
+fn tagged(tag: u8, message: &impl Message) -> Bytes {
+    let mut out = BytesMut::with_capacity(1 + message.encoded_len());
+    out.put_u8(tag);
+    message.encode_raw(&mut out);
+    out.freeze()
+}
+
+fn tagged_numbers(tag: u8, all: impl ExactSizeIterator<Item = i64>) -> Bytes {
+    let mut out = BytesMut::with_capacity(1 + 8 * all.len());
+    out.put_u8(tag);
+    all.for_each(|number| out.put_i64(number));
+    out.freeze()
+}
+
+fn decode_numbers(bytes: &[u8]) -> Option<Vec<i64>> {
+    let (numbers, rest) = bytes.as_chunks();
+    rest.is_empty()
+        .then(|| numbers.iter().map(|number| i64::from_be_bytes(*number)).collect())
+}
+
+/// The response to a [`Request`].
+pub(crate) trait Response: Sized {
+    fn encode(&self) -> Bytes;
+    fn decode(bytes: Bytes) -> Option<Self>;
+}
+
+impl Response for Option<i64> {
+    fn encode(&self) -> Bytes {
+        tagged(
+            OK,
+            &pb::LeaseKeepAliveResponse {
+                ttl: self.unwrap_or(0),
+                ..Default::default()
+            },
+        )
+    }
+
+    fn decode(bytes: Bytes) -> Option<Self> {
+        let ttl = pb::LeaseKeepAliveResponse::decode(bytes).ok()?.ttl;
+        Some((ttl > 0).then_some(ttl))
+    }
+}
+
+impl Response for Vec<Option<i64>> {
+    fn encode(&self) -> Bytes {
+        tagged_numbers(OK, self.iter().map(|ttl| ttl.unwrap_or(0)))
+    }
+
+    fn decode(bytes: Bytes) -> Option<Self> {
+        let all = decode_numbers(&bytes)?;
+        Some(all.into_iter().map(|ttl| (ttl > 0).then_some(ttl)).collect())
+    }
+}
+
+impl Response for Option<Remaining> {
+    fn encode(&self) -> Bytes {
+        let message = match self {
+            None => pb::LeaseTimeToLiveResponse {
+                ttl: -1,
+                ..Default::default()
+            },
+            Some(left) => pb::LeaseTimeToLiveResponse {
+                ttl: left.ttl,
+                granted_ttl: left.granted,
+                keys: left.keys.clone(),
+                ..Default::default()
+            },
+        };
+        tagged(OK, &message)
+    }
+
+    fn decode(bytes: Bytes) -> Option<Self> {
+        let message = pb::LeaseTimeToLiveResponse::decode(bytes).ok()?;
+        let remaining = Remaining {
+            ttl: message.ttl,
+            granted: message.granted_ttl,
+            keys: message.keys,
+        };
+        Some((message.ttl >= 0).then_some(remaining))
+    }
+}
+
+impl Response for HashKv {
+    fn encode(&self) -> Bytes {
+        let message = pb::HashKvResponse {
+            header: None,
+            hash: self.hash,
+            compact_revision: self.compact_revision,
+            hash_revision: self.hash_revision,
+        };
+        tagged(OK, &message)
+    }
+
+    fn decode(bytes: Bytes) -> Option<Self> {
+        let message = pb::HashKvResponse::decode(bytes).ok()?;
+        Some(HashKv {
+            hash: message.hash,
+            compact_revision: message.compact_revision,
+            hash_revision: message.hash_revision,
+        })
+    }
+}
+
+/// Bytes that only the two ends understand.
+impl Response for Bytes {
+    fn encode(&self) -> Bytes {
+        [&[OK][..], self].concat().into()
+    }
+
+    fn decode(bytes: Bytes) -> Option<Self> {
+        Some(bytes)
+    }
+}
+
+impl Response for pb::Member {
+    fn encode(&self) -> Bytes {
+        tagged(OK, self)
+    }
+
+    fn decode(bytes: Bytes) -> Option<Self> {
+        <pb::Member as Message>::decode(bytes).ok()
+    }
+}
+
+/// Sends a request to a member and waits for the response. If the request or the response is lost, the error
+/// is [`Refusal::NotLeader`], so the caller looks up the leader again.
+pub(crate) async fn send<T: Response>(
+    replica: &Replica,
+    to: NodeId,
+    request: &Request,
+) -> Result<T, Refusal> {
+    let failed = |error| Err(Refusal::Failed(error));
+    match replica.handle.ask(to, request.encode()).await {
+        Ok(response) => decode_response(response),
+        Err(PeerRequestError::Refused) => Err(Refusal::NotTaken),
+        Err(PeerRequestError::Unreachable | PeerRequestError::Lost | PeerRequestError::NotMember) => {
+            Err(Refusal::NotLeader)
+        }
+        Err(PeerRequestError::TooLarge) => failed(Error::NotExecuted(Reason::TooLarge)),
+        Err(PeerRequestError::Timeout) => failed(Error::OutcomeUnknown(Reason::Timeout)),
+        Err(PeerRequestError::Stopped) => failed(Error::Stopped),
+    }
+}
+
+/// The error for a response that cannot be decoded.
+pub(crate) fn invalid_response() -> Refusal {
+    Refusal::Failed(Error::Internal(
+        "etcdserver: another member's answer is not understood".into(),
+    ))
+}
+
+fn decode_response<T: Response>(mut bytes: Bytes) -> Result<T, Refusal> {
+    if bytes.is_empty() {
+        return Err(invalid_response());
+    }
+    let kind = bytes.split_to(1)[0];
+    match kind {
+        OK => T::decode(bytes).ok_or_else(invalid_response),
+        NOT_LEADER => Err(Refusal::NotLeader),
+        FAILED if !bytes.is_empty() => Err(Refusal::Failed(Error::Forwarded {
+            code: Code::from_number(bytes[0]),
+            message: String::from_utf8_lossy(&bytes[1..]).into_owned(),
+        })),
+        _ => Err(invalid_response()),
+    }
+}
+
+fn encode_response<T: Response>(response: Result<T, Refusal>) -> Bytes {
+    match response {
+        Ok(response) => response.encode(),
+        Err(Refusal::NotLeader | Refusal::NotTaken) => Bytes::from_static(&[NOT_LEADER]),
+        Err(Refusal::Failed(error)) => {
+            let mut out = BytesMut::new();
+            out.put_u8(FAILED);
+            out.put_u8(error.code() as u8);
+            out.put_slice(error.to_string().as_bytes());
+            out.freeze()
+        }
+    }
+}
+
+/// Serves the other members' requests until the server ends.
+pub(crate) async fn serve(replica: Arc<Replica>, mut requests: mpsc::Receiver<PeerRequest>) {
+    while let Some(received) = requests.recv().await {
+        let Some(request) = Request::decode(received.request) else {
+            // A later version sent this. Dropping the reply refuses it.
+            continue;
+        };
+        // A refusal of these would mean that this member's version is too old for them.
+        if replica.is_stopping() && !matches!(request, Request::Question(_) | Request::Space(_)) {
+            continue;
+        }
+        let replica = replica.clone();
+        tokio::spawn(async move {
+            let response = match request {
+                Request::Renew { id } => {
+                    let renewed = leases::renew_as_leader(&replica, &[id]).await;
+                    encode_response(renewed.map(|all| all[0]))
+                }
+                Request::RenewAll { ids } => encode_response(leases::renew_as_leader(&replica, &ids).await),
+                Request::TimeToLive { id } => {
+                    encode_response(leases::time_to_live_as_leader(&replica, id).await)
+                }
+                Request::BackupPosition => {
+                    let archiver = replica.options.archiver.as_ref();
+                    let position = archiver.map(|archiver| archiver.encoded_position());
+                    encode_response(Ok(position.unwrap_or_default()))
+                }
+                Request::AllowLag(allow) => {
+                    let lasts = if allow { lag::PERMISSION } else { Duration::ZERO };
+                    replica.handle.allow_lag(received.from, lasts);
+                    encode_response(Ok(Bytes::new()))
+                }
+                Request::Behind(lag) => {
+                    replica.flow_control.reported(lag);
+                    encode_response(Ok(Bytes::new()))
+                }
+                Request::Question(question) => match replica.answer_question(question).await.transpose() {
+                    Some(answer) => encode_response(answer.map_err(Refusal::Failed)),
+                    // Dropping the reply refuses the request.
+                    None => return,
+                },
+                Request::Repair(message) => {
+                    encode_response(Ok(repair::peers::answer(&replica, received.from, message).await))
+                }
+                Request::Event(event) => {
+                    replica.events.receive(&event);
+                    encode_response(Ok(Bytes::new()))
+                }
+                Request::Space(report) => encode_response(Ok(replica.disks.exchange(received.from, &report))),
+                Request::CheckRoot(user) => {
+                    let checked = auth::leader::check_root(&replica, user).await;
+                    encode_response(checked.map(|()| Bytes::new()))
+                }
+                Request::Hash { revision } => encode_response(
+                    consistency::hash(&replica, revision)
+                        .await
+                        .map_err(Refusal::Failed),
+                ),
+                Request::Attributes(member) => {
+                    encode_response(Ok(members::on_attributes(&replica, received.from, member)))
+                }
+            };
+            // The sender may have given up.
+            let _ = received.reply.send(response);
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_decoded_and_garbage_is_refused() {
+        for request in [
+            Request::Renew { id: i64::MAX },
+            Request::RenewAll {
+                ids: vec![i64::MAX, 1],
+            },
+            Request::TimeToLive { id: 7 },
+            Request::Hash { revision: 9 },
+            Request::CheckRoot(None),
+            Request::CheckRoot(Some("root".into())),
+            Request::Repair(repair::peers::Message::Blocked),
+            Request::AllowLag(true),
+            Request::AllowLag(false),
+            Request::Question("member\n{}".into()),
+            Request::Behind(Duration::from_millis(1_500)),
+            Request::Attributes(pb::Member {
+                id: 3,
+                name: "n".into(),
+                ..Default::default()
+            }),
+        ] {
+            assert_eq!(Request::decode(request.encode()), Some(request));
+        }
+        for garbage in [&b""[..], b"\xf0", b"\x08", b"\x01\xff", b"\x04\x01"] {
+            assert_eq!(Request::decode(Bytes::from_static(garbage)), None);
+        }
+    }
+
+    #[test]
+    fn responses_and_refusals_are_decoded() {
+        let remaining = Some(Remaining {
+            ttl: 0,
+            granted: 9,
+            keys: vec!["a".into()],
+        });
+        let read = decode_response::<Option<Remaining>>(encode_response(Ok(remaining.clone())));
+        assert_eq!(read.expect("an answer"), remaining);
+        assert_eq!(
+            decode_response::<Option<i64>>(encode_response(Ok(None::<i64>))).expect("an answer"),
+            None
+        );
+        let renewed = vec![Some(9), None, Some(i64::MAX)];
+        let read = decode_response::<Vec<Option<i64>>>(encode_response(Ok(renewed.clone())));
+        assert_eq!(read.expect("an answer"), renewed);
+        let refused = decode_response::<Option<i64>>(encode_response::<Option<i64>>(Err(Refusal::NotLeader)));
+        assert!(matches!(refused, Err(Refusal::NotLeader)));
+        let failed =
+            encode_response::<Option<i64>>(Err(Refusal::Failed(Error::NotExecuted(Reason::Timeout))));
+        let Err(Refusal::Failed(status)) = decode_response::<Option<i64>>(failed) else {
+            panic!("a failure")
+        };
+        assert_eq!(
+            (status.code(), &*status.to_string()),
+            (Code::Unavailable, "etcdserver: request timed out")
+        );
+        assert!(matches!(
+            decode_response::<Option<i64>>(Bytes::new()),
+            Err(Refusal::Failed(_))
+        ));
+    }
+}
