@@ -1,6 +1,8 @@
 //! Checks the dependencies between the crates, and what the architecture forbids in them, against the
 //! sources.
 
+mod replica;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -13,3 +13,18 @@ pub(crate) mod scrub;
 pub(crate) mod space;
 pub(crate) mod upgrade;
 pub(crate) mod users;
+
+use std::sync::Arc;
+
+use quorate::Fatal;
+use tokio::sync::{Semaphore, mpsc};
+
+pub(crate) struct Cluster {
+    pub attributes: members::MemberAttributes,
+    pub repairs: Arc<repair::Repairs>,
+    pub hashing: consistency::Hashing,
+    /// Stops the member with an error.
+    pub fail: mpsc::Sender<Fatal>,
+    /// Limits how many clients get snapshots at a time, since each takes a thread.
+    pub snapshots: Arc<Semaphore>,
+}

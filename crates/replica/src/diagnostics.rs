@@ -1,5 +1,6 @@
 //! The requests of the admin API, and the metrics. No other layer calls them.
 
+pub mod activity;
 pub(crate) mod browse;
 pub mod history;
 pub(crate) mod inspect;
@@ -11,3 +12,11 @@ pub(crate) mod raft_state;
 pub mod revert;
 pub(crate) mod scan;
 pub(crate) mod usage;
+
+#[derive(Default)]
+pub(crate) struct Diagnostics {
+    scan_limits: scan::ScanLimits,
+    questions: operator::Questions,
+    samples: inspect::Samples,
+    key_counter: metrics::KeyCounter,
+}

@@ -3,11 +3,12 @@
 //!
 //! A write whose outcome is unknown must never get an error that means "not executed".
 
+mod kinds;
+
 use quorate::{ProposeError, ReadError, Reason, TransferError};
 use quorate_kv::{AuthError, NoRoom};
 
-use crate::gate::budget::MemoryError;
-use crate::{LoginError, MembershipError, UnpageableRange};
+pub use kinds::{LoginError, MembershipError, MemoryError, UnpageableRange};
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,10 +1,91 @@
-//! The gate: lifecycle, authentication, admission and memory.
+//! The gate: lifecycle, authentication, admission and memory. It owns the store, and a request gets to that only with
+//! a [`Permit`](permit::Permit).
 
-pub(crate) mod admission;
+mod admission;
 pub(crate) mod auth;
 pub mod budget;
 pub(crate) mod caller;
 pub(crate) mod capacity;
+pub(crate) mod disks;
 pub(crate) mod flow_control;
+pub(crate) mod lifecycle;
 pub(crate) mod list_threads;
+pub(crate) mod permit;
 pub(crate) mod views;
+
+use std::sync::Arc;
+
+use quorate_kv::auth::ROOT;
+use quorate_kv::{Applied, Command, Requester};
+use tokio::runtime::Handle as Runtime;
+use tokio::sync::watch;
+
+use crate::store::Store;
+use crate::store::member::MemberState;
+use crate::{Error, Lifecycle};
+use auth::Authentication;
+use budget::Budget;
+use disks::Disks;
+use flow_control::FlowControl;
+use list_threads::ListThreads;
+
+#[derive(Clone)]
+pub(crate) struct Gate {
+    store: Store,
+    pub member: Arc<MemberState>,
+    pub lifecycle: watch::Receiver<Lifecycle>,
+    pub auth: Arc<Authentication>,
+    pub budget: Arc<Budget>,
+    pub disks: Arc<Disks>,
+    pub flow_control: Arc<FlowControl>,
+    pub list_threads: ListThreads,
+}
+
+impl Gate {
+    pub fn new(
+        store: Store,
+        lifecycle: watch::Receiver<Lifecycle>,
+        auth: Arc<Authentication>,
+        budget: Arc<Budget>,
+    ) -> Gate {
+        Gate {
+            member: store.member.clone(),
+            flow_control: Arc::new(FlowControl::new(store.member.config.timeout)),
+            store,
+            lifecycle,
+            auth,
+            budget,
+            disks: Arc::default(),
+            list_threads: ListThreads::new(),
+        }
+    }
+
+    /// The same gate, for the thread of another runtime.
+    pub fn for_thread(&self, runtime: &Runtime) -> Gate {
+        Gate {
+            store: self.store.for_thread(runtime),
+            ..self.clone()
+        }
+    }
+
+    /// The store without a permit, for the member's own work. The architecture test lists who may use it.
+    pub fn own_store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Replicates a command of this member itself. As in etcd it counts as one of `root`.
+    pub async fn propose_own(&self, command: &Command) -> Result<Applied, Error> {
+        let root = self.auth.is_enabled().then(|| Requester {
+            user: ROOT.to_owned(),
+            revision: self.auth.state().revision(),
+        });
+        self.store.propose(command.encode_from(root.as_ref())).await
+    }
+
+    /// Completes when the store holds data of another protocol than etcd's.
+    pub async fn reserved_keys_in_use(&self) {
+        let mut auth = self.auth.subscribe();
+        let found = auth.wait_for(|auth| auth.has_reserved_keys()).await.is_ok();
+        assert!(found, "the replica keeps the sender");
+    }
+}

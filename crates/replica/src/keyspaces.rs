@@ -4,3 +4,30 @@ pub(crate) mod consul;
 pub(crate) mod etcd;
 pub(crate) mod lag;
 pub(crate) mod zookeeper;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::Replica;
+
+/// How often a member that refuses requests checks whether it still does.
+const REFUSAL_POLL: Duration = Duration::from_millis(100);
+
+/// Ends ZooKeeper's connections and wakes Consul's blocking queries while this member refuses requests, so that their
+/// clients move to another member. Other streams follow [`Replica::refusing`] themselves.
+pub(crate) async fn end_waits_when_refusing(replica: Arc<Replica>) {
+    let follow = async {
+        loop {
+            replica.refusing().await;
+            if let Some(tree) = replica.tree_observer.get() {
+                tree.store_replaced();
+            }
+            replica.consul.waiters.wake_all();
+            tokio::time::sleep(REFUSAL_POLL).await;
+        }
+    };
+    tokio::select! {
+        () = follow => {}
+        () = replica.stopping() => {}
+    }
+}

@@ -21,33 +21,32 @@
 //! # }
 //! ```
 //!
-//! | Modules | Job |
+//! The modules are layers, and each uses only those below it:
+//!
+//! | Layer | Job |
 //! | --- | --- |
-//! | `start`, `options`, `replica` | Startup and shutdown; the state that requests share |
-//! | `caller`, `lifecycle`, `admission`, `error` | Who sends a request, whether this member serves it, and why not |
-//! | `keys`, `watch`, `leases`, `auth`, `changes`, `maintenance` | The requests |
-//! | [`machine`], `shared_kv`, `list_threads` | The store as the Raft state machine, and reads on other threads |
-//! | `zookeeper`, `consul`, `reserved` | The requests of the ZooKeeper and Consul front ends, and what they share |
-//! | [`budget`] | The memory limit and its pools |
-//! | `hub` | Watch fan-out |
-//! | `checkpoints`, `space`, `auto_compaction`, `consistency`, `members`, [`supervise`] | Background tasks |
-//! | `repair`, `scrub` | Finding damage, and reporting repairs |
-//! | `peer_requests`, `flow_control`, `lag` | Requests between members, and the pace of replication |
-//! | `archiver`, `metrics` | What backups and monitoring observe |
-//! | `operator`, `scan` | Authorization and views for the admin API |
-//! | `browse`, `usage`, [`history`], [`revert`], `locks`, `inspect` | The admin API's requests |
-//! | [`activity`], [`events`], `journal` | What a member records for them |
-//! | [`ids`], `urls`, [`recover`] | Member identities, and recovery from a lost quorum |
+//! | `start`, `observers`, `peer_service`, [`recover`] | Assemble a member, and connect its layers |
+//! | `diagnostics` | The admin API's requests, such as [`history`] and [`revert`], and the metrics |
+//! | `keyspaces` | The requests of etcd's, ZooKeeper's and Consul's clients |
+//! | `cluster` | Members, users, upgrades, disk space, compaction and repairs |
+//! | `records` | Activity, [`events`] and the journal of revisions |
+//! | `gate` | Lifecycle, authentication, admission and the memory [`budget`]; gives a request its permit |
+//! | `store` | Proposals, reads, leases and the state [`machine`] |
 //!
 //! The store's rules are in `quorate-kv`; Raft's are in `quorate-raft` and `quorate-node`.
 
+mod clock;
 mod cluster;
 mod diagnostics;
 mod error;
+mod forwarding;
 mod gate;
 pub mod ids;
 mod keyspaces;
+mod memory_limit;
+mod observers;
 mod options;
+mod peer_service;
 mod records;
 pub mod recover;
 mod replica;
@@ -56,38 +55,39 @@ mod store;
 pub mod supervise;
 mod urls;
 
+pub use clock::now_millis;
 pub use cluster::archiver::Archiver;
 pub use cluster::auto_compaction::Retention;
-pub use cluster::changes::MembershipError;
 pub use cluster::consistency::ConsistencyChecks;
-pub use cluster::lifecycle::Lifecycle;
-pub use cluster::maintenance::{MemberStatus, SnapshotView};
+pub use cluster::maintenance::SnapshotView;
 pub use cluster::members::MemberInfo;
 pub use cluster::repair::RepairOptions;
 pub use cluster::scrub::ScrubError;
 pub use cluster::users::AuthStatus;
+pub use diagnostics::activity;
 pub use diagnostics::history;
-pub use diagnostics::metrics::alarm_name;
-pub use diagnostics::operator::{Identity, Question, Reporter, Root, Unanswered, now_millis};
+pub use diagnostics::inspect::MemberStatus;
+pub use diagnostics::operator::{Identity, Question, Reporter, Unanswered};
 pub use diagnostics::revert;
-pub use error::{Code, Error};
+pub use error::{Code, Error, LoginError, MembershipError, UnpageableRange};
 pub use gate::auth::jwt::{Jwt, JwtError, JwtOptions};
-pub use gate::auth::{AuthOptions, LoginError, stored_hash};
+pub use gate::auth::{AuthOptions, stored_hash};
 pub use gate::budget;
-pub use gate::budget::MemoryLimit;
-pub use gate::caller::{Caller, Credentials};
+pub use gate::caller::{Caller, Credentials, Root};
+pub use gate::lifecycle::Lifecycle;
 pub use gate::views::{Latest, PinnedView};
 pub use keyspaces::consul::{Charged, QueryOptions};
-pub use keyspaces::etcd::keys::{Answer, Chunks, Download, Encoder, Page, UnpageableRange};
+pub use keyspaces::etcd::keys::{Answer, Chunks, Download, Encoder, Page};
 pub use keyspaces::etcd::leases::{LeaseRenewer, Renewed};
 pub use keyspaces::etcd::watch::{Unencoded, WatchControl, WatchSink, WatchStream};
 pub use keyspaces::zookeeper::TreeObserver;
+pub use memory_limit::MemoryLimit;
 pub use options::Options;
-pub use records::activity;
 pub use records::events;
 pub use replica::{Replica, Reply};
 pub use start::Running;
 pub use store::leases::Remaining;
 pub use store::machine;
 pub use store::machine::KvMachine;
+pub use store::status::alarm_name;
 pub use urls::{Member, peer_address, peer_url};

@@ -1,10 +1,8 @@
 //! The settings of a replica beyond those of its Raft node.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_base::NodeId;
 use tokio::runtime::Handle as Runtime;
 
 use crate::{Archiver, AuthOptions, ConsistencyChecks, MemoryLimit, RepairOptions, Retention};
@@ -66,35 +64,6 @@ impl Default for Options {
             memory_limit: None,
             stall_timeout: Duration::from_secs(30),
             finalize_after: Some(Duration::from_secs(24 * 3600)),
-        }
-    }
-}
-
-/// The part of the node's configuration that requests need.
-#[derive(Debug)]
-pub(crate) struct NodeConfig {
-    pub id: NodeId,
-    pub cluster: u64,
-    pub name: String,
-    pub data_dir: PathBuf,
-    pub heartbeat: Duration,
-    pub election: Duration,
-    /// How long a request may take.
-    pub timeout: Duration,
-    pub max_request_bytes: usize,
-}
-
-impl NodeConfig {
-    pub fn of(node: &quorate::Config) -> NodeConfig {
-        NodeConfig {
-            id: node.id,
-            cluster: node.cluster,
-            name: node.name.clone(),
-            data_dir: node.data_dir.clone(),
-            heartbeat: node.heartbeat,
-            election: node.election,
-            timeout: node.timeout,
-            max_request_bytes: node.max_proposal,
         }
     }
 }

@@ -4,16 +4,12 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate::recover::{RecoverError, Recovered, Recovery, Remains};
 use quorate_base::Disk;
 use quorate_kv::Options;
-use tokio::sync::mpsc;
 
-use crate::gate::auth::{AuthOptions, Authentication};
-use crate::gate::budget::{Budget, MemoryLimit};
-use crate::store::machine::{KvMachine, Observers};
+use crate::store::machine::KvMachine;
 
 /// What the directory holds, and the revision of the store on the disk. The log may hold entries after that
 /// revision.
@@ -48,20 +44,5 @@ pub fn recover_with(dir: &Path, recovery: Recovery) -> Result<Recovered, Recover
 
 /// The store without a server around it.
 fn open(disk: Arc<dyn Disk>) -> io::Result<KvMachine> {
-    let (events, _) = mpsc::unbounded_channel();
-    let observers = Observers {
-        consul: Arc::default(),
-        tree: Arc::default(),
-        // No client is served.
-        budget: Arc::new(Budget::new(MemoryLimit::MIN, Duration::MAX)),
-        deferred: Arc::default(),
-        journal: Arc::default(),
-        event_log: Arc::default(),
-        store_status: Arc::default(),
-        leases: Arc::default(),
-        auth: Arc::new(Authentication::new(&AuthOptions::default())),
-        events,
-        backup: None,
-    };
-    KvMachine::open(disk, Options::default(), observers)
+    KvMachine::open(disk, Options::default(), Box::new(()))
 }

@@ -11,20 +11,20 @@ use tokio::task::JoinSet;
 
 use crate::cluster::lifecycle::{self, JoiningMarker};
 use crate::cluster::members::{self, MemberAttributes};
-use crate::cluster::{auto_compaction, checkpoints, consistency, space};
+use crate::cluster::repair::Repairs;
+use crate::cluster::{Cluster, auto_compaction, checkpoints, consistency, space};
 use crate::gate::auth::Authentication;
 use crate::gate::budget::{Budget, MemoryLimit};
-use crate::gate::flow_control::{self, FlowControl};
-use crate::gate::list_threads::ListThreads;
-use crate::keyspaces::etcd::hub;
-use crate::options::NodeConfig;
-use crate::records::activity::Activity;
+use crate::gate::{Gate, flow_control};
+use crate::keyspaces::consul::Consul;
+use crate::keyspaces::etcd::{Etcd, hub};
+use crate::observers::Observers;
+use crate::records::Records;
 use crate::records::events::EventLog;
-use crate::records::journal::Journal;
-use crate::store::deferred::Deferred;
-use crate::store::leases::{self, Leases};
-use crate::store::machine::{KvMachine, Observers, StoreStatus};
-use crate::store::peer_requests;
+use crate::records::journal::Recorder;
+use crate::store::machine::KvMachine;
+use crate::store::member::{MemberState, NodeConfig};
+use crate::store::{Store, leases};
 use crate::supervise::{first_panic, supervise};
 use crate::{Options, Replica};
 
@@ -50,7 +50,6 @@ impl Replica {
         node: quorate::Config,
         options: Options,
     ) -> Result<(Arc<Replica>, Running), StartError> {
-        let (store_status, leases) = (Arc::new(StoreStatus::default()), Arc::new(Leases::default()));
         let auth = Arc::new(Authentication::new(&options.auth));
         let (events, events_out) = mpsc::unbounded_channel();
         let (limit, source) = options
@@ -58,23 +57,19 @@ impl Replica {
             .map_or_else(MemoryLimit::detect, |limit| (limit, "configured"));
         tracing::info!(%limit, source, "memory limit");
         let budget = Arc::new(Budget::new(limit, options.stall_timeout));
-        let deferred = Arc::new(Deferred::default());
-        let (journal, event_log) = (Arc::new(Journal::default()), Arc::new(EventLog::default()));
-        let tree_observer = Arc::new(OnceLock::new());
-        let consul = Arc::new(crate::keyspaces::consul::Shared::default());
-        let observers = Observers {
+        let (records, repairs) = (Records::default(), Arc::new(Repairs::default()));
+        let (tree_observer, consul) = (Arc::new(OnceLock::new()), Arc::new(Consul::default()));
+        let observers = Box::new(Observers {
+            auth: auth.clone(),
+            budget: budget.clone(),
+            records: records.clone(),
+            recorder: Recorder::new(records.journal.clone(), records.events.clone()),
+            repairs: repairs.clone(),
+            backup: options.archiver.clone(),
+            hub: events,
             consul: consul.clone(),
             tree: tree_observer.clone(),
-            journal: journal.clone(),
-            event_log: event_log.clone(),
-            budget: budget.clone(),
-            deferred: deferred.clone(),
-            store_status: store_status.clone(),
-            leases: leases.clone(),
-            auth: auth.clone(),
-            events,
-            backup: options.archiver.clone(),
-        };
+        });
         let mut config = NodeConfig::of(&node);
         let store_options = budget.store_options(quorate_kv::Options::of_member(node.id.0));
         let mut at_open = None;
@@ -85,7 +80,13 @@ impl Replica {
                 let marker = JoiningMarker::open(disk.clone())?;
                 let machine = KvMachine::open(disk, store_options, observers)?;
                 let (revision, compacted) = (machine.kv().revision(), machine.kv().compacted_revision());
-                at_open = Some((revision, compacted, machine.shared(), marker));
+                let shared = (
+                    machine.shared(),
+                    machine.status.clone(),
+                    machine.leases.clone(),
+                    machine.results.clone(),
+                );
+                at_open = Some((revision, compacted, shared, marker));
                 Ok(machine)
             })
             .await?;
@@ -93,7 +94,7 @@ impl Replica {
         // cluster changed.
         let owner = handle.status();
         (config.id, config.cluster) = (owner.id, owner.cluster);
-        let (revision, compacted, kv, marker) =
+        let (revision, compacted, (kv, store_status, leases, results), marker) =
             at_open.expect("a node that has started has opened its machine");
         let hub_options = HubOptions {
             fragment_bytes: config.max_request_bytes,
@@ -110,46 +111,55 @@ impl Replica {
         let watch_runtime = options.watch_runtime.clone().unwrap_or_else(Runtime::current);
         let (state, lifecycle) = watch::channel(marker.initial_state());
         let (fail, failed) = mpsc::channel(1);
-        let replica = Arc::new(Replica {
-            attributes: Arc::new(MemberAttributes::new(
-                config.id,
-                &config.name,
-                options.client_urls.clone(),
-            )),
-            flow_control: Arc::new(FlowControl::new(config.timeout)),
-            config: Arc::new(config),
-            options: Arc::new(options),
+        let cluster = Cluster {
+            attributes: MemberAttributes::new(config.id, &config.name, options.client_urls.clone()),
+            repairs,
+            hashing: Default::default(),
+            fail,
+            snapshots: Arc::new(Semaphore::new(SNAPSHOTS)),
+        };
+        let member = Arc::new(MemberState {
+            config,
             status: handle.subscribe(),
+            store_status,
+        });
+        let store = Store {
+            member: member.clone(),
             handle: handle.clone(),
             kv,
             off_thread: false,
-            store_status,
             leases,
-            auth,
-            hub,
-            lifecycle,
-            fail,
-            snapshots: Arc::new(Semaphore::new(SNAPSHOTS)),
-            list_threads: ListThreads::new(),
-            budget,
-            deferred,
-            disks: Arc::default(),
-            scan_limits: Arc::default(),
-            questions: Arc::default(),
-            activity: Arc::new(Activity::default()),
-            events: event_log,
-            journal,
-            consul,
+            results,
+        };
+        let replica = Arc::new(Replica {
+            options: Arc::new(options),
+            member,
+            gate: Gate::new(store.clone(), lifecycle, auth, budget),
+            records,
+            cluster: Arc::new(cluster),
+            etcd: Arc::new(Etcd {
+                hub,
+                permitted: Default::default(),
+            }),
             tree_observer,
+            consul,
+            diagnostics: Arc::default(),
         });
         let mut tasks = JoinSet::new();
-        tasks.spawn(peer_requests::serve(replica.clone(), handle.peer_requests()));
-        tasks.spawn(leases::run(replica.clone()));
+        tasks.spawn(crate::peer_service::serve(
+            replica.clone(),
+            handle.peer_requests(),
+        ));
+        tasks.spawn(leases::run(store, replica.options.lease_checkpoints));
         tasks.spawn(space::run(replica.clone()));
         tasks.spawn(space::full_disk::run(replica.clone()));
         tasks.spawn(lifecycle::run(replica.clone(), state, marker));
         tasks.spawn(optional(&replica, "checkpoints", checkpoints::run));
-        tasks.spawn(optional(&replica, "lease checkpoints", leases::checkpoints::run));
+        if replica.options.lease_checkpoints {
+            tasks.spawn(optional(&replica, "lease checkpoints", |replica| async move {
+                leases::checkpoints::run(replica.own_store(), || replica.gate.check_room().is_ok()).await
+            }));
+        }
         tasks.spawn(optional(
             &replica,
             "member attributes",
@@ -166,7 +176,9 @@ impl Replica {
             "finalization event",
             crate::cluster::upgrade::announce,
         ));
-        tasks.spawn(optional(&replica, "flow control", flow_control::run));
+        tasks.spawn(optional(&replica, "flow control", |replica| async move {
+            flow_control::run(&replica.gate).await
+        }));
         tasks.spawn(optional(&replica, "activity", crate::records::activity::run));
         tasks.spawn(optional(
             &replica,
@@ -183,7 +195,7 @@ impl Replica {
         tasks.spawn(optional(&replica, "consistency checks", consistency::run));
         tasks.spawn(optional(&replica, "repair reports", crate::cluster::repair::run));
         tasks.spawn(optional(&replica, "scrubbing", crate::cluster::scrub::run));
-        tasks.spawn(crate::gate::admission::end_waits_when_refusing(replica.clone()));
+        tasks.spawn(crate::keyspaces::end_waits_when_refusing(replica.clone()));
         tasks.spawn(optional(
             &replica,
             "ZooKeeper sweeper",
@@ -201,7 +213,7 @@ impl Replica {
             node,
             tasks,
             failed,
-            events: replica.events.clone(),
+            events: replica.records.events.clone(),
         };
         Ok((replica, running))
     }

@@ -30,7 +30,7 @@ impl Replica {
     /// The [encoded position](Archiver::encoded_position) that another member knows. `None` if it does not
     /// answer; versions before 0.1.2 never do.
     pub async fn archive_position_at(&self, member: NodeId) -> Option<Bytes> {
-        peer_requests::send(self, member, &Request::BackupPosition)
+        peer_requests::send(self.own_store(), member, &Request::BackupPosition)
             .await
             .ok()
     }
@@ -40,8 +40,13 @@ impl Replica {
     /// # Errors
     /// [`Error::UpgradeRequired`] while a member runs a version without backups, and those of any write.
     pub async fn mark_history(&self, id: u64) -> Result<Index, Error> {
-        self.check_level(USERS_LEVEL)?;
-        match self.propose_own(&Command::history_marker(id)).await?.response {
+        self.member.check_level(USERS_LEVEL)?;
+        match self
+            .gate
+            .propose_own(&Command::history_marker(id))
+            .await?
+            .response
+        {
             Response::Auth { index } => Ok(index),
             _ => Err(Error::mismatched_response()),
         }

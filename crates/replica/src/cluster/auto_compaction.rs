@@ -91,7 +91,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
     let retention = match replica.options.auto_compaction {
         Some(retention) => retention,
         None => {
-            replica.reserved_keys_in_use().await;
+            replica.gate.reserved_keys_in_use().await;
             tracing::warn!(
                 retention = ?DEFAULT_RETENTION,
                 "ZooKeeper and Consul clients never compact: automatic compaction is now on, also for etcd's keys; \
@@ -103,20 +103,20 @@ pub(crate) async fn run(replica: Arc<Replica>) {
     let mut schedule = Schedule::new(retention);
     loop {
         tokio::time::sleep(schedule.interval()).await;
-        let Ok(revision) = replica.handle.local(|machine| machine.kv().revision()).await else {
+        let Ok(revision) = replica.node().local(|machine| machine.kv().revision()).await else {
             continue;
         };
         let Some(target) = schedule.look(revision) else {
             continue;
         };
-        if replica.status.borrow().leader != Some(replica.config.id) {
+        if replica.member.status.borrow().leader != Some(replica.member.config.id) {
             continue;
         }
         let command = Command::Compact {
             revision: target,
             physical: false,
         };
-        match replica.propose_own(&command).await {
+        match replica.gate.propose_own(&command).await {
             Ok(_) => tracing::info!(revision = target, "compacted the history automatically"),
             // A client may have compacted further. After any other error, the next sample tries again.
             Err(Error::Store(quorate_kv::Error::Compacted | quorate_kv::Error::FutureRevision)) => {}

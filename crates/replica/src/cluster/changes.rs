@@ -10,66 +10,7 @@ use std::time::SystemTime;
 use quorate::{ChangeError, ChangeRefusal, Member, MemberChange, Membership, Promote, Reason};
 use quorate_base::NodeId;
 
-use crate::{Caller, Code, Error, MemberInfo, Replica, ids, peer_address};
-
-/// Why a membership change was refused. The texts are etcd's where it has one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum MembershipError {
-    /// There are no peer URLs, or one is malformed.
-    #[error("etcdserver: given member URLs are invalid")]
-    InvalidUrls,
-    /// Another member has one of the peer URLs.
-    #[error("etcdserver: Peer URLs already exists")]
-    UrlTaken,
-    /// A current or removed member has the ID.
-    #[error("etcdserver: member ID already exist")]
-    IdTaken,
-    /// No member has the ID.
-    #[error("etcdserver: member not found")]
-    NotFound,
-    /// The maximum number of learners is reached.
-    #[error("etcdserver: too many learner members in cluster")]
-    TooManyLearners,
-    /// The member to promote is not a learner.
-    #[error("etcdserver: can only promote a learner member")]
-    NotLearner,
-    /// The learner to promote lacks entries.
-    #[error("etcdserver: can only promote a learner member which is in sync with leader")]
-    NotCaughtUp,
-    /// Too few of the resulting voters would have been started.
-    #[error("etcdserver: re-configuration failed due to not enough started members")]
-    NotEnoughStarted,
-    /// The reachable members would no longer be a majority.
-    #[error("etcdserver: unhealthy cluster")]
-    WouldLoseQuorum,
-    /// Some member's version does not support the change.
-    #[error("etcdserver: not capable")]
-    Unsupported,
-    /// Another change is in progress. etcd would wait until the request times out.
-    #[error("etcdserver: another membership change is under way")]
-    InProgress,
-    /// The change would have no effect.
-    #[error("etcdserver: the change changes nothing")]
-    NoChange,
-}
-
-impl MembershipError {
-    pub(crate) fn code(self) -> Code {
-        use MembershipError::*;
-        match self {
-            InvalidUrls => Code::InvalidArgument,
-            NotFound => Code::NotFound,
-            UrlTaken | IdTaken | TooManyLearners | NotLearner | NotCaughtUp | Unsupported => {
-                Code::FailedPrecondition
-            }
-            WouldLoseQuorum | InProgress => Code::Unavailable,
-            // etcd assigns no code to this error.
-            NotEnoughStarted => Code::Unknown,
-            NoChange => Code::Internal,
-        }
-    }
-}
+use crate::{Caller, Error, MemberInfo, MembershipError, Replica, ids, peer_address};
 
 /// Changes need the `root` role, and return the members after the change.
 impl Replica {
@@ -78,11 +19,11 @@ impl Replica {
     /// # Errors
     /// See [`Error`].
     pub async fn list_members(&self, caller: &Caller, linearizable: bool) -> Result<Vec<MemberInfo>, Error> {
-        self.admit(caller).await?;
+        let permit = self.gate.admit(caller).await?;
         if linearizable {
             self.sync().await?;
         }
-        self.check_user(caller).await?;
+        permit.check_user().await?;
         Ok(self.members_unchecked())
     }
 
@@ -183,13 +124,14 @@ impl Replica {
 /// The membership with every change that any member had confirmed before this call.
 pub(crate) async fn current(replica: &Replica) -> Result<Membership, Error> {
     replica.sync().await?;
-    Ok(Membership::clone(&replica.membership()))
+    Ok(Membership::clone(&replica.member.membership()))
 }
 
 /// Has the leader confirm that the caller is `root`, and returns the [`current`] membership.
 async fn authorize(replica: &Replica, caller: &Caller) -> Result<Membership, Error> {
-    replica.confirm_root(caller).await?;
-    Ok(Membership::clone(&replica.membership()))
+    let permit = replica.gate.admit_local(caller).await?;
+    permit.confirm_root().await?;
+    Ok(Membership::clone(&replica.member.membership()))
 }
 
 async fn apply(replica: &Replica, change: MemberChange) -> Result<Vec<MemberInfo>, Error> {
@@ -197,7 +139,7 @@ async fn apply(replica: &Replica, change: MemberChange) -> Result<Vec<MemberInfo
     // A promotion is never forced. A learner that lacks entries must not vote, even if the operator has
     // switched the quorum checks off.
     let force = force && !matches!(change, MemberChange::Promote(_));
-    let changed = replica.handle.change_membership(vec![change], force).await;
+    let changed = replica.node().change_membership(vec![change], force).await;
     Ok(replica.members_of(&changed.map_err(of_change)?))
 }
 
@@ -287,6 +229,7 @@ pub(crate) fn of_change(error: ChangeError) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Code;
 
     #[test]
     fn only_peer_urls_that_etcd_accepts_are_accepted() {

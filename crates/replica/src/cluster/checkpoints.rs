@@ -14,21 +14,21 @@ const MIN_PAUSE: Duration = Duration::from_secs(1);
 
 /// Runs until the member stops.
 pub(crate) async fn run(replica: Arc<Replica>) {
-    let mut auth = replica.auth.subscribe();
-    let applied = || replica.status.borrow().applied;
+    let mut auth = replica.gate.auth.subscribe();
+    let applied = || replica.member.status.borrow().applied;
     while !replica.is_stopping() {
         let before = applied();
         let is_due = tokio::select! {
             Ok(()) = auth.changed() => true,
             () = tokio::time::sleep(IDLE_INTERVAL) => {
-                applied() == before && replica.status.borrow().durable < before
+                applied() == before && replica.member.status.borrow().durable < before
             }
         };
         if is_due {
             // `Handle::checkpoint` asks for an urgent flush, which would keep the disk reserve from growing. If
             // the state machine is too busy for this, the next pause in writes makes up for it.
             let _ = replica
-                .handle
+                .node()
                 .local(|machine| machine.shared().write().request_flush())
                 .await;
             tokio::time::sleep(MIN_PAUSE).await;

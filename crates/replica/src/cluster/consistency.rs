@@ -18,12 +18,12 @@ use quorate_base::{Damage, DamageKind, NodeId};
 use quorate_kv::{Alarm, AlarmAction, AlarmKind, Command, HashKv, Kv};
 use tokio::task::JoinSet;
 
-use super::repair::peers::{self, Message};
+use super::repair::peers;
 use super::scrub::millis;
 use crate::error::{Code, Error};
-use crate::replica::{Replica, blocking_read};
-use crate::store::leases::Refusal;
-use crate::store::peer_requests::{self, Request};
+use crate::replica::Replica;
+use crate::store::blocking_read;
+use crate::store::peer_requests::{self, Refusal, RepairQuery, Request};
 use crate::{Root, now_millis};
 
 /// When members compare their keys. Each comparison reads all of them.
@@ -106,7 +106,7 @@ pub(crate) async fn hash(replica: &Replica, revision: i64) -> Result<HashKv, Err
         });
     }
     let computation = {
-        let hashing = &replica.store_status.hashing;
+        let hashing = &replica.cluster.hashing;
         let mut all = hashing.running.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, running| running.upgrade().is_some());
         let running = all.get(&revision).filter(|_| revision > 0);
@@ -157,15 +157,15 @@ async fn ask_all(replica: &Arc<Replica>) -> Result<Hashes, Error> {
     let began = Instant::now();
     let own = hash(replica, 0).await?;
     let until = Instant::now() + began.elapsed() * HASH_TIME_FACTOR;
-    let membership = replica.membership();
+    let membership = replica.member.membership();
     let all = || membership.voters.iter().chain(membership.learners.keys());
     let mut asked = JoinSet::new();
-    for id in all().copied().filter(|id| *id != replica.config.id) {
+    for id in all().copied().filter(|id| *id != replica.member.config.id) {
         let (replica, revision) = (replica.clone(), own.hash_revision);
         asked.spawn(async move {
             let request = Request::Hash { revision };
             loop {
-                match peer_requests::send::<HashKv>(&replica, id, &request).await {
+                match peer_requests::send::<HashKv>(replica.own_store(), id, &request).await {
                     // The hash of a large store takes longer than a request may.
                     Err(Refusal::Failed(Error::OutcomeUnknown(Reason::Timeout)))
                         if Instant::now() < until => {}
@@ -176,7 +176,7 @@ async fn ask_all(replica: &Arc<Replica>) -> Result<Hashes, Error> {
     }
     let mut hashes = Hashes {
         revision: own.hash_revision,
-        known: BTreeMap::from([(replica.config.id, own.hash)]),
+        known: BTreeMap::from([(replica.member.config.id, own.hash)]),
         voters: membership.voters.iter().copied().collect(),
         missing: Vec::new(),
     };
@@ -203,13 +203,13 @@ async fn ask_all(replica: &Arc<Replica>) -> Result<Hashes, Error> {
 /// Compares the keys of the members. Asks again for a while if members are missing and no majority has the
 /// same hash: links between members may not be up yet.
 async fn compare(replica: &Arc<Replica>) -> Result<(Verdict, Hashes), Error> {
-    let until = Instant::now() + replica.cut_off_after();
+    let until = Instant::now() + replica.member.cut_off_after();
     let hashes = loop {
         let hashes = ask_all(replica).await;
         if hashes.as_ref().is_ok_and(Hashes::is_decided) || Instant::now() >= until {
             break hashes?;
         }
-        tokio::time::sleep(replica.config.heartbeat).await;
+        tokio::time::sleep(replica.member.config.heartbeat).await;
     };
     for (member, why) in &hashes.missing {
         tracing::info!(
@@ -247,16 +247,16 @@ async fn compare(replica: &Arc<Replica>) -> Result<(Verdict, Hashes), Error> {
 /// # Errors
 /// If the keys differ from a majority's, and no repair is possible.
 pub(crate) async fn check_at_start(replica: &Arc<Replica>) -> Result<(), Fatal> {
-    let (mut pause, mut has_differed, mut is_raised) = (replica.config.election, false, false);
+    let (mut pause, mut has_differed, mut is_raised) = (replica.member.config.election, false, false);
     loop {
         match compare(replica).await {
-            Ok((Verdict::Outliers(outliers), _)) if outliers.contains(&replica.config.id) => {
+            Ok((Verdict::Outliers(outliers), _)) if outliers.contains(&replica.member.config.id) => {
                 if repair_divergence(replica) {
                     std::future::pending::<()>().await;
                 }
                 return Err(Fatal::Refused(format!(
                     "its keys differ from those of the other members. {}",
-                    remedy(replica, replica.config.id)
+                    remedy(replica, replica.member.config.id)
                 )));
             }
             Ok((Verdict::Unclear, hashes)) => {
@@ -309,7 +309,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
         }
         std::future::pending().await
     };
-    let mut status = replica.status.clone();
+    let mut status = replica.member.status.clone();
     tokio::select! {
         () = periodic => {}
         () = after_compactions => {}
@@ -320,7 +320,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
 }
 
 async fn check_as_leader(replica: &Arc<Replica>) {
-    if replica.leader() == Some(replica.config.id)
+    if replica.leader() == Some(replica.member.config.id)
         && let Err(error) = check(replica).await
     {
         tracing::warn!(%error, "cannot run the consistency check");
@@ -339,7 +339,7 @@ async fn check(replica: &Arc<Replica>) -> Result<(Verdict, Hashes), Error> {
                 let is_repaired = if id == replica.id() {
                     repair_divergence(replica)
                 } else {
-                    peers::ask(replica, id, Message::Diverged).await
+                    peers::ask(replica, id, RepairQuery::Diverged).await
                 };
                 if !is_repaired {
                     let remedy = remedy(replica, id);
@@ -359,7 +359,7 @@ impl Replica {
     /// # Errors
     /// If this member cannot hash its own keys, which takes a leader.
     pub async fn compare_keys(self: &Arc<Self>, _root: &Root) -> Result<Comparison, Error> {
-        let turn = self.store_status.hashing.requested.clone().lock_owned().await;
+        let turn = self.cluster.hashing.requested.clone().lock_owned().await;
         let replica = self.clone();
         // The scans continue if the client leaves, so its turn must, too.
         let checked = tokio::spawn(async move {
@@ -406,11 +406,11 @@ async fn raise_for_all(replica: &Replica) -> bool {
 /// Compares again while an alarm that this member raised for the whole cluster is on: a voter that was down may
 /// return and decide. Clears the alarm once all voters agree. Never completes.
 async fn resolve_undecided(replica: &Arc<Replica>) {
-    let (history, mut pause) = (&replica.repairs().history, replica.cut_off_after());
+    let (history, mut pause) = (&replica.repairs().history, replica.member.cut_off_after());
     loop {
         tokio::time::sleep(pause).await;
         if !history.read(|saved| saved.undecided) {
-            pause = replica.cut_off_after();
+            pause = replica.member.cut_off_after();
             continue;
         }
         pause = MAX_UNDECIDED_PAUSE.min(pause * 2);
@@ -449,7 +449,7 @@ pub(crate) async fn clear_alarm(replica: &Replica, id: NodeId) -> Result<(), Err
             member: id.0,
             kind: Some(AlarmKind::Corrupt),
         };
-        replica.propose_own(&alarm).await?;
+        replica.gate.propose_own(&alarm).await?;
     }
     Ok(())
 }
@@ -472,14 +472,14 @@ pub(crate) async fn raise(replica: &Replica, id: NodeId, remedy: &str) -> bool {
         member,
         kind: Some(kind),
     };
-    let proposed = replica.propose_own(&alarm).await;
+    let proposed = replica.gate.propose_own(&alarm).await;
     proposed
         .inspect_err(|error| tracing::warn!(%error, "cannot raise the CORRUPT alarm yet"))
         .is_ok()
 }
 
 fn remedy(replica: &Replica, id: NodeId) -> String {
-    let members = replica.membership();
+    let members = replica.member.membership();
     let name = members.members.get(&id).map(|member| member.name.clone());
     // The id stands in for a name that a shell or the option parser would not read as one plain word.
     let is_plain = |name: &String| {

@@ -1,16 +1,4 @@
-//! A member's [`Lifecycle`]: whether its store may be shown to clients. An empty or partly replayed store says that
-//! keys do not exist and that authentication is off, so it must decide no request.
-//!
-//! ```text
-//! new directory ──► Joining ────────────────────────► Ready
-//!                      ▲ the log holds no state         ▲  a linearizable read completes
-//! restart ────────► Replaying ──► Stale ────────────────┘  (also from Replaying)
-//!                     ▲  no leader confirms it in time
-//!                     └─ Repairing ◄── damage to the store, in any state
-//! ```
-//!
-//! Only a leader's confirmation ends `Joining`; no timer does. [`Replica::ready`] enforces the state, and no caller
-//! is identified before it has passed.
+//! Advances a member's [`Lifecycle`] as it catches up and is repaired.
 
 mod marker;
 
@@ -21,51 +9,15 @@ use quorate_base::{Index, StateMachine};
 use tokio::sync::watch;
 
 use super::consistency;
+use crate::Lifecycle;
 use crate::replica::Replica;
 
 pub(crate) use marker::JoiningMarker;
 
-/// How far a member is from its start to serving clients.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Lifecycle {
-    /// It has never caught up with the cluster. It reports its own health and serves nothing else.
-    Joining,
-    /// It has restarted, and is applying its log or looking for the leader. Requests wait.
-    Replaying,
-    /// It has restarted and applied all entries that it knows to be committed, but has not caught up with a leader.
-    /// It serves stale reads and diagnostics.
-    Stale,
-    /// It has caught up with a leader since its start.
-    Ready,
-    /// Its store is damaged, and is being rebuilt from another member's. It reports its own health and refuses
-    /// everything else.
-    Repairing,
-}
-
-impl Lifecycle {
-    /// Whether the member answers requests from its store.
-    pub fn is_serving(self) -> bool {
-        matches!(self, Lifecycle::Stale | Lifecycle::Ready)
-    }
-}
-
-impl Replica {
-    /// This member's state. Once it is [`Lifecycle::Ready`], only a repair changes it.
-    pub fn lifecycle(&self) -> Lifecycle {
-        *self.lifecycle.borrow()
-    }
-
-    /// Completes when this member answers requests from its store, or has stopped before that.
-    pub async fn serving(&self) {
-        let _ = self.lifecycle.clone().wait_for(|now| now.is_serving()).await;
-    }
-}
-
 /// Advances the lifecycle until the member stops.
 pub(crate) async fn run(replica: Arc<Replica>, state: watch::Sender<Lifecycle>, marker: JoiningMarker) {
     tokio::select! {
-        Err(fatal) = follow(&replica, &state, &marker) => drop(replica.fail.send(fatal).await),
+        Err(fatal) = follow(&replica, &state, &marker) => drop(replica.cluster.fail.send(fatal).await),
         // This drops `state`, which ends the wait of requests.
         () = replica.stopping() => {}
     }
@@ -77,7 +29,7 @@ async fn follow(
     state: &watch::Sender<Lifecycle>,
     marker: &JoiningMarker,
 ) -> Result<(), Fatal> {
-    let mut repair = replica.handle.watch_repair();
+    let mut repair = replica.node().watch_repair();
     loop {
         let serve = async {
             advance(replica, state, marker).await?;
@@ -90,7 +42,7 @@ async fn follow(
             is_damaged = is_damaged => if !is_damaged { return Ok(()) },
             failed = serve => return failed,
         }
-        replica.kv.unpublish();
+        replica.own_store().kv.unpublish();
         state.send_replace(Lifecycle::Repairing);
         if repair.wait_for(|now| now.current.is_none()).await.is_err() {
             return Ok(());
@@ -125,23 +77,26 @@ async fn advance(
 /// Completes with the first linearizable read that succeeds.
 async fn confirmed(replica: &Replica) {
     while replica.sync().await.is_err() {
-        replica.leadership_changed(replica.config.heartbeat).await;
+        replica
+            .member
+            .leadership_changed(replica.member.config.heartbeat)
+            .await;
     }
 }
 
 /// Completes when there was time to find a leader, and a restarted member has applied everything that it knows to be
 /// committed. Never completes on a joining member.
 async fn stale_state_is_usable(replica: &Replica, state: &watch::Sender<Lifecycle>) {
-    tokio::time::sleep(replica.cut_off_after()).await;
+    tokio::time::sleep(replica.member.cut_off_after()).await;
     if replica.lifecycle() == Lifecycle::Replaying {
         // The node's status tells what is committed only once the node runs, which a response proves.
         let mut applied = applied(replica).await;
-        tokio::time::sleep(replica.config.heartbeat).await;
-        let status = replica.handle.status();
+        tokio::time::sleep(replica.member.config.heartbeat).await;
+        let status = replica.node().status();
         // Earlier versions wrote no marker, so a directory without one may still lack the cluster's state.
         if status.commit > Index::ZERO && status.membership.members.contains_key(&status.id) {
             while applied < status.commit {
-                tokio::time::sleep(replica.config.heartbeat).await;
+                tokio::time::sleep(replica.member.config.heartbeat).await;
                 applied = self::applied(replica).await;
             }
             return;
@@ -155,9 +110,9 @@ async fn stale_state_is_usable(replica: &Replica, state: &watch::Sender<Lifecycl
 /// The last index applied here.
 async fn applied(replica: &Replica) -> Index {
     loop {
-        match replica.handle.local(|machine| machine.applied().index).await {
+        match replica.node().local(|machine| machine.applied().index).await {
             Ok(index) => return index,
-            Err(_) => tokio::time::sleep(replica.config.heartbeat).await,
+            Err(_) => tokio::time::sleep(replica.member.config.heartbeat).await,
         }
     }
 }

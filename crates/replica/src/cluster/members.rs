@@ -12,13 +12,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use quorate::{ChangeError, ChangeRefusal, Member, MemberChange, Membership, Promote};
+use quorate::{ChangeError, ChangeRefusal, Member, MemberChange, Membership};
 use quorate_base::NodeId;
 use quorate_proto::etcdserverpb as pb;
 
 use super::changes;
 use crate::error::Error;
 use crate::replica::Replica;
+use crate::store::member::is_learner;
 use crate::store::peer_requests::{self, Request};
 use crate::urls::peer_url;
 
@@ -44,9 +45,14 @@ pub struct MemberInfo {
 }
 
 impl Replica {
+    /// The members as known here. Clients get them from [`list_members`](Replica::list_members).
+    pub fn members_unchecked(&self) -> Vec<MemberInfo> {
+        self.members_of(&self.member.membership())
+    }
+
     /// The members of a membership, ordered by ID.
     pub(crate) fn members_of(&self, membership: &Membership) -> Vec<MemberInfo> {
-        let listed = self.attributes.list(membership).into_iter();
+        let listed = self.cluster.attributes.list(membership).into_iter();
         let info = |member: pb::Member| MemberInfo {
             id: NodeId(member.id),
             name: member.name,
@@ -141,12 +147,6 @@ fn or_all(urls: Vec<String>, others: &[String]) -> Vec<String> {
     }
 }
 
-/// Whether clients see this member as a learner. A member that was added as a voter is a learner until it has
-/// caught up, but is listed as a voter.
-pub(crate) fn is_learner(membership: &Membership, id: NodeId) -> bool {
-    membership.learners.get(&id) == Some(&Promote::Never)
-}
-
 /// A member as the replicated membership describes it.
 fn from_membership(id: NodeId, member: &Member) -> pb::Member {
     // A later release may have written something that cannot be decoded. Then the client URLs are unknown.
@@ -171,7 +171,7 @@ fn extra(client_urls: &[String]) -> Bytes {
 
 /// Writes this member's attributes into the replicated membership whenever they differ from what is there.
 pub(crate) async fn publish(replica: Arc<Replica>) {
-    let mut status = replica.status.clone();
+    let mut status = replica.member.status.clone();
     loop {
         let (now, stopping) = {
             let status = status.borrow_and_update();
@@ -202,8 +202,8 @@ pub(crate) async fn publish(replica: Arc<Replica>) {
 
 /// The right description of this member, if the membership has another.
 fn correction(replica: &Replica, now: &Membership) -> Option<Member> {
-    let own = &replica.attributes.own;
-    let listed = now.members.get(&replica.config.id)?;
+    let own = &replica.cluster.attributes.own;
+    let listed = now.members.get(&replica.member.config.id)?;
     let wanted = Member {
         name: own.name.clone(),
         extra: extra(&own.client_ur_ls),
@@ -220,9 +220,9 @@ async fn describe(replica: &Replica) -> Result<(), Error> {
     let Some(member) = correction(replica, &now) else {
         return Ok(());
     };
-    let id = replica.config.id;
+    let id = replica.member.config.id;
     let change = vec![MemberChange::Describe { id, member }];
-    match replica.handle.change_membership(change, false).await {
+    match replica.node().change_membership(change, false).await {
         Ok(_) | Err(ChangeError::NotDone(ChangeRefusal::Nothing | ChangeRefusal::Level)) => Ok(()),
         Err(error) => Err(changes::of_change(error)),
     }
@@ -231,27 +231,28 @@ async fn describe(replica: &Replica) -> Result<(), Error> {
 /// Exchanges attributes with the other members until the server ends: at once with those that become
 /// reachable, and with all now and then.
 pub(crate) async fn exchange_attributes(replica: Arc<Replica>) {
-    let mut status = replica.status.clone();
+    let mut status = replica.member.status.clone();
     let others = |replica: &Replica| -> Vec<NodeId> {
-        let membership = replica.membership();
+        let membership = replica.member.membership();
         let ids = membership.members.keys().copied();
-        ids.filter(|id| *id != replica.config.id).collect()
+        ids.filter(|id| *id != replica.member.config.id).collect()
     };
     let mut peers = others(&replica);
     let mut refreshed = tokio::time::Instant::now();
     loop {
         for id in peers {
-            let request = Request::Attributes(replica.attributes.own(&replica.membership()));
-            if let Ok(member) = peer_requests::send::<pb::Member>(&replica, id, &request).await {
-                replica.attributes.insert(id, member);
+            let request = Request::Attributes(replica.cluster.attributes.own(&replica.member.membership()));
+            if let Ok(member) = peer_requests::send::<pb::Member>(replica.own_store(), id, &request).await {
+                replica.cluster.attributes.insert(id, member);
             }
         }
         // A new connection wakes this task. The pause keeps it from being busy when a connection comes and
         // goes.
         tokio::time::sleep(RETRY).await;
         let wait = match replica
+            .cluster
             .attributes
-            .without_client_urls(&replica.membership())
+            .without_client_urls(&replica.member.membership())
             .is_empty()
         {
             true => REFRESH,
@@ -267,20 +268,24 @@ pub(crate) async fn exchange_attributes(replica: Arc<Replica>) {
             refreshed = tokio::time::Instant::now();
             others(&replica)
         } else {
-            replica.attributes.without_client_urls(&replica.membership())
+            replica
+                .cluster
+                .attributes
+                .without_client_urls(&replica.member.membership())
         };
     }
 }
 
 /// Keeps another member's attributes and responds with this member's.
 pub(crate) fn on_attributes(replica: &Replica, from: NodeId, member: pb::Member) -> pb::Member {
-    replica.attributes.insert(from, member);
-    replica.attributes.own(&replica.membership())
+    replica.cluster.attributes.insert(from, member);
+    replica.cluster.attributes.own(&replica.member.membership())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate::Promote;
 
     fn membership() -> Membership {
         let mut all = Membership::default();

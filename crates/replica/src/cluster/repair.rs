@@ -70,8 +70,13 @@ pub(crate) struct Repairs {
 }
 
 impl Replica {
+    /// Whether the store has a corrupt block that was not repaired.
+    pub(crate) fn keeps_corrupt_block(&self) -> bool {
+        self.member.store_status.was_damaged() || self.repairs().history.read(|saved| saved.damage.is_some())
+    }
+
     pub(crate) fn repairs(&self) -> &Repairs {
-        &self.store_status.repairs
+        &self.cluster.repairs
     }
 
     /// Records that a repair has begun, unless one of this kind is in progress.
@@ -93,13 +98,13 @@ impl Replica {
     /// Starts a repair of the store, for damage that was found when it had been rebuilt `rebuilds` times. Returns
     /// false if no repair could succeed: it is turned off, or the other voters are no majority.
     pub(crate) fn repair_store(&self, damage: Damage, rebuilds: u64) -> bool {
-        let voters = &self.membership().voters;
+        let voters = &self.member.membership().voters;
         let others = voters.iter().filter(|id| **id != self.id()).count();
         if self.options.repair.store_limit == 0 || others <= voters.len() / 2 {
             return false;
         }
         if self.repairs().rebuilds.load(Relaxed) == rebuilds {
-            self.handle.report_damage(damage);
+            self.node().report_damage(damage);
         }
         true
     }
@@ -116,13 +121,13 @@ impl Replica {
 
     /// Whether the repair of this member's store waits for disk space.
     pub fn repair_needs_space(&self, _root: &Root) -> bool {
-        let repair = self.handle.repair_status().current;
+        let repair = self.node().repair_status().current;
         repair.is_some_and(|repair| repair.obstacle == Some(RepairObstacle::NoSpace))
     }
 
     fn repair_state(&self) -> (RepairState, Option<String>) {
         let history = &self.repairs().history;
-        let (state, detail) = if let Some(repair) = self.handle.repair_status().current {
+        let (state, detail) = if let Some(repair) = self.node().repair_status().current {
             self.describe_store_repair(&repair)
         } else if history.is_open(RepairKind::Identity) {
             (RepairState::Verifying, "catching up under its new ID".into())
@@ -132,7 +137,7 @@ impl Replica {
             (RepairState::Rebuilding, "replacing a segment of its log".into())
         } else if let Some(damage) = history.read(|saved| saved.damage.clone()) {
             (RepairState::Damaged, damage)
-        } else if self.store_status.was_damaged() {
+        } else if self.member.store_status.was_damaged() {
             (
                 RepairState::Damaged,
                 "a read hit a corrupt block of its store".into(),
@@ -198,7 +203,7 @@ impl Replica {
 
     /// Brings the history up to date with the repairs of the log.
     pub(crate) fn record_log_repairs(&self) {
-        let now = self.handle.log_repairs();
+        let now = self.node().log_repairs();
         let found = self.repairs().log_found.fetch_max(now.found, Relaxed);
         if let Some(damage) = now.last.filter(|_| found < now.found) {
             if found > 0 {
@@ -232,7 +237,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
 }
 
 async fn record_store_repairs(replica: &Replica) {
-    let mut status = replica.handle.watch_repair();
+    let mut status = replica.node().watch_repair();
     let mut last = status.borrow().last.clone();
     // While the log has its first entry, the node needs no peer to replace a missing store.
     if replica.repairs().lost_store.swap(false, Relaxed) && !identity::is_unfinished(replica).await {

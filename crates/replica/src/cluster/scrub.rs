@@ -233,7 +233,7 @@ impl<'a> Pass<'a> {
         let mut next = Some(LogScrubPosition::default());
         while let Some(position) = next {
             let began = Instant::now();
-            let step = self.replica.handle.scrub_log(position, STEP_BYTES).await;
+            let step = self.replica.node().scrub_log(position, STEP_BYTES).await;
             let step = step.map_err(|_| Error::Stopped)?;
             if let Some(damage) = step.damage {
                 self.damage.push(damage.to_string());

@@ -42,7 +42,7 @@ enum Room {
 
 /// Raises and clears this member's alarm until the server ends.
 pub(crate) async fn run(replica: Arc<Replica>) {
-    let mut status = replica.status.clone();
+    let mut status = replica.member.status.clone();
     // Not before this member has applied its log.
     while !replica.lifecycle().is_serving() {
         replica.serving().await;
@@ -53,7 +53,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
     // This member clears only an alarm that its quota or its disk has caused. An alarm of its own from before it had
     // caught up is one, too.
     let (mut own, mut was_ready) = (false, false);
-    let mut lifecycle = replica.lifecycle.clone();
+    let mut lifecycle = replica.gate.lifecycle.clone();
     let mut enough_since = None;
     let mut shrunk = None;
     loop {
@@ -65,8 +65,8 @@ pub(crate) async fn run(replica: Arc<Replica>) {
         clear_alarms_of_removed(&replica, &alarms).await;
         let is_raised = alarms.contains(&own_alarm(&replica));
         let room = room(&replica, is_raised, &mut shrunk).await;
-        let is_full = replica.disk_full();
-        replica.disks.store_checked(is_full, room != Room::Enough);
+        let is_full = replica.member.disk_full();
+        replica.gate.disks.store_checked(is_full, room != Room::Enough);
         own |= is_full || is_raised && !was_ready;
         was_ready |= is_ready;
         if room != Room::Enough || is_full {
@@ -106,7 +106,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
         tokio::select! {
             changed = status.changed() => if changed.is_err() { return },
             Ok(()) = lifecycle.changed() => {}
-            () = replica.store_status.work_done.notified() => {}
+            () = replica.member.store_status.work_done.notified() => {}
             () = tokio::time::sleep(pause.unwrap_or(Duration::MAX)) => {}
         }
     }
@@ -120,17 +120,17 @@ async fn propose(replica: &Replica, action: AlarmAction, alarm: Alarm) -> Option
         member,
         kind: Some(kind),
     };
-    let error = replica.propose_own(&command).await.err()?;
+    let error = replica.gate.propose_own(&command).await.err()?;
     tracing::warn!(%error, ?action, ?kind, "cannot update the alarm: retrying");
     Some(RETRY)
 }
 
 /// Clears the alarms of removed members, if this one leads. They would refuse writes for good.
 async fn clear_alarms_of_removed(replica: &Replica, alarms: &[Alarm]) {
-    if replica.leader() != Some(replica.config.id) {
+    if replica.leader() != Some(replica.member.config.id) {
         return;
     }
-    let membership = replica.membership();
+    let membership = replica.member.membership();
     for alarm in alarms {
         if membership.removed.contains(&NodeId(alarm.member)) {
             tracing::info!(?alarm, "the member was removed: clearing its alarm");
@@ -145,8 +145,8 @@ async fn room(replica: &Replica, is_raised: bool, shrunk: &mut Option<Shrunk>) -
     let Some(quota) = replica.options.quota else {
         return Room::Enough;
     };
-    let (last, is_full) = (*shrunk, replica.disk_full());
-    let size = replica.handle.local(move |machine| {
+    let (last, is_full) = (*shrunk, replica.member.disk_full());
+    let size = replica.node().local(move |machine| {
         let kv = machine.kv();
         let Size { total, in_use } = kv.size();
         // The store's file keeps free space for later writes. This close to the quota, that space costs the
@@ -189,13 +189,13 @@ fn percent(of: u64, percent: u64) -> u64 {
 /// The size up to which a store of this size may grow: its quota, or all that its disk has room for.
 pub(crate) fn largest_size(replica: &Replica, size: u64) -> Option<u64> {
     replica.options.quota.or_else(|| {
-        let disk = rustix::fs::statvfs(&replica.config.data_dir).ok()?;
+        let disk = rustix::fs::statvfs(&replica.member.config.data_dir).ok()?;
         Some(size.saturating_add(disk.f_bavail.saturating_mul(disk.f_frsize)))
     })
 }
 
 fn own_alarm(replica: &Replica) -> Alarm {
-    alarm_of(replica.config.id)
+    alarm_of(replica.member.config.id)
 }
 
 fn alarm_of(member: NodeId) -> Alarm {
@@ -206,6 +206,6 @@ fn alarm_of(member: NodeId) -> Alarm {
 }
 
 async fn alarms(replica: &Replica) -> Vec<Alarm> {
-    let listed = replica.handle.local(|machine| machine.kv().alarms()).await;
+    let listed = replica.node().local(|machine| machine.kv().alarms()).await;
     listed.unwrap_or_default()
 }

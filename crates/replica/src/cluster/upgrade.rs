@@ -15,7 +15,7 @@ const FINALIZED_LEVEL: u32 = 5;
 impl Replica {
     /// Whether this member knows that the upgrade to this version is finalized.
     pub fn is_finalized(&self) -> bool {
-        self.handle.feature_level() >= FINALIZED_LEVEL
+        self.node().feature_level() >= FINALIZED_LEVEL
     }
 
     /// The upgrade as this member sees it.
@@ -23,7 +23,7 @@ impl Replica {
     /// # Errors
     /// If the member has stopped or is overloaded.
     pub async fn upgrade(&self, _root: &Root) -> Result<Upgrade, Error> {
-        let state = self.handle.raft_state().await;
+        let state = self.node().raft_state().await;
         Ok(state.map_err(|error| Error::NotExecuted(error.0))?.upgrade)
     }
 
@@ -32,8 +32,9 @@ impl Replica {
     /// # Errors
     /// If the caller is not `root`, or a member runs an older version or is not reachable.
     pub async fn finalize_upgrade(&self, caller: &Caller) -> Result<(), Error> {
-        self.confirm_root(caller).await?;
-        match self.handle.finalize_upgrade().await {
+        let permit = self.gate.admit_local(caller).await?;
+        permit.confirm_root().await?;
+        match self.node().finalize_upgrade().await {
             Ok(()) => Ok(()),
             Err(FinalizeError::NotReady(members)) => {
                 let names: Vec<String> = members.into_iter().map(|id| self.member_name(id)).collect();
@@ -52,7 +53,7 @@ impl Replica {
 
     /// A member's name, or its ID if it has none yet.
     pub fn member_name(&self, id: NodeId) -> String {
-        let membership = self.membership();
+        let membership = self.member.membership();
         let member = membership
             .members
             .get(&id)
@@ -75,15 +76,16 @@ pub(crate) async fn announce(replica: Arc<Replica>) {
         return;
     }
     // Unlike the second wait, this one does not wake for every entry.
-    let mut status = replica.status.clone();
+    let mut status = replica.member.status.clone();
     let is_proposed = status.wait_for(|now| now.membership.level >= FINALIZED_LEVEL || now.stopping);
     drop(is_proposed.await);
-    replica.handle.wait_for(|_| replica.is_finalized()).await;
+    replica.node().wait_for(|_| replica.is_finalized()).await;
     if replica.is_finalized() {
         let message = "the upgrade was finalized: members can no longer be rolled back";
         tracing::info!("{message}");
         let key = format!("finalized/{FINALIZED_LEVEL}");
         replica
+            .records
             .events
             .record(EventKind::Membership, Some(key), message.to_owned());
     }

@@ -10,9 +10,9 @@ use quorate_proto::quoratepb::Login;
 use quorate_proto::quoratepb::auth_command::Change;
 use tracing::field::display;
 
-use crate::gate::auth::{LoginError, USERS_LEVEL, stored_hash, tokens};
-use crate::replica::Rows;
-use crate::{Caller, Error, Replica, Reply};
+use crate::gate::auth::{USERS_LEVEL, stored_hash, tokens};
+use crate::gate::permit::{Permit, Rows};
+use crate::{Caller, Error, LoginError, Replica, Reply};
 
 /// The state of authentication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,13 +30,13 @@ impl Replica {
     /// # Errors
     /// See [`Error`]. Changes that only members make, such as logins, are denied.
     pub async fn change_auth(&self, caller: &Caller, mut change: AuthChange) -> Result<i64, Error> {
-        self.admit(caller).await?;
-        self.hash_password(caller, &mut change.0).await?;
-        self.check_level(USERS_LEVEL)?;
+        let permit = self.gate.admit(caller).await?;
+        self.hash_password(permit, &mut change.0).await?;
+        self.member.check_level(USERS_LEVEL)?;
         let (what, user, role) = change.describe();
         let (user, role) = (user.to_owned(), role.to_owned());
-        let applied = self.propose(&Command::Auth(change), caller).await?;
-        let by = self.requester(caller).await.ok().flatten().map(|who| who.user);
+        let applied = permit.propose(&Command::Auth(change)).await?;
+        let by = permit.requester().await.ok().flatten().map(|who| who.user);
         let named = |name: String| Some(name).filter(|name| !name.is_empty());
         let (user, role, from) = (named(user), named(role), caller.address.map(display));
         tracing::info!(user, role, by, from, "{what}");
@@ -44,24 +44,24 @@ impl Replica {
     }
 
     /// Replaces the password in a change by its hash. Hashing is expensive, so the role is checked first.
-    async fn hash_password(&self, caller: &Caller, change: &mut Change) -> Result<(), Error> {
+    async fn hash_password(&self, permit: Permit<'_>, change: &mut Change) -> Result<(), Error> {
         match change {
             Change::UserAdd(user) => {
-                self.check_root(caller).await?;
+                permit.check_root().await?;
                 let password = take(&mut user.password);
                 user.hashed_password = if user.options.is_some_and(|options| options.no_password) {
                     String::new()
                 } else {
-                    self.auth.passwords.hash(password).await?
+                    self.gate.auth.passwords.hash(password).await?
                 };
             }
             Change::UserChangePassword(user) => {
-                self.check_root(caller).await?;
+                permit.check_root().await?;
                 let password = take(&mut user.password);
                 user.hashed_password = if password.is_empty() {
                     self.given_hash(&user.name, &user.hashed_password)?
                 } else {
-                    self.auth.passwords.hash(password).await?
+                    self.gate.auth.passwords.hash(password).await?
                 };
             }
             // A login entry would give the caller a token without the password.
@@ -74,7 +74,7 @@ impl Replica {
     /// The hash that a client has made itself. As in etcd, an invalid hash is ignored for a user without a
     /// password.
     fn given_hash(&self, user: &str, encoded: &str) -> Result<String, Error> {
-        stored_hash(encoded).or_else(|error| match self.auth.state().users().get(user) {
+        stored_hash(encoded).or_else(|error| match self.gate.auth.state().users().get(user) {
             None => Err(AuthError::UserNotFound.into()),
             Some(user) if user.no_password => Ok(String::new()),
             Some(_) => Err(error.into()),
@@ -103,8 +103,8 @@ impl Replica {
         name: String,
         password: &str,
     ) -> Result<String, Error> {
-        self.ready().await?;
-        let replicate = self.sync_if_led().await?;
+        let permit = self.gate.admit_local(caller).await?;
+        let replicate = permit.store().sync_if_led().await?;
         Ok(self.issue_token(caller, name, password, replicate).await?.value)
     }
 
@@ -116,13 +116,14 @@ impl Replica {
         replicate: bool,
     ) -> Result<Reply<String>, Error> {
         loop {
-            let auth = self.auth.state();
+            let auth = self.gate.auth.state();
             if !auth.is_enabled() {
                 return Err(AuthError::NotEnabled.into());
             }
             let user = auth.users().get(&name).filter(|user| !user.no_password);
             let hash = user.map(|user| &user.password);
             if !self
+                .gate
                 .auth
                 .passwords
                 .check(caller.address, &name, password, hash)
@@ -130,7 +131,7 @@ impl Replica {
             {
                 return Err(AuthError::Failed.into());
             }
-            if let Some(jwt) = self.auth.jwt.as_ref().filter(|_| replicate) {
+            if let Some(jwt) = self.gate.auth.jwt.as_ref().filter(|_| replicate) {
                 let who = Requester {
                     user: name,
                     revision: auth.revision(),
@@ -147,14 +148,14 @@ impl Replica {
                 revision: auth.revision(),
             };
             if !replicate {
-                self.auth.tokens.add(&auth, &login, tokens::LOCAL_INDEX);
+                self.gate.auth.tokens.add(&auth, &login, tokens::LOCAL_INDEX);
                 return Ok(Reply {
                     revision: self.revision(),
                     value: tokens::join(&secret, tokens::LOCAL_INDEX),
                 });
             }
             let login = Command::Auth(AuthChange(Change::Login(login)));
-            let applied = match self.propose_own(&login).await {
+            let applied = match self.gate.propose_own(&login).await {
                 // Users or roles have changed since the password was checked.
                 Err(Error::Store(quorate_kv::Error::Auth(AuthError::OldRevision))) => continue,
                 other => other?,
@@ -246,8 +247,8 @@ impl Replica {
         caller: &Caller,
         read: impl FnOnce(&Auth, Option<&Requester>) -> Result<R, AuthError> + Send + 'static,
     ) -> Result<Reply<R>, Error> {
-        self.admit(caller).await?;
-        let found = self.read_for(caller, false, Rows::InMemory, move |kv, who| {
+        let permit = self.gate.admit(caller).await?;
+        let found = permit.read(false, Rows::InMemory, move |kv, who| {
             let (revision, value) = (kv.revision(), read(kv.auth(), who)?);
             Ok(Reply { revision, value })
         });

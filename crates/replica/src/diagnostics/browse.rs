@@ -63,7 +63,8 @@ impl Replica {
         if scan.readable.is_empty() {
             return Err(AuthError::PermissionDenied.into());
         }
-        let (who, auth) = (self.requester(caller).await?, self.auth.state());
+        let permit = self.gate.admit_local(caller).await?;
+        let (who, auth) = (permit.requester().await?, self.gate.auth.state());
         let write = auth.check_keys(who.as_ref(), Access::Write, &range.key, &range.range_end);
         let is_reserved = auth.has_reserved_keys() && reserved::is_key(&range.key);
         let mut found = scan.step(move |view| view.range(&range)).await?;

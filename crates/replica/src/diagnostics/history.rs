@@ -5,47 +5,18 @@
 mod page;
 mod pager;
 
-use bytes::Bytes;
 use quorate_admin::history::{Deletion, DetailedHistory, History, HistoryRequest};
-use quorate_kv::{AuthError, Command, ReadView};
+use quorate_kv::{AuthError, ReadView};
 
 use super::scan::{Length, Span};
 use crate::{Caller, Code, Error, Replica, Reporter, Root};
 use pager::Pager;
 
-pub(crate) use crate::records::journal::cause::cause_of;
-pub use crate::records::journal::cause::deletion_by;
+pub use crate::records::journal::cause::{MASS_DELETE, author, deletion_by};
 pub use page::Page;
-
-/// A revision that deletes at least this many keys is logged as a mass delete.
-pub const MASS_DELETE: u64 = 100;
 
 const DEFAULT_LIMIT: u32 = 50;
 const MAX_LIMIT: u32 = 1000;
-
-/// The length of the longest common prefix.
-pub(crate) fn common_length(a: &[u8], b: &[u8]) -> usize {
-    a.iter().zip(b).take_while(|(a, b)| a == b).count()
-}
-
-/// Whether an encoded command is the expiry of a lease.
-pub(crate) fn is_expiry(command: &Bytes) -> bool {
-    Command::conflict_key(command).is_some()
-        && matches!(
-            Command::decode(command),
-            Ok(Command::LeaseRevoke { expiry: Some(_), .. })
-        )
-}
-
-/// The name of the user who asked for an encoded command; empty if nobody did. An expiry has no author, although
-/// it is proposed in the name of `root`.
-pub fn author(command: &Bytes) -> &[u8] {
-    if is_expiry(command) {
-        &[]
-    } else {
-        Command::user_of(command)
-    }
-}
 
 /// A valid [`HistoryRequest`].
 #[derive(Clone, Debug)]
@@ -148,7 +119,7 @@ impl Replica {
             progress.set("searching revisions", pager.searched(), None);
             pager = scan.step(move |view| pager.step(view).map(|()| pager)).await?;
         }
-        let (mut page, journal) = (pager.into_page(), self.journal.clone());
+        let (mut page, journal) = (pager.into_page(), self.records.journal.clone());
         let described = scan.step(move |_| {
             page.describe(|revision| journal.describe(revision));
             page.describe_deletes(|revision| Some(journal.deletion(revision)?.describe()));
@@ -166,7 +137,7 @@ impl Replica {
     /// What this member knows about the deletes at these revisions, including the clients that it has served.
     pub fn known_deletions(&self, _root: &Root, revisions: &[i64]) -> Vec<Deletion> {
         let known = |revision: &i64| {
-            let note = self.journal.deletion(*revision)?;
+            let note = self.records.journal.deletion(*revision)?;
             let mut deletion = note.describe();
             deletion.client = note.client.map(|client| client.to_string());
             deletion.member = note.client.map(|_| self.name().to_owned());

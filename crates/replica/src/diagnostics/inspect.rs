@@ -13,7 +13,8 @@ use quorate_admin::cluster::Store;
 use quorate_base::{Index, NodeId};
 use quorate_kv::{Alarm, AlarmKind, Kv, Size};
 
-use crate::{Code, Error, Replica, Root, alarm_name};
+use crate::cluster::space;
+use crate::{Caller, Code, Error, Lifecycle, Replica, Root, alarm_name};
 
 /// How long a report waits for the store, and then for the count of its keys.
 const STORE_TIMEOUT: Duration = Duration::from_millis(200);
@@ -136,10 +137,10 @@ pub(crate) async fn run(replica: Arc<Replica>) {
     let applied = async {
         loop {
             let (commit, applied) = {
-                let status = replica.status.borrow();
+                let status = replica.member.status.borrow();
                 (status.commit, status.applied)
             };
-            let (has_leader, has_waiters) = (replica.leader().is_some(), replica.budget.has_waiters());
+            let (has_leader, has_waiters) = (replica.leader().is_some(), replica.gate.budget.has_waiters());
             {
                 let (mut samples, now) = (replica.samples(), Instant::now());
                 samples.sample_applied(commit, applied, now);
@@ -151,10 +152,10 @@ pub(crate) async fn run(replica: Arc<Replica>) {
     };
     let disk = async {
         loop {
-            let totals = DiskTotals::read(replica.handle.metrics());
+            let totals = DiskTotals::read(replica.node().metrics());
             replica.samples().sample_disk(totals);
             // A hung file system must not block this thread.
-            let dir = replica.config.data_dir.clone();
+            let dir = replica.member.config.data_dir.clone();
             let disk = tokio::task::spawn_blocking(move || rustix::fs::statvfs(&dir).ok()).await;
             let free = disk
                 .ok()
@@ -171,15 +172,52 @@ pub(crate) async fn run(replica: Arc<Replica>) {
     }
 }
 
+/// The state of one member.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct MemberStatus {
+    /// The state of its Raft node.
+    pub node: quorate::Status,
+    /// The size of its store.
+    pub size: Size,
+    /// The size that the store can reach: its quota, or what the disk has space for. `None` if unknown.
+    pub max_size: Option<u64>,
+    /// The cluster's active alarms.
+    pub alarms: Vec<Alarm>,
+    /// Whether it serves requests.
+    pub lifecycle: Lifecycle,
+}
+
 impl Replica {
+    /// The state of this member. Learners answer too, and so does a member without a leader. It does not wait for
+    /// the member to serve: one that does not know yet whether authentication is on answers anybody, since this is its
+    /// own health, as in its metrics.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn status(&self, caller: &Caller) -> Result<MemberStatus, Error> {
+        let lifecycle = self.lifecycle();
+        if lifecycle != Lifecycle::Joining {
+            self.gate.check_user_without_waiting(caller).await?;
+        }
+        let (size, alarms) = self.size_and_alarms().await?;
+        Ok(MemberStatus {
+            node: self.node().status(),
+            max_size: space::largest_size(self, size.total),
+            size,
+            alarms: self.with_pending_alarms(alarms),
+            lifecycle,
+        })
+    }
+
     fn samples(&self) -> MutexGuard<'_, State> {
-        let samples = &self.store_status.operations.samples;
+        let samples = &self.diagnostics.samples;
         samples.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// How this member's disk and state machine have been doing.
     pub fn vitals(&self, _root: &Root) -> Vitals {
-        let totals = DiskTotals::read(self.handle.metrics());
+        let totals = DiskTotals::read(self.node().metrics());
         self.samples().vitals(&totals, Instant::now())
     }
 
@@ -191,11 +229,6 @@ impl Replica {
         Some(self.keeps_corrupt_block())
     }
 
-    /// Whether the store has a corrupt block that was not repaired.
-    pub(crate) fn keeps_corrupt_block(&self) -> bool {
-        self.store_status.was_damaged() || self.repairs().history.read(|saved| saved.damage.is_some())
-    }
-
     /// The size of the store, and the alarms. During a repair, the size is the last known, and no alarm is known.
     pub(crate) async fn size_and_alarms(&self) -> Result<(Size, Vec<Alarm>), Error> {
         let last_known = || {
@@ -203,12 +236,16 @@ impl Replica {
             let (total, in_use) = (last.size_bytes, last.used_bytes);
             Ok((Size { total, in_use }, Vec::new()))
         };
-        if self.is_disk_full() && self.status.borrow().restoring {
+        if self.is_disk_full() && self.member.status.borrow().restoring {
             // The store is away until there is space for the snapshot.
             return last_known();
         }
-        match self.read_on_node(true, |kv| (kv.size(), kv.alarms())).await {
-            Err(_) if self.handle.repair_status().current.is_some() => last_known(),
+        match self
+            .own_store()
+            .read_on_node(true, |kv| (kv.size(), kv.alarms()))
+            .await
+        {
+            Err(_) if self.node().repair_status().current.is_some() => last_known(),
             read => read,
         }
     }
@@ -238,21 +275,22 @@ impl Replica {
             }
             Ok(Err(_)) | Err(_) => self.last_known_store(),
         };
-        let keys = self.store_status.operations.counted_keys();
+        let keys = self.diagnostics.key_counter.counted_keys();
         Store {
             revision: self.revision(),
             keys: keys.map(i64::unsigned_abs),
             quota_bytes: self.options.quota,
             disk_free_bytes: self.samples().disk_free_bytes,
-            auto_compaction: self.options.auto_compaction.is_some() || self.auth.state().has_reserved_keys(),
+            auto_compaction: self.options.auto_compaction.is_some()
+                || self.gate.auth.state().has_reserved_keys(),
             ..store
         }
     }
 
     fn last_known_store(&self) -> Store {
         let alarms = [
-            (self.store_status.corrupt_alarm(), AlarmKind::Corrupt),
-            (self.store_status.no_space_alarm(), AlarmKind::NoSpace),
+            (self.member.store_status.corrupt_alarm(), AlarmKind::Corrupt),
+            (self.member.store_status.no_space_alarm(), AlarmKind::NoSpace),
         ];
         let active = alarms.into_iter().filter(|(is_active, _)| *is_active);
         Store {
@@ -265,7 +303,7 @@ impl Replica {
     /// Counts the keys if that is due. A long count continues in the background, for a later report.
     async fn count_keys(&self) {
         let replica = self.clone();
-        let count = tokio::spawn(async move { replica.store_status.operations.keys(&replica).await });
+        let count = tokio::spawn(async move { replica.diagnostics.key_counter.keys(&replica).await });
         let _ = tokio::time::timeout(STORE_TIMEOUT, count).await;
     }
 
@@ -274,11 +312,11 @@ impl Replica {
     /// # Errors
     /// If this member is not the leader, or the target does not take over.
     pub async fn transfer_to(&self, _root: &Root, target: NodeId) -> Result<(), Error> {
-        let now = self.handle.status();
+        let now = self.node().status();
         if !now.is_leader() && !now.stopping {
             return Err(quorate::TransferError::NotLeader(now.leader).into());
         }
-        self.handle.transfer(Some(target)).await?;
+        self.node().transfer(Some(target)).await?;
         if self.leader().is_some_and(|leader| leader != target) {
             return Err(Error::Refused {
                 code: Code::FailedPrecondition,

@@ -9,8 +9,9 @@ use quorate_admin::Id;
 use quorate_admin::activity::{Lease, Leases, LeasesRequest};
 use quorate_kv::reserved;
 
+use super::activity::row_limit;
 use super::scan::{Length, Scan, Span};
-use crate::records::activity::row_limit;
+use crate::gate::permit::Permit;
 use crate::store::leases;
 use crate::{Caller, Error, Replica};
 
@@ -28,7 +29,8 @@ impl Replica {
     /// # Errors
     /// If the caller lacks the role, or the request is invalid.
     pub async fn describe_leases(&self, caller: &Caller, request: LeasesRequest) -> Result<Leases, Error> {
-        self.check_root(caller).await?;
+        let permit = self.gate.admit_local(caller).await?;
+        permit.check_root().await?;
         let limit = row_limit(request.limit, 100, 1000)?;
         let from = request.from.map_or(i64::MIN, |id| id.0.cast_signed());
         let scan = self.scan(caller, &Span::prefix(b""), Length::Long).await?;
@@ -36,7 +38,7 @@ impl Replica {
         let mut page = scan.step(move |view| view.leases_from(from, limit + 1)).await?;
         let next = page.get(limit).map(|lease| Id(lease.id.cast_unsigned()));
         page.truncate(limit);
-        let has_sessions = self.auth.state().has_reserved_keys();
+        let has_sessions = self.gate.auth.state().has_reserved_keys();
         let describe = |lease: &quorate_kv::Lease| Lease {
             id: Id(lease.id.cast_unsigned()),
             granted_ttl: lease.ttl,
@@ -49,7 +51,7 @@ impl Replica {
         drop(scan);
         if !stale {
             let ids = leases.iter().map(|lease| lease.id).collect();
-            let remaining = self.remaining_ttls(ids).await;
+            let remaining = self.remaining_ttls(permit, ids).await;
             for lease in &mut leases {
                 lease.remaining_ttl = remaining.get(&lease.id).copied();
             }
@@ -64,16 +66,16 @@ impl Replica {
 
     /// The seconds that leases have left; 0 for one that has ended. If the leader does not respond within two
     /// election timeouts, the remaining leases are left out.
-    pub(crate) async fn remaining_ttls(&self, leases: Vec<Id>) -> HashMap<Id, i64> {
+    pub(crate) async fn remaining_ttls(&self, permit: Permit<'_>, leases: Vec<Id>) -> HashMap<Id, i64> {
         let ask = |lease: Id| async move {
-            let remaining = leases::time_to_live(self, lease.0.cast_signed(), false).await;
+            let remaining = leases::time_to_live(permit.store(), lease.0.cast_signed(), false).await;
             remaining.map(|remaining| (lease, remaining.map_or(0, |remaining| remaining.ttl)))
         };
         let mut responses = stream::iter(leases)
             .map(ask)
             .buffer_unordered(CONCURRENT_REQUESTS)
             .boxed();
-        let (mut known, patience) = (HashMap::new(), 2 * self.config.election);
+        let (mut known, patience) = (HashMap::new(), 2 * self.member.config.election);
         while let Ok(Some(Ok((lease, ttl)))) = tokio::time::timeout(patience, responses.next()).await {
             known.insert(lease, ttl);
         }

@@ -11,9 +11,9 @@ use quorate_admin::Id;
 use quorate_admin::activity::{Contender, Lock, Locks, LocksRequest};
 use quorate_kv::{RangeRequest, ReadView};
 
+use super::activity::row_limit;
 use super::scan::{Length, Span};
-use crate::records::activity::row_limit;
-use crate::replica::blocking_read;
+use crate::store::blocking_read;
 use crate::{Caller, Error, Replica, Reporter};
 
 /// The leased keys that one step reads. Each may take a lookup.
@@ -144,7 +144,7 @@ impl Replica {
             (found, next) = step.await?;
         }
         drop(scan);
-        let journal = self.journal.clone();
+        let journal = self.records.journal.clone();
         let found = blocking_read(move || {
             for contender in found.queues.values_mut().flat_map(|queue| &mut queue.head) {
                 contender.since = journal.time_of(contender.revision);
@@ -155,7 +155,9 @@ impl Replica {
         let contenders = found.queues.values().flat_map(|queue| &queue.head);
         let leases: BTreeSet<Id> = contenders.map(|contender| contender.lease).collect();
         let leases = if stale { Vec::new() } else { Vec::from_iter(leases) };
-        let remaining = self.remaining_ttls(leases).await;
+        let remaining = self
+            .remaining_ttls(self.gate.admit_local(caller).await?, leases)
+            .await;
         let into_lock = |(name, mut queue): (Vec<u8>, Queue)| {
             for contender in &mut queue.head {
                 contender.remaining_ttl = remaining.get(&contender.lease).copied();

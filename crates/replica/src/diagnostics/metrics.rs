@@ -1,32 +1,15 @@
 //! The series about the store: its size, its revisions, its watchers, and what was done with keys.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate::MetricsText;
-use quorate_kv::{Alarm, AlarmKind, Applied, Kv, RangeRequest, Response, ResponseOp};
+use quorate_kv::{Alarm, Kv, RangeRequest};
 
-use super::inspect::Samples;
-use crate::replica::{Replica, blocking_read};
-use crate::store::timings::Timings;
-
-/// What was done with keys since the start of this member.
-#[derive(Debug, Default)]
-pub(crate) struct Operations {
-    pub ranges: AtomicU64,
-    puts: AtomicU64,
-    deletes: AtomicU64,
-    txns: AtomicU64,
-    leases_granted: AtomicU64,
-    leases_revoked: AtomicU64,
-    /// By this member while it led.
-    pub leases_renewed: AtomicU64,
-    pub leases_expired: AtomicU64,
-    pub timings: Timings,
-    pub samples: Samples,
-    keys: Mutex<KeyCount>,
-}
+use crate::alarm_name;
+use crate::replica::Replica;
+use crate::store::blocking_read;
 
 /// The number of keys. Counting visits all of them, so the pauses between two counts are a hundred times as
 /// long as a count, but at most an hour.
@@ -36,33 +19,13 @@ struct KeyCount {
     again: Option<Instant>,
 }
 
-impl Operations {
-    /// Counts an applied command.
-    pub fn applied(&self, applied: &Applied) {
-        match &applied.response {
-            Response::Put(_) => drop(self.puts.fetch_add(1, Relaxed)),
-            Response::DeleteRange(_) => drop(self.deletes.fetch_add(1, Relaxed)),
-            Response::Txn(txn) => {
-                self.txns.fetch_add(1, Relaxed);
-                self.branch(&txn.responses);
-            }
-            Response::LeaseGrant { .. } => drop(self.leases_granted.fetch_add(1, Relaxed)),
-            Response::LeaseRevoke { void: false } => drop(self.leases_revoked.fetch_add(1, Relaxed)),
-            _ => {}
-        }
-    }
+/// Counts the keys, and remembers the result.
+#[derive(Debug, Default)]
+pub(crate) struct KeyCounter {
+    keys: Mutex<KeyCount>,
+}
 
-    fn branch(&self, responses: &[ResponseOp]) {
-        for response in responses {
-            match response {
-                ResponseOp::Range(_) => drop(self.ranges.fetch_add(1, Relaxed)),
-                ResponseOp::Put(_) => drop(self.puts.fetch_add(1, Relaxed)),
-                ResponseOp::DeleteRange(_) => drop(self.deletes.fetch_add(1, Relaxed)),
-                ResponseOp::Txn(txn) => self.branch(&txn.responses),
-            }
-        }
-    }
-
+impl KeyCounter {
     /// The result of the last count.
     pub fn counted_keys(&self) -> Option<i64> {
         self.keys.lock().unwrap_or_else(PoisonError::into_inner).keys
@@ -112,13 +75,13 @@ impl Replica {
             "1 if this member's disk is full, or the member has not recovered from that yet.",
             u8::from(self.is_disk_full()),
         );
-        self.budget.render(page);
+        self.gate.budget.render(page);
         page.gauge(
             "etcd_debugging_mvcc_watch_stream_total",
             "Open watch streams.",
-            self.hub.streams(),
+            self.etcd.hub.streams(),
         );
-        let (synced, behind) = self.hub.watchers();
+        let (synced, behind) = self.etcd.hub.watchers();
         page.gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", synced + behind);
         page.gauge(
             "etcd_debugging_mvcc_slow_watcher_total",
@@ -128,16 +91,8 @@ impl Replica {
     }
 }
 
-/// The name of an alarm in metrics, health checks and status messages.
-pub fn alarm_name(kind: AlarmKind) -> &'static str {
-    match kind {
-        AlarmKind::NoSpace => "NOSPACE",
-        AlarmKind::Corrupt => "CORRUPT",
-    }
-}
-
 async fn render_store(page: &mut MetricsText, replica: &Replica) {
-    let store = replica.handle.local(|machine| {
+    let store = replica.node().local(|machine| {
         let kv = machine.kv();
         let revisions = (kv.revision(), kv.compacted_revision());
         let counts = (kv.alarms(), kv.compacted_changes());
@@ -194,9 +149,9 @@ async fn render_store(page: &mut MetricsText, replica: &Replica) {
         .map_or("+Inf".to_owned(), |quota| quota.to_string());
     let about = "The quota of the store; +Inf: none.";
     page.gauge("etcd_server_quota_backend_bytes", about, quota);
-    let operations = &replica.store_status.operations;
+    let operations = &replica.member.store_status.operations;
     operations.timings.render(page);
-    let keys = operations.keys(replica).await;
+    let keys = replica.diagnostics.key_counter.keys(replica).await;
     page.gauge(
         "etcd_debugging_mvcc_keys_total",
         "Keys. Counted now and then in a large store.",

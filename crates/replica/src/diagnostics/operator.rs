@@ -2,10 +2,9 @@
 //! progress reports. None of it needs a leader, because an operator needs it most when there is none.
 
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_admin::Millis;
 use quorate_admin::session::{Permission, Role, User, Users};
 use quorate_admin::wire::Progress;
 use quorate_base::NodeId;
@@ -13,19 +12,11 @@ use quorate_kv::AuthError;
 use quorate_proto::authpb::permission::Type;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::store::leases::Refusal;
-use crate::store::peer_requests::{self, Request};
-use crate::{Caller, Code, Error, MemberInfo, Replica};
+use crate::store::peer_requests::{self, Refusal, Request};
+use crate::{Caller, Code, Error, MemberInfo, Replica, Root};
 
 /// The most questions of other members that wait to be answered.
 const MAX_WAITING: usize = 64;
-
-/// Proof that a request comes from `root` or from another member. Methods that reveal the whole cluster take it.
-#[derive(Clone, Debug)]
-pub struct Root {
-    /// False if the caller was not checked, because authentication is disabled on the member that got the request.
-    is_authenticated: bool,
-}
 
 /// Who a caller is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,7 +69,7 @@ impl Replica {
     pub(crate) async fn answer_question(&self, message: Bytes) -> Result<Option<Bytes>, Error> {
         let is_authenticated = message.first() == Some(&1);
         // The other member may lag behind `auth enable`, or be a joining member of an earlier version.
-        if self.auth.is_enabled() && !is_authenticated {
+        if self.gate.auth.is_enabled() && !is_authenticated {
             return Err(AuthError::UserEmpty.into());
         }
         if self.is_stopping() {
@@ -91,6 +82,7 @@ impl Replica {
             reply,
         };
         let receiver = self
+            .diagnostics
             .questions
             .0
             .lock()
@@ -119,20 +111,15 @@ impl Reporter {
     }
 }
 
-/// The time of day.
-pub fn now_millis() -> Millis {
-    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
-    elapsed.map_or(0, |elapsed| elapsed.as_millis() as Millis)
-}
-
 impl Replica {
     /// Checks that the caller has the `root` role, against this member's copy of the users.
     ///
     /// # Errors
     /// If the caller lacks the role, or the credentials are invalid.
     pub async fn authorize_root(&self, caller: &Caller) -> Result<Root, Error> {
-        let who = self.requester(caller).await?;
-        self.auth.state().check_root(who.as_ref())?;
+        let permit = self.gate.admit_local(caller).await?;
+        let who = permit.requester().await?;
+        self.gate.auth.state().check_root(who.as_ref())?;
         Ok(Root {
             is_authenticated: who.is_some(),
         })
@@ -143,22 +130,18 @@ impl Replica {
     /// # Errors
     /// If this member cannot check the token now.
     pub async fn identify(&self, caller: &Caller) -> Result<Identity, Error> {
-        let who = match self.requester(caller).await {
+        let permit = self.gate.admit_local(caller).await?;
+        let who = match permit.requester().await {
             Err(Error::Store(quorate_kv::Error::Auth(_))) => None,
             who => who?,
         };
-        let auth = self.auth.state();
+        let auth = self.gate.auth.state();
         let who = who.filter(|who| who.revision >= auth.revision() && auth.users().contains_key(&who.user));
         Ok(Identity {
             auth_enabled: auth.is_enabled(),
             is_root: auth.check_root(who.as_ref()).is_ok(),
             user: who.map(|who| who.user),
         })
-    }
-
-    /// This member's name.
-    pub fn name(&self) -> &str {
-        &self.config.name
     }
 
     /// The members as this member knows them.
@@ -168,7 +151,7 @@ impl Replica {
 
     /// The users and roles as this member knows them.
     pub fn users_and_roles(&self, _root: &Root) -> Users {
-        let auth = self.auth.state();
+        let auth = self.gate.auth.state();
         let user = |(name, user): (&String, &quorate_kv::auth::User)| User {
             name: name.clone(),
             roles: user.roles.iter().cloned().collect(),
@@ -206,7 +189,8 @@ impl Replica {
                 .concat()
                 .into(),
         );
-        let answer = tokio::time::timeout(timeout, peer_requests::send(self, member, &request)).await;
+        let answer =
+            tokio::time::timeout(timeout, peer_requests::send(self.own_store(), member, &request)).await;
         answer
             .map_err(|_| Unanswered::Timeout)?
             .map_err(|refusal| match refusal {
@@ -223,7 +207,12 @@ impl Replica {
     /// The questions of other members. A later call takes them over.
     pub fn questions(&self) -> mpsc::Receiver<Question> {
         let (sender, receiver) = mpsc::channel(MAX_WAITING);
-        *self.questions.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
+        *self
+            .diagnostics
+            .questions
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = Some(sender);
         receiver
     }
 }

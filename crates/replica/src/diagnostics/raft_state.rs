@@ -21,7 +21,7 @@ impl Replica {
             config_index,
             followers,
             ..
-        } = self.handle.raft_state().await?;
+        } = self.node().raft_state().await?;
         let run = |first: LogId| TermRun {
             first_index: first.index.0,
             term: first.term.0,

@@ -25,7 +25,6 @@ use quorate_proto::etcdserverpb::TxnRequest;
 use super::scan::Span;
 use crate::{Code, Error};
 
-pub(crate) use batch::is_revert;
 pub use engine::{apply, preview};
 
 /// One step reads this many rows, or about 1 MiB.

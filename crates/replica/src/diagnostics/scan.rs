@@ -9,7 +9,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::gate::budget::{Lane, Reservation};
 use crate::gate::list_threads::ListThreads;
-use crate::replica::{Rows, blocking_read};
+use crate::gate::permit::Rows;
+use crate::store::blocking_read;
 use crate::{Caller, Error, Replica};
 
 /// Limits how many reads of the admin API run at a time. Others wait.
@@ -133,23 +134,23 @@ impl Replica {
     /// caller who may read none of the span gets no error, but no readable keys. The holder of a scan must not
     /// open another: it could wait for its own permit or memory.
     pub(crate) async fn scan(&self, caller: &Caller, span: &Span, length: Length) -> Result<Scan, Error> {
-        self.ready().await?;
-        self.check_user(caller).await?;
-        let stale = !self.sync_if_led().await?;
+        let permit = self.gate.admit_local(caller).await?;
+        permit.check_user().await?;
+        let stale = !permit.store().sync_if_led().await?;
         let permits = match length {
-            Length::Short => &self.scan_limits.short,
-            Length::Long if self.check_root(caller).await.is_ok() => &self.scan_limits.root,
-            Length::Long => &self.scan_limits.others,
+            Length::Short => &self.diagnostics.scan_limits.short,
+            Length::Long if permit.check_root().await.is_ok() => &self.diagnostics.scan_limits.root,
+            Length::Long => &self.diagnostics.scan_limits.others,
         };
         let admission = async {
             let permit = permits.clone().acquire_owned().await;
             // The sizes are known only afterwards, so this waits until the pools are not full.
-            self.budget.responses.reserve(Lane::Small, 0).await;
-            self.budget.views.reserve(Lane::Small, 0).await;
+            self.gate.budget.responses.reserve(Lane::Small, 0).await;
+            self.gate.budget.views.reserve(Lane::Small, 0).await;
             permit.expect("it is never closed")
         };
-        let permit = self.unless_stopping(admission).await?;
-        let opened = self.read_for(caller, true, Rows::InMemory, |kv, who| {
+        let turn = self.member.unless_stopping(admission).await?;
+        let opened = permit.read(true, Rows::InMemory, |kv, who| {
             let allowed = kv.auth().allowed_ranges(who, Access::Read)?;
             Ok((kv.read_view(), kv.revision(), kv.compacted_revision(), allowed))
         });
@@ -161,26 +162,12 @@ impl Replica {
             stale,
             readable: allowed.filter_map(|allowed| allowed.intersect(span)).collect(),
             held: Arc::new(Held {
-                _pins: self.budget.pin(&view),
+                _pins: self.gate.budget.pin(&view),
                 view,
-                _permit: permit,
+                _permit: turn,
             }),
-            threads: self.list_threads.clone(),
+            threads: self.gate.list_threads.clone(),
         })
-    }
-
-    /// Catches up with the leader. Returns false as soon as this member knows no leader.
-    pub(crate) async fn sync_if_led(&self) -> Result<bool, Error> {
-        let mut status = self.status.clone();
-        tokio::select! {
-            biased;
-            _ = status.wait_for(|now| now.leader.is_none()) => Ok(false),
-            synced = self.sync() => match synced {
-                Ok(()) => Ok(true),
-                Err(Error::NotExecuted(quorate::Reason::NoLeader | quorate::Reason::LeaderChanged)) => Ok(false),
-                Err(error) => Err(error),
-            },
-        }
     }
 }
 

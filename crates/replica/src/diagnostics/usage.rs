@@ -44,7 +44,7 @@ impl Replica {
                     })?;
                     Ok((tally, next))
                 });
-                (tally, next) = self.unless_stopping(step).await??;
+                (tally, next) = self.member.unless_stopping(step).await??;
                 progress.set("measuring versions", tally.changes(), None);
             }
         }

@@ -34,7 +34,7 @@ use passwords::Passwords;
 use tokens::Tokens;
 
 pub(crate) use checks::WatchOwner;
-pub use passwords::{LoginError, stored_hash};
+pub use passwords::stored_hash;
 
 /// From this feature level on, all members know users and roles.
 pub(crate) const USERS_LEVEL: u32 = 3;

@@ -5,7 +5,6 @@
 //! requests, views, responses. So waiting cannot deadlock. Whatever is held while a client is awaited is covered
 //! by a [`Transfer`], so that the client cannot hold it indefinitely.
 
-mod limit;
 mod link;
 mod message;
 mod pool;
@@ -20,7 +19,8 @@ use quorate::MetricsText;
 use quorate_kv::ReadView;
 use quorate_kv::watch::{HubOptions, Meter};
 
-pub use limit::{LimitTooSmall, MemoryLimit};
+pub use crate::error::MemoryError;
+pub use crate::memory_limit::{LimitTooSmall, MemoryLimit};
 pub use link::{Link, Transfer};
 pub use message::{Payload, Received, Upload};
 pub use pool::Reservation;
@@ -33,26 +33,6 @@ pub const UNACCOUNTED_BYTES: usize = 4 << 10;
 
 /// Requests that need at most this much memory pass the queue of larger ones.
 const SMALL_REQUEST: usize = 256 << 10;
-
-/// Why the memory limit does not allow a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum MemoryError {
-    /// The request can never be decoded. It was not executed.
-    #[error("etcdserver: the request needs more memory than --memory-limit={0} allows")]
-    Request(MemoryLimit),
-    /// Too many requests already wait for memory. This one was not executed.
-    #[error("etcdserver: too many requests are waiting for memory under --memory-limit={0}")]
-    Overloaded(MemoryLimit),
-    /// The response can never be built.
-    #[error("etcdserver: the response needs more memory than --memory-limit={0} allows; request fewer keys")]
-    Response(MemoryLimit),
-    /// The write took effect, but its response cannot be built.
-    #[error(
-        "etcdserver: the write was applied, but its response needs more memory than --memory-limit={0} allows"
-    )]
-    Applied(MemoryLimit),
-}
 
 /// The pools of one member.
 #[derive(Debug)]

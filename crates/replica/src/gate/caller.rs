@@ -36,3 +36,21 @@ impl fmt::Debug for Credentials {
             .finish()
     }
 }
+
+/// The caller of requests that have no user: those of ZooKeeper's sessions, and of the keyspaces' own tasks.
+pub(crate) static ANONYMOUS: Caller = Caller {
+    credentials: Credentials {
+        token: None,
+        certificate_name: None,
+        accepts_local_token: false,
+    },
+    address: None,
+    require_leader: false,
+};
+
+/// Proof that a request comes from `root` or from another member. Methods that reveal the whole cluster take it.
+#[derive(Clone, Debug)]
+pub struct Root {
+    /// False if the caller was not checked, because authentication is disabled on the member that got the request.
+    pub(crate) is_authenticated: bool,
+}

@@ -9,14 +9,14 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_base::Index;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::replica::Replica;
+use super::Gate;
 use crate::store::peer_requests::{self, Request};
 
 /// How often a member measures its lag and reports it.
@@ -65,16 +65,16 @@ impl FlowControl {
 }
 
 /// Measures this member's lag, reports it and sets the delay.
-pub(crate) async fn run(replica: Arc<Replica>) {
-    let flow = &replica.flow_control;
+pub(crate) async fn run(gate: &Gate) {
+    let flow = &gate.flow_control;
     let mut logged_at = None::<Instant>;
     loop {
         tokio::time::sleep(INTERVAL).await;
         let (commit, applied) = {
-            let status = replica.status.borrow();
+            let status = gate.member.status.borrow();
             (status.commit, status.applied)
         };
-        let backlog = replica.store_status.take_backlog();
+        let backlog = gate.member.store_status.take_backlog();
         let Decision { report, delay } =
             flow.controller()
                 .tick(flow.started.elapsed(), commit, applied, backlog);
@@ -84,25 +84,25 @@ pub(crate) async fn run(replica: Arc<Replica>) {
             tracing::warn!(?delay, "delaying writes until a slower member has caught up");
         }
         // A learner, or a member under repair or with a full disk, serves no requests that its lag would delay.
-        if let Some(lag) = report.filter(|_| !replica.is_learner() && replica.refusal().is_none()) {
-            report_to_peers(&replica, lag).await;
+        if let Some(lag) = report.filter(|_| !gate.member.is_learner() && gate.refusal().is_none()) {
+            report_to_peers(gate, lag).await;
         }
     }
 }
 
 /// Earlier releases refuse the report, and a lost one is repeated at the next tick.
-async fn report_to_peers(replica: &Arc<Replica>, lag: Duration) {
+async fn report_to_peers(gate: &Gate, lag: Duration) {
     let mut reports = JoinSet::new();
-    let membership = replica.membership();
+    let membership = gate.member.membership();
     for peer in membership
         .members
         .keys()
         .copied()
-        .filter(|id| *id != replica.id())
+        .filter(|id| *id != gate.member.id())
     {
-        let replica = replica.clone();
+        let store = gate.store.clone();
         reports.spawn(async move {
-            let _ = peer_requests::send::<bytes::Bytes>(&replica, peer, &Request::Behind(lag)).await;
+            let _ = peer_requests::send::<bytes::Bytes>(&store, peer, &Request::Behind(lag)).await;
         });
     }
     let _ = tokio::time::timeout(INTERVAL / 2, reports.join_all()).await;

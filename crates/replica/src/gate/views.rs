@@ -1,5 +1,5 @@
-//! What the front ends that use [reserved keys](quorate_kv::reserved) share: reads within the memory budget. A read
-//! runs between two entries if it is quick, and otherwise on a view.
+//! Reads whose results are built as a whole, within the memory budget. A read runs between two entries if it is
+//! quick, and otherwise on a view.
 
 use std::sync::Arc;
 
@@ -8,8 +8,9 @@ use quorate_kv::zookeeper::Tree;
 use quorate_kv::{Kv, ListError, ReadView};
 
 use super::budget::{Budget, Lane, MemoryError, Reservation, UNACCOUNTED_BYTES};
-use crate::replica::blocking_read;
-use crate::{Error, Replica};
+use super::permit::Permit;
+use crate::Error;
+use crate::store::blocking_read;
 
 /// The work of reads between two entries. It allows for ZooKeeper's largest node.
 const QUICK: Limit = Limit {
@@ -19,7 +20,7 @@ const QUICK: Limit = Limit {
 
 /// The store between two entries.
 pub struct Latest<'a> {
-    kv: &'a Kv,
+    pub(crate) kv: &'a Kv,
     budget: &'a Budget,
 }
 
@@ -30,11 +31,7 @@ pub struct PinnedView {
     _pins: Vec<Arc<Reservation>>,
 }
 
-impl<'a> Latest<'a> {
-    pub(crate) fn new(kv: &'a Kv, budget: &'a Budget) -> Latest<'a> {
-        Latest { kv, budget }
-    }
-
+impl Latest<'_> {
     /// ZooKeeper's tree.
     pub fn tree(&self) -> Tree<'_> {
         self.kv.tree()
@@ -52,7 +49,8 @@ impl<'a> Latest<'a> {
         self.budget.charge_if_large(bytes)
     }
 
-    /// A view of this state. If there is no memory for one, try again after [`Replica::wait_for_tree_view`].
+    /// A view of this state. If there is no memory for one, try again after
+    /// [`wait_for_tree_view`](crate::Replica::wait_for_tree_view).
     pub fn view(&self) -> Option<PinnedView> {
         let view = (!self.budget.views.is_full()).then(|| self.kv.read_view())?;
         let _pins = self.budget.pin(&view);
@@ -60,30 +58,45 @@ impl<'a> Latest<'a> {
     }
 }
 
-impl Replica {
+impl Permit<'_> {
+    /// Runs `read` between two entries. It is linearizable unless `serializable` allows this member's state.
+    pub async fn read_latest<R: Send + 'static>(
+        &self,
+        serializable: bool,
+        read: impl FnOnce(Latest<'_>) -> R + Send + 'static,
+    ) -> Result<R, Error> {
+        let budget = self.gate.budget.clone();
+        let read = move |kv: &Kv| read(Latest { kv, budget: &budget });
+        self.store().read_on_node(serializable, read).await
+    }
+
     /// A view of this member's state, once there is memory for it.
-    pub(crate) async fn pinned_view(&self) -> Result<PinnedView, Error> {
+    pub async fn pinned_view(&self) -> Result<PinnedView, Error> {
         loop {
-            match self.read_tree(|latest| latest.view()).await? {
+            match self.read_latest(true, |latest| latest.view()).await? {
                 Some(view) => return Ok(view),
-                None => self.wait_for_tree_view().await,
+                None => drop(self.gate.budget.views.reserve(Lane::Small, 1).await),
             }
         }
     }
 
     /// Runs a long read on a blocking thread, with memory for `copies` of its result. The size is not known
     /// beforehand, so the read is repeated with more memory until it fits. It returns how much memory to keep.
-    pub(crate) async fn read_long<R: Send + 'static>(
+    pub async fn read_long<R: Send + 'static>(
         &self,
         view: PinnedView,
         copies: usize,
         read: impl Fn(&ReadView, Limit) -> Result<(R, usize), ListError> + Send + Sync + 'static,
     ) -> Result<(R, Reservation), Error> {
         let job = Arc::new((view, read));
-        let max = self.budget.responses.max(Lane::Large);
+        let max = self.gate.budget.responses.max(Lane::Large);
         let mut wanted = 4 * QUICK.bytes..=4 * QUICK.bytes;
         loop {
-            let mut memory = self.unless_stopping(self.budget.reserve_whole(wanted)).await??;
+            let mut memory = self
+                .gate
+                .member
+                .unless_stopping(self.gate.budget.reserve_whole(wanted))
+                .await??;
             let granted = memory.bytes();
             let limit = Limit {
                 bytes: granted / copies,
@@ -101,7 +114,7 @@ impl Replica {
             match attempt.await? {
                 Some(result) => return Ok(result),
                 None if granted >= max => {
-                    return Err(self.budget.refuse(MemoryError::Response).into());
+                    return Err(self.gate.budget.refuse(MemoryError::Response).into());
                 }
                 None => wanted = max.min(granted + granted / 4)..=granted.saturating_mul(4),
             }
@@ -109,7 +122,7 @@ impl Replica {
     }
 
     /// Runs a read of this member's own, which has no limit, on a blocking thread.
-    pub(crate) async fn scan_reserved<R: Send + 'static>(
+    pub async fn scan_reserved<R: Send + 'static>(
         &self,
         scan: impl FnOnce(&ReadView) -> Result<R, ListError> + Send + 'static,
     ) -> Result<R, Error> {
@@ -121,29 +134,4 @@ impl Replica {
         })
         .await
     }
-
-    /// Completes when the store holds data of another protocol than etcd's.
-    pub(crate) async fn reserved_keys_in_use(&self) {
-        let mut auth = self.auth.subscribe();
-        let found = auth.wait_for(|auth| auth.has_reserved_keys()).await.is_ok();
-        assert!(found, "the replica keeps the sender");
-    }
-}
-
-/// Groups items for commands of at most `max_bytes`. A larger item is alone.
-pub(crate) fn batches<T>(
-    items: Vec<T>,
-    max_bytes: usize,
-    size: fn(&T) -> usize,
-) -> impl Iterator<Item = Vec<T>> {
-    let mut items = items.into_iter().peekable();
-    std::iter::from_fn(move || {
-        let first = items.next()?;
-        let (mut bytes, mut batch) = (size(&first), vec![first]);
-        while let Some(item) = items.next_if(|item| bytes + size(item) <= max_bytes) {
-            bytes += size(&item);
-            batch.push(item);
-        }
-        Some(batch)
-    })
 }

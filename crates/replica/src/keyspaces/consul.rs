@@ -2,52 +2,50 @@
 //!
 //! | Module | Job |
 //! | --- | --- |
-//! | `outcomes` | Passes the outcome of a command from the state machine to its request |
+//! | `activity` | Records requests for `quorate top` |
+//! | `reads` | Identifies the user, and reads within the memory budget |
 //! | `results` | Reserves memory for the results of a write |
 //! | `waiters` | The blocked queries, by the keys that they wait for |
 //! | `delays` | Ends lock-delays, on the leader |
 
+mod activity;
 pub(crate) mod delays;
-mod outcomes;
+mod reads;
 mod results;
 pub(crate) mod waiters;
 
-use std::net::IpAddr;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use quorate_base::NodeId;
+use quorate_base::{NodeId, StateMachine};
 use quorate_kv::consul::{
-    Command, Entry, FEATURE_LEVEL, Failure, Found, Items, KEY_PREFIX, MAX_HELD_BYTES, MAX_OVERLAPPING_TREES,
+    Command, Entry, FEATURE_LEVEL, Failure, Found, MAX_HELD_BYTES, MAX_OVERLAPPING_TREES,
     MAX_WRITE_TXN_READ_BYTES, Op, Outcome, Proposal, Query, Session, SessionId, State, TxnResult,
 };
 use quorate_kv::reserved::Limit;
-use quorate_kv::{AuthError, ListError, Requester};
+use quorate_kv::{Applied, Kv, Requester};
 use ring::rand::{SystemRandom, generate};
 use tokio::time::Instant;
 
 use crate::gate::budget::Reservation;
-use crate::gate::views::Latest;
-use crate::records::activity::{ForeignClient, Kind, Touch};
+use crate::gate::permit::Permit;
+use crate::records::activity::Kind;
 use crate::{Caller, Code, Error, MemberInfo, Replica};
-use outcomes::Outcomes;
+use activity::client;
+use reads::{as_user, read_consul};
 use waiters::Waiters;
 
 /// A request waits out a lock-delay of up to this many milliseconds instead of failing. Ending a delay takes a round
 /// of consensus, which would otherwise prolong Patroni's delay of 1 ms enough to cost it a whole cycle.
 const SHORT_DELAY_MS: u64 = 50;
 
-/// How often a request is tried while users or roles keep changing.
-const ATTEMPTS: usize = 5;
-
 /// A result exists this many times while it is sent: as entries, and as JSON with base64.
 const RESPONSE_COPIES: usize = 3;
 
 /// What the state machine and the requests share.
 #[derive(Debug, Default)]
-pub(crate) struct Shared {
-    pub outcomes: Outcomes,
+pub(crate) struct Consul {
     pub waiters: Waiters,
     /// Since when this member has known no leader.
     pub leader_lost: tokio::sync::watch::Sender<Option<Instant>>,
@@ -85,7 +83,7 @@ impl Replica {
         query: Query,
         options: QueryOptions,
     ) -> Result<Charged<Found>, Error> {
-        self.admit_read(caller, options.stale).await?;
+        let permit = self.gate.admit_read(caller, options.stale).await?;
         let deadline = Instant::now() + options.wait;
         // It is registered before the read, so no change is missed.
         let mut waiter = (options.index > 0).then(|| {
@@ -98,7 +96,7 @@ impl Replica {
         loop {
             let (begun, shared) = (std::time::Instant::now(), query.clone());
             let read = move |state: State<'_>, limit: &mut Limit| state.query(&shared, limit);
-            let (found, who) = self.read_consul(caller, is_local, RESPONSE_COPIES, read).await?;
+            let (found, who) = read_consul(permit, is_local, RESPONSE_COPIES, read).await?;
             let is_unchanged = found.value.index.cast_unsigned() <= options.index;
             let Some(waiter) = waiter
                 .as_mut()
@@ -111,7 +109,7 @@ impl Replica {
             if self.is_stopping() {
                 return Err(Error::Stopped);
             }
-            self.check_withdrawn()?;
+            self.gate.check_withdrawn()?;
             let was_woken = tokio::time::timeout_at(deadline, waiter.changed()).await.is_ok();
             // Any later state is still linearizable. But a client must learn that it may be missing changes.
             is_local = options.stale || (was_woken && self.leader().is_some());
@@ -130,11 +128,11 @@ impl Replica {
     ) -> Result<Charged<TxnResult>, Error> {
         let begun = std::time::Instant::now();
         if !ops.iter().any(|op| op.verb.is_write()) {
-            self.admit_read(caller, stale).await?;
+            let permit = self.gate.admit_read(caller, stale).await?;
             let ops = Arc::new(ops);
             let shared = ops.clone();
             let read = move |state: State<'_>, limit: &mut Limit| state.evaluate(&shared, limit);
-            let (result, who) = self.read_consul(caller, stale, RESPONSE_COPIES, read).await?;
+            let (result, who) = read_consul(permit, stale, RESPONSE_COPIES, read).await?;
             self.record_txn(client(caller, who.as_ref(), begun), Kind::Read, &ops);
             return Ok(result);
         }
@@ -162,7 +160,7 @@ impl Replica {
             }
             self.record_txn(client(caller, who.as_ref(), begun), Kind::Write, &ops);
             let size: usize = value.iter().flatten().map(Entry::memory).sum();
-            let memory = self.budget.charge_if_large(size * RESPONSE_COPIES);
+            let memory = self.gate.budget.charge_if_large(size * RESPONSE_COPIES);
             return Ok(Charged { value, memory });
         }
     }
@@ -205,17 +203,12 @@ impl Replica {
         caller: &Caller,
         id: SessionId,
     ) -> Result<Option<Session>, Error> {
-        self.admit(caller).await?;
+        let permit = self.gate.admit(caller).await?;
         let read = move |state: State<'_>, _: &mut Limit| Ok(state.own_session(id)?);
-        let Some(session) = self
-            .read_consul(caller, false, RESPONSE_COPIES, read)
-            .await?
-            .0
-            .value
-        else {
+        let Some(session) = read_consul(permit, false, RESPONSE_COPIES, read).await?.0.value else {
             return Ok(None);
         };
-        let left = crate::store::leases::renew(self, &[id.lease()]).await?;
+        let left = crate::store::leases::renew(permit.store(), &[id.lease()]).await?;
         Ok(matches!(left[..], [Some(_)]).then_some(session))
     }
 
@@ -224,10 +217,10 @@ impl Replica {
     /// # Errors
     /// If the token is missing or wrong.
     pub async fn consul_nodes(&self, caller: &Caller) -> Result<(u64, Vec<MemberInfo>), Error> {
-        self.ready().await?;
-        let who = self.password_requester(caller).await?;
-        self.auth.state().check_user(who.as_ref())?;
-        let applied = self.status.borrow().applied.0;
+        let permit = self.gate.admit_local(caller).await?;
+        let who = permit.password_requester().await?;
+        self.gate.auth.state().check_user(who.as_ref())?;
+        let applied = self.member.status.borrow().applied.0;
         Ok((applied, self.members_unchecked()))
     }
 
@@ -253,61 +246,57 @@ impl Replica {
         self.consul.waiters.len()
     }
 
-    /// Runs a request as the caller's user. It is repeated if it was refused because users or roles had changed.
-    async fn as_user<R, F: Future<Output = Result<R, Error>>>(
-        &self,
-        caller: &Caller,
-        request: impl Fn(Option<Requester>) -> F,
-    ) -> Result<(R, Option<Requester>), Error> {
-        for _ in 0..ATTEMPTS {
-            let who = self.password_requester(caller).await?;
-            // Authentication may have been enabled since.
-            let ignored_token = who.is_none() && caller.credentials.token.is_some();
-            match request(who.clone()).await {
-                Err(Error::Store(quorate_kv::Error::Auth(AuthError::OldRevision))) => {}
-                Err(Error::Store(quorate_kv::Error::Auth(AuthError::UserEmpty))) if ignored_token => {}
-                result => return Ok((result?, who)),
-            }
-            self.sync_if_led().await?;
-        }
-        Err(Error::NotExecuted(quorate::Reason::Busy))
-    }
-
     async fn write_consul(
         &self,
         caller: &Caller,
         command: Command,
     ) -> Result<(Outcome, Option<Requester>), Error> {
-        self.admit(caller).await?;
-        self.check_level(FEATURE_LEVEL).map_err(|_| Error::Refused {
-            code: Code::FailedPrecondition,
-            message: "upgrade every member before Consul clients write".into(),
-        })?;
+        let permit = self.gate.admit(caller).await?;
+        self.member
+            .check_level(FEATURE_LEVEL)
+            .map_err(|_| Error::Refused {
+                code: Code::FailedPrecondition,
+                message: "upgrade every member before Consul clients write".into(),
+            })?;
         let write = |who: Option<Requester>| async {
             // What is refused in any case must not fill the log.
-            self.auth.state().check_user(who.as_ref())?;
+            self.gate.auth.state().check_user(who.as_ref())?;
             if command.takes_space() {
-                self.check_room()?;
+                self.gate.check_room()?;
             }
-            self.flow_control.admit().await;
-            self.propose_consul(who, caller.address, command.clone()).await
+            self.gate.flow_control.admit().await;
+            self.propose_consul(permit, who, command.clone()).await
         };
-        self.as_user(caller, write).await
+        as_user(permit, write).await
     }
 
     async fn propose_consul(
         &self,
+        permit: Permit<'_>,
         who: Option<Requester>,
-        client: Option<IpAddr>,
         command: Command,
     ) -> Result<Outcome, Error> {
-        let expected = self.consul.outcomes.expect();
-        expected.note_client(client, &command);
-        let id = expected.id;
-        self.handle
-            .propose(Proposal { who, id, command }.encode())
-            .await??;
-        match expected.take().ok_or_else(Error::mismatched_response)? {
+        // It makes the command differ from every other, so that each request gets its own outcome.
+        let id = RandomState::new().hash_one(0);
+        let apply = |kv: &mut Kv, at, command: &_| {
+            let before = kv.revision();
+            let output = kv.apply(at, command);
+            let has_deleted = kv.revision() > before && kv.just_deleted().next().is_some();
+            (
+                output,
+                kv.take_consul_outcome()
+                    .map(|(_, outcome)| (outcome, has_deleted)),
+            )
+        };
+        let (journal, client) = (self.records.journal.clone(), permit.caller.address);
+        let note_client = move |applied: &Applied, detail: Option<&(Outcome, bool)>| {
+            if let Some((_, true)) = detail {
+                journal.note_client(applied.revision, client);
+            }
+        };
+        let command = Proposal { who, id, command }.encode();
+        let (_, detail) = permit.store().propose_with(command, apply, note_client).await?;
+        match detail.ok_or_else(Error::mismatched_response)?.0 {
             Outcome::TooLarge => Err(Error::Refused {
                 code: Code::InvalidArgument,
                 message: format!(
@@ -328,88 +317,5 @@ impl Replica {
             }),
             outcome => Ok(outcome),
         }
-    }
-
-    /// Reads between two entries if that is quick, and otherwise on a view, with memory for `copies` of the result.
-    async fn read_consul<R: Send + 'static>(
-        &self,
-        caller: &Caller,
-        is_local: bool,
-        copies: usize,
-        read: impl Fn(State<'_>, &mut Limit) -> Result<R, ListError> + Clone + Send + Sync + 'static,
-    ) -> Result<(Charged<R>, Option<Requester>), Error> {
-        let attempt = |who: Option<Requester>| async {
-            let (budget, quick_read, quick_who) = (self.budget.clone(), read.clone(), who.clone());
-            let quick = self.read_on_node(is_local, move |kv| {
-                let latest = Latest::new(kv, &budget);
-                let (allowed, mut limit) = (latest.limit(), latest.limit());
-                let value = quick_read(kv.consul(quick_who.as_ref()), &mut limit)?;
-                let memory = latest.charge(allowed.bytes - limit.bytes);
-                Ok(Charged { value, memory })
-            });
-            match quick.await? {
-                Ok(result) => Ok(result),
-                Err(ListError::Store(error)) => Err(error.into()),
-                Err(_) => Box::pin(self.read_consul_view(who, copies, read.clone())).await,
-            }
-        };
-        self.as_user(caller, attempt).await
-    }
-
-    async fn read_consul_view<R: Send + 'static>(
-        &self,
-        who: Option<Requester>,
-        copies: usize,
-        read: impl Fn(State<'_>, &mut Limit) -> Result<R, ListError> + Send + Sync + 'static,
-    ) -> Result<Charged<R>, Error> {
-        let long = self.read_long(self.pinned_view().await?, copies, move |view, allowed| {
-            let mut limit = allowed;
-            let value = read(view.consul(who.as_ref()), &mut limit)?;
-            Ok((value, (allowed.bytes - limit.bytes) * copies))
-        });
-        let (value, memory) = long.await?;
-        let memory = Some(memory);
-        Ok(Charged { value, memory })
-    }
-
-    fn record_query(&self, client: ForeignClient<'_>, query: &Query, found: &Found) {
-        let (Query::Key(key) | Query::Tree(key) | Query::Keys { prefix: key, .. }) = query else {
-            return;
-        };
-        let read = match &found.items {
-            Items::Entries(entries) => entries
-                .iter()
-                .map(|entry| entry.key.len() + entry.value.len())
-                .sum(),
-            Items::Keys(keys) => keys.iter().map(Bytes::len).sum(),
-            Items::Sessions(_) => 0,
-        };
-        let touch = Touch {
-            key,
-            read,
-            written: 0,
-        };
-        self.record_foreign(client, KEY_PREFIX, Kind::Read, std::iter::once(touch));
-    }
-
-    fn record_txn(&self, client: ForeignClient<'_>, kind: Kind, ops: &[Op]) {
-        let touches = ops.iter().map(|op| Touch {
-            key: &op.key,
-            read: 0,
-            written: if op.verb.is_write() {
-                op.key.len() + op.value.len()
-            } else {
-                0
-            },
-        });
-        self.record_foreign(client, KEY_PREFIX, kind, touches);
-    }
-}
-
-fn client<'a>(caller: &Caller, who: Option<&'a Requester>, begun: std::time::Instant) -> ForeignClient<'a> {
-    ForeignClient {
-        address: caller.address,
-        user: who.map(|who| who.user.as_str()),
-        begun,
     }
 }

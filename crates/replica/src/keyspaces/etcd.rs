@@ -4,3 +4,8 @@ pub(crate) mod hub;
 pub(crate) mod keys;
 pub(crate) mod leases;
 pub(crate) mod watch;
+
+pub(crate) struct Etcd {
+    pub hub: hub::HubClient,
+    pub permitted: leases::permitted::Permitted,
+}

@@ -18,12 +18,12 @@ const BUSY: u64 = 40;
 const AFTER_WATCHERS: u32 = 60;
 
 pub(crate) async fn run(replica: Arc<Replica>) {
-    let (mut commit, mut allowed, mut watched) = (replica.status.borrow().commit, false, 0_u32);
+    let (mut commit, mut allowed, mut watched) = (replica.member.status.borrow().commit, false, 0_u32);
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let before = std::mem::replace(&mut commit, replica.status.borrow().commit);
+        let before = std::mem::replace(&mut commit, replica.member.status.borrow().commit);
         let has_tree_clients = replica.tree_observer.get().is_some_and(|tree| tree.has_clients());
-        watched = if replica.hub.streams() > 0 || has_tree_clients || replica.blocked_queries() > 0 {
+        watched = if replica.etcd.hub.streams() > 0 || has_tree_clients || replica.blocked_queries() > 0 {
             AFTER_WATCHERS
         } else {
             watched.saturating_sub(1)
@@ -35,7 +35,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
         {
             // Leaders of earlier releases refuse this and never batch.
             let request = Request::AllowLag(allow);
-            let sent = peer_requests::send::<bytes::Bytes>(&replica, leader, &request);
+            let sent = peer_requests::send::<bytes::Bytes>(replica.own_store(), leader, &request);
             let _ = tokio::time::timeout(INTERVAL, sent).await;
         }
     }

@@ -8,10 +8,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_kv::ListError;
 use quorate_kv::zookeeper::{Command, Effect, FEATURE_LEVEL, Limit, Totals, Tree};
+use quorate_kv::{Kv, ListError};
 
 use crate::gate::budget::{Lane, Reservation};
+use crate::gate::caller::ANONYMOUS;
 use crate::gate::views::{Latest, PinnedView};
 use crate::{Caller, Code, Error, Replica};
 
@@ -54,10 +55,12 @@ impl Replica {
             ..Caller::default()
         };
         self.admit(&caller).await?;
-        self.check_level(FEATURE_LEVEL).map_err(|_| Error::Refused {
-            code: Code::FailedPrecondition,
-            message: "upgrade every member before you connect ZooKeeper clients".into(),
-        })
+        self.member
+            .check_level(FEATURE_LEVEL)
+            .map_err(|_| Error::Refused {
+                code: Code::FailedPrecondition,
+                message: "upgrade every member before you connect ZooKeeper clients".into(),
+            })
     }
 
     /// Replicates an encoded [`Command`]. When this succeeds, the observer has seen its effects.
@@ -72,9 +75,10 @@ impl Replica {
             Command::is_encoded_in(&command),
             "etcd's commands need authorization"
         );
-        self.check_level(FEATURE_LEVEL)?;
-        self.flow_control.admit().await;
-        self.handle.propose(command).await??;
+        let permit = self.gate.admit_local(&ANONYMOUS).await?;
+        self.member.check_level(FEATURE_LEVEL)?;
+        self.gate.flow_control.admit().await;
+        permit.store().propose(command).await?;
         Ok(())
     }
 
@@ -86,14 +90,13 @@ impl Replica {
         &self,
         read: impl FnOnce(Latest<'_>) -> R + Send + 'static,
     ) -> Result<R, Error> {
-        let budget = self.budget.clone();
-        self.read_on_node(true, move |kv| read(Latest::new(kv, &budget)))
-            .await
+        let permit = self.gate.admit_local(&ANONYMOUS).await?;
+        permit.read_latest(true, read).await
     }
 
     /// Waits until a view probably fits in memory.
     pub async fn wait_for_tree_view(&self) {
-        self.budget.views.reserve(Lane::Small, 1).await;
+        self.gate.budget.views.reserve(Lane::Small, 1).await;
     }
 
     /// Runs a long read on a blocking thread, with the memory for its result. It may be repeated with a higher limit.
@@ -105,8 +108,9 @@ impl Replica {
         view: PinnedView,
         read: impl Fn(Tree<'_>, Limit) -> Result<Vec<u8>, ListError> + Send + Sync + 'static,
     ) -> Result<(Vec<u8>, Reservation), Error> {
+        let permit = self.gate.admit_local(&ANONYMOUS).await?;
         // The result exists twice while it is encoded.
-        let long = self.read_long(view, 2, move |view, limit| {
+        let long = permit.read_long(view, 2, move |view, limit| {
             let result = read(view.tree(), limit)?;
             let bytes = result.capacity();
             Ok((result, bytes))
@@ -119,7 +123,8 @@ impl Replica {
     /// # Errors
     /// If no majority confirms the leader in time.
     pub async fn sync_tree(&self) -> Result<i64, Error> {
-        Ok(self.handle.read(|machine| machine.kv().revision()).await?)
+        let permit = self.gate.admit_local(&ANONYMOUS).await?;
+        permit.store().read_on_node(false, Kv::revision).await
     }
 
     /// Renews the leases of sessions in one round. Returns the seconds that each has left, or `None` if it has
@@ -128,7 +133,8 @@ impl Replica {
     /// # Errors
     /// If no leader confirms the renewal in time.
     pub async fn renew_sessions(self: &Arc<Self>, leases: &[i64]) -> Result<Vec<Option<i64>>, Error> {
-        crate::store::leases::renew(self, leases).await
+        let permit = self.gate.admit_local(&ANONYMOUS).await?;
+        crate::store::leases::renew(permit.store(), leases).await
     }
 
     /// Counts the nodes and sessions on this member. This scans all of them on a blocking thread.
@@ -136,6 +142,7 @@ impl Replica {
     /// # Errors
     /// If the store cannot be read.
     pub async fn tree_totals(&self) -> Result<Totals, Error> {
-        self.scan_reserved(|view| view.tree().totals()).await
+        let permit = self.gate.admit_local(&ANONYMOUS).await?;
+        permit.scan_reserved(|view| view.tree().totals()).await
     }
 }

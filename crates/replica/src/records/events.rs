@@ -213,12 +213,12 @@ impl Replica {
             term: self.term().0,
             message,
         };
-        self.events.add(None, event);
+        self.records.events.add(None, event);
     }
 
     /// This member's latest events at or after `since`, newest first.
     pub fn recent_events(&self, _root: &Root, since: Millis, limit: usize) -> Vec<Record> {
-        let all = self.events.state().records.to_vec();
+        let all = self.records.events.state().records.to_vec();
         records::latest(all, since, limit)
     }
 }

@@ -135,8 +135,8 @@ async fn confirm_current(replica: &Replica, first_read: watch::Sender<Option<i64
     loop {
         // Reads that are bound to fail would only raise the error metrics.
         if replica.leader().is_some() {
-            let (journal, began) = (replica.journal.clone(), now_millis());
-            let read = replica.handle.read(move |machine| {
+            let (journal, began) = (replica.records.journal.clone(), now_millis());
+            let read = replica.node().read(move |machine| {
                 journal.current_at.store(began, Relaxed);
                 machine.kv().revision()
             });
@@ -147,13 +147,14 @@ async fn confirm_current(replica: &Replica, first_read: watch::Sender<Option<i64
         if replica.is_stopping() {
             return std::future::pending().await;
         }
-        replica.leadership_changed(CONFIRM_INTERVAL).await;
+        replica.member.leadership_changed(CONFIRM_INTERVAL).await;
     }
 }
 
 async fn persist(replica: &Replica, mut first_read: watch::Receiver<Option<i64>>) {
     let files = Files {
         disk: replica
+            .records
             .journal
             .disk
             .get()
@@ -162,7 +163,10 @@ async fn persist(replica: &Replica, mut first_read: watch::Receiver<Option<i64>>
         cluster: replica.cluster_id(),
         member: replica.id().0,
     };
-    let (journal, last_index) = (&replica.journal, replica.status.borrow().last_log.index.0);
+    let (journal, last_index) = (
+        &replica.records.journal,
+        replica.member.status.borrow().last_log.index.0,
+    );
     let loaded = on_disk(&files, move |files| files.load(last_index)).await;
     let (loaded, deletions) = loaded.unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read the revision journal: the times of earlier revisions are unknown");
@@ -191,8 +195,8 @@ async fn persist(replica: &Replica, mut first_read: watch::Receiver<Option<i64>>
         // A note must not be saved before its record, from which a rollback is detected.
         let notes = journal.deletions().take_unsaved(last);
         // On a full disk, the remaining space is needed for deletions.
-        if (last > saved || !notes.is_empty()) && !replica.disk_full() {
-            let (log, index) = (journal.log().clone(), replica.status.borrow().applied.0);
+        if (last > saved || !notes.is_empty()) && !replica.member.disk_full() {
+            let (log, index) = (journal.log().clone(), replica.member.status.borrow().applied.0);
             let last = log.last();
             let append = move |files: &Files| {
                 files.append(&log, saved, index)?;
@@ -249,7 +253,8 @@ mod tests {
     #[test]
     fn a_batch_keeps_its_users_and_a_replay_has_no_time() {
         let journal = Arc::new(Journal::default());
-        let mut recorder = Recorder::new(journal.clone(), Arc::default(), 5);
+        let mut recorder = Recorder::new(journal.clone(), Arc::default());
+        recorder.skip_to(5);
         for (revision, user) in [(6, Some("a")), (7, Some("a")), (8, None), (9, Some("b"))] {
             put(&mut recorder, revision, user);
         }

@@ -64,7 +64,7 @@ impl Replica {
     /// The owners of those of these leases that were granted or renewed through this member.
     pub fn lease_owners(&self, _root: &Root, leases: &[Id]) -> Vec<LeaseOwner> {
         let known = |lease: &Id| {
-            let (client, at) = self.leases.owners.get(lease.0.cast_signed())?;
+            let (client, at) = self.records.lease_owners.get(lease.0.cast_signed())?;
             Some(LeaseOwner {
                 lease: *lease,
                 owner: Owner {

@@ -5,21 +5,19 @@
 pub(crate) mod checkpoints;
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate::{ProposeError, Reason};
+use quorate::ProposeError;
 use quorate_base::{NodeId, Term};
 use quorate_kv::lease::{Claim, Expired, LeaderLeases, Next, StoredLeases};
 use quorate_kv::{Applied, Kv, Response};
 use tokio::sync::watch;
 
-use super::peer_requests::{self, Request};
+use super::peer_requests::{self, Refusal, Request, on_leader};
+use super::{Store, blocking_read};
 use crate::error::Error;
-use crate::keyspaces::etcd::leases::permitted::Permitted;
-use crate::records::lease_owners::Owners;
-use crate::replica::{Replica, blocking_read};
 
 /// How often the leader looks for expired leases, as in etcd.
 const TICK: Duration = Duration::from_millis(500);
@@ -48,8 +46,6 @@ pub(crate) struct Leases {
     /// The term in which this member serves leases. Requests wait for it.
     term: watch::Sender<Option<Term>>,
     epoch: Instant,
-    pub permitted: Permitted,
-    pub owners: Owners,
 }
 
 /// A lease's remaining and granted seconds, and its keys if they were asked for.
@@ -69,8 +65,6 @@ impl Default for Leases {
             leader: Mutex::default(),
             term: watch::Sender::new(None),
             epoch: Instant::now(),
-            permitted: Permitted::default(),
-            owners: Owners::default(),
         }
     }
 }
@@ -168,27 +162,27 @@ impl Leases {
 }
 
 /// Serves leases whenever this member leads, until the server ends.
-pub(crate) async fn run(replica: Arc<Replica>) {
-    let mut status = replica.status.clone();
+pub(crate) async fn run(store: Store, checkpoints: bool) {
+    let mut status = store.member.status.clone();
     loop {
         let (leads, term, stopping) = {
             let now = status.borrow_and_update();
             // A member without a store can neither list the leases nor revoke them.
             (now.is_leader() && !now.restoring, now.term, now.stopping)
         };
-        let claim = replica.leases.follow(leads.then_some(term));
+        let claim = store.leases.follow(leads.then_some(term));
         if stopping {
             return;
         }
         if let Some(claim) = claim
-            && !begin_serving(&replica, claim).await
+            && !begin_serving(&store, claim, checkpoints).await
         {
             // This member does not lead any more, or its leadership is not confirmed yet.
-            replica.leadership_changed(TICK).await;
+            store.member.leadership_changed(TICK).await;
             continue;
         }
         if leads {
-            let pause = match revoke_expired(&replica) {
+            let pause = match revoke_expired(&store) {
                 MAX_AT_ONCE => PAUSE,
                 _ => TICK,
             };
@@ -201,9 +195,9 @@ pub(crate) async fn run(replica: Arc<Replica>) {
 
 /// Begins to serve leases, from a state that holds all that earlier terms committed. The read runs between
 /// two applied entries. So no grant or revocation is applied between listing the leases and serving them.
-async fn begin_serving(replica: &Replica, claim: Claim) -> bool {
-    let (leases, checkpoints) = (replica.leases.clone(), replica.options.lease_checkpoints);
-    let begun = replica
+async fn begin_serving(store: &Store, claim: Claim, checkpoints: bool) -> bool {
+    let leases = store.leases.clone();
+    let begun = store
         .handle
         .read(move |machine| leases.take(claim, &machine.kv(), checkpoints));
     match begun.await {
@@ -217,18 +211,19 @@ async fn begin_serving(replica: &Replica, claim: Claim) -> bool {
 }
 
 /// Proposes to revoke expired leases. Returns their number.
-fn revoke_expired(replica: &Arc<Replica>) -> usize {
-    let now = replica.leases.now();
-    let expired = replica.leases.lock().expired(now, MAX_AT_ONCE);
+fn revoke_expired(store: &Store) -> usize {
+    let now = store.leases.now();
+    let expired = store.leases.lock().expired(now, MAX_AT_ONCE);
     let count = expired.len();
     for (expired, command) in expired {
-        let replica = replica.clone();
+        let store = store.clone();
         tokio::spawn(async move {
             let id = expired.id;
-            let result = replica.handle.propose(command.encode()).await;
+            let result = store.handle.propose(command.encode()).await;
             match &result {
                 Ok(Ok(applied)) if applied.response == Response::LeaseRevoke { void: false } => {
-                    replica
+                    store
+                        .member
                         .store_status
                         .operations
                         .leases_expired
@@ -239,7 +234,7 @@ fn revoke_expired(replica: &Arc<Replica>) -> usize {
                     tracing::debug!(id, %error, "an expired lease may not have been revoked");
                 }
             }
-            replica.leases.proposed(expired, &result, replica.leases.now());
+            store.leases.proposed(expired, &result, store.leases.now());
         });
     }
     count
@@ -247,20 +242,20 @@ fn revoke_expired(replica: &Arc<Replica>) -> usize {
 
 /// Renews leases in one round for all, here or on the leader. Returns the seconds that each has left, or
 /// `None` for a lease that does not exist.
-pub(crate) async fn renew(replica: &Arc<Replica>, ids: &[i64]) -> Result<Vec<Option<i64>>, Error> {
+pub(crate) async fn renew(store: &Store, ids: &[i64]) -> Result<Vec<Option<i64>>, Error> {
     on_leader(
-        replica,
-        || renew_as_leader(replica, ids),
-        |leader| renew_at(replica, leader, ids),
+        store,
+        || renew_as_leader(store, ids),
+        |leader| renew_at(store, leader, ids),
     )
     .await
 }
 
-async fn renew_at(replica: &Arc<Replica>, leader: NodeId, ids: &[i64]) -> Result<Vec<Option<i64>>, Refusal> {
+async fn renew_at(store: &Store, leader: NodeId, ids: &[i64]) -> Result<Vec<Option<i64>>, Refusal> {
     let request = Request::RenewAll { ids: ids.to_vec() };
-    let response: Result<Vec<_>, Refusal> = peer_requests::send(replica, leader, &request).await;
+    let response: Result<Vec<_>, Refusal> = peer_requests::send(store, leader, &request).await;
     match response {
-        Err(Refusal::NotTaken) => renew_one_by_one(replica, leader, ids).await,
+        Err(Refusal::NotTaken) => renew_one_by_one(store, leader, ids).await,
         Ok(renewed) if renewed.len() != ids.len() => Err(peer_requests::invalid_response()),
         response => response,
     }
@@ -268,17 +263,13 @@ async fn renew_at(replica: &Arc<Replica>, leader: NodeId, ids: &[i64]) -> Result
 
 /// Sends the renewals to a leader of the first release. That leader shares a round among those that arrive
 /// together.
-async fn renew_one_by_one(
-    replica: &Arc<Replica>,
-    leader: NodeId,
-    ids: &[i64],
-) -> Result<Vec<Option<i64>>, Refusal> {
+async fn renew_one_by_one(store: &Store, leader: NodeId, ids: &[i64]) -> Result<Vec<Option<i64>>, Refusal> {
     let Some((first, rest)) = ids.split_first() else {
         return Ok(Vec::new());
     };
     let send = |id: &i64| {
-        let (replica, request) = (replica.clone(), Request::Renew { id: *id });
-        tokio::spawn(async move { peer_requests::send(&replica, leader, &request).await })
+        let (store, request) = (store.clone(), Request::Renew { id: *id });
+        tokio::spawn(async move { peer_requests::send(&store, leader, &request).await })
     };
     let received = |response: Result<_, _>| response.expect("asking does not panic");
     // A leader for which too many requests wait refuses this one as well, and does not get the others.
@@ -295,12 +286,12 @@ async fn renew_one_by_one(
 /// The remaining time of a lease as the leader knows it, or `None` if there is no such lease. This member
 /// lists the keys itself: there may be more than fit into a response to another member, and the leader has
 /// more to do.
-pub(crate) async fn time_to_live(replica: &Replica, id: i64, keys: bool) -> Result<Option<Remaining>, Error> {
+pub(crate) async fn time_to_live(store: &Store, id: i64, keys: bool) -> Result<Option<Remaining>, Error> {
     let request = Request::TimeToLive { id };
     let remaining = on_leader(
-        replica,
-        || time_to_live_as_leader(replica, id),
-        |leader| peer_requests::send(replica, leader, &request),
+        store,
+        || time_to_live_as_leader(store, id),
+        |leader| peer_requests::send(store, leader, &request),
     )
     .await?;
     let Some(remaining) = remaining else {
@@ -309,103 +300,39 @@ pub(crate) async fn time_to_live(replica: &Replica, id: i64, keys: bool) -> Resu
     if !keys {
         return Ok(Some(remaining));
     }
-    let view = replica.read_unchecked(false, Kv::read_view).await?;
+    let view = store.read(false, Kv::read_view).await?;
     let listed = blocking_read(move || view.lease_keys(id)).await?;
     // This is `None` if the lease has been revoked in the meantime.
     Ok(listed.map(|keys| Remaining { keys, ..remaining }))
 }
 
-/// Why a member did not do the leader's part of a request.
-#[derive(Clone, Debug)]
-pub(crate) enum Refusal {
-    /// The member does not lead. Look up the leader again.
-    NotLeader,
-    /// The other member refused the request: it does not know this kind, or too many wait.
-    NotTaken,
-    Failed(Error),
-}
-
-/// Serves a request about leases here if this member leads, or on the leader. Tries again when leadership
-/// moves, which is safe since these requests may be repeated.
-pub(crate) async fn on_leader<T, Local, Remote>(
-    replica: &Replica,
-    local: impl Fn() -> Local,
-    remote: impl Fn(NodeId) -> Remote,
-) -> Result<T, Error>
-where
-    Local: Future<Output = Result<T, Refusal>>,
-    Remote: Future<Output = Result<T, Refusal>>,
-{
-    let deadline = tokio::time::Instant::now() + replica.config.timeout;
-    loop {
-        let leader: Option<NodeId> = replica.leader();
-        let result = match leader {
-            None => Err(Refusal::NotLeader),
-            Some(leader) if leader == replica.config.id => local().await,
-            // A leader that hangs does not respond, and a lease may expire before the request times out.
-            Some(leader) => tokio::select! {
-                result = remote(leader) => result,
-                () = replica.replaced(leader) => continue,
-            },
-        };
-        match result {
-            Ok(response) => return Ok(response),
-            Err(Refusal::Failed(error)) => return Err(error),
-            Err(Refusal::NotLeader | Refusal::NotTaken) => {
-                let left = deadline.saturating_duration_since(tokio::time::Instant::now());
-                if left.is_zero() {
-                    return Err(if leader.is_none() {
-                        Error::NO_LEADER
-                    } else {
-                        Error::OutcomeUnknown(Reason::Timeout)
-                    });
-                }
-                replica
-                    .leadership_changed(left.min(replica.config.heartbeat))
-                    .await;
-            }
-        }
-    }
-}
-
-impl Replica {
-    /// Completes when another member is known to lead.
-    async fn replaced(&self, leader: NodeId) {
-        let is_replaced = |now: &quorate::Status| now.leader.is_some_and(|now| now != leader);
-        let has_ended = self.status.clone().wait_for(is_replaced).await.is_err();
-        if has_ended {
-            // The request fails by itself.
-            std::future::pending::<()>().await;
-        }
-    }
-}
-
 /// The leader's part of renewals. One round confirms them all. [`LeaderLeases`] decides on each step. No step
 /// waits for commands other than the grants and revocations of these leases, unless one has a checkpoint.
-pub(crate) async fn renew_as_leader(replica: &Replica, ids: &[i64]) -> Result<Vec<Option<i64>>, Refusal> {
-    serving_term(replica).await?;
-    let steps = replica
+pub(crate) async fn renew_as_leader(store: &Store, ids: &[i64]) -> Result<Vec<Option<i64>>, Refusal> {
+    serving_term(store).await?;
+    let steps = store
         .leases
         .map_each(ids, |leader, id, now| leader.renew(*id, now))?;
     let confirm = || {
         let keys = ids.iter().map(|id| id.cast_unsigned());
-        replica.handle.confirm_leadership_for(keys.collect())
+        store.handle.confirm_leadership_for(keys.collect())
     };
     if steps.iter().any(|next| matches!(next, Next::Look(_))) {
         // After this, every grant of these leases that was committed before is applied here.
-        confirm().await.map_err(|error| read_refusal(replica, error))?;
+        confirm().await.map_err(|error| read_refusal(store, error))?;
     }
-    let renewals = replica.leases.map_each(&steps, |leader, next, now| match next {
+    let renewals = store.leases.map_each(&steps, |leader, next, now| match next {
         Next::Confirm(renewal) => Some(*renewal),
         Next::Look(look) => leader.looked(*look, now),
     })?;
-    checkpoints::reset(replica, &renewals).await?;
-    let term = confirm().await.map_err(|error| read_refusal(replica, error))?;
-    let renewed = replica.leases.map_each(&renewals, |leader, renewal, now| {
+    checkpoints::reset(store, &renewals).await?;
+    let term = confirm().await.map_err(|error| read_refusal(store, error))?;
+    let renewed = store.leases.map_each(&renewals, |leader, renewal, now| {
         leader.confirmed(*renewal, term, now)
     })?;
     let count = renewed.iter().flatten().count() as u64;
-    replica
+    store
+        .member
         .store_status
         .operations
         .leases_renewed
@@ -414,10 +341,10 @@ pub(crate) async fn renew_as_leader(replica: &Replica, ids: &[i64]) -> Result<Ve
 }
 
 /// The leader's part of a request for the remaining time.
-pub(crate) async fn time_to_live_as_leader(replica: &Replica, id: i64) -> Result<Option<Remaining>, Refusal> {
-    let term = serving_term(replica).await?;
-    let leases = replica.leases.clone();
-    let read = replica.handle.read(move |machine| {
+pub(crate) async fn time_to_live_as_leader(store: &Store, id: i64) -> Result<Option<Remaining>, Refusal> {
+    let term = serving_term(store).await?;
+    let leases = store.leases.clone();
+    let read = store.handle.read(move |machine| {
         let kv = machine.kv();
         let Some(lease) = kv.lease(id)? else {
             return Ok(None);
@@ -433,29 +360,29 @@ pub(crate) async fn time_to_live_as_leader(replica: &Replica, id: i64) -> Result
             keys: Vec::new(),
         }))
     });
-    let remaining = read.await.map_err(|error| read_refusal(replica, error))?;
-    if replica.leases.term() != Some(term) {
+    let remaining = read.await.map_err(|error| read_refusal(store, error))?;
+    if store.leases.term() != Some(term) {
         return Err(Refusal::NotLeader);
     }
     remaining.map_err(|error: quorate_kv::Error| Refusal::Failed(error.into()))
 }
 
 /// The term in which this member serves leases. Waits up to an election timeout if it has yet to begin.
-async fn serving_term(replica: &Replica) -> Result<Term, Refusal> {
-    let mut term = replica.leases.term.subscribe();
-    let serving = tokio::time::timeout(replica.config.election, term.wait_for(Option::is_some)).await;
+async fn serving_term(store: &Store) -> Result<Term, Refusal> {
+    let mut term = store.leases.term.subscribe();
+    let serving = tokio::time::timeout(store.member.config.election, term.wait_for(Option::is_some)).await;
     match serving {
         Ok(Ok(term)) => term.ok_or(Refusal::NotLeader),
         _ => Err(Refusal::NotLeader),
     }
 }
 
-fn read_refusal(replica: &Replica, error: quorate::ReadError) -> Refusal {
+fn read_refusal(store: &Store, error: quorate::ReadError) -> Refusal {
     use quorate::Reason::{Busy, LeaderChanged, NoLeader};
     match error.0 {
         NoLeader | LeaderChanged => Refusal::NotLeader,
         // A leader whose repair has just begun is handing over, and the client may be another member's.
-        Busy if replica.status.borrow().restoring => Refusal::NotLeader,
+        Busy if store.member.status.borrow().restoring => Refusal::NotLeader,
         _ => Refusal::Failed(error.into()),
     }
 }

@@ -2,23 +2,18 @@
 //! may do, the attributes of members, hashes of their keys, and the position of the backup. Only this file
 //! knows the encoding. The first byte is the kind of request, so later versions can add more.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
-use quorate::{PeerRequest, PeerRequestError, Reason};
+use quorate::{PeerRequestError, Reason};
 use quorate_base::NodeId;
 use quorate_kv::HashKv;
 use quorate_proto::etcdserverpb as pb;
-use tokio::sync::mpsc;
 
-use super::leases::{self, Refusal, Remaining};
-use crate::cluster::{consistency, members, repair};
+use super::Store;
+use super::leases::Remaining;
 use crate::error::{Code, Error};
-use crate::gate::auth;
-use crate::keyspaces::lag;
-use crate::replica::Replica;
 
 /// A request to another member.
 #[derive(Clone, Debug, PartialEq)]
@@ -44,7 +39,7 @@ pub(crate) enum Request {
     /// An event for the receiver's event log, as JSON. Earlier releases refuse this request.
     Event(Bytes),
     /// A question about damage. Earlier releases refuse this request.
-    Repair(repair::peers::Message),
+    Repair(RepairQuery),
     /// Whether this user, or an anonymous caller, has the `root` role. Earlier releases refuse this request.
     CheckRoot(Option<String>),
     /// The state of the sender's disk. The receiver responds with its own. Earlier releases refuse this request.
@@ -93,7 +88,7 @@ impl Request {
         }
     }
 
-    fn decode(mut bytes: Bytes) -> Option<Request> {
+    pub fn decode(mut bytes: Bytes) -> Option<Request> {
         if bytes.is_empty() {
             return None;
         }
@@ -117,7 +112,7 @@ impl Request {
                 let millis = u64::try_from(*decode_numbers(&bytes)?.first()?).ok()?;
                 Some(Request::Behind(Duration::from_millis(millis)))
             }
-            REPAIR => repair::peers::Message::decode(*bytes.first()?).map(Request::Repair),
+            REPAIR => RepairQuery::decode(*bytes.first()?).map(Request::Repair),
             QUESTION => Some(Request::Question(bytes)),
             EVENT => Some(Request::Event(bytes)),
             SPACE => Some(Request::Space(bytes)),
@@ -257,13 +252,9 @@ impl Response for pb::Member {
 
 /// Sends a request to a member and waits for the response. If the request or the response is lost, the error
 /// is [`Refusal::NotLeader`], so the caller looks up the leader again.
-pub(crate) async fn send<T: Response>(
-    replica: &Replica,
-    to: NodeId,
-    request: &Request,
-) -> Result<T, Refusal> {
+pub(crate) async fn send<T: Response>(store: &Store, to: NodeId, request: &Request) -> Result<T, Refusal> {
     let failed = |error| Err(Refusal::Failed(error));
-    match replica.handle.ask(to, request.encode()).await {
+    match store.handle.ask(to, request.encode()).await {
         Ok(response) => decode_response(response),
         Err(PeerRequestError::Refused) => Err(Refusal::NotTaken),
         Err(PeerRequestError::Unreachable | PeerRequestError::Lost | PeerRequestError::NotMember) => {
@@ -298,7 +289,7 @@ fn decode_response<T: Response>(mut bytes: Bytes) -> Result<T, Refusal> {
     }
 }
 
-fn encode_response<T: Response>(response: Result<T, Refusal>) -> Bytes {
+pub(crate) fn encode_response<T: Response>(response: Result<T, Refusal>) -> Bytes {
     match response {
         Ok(response) => response.encode(),
         Err(Refusal::NotLeader | Refusal::NotTaken) => Bytes::from_static(&[NOT_LEADER]),
@@ -312,71 +303,76 @@ fn encode_response<T: Response>(response: Result<T, Refusal>) -> Bytes {
     }
 }
 
-/// Serves the other members' requests until the server ends.
-pub(crate) async fn serve(replica: Arc<Replica>, mut requests: mpsc::Receiver<PeerRequest>) {
-    while let Some(received) = requests.recv().await {
-        let Some(request) = Request::decode(received.request) else {
-            // A later version sent this. Dropping the reply refuses it.
-            continue;
+/// A request with the answer yes or no. Earlier releases refuse it.
+#[derive(Clone, Copy, Debug, PartialEq)]
+#[repr(u8)]
+pub(crate) enum RepairQuery {
+    /// Whether the receiver's own repair waits for a majority.
+    IsStuck = 1,
+    /// The receiver's keys differ from a majority's. It answers whether it repairs them.
+    Diverged = 2,
+    /// The sender's repair is blocked. The receiver answers whether it has raised the alarm.
+    Blocked = 3,
+}
+
+impl RepairQuery {
+    pub fn decode(byte: u8) -> Option<RepairQuery> {
+        let all = [RepairQuery::IsStuck, RepairQuery::Diverged, RepairQuery::Blocked];
+        all.into_iter().find(|message| *message as u8 == byte)
+    }
+}
+
+/// Why a member did not do the leader's part of a request.
+#[derive(Clone, Debug)]
+pub(crate) enum Refusal {
+    /// The member does not lead. Look up the leader again.
+    NotLeader,
+    /// The other member refused the request: it does not know this kind, or too many wait.
+    NotTaken,
+    Failed(Error),
+}
+
+/// Serves a request here if this member leads, or on the leader. Tries again when leadership
+/// moves, which is safe since these requests may be repeated.
+pub(crate) async fn on_leader<T, Local, Remote>(
+    store: &Store,
+    local: impl Fn() -> Local,
+    remote: impl Fn(NodeId) -> Remote,
+) -> Result<T, Error>
+where
+    Local: Future<Output = Result<T, Refusal>>,
+    Remote: Future<Output = Result<T, Refusal>>,
+{
+    let deadline = tokio::time::Instant::now() + store.member.config.timeout;
+    loop {
+        let leader: Option<NodeId> = store.member.leader();
+        let result = match leader {
+            None => Err(Refusal::NotLeader),
+            Some(leader) if leader == store.member.config.id => local().await,
+            // A leader that hangs does not respond, and a lease may expire before the request times out.
+            Some(leader) => tokio::select! {
+                result = remote(leader) => result,
+                () = store.member.replaced(leader) => continue,
+            },
         };
-        // A refusal of these would mean that this member's version is too old for them.
-        if replica.is_stopping() && !matches!(request, Request::Question(_) | Request::Space(_)) {
-            continue;
+        match result {
+            Ok(response) => return Ok(response),
+            Err(Refusal::Failed(error)) => return Err(error),
+            Err(Refusal::NotLeader | Refusal::NotTaken) => {
+                let left = deadline.saturating_duration_since(tokio::time::Instant::now());
+                if left.is_zero() {
+                    return Err(if leader.is_none() {
+                        Error::NO_LEADER
+                    } else {
+                        Error::OutcomeUnknown(Reason::Timeout)
+                    });
+                }
+                store
+                    .member
+                    .leadership_changed(left.min(store.member.config.heartbeat))
+                    .await;
+            }
         }
-        let replica = replica.clone();
-        tokio::spawn(async move {
-            let response = match request {
-                Request::Renew { id } => {
-                    let renewed = leases::renew_as_leader(&replica, &[id]).await;
-                    encode_response(renewed.map(|all| all[0]))
-                }
-                Request::RenewAll { ids } => encode_response(leases::renew_as_leader(&replica, &ids).await),
-                Request::TimeToLive { id } => {
-                    encode_response(leases::time_to_live_as_leader(&replica, id).await)
-                }
-                Request::BackupPosition => {
-                    let archiver = replica.options.archiver.as_ref();
-                    let position = archiver.map(|archiver| archiver.encoded_position());
-                    encode_response(Ok(position.unwrap_or_default()))
-                }
-                Request::AllowLag(allow) => {
-                    let lasts = if allow { lag::PERMISSION } else { Duration::ZERO };
-                    replica.handle.allow_lag(received.from, lasts);
-                    encode_response(Ok(Bytes::new()))
-                }
-                Request::Behind(lag) => {
-                    replica.flow_control.reported(lag);
-                    encode_response(Ok(Bytes::new()))
-                }
-                Request::Question(question) => match replica.answer_question(question).await.transpose() {
-                    Some(answer) => encode_response(answer.map_err(Refusal::Failed)),
-                    // Dropping the reply refuses the request.
-                    None => return,
-                },
-                Request::Repair(message) => {
-                    encode_response(Ok(repair::peers::answer(&replica, received.from, message).await))
-                }
-                Request::Event(event) => {
-                    replica.events.receive(&event);
-                    encode_response(Ok(Bytes::new()))
-                }
-                Request::Space(report) => encode_response(Ok(replica.disks.exchange(received.from, &report))),
-                Request::CheckRoot(user) => {
-                    let checked = auth::leader::check_root(&replica, user).await;
-                    encode_response(checked.map(|()| Bytes::new()))
-                }
-                Request::Hash { revision } => encode_response(
-                    consistency::hash(&replica, revision)
-                        .await
-                        .map_err(Refusal::Failed),
-                ),
-                Request::Attributes(member) => {
-                    encode_response(Ok(members::on_attributes(&replica, received.from, member)))
-                }
-            };
-            // The sender may have given up.
-            let _ = received.reply.send(response);
-        });
     }
 }
 
@@ -395,7 +391,7 @@ mod tests {
             Request::Hash { revision: 9 },
             Request::CheckRoot(None),
             Request::CheckRoot(Some("root".into())),
-            Request::Repair(repair::peers::Message::Blocked),
+            Request::Repair(RepairQuery::Blocked),
             Request::AllowLag(true),
             Request::AllowLag(false),
             Request::Question("member\n{}".into()),

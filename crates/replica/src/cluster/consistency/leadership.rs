@@ -31,7 +31,7 @@ impl Replica {
 
 /// Runs until it is dropped.
 pub(super) async fn avoid_while_damaged(replica: &Arc<Replica>) {
-    let marker = replica.config.data_dir.join(MARKER);
+    let marker = replica.member.config.data_dir.join(MARKER);
     let mut suspicion = marker.exists().then(Suspicion::new);
     let (mut alarmed, mut avoiding) = (false, false);
     loop {
@@ -48,8 +48,8 @@ pub(super) async fn avoid_while_damaged(replica: &Arc<Replica>) {
             tracing::warn!("this member's store may be damaged, so it avoids becoming the leader");
         }
         // It may have been elected or been given leadership all the same.
-        if damaged != avoiding || damaged && replica.status.borrow().is_leader() {
-            replica.handle.avoid_leading(damaged);
+        if damaged != avoiding || damaged && replica.member.status.borrow().is_leader() {
+            replica.node().avoid_leading(damaged);
             avoiding = damaged;
         }
         if let Some(pending) = &mut suspicion
@@ -76,9 +76,9 @@ async fn clear_alarm_after_repair(replica: &Replica) -> Result<(), Error> {
 }
 
 async fn is_named_by_alarm(replica: &Replica) -> Result<bool, Error> {
-    let (member, kind) = (replica.config.id.0, AlarmKind::Corrupt);
+    let (member, kind) = (replica.member.config.id.0, AlarmKind::Corrupt);
     let is_named = replica.read_unchecked(true, move |kv| kv.alarms().contains(&Alarm { member, kind }));
-    Ok(replica.store_status.corrupt_alarm() && is_named.await?)
+    Ok(replica.member.store_status.corrupt_alarm() && is_named.await?)
 }
 
 /// No comparison has cleared this member yet.

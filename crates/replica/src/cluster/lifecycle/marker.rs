@@ -10,8 +10,7 @@ use quorate::CheckpointError;
 use quorate_base::Disk;
 use quorate_kv::Kv;
 
-use super::Lifecycle;
-use crate::Replica;
+use crate::{Lifecycle, Replica};
 
 const NAME: &str = "joining";
 /// The pause between attempts to clear the marker, for example while the disk is full.
@@ -72,7 +71,7 @@ impl JoiningMarker {
     }
 
     async fn try_clear(&self, replica: &Replica) -> Result<(), ClearError> {
-        replica.handle.checkpoint().await?;
+        replica.node().checkpoint().await?;
         let disk = self.disk.clone();
         let remove = move || match disk.remove(NAME) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -32,9 +32,9 @@ async fn try_finish(replica: &Arc<Replica>) -> io::Result<()> {
         return Ok(());
     };
     replica.repair_started(RepairKind::Identity, cause.trim_end());
-    let mut pause = replica.config.heartbeat;
+    let mut pause = replica.member.config.heartbeat;
     loop {
-        let mut lifecycle = replica.lifecycle.clone();
+        let mut lifecycle = replica.gate.lifecycle.clone();
         let is_ready = lifecycle.wait_for(|now| *now == Lifecycle::Ready).await.is_ok();
         if is_ready && replica.matches_majority().await {
             break;
@@ -54,7 +54,7 @@ async fn in_data_dir<T: Send + 'static>(
     replica: &Replica,
     work: fn(&Path) -> io::Result<T>,
 ) -> io::Result<T> {
-    let dir = replica.config.data_dir.clone();
+    let dir = replica.member.config.data_dir.clone();
     let done = tokio::task::spawn_blocking(move || work(&dir)).await;
     done.map_err(io::Error::other)?
 }

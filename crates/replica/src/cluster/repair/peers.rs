@@ -12,42 +12,23 @@ use tokio::time::{sleep, timeout};
 
 use crate::Replica;
 use crate::cluster::consistency;
-use crate::store::peer_requests::{self, Request};
+use crate::store::peer_requests::{self, RepairQuery, Request};
 
 /// How often a repair that makes no progress is looked at.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A request with the answer yes or no. Earlier releases refuse it.
-#[derive(Clone, Copy, Debug, PartialEq)]
-#[repr(u8)]
-pub(crate) enum Message {
-    /// Whether the receiver's own repair waits for a majority.
-    IsStuck = 1,
-    /// The receiver's keys differ from a majority's. It answers whether it repairs them.
-    Diverged = 2,
-    /// The sender's repair is blocked. The receiver answers whether it has raised the alarm.
-    Blocked = 3,
-}
-
-impl Message {
-    pub fn decode(byte: u8) -> Option<Message> {
-        let all = [Message::IsStuck, Message::Diverged, Message::Blocked];
-        all.into_iter().find(|message| *message as u8 == byte)
-    }
-}
-
 /// Asks a member. No answer counts as no.
-pub(crate) async fn ask(replica: &Replica, to: NodeId, message: Message) -> bool {
-    let answer = peer_requests::send::<Bytes>(replica, to, &Request::Repair(message)).await;
+pub(crate) async fn ask(replica: &Replica, to: NodeId, message: RepairQuery) -> bool {
+    let answer = peer_requests::send::<Bytes>(replica.own_store(), to, &Request::Repair(message)).await;
     answer.is_ok_and(|answer| answer[..] == [1])
 }
 
 /// Answers another member.
-pub(crate) async fn answer(replica: &Replica, from: NodeId, message: Message) -> Bytes {
+pub(crate) async fn answer(replica: &Replica, from: NodeId, message: RepairQuery) -> Bytes {
     let yes = match message {
-        Message::IsStuck => obstacle(replica).is_some(),
-        Message::Diverged => consistency::repair_divergence(replica),
-        Message::Blocked => {
+        RepairQuery::IsStuck => obstacle(replica).is_some(),
+        RepairQuery::Diverged => consistency::repair_divergence(replica),
+        RepairQuery::Blocked => {
             let why = "Its store is damaged, and no majority agrees on a hash to repair it from";
             consistency::raise(replica, from, why).await
         }
@@ -57,13 +38,13 @@ pub(crate) async fn answer(replica: &Replica, from: NodeId, message: Message) ->
 
 /// What the repair waits for from the other members.
 fn obstacle(replica: &Replica) -> Option<RepairObstacle> {
-    let obstacle = replica.handle.repair_status().current?.obstacle;
+    let obstacle = replica.node().repair_status().current?.obstacle;
     obstacle.filter(|obstacle| *obstacle != RepairObstacle::NoSpace)
 }
 
 /// Has the alarm raised while a repair is blocked, and clears it afterwards. Completes when the node has ended.
 pub(super) async fn follow_repairs(replica: &Replica) {
-    let mut status = replica.handle.watch_repair();
+    let mut status = replica.node().watch_repair();
     while status.wait_for(|now| now.current.is_some()).await.is_ok() {
         tokio::select! {
             () = raise_alarm_if_blocked(replica) => {}
@@ -86,14 +67,14 @@ async fn raise_alarm_if_blocked(replica: &Replica) {
     let mut is_raised = false;
     loop {
         sleep(POLL_INTERVAL).await;
-        let voters = replica.membership().voters.clone();
+        let voters = replica.member.membership().voters.clone();
         let others = || voters.iter().copied().filter(|id| *id != replica.id());
         let is_blocked = match obstacle(replica) {
             None => false,
             Some(RepairObstacle::Disagreement) => true,
             // A member that is merely down may return with an intact store.
             Some(_) => {
-                let asked = others().map(|id| timeout(POLL_INTERVAL, ask(replica, id, Message::IsStuck)));
+                let asked = others().map(|id| timeout(POLL_INTERVAL, ask(replica, id, RepairQuery::IsStuck)));
                 let answers = join_all(asked).await;
                 let maybe_intact = answers.iter().filter(|stuck| !matches!(stuck, Ok(true)));
                 maybe_intact.count() <= voters.len() / 2
@@ -107,7 +88,7 @@ async fn raise_alarm_if_blocked(replica: &Replica) {
             ));
         }
         for id in others() {
-            is_raised = is_raised || is_blocked && ask(replica, id, Message::Blocked).await;
+            is_raised = is_raised || is_blocked && ask(replica, id, RepairQuery::Blocked).await;
         }
     }
 }

@@ -9,8 +9,8 @@
 //! version 0.1.2 and earlier refuse the survey. They count as having space, because they raise their own alarm.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,147 +18,20 @@ use futures_util::future::join_all;
 use quorate_admin::cluster::EventKind;
 use quorate_base::NodeId;
 use quorate_kv::{Alarm, AlarmAction};
-use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::{SETTLED, alarm_of, alarms, propose};
+use crate::Replica;
 use crate::gate::capacity::{Capacity, Disk, Report, Situation};
-use crate::store::leases::Refusal;
-use crate::store::peer_requests::{self, Request};
-use crate::{Error, Replica};
+use crate::store::peer_requests::{self, Refusal, Request};
 
 /// The pause between two looks at the disk, and between two surveys.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a member knows about its own disk and those of the others.
-#[derive(Debug, Default)]
-pub(crate) struct Disks {
-    /// A copy of `withdrawn` for the path of every request.
-    is_withdrawn: AtomicBool,
-    withdrawn: watch::Sender<bool>,
-    is_stalled: AtomicBool,
-    known: Mutex<Known>,
-    changed: Notify,
-}
-
-#[derive(Debug, Default)]
-struct Known {
-    own: Report,
-    /// The last report of each member that can be reached, and when it came.
-    peers: BTreeMap<NodeId, (Report, Instant)>,
-    /// The members that have not reported space since their disk was full, and whether each was at its quota.
-    were_full: BTreeMap<NodeId, bool>,
-    /// The alarms that a stalled cluster cannot commit.
-    pending: Vec<Alarm>,
-}
-
-impl Known {
-    fn note(&mut self, member: NodeId, report: Report) {
-        if report.disk == Disk::Room {
-            self.were_full.remove(&member);
-        } else {
-            self.were_full.insert(member, report.at_quota);
-        }
-    }
-
-    /// Returns whether the state of the peer's disk is news.
-    fn heard(&mut self, peer: NodeId, report: Report) -> bool {
-        self.note(peer, report);
-        let before = self.peers.insert(peer, (report, Instant::now()));
-        before.map_or(Disk::Room, |(before, _)| before.disk) != report.disk
-    }
-}
-
-impl Disks {
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Takes another member's report, and returns this member's.
-    pub(crate) fn exchange(&self, from: NodeId, report: &[u8]) -> Bytes {
-        let mut known = self.known();
-        if Report::decode(report).is_some_and(|report| known.heard(from, report)) {
-            self.changed.notify_one();
-        }
-        Bytes::copy_from_slice(&known.own.encode())
-    }
-
-    /// The store has done some work, and may have found the disk full.
-    pub(super) fn store_checked(&self, is_full: bool, at_quota: bool) {
-        let own = &mut self.known().own;
-        own.at_quota = at_quota;
-        if is_full != (own.disk >= Disk::Full) {
-            self.changed.notify_one();
-        }
-    }
-}
-
-impl Replica {
-    /// Whether this member's disk is full, or the member has not recovered from that yet.
-    pub fn is_disk_full(&self) -> bool {
-        self.disks.known().own.disk != Disk::Room
-    }
-
-    /// Whether this member refuses clients because its disk is full and others can serve them.
-    pub fn is_withdrawn(&self) -> bool {
-        self.disks.is_withdrawn.load(Relaxed)
-    }
-
-    pub(crate) fn check_withdrawn(&self) -> Result<(), Error> {
-        if self.is_withdrawn() {
-            Err(Error::DiskFull)
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Completes when this member [is withdrawn](Replica::is_withdrawn).
-    pub(crate) async fn withdrawn(&self) {
-        // The sender lives as long as `self`.
-        let _ = self.disks.withdrawn.subscribe().wait_for(|is| *is).await;
-    }
-
-    /// Adds the NOSPACE alarms that are in force although too few members have the space to commit them.
-    pub fn with_pending_alarms(&self, mut alarms: Vec<Alarm>) -> Vec<Alarm> {
-        alarms.extend(&self.disks.known().pending);
-        alarms.sort_unstable();
-        alarms.dedup();
-        alarms
-    }
-
-    /// Whether too few members have the space to commit anything.
-    pub(crate) fn is_stalled(&self) -> bool {
-        self.disks.is_stalled.load(Relaxed)
-    }
-
-    /// Fails if this member must refuse a request that would grow the stores.
-    #[inline]
-    pub(crate) fn check_room(&self) -> Result<(), Error> {
-        if self.store_status.no_space_alarm() || self.is_stalled() {
-            Err(quorate_kv::Error::NoSpace.into())
-        } else if self.disk_full() {
-            Err(self.own_disk_error())
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Unless the whole cluster is known to be short of space, the client should try another member.
-    #[cold]
-    fn own_disk_error(&self) -> Error {
-        let is_alone = self.membership().voters.iter().all(|id| *id == self.id());
-        if is_alone || self.disks.known().own.capacity.is_some_and(Capacity::is_short) {
-            quorate_kv::Error::NoSpace.into()
-        } else {
-            Error::DiskFull
-        }
-    }
-}
-
 /// Watches the disks until the member stops.
 pub(crate) async fn run(replica: Arc<Replica>) {
-    let mut status = replica.status.clone();
+    let mut status = replica.member.status.clone();
     let mut monitor = Monitor {
         replica: replica.clone(),
         disk: Disk::Room,
@@ -174,7 +47,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
         monitor.announce();
         tokio::select! {
             changed = status.changed() => if changed.is_err() { return },
-            () = replica.disks.changed.notified() => {}
+            () = replica.gate.disks.changed.notified() => {}
             () = tokio::time::sleep(INTERVAL) => {}
         }
     }
@@ -197,8 +70,8 @@ impl Monitor {
     async fn look_at_disk(&mut self) {
         let replica = &self.replica;
         let was_full = self.disk != Disk::Room;
-        if replica.disk_full() {
-            let status = replica.status.borrow();
+        if replica.member.disk_full() {
+            let status = replica.member.status.borrow();
             let is_exhausted = status.space == quorate::Space::Out || status.restoring;
             self.disk = if is_exhausted { Disk::Exhausted } else { Disk::Full };
             (self.full_at, self.has_caught_up) = (Instant::now(), false);
@@ -208,7 +81,7 @@ impl Monitor {
             if !self.has_caught_up {
                 self.has_caught_up = matches!(timeout(INTERVAL, replica.sync()).await, Ok(Ok(())));
             }
-            if self.has_caught_up && self.full_at.elapsed() >= SETTLED && !replica.disk_full() {
+            if self.has_caught_up && self.full_at.elapsed() >= SETTLED && !replica.member.disk_full() {
                 tracing::info!("this member has disk space again, and has caught up");
                 self.disk = Disk::Room;
             }
@@ -220,7 +93,7 @@ impl Monitor {
     }
 
     fn publish_disk(&self) {
-        let mut known = self.replica.disks.known();
+        let mut known = self.replica.gate.disks.known();
         known.own.disk = self.disk;
         let own = known.own;
         known.note(self.replica.id(), own);
@@ -231,13 +104,16 @@ impl Monitor {
         let is_full = self.disk != Disk::Room;
         if is_full != self.announced && self.replica.lifecycle().is_serving() {
             self.announced = is_full;
-            let name = &self.replica.config.name;
+            let name = &self.replica.member.config.name;
             let message = if is_full {
                 format!("the disk of {name} is full")
             } else {
                 format!("{name} has disk space again")
             };
-            self.replica.events.record(EventKind::Alarm, None, message);
+            self.replica
+                .records
+                .events
+                .record(EventKind::Alarm, None, message);
         }
     }
 
@@ -248,14 +124,14 @@ impl Monitor {
             return self.publish(None, false, Vec::new());
         }
         let refusers = self.ask_all().await;
-        let (id, leader, membership) = (replica.id(), replica.leader(), replica.membership());
-        let known = replica.disks.known();
+        let (id, leader, membership) = (replica.id(), replica.leader(), replica.member.membership());
+        let known = replica.gate.disks.known();
         let peers = known.peers.iter().map(|(id, (report, _))| (*id, report.disk));
         let disks: BTreeMap<_, _> = peers.chain([(id, self.disk)]).collect();
         let leaders_count = leader.and_then(|leader| known.peers.get(&leader)?.0.capacity);
         let below_quota = known.were_full.iter().filter(|(_, at_quota)| !**at_quota);
         // A member may have gone down with its alarm before this one started. Its store is as large as this one's.
-        let peers = replica.handle.status().peers;
+        let peers = replica.node().status().peers;
         let is_down = |id: &&NodeId| !peers[*id].connected && !known.were_full.contains_key(*id);
         let down = peers.keys().filter(is_down).filter(|_| !known.own.at_quota);
         let below_quota = below_quota.map(|(id, _)| id).chain(down);
@@ -284,7 +160,7 @@ impl Monitor {
         if leader.is_some_and(|leader| leader == id || refusers.contains(&leader)) {
             match capacity {
                 Capacity::Short => self.change_alarms(AlarmAction::Activate, full),
-                Capacity::Enough if replica.store_status.no_space_alarm() => {
+                Capacity::Enough if replica.member.store_status.no_space_alarm() => {
                     self.change_alarms(AlarmAction::Deactivate, below_quota);
                 }
                 _ => {}
@@ -298,12 +174,12 @@ impl Monitor {
 
     fn is_survey_needed(&self) -> bool {
         // A member that is slow to answer keeps its last report for a while.
-        let lifetime = self.replica.cut_off_after().max(3 * INTERVAL);
-        let mut known = self.replica.disks.known();
+        let lifetime = self.replica.member.cut_off_after().max(3 * INTERVAL);
+        let mut known = self.replica.gate.disks.known();
         known.peers.retain(|_, (_, at)| at.elapsed() < lifetime);
         let is_any_down = || {
             self.replica
-                .handle
+                .node()
                 .status()
                 .peers
                 .values()
@@ -312,25 +188,25 @@ impl Monitor {
         self.disk != Disk::Room
             || known.peers.values().any(|(report, _)| report.disk != Disk::Room)
             // The alarm of a member that has gone down must end when the others are a quorum.
-            || self.replica.store_status.no_space_alarm() && (!known.were_full.is_empty() || is_any_down())
+            || self.replica.member.store_status.no_space_alarm() && (!known.were_full.is_empty() || is_any_down())
     }
 
     /// Exchanges reports with all members. Returns those that do not know the request.
     async fn ask_all(&self) -> BTreeSet<NodeId> {
         let replica = &self.replica;
-        let request = Request::Space(Bytes::copy_from_slice(&replica.disks.known().own.encode()));
-        let membership = replica.membership();
+        let request = Request::Space(Bytes::copy_from_slice(&replica.gate.disks.known().own.encode()));
+        let membership = replica.member.membership();
         let peers = membership
             .members
             .keys()
             .copied()
             .filter(|id| *id != replica.id());
         let asked = peers.map(async |peer| {
-            let response = peer_requests::send::<Bytes>(replica, peer, &request);
-            let response = timeout(replica.config.election.max(INTERVAL), response)
+            let response = peer_requests::send::<Bytes>(replica.own_store(), peer, &request);
+            let response = timeout(replica.member.config.election.max(INTERVAL), response)
                 .await
                 .ok()?;
-            let mut known = replica.disks.known();
+            let mut known = replica.gate.disks.known();
             match response.map(|bytes| Report::decode(&bytes)) {
                 Ok(Some(report)) => drop(known.heard(peer, report)),
                 Err(Refusal::NotTaken) => {
@@ -345,7 +221,7 @@ impl Monitor {
     }
 
     fn publish(&self, capacity: Option<Capacity>, withdraws: bool, pending: Vec<Alarm>) {
-        let disks = &self.replica.disks;
+        let disks = &self.replica.gate.disks;
         disks.is_stalled.store(!pending.is_empty(), Relaxed);
         {
             let mut known = disks.known();
@@ -387,7 +263,7 @@ impl Monitor {
 
     /// The node does this itself when its log lacks space, but knows nothing of the store.
     fn hand_over(&mut self, candidates: impl Iterator<Item = NodeId>) {
-        let (handle, status) = (self.replica.handle.clone(), self.replica.handle.status());
+        let (handle, status) = (self.replica.node().clone(), self.replica.node().status());
         let matched = |id: &NodeId| status.peers.get(id).and_then(|peer| peer.matched);
         if let Some(successor) = candidates.max_by_key(matched) {
             spawn_if_idle(&mut self.transfer, async move {

@@ -21,7 +21,7 @@ const MAX_SAMPLE_BYTES: usize = 1 << 20;
 impl Replica {
     /// Refuses a reserved key, or a prefix of only such keys. The store would just deny the permission.
     fn check_unreserved(&self, key: &[u8]) -> Result<(), Error> {
-        if !(reserved::is_key(key) && self.auth.state().has_reserved_keys()) {
+        if !(reserved::is_key(key) && self.gate.auth.state().has_reserved_keys()) {
             return Ok(());
         }
         Err(Error::Refused {
@@ -35,7 +35,7 @@ impl Replica {
     /// these must neither appear in its preview nor fail its guard.
     fn deleted_ranges(&self, delete: &DeleteRangeRequest, span: Span) -> Vec<(Span, Bytes)> {
         let tree = Span::prefix(reserved::PREFIX);
-        if !(span.contains(&tree.start) && self.auth.state().has_reserved_keys()) {
+        if !(span.contains(&tree.start) && self.gate.auth.state().has_reserved_keys()) {
             return vec![(span, delete.range_end.clone())];
         }
         let before = Span {
@@ -61,7 +61,8 @@ impl Replica {
             return Err(invalid("mod_revision must not be negative"));
         }
         let key = request.key.0;
-        self.check_user(caller).await?;
+        let permit = self.gate.admit_local(caller).await?;
+        permit.check_user().await?;
         self.check_unreserved(&key)?;
         let txn = TxnRequest {
             compare: vec![Compare {
@@ -104,7 +105,8 @@ impl Replica {
         if key.is_empty() {
             return Err(invalid("the key or prefix to delete must not be empty"));
         }
-        self.check_user(caller).await?;
+        let permit = self.gate.admit_local(caller).await?;
+        permit.check_user().await?;
         self.check_unreserved(&key)?;
         let (span, range_end) = if request.prefix {
             (Span::prefix(&key), Span::prefix(&key).range_end())
@@ -133,7 +135,8 @@ impl Replica {
         since: i64,
     ) -> Result<Deleted, Error> {
         // A revision in the future would disable the guard.
-        if since > self.revision() && since > self.read_unchecked(false, Kv::revision).await? {
+        let permit = self.gate.admit_local(caller).await?;
+        if since > self.revision() && since > permit.store().read(false, Kv::revision).await? {
             return Err(quorate_kv::Error::FutureRevision.into());
         }
         let unchanged = |(part, range_end): (Span, Bytes)| Compare {
@@ -177,7 +180,8 @@ impl Replica {
             Length::Long
         };
         let scan = self.scan(caller, &span, length).await?;
-        let (who, auth) = (self.requester(caller).await?, self.auth.state());
+        let permit = self.gate.admit_local(caller).await?;
+        let (who, auth) = (permit.requester().await?, self.gate.auth.state());
         let parts = self.deleted_ranges(delete, span);
         for (part, range_end) in &parts {
             auth.check_keys(who.as_ref(), Access::Read, &part.start, range_end)?;

@@ -177,7 +177,7 @@ impl Replica {
             .scan(caller, &Span::prefix(&request.prefix), Length::Long)
             .await?;
         while !page.is_complete() {
-            page = self.unless_stopping(page.step(&scan)).await??;
+            page = self.member.unless_stopping(page.step(&scan)).await??;
             progress.set("searching keys", page.examined, None);
         }
         Ok(page.into_listing(&scan))

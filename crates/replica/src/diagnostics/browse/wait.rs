@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::invalid;
 use crate::diagnostics::scan::Span;
-use crate::replica::Rows;
+use crate::gate::permit::Rows;
 use crate::{Caller, Error, Replica};
 
 const MAX_WAIT_MILLIS: u64 = 20_000;
@@ -40,11 +40,11 @@ impl Replica {
         if request.after_revision < 0 {
             return Err(invalid("after_revision must not be negative"));
         }
-        self.ready().await?;
-        self.check_user(caller).await?;
+        let permit = self.gate.admit_local(caller).await?;
+        permit.check_user().await?;
         let deadline = Instant::now() + Duration::from_millis(timeout);
         // The caller may have read from a member that is ahead of this one.
-        let is_current = request.after_revision > self.revision() && self.sync_if_led().await?;
+        let is_current = request.after_revision > self.revision() && permit.store().sync_if_led().await?;
         let span = Span::prefix(&request.prefix);
         let mut cursor = ChangeCursor::after(request.after_revision);
         loop {
@@ -60,7 +60,7 @@ impl Replica {
             cursor = checked.cursor;
             while checked.changed.is_some() && Instant::now() < deadline {
                 let poll = deadline.min(Instant::now() + POLL_INTERVAL);
-                self.unless_stopping(sleep_until(poll)).await?;
+                self.member.unless_stopping(sleep_until(poll)).await?;
                 if self.revision() > cursor.revision() {
                     break;
                 }
@@ -81,8 +81,9 @@ impl Replica {
         span: Span,
         mut cursor: ChangeCursor,
     ) -> Result<Checked, Error> {
-        let _permit = self.scan_limits.checks.acquire().await;
-        let check = self.read_for(caller, true, Rows::OnDisk, move |kv, who| {
+        let _permit = self.diagnostics.scan_limits.checks.acquire().await;
+        let permit = self.gate.admit_local(caller).await?;
+        let check = permit.read(true, Rows::OnDisk, move |kv, who| {
             let allowed = kv.auth().allowed_ranges(who, Access::Read)?.into_iter();
             let readable = allowed.filter_map(|(start, end)| span.intersect(&Span { start, end }));
             let ranges: Vec<_> = readable.map(|span| (span.start, span.end)).collect();

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_admin::Millis;
 use quorate_admin::history::{Change, Deletion, DetailedHistory, History};
 
-use super::common_length;
+use crate::records::journal::cause::common_length;
 
 /// More puts, or more deletes, in one revision become one change.
 const MAX_LISTED: usize = 10;

@@ -62,7 +62,7 @@ impl Replica {
             .read_unchecked(true, |kv| kv.compacted_revision().max(0))
             .await
             .ok()?;
-        let earlier = self.store_status.operations.samples.history.earlier.borrow();
+        let earlier = self.diagnostics.samples.history.earlier.borrow();
         let earlier = earlier
             .as_ref()
             .filter(|usage| usage.compacted_revision == compacted)?;
@@ -71,7 +71,7 @@ impl Replica {
 
     async fn measure(&self, caller: &Caller, wait: Duration) -> Result<Option<UsageRow>, Error> {
         let asked = Instant::now();
-        let kept = &self.store_status.operations.samples.history;
+        let kept = &self.diagnostics.samples.history;
         let Ok(mut last) = tokio::time::timeout(wait, kept.current.lock()).await else {
             return Ok(None);
         };

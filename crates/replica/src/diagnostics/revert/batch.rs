@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, Reque
 
 use super::engine::{check_request, skip};
 use super::{Backend, Content, Pair, Refusal};
-use crate::diagnostics::history::MASS_DELETE;
+use crate::records::journal::cause::MASS_DELETE;
 
 /// No encoding needs more for a comparison and an operation, besides keys and values.
 const WRITE_OVERHEAD: usize = 64;
@@ -83,13 +83,6 @@ pub(super) fn transaction(writes: &[Write]) -> TxnRequest {
             request: Some(Request::RequestTxn(TxnRequest::default())),
         }],
     }
-}
-
-/// Whether this is the [`transaction`] of a revert. Its failure branch is one empty transaction, which does nothing
-/// on any version, and lets the history name the revert on every member and in a backup.
-pub(crate) fn is_revert(txn: &quorate_kv::TxnRequest) -> bool {
-    matches!(&txn.failure[..], [quorate_kv::RequestOp::Txn(marker)]
-        if marker.compare.is_empty() && marker.success.is_empty() && marker.failure.is_empty())
 }
 
 /// Why a key may stand for ownership. The store cannot tell a lock from other keys with a lease.

@@ -146,7 +146,7 @@ impl Replica {
             has_written: AtomicBool::new(false),
         };
         Ok(Preview {
-            to_time: self.journal.time_of(to_revision),
+            to_time: self.records.journal.time_of(to_revision),
             ..preview(&live, &revert).await?
         })
     }
@@ -186,7 +186,7 @@ impl Replica {
                 "that time is in the future by this member's clock",
             ));
         }
-        self.journal.revision_at(time).ok_or_else(|| {
+        self.records.journal.revision_at(time).ok_or_else(|| {
             let message = format!(
                 "member {} does not know the revision at that time\n\
                  Give a revision from 'quorate history', or use --from BACKUP",

@@ -8,7 +8,7 @@ use quorate_kv::{Access, KeyValue, Kv, Requester, reserved};
 use super::engine::digest;
 use super::{PREVIEW_COMPACTED, read_keys};
 use crate::diagnostics::scan::{Length, Scan, Span};
-use crate::replica::Rows;
+use crate::gate::permit::Rows;
 use crate::{Caller, Code, Error, Replica};
 
 /// A transaction of a revert has at most this many keys, whatever `--max-txn-ops` allows.
@@ -77,13 +77,13 @@ impl Replica {
         prefix: &[u8],
         length: Length,
     ) -> Result<Scan, Error> {
-        self.admit(caller).await?;
+        let permit = self.gate.admit(caller).await?;
         let span = Span::prefix(prefix);
         let scan = self.scan(caller, &span, length).await?;
         if scan.stale {
             return Err(Error::NO_LEADER);
         }
-        let permitted = self.read_for(caller, true, Rows::InMemory, move |kv, who| {
+        let permitted = permit.read(true, Rows::InMemory, move |kv, who| {
             check_permissions(kv, who, &span)
         });
         permitted.await?;
@@ -136,13 +136,13 @@ impl Replica {
         if !keys.iter().all(|key| !key.is_empty() && key.starts_with(&prefix)) {
             return Err(refused(Code::InvalidArgument, "every key must have the prefix"));
         }
-        self.admit(caller).await?;
-        self.check_user(caller).await?;
-        if !self.sync_if_led().await? {
+        let permit = self.gate.admit(caller).await?;
+        permit.check_user().await?;
+        if !permit.store().sync_if_led().await? {
             return Err(Error::NO_LEADER);
         }
         let span = Span::prefix(&prefix);
-        let current = self.read_for(caller, true, Rows::InMemory, move |kv, who| {
+        let current = permit.read(true, Rows::InMemory, move |kv, who| {
             check_permissions(kv, who, &span)?;
             Ok((
                 kv.compacted_revision(),
@@ -155,7 +155,7 @@ impl Replica {
         let through = through_revision.unwrap_or(revision);
         let (mut keys, mut changed) = (keys.into_iter(), Vec::new());
         while keys.len() > 0 {
-            let step = self.read_for(caller, true, Rows::OnDisk, move |kv, _| {
+            let step = permit.read(true, Rows::OnDisk, move |kv, _| {
                 // A compaction may pass the preview between two steps.
                 if let Err(error) = check_preview(preview_revision, kv.compacted_revision(), kv.revision()) {
                     return Ok(Err(error));
@@ -172,7 +172,7 @@ impl Replica {
         } else {
             Rows::OnDisk
         };
-        let missing = self.read_for(caller, true, rows, move |kv, who| {
+        let missing = permit.read(true, rows, move |kv, who| {
             let mut missing = Vec::new();
             for lease in leases {
                 // For etcd clients, the leases of sessions do not exist.

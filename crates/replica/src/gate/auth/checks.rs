@@ -3,58 +3,50 @@
 use quorate_kv::{AuthError, Requester};
 
 use super::tokens;
-use crate::{Caller, Credentials, Error, Replica};
+use crate::gate::Gate;
+use crate::gate::permit::Permit;
+use crate::{Caller, Credentials, Error};
 
 /// The user who owns a watcher, or why the user is not known.
 pub(crate) type WatchOwner = Result<Option<Requester>, AuthError>;
 
-impl Replica {
+impl Permit<'_> {
     /// The user who sent a request. `None` if authentication is off, or if the request names no user.
-    ///
-    /// Every authorization begins here or in `password_requester` or `read_for`. All three wait until this member
-    /// serves, because until then it does not know whether authentication is on.
-    pub(crate) async fn requester(&self, caller: &Caller) -> Result<Option<Requester>, Error> {
-        self.ready().await?;
-        if !self.auth.is_enabled() {
+    pub async fn requester(&self) -> Result<Option<Requester>, Error> {
+        if !self.gate.auth.is_enabled() {
             return Ok(None);
         }
-        self.known_requester(caller).await
+        self.gate.known_requester(self.caller).await
     }
 
-    async fn known_requester(&self, caller: &Caller) -> Result<Option<Requester>, Error> {
-        let signer = self.await_token(&caller.credentials).await?;
-        Ok(self
-            .auth
-            .requester(&caller.credentials, signer, &self.auth.state())?)
-    }
-
-    /// Like [`requester`](Replica::requester), for a token of the form `USER:PASSWORD`. Such a token does not
+    /// Like [`requester`](Permit::requester), for a token of the form `USER:PASSWORD`. Such a token does not
     /// expire, which suits clients that cannot log in.
-    pub(crate) async fn password_requester(&self, caller: &Caller) -> Result<Option<Requester>, Error> {
-        self.ready().await?;
-        let Some(token) = caller
+    pub async fn password_requester(&self) -> Result<Option<Requester>, Error> {
+        self.gate.ready().await?;
+        let Some(token) = self
+            .caller
             .credentials
             .token
             .as_deref()
-            .filter(|_| self.auth.is_enabled())
+            .filter(|_| self.gate.auth.is_enabled())
         else {
             return Ok(None);
         };
         let (name, password) = token.split_once(':').ok_or(AuthError::Failed)?;
         let stored = || {
-            let auth = self.auth.state();
+            let auth = self.gate.auth.state();
             let user = auth.users().get(name).filter(|user| !user.no_password);
             (user.map(|user| user.password.clone()), auth.revision())
         };
-        let (passwords, (mut hash, mut revision)) = (&self.auth.passwords, stored());
+        let (passwords, (mut hash, mut revision)) = (&self.gate.auth.passwords, stored());
         if !hash
             .as_ref()
             .is_some_and(|hash| passwords.is_known(name, password, hash))
         {
             // The user may have just been added through another member.
-            Box::pin(self.sync_if_led()).await?;
+            Box::pin(self.store().sync_if_led()).await?;
             (hash, revision) = stored();
-            if !Box::pin(passwords.check(caller.address, name, password, hash.as_ref())).await? {
+            if !Box::pin(passwords.check(self.caller.address, name, password, hash.as_ref())).await? {
                 return Err(AuthError::Failed.into());
             }
         }
@@ -63,18 +55,27 @@ impl Replica {
     }
 
     /// Refuses a request that does not come from a user who may do everything.
-    pub(crate) async fn check_root(&self, caller: &Caller) -> Result<(), Error> {
-        let who = self.requester(caller).await?;
-        Ok(self.auth.state().check_root(who.as_ref())?)
+    pub async fn check_root(&self) -> Result<(), Error> {
+        let who = self.requester().await?;
+        Ok(self.gate.auth.state().check_root(who.as_ref())?)
     }
 
     /// Refuses a request that comes from no user.
-    pub(crate) async fn check_user(&self, caller: &Caller) -> Result<(), Error> {
-        let who = self.requester(caller).await?;
-        Ok(self.auth.state().check_user(who.as_ref())?)
+    pub async fn check_user(&self) -> Result<(), Error> {
+        let who = self.requester().await?;
+        Ok(self.gate.auth.state().check_user(who.as_ref())?)
+    }
+}
+
+impl Gate {
+    async fn known_requester(&self, caller: &Caller) -> Result<Option<Requester>, Error> {
+        let signer = self.await_token(&caller.credentials).await?;
+        Ok(self
+            .auth
+            .requester(&caller.credentials, signer, &self.auth.state())?)
     }
 
-    /// Like [`check_user`](Replica::check_user), against the users that this member has applied so far. Only for
+    /// Like [`check_user`](Permit::check_user), against the users that this member has applied so far. Only for
     /// what it may also tell anybody: its own health.
     pub(crate) async fn check_user_without_waiting(&self, caller: &Caller) -> Result<(), Error> {
         if !self.auth.is_enabled() {
@@ -118,8 +119,8 @@ impl Replica {
         if let Some(jwt) = &self.auth.jwt {
             return Ok(Some(jwt.user(token)?));
         }
-        if login.is_some_and(|(_, index)| index > self.status.borrow().applied.0) {
-            self.sync().await?;
+        if login.is_some_and(|(_, index)| index > self.member.status.borrow().applied.0) {
+            self.store.sync().await?;
         }
         Ok(None)
     }

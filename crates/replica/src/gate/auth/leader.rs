@@ -4,29 +4,32 @@
 use bytes::Bytes;
 use quorate_kv::Requester;
 
-use crate::store::leases::{Refusal, on_leader};
-use crate::store::peer_requests::{self, Request};
+use crate::gate::Gate;
+use crate::gate::permit::Permit;
+use crate::store::peer_requests::{self, Refusal, Request, on_leader};
 use crate::{Caller, Error, Replica};
 
-impl Replica {
+impl Permit<'_> {
     /// Checks the `root` role against the cluster's current users, first here and then on the leader.
-    pub(crate) async fn confirm_root(&self, caller: &Caller) -> Result<(), Error> {
-        self.sync().await?;
-        let who = self.requester(caller).await?;
-        self.auth.state().check_root(who.as_ref())?;
-        self.ask_leader_about(who.map(|who| who.user)).await
+    pub async fn confirm_root(&self) -> Result<(), Error> {
+        self.store().sync().await?;
+        let who = self.requester().await?;
+        self.gate.auth.state().check_root(who.as_ref())?;
+        self.gate.ask_leader_about(who.map(|who| who.user)).await
     }
+}
 
+impl Gate {
     async fn ask_leader_about(&self, user: Option<String>) -> Result<(), Error> {
         let request = &Request::CheckRoot(user.clone());
         let ask = |leader| async move {
-            match peer_requests::send::<Bytes>(self, leader, request).await {
+            match peer_requests::send::<Bytes>(&self.store, leader, request).await {
                 // The leader has an earlier version, or takes no requests now. This member's linearizable check stands.
                 Ok(_) | Err(Refusal::NotTaken) => Ok(()),
                 Err(refusal) => Err(refusal),
             }
         };
-        match on_leader(self, || check_root(self, user.clone()), ask).await {
+        match on_leader(&self.store, || check_root(self, user.clone()), ask).await {
             // The change itself has not been sent.
             Err(Error::OutcomeUnknown(reason)) => Err(Error::NotExecuted(reason)),
             checked => checked,
@@ -35,14 +38,14 @@ impl Replica {
 }
 
 /// The leader's part.
-pub(crate) async fn check_root(replica: &Replica, user: Option<String>) -> Result<(), Refusal> {
+pub(crate) async fn check_root(gate: &Gate, user: Option<String>) -> Result<(), Refusal> {
     // The check does not use the revision.
     let who = user.map(|user| Requester { user, revision: 0 });
-    let check = || Ok(replica.auth.state().check_root(who.as_ref())?);
-    replica.ready().await.map_err(Refusal::Failed)?;
+    let check = || Ok(gate.auth.state().check_root(who.as_ref())?);
+    gate.ready().await.map_err(Refusal::Failed)?;
     // It catches up only before a refusal: another member must be able to remove a leader whose store is stalled.
     if check().is_err() {
-        replica.sync().await.map_err(Refusal::Failed)?;
+        gate.store.sync().await.map_err(Refusal::Failed)?;
     }
     check().map_err(Refusal::Failed)
 }
@@ -59,6 +62,7 @@ mod tests {
 
     use super::*;
     use crate::Options;
+    use crate::{Caller, Replica};
 
     /// This skips the asking member's own check, as if its copy of the users were wrong.
     #[tokio::test]
@@ -103,7 +107,7 @@ mod tests {
         }
         for (replica, _) in &started {
             let refusal = async |user: Option<&str>| {
-                let checked = replica.ask_leader_about(user.map(str::to_owned)).await;
+                let checked = replica.gate.ask_leader_about(user.map(str::to_owned)).await;
                 checked.err().map(|error| error.to_string())
             };
             assert_eq!(refusal(None).await.unwrap(), "etcdserver: user name is empty");

@@ -8,7 +8,7 @@ use std::sync::{Arc, PoisonError};
 
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
-use super::LoginError;
+use crate::LoginError;
 
 /// At most this many logins of one user may wait for each address.
 pub(super) const MAX_WAITING_PER_USER: usize = 1000;

@@ -17,7 +17,7 @@ use ring::rand::SystemRandom;
 use tokio::sync::Semaphore;
 
 use super::login_queue::{LoginQueue, Mac};
-use crate::Error;
+use crate::{Error, LoginError};
 
 /// After a wrong password, the next login of that user from that address waits.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -25,24 +25,6 @@ const PAUSE: Duration = Duration::from_millis(500);
 const MAX_LOGGED_CHARS: usize = 128;
 /// bcrypt ignores what a password has beyond this many bytes.
 const MAX_BYTES: usize = 72;
-
-/// Why a password or token could not be processed. A wrong password is `quorate_kv::AuthError::Failed`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum LoginError {
-    /// The password is longer than bcrypt allows.
-    #[error("bcrypt: password length exceeds 72 bytes")]
-    PasswordTooLong,
-    /// A hash from the client is not base64. The text is etcd's, although it does not name the cause.
-    #[error("auth: authentication failed, password was given for no password user")]
-    InvalidHash,
-    /// Too many logins from the caller's address are waiting.
-    #[error("etcdserver: too many logins from your address wait")]
-    TooManyAttempts,
-    /// This member has only the public key for signed tokens.
-    #[error("auth: token signing attempted with verify-only key")]
-    VerifyOnlyKey,
-}
 
 /// Clones share everything.
 #[derive(Clone, Debug)]

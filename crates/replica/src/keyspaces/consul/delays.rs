@@ -9,7 +9,8 @@ use bytes::Bytes;
 use quorate_kv::consul::Command;
 use tokio::time::Instant;
 
-use crate::gate::views::batches;
+use crate::gate::caller::ANONYMOUS;
+use crate::store::batches;
 use crate::{Error, Replica};
 
 /// How often a follower checks whether it leads, and the pause after an error.
@@ -27,7 +28,7 @@ type Deadlines = HashMap<(Bytes, i64), Instant>;
 
 /// Runs until the server ends.
 pub(crate) async fn run(replica: Arc<Replica>) {
-    replica.reserved_keys_in_use().await;
+    replica.gate.reserved_keys_in_use().await;
     let mut deadlines = Deadlines::new();
     let mut is_failing = false;
     loop {
@@ -56,7 +57,8 @@ pub(crate) async fn run(replica: Arc<Replica>) {
 }
 
 async fn end_due(replica: &Replica, deadlines: &mut Deadlines) -> Result<(), Error> {
-    let search = replica.scan_reserved(|view| {
+    let permit = replica.gate.admit_local(&ANONYMOUS).await?;
+    let search = permit.scan_reserved(|view| {
         let started = Instant::now();
         Ok((view.consul(None).delays()?, started.elapsed()))
     });
@@ -77,7 +79,7 @@ async fn end_due(replica: &Replica, deadlines: &mut Deadlines) -> Result<(), Err
     let max_bytes = COMMAND_BYTES.min(replica.max_request_bytes() / 4);
     for batch in batches(due, max_bytes, |(key, _)| key.len() + 12) {
         replica
-            .propose_consul(None, None, Command::EndDelays(batch.clone()))
+            .propose_consul(permit, None, Command::EndDelays(batch.clone()))
             .await?;
         for id in &batch {
             deadlines.remove(id);

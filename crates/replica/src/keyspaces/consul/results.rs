@@ -8,6 +8,7 @@ use quorate_kv::consul::{MAX_WRITE_TXN_READ_BYTES, Op, State, Verb};
 use quorate_kv::reserved::Limit;
 
 use super::RESPONSE_COPIES;
+use super::reads::read_consul;
 use crate::gate::budget::{Reservation, UNACCOUNTED_BYTES};
 use crate::{Caller, Error, Replica};
 
@@ -20,7 +21,7 @@ pub(super) async fn reserve(
     caller: &Caller,
     ops: &[Op],
 ) -> Result<Option<Reservation>, Error> {
-    replica.admit(caller).await?;
+    let permit = replica.gate.admit(caller).await?;
     // A lock-delay would end the evaluation before its reads, but may be over when the command is applied.
     let without_lock = |op: &Op| Op {
         verb: if op.verb == Verb::Lock { Verb::Set } else { op.verb },
@@ -28,17 +29,18 @@ pub(super) async fn reserve(
     };
     let ops: Arc<[Op]> = ops.iter().map(without_lock).collect();
     let read = move |state: State<'_>, limit: &mut Limit| estimate(state, &ops, *limit);
-    let size = replica.read_consul(caller, true, 1, read).await?.0.value;
+    let size = read_consul(permit, true, 1, read).await?.0.value;
     if size <= UNACCOUNTED_BYTES {
         return Ok(None);
     }
-    let (budget, bytes) = (&replica.budget, size * RESPONSE_COPIES);
+    let (budget, bytes) = (&replica.gate.budget, size * RESPONSE_COPIES);
     if bytes <= QUICK_BYTES && budget.responses.admits_quick(bytes) {
         return Ok(Some(budget.charge_response(bytes)));
     }
     // The memory limit must not rule out a write, so one transaction at a time may overdraw the pool.
     let required = bytes.min(budget.responses.capacity() / 2);
     let mut memory = replica
+        .member
         .unless_stopping(budget.reserve_whole(required..=required))
         .await??;
     memory.resize(bytes);

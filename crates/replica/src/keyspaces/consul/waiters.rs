@@ -173,12 +173,12 @@ impl Drop for Waiter<'_> {
 /// Wakes all queries when the member is cut off or stops. The node's status changes with every commit, so they must
 /// not each follow it.
 pub(crate) async fn interrupt(replica: Arc<Replica>) {
-    let (shared, mut status) = (&replica.consul, replica.status.clone());
+    let (shared, mut status) = (&replica.consul, replica.member.status.clone());
     let follow = async {
         while status.wait_for(|now| now.leader.is_none()).await.is_ok() {
             shared.leader_lost.send_replace(Some(Instant::now()));
             while timeout(
-                replica.cut_off_after(),
+                replica.member.cut_off_after(),
                 status.wait_for(|now| now.leader.is_some()),
             )
             .await
@@ -193,7 +193,7 @@ pub(crate) async fn interrupt(replica: Arc<Replica>) {
         }
     };
     // Either way, the member has stopped.
-    let _ = replica.unless_stopping(follow).await;
+    let _ = replica.member.unless_stopping(follow).await;
     shared.waiters.wake_all();
 }
 

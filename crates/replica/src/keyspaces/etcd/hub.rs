@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use crate::Error;
 use crate::gate::auth::WatchOwner;
 use crate::gate::budget::Budget;
-use crate::replica::blocking_read;
+use crate::store::blocking_read;
 use crate::store::machine::KvMachine;
 use progress::ProgressTimers;
 use survey::{Survey, Surveyed};

@@ -14,15 +14,15 @@ use quorate_kv::{
 
 use crate::gate::auth::USERS_LEVEL;
 use crate::gate::budget::{Budget, Lane, MemoryError, Reservation, UNACCOUNTED_BYTES};
+use crate::gate::permit::{Permit, Rows};
 use crate::records::activity::{Kind, Served};
 use crate::records::journal::deleted_by;
-use crate::replica::Rows;
-use crate::store::deferred;
+use crate::store::Store;
 use crate::{Caller, Error, Replica};
-use download::Source;
+use download::{Source, Written};
 
 pub use download::{Chunks, Download, Encoder};
-pub use pages::{Page, UnpageableRange};
+pub use pages::Page;
 
 /// The response to a request for keys.
 pub enum Answer<T> {
@@ -97,10 +97,10 @@ impl Replica {
     /// # Errors
     /// See [`Error`]. After [`Error::OutcomeUnknown`] the key may have been written.
     pub async fn put(&self, caller: &Caller, put: PutRequest) -> Result<PutResponse, Error> {
-        self.admit(caller).await?;
+        let permit = self.gate.admit(caller).await?;
         put.check()?;
-        self.check_space(caller).await?;
-        match self.write(&Command::Put(put), caller).await? {
+        permit.check_space().await?;
+        match self.write(&Command::Put(put), permit).await? {
             Answer::Ready(Response::Put(response), _) => Ok(response),
             _ => Err(Error::mismatched_response()),
         }
@@ -134,9 +134,9 @@ impl Replica {
         caller: &Caller,
         delete: DeleteRangeRequest,
     ) -> Result<Answer<DeleteRangeResponse>, Error> {
-        self.admit(caller).await?;
+        let permit = self.gate.admit(caller).await?;
         delete.check()?;
-        match self.write(&Command::DeleteRange(delete), caller).await? {
+        match self.write(&Command::DeleteRange(delete), permit).await? {
             Answer::Ready(Response::DeleteRange(response), memory) => Ok(Answer::Ready(response, memory)),
             Answer::Ready(..) => Err(Error::mismatched_response()),
             Answer::Large(download) => Ok(Answer::Large(download)),
@@ -173,13 +173,13 @@ impl Replica {
         range: RangeRequest,
         serializable: bool,
     ) -> Result<Answer<RangeResponse>, Error> {
-        self.store_status.operations.ranges.fetch_add(1, Relaxed);
-        self.admit_read(caller, serializable).await?;
+        self.member.store_status.operations.ranges.fetch_add(1, Relaxed);
+        let permit = self.gate.admit_read(caller, serializable).await?;
         range.check()?;
         let ticket = self.begin_request(Kind::Read);
         // The node's thread must not wait until a client's thread has read from the disk.
-        let on_node = (!self.off_thread).then(|| self.budget.clone());
-        let quick = self.read_for(caller, serializable, Rows::InMemory, move |kv, who| {
+        let on_node = (!permit.store().off_thread).then(|| self.gate.budget.clone());
+        let quick = permit.read(serializable, Rows::InMemory, move |kv, who| {
             kv.auth()
                 .check_keys(who, Access::Read, &range.key, &range.range_end)?;
             Ok(match on_node {
@@ -189,7 +189,7 @@ impl Replica {
         });
         let mut looked = quick.await?;
         if let Looked::View(view, range) = looked {
-            looked = Looked::new(&self.budget, view.quick_range(&range)?, range_memory, range);
+            looked = Looked::new(&self.gate.budget, view.quick_range(&range)?, range_memory, range);
         }
         Ok(match looked {
             Looked::Found(found, memory, range) => {
@@ -234,13 +234,13 @@ impl Replica {
         mut txn: TxnRequest,
         serializable: bool,
     ) -> Result<Answer<TxnResponse>, Error> {
-        self.admit(caller).await?;
+        let permit = self.gate.admit(caller).await?;
         txn.check_with(self.max_txn_ops())?;
         if txn.is_read_only() {
             // There is nothing to replicate.
             let ticket = self.begin_request(Kind::Read);
-            let budget = self.budget.clone();
-            let quick = self.read_for(caller, serializable, Rows::OnDisk, move |kv, who| {
+            let budget = self.gate.budget.clone();
+            let quick = permit.read(serializable, Rows::OnDisk, move |kv, who| {
                 kv.check_txn(who, &txn)?;
                 Ok(Looked::new(
                     &budget,
@@ -265,10 +265,10 @@ impl Replica {
             });
         }
         if txn.has_put() {
-            self.check_space(caller).await?;
+            permit.check_space().await?;
         }
-        settle_negative_revisions(self, &mut txn).await?;
-        match self.write(&Command::Txn(txn), caller).await? {
+        settle_negative_revisions(permit.store(), &mut txn).await?;
+        match self.write(&Command::Txn(txn), permit).await? {
             Answer::Ready(Response::Txn(response), memory) => Ok(Answer::Ready(response, memory)),
             Answer::Ready(..) => Err(Error::mismatched_response()),
             Answer::Large(download) => Ok(Answer::Large(download)),
@@ -276,39 +276,45 @@ impl Replica {
     }
 
     /// Replicates a command whose response may contain keys.
-    async fn write(&self, command: &Command, caller: &Caller) -> Result<Answer<Response>, Error> {
+    async fn write(&self, command: &Command, permit: Permit<'_>) -> Result<Answer<Response>, Error> {
+        let caller = permit.caller;
         let ticket = self.begin_request(Kind::Write);
-        self.flow_control.admit().await;
+        self.gate.flow_control.admit().await;
         let max_keys = command.max_response_keys();
-        if max_keys > 0 && !self.budget.responses.admits_quick(0) {
+        if max_keys > 0 && !self.gate.budget.responses.admits_quick(0) {
             // A small response is built when the command is applied, where nothing can wait. So this waits before.
-            Box::pin(self.unless_stopping(self.budget.responses.reserve(Lane::Small, 0))).await?;
+            Box::pin(
+                self.member
+                    .unless_stopping(self.gate.budget.responses.reserve(Lane::Small, 0)),
+            )
+            .await?;
         }
         if max_keys <= 1 {
-            let Applied { revision, response } = self.propose(command, caller).await?;
+            let Applied { revision, response } = permit.propose(command).await?;
             if has_deleted(&response) {
-                self.journal.note_client(revision, caller.address);
+                self.records.journal.note_client(revision, caller.address);
             }
             self.record(&ticket, caller, Served::Write(command, Some(&response)));
             return Ok(Answer::Ready(response, None));
         }
-        let encoded = command.encode_from(self.requester(caller).await?.as_ref());
-        let registration = self.deferred.register(encoded.clone());
-        let (handle, journal, client) = (self.handle.clone(), self.journal.clone(), caller.address);
-        // This continues if the client gives up, as it may during a large delete.
-        let proposal = Box::pin(async move {
-            let applied = handle.propose(encoded).await??;
+        let encoded = command.encode_from(permit.requester().await?.as_ref());
+        let budget = self.gate.budget.clone();
+        let apply = move |kv: &mut Kv, at, command: &_| {
+            let (output, complete) = kv.apply_bounded(at, command);
+            (output, complete.map(|response| Written::pin(response, &budget)))
+        };
+        let (journal, client) = (self.records.journal.clone(), caller.address);
+        let note_client = move |applied: &Applied, _: Option<&_>| {
             if has_deleted(&applied.response) {
                 journal.note_client(applied.revision, client);
             }
-            Ok::<_, Error>((registration.take(&applied), applied))
-        });
-        match deferred::uncancellable(proposal).await? {
-            (None, applied) => {
+        };
+        match permit.store().propose_with(encoded, apply, note_client).await? {
+            (applied, None) => {
                 self.record(&ticket, caller, Served::Write(command, Some(&applied.response)));
                 Ok(Answer::Ready(applied.response, None))
             }
-            (Some(written @ Some(_)), _) => {
+            (_, Some(written @ Some(_))) => {
                 let meter = self.record_streamed(&ticket, caller, Served::Write(command, None));
                 Ok(Answer::Large(Download::new(
                     self,
@@ -316,7 +322,7 @@ impl Replica {
                     meter,
                 )))
             }
-            (Some(None), _) => Err(self.budget.refuse(MemoryError::Applied).into()),
+            (_, Some(None)) => Err(self.gate.budget.refuse(MemoryError::Applied).into()),
         }
     }
 
@@ -326,19 +332,17 @@ impl Replica {
     /// # Errors
     /// As for [`put`](Replica::put).
     pub async fn compact(&self, caller: &Caller, revision: i64, physical: bool) -> Result<i64, Error> {
-        self.admit_root(caller).await?;
-        let applied = self
-            .propose(&Command::Compact { revision, physical }, caller)
-            .await?;
+        let permit = self.gate.admit_root(caller).await?;
+        let applied = permit.propose(&Command::Compact { revision, physical }).await?;
         if physical {
-            physically_compacted(self, revision).await?;
+            physically_compacted(permit.store(), revision).await?;
         }
         Ok(applied.revision)
     }
 
     /// Members of version 0.1.0 apply no larger transactions than those of etcd's default.
     pub(crate) fn max_txn_ops(&self) -> usize {
-        match self.check_level(USERS_LEVEL) {
+        match self.member.check_level(USERS_LEVEL) {
             Ok(()) => self.options.max_txn_ops,
             Err(_) => self.options.max_txn_ops.min(quorate_kv::check::MAX_TXN_OPS),
         }
@@ -347,12 +351,12 @@ impl Replica {
 
 /// Replaces each negative revision by one that all members, those of earlier releases too, refuse as
 /// compacted where etcd does.
-async fn settle_negative_revisions(replica: &Replica, txn: &mut TxnRequest) -> Result<(), Error> {
+async fn settle_negative_revisions(store: &Store, txn: &mut TxnRequest) -> Result<(), Error> {
     let negative = txn.negative_revisions();
     if negative.is_empty() {
         return Ok(());
     }
-    let compacted = replica.read_unchecked(false, Kv::compacted_revision).await?;
+    let compacted = store.read(false, Kv::compacted_revision).await?;
     for revision in negative {
         if *revision >= compacted {
             continue;
@@ -369,14 +373,14 @@ async fn settle_negative_revisions(replica: &Replica, txn: &mut TxnRequest) -> R
 
 /// Waits until the store has freed what is compacted at `revision`. As in etcd, only the client limits the
 /// wait: the compaction is in the log and goes on in any case.
-async fn physically_compacted(replica: &Replica, revision: i64) -> Result<(), Error> {
-    let mut status = replica.status.clone();
+async fn physically_compacted(store: &Store, revision: i64) -> Result<(), Error> {
+    let mut status = store.member.status.clone();
     loop {
         // This registers before the check, so that no work that ends in between is missed.
-        let work_done = replica.store_status.work_done.notified();
+        let work_done = store.member.store_status.work_done.notified();
         tokio::pin!(work_done);
         work_done.as_mut().enable();
-        let compacted = replica
+        let compacted = store
             .handle
             .local(move |machine| machine.kv().physically_compacted(revision));
         if compacted.await.map_err(after_commit)? {

@@ -11,8 +11,9 @@ use quorate_kv::lease::granted_ttl;
 use quorate_kv::{Access, AuthError, Command, Response, reserved};
 use ring::rand::{SystemRandom, generate};
 
+use crate::gate::permit::{Permit, Rows};
 use crate::records::activity::{Client, Kind, Served};
-use crate::replica::{Rows, blocking_read};
+use crate::store::blocking_read;
 use crate::store::leases::{self, Remaining};
 use crate::{Caller, Error, Replica, Reply};
 
@@ -23,14 +24,14 @@ impl Replica {
     /// # Errors
     /// See [`Error`].
     pub async fn grant_lease(&self, caller: &Caller, id: i64, ttl: i64) -> Result<Reply<(i64, i64)>, Error> {
-        self.admit(caller).await?;
-        self.check_user(caller).await?;
-        self.check_space(caller).await?;
-        let ttl = granted_ttl(ttl, min_ttl(self.config.election))?;
+        let permit = self.gate.admit(caller).await?;
+        permit.check_user().await?;
+        permit.check_space().await?;
+        let ttl = granted_ttl(ttl, min_ttl(self.member.config.election))?;
         let ticket = self.begin_request(Kind::Write);
         loop {
             let command = Command::grant(if id == 0 { random_id()? } else { id }, ttl);
-            let applied = match self.propose(&command, caller).await {
+            let applied = match permit.propose(&command).await {
                 // The random ID is in use.
                 Err(Error::Store(quorate_kv::Error::LeaseExists)) if id == 0 => continue,
                 other => other?,
@@ -39,7 +40,9 @@ impl Replica {
                 return Err(Error::mismatched_response());
             };
             self.record(&ticket, caller, Served::Write(&command, None));
-            self.leases.owners.record(&Arc::new(self.client(caller)), [id]);
+            self.records
+                .lease_owners
+                .record(&Arc::new(self.client(caller)), [id]);
             return Ok(Reply {
                 revision: applied.revision,
                 value: (id, ttl),
@@ -52,20 +55,21 @@ impl Replica {
     /// # Errors
     /// See [`Error`].
     pub async fn revoke_lease(&self, caller: &Caller, id: i64) -> Result<i64, Error> {
-        self.admit(caller).await?;
-        self.check_user(caller).await?;
+        let permit = self.gate.admit(caller).await?;
+        permit.check_user().await?;
         let command = Command::LeaseRevoke { id, expiry: None };
         let ticket = self.begin_request(Kind::Write);
         let before = self.revision();
-        let revision = self.propose(&command, caller).await?.revision;
+        let revision = permit.propose(&command).await?.revision;
         // A lease without keys makes no revision, so this may be that of another command.
         if revision > before
             && self
+                .records
                 .journal
                 .deletion(revision)
                 .is_some_and(|note| note.is_revocation_of(id))
         {
-            self.journal.note_client(revision, caller.address);
+            self.records.journal.note_client(revision, caller.address);
         }
         self.record(&ticket, caller, Served::Write(&command, None));
         Ok(revision)
@@ -81,14 +85,14 @@ impl Replica {
         id: i64,
         keys: bool,
     ) -> Result<Option<Remaining>, Error> {
-        self.admit(caller).await?;
-        self.check_user(caller).await?;
+        let permit = self.gate.admit(caller).await?;
+        permit.check_user().await?;
         if self.is_reserved_lease(id) {
             return Ok(None);
         }
-        let remaining = leases::time_to_live(self, id, keys).await?;
+        let remaining = leases::time_to_live(permit.store(), id, keys).await?;
         if let Some(remaining) = &remaining {
-            let (who, auth) = (self.requester(caller).await?, self.auth.state());
+            let (who, auth) = (permit.requester().await?, self.gate.auth.state());
             for key in &remaining.keys {
                 auth.check_keys(who.as_ref(), Access::Read, key, &Bytes::new())?;
             }
@@ -101,8 +105,8 @@ impl Replica {
     /// # Errors
     /// As in etcd, a user who may not read some key of a lease sees no leases at all.
     pub async fn list_leases(&self, caller: &Caller) -> Result<Vec<i64>, Error> {
-        self.admit(caller).await?;
-        let viewed = self.read_for(caller, false, Rows::InMemory, |kv, who| {
+        let permit = self.gate.admit(caller).await?;
+        let viewed = permit.read(false, Rows::InMemory, |kv, who| {
             Ok((kv.read_view(), who.cloned()))
         });
         let (view, who) = viewed.await?;
@@ -113,7 +117,7 @@ impl Replica {
 
     /// Whether this lease belongs to a session of another protocol. etcd clients neither see nor renew it.
     fn is_reserved_lease(&self, id: i64) -> bool {
-        reserved::is_lease(id) && self.auth.state().has_reserved_keys()
+        reserved::is_lease(id) && self.gate.auth.state().has_reserved_keys()
     }
 
     /// Admits a stream of lease renewals. It should end at the next [`interruption`](Replica::interruption).
@@ -122,7 +126,7 @@ impl Replica {
     /// If this member does not serve the request.
     pub async fn lease_renewer(self: &Arc<Self>, caller: Caller) -> Result<LeaseRenewer, Error> {
         self.check_leader(&caller).await?;
-        self.ready_as_voter().await?;
+        self.gate.admit_on_voter(&caller).await?;
         let replica = self.clone();
         let client = OnceLock::new();
         Ok(LeaseRenewer {
@@ -158,11 +162,14 @@ impl LeaseRenewer {
     /// # Errors
     /// See [`Error`]. A renewal is always safe to retry.
     pub async fn renew(&self, ids: &[i64]) -> Result<Renewed, Error> {
+        let permit = self.replica.gate.admit_local(&self.caller).await?;
         let reserved = ids.iter().position(|id| self.replica.is_reserved_lease(*id));
-        let refused = self.first_refused(&ids[..reserved.unwrap_or(ids.len())]).await?;
+        let refused = self
+            .first_refused(permit, &ids[..reserved.unwrap_or(ids.len())])
+            .await?;
         let refused = refused.or(reserved.map(|at| (at, AuthError::PermissionDenied.into())));
         let allowed = refused.as_ref().map_or(ids.len(), |(at, _)| *at);
-        let ttls = leases::renew(&self.replica, &ids[..allowed]).await?;
+        let ttls = leases::renew(permit.store(), &ids[..allowed]).await?;
         let client = self
             .client
             .get_or_init(|| Arc::new(self.replica.client(&self.caller)));
@@ -170,11 +177,12 @@ impl LeaseRenewer {
             // etcd's API reports this as a TTL of 0.
             let describe = || (Client::clone(client), None);
             self.replica
+                .records
                 .activity
                 .add_failure(&quorate_kv::Error::LeaseNotFound, describe);
         }
         let renewed = ids.iter().zip(&ttls).filter_map(|(id, ttl)| ttl.map(|_| *id));
-        self.replica.leases.owners.record(client, renewed);
+        self.replica.records.lease_owners.record(client, renewed);
         Ok(Renewed {
             ttls,
             refusal: refused.map(|(_, error)| error.into()),
@@ -183,27 +191,28 @@ impl LeaseRenewer {
 
     /// The first lease that the caller may not renew. The check reads the keys of the leases, and so has to wait
     /// while a command is applied. If that takes long, an earlier permission stays in force.
-    async fn first_refused(&self, ids: &[i64]) -> Result<Option<(usize, quorate_kv::Error)>, Error> {
-        if !self.replica.auth.is_enabled() {
+    async fn first_refused(
+        &self,
+        permit: Permit<'_>,
+        ids: &[i64],
+    ) -> Result<Option<(usize, quorate_kv::Error)>, Error> {
+        if !self.replica.gate.auth.is_enabled() {
             return Ok(None);
         }
-        let (who, auth) = (
-            self.replica.requester(&self.caller).await?,
-            self.replica.auth.state(),
-        );
+        let (who, auth) = (permit.requester().await?, self.replica.gate.auth.state());
         let all = Bytes::from_static(&[0]);
         if auth.check_keys(who.as_ref(), Access::Write, &all, &all).is_ok() {
             return Ok(None);
         }
         let Some(who) = who else {
-            return self.check_keys(ids).await;
+            return Self::check_keys(permit, ids).await;
         };
-        let permitted = &self.replica.leases.permitted;
+        let permitted = &self.replica.etcd.permitted;
         let were_permitted = permitted.includes(auth.revision(), &who.user, ids);
         let checked = tokio::select! {
             biased;
-            checked = self.check_keys(ids) => checked,
-            () = tokio::time::sleep(self.replica.config.heartbeat), if were_permitted => return Ok(None),
+            checked = Self::check_keys(permit, ids) => checked,
+            () = tokio::time::sleep(self.replica.member.config.heartbeat), if were_permitted => return Ok(None),
         };
         match &checked {
             Ok(None) => permitted.add(auth.revision(), &who.user, ids),
@@ -214,18 +223,19 @@ impl LeaseRenewer {
         checked
     }
 
-    async fn check_keys(&self, ids: &[i64]) -> Result<Option<(usize, quorate_kv::Error)>, Error> {
+    async fn check_keys(
+        permit: Permit<'_>,
+        ids: &[i64],
+    ) -> Result<Option<(usize, quorate_kv::Error)>, Error> {
         let ids = ids.to_vec();
-        let check = self
-            .replica
-            .read_for(&self.caller, true, Rows::OnDisk, move |kv, who| {
-                kv.auth().check_user(who)?;
-                let refused = |id: &i64| kv.check_lease_keys(who, Access::Write, *id).err();
-                Ok(ids
-                    .iter()
-                    .enumerate()
-                    .find_map(|(at, id)| Some((at, refused(id)?))))
-            });
+        let check = permit.read(true, Rows::OnDisk, move |kv, who| {
+            kv.auth().check_user(who)?;
+            let refused = |id: &i64| kv.check_lease_keys(who, Access::Write, *id).err();
+            Ok(ids
+                .iter()
+                .enumerate()
+                .find_map(|(at, id)| Some((at, refused(id)?))))
+        });
         check.await
     }
 }

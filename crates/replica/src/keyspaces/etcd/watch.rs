@@ -73,9 +73,9 @@ impl Replica {
         caller: Caller,
         sink: S,
     ) -> Result<(WatchControl, WatchStream<S::Message>), Error> {
-        self.check_withdrawn()?;
+        self.gate.check_withdrawn()?;
         self.check_leader(&caller).await?;
-        self.ready_as_voter().await?;
+        self.gate.admit_on_voter(&caller).await?;
         let (out, responses) = queue(STREAM_QUEUE);
         let ending = Ending::default();
         let queued_bytes = Arc::new(AtomicUsize::new(0));
@@ -85,12 +85,16 @@ impl Replica {
             out,
             ending: ending.clone(),
             recent: VecDeque::new(),
-            activity: self.activity.clone(),
+            activity: self.records.activity.clone(),
             client: self.client(&caller),
         });
         let (reply, id) = oneshot::channel();
         let address = caller.address;
-        let open = self.hub.requests.send(HubRequest::Open { out, address, reply });
+        let open = self
+            .etcd
+            .hub
+            .requests
+            .send(HubRequest::Open { out, address, reply });
         open.await.map_err(|_| Error::Stopped)?;
         let id = id.await.map_err(|_| Error::Stopped)?;
         let (alive, dropped) = watch::channel(());
@@ -107,7 +111,7 @@ impl Replica {
             queued_bytes,
             ending,
             has_ended: false,
-            signals: self.hub.signals.clone(),
+            signals: self.etcd.hub.signals.clone(),
             _alive: alive,
         };
         Ok((control, stream))
@@ -197,7 +201,7 @@ pub struct WatchControl {
 impl WatchControl {
     /// Creates a watcher.
     pub async fn create(&self, request: WatchRequest) {
-        let owner = self.replica.watch_owner(&self.credentials).await;
+        let owner = self.replica.gate.watch_owner(&self.credentials).await;
         self.send(HubRequest::Create(self.id, request, owner)).await;
     }
 
@@ -226,12 +230,12 @@ impl WatchControl {
     /// Every request counts as a use of the caller's token, so that it does not expire while the stream is busy.
     async fn renew_token(&self) {
         // Only a new watcher needs a valid one.
-        let _ = self.replica.watch_owner(&self.credentials).await;
+        let _ = self.replica.gate.watch_owner(&self.credentials).await;
     }
 
     async fn end_when_unserved(self, requires_leader: bool) {
         let error = tokio::select! {
-            () = self.replica.leaderless(), if requires_leader => Error::NO_LEADER,
+            () = self.replica.member.leaderless(), if requires_leader => Error::NO_LEADER,
             error = self.replica.refusing() => error,
             () = self.dropped() => return,
         };
@@ -240,7 +244,7 @@ impl WatchControl {
 
     async fn send(&self, request: HubRequest) {
         // A hub that is gone has ended the stream already.
-        let _ = self.replica.hub.requests.send(request).await;
+        let _ = self.replica.etcd.hub.requests.send(request).await;
     }
 }
 

@@ -55,7 +55,7 @@ impl Replica {
                     continue;
                 }
                 if ops.iter().any(|op| matches!(op, Op::Delete { .. })) {
-                    self.journal.note_client(*zxid, client.address);
+                    self.records.journal.note_client(*zxid, client.address);
                 }
             }
             self.record_tree_request(client, Kind::Write, ops.iter().filter_map(touch));
@@ -64,7 +64,8 @@ impl Replica {
 
     /// Records a request that got an error reply.
     pub fn record_tree_error(&self, client: TreeClient, code: ErrorCode, path: Option<&[u8]>) {
-        self.activity
+        self.records
+            .activity
             .add_failure(&format_args!("ZooKeeper: {code:?}"), || {
                 let prefix = path.map(|path| foreign::prefix_in(DATA_PREFIX, path));
                 (Client::new(client.address, None), prefix)
@@ -74,7 +75,8 @@ impl Replica {
     /// Records a connection that was refused, or closed because of an error.
     pub fn record_tree_disconnect(&self, address: Option<IpAddr>, reason: &dyn Display) {
         let error = format_args!("ZooKeeper: {reason}");
-        self.activity
+        self.records
+            .activity
             .add_failure(&error, || (Client::new(address, None), None));
     }
 
@@ -84,7 +86,7 @@ impl Replica {
             Client::new(client.address, None),
             foreign::prefix_in(DATA_PREFIX, path),
         );
-        self.activity.add_scanned(&client, &prefix, nodes.into());
+        self.records.activity.add_scanned(&client, &prefix, nodes.into());
     }
 
     /// Records a read of the node at `path` whose reply has this size.

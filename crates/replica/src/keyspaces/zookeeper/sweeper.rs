@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use quorate_kv::zookeeper::Command;
 
-use crate::gate::views::batches;
+use crate::gate::caller::ANONYMOUS;
+use crate::store::batches;
 use crate::{Error, Replica, now_millis};
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -22,7 +23,7 @@ const SEARCH_BYTES: usize = 4 << 20;
 
 /// Runs until the server ends.
 pub(crate) async fn run(replica: Arc<Replica>) {
-    replica.reserved_keys_in_use().await;
+    replica.gate.reserved_keys_in_use().await;
     let mut pause = INTERVAL;
     loop {
         tokio::time::sleep(pause).await;
@@ -39,7 +40,8 @@ pub(crate) async fn run(replica: Arc<Replica>) {
 /// Returns the pause before the next sweep.
 async fn sweep(replica: &Replica) -> Result<Duration, Error> {
     let (time, started) = (now_millis() as i64, Instant::now());
-    let expired = replica
+    let permit = replica.gate.admit_local(&ANONYMOUS).await?;
+    let expired = permit
         .scan_reserved(move |view| view.tree().expired(time, SEARCH_BYTES))
         .await?;
     let searched = started.elapsed();

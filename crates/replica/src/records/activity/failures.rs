@@ -7,11 +7,10 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_admin::activity::{ClientError, Traffic};
-use quorate_kv::consul::KEY_PREFIX;
 
 use super::sampler::Kind;
 use super::sketch::Tally;
-use super::{Activity, Client, cut, foreign, lock, prefix};
+use super::{Activity, Client, cut, lock, prefix};
 use crate::{Caller, Replica};
 
 /// Longer errors are cut.
@@ -51,7 +50,7 @@ fn error_name(error: &str, client: &Client) -> String {
 }
 
 /// Takes apart a row that has an [`error_name`].
-pub(super) fn error_row(row: Traffic) -> ClientError {
+pub(crate) fn error_row(row: Traffic) -> ClientError {
     let name = String::from_utf8_lossy(&row.load.name);
     let mut parts = name.splitn(3, '\0');
     let mut next = || parts.next().filter(|part| !part.is_empty()).map(str::to_owned);
@@ -62,7 +61,7 @@ pub(super) fn error_row(row: Traffic) -> ClientError {
 }
 
 /// Sums the rates of equal errors of each client, and keeps the `limit` highest.
-pub(super) fn merge<'a>(errors: impl Iterator<Item = &'a ClientError>, limit: usize) -> Vec<ClientError> {
+pub(crate) fn merge<'a>(errors: impl Iterator<Item = &'a ClientError>, limit: usize) -> Vec<ClientError> {
     let mut sums = BTreeMap::<_, ClientError>::new();
     for row in errors {
         sums.entry((&row.error, &row.client, &row.user))
@@ -80,22 +79,6 @@ impl Replica {
     /// returns the request's first key, and is called only for a sample of the failures.
     pub fn record_failure(&self, caller: &Caller, error: &dyn Display, key: impl FnOnce() -> Option<Bytes>) {
         let describe = || (self.client(caller), key().map(|key| prefix::of(&key).to_vec()));
-        self.activity.add_failure(error, describe);
-    }
-
-    /// Like [`record_failure`](Replica::record_failure), for a Consul client.
-    pub fn record_consul_failure(&self, caller: &Caller, error: &dyn Display, key: Option<&[u8]>) {
-        self.activity.add_failure(error, || {
-            let client = Client::new(caller.address, self.verified_user(caller));
-            (client, key.map(|key| foreign::prefix_in(KEY_PREFIX, key)))
-        });
-    }
-
-    /// The user in a token of the form `USER:PASSWORD`, if this member has verified the password before.
-    fn verified_user<'a>(&self, caller: &'a Caller) -> Option<&'a str> {
-        let (name, password) = caller.credentials.token.as_deref()?.split_once(':')?;
-        let auth = self.auth.state();
-        let hash = &auth.users().get(name)?.password;
-        self.auth.passwords.is_known(name, password, hash).then_some(name)
+        self.records.activity.add_failure(error, describe);
     }
 }

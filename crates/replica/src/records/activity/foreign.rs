@@ -35,7 +35,7 @@ impl Replica {
         touches: impl Iterator<Item = Touch<'a>> + Clone,
     ) {
         let ticket = self.begin_request(kind).backdated(client.begun);
-        self.activity.sampler.finish(&ticket);
+        self.records.activity.sampler.finish(&ticket);
         let bytes = touches.clone().map(|touch| touch.read + touch.written).sum();
         let Some(weight) = ticket.weight(bytes) else {
             return;
@@ -43,7 +43,8 @@ impl Replica {
         let prefixes: Vec<_> = touches.clone().map(|touch| prefix_in(table, touch.key)).collect();
         let touches = touches.zip(&prefixes).map(|(touch, key)| Touch { key, ..touch });
         let client = Client::new(client.address, client.user);
-        self.activity
+        self.records
+            .activity
             .add_touches(&client, kind, touches.collect(), weight);
     }
 }

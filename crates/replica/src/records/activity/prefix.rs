@@ -2,11 +2,11 @@
 //! `/registry/pods/` or `session:`, and not a single one.
 
 /// Longer prefixes are cut.
-pub(super) const MAX_BYTES: usize = 96;
+pub(crate) const MAX_BYTES: usize = 96;
 const SEPARATORS: &[u8] = b"/:-_.";
 
 /// The first two directories of a path, without any that looks like an ID. Of other keys, the part before an ID.
-pub(super) fn of(key: &[u8]) -> &[u8] {
+pub(crate) fn of(key: &[u8]) -> &[u8] {
     let key = &key[..key.len().min(MAX_BYTES)];
     let root = usize::from(key.starts_with(b"/"));
     let (mut end, mut wanted) = (root, 2);
@@ -53,7 +53,7 @@ pub(crate) fn of_flat_name(key: &[u8]) -> &[u8] {
 }
 
 /// The next shorter prefix. The empty one has none.
-pub(super) fn parent(prefix: &[u8]) -> Option<&[u8]> {
+pub(crate) fn parent(prefix: &[u8]) -> Option<&[u8]> {
     let (last, rest) = prefix.split_last()?;
     let separators: &[u8] = if *last == b'/' { b"/" } else { SEPARATORS };
     let end = rest.iter().rposition(|byte| separators.contains(byte));

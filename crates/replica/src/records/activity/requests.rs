@@ -160,7 +160,7 @@ impl Activity {
     }
 
     /// Like [`add`](Activity::add), for operations whose keys are cut to their prefixes.
-    pub(super) fn add_touches(&self, client: &Client, kind: Kind, mut touches: Vec<Touch<'_>>, weight: f64) {
+    pub(crate) fn add_touches(&self, client: &Client, kind: Kind, mut touches: Vec<Touch<'_>>, weight: f64) {
         let tally = |touches: &[Touch<'_>]| Tally {
             reads: if kind == Kind::Read { weight } else { 0.0 },
             writes: if kind == Kind::Write { weight } else { 0.0 },
@@ -180,13 +180,16 @@ impl Replica {
     #[inline]
     pub(crate) fn begin_request(&self, kind: Kind) -> Ticket {
         // Each client thread has its own `Replica`.
-        self.activity.sampler.begin(kind, std::ptr::from_ref(self).addr())
+        self.records
+            .activity
+            .sampler
+            .begin(kind, std::ptr::from_ref(self).addr())
     }
 
     /// A request has succeeded.
     #[inline]
     pub(crate) fn record(&self, ticket: &Ticket, caller: &Caller, served: Served<'_>) {
-        self.activity.sampler.finish(ticket);
+        self.records.activity.sampler.finish(ticket);
         let mut bytes = 0;
         served.visit(&mut |touch| bytes += touch.read + touch.written);
         if let Some(weight) = ticket.weight(bytes) {
@@ -196,16 +199,18 @@ impl Replica {
 
     #[cold]
     fn record_sample(&self, kind: Kind, caller: &Caller, served: Served<'_>, weight: f64) {
-        self.activity.add(&self.client(caller), kind, served, weight);
+        self.records
+            .activity
+            .add(&self.client(caller), kind, served, weight);
     }
 
     /// The response to a request is going to be streamed. Such requests are expensive, so all are recorded.
     #[cold]
     pub(crate) fn record_streamed(&self, ticket: &Ticket, caller: &Caller, served: Served<'_>) -> Arc<Meter> {
         let client = self.client(caller);
-        self.activity.add(&client, ticket.kind, served, 1.0);
+        self.records.activity.add(&client, ticket.kind, served, 1.0);
         Arc::new(Meter {
-            activity: self.activity.clone(),
+            activity: self.records.activity.clone(),
             ticket: *ticket,
             client,
             prefix: served.first_prefix().into(),

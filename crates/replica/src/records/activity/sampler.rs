@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use super::lock;
 
 /// How often the probability is set from the request rate.
-pub(super) const PERIOD: Duration = Duration::from_secs(1);
+pub(crate) const PERIOD: Duration = Duration::from_secs(1);
 /// The intended number of samples of each kind in a period. In a burst, the probability halves whenever twice as many
 /// have been taken.
 const TARGET: u64 = 100;
@@ -37,7 +37,7 @@ pub(crate) enum Kind {
 const KINDS: [Kind; 3] = [Kind::Read, Kind::Write, Kind::Failure];
 
 #[derive(Debug)]
-pub(super) struct Sampler {
+pub(crate) struct Sampler {
     shards: [Shard; SHARDS],
     /// For each kind, the highest draw that is chosen.
     limits: [AtomicU32; KINDS.len()],
@@ -73,7 +73,7 @@ impl Samples {
 /// The draw of a request in progress.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ticket {
-    pub(super) kind: Kind,
+    pub(crate) kind: Kind,
     shard: u8,
     draw: u32,
     limit: u32,
@@ -83,14 +83,14 @@ pub(crate) struct Ticket {
 
 impl Ticket {
     /// The same draw, for a request that began earlier.
-    pub(super) fn backdated(self, begun: Instant) -> Ticket {
+    pub(crate) fn backdated(self, begun: Instant) -> Ticket {
         let begun = self.begun.map(|_| begun);
         Ticket { begun, ..self }
     }
 
     /// How many requests this one stands for if it has this size. `None` if it is not chosen.
     #[inline]
-    pub(super) fn weight(&self, bytes: usize) -> Option<f64> {
+    pub(crate) fn weight(&self, bytes: usize) -> Option<f64> {
         let by_size = (bytes as u64).min(CERTAIN_BYTES) * (DRAWS / CERTAIN_BYTES);
         let chosen = by_size.max(u64::from(self.limit) + 1);
         (u64::from(self.draw) < chosen).then(|| DRAWS as f64 / chosen as f64)

@@ -18,7 +18,7 @@ const SCANNED_PER_REQUEST: f64 = 50.0;
 
 /// An amount of requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Tally {
+pub(crate) struct Tally {
     pub reads: f64,
     pub writes: f64,
     pub read_bytes: f64,
@@ -73,7 +73,7 @@ impl AddAssign for Tally {
 }
 
 /// The rates of the `limit` heaviest names, heaviest first.
-pub(super) fn busiest(tallies: HashMap<&[u8], Tally>, limit: usize, seconds: f64) -> Vec<Traffic> {
+pub(crate) fn busiest(tallies: HashMap<&[u8], Tally>, limit: usize, seconds: f64) -> Vec<Traffic> {
     let mut rows: Vec<_> = tallies.into_iter().collect();
     rows.sort_unstable_by(|a, b| b.1.score().total_cmp(&a.1.score()).then(a.0.cmp(b.0)));
     let rows = rows.into_iter().take(limit);
@@ -81,10 +81,10 @@ pub(super) fn busiest(tallies: HashMap<&[u8], Tally>, limit: usize, seconds: f64
 }
 
 /// The shorter name that takes over the load of an evicted one, if there is any.
-pub(super) type Parent = fn(&[u8]) -> Option<&[u8]>;
+pub(crate) type Parent = fn(&[u8]) -> Option<&[u8]>;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Sketch {
+pub(crate) struct Sketch {
     entries: HashMap<Box<[u8]>, Entry>,
     /// The highest rank that was evicted. No absent name has had a higher score.
     floor: f64,

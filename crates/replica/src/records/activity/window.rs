@@ -16,7 +16,7 @@ const SLOTS: u64 = 6;
 
 /// A clone shares the slots, so a report is computed without holding a lock.
 #[derive(Clone, Debug)]
-pub(super) struct Window {
+pub(crate) struct Window {
     start: Instant,
     /// Oldest first. Slots without requests are missing.
     slots: VecDeque<Arc<Slot>>,

@@ -22,11 +22,11 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the node stops.
 pub(crate) async fn run(replica: Arc<Replica>) {
-    let member = replica.events.member.get_or_init(|| Member {
-        name: replica.config.name.clone(),
-        cluster: replica.config.cluster,
-        status: replica.status.clone(),
-        lifecycle: replica.lifecycle.clone(),
+    let member = replica.records.events.member.get_or_init(|| Member {
+        name: replica.member.config.name.clone(),
+        cluster: replica.member.config.cluster,
+        status: replica.member.status.clone(),
+        lifecycle: replica.gate.lifecycle.clone(),
     });
     let recorder = Recorder {
         replica: &replica,
@@ -39,10 +39,10 @@ pub(crate) async fn run(replica: Arc<Replica>) {
 
 /// Loads the previous run's events, records this start, and then saves every change.
 async fn persist(replica: &Replica, member: &Member) {
-    let log = &replica.events;
+    let log = &replica.records.events;
     // The task is restarted after a panic.
     if log.file.get().is_none() {
-        let dir = replica.config.data_dir.clone();
+        let dir = replica.member.config.data_dir.clone();
         let opened = spawn_blocking(move || EventFile::open(&dir).map(|file| (file.load(), file))).await;
         match opened.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
             Ok((previous, file)) => {
@@ -111,7 +111,7 @@ struct Recorder<'a> {
 
 impl Recorder<'_> {
     async fn run(mut self) {
-        let (mut events, mut status) = (self.replica.handle.events(), self.replica.status.clone());
+        let (mut events, mut status) = (self.replica.node().events(), self.replica.member.status.clone());
         loop {
             let due = self.leader_lost.as_ref().map(|(due, _)| *due);
             tokio::select! {
@@ -124,7 +124,7 @@ impl Recorder<'_> {
                     if let Some((_, event)) = self.leader_lost.take()
                         && self.replica.leader().is_none()
                     {
-                        self.replica.events.add(None, event);
+                        self.replica.records.events.add(None, event);
                     }
                 }
             }
@@ -134,7 +134,7 @@ impl Recorder<'_> {
 
     fn record(&mut self, event: quorate::Event) {
         let replica = self.replica;
-        let (log, member) = (&replica.events, self.member);
+        let (log, member) = (&replica.records.events, self.member);
         let time = event
             .time
             .duration_since(UNIX_EPOCH)
@@ -158,7 +158,7 @@ impl Recorder<'_> {
         };
         match event.kind {
             NodeEvent::LeaderLost(_) => {
-                let due = Instant::now() + replica.config.election;
+                let due = Instant::now() + replica.member.config.election;
                 self.leader_lost = Some((due, of_kind(EventKind::Election)));
             }
             NodeEvent::TransferStarted { to, reason, .. } => {
@@ -209,21 +209,21 @@ impl Recorder<'_> {
             event,
         };
         let json = Bytes::from(serde_json::to_vec(&record).expect("events are valid JSON"));
-        self.replica.events.add(record.key, record.event);
+        self.replica.records.events.add(record.key, record.event);
         self.shared = JoinSet::new();
-        for to in self.replica.handle.status().peers.into_keys() {
+        for to in self.replica.node().status().peers.into_keys() {
             let (replica, request) = (self.replica.clone(), Request::Event(json.clone()));
             self.shared.spawn(async move {
                 // If this fails, the event is still in this member's log.
-                let _ = peer_requests::send::<Bytes>(&replica, to, &request).await;
+                let _ = peer_requests::send::<Bytes>(replica.own_store(), to, &request).await;
             });
         }
     }
 
     /// Inserts the names that members have published since their events were recorded.
     fn name_members(&self) {
-        let log = &self.replica.events;
-        for (id, member) in &self.replica.membership().members {
+        let log = &self.replica.records.events;
+        for (id, member) in &self.replica.member.membership().members {
             if !member.name.is_empty() && log.state().records.name_member(id.0, &member.name) {
                 log.changed.notify_one();
             }

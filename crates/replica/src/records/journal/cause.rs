@@ -6,8 +6,6 @@ use quorate_admin::Id;
 use quorate_admin::history::{Cause, Deletion};
 use quorate_kv::{Command, Kv, consul, reserved, zookeeper};
 
-use crate::diagnostics::revert::is_revert;
-
 /// The cause of the deletes of an encoded command that `kv` has applied, and the lease that it has ended, or 0.
 pub(crate) fn cause_of(kv: &Kv, command: &Bytes) -> (Cause, i64) {
     let cause = if zookeeper::Command::is_encoded_in(command) {
@@ -44,4 +42,38 @@ pub fn deletion_by(kv: &Kv, command: &Bytes, revision: i64) -> Deletion {
     let mut deletion = Deletion::default();
     (deletion.revision, deletion.cause, deletion.lease) = (revision, cause, Id::of_lease(lease));
     deletion
+}
+
+/// A revision that deletes at least this many keys is logged as a mass delete.
+pub const MASS_DELETE: u64 = 100;
+
+/// The length of the longest common prefix.
+pub(crate) fn common_length(a: &[u8], b: &[u8]) -> usize {
+    a.iter().zip(b).take_while(|(a, b)| a == b).count()
+}
+
+/// Whether an encoded command is the expiry of a lease.
+pub(crate) fn is_expiry(command: &Bytes) -> bool {
+    Command::conflict_key(command).is_some()
+        && matches!(
+            Command::decode(command),
+            Ok(Command::LeaseRevoke { expiry: Some(_), .. })
+        )
+}
+
+/// The name of the user who asked for an encoded command; empty if nobody did. An expiry has no author, although
+/// it is proposed in the name of `root`.
+pub fn author(command: &Bytes) -> &[u8] {
+    if is_expiry(command) {
+        &[]
+    } else {
+        Command::user_of(command)
+    }
+}
+
+/// Whether this is the transaction of a revert. Its failure branch is one empty transaction, which does nothing
+/// on any version, and lets the history name the revert on every member and in a backup.
+pub(crate) fn is_revert(txn: &quorate_kv::TxnRequest) -> bool {
+    matches!(&txn.failure[..], [quorate_kv::RequestOp::Txn(marker)]
+        if marker.compare.is_empty() && marker.success.is_empty() && marker.failure.is_empty())
 }

@@ -2,7 +2,6 @@
 //! user; the clock is read and a record is written once per batch. It also notes the causes of deletes, and
 //! reports mass deletes.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,8 +13,8 @@ use quorate_kv::{Applied, Command, Kv, Response, ResponseOp};
 
 use super::Journal;
 use super::block::{Record, Stamp};
+use super::cause::{MASS_DELETE, author, cause_of, common_length, is_expiry};
 use super::deletions::Note;
-use crate::diagnostics::history::{MASS_DELETE, author, cause_of, common_length, is_expiry};
 use crate::now_millis;
 use crate::records::events::EventLog;
 
@@ -37,18 +36,16 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    /// For a store that was opened at this revision.
-    pub fn new(journal: Arc<Journal>, event_log: Arc<EventLog>, revision: i64) -> Recorder {
-        let mut recorder = Recorder {
+    /// Call [`skip_to`](Recorder::skip_to) when the store is open.
+    pub fn new(journal: Arc<Journal>, event_log: Arc<EventLog>) -> Recorder {
+        Recorder {
             journal,
             event_log,
             recorded: 0,
             revision: 0,
             user: Vec::new(),
             stamp: None,
-        };
-        recorder.skip_to(revision);
-        recorder
+        }
     }
 
     /// Notes that the store has reached a revision without applying commands.
@@ -65,13 +62,6 @@ impl Recorder {
     pub fn begin(&mut self) {
         if self.stamp.is_none() {
             self.stamp = Some(self.journal.stamp(now_millis()));
-        }
-    }
-
-    /// Notes the client of a command if that has deleted keys. Call this before [`applied`](Recorder::applied).
-    pub fn note_client(&self, kv: &Kv, client: IpAddr) {
-        if kv.revision() > self.revision && kv.just_deleted().next().is_some() {
-            self.journal.note_client(kv.revision(), Some(client));
         }
     }
 

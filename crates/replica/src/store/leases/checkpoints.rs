@@ -1,13 +1,12 @@
 //! Proposes the leader's lease checkpoints, and their resets. [`quorate_kv::lease`] decides on both.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::{ProposeError, Reason};
 use quorate_kv::lease::{CHECKPOINT_LEVEL, Renewal};
 
-use super::Refusal;
-use crate::replica::Replica;
+use crate::store::Store;
+use crate::store::peer_requests::Refusal;
 
 /// The most checkpoints in one entry, as in etcd.
 const MAX_AT_ONCE: usize = 1000;
@@ -15,18 +14,15 @@ const MAX_AT_ONCE: usize = 1000;
 const TICK: Duration = Duration::from_millis(100);
 
 /// Takes checkpoints whenever this member leads, if they are enabled.
-pub(crate) async fn run(replica: Arc<Replica>) {
-    if !replica.options.lease_checkpoints {
-        return;
-    }
-    let mut term = replica.leases.term.subscribe();
+pub(crate) async fn run(store: &Store, has_room: impl Fn() -> bool) {
+    let mut term = store.leases.term.subscribe();
     while term.wait_for(Option::is_some).await.is_ok() {
         // Under NOSPACE, what is left of the disks is for deletions.
-        if replica.handle.feature_level() >= CHECKPOINT_LEVEL && replica.check_room().is_ok() {
-            let now = replica.leases.now();
-            let due = replica.leases.lock().checkpoints(now, MAX_AT_ONCE);
+        if store.handle.feature_level() >= CHECKPOINT_LEVEL && has_room() {
+            let now = store.leases.now();
+            let due = store.leases.lock().checkpoints(now, MAX_AT_ONCE);
             if let Some(command) = due
-                && let Err(error) = replica.handle.propose(command.encode()).await
+                && let Err(error) = store.handle.propose(command.encode()).await
             {
                 tracing::debug!(%error, "lease checkpoints may not have been stored");
             }
@@ -36,11 +32,11 @@ pub(crate) async fn run(replica: Arc<Replica>) {
 }
 
 /// Resets the checkpoints that these renewals have outdated, if there are any.
-pub(super) async fn reset(replica: &Replica, renewals: &[Renewal]) -> Result<(), Refusal> {
-    let Some(command) = replica.leases.lock().reset(renewals) else {
+pub(super) async fn reset(store: &Store, renewals: &[Renewal]) -> Result<(), Refusal> {
+    let Some(command) = store.leases.lock().reset(renewals) else {
         return Ok(());
     };
-    match Box::pin(replica.handle.propose(command.encode())).await {
+    match Box::pin(store.handle.propose(command.encode())).await {
         Ok(applied) => applied.map(drop).map_err(|error| Refusal::Failed(error.into())),
         // A reset may be repeated, so the renewal can go to the next leader.
         Err(ProposeError::NotDone(why) | ProposeError::Unknown(why))

@@ -24,9 +24,8 @@ use tokio::sync::{mpsc, watch};
 
 use crate::gate::budget::{Budget, Lane, MemoryError, Reservation};
 use crate::gate::list_threads::ListThreads;
+use crate::gate::permit::Rows;
 use crate::records::activity::Meter;
-use crate::replica::Rows;
-use crate::store::deferred::Written;
 use crate::{Caller, Error, Lifecycle, Replica};
 
 /// The size of a chunk of encoded bytes.
@@ -63,6 +62,26 @@ pub trait Encoder: Send + 'static {
 
     /// Encodes a [`Part::End`].
     fn end(&mut self, more: bool, count: i64, out: &mut Vec<u8>);
+}
+
+/// The complete response to a write.
+#[derive(Clone, Debug)]
+pub(super) struct Written {
+    response: StreamedResponse,
+    /// Accounts for its view.
+    _pins: Vec<Arc<Reservation>>,
+}
+
+impl Written {
+    /// `None` if there is no memory for the response's view.
+    pub fn pin(response: StreamedResponse, budget: &Budget) -> Option<Written> {
+        // Reads alone may fill the pool. They can wait and this cannot, so it may draw on the reserve.
+        let has_room = budget.views.used() < 2 * budget.views.capacity();
+        has_room.then(|| Written {
+            _pins: budget.pin(response.view()),
+            response,
+        })
+    }
 }
 
 pub(super) enum Source {
@@ -142,7 +161,7 @@ impl Download {
     /// # Errors
     /// If the read is refused, or its response can never fit in memory.
     pub async fn encode<E: Encoder>(self, mut encoder: E) -> Result<Chunks, Error> {
-        let (budget, cancel) = (&self.replica.budget, CancelOnDrop::default());
+        let (budget, cancel) = (&self.replica.gate.budget, CancelOnDrop::default());
         let (sender, receiver) = mpsc::channel(QUEUED_CHUNKS);
         let mut admission = None;
         loop {
@@ -152,7 +171,7 @@ impl Download {
             job.is_admitted = is_admitted;
             let pinned = loop {
                 let progress;
-                (job, progress) = step(&self.replica.list_threads, job, Job::advance).await?;
+                (job, progress) = step(&self.replica.gate.list_threads, job, Job::advance).await?;
                 match progress.map_err(|error| self.source.error(budget, error))? {
                     Progress::Preparing => {}
                     Progress::MustQueue { pinned } => break pinned,
@@ -160,7 +179,11 @@ impl Download {
                         let is_done = job.is_done();
                         let length = job.encoder.length().or(is_done.then_some(job.sent));
                         if !is_done {
-                            tokio::spawn(send(job, self.source.refusal(), self.replica.lifecycle.clone()));
+                            tokio::spawn(send(
+                                job,
+                                self.source.refusal(),
+                                self.replica.gate.lifecycle.clone(),
+                            ));
                         }
                         return Ok(Chunks {
                             receiver,
@@ -183,15 +206,15 @@ impl Download {
     pub async fn collect(self) -> Result<ResponseOp, Error> {
         let cancel = CancelOnDrop::default();
         let reading = Box::new(self.begin(None, &cancel).await?);
-        let (_, response) = step(&self.replica.list_threads, reading, Reading::collect).await?;
-        let response = response.map_err(|error| self.source.error(&self.replica.budget, error))?;
+        let (_, response) = step(&self.replica.gate.list_threads, reading, Reading::collect).await?;
+        let response = response.map_err(|error| self.source.error(&self.replica.gate.budget, error))?;
         self.meter.add_response(&response);
         Ok(response)
     }
 
     /// Waits for a place in the large lane, and for room for a view that pins about `pinned` bytes.
     async fn queue(&self, pinned: usize) -> Result<Admission, Error> {
-        let budget = &self.replica.budget;
+        let budget = &self.replica.gate.budget;
         let admission = async {
             let view = match self.source {
                 Source::Written(_) => None,
@@ -200,7 +223,7 @@ impl Download {
             let response = budget.responses.reserve(Lane::Large, self.replica.stream_bytes());
             (response.await, view)
         };
-        self.replica.unless_stopping(admission).await
+        self.replica.member.unless_stopping(admission).await
     }
 
     async fn begin(&self, admission: Option<Admission>, cancel: &CancelOnDrop) -> Result<Reading, Error> {
@@ -208,14 +231,19 @@ impl Download {
         let (reservation, view_room) = match admission {
             Some(admission) => admission,
             None => {
-                let small = replica.budget.responses.reserve(Lane::Small, MIN_BATCH + ENCODED);
-                (replica.unless_stopping(small).await?, None)
+                let small = replica
+                    .gate
+                    .budget
+                    .responses
+                    .reserve(Lane::Small, MIN_BATCH + ENCODED);
+                (replica.member.unless_stopping(small).await?, None)
             }
         };
         let open: Open = match &self.source {
             Source::Range(caller, range) => {
                 let range = range.clone();
-                let view = replica.read_for(caller, true, Rows::InMemory, move |kv, who| {
+                let permit = replica.gate.admit_local(caller).await?;
+                let view = permit.read(true, Rows::InMemory, move |kv, who| {
                     kv.auth()
                         .check_keys(who, Access::Read, &range.key, &range.range_end)?;
                     Ok((kv.read_view_for(&range).unwrap_or_else(|| kv.read_view()), range))
@@ -225,7 +253,8 @@ impl Download {
             }
             Source::Txn(caller, txn) => {
                 let txn = txn.clone();
-                let view = replica.read_for(caller, true, Rows::OnDisk, move |kv, who| {
+                let permit = replica.gate.admit_local(caller).await?;
+                let view = permit.read(true, Rows::OnDisk, move |kv, who| {
                     kv.check_txn(who, &txn)?;
                     Ok((kv.read_view(), txn))
                 });
@@ -248,8 +277,8 @@ impl Download {
             reservation,
             stream_bytes: replica.stream_bytes(),
             cancelled: cancel.0.clone(),
-            budget: replica.budget.clone(),
-            threads: replica.list_threads.clone(),
+            budget: replica.gate.budget.clone(),
+            threads: replica.gate.list_threads.clone(),
         })
     }
 }
@@ -284,17 +313,9 @@ impl Replica {
     /// The memory for a response of unbounded size. A single value may exceed a batch, and is held both decoded and
     /// encoded.
     pub(super) fn stream_bytes(&self) -> usize {
-        let bytes = MIN_BATCH + ENCODED + 2 * self.config.max_request_bytes;
+        let bytes = MIN_BATCH + ENCODED + 2 * self.member.config.max_request_bytes;
         // The lane's maximum would be granted only while no small response is under way.
-        bytes.min(self.budget.responses.capacity() / 2)
-    }
-
-    pub(crate) async fn unless_stopping<T>(&self, wait: impl Future<Output = T>) -> Result<T, Error> {
-        tokio::select! {
-            biased;
-            done = wait => Ok(done),
-            () = self.stopping() => Err(Error::Stopped),
-        }
+        bytes.min(self.gate.budget.responses.capacity() / 2)
     }
 }
 

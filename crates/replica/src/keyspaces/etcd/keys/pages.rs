@@ -6,9 +6,10 @@ use quorate_kv::{Access, Kv, RangeRequest, RangeResponse, SortOrder, SortTarget}
 use tokio::sync::mpsc;
 
 use crate::gate::budget::Lane;
+use crate::gate::permit::Rows;
 use crate::records::activity::{Kind, Meter, Served};
-use crate::replica::{Rows, blocking_read};
-use crate::{Caller, Error, Replica};
+use crate::store::{Store, blocking_read};
+use crate::{Caller, Error, Replica, UnpageableRange};
 
 /// One page of a range.
 #[derive(Clone, Debug)]
@@ -17,18 +18,6 @@ pub struct Page {
     pub range: RangeResponse,
     /// On the last page: the store's revision when the read began.
     pub revision: Option<i64>,
-}
-
-/// Why a range cannot be read page by page.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum UnpageableRange {
-    /// It is not in ascending key order.
-    #[error("RangeStream does not support custom sort orders")]
-    Sorted,
-    /// It filters by revision.
-    #[error("RangeStream does not support revision filters")]
-    Filtered,
 }
 
 impl Replica {
@@ -42,13 +31,17 @@ impl Replica {
         range: RangeRequest,
         serializable: bool,
     ) -> Result<mpsc::Receiver<Result<Page, Error>>, Error> {
-        self.admit(caller).await?;
+        let permit = self.gate.admit(caller).await?;
         range.check()?;
         check_pageable(&range)?;
         let ticket = self.begin_request(Kind::Read);
-        let memory = self.budget.responses.reserve(Lane::Large, self.stream_bytes());
-        let memory = self.unless_stopping(memory).await?;
-        let opened = self.read_for(caller, serializable, Rows::InMemory, move |kv, who| {
+        let memory = self
+            .gate
+            .budget
+            .responses
+            .reserve(Lane::Large, self.stream_bytes());
+        let memory = self.member.unless_stopping(memory).await?;
+        let opened = permit.read(serializable, Rows::InMemory, move |kv, who| {
             kv.auth()
                 .check_keys(who, Access::Read, &range.key, &range.range_end)?;
             kv.check_revision(range.revision)?;
@@ -60,9 +53,9 @@ impl Replica {
         }
         let meter = self.record_streamed(&ticket, caller, Served::Range(&range, None));
         let (out, pages) = mpsc::channel(1);
-        let replica = self.clone();
+        let store = permit.store().clone();
         tokio::spawn(async move {
-            if let Err(error) = stream_range(&replica, range, now, &out, &meter).await {
+            if let Err(error) = stream_range(&store, range, now, &out, &meter).await {
                 // This fails only if the receiver is gone.
                 let _ = out.send(Err(error)).await;
             }
@@ -95,22 +88,22 @@ fn check_pageable(range: &RangeRequest) -> Result<(), UnpageableRange> {
 /// Each is read when the client has taken the one before, since an open view would keep the store's file from
 /// shrinking.
 async fn stream_range(
-    replica: &Replica,
+    store: &Store,
     mut range: RangeRequest,
     now: i64,
     out: &mpsc::Sender<Result<Page, Error>>,
     meter: &Meter,
 ) -> Result<(), Error> {
     if range.sort_target != SortTarget::Key && !range.count_only {
-        return send_piece(out, meter, Some(now), sorted_piece(replica, range).await?).await;
+        return send_piece(out, meter, Some(now), sorted_piece(store, range).await?).await;
     }
     let limit = if range.limit > 0 { range.limit } else { i64::MAX };
-    let piece = replica.config.max_request_bytes;
+    let piece = store.member.config.max_request_bytes;
     let mut sent = 0;
     while !range.count_only {
         range.limit = limit - sent;
         drop(out.reserve().await.map_err(|_| Error::Stopped)?);
-        let view = replica.read_unchecked(true, Kv::read_view).await?;
+        let view = store.read(true, Kv::read_view).await?;
         let mut page;
         (page, range) = blocking_read(move || Ok((view.page(&range, piece)?, range))).await?;
         sent += page.kvs.len() as i64;
@@ -121,20 +114,20 @@ async fn stream_range(
         range.key = [&last.key[..], &[0]].concat().into();
         if sent == limit {
             range.count_only = true;
-            page.count = sent + count(replica, range, meter).await?.count;
+            page.count = sent + count(store, range, meter).await?.count;
             return send_piece(out, meter, Some(now), page).await;
         }
         page.more = false;
         send_piece(out, meter, None, page).await?;
     }
-    send_piece(out, meter, Some(now), count(replica, range, meter).await?).await
+    send_piece(out, meter, Some(now), count(store, range, meter).await?).await
 }
 
 /// Answers a request with a sort target but no order, which means ascending. etcd sorts each piece separately,
 /// so its answer is in order only if there is one piece. Anything larger is refused here.
-async fn sorted_piece(replica: &Replica, range: RangeRequest) -> Result<RangeResponse, Error> {
-    let piece = replica.config.max_request_bytes;
-    let view = replica.read_unchecked(true, Kv::read_view).await?;
+async fn sorted_piece(store: &Store, range: RangeRequest) -> Result<RangeResponse, Error> {
+    let piece = store.member.config.max_request_bytes;
+    let view = store.read(true, Kv::read_view).await?;
     let sorted = blocking_read(move || {
         // Sorting by value reads the values even if they are not returned.
         let sorted_rows = RangeRequest {
@@ -148,8 +141,8 @@ async fn sorted_piece(replica: &Replica, range: RangeRequest) -> Result<RangeRes
     sorted.await?.ok_or(UnpageableRange::Sorted.into())
 }
 
-async fn count(replica: &Replica, range: RangeRequest, meter: &Meter) -> Result<RangeResponse, Error> {
-    let view = replica.read_unchecked(true, Kv::read_view).await?;
+async fn count(store: &Store, range: RangeRequest, meter: &Meter) -> Result<RangeResponse, Error> {
+    let view = store.read(true, Kv::read_view).await?;
     let counted = blocking_read(move || view.range(&range)).await?;
     meter.add_scanned(counted.count);
     Ok(counted)

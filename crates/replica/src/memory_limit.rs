@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::Path;
 
-use super::MIB;
+const MIB: usize = 1 << 20;
 
 /// Assumed if the system does not report its memory.
 const FALLBACK: u64 = 1 << 30;

@@ -1,0 +1,71 @@
+//! Runs a request as the user of its token, and reads within the memory budget.
+
+use quorate_kv::consul::State;
+use quorate_kv::reserved::Limit;
+use quorate_kv::{AuthError, ListError, Requester};
+
+use super::Charged;
+use crate::Error;
+use crate::gate::permit::Permit;
+
+/// How often a request is tried while users or roles keep changing.
+const ATTEMPTS: usize = 5;
+
+/// Runs a request as the caller's user. It is repeated if it was refused because users or roles had changed.
+pub(super) async fn as_user<R, F: Future<Output = Result<R, Error>>>(
+    permit: Permit<'_>,
+    request: impl Fn(Option<Requester>) -> F,
+) -> Result<(R, Option<Requester>), Error> {
+    for _ in 0..ATTEMPTS {
+        let who = permit.password_requester().await?;
+        // Authentication may have been enabled since.
+        let ignored_token = who.is_none() && permit.caller.credentials.token.is_some();
+        match request(who.clone()).await {
+            Err(Error::Store(quorate_kv::Error::Auth(AuthError::OldRevision))) => {}
+            Err(Error::Store(quorate_kv::Error::Auth(AuthError::UserEmpty))) if ignored_token => {}
+            result => return Ok((result?, who)),
+        }
+        permit.store().sync_if_led().await?;
+    }
+    Err(Error::NotExecuted(quorate::Reason::Busy))
+}
+
+/// Reads between two entries if that is quick, and otherwise on a view, with memory for `copies` of the result.
+pub(super) async fn read_consul<R: Send + 'static>(
+    permit: Permit<'_>,
+    is_local: bool,
+    copies: usize,
+    read: impl Fn(State<'_>, &mut Limit) -> Result<R, ListError> + Clone + Send + Sync + 'static,
+) -> Result<(Charged<R>, Option<Requester>), Error> {
+    let attempt = |who: Option<Requester>| async {
+        let (quick_read, quick_who) = (read.clone(), who.clone());
+        let quick = permit.read_latest(is_local, move |latest| {
+            let (allowed, mut limit) = (latest.limit(), latest.limit());
+            let value = quick_read(latest.kv.consul(quick_who.as_ref()), &mut limit)?;
+            let memory = latest.charge(allowed.bytes - limit.bytes);
+            Ok(Charged { value, memory })
+        });
+        match quick.await? {
+            Ok(result) => Ok(result),
+            Err(ListError::Store(error)) => Err(error.into()),
+            Err(_) => Box::pin(read_consul_view(permit, who, copies, read.clone())).await,
+        }
+    };
+    as_user(permit, attempt).await
+}
+
+async fn read_consul_view<R: Send + 'static>(
+    permit: Permit<'_>,
+    who: Option<Requester>,
+    copies: usize,
+    read: impl Fn(State<'_>, &mut Limit) -> Result<R, ListError> + Send + Sync + 'static,
+) -> Result<Charged<R>, Error> {
+    let long = permit.read_long(permit.pinned_view().await?, copies, move |view, allowed| {
+        let mut limit = allowed;
+        let value = read(view.consul(who.as_ref()), &mut limit)?;
+        Ok((value, (allowed.bytes - limit.bytes) * copies))
+    });
+    let (value, memory) = long.await?;
+    let memory = Some(memory);
+    Ok(Charged { value, memory })
+}
