@@ -1,0 +1,136 @@
+"""Checks that --memory-limit holds on every port, and measures how much one client's load delays another's small requests.
+
+One member gets each load in turn. A third of a load's clients read promptly, a third stall for a second, and a third vanish after their
+request; all repeat this. Meanwhile `quorate bench` sends small puts and reads. The check fails if the member's peak resident memory
+exceeds the limit, or if a small request fails. Latencies are only reported. Use a release build on an idle Linux machine.
+"""
+
+import argparse
+import asyncio
+import contextlib
+import json
+import os
+import resource
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from loads import Load, all_loads, data
+from wire import Request
+
+PROMPT, STALLING, VANISHING = range(3)
+
+
+class Member:
+    def __init__(self, binary: str, directory: Path, limit_mib: int) -> None:
+        with contextlib.ExitStack() as sockets:
+            names = ("client", "peer", "metrics", "consul", "zookeeper")
+            self.ports = {name: sockets.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for name in names}
+        urls = [f"--listen-{name}-urls={'tcp' if name == 'zookeeper' else 'http'}://127.0.0.1:{port}" for name, port in self.ports.items()]
+        self.binary, self.endpoint = binary, f"--endpoints=127.0.0.1:{self.ports['client']}"
+        flags = [f"--data-dir={directory}/data", f"--memory-limit={limit_mib}MiB", "--bcrypt-cost=4", "--log-level=error"]
+        self.process = subprocess.Popen([binary, "serve", *urls, *flags, f"--advertise-client-urls=http://127.0.0.1:{self.ports['client']}"])
+
+    def wait_until_ready(self) -> None:
+        for _ in range(300):
+            if subprocess.run([self.binary, "put", "x", "1", self.endpoint], capture_output=True).returncode == 0:
+                return
+            time.sleep(0.1)
+        sys.exit("the member did not start")
+
+    def take_peak_mib(self) -> int:
+        """The peak resident memory since the last call."""
+        process = Path(f"/proc/{self.process.pid}")
+        peak = int((process / "status").read_text().split("VmHWM:")[1].split()[0]) >> 10
+        (process / "clear_refs").write_text("5")
+        return peak
+
+    def probe(self, kind: str, seconds: int) -> "subprocess.Popen[bytes]":
+        flags = ["--rate=200", f"--duration={seconds}s", "--key-space=100", "--connections=1", "--user=root:secret", "--dial-timeout=10s"]
+        return subprocess.Popen([self.binary, "bench", kind, self.endpoint, "-o", "json", *flags], stdout=subprocess.PIPE)
+
+
+class Clients:
+    def __init__(self, member: Member) -> None:
+        self.member, self.largest = member, 0
+
+    async def call(self, request: Request, behavior: int = PROMPT, is_upload: bool = False) -> None:
+        # The probes come from 127.0.0.1.
+        reader, writer = await asyncio.open_connection("127.0.0.1", self.member.ports[request.port], local_addr=("127.0.0.2", 0))
+        try:
+            await request.send(reader, writer, int(is_upload and behavior == STALLING))
+            received, has_ended = 0, behavior != PROMPT
+            while not has_ended:
+                piece, has_ended = await request.receive(reader)
+                received += len(piece)
+                self.largest = max(self.largest, received)
+            await asyncio.sleep({PROMPT: 0, STALLING: 1, VANISHING: 0.02}[behavior])
+        finally:
+            writer.transport.abort()
+
+    async def send_all(self, requests: Iterable[Request]) -> None:
+        for request in requests:
+            await asyncio.wait_for(self.call(request), 60)
+
+    async def repeat(self, request: Request, behavior: int, is_upload: bool) -> None:
+        while True:
+            # The member may refuse a request by closing its connection.
+            with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
+                await self.call(request, behavior, is_upload)
+            await asyncio.sleep(0.5)
+
+    async def run(self, load: Load, seconds: int) -> None:
+        routes = len(load.requests)
+        clients = [self.repeat(load.requests[n % routes], n // routes % 3, load.is_upload) for n in range(load.clients)]
+        if load.trigger:
+            clients.append(Clients(self.member).repeat(load.trigger, PROMPT, False))
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(asyncio.gather(*clients), seconds)
+
+
+def measure(member: Member, load: Load, arguments: argparse.Namespace) -> bool:
+    asyncio.run(Clients(member).send_all(load.setup))
+    clients, probes = Clients(member), [member.probe(kind, arguments.seconds) for kind in ("put", "range")]
+    # Real clients have machines of their own, so these get the CPU time that the member and the probes leave.
+    with ThreadPoolExecutor(1, initializer=os.nice, initargs=(19,)) as thread:
+        thread.submit(asyncio.run, clients.run(load, arguments.seconds)).result()
+    puts, reads = (json.loads(probe.communicate()[0]) for probe in probes)
+    peak = member.take_peak_mib()
+    faults = {
+        "over the limit": peak > arguments.limit_mib,
+        f"small requests failed: {puts['errors']} {reads['errors']}": puts["failed"] or reads["failed"],
+        f"the largest response had {clients.largest} bytes": clients.largest < load.expected,
+    }
+    found = "".join(f"  FAILED: {fault}" for fault, is_found in faults.items() if is_found)
+    print(f"{load.name:38}{peak:9}{puts['latency_ms']['p99']:12.1f}{reads['latency_ms']['p99']:13.1f}{found}", flush=True)
+    return not found
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="checks/limits", description=__doc__)
+    parser.add_argument("quorate")
+    parser.add_argument("--limit-mib", type=int, default=256)
+    parser.add_argument("--seconds", type=int, default=5, help="the duration of each load")
+    parser.add_argument("--only", nargs="+", default=[""], help="parts of the names of the loads to run")
+    arguments = parser.parse_args()
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    loads = [load for load in all_loads() if any(part in load.name for part in arguments.only)]
+    with tempfile.TemporaryDirectory(prefix="quorate-limits-") as directory:
+        member = Member(arguments.quorate, Path(directory), arguments.limit_mib)
+        try:
+            member.wait_until_ready()
+            print(f"{'Load':38}{'peak MiB':>9}{'put p99 ms':>12}{'read p99 ms':>13}")
+            results = [measure(member, load, arguments) for load in [Load("none", [], 0, 0, setup=list(data())), *loads]]
+        finally:
+            member.process.kill()
+            member.process.wait()
+    print(f"{sum(results)} passed, {results.count(False)} failed")
+    sys.exit(not all(results))
+
+
+main()

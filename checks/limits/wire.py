@@ -1,0 +1,124 @@
+"""Minimal clients for HTTP/1, gRPC and ZooKeeper. Unlike client libraries, they can stop at any byte."""
+
+import asyncio
+import base64
+import json
+import struct
+from dataclasses import dataclass
+from typing import Protocol
+
+Reader, Writer = asyncio.StreamReader, asyncio.StreamWriter
+DATA, HEADERS, RST_STREAM, SETTINGS, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 7, 8
+END_STREAM, END_HEADERS, ACK, INITIAL_WINDOW_SIZE = 1, 4, 1, 4
+
+
+def b64(data: bytes) -> str:
+    return base64.b64encode(data).decode()
+
+
+def varint(number: int) -> bytes:
+    return bytes([number]) if number < 128 else bytes([number & 127 | 128]) + varint(number >> 7)
+
+
+def field(number: int, value: bytes | int) -> bytes:
+    """A Protocol Buffers field."""
+    return varint(number << 3) + varint(value) if isinstance(value, int) else varint(number << 3 | 2) + varint(len(value)) + value
+
+
+def jute(data: bytes) -> bytes:
+    """A ZooKeeper string or frame."""
+    return struct.pack(">i", len(data)) + data
+
+
+class Request(Protocol):
+    port: str
+
+    async def send(self, reader: Reader, writer: Writer, withheld: int = 0) -> None:
+        """Sends all but the last `withheld` bytes."""
+
+    async def receive(self, reader: Reader) -> tuple[bytes, bool]:
+        """The next piece of the response, and whether that has ended."""
+
+
+class Http:
+    def __init__(self, port: str, method: str, path: str, body: object = b"") -> None:
+        content = body if isinstance(body, bytes) else json.dumps(body).encode()
+        headers = f"Host: localhost\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {len(content)}"
+        self.port, self.data = port, f"{method} {path} HTTP/1.1\r\n{headers}\r\n\r\n".encode() + content
+
+    async def send(self, reader: Reader, writer: Writer, withheld: int = 0) -> None:
+        writer.write(memoryview(self.data)[: len(self.data) - withheld])
+        await writer.drain()
+
+    async def receive(self, reader: Reader) -> tuple[bytes, bool]:
+        piece = await reader.read(1 << 20)
+        return piece, not piece
+
+
+def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
+    return len(payload).to_bytes(3, "big") + struct.pack(">BBI", kind, flags, stream) + payload
+
+
+async def next_frame(reader: Reader) -> tuple[int, int, int, bytes]:
+    head = await reader.readexactly(9)
+    return head[3], head[4], int.from_bytes(head[5:], "big"), await reader.readexactly(int.from_bytes(head[:3], "big"))
+
+
+@dataclass
+class Grpc:
+    path: str
+    message: bytes = b""
+    port: str = "client"
+
+    async def send(self, reader: Reader, writer: Writer, withheld: int = 0) -> None:
+        headers = {":method": "POST", ":scheme": "http", ":authority": "localhost", ":path": self.path, "content-type": "application/grpc"}
+        block = b"".join(bytes([0, len(name)]) + name.encode() + bytes([len(value)]) + value.encode() for name, value in headers.items())
+        writer.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(SETTINGS, 0, 0, struct.pack(">HI", INITIAL_WINDOW_SIZE, 1 << 30)))
+        writer.write(frame(WINDOW_UPDATE, 0, 0, struct.pack(">I", 1 << 30)) + frame(HEADERS, END_HEADERS, 1, block))
+        rest = memoryview(b"\0" + jute(self.message))[: 5 + len(self.message) - withheld]
+        windows = [65535, 65535]  # Of the connection and of the stream.
+        while rest:
+            if size := min(*windows, 16384, len(rest)):
+                writer.write(frame(DATA, END_STREAM if size == len(rest) and not withheld else 0, 1, bytes(rest[:size])))
+                await writer.drain()
+                rest, windows = rest[size:], [window - size for window in windows]
+                continue
+            kind, flags, stream, payload = await next_frame(reader)
+            if kind == WINDOW_UPDATE:
+                windows[stream] += int.from_bytes(payload, "big")
+            elif kind == SETTINGS and not flags & ACK:
+                windows[1] += dict(struct.iter_unpack(">HI", payload)).get(INITIAL_WINDOW_SIZE, 65535) - 65535
+                writer.write(frame(SETTINGS, ACK, 0, b""))
+            elif kind in (RST_STREAM, GOAWAY):
+                raise ConnectionResetError("the request was refused")
+
+    async def receive(self, reader: Reader) -> tuple[bytes, bool]:
+        kind, flags, stream, payload = await next_frame(reader)
+        return payload if stream else b"", kind in (RST_STREAM, GOAWAY) or stream == 1 and bool(flags & END_STREAM)
+
+
+@dataclass
+class ZooKeeper:
+    """A new session that sends each operation, with its number and body, and then closes."""
+
+    operations: list[tuple[int, bytes]]
+    port: str = "zookeeper"
+
+    async def send(self, reader: Reader, writer: Writer, withheld: int = 0) -> None:
+        writer.write(jute(struct.pack(">iqiq", 0, 0, 30_000, 0) + jute(bytes(16)) + b"\0"))
+        await reader.readexactly(int.from_bytes(await reader.readexactly(4), "big"))
+        operations = self.operations if withheld else [*self.operations, (-11, b"")]
+        data = b"".join(jute(struct.pack(">ii", xid, number) + body) for xid, (number, body) in enumerate(operations, 1))
+        writer.write(data[: len(data) - withheld])
+
+    async def receive(self, reader: Reader) -> tuple[bytes, bool]:
+        piece = await reader.read(1 << 20)
+        return piece, not piece
+
+
+def znodes(paths: list[bytes], data: bytes = b"", ephemeral: bool = False) -> ZooKeeper:
+    """Creates nodes, a thousand to a transaction."""
+    rest = jute(data) + struct.pack(">ii", 1, 31) + jute(b"world") + jute(b"anyone") + struct.pack(">i", ephemeral)
+    creations = [struct.pack(">i?i", 1, False, -1) + jute(path) + rest for path in paths]
+    end = struct.pack(">i?i", -1, True, -1)
+    return ZooKeeper([(14, b"".join(creations[at : at + 1000]) + end) for at in range(0, len(paths), 1000)])
