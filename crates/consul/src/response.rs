@@ -95,10 +95,7 @@ impl Request {
         }
         let job = move || (encode(encoder, &result.value), result.memory);
         let (json, _memory) = if is_large {
-            let encoded = tokio::task::spawn_blocking(job).await;
-            encoded.map_err(|error| {
-                quorate_replica::Error::Internal(format!("cannot encode the response: {error}"))
-            })?
+            self.replica().convert(job).await?
         } else {
             job()
         };

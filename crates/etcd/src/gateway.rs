@@ -164,8 +164,8 @@ macro_rules! calls {
 
         async fn unary(api: &Api, call: &str, caller: &Caller, body: Bytes, deadline: Option<Instant>) -> Result<Response<Body>, Status> {
             match call {
-                $($key_path => reply(api, api.$start(caller, read(body).await?).await?, deadline).await,)*
-                $($($path)|+ => whole(api.$method(request_from(caller, read(body).await?)).await?.into_inner()).await,)*
+                $($key_path => reply(api, api.$start(caller, read(api, body).await?).await?, deadline).await,)*
+                $($($path)|+ => whole(api, api.$method(request_from(caller, read(api, body).await?)).await?.into_inner()).await,)*
                 _ => Err(Status::not_found("Not Found")),
             }
         }
@@ -352,12 +352,12 @@ async fn collected<M: Message + Name + Default + 'static>(
     upload: SharedUpload,
 ) -> Result<M, Status> {
     let (text, _memory) = receive(api, body, upload).await?;
-    read(text).await
+    read(api, text).await
 }
 
-async fn read<M: Message + Name + Default + 'static>(body: Bytes) -> Result<M, Status> {
+async fn read<M: Message + Name + Default + 'static>(api: &Api, body: Bytes) -> Result<M, Status> {
     let decoded = if body.len() > MAX_INLINE {
-        transfer::off_thread(move || json::decode(&body)).await?
+        transfer::off_thread(api, move || json::decode(&body)).await?
     } else {
         json::decode(&body)
     };
@@ -368,9 +368,9 @@ async fn read<M: Message + Name + Default + 'static>(body: Bytes) -> Result<M, S
 }
 
 /// The response with a message that is in memory.
-async fn whole<M: Message + Name + 'static>(message: M) -> Result<Response<Body>, Status> {
+async fn whole<M: Message + Name + 'static>(api: &Api, message: M) -> Result<Response<Body>, Status> {
     let encoded = if message.encoded_len() > MAX_INLINE {
-        transfer::off_thread(move || json::encode(&message)).await?
+        transfer::off_thread(api, move || json::encode(&message)).await?
     } else {
         json::encode(&message)
     };
@@ -388,7 +388,7 @@ async fn reply<M: Message + Name + 'static>(
             // The message may wait for a thread, and is then in memory beside its JSON.
             let length = Some(message.encoded_len()).filter(|length| *length > MAX_INLINE);
             let _memory = length.map(|length| api.budget().charge_response(3 * length));
-            return whole(message).await;
+            return whole(api, message).await;
         }
         Reply::Large(download) => download,
     };

@@ -200,10 +200,10 @@ impl<B: Body<Data = Bytes, Error = Status> + Unpin> Body for Admitted<B> {
 
 /// Encodes or decodes a large message on a blocking thread.
 pub(crate) async fn off_thread<T: Send + 'static>(
+    api: &Api,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Status> {
-    let failed = |error| Status::internal(format!("etcdserver: the conversion of a message failed: {error}"));
-    tokio::task::spawn_blocking(work).await.map_err(failed)
+    api.shared.replica.convert(work).await.map_err(status)
 }
 
 /// Bytes that keep something else alive.

@@ -7,6 +7,7 @@ use quorate_base::{NodeId, Term};
 use quorate_kv::{Alarm, Kv};
 
 use crate::gate::budget::Budget;
+use crate::gate::workers::Work;
 use crate::store::Store;
 use crate::store::machine::KvMachine;
 use crate::{Caller, Error, Lifecycle, Replica};
@@ -35,6 +36,17 @@ impl Replica {
     /// The size of the largest request, in bytes.
     pub fn max_request_bytes(&self) -> usize {
         self.member.config.max_request_bytes
+    }
+
+    /// Encodes or decodes a large message on a thread that serves no requests.
+    ///
+    /// # Errors
+    /// If `work` panics.
+    pub async fn convert<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        self.gate.workers.run(Work::Convert, work).await
     }
 
     /// The memory budget, from which front ends reserve for requests and responses.

@@ -12,6 +12,7 @@ pub(crate) mod lifecycle;
 pub(crate) mod list_threads;
 pub(crate) mod permit;
 pub(crate) mod views;
+pub(crate) mod workers;
 
 use std::sync::Arc;
 
@@ -28,6 +29,7 @@ use budget::Budget;
 use disks::Disks;
 use flow_control::FlowControl;
 use list_threads::ListThreads;
+use workers::Workers;
 
 #[derive(Clone)]
 pub(crate) struct Gate {
@@ -38,6 +40,7 @@ pub(crate) struct Gate {
     pub budget: Arc<Budget>,
     pub disks: Arc<Disks>,
     pub flow_control: Arc<FlowControl>,
+    pub workers: Arc<Workers>,
     pub list_threads: ListThreads,
 }
 
@@ -56,6 +59,7 @@ impl Gate {
             auth,
             budget,
             disks: Arc::default(),
+            workers: Arc::new(Workers::new()),
             list_threads: ListThreads::new(),
         }
     }

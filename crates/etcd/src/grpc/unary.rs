@@ -170,7 +170,7 @@ where
     }
     let bytes = received.clone();
     let message = if decoded_bytes > MAX_INLINE_DECODED {
-        transfer::off_thread(|| Q::decode(bytes)).await?
+        transfer::off_thread(api, || Q::decode(bytes)).await?
     } else {
         Q::decode(bytes)
     };

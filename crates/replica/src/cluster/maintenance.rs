@@ -8,7 +8,7 @@ use quorate_kv::{Alarm, AlarmAction, AlarmKind, Command, HashKv, Kv, NoRoom, Rea
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::gate::permit::{Permit, Rows};
-use crate::store::blocking_read;
+use crate::gate::workers::Work;
 use crate::{Caller, Code, Error, Lifecycle, MemberInfo, Replica, Reply};
 
 /// How often a defragmentation is tried. A full disk may have room for the copy a moment later, since the log
@@ -90,8 +90,8 @@ impl Replica {
     /// See [`Error`].
     pub async fn hash(&self, caller: &Caller) -> Result<u32, Error> {
         let permit = self.gate.admit_on_voter(caller).await?;
-        let view = view_for_root(permit).await?;
-        blocking_read(move || view.hash()).await
+        permit.check_root().await?;
+        permit.read_view(Work::Hash, move |view| view.hash()).await
     }
 
     /// A hash of this member's keys up to a revision; 0 means the latest. Needs the `root` role.
@@ -100,8 +100,10 @@ impl Replica {
     /// See [`Error`].
     pub async fn hash_kv(&self, caller: &Caller, revision: i64) -> Result<HashKv, Error> {
         let permit = self.gate.admit_on_voter(caller).await?;
-        let view = view_for_root(permit).await?;
-        blocking_read(move || view.hash_kv(revision)).await
+        permit.check_root().await?;
+        permit
+            .read_view(Work::Hash, move |view| view.hash_kv(revision))
+            .await
     }
 
     /// This member's state for a snapshot. Waits while too many snapshots are in progress. Learners serve

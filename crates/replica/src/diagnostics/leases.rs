@@ -68,7 +68,7 @@ impl Replica {
     /// election timeouts, the remaining leases are left out.
     pub(crate) async fn remaining_ttls(&self, permit: Permit<'_>, leases: Vec<Id>) -> HashMap<Id, i64> {
         let ask = |lease: Id| async move {
-            let remaining = leases::time_to_live(permit.store(), lease.0.cast_signed(), false).await;
+            let remaining = leases::time_to_live(permit.store(), lease.0.cast_signed()).await;
             remaining.map(|remaining| (lease, remaining.map_or(0, |remaining| remaining.ttl)))
         };
         let mut responses = stream::iter(leases)

@@ -8,9 +8,8 @@ use quorate_kv::{Access, ReadView, prefix_end};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::gate::budget::{Lane, Reservation};
-use crate::gate::list_threads::ListThreads;
 use crate::gate::permit::Rows;
-use crate::store::blocking_read;
+use crate::gate::workers::{Work, Workers};
 use crate::{Caller, Error, Replica};
 
 /// Limits how many reads of the admin API run at a time. Others wait.
@@ -103,7 +102,7 @@ pub(crate) struct Scan {
     /// The parts of the requested span that the caller may read, in order. Nothing else may be revealed.
     pub readable: Arc<[Span]>,
     held: Arc<Held>,
-    threads: ListThreads,
+    workers: Arc<Workers>,
 }
 
 /// A step that is still running keeps these after its scan was cancelled.
@@ -120,12 +119,11 @@ impl Scan {
         &self,
         work: impl FnOnce(&ReadView) -> Result<R, quorate_kv::Error> + Send + 'static,
     ) -> Result<R, Error> {
-        let (turn, held) = (self.threads.turn().await, self.held.clone());
-        blocking_read(move || {
-            let _turn = turn;
-            work(&held.view)
-        })
-        .await
+        let held = self.held.clone();
+        Ok(self
+            .workers
+            .run(Work::NextStep, move || work(&held.view))
+            .await??)
     }
 }
 
@@ -166,7 +164,7 @@ impl Replica {
                 view,
                 _permit: turn,
             }),
-            threads: self.gate.list_threads.clone(),
+            workers: self.gate.workers.clone(),
         })
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread;
 
 use quorate_kv::Workers;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 
 /// A list gets at most this many helpers.
 const MOST: usize = 3;
@@ -15,8 +15,6 @@ const MOST: usize = 3;
 #[derive(Clone, Debug)]
 pub(crate) struct ListThreads {
     helpers: Arc<Semaphore>,
-    /// Limits how many lists are read at a time, so that they do not crowd out the other threads.
-    turns: Arc<Semaphore>,
 }
 
 impl ListThreads {
@@ -24,17 +22,7 @@ impl ListThreads {
         let cores = thread::available_parallelism().map_or(1, usize::from);
         ListThreads {
             helpers: Arc::new(Semaphore::new(cores - 1)),
-            turns: Arc::new(Semaphore::new(cores + 1)),
         }
-    }
-
-    /// Waits for a turn to work on a list, first come, first served.
-    pub async fn turn(&self) -> OwnedSemaphorePermit {
-        self.turns
-            .clone()
-            .acquire_owned()
-            .await
-            .expect("it is never closed")
     }
 }
 
@@ -72,7 +60,6 @@ mod tests {
         for free in [0, 1, 5] {
             let threads = ListThreads {
                 helpers: Arc::new(Semaphore::new(free)),
-                ..ListThreads::new()
             };
             let seen = Mutex::new(Vec::new());
             threads.run(50, &|part| {

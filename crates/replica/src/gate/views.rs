@@ -9,6 +9,7 @@ use quorate_kv::{Kv, ListError, ReadView};
 
 use super::budget::{Budget, Lane, MemoryError, Reservation, UNACCOUNTED_BYTES};
 use super::permit::Permit;
+use super::workers::Work;
 use crate::Error;
 use crate::store::blocking_read;
 
@@ -70,6 +71,18 @@ impl Permit<'_> {
         self.store().read_on_node(serializable, read).await
     }
 
+    /// Runs a read of this member's state on a worker. It gets its view only when its turn has come, so the queue
+    /// keeps no tables alive.
+    pub async fn read_view<R: Send + 'static>(
+        &self,
+        kind: Work,
+        read: impl FnOnce(&ReadView) -> Result<R, quorate_kv::Error> + Send + 'static,
+    ) -> Result<R, Error> {
+        let turn = self.gate.workers.turn(kind).await;
+        let view = self.store().read(true, Kv::read_view).await?;
+        Ok(turn.run(move || read(&view)).await??)
+    }
+
     /// A view of this member's state, once there is memory for it.
     pub async fn pinned_view(&self) -> Result<PinnedView, Error> {
         loop {
@@ -103,15 +116,18 @@ impl Permit<'_> {
                 ..Limit::NONE
             };
             let job = job.clone();
-            let attempt = blocking_read(move || match job.1(&job.0.view, limit) {
-                Ok((result, bytes)) => {
-                    memory.shrink_to(bytes);
-                    Ok(Some((result, memory)))
-                }
-                Err(ListError::Store(error)) => Err(error),
-                Err(_) => Ok(None),
-            });
-            match attempt.await? {
+            let attempt = self
+                .gate
+                .workers
+                .run(Work::Whole, move || match job.1(&job.0.view, limit) {
+                    Ok((result, bytes)) => {
+                        memory.shrink_to(bytes);
+                        Ok(Some((result, memory)))
+                    }
+                    Err(ListError::Store(error)) => Err(error),
+                    Err(_) => Ok(None),
+                });
+            match attempt.await?? {
                 Some(result) => return Ok(result),
                 None if granted >= max => {
                     return Err(self.gate.budget.refuse(MemoryError::Response).into());

@@ -15,8 +15,8 @@ use quorate_kv::lease::{Claim, Expired, LeaderLeases, Next, StoredLeases};
 use quorate_kv::{Applied, Kv, Response};
 use tokio::sync::watch;
 
+use super::Store;
 use super::peer_requests::{self, Refusal, Request, on_leader};
-use super::{Store, blocking_read};
 use crate::error::Error;
 
 /// How often the leader looks for expired leases, as in etcd.
@@ -283,27 +283,15 @@ async fn renew_one_by_one(store: &Store, leader: NodeId, ids: &[i64]) -> Result<
     Ok(renewed)
 }
 
-/// The remaining time of a lease as the leader knows it, or `None` if there is no such lease. This member
-/// lists the keys itself: there may be more than fit into a response to another member, and the leader has
-/// more to do.
-pub(crate) async fn time_to_live(store: &Store, id: i64, keys: bool) -> Result<Option<Remaining>, Error> {
+/// The remaining time of a lease as the leader knows it, or `None` if there is no such lease. It has no keys.
+pub(crate) async fn time_to_live(store: &Store, id: i64) -> Result<Option<Remaining>, Error> {
     let request = Request::TimeToLive { id };
-    let remaining = on_leader(
+    on_leader(
         store,
         || time_to_live_as_leader(store, id),
         |leader| peer_requests::send(store, leader, &request),
     )
-    .await?;
-    let Some(remaining) = remaining else {
-        return Ok(None);
-    };
-    if !keys {
-        return Ok(Some(remaining));
-    }
-    let view = store.read(false, Kv::read_view).await?;
-    let listed = blocking_read(move || view.lease_keys(id)).await?;
-    // This is `None` if the lease has been revoked in the meantime.
-    Ok(listed.map(|keys| Remaining { keys, ..remaining }))
+    .await
 }
 
 /// The leader's part of renewals. One round confirms them all. [`LeaderLeases`] decides on each step. No step

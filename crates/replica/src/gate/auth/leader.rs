@@ -4,10 +4,10 @@
 use bytes::Bytes;
 use quorate_kv::Requester;
 
+use crate::Error;
 use crate::gate::Gate;
 use crate::gate::permit::Permit;
 use crate::store::peer_requests::{self, Refusal, Request, on_leader};
-use crate::{Caller, Error, Replica};
 
 impl Permit<'_> {
     /// Checks the `root` role against the cluster's current users, first here and then on the leader.

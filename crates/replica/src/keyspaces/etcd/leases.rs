@@ -12,8 +12,8 @@ use quorate_kv::{Access, AuthError, Command, Response, reserved};
 use ring::rand::{SystemRandom, generate};
 
 use crate::gate::permit::{Permit, Rows};
+use crate::gate::workers::Work;
 use crate::records::activity::{Client, Kind, Served};
-use crate::store::blocking_read;
 use crate::store::leases::{self, Remaining};
 use crate::{Caller, Error, Replica, Reply};
 
@@ -90,14 +90,24 @@ impl Replica {
         if self.is_reserved_lease(id) {
             return Ok(None);
         }
-        let remaining = leases::time_to_live(permit.store(), id, keys).await?;
-        if let Some(remaining) = &remaining {
-            let (who, auth) = (permit.requester().await?, self.gate.auth.state());
-            for key in &remaining.keys {
-                auth.check_keys(who.as_ref(), Access::Read, key, &Bytes::new())?;
-            }
+        let remaining = match leases::time_to_live(permit.store(), id).await? {
+            Some(remaining) if keys => remaining,
+            remaining => return Ok(remaining),
+        };
+        // This member lists the keys itself: they may not fit into a response of the leader.
+        permit.store().sync().await?;
+        let Some(keys) = permit
+            .read_view(Work::Whole, move |view| view.lease_keys(id))
+            .await?
+        else {
+            // The lease has been revoked in the meantime.
+            return Ok(None);
+        };
+        let (who, auth) = (permit.requester().await?, self.gate.auth.state());
+        for key in &keys {
+            auth.check_keys(who.as_ref(), Access::Read, key, &Bytes::new())?;
         }
-        Ok(remaining)
+        Ok(Some(Remaining { keys, ..remaining }))
     }
 
     /// The IDs of all leases.
@@ -106,11 +116,12 @@ impl Replica {
     /// As in etcd, a user who may not read some key of a lease sees no leases at all.
     pub async fn list_leases(&self, caller: &Caller) -> Result<Vec<i64>, Error> {
         let permit = self.gate.admit(caller).await?;
-        let viewed = permit.read(false, Rows::InMemory, |kv, who| {
-            Ok((kv.read_view(), who.cloned()))
-        });
-        let (view, who) = viewed.await?;
-        let listed = blocking_read(move || view.leases_for(who.as_ref())).await?;
+        let who = permit
+            .read(false, Rows::InMemory, |_, who| Ok(who.cloned()))
+            .await?;
+        let listed = permit
+            .read_view(Work::Whole, move |view| view.leases_for(who.as_ref()))
+            .await?;
         let ids = listed.into_iter().map(|lease| lease.id);
         Ok(ids.filter(|id| !self.is_reserved_lease(*id)).collect())
     }

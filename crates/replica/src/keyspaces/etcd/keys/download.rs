@@ -20,11 +20,13 @@ use quorate_kv::{
     Access, KeyValue, ListError, Operation, Part, RangeRequest, ReadLimits, ResponseOp, StreamedResponse,
     TxnRequest,
 };
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
+use crate::gate::Gate;
 use crate::gate::budget::{Budget, Lane, MemoryError, Reservation};
 use crate::gate::list_threads::ListThreads;
 use crate::gate::permit::Rows;
+use crate::gate::workers::{Work, Workers};
 use crate::records::activity::Meter;
 use crate::{Caller, Error, Lifecycle, Replica};
 
@@ -169,9 +171,11 @@ impl Download {
             let reading = self.begin(admission.take(), &cancel).await?;
             let mut job = Box::new(Job::new(reading, encoder, sender.clone(), self.meter.clone()));
             job.is_admitted = is_admitted;
+            let mut kind = Work::FirstStep;
             let pinned = loop {
                 let progress;
-                (job, progress) = step(&self.replica.gate.list_threads, job, Job::advance).await?;
+                (job, progress) = step(&self.replica.gate.workers, kind, job, Job::advance).await?;
+                kind = Work::NextStep;
                 match progress.map_err(|error| self.source.error(budget, error))? {
                     Progress::Preparing => {}
                     Progress::MustQueue { pinned } => break pinned,
@@ -179,11 +183,7 @@ impl Download {
                         let is_done = job.is_done();
                         let length = job.encoder.length().or(is_done.then_some(job.sent));
                         if !is_done {
-                            tokio::spawn(send(
-                                job,
-                                self.source.refusal(),
-                                self.replica.gate.lifecycle.clone(),
-                            ));
+                            tokio::spawn(send(job, self.source.refusal(), self.replica.gate.clone()));
                         }
                         return Ok(Chunks {
                             receiver,
@@ -206,7 +206,7 @@ impl Download {
     pub async fn collect(self) -> Result<ResponseOp, Error> {
         let cancel = CancelOnDrop::default();
         let reading = Box::new(self.begin(None, &cancel).await?);
-        let (_, response) = step(&self.replica.gate.list_threads, reading, Reading::collect).await?;
+        let (_, response) = step(&self.replica.gate.workers, Work::Whole, reading, Reading::collect).await?;
         let response = response.map_err(|error| self.source.error(&self.replica.gate.budget, error))?;
         self.meter.add_response(&response);
         Ok(response)
@@ -321,28 +321,26 @@ impl Replica {
 
 /// Runs one step on a blocking thread.
 async fn step<S: Send + 'static, R: Send + 'static>(
-    threads: &ListThreads,
+    workers: &Workers,
+    kind: Work,
     mut state: Box<S>,
     work: fn(&mut S) -> R,
 ) -> Result<(Box<S>, R), Error> {
-    let turn = threads.turn().await;
-    let stepped = tokio::task::spawn_blocking(move || {
+    let step = move || {
         let result = work(&mut state);
-        drop(turn);
         (state, result)
-    });
-    let failed = |error| Error::Internal(format!("etcdserver: the read failed: {error}"));
-    stepped.await.map_err(failed)
+    };
+    workers.run(kind, step).await
 }
 
 /// Encodes the rest of a response as the client takes it.
-async fn send<E: Encoder>(mut job: Box<Job<E>>, refusal: Refusal, lifecycle: watch::Receiver<Lifecycle>) {
-    let (sender, threads) = (job.sender.clone(), job.reading.threads.clone());
+async fn send<E: Encoder>(mut job: Box<Job<E>>, refusal: Refusal, gate: Gate) {
+    let sender = job.sender.clone();
     let error = loop {
         if sender.reserve_many(QUEUED_CHUNKS / 2).await.is_err() {
             return;
         }
-        if *lifecycle.borrow() == Lifecycle::Repairing {
+        if gate.lifecycle() == Lifecycle::Repairing {
             // Not `Joining`, after which clients repeat a request: this may be the response of a transaction.
             break Error::Refused {
                 code: crate::Code::Unavailable,
@@ -351,7 +349,7 @@ async fn send<E: Encoder>(mut job: Box<Job<E>>, refusal: Refusal, lifecycle: wat
             };
         }
         let progress;
-        (job, progress) = match step(&threads, job, Job::advance).await {
+        (job, progress) = match step(&gate.workers, Work::NextStep, job, Job::advance).await {
             Ok(stepped) => stepped,
             Err(error) => break error,
         };

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use quorate_kv::{Access, Kv, RangeRequest, RangeResponse, SortOrder, SortTarget};
+use quorate_kv::{Access, RangeRequest, RangeResponse, SortOrder, SortTarget};
 use tokio::sync::mpsc;
 
 use crate::gate::budget::Lane;
-use crate::gate::permit::Rows;
+use crate::gate::permit::{Permit, Rows};
+use crate::gate::workers::Work;
 use crate::records::activity::{Kind, Meter, Served};
-use crate::store::{Store, blocking_read};
 use crate::{Caller, Error, Replica, UnpageableRange};
 
 /// One page of a range.
@@ -53,9 +53,11 @@ impl Replica {
         }
         let meter = self.record_streamed(&ticket, caller, Served::Range(&range, None));
         let (out, pages) = mpsc::channel(1);
-        let store = permit.store().clone();
+        let (gate, caller) = (self.gate.clone(), caller.clone());
         tokio::spawn(async move {
-            if let Err(error) = stream_range(&store, range, now, &out, &meter).await {
+            let streamed =
+                async { stream_range(gate.admit_local(&caller).await?, range, now, &out, &meter).await };
+            if let Err(error) = streamed.await {
                 // This fails only if the receiver is gone.
                 let _ = out.send(Err(error)).await;
             }
@@ -88,24 +90,25 @@ fn check_pageable(range: &RangeRequest) -> Result<(), UnpageableRange> {
 /// Each is read when the client has taken the one before, since an open view would keep the store's file from
 /// shrinking.
 async fn stream_range(
-    store: &Store,
+    permit: Permit<'_>,
     mut range: RangeRequest,
     now: i64,
     out: &mpsc::Sender<Result<Page, Error>>,
     meter: &Meter,
 ) -> Result<(), Error> {
     if range.sort_target != SortTarget::Key && !range.count_only {
-        return send_piece(out, meter, Some(now), sorted_piece(store, range).await?).await;
+        return send_piece(out, meter, Some(now), sorted_piece(permit, range).await?).await;
     }
     let limit = if range.limit > 0 { range.limit } else { i64::MAX };
-    let piece = store.member.config.max_request_bytes;
+    let piece = permit.store().member.config.max_request_bytes;
     let mut sent = 0;
     while !range.count_only {
         range.limit = limit - sent;
         drop(out.reserve().await.map_err(|_| Error::Stopped)?);
-        let view = store.read(true, Kv::read_view).await?;
         let mut page;
-        (page, range) = blocking_read(move || Ok((view.page(&range, piece)?, range))).await?;
+        (page, range) = permit
+            .read_view(Work::NextStep, move |view| Ok((view.page(&range, piece)?, range)))
+            .await?;
         sent += page.kvs.len() as i64;
         let Some(last) = page.kvs.last().filter(|_| page.more) else {
             page.count = sent;
@@ -114,21 +117,20 @@ async fn stream_range(
         range.key = [&last.key[..], &[0]].concat().into();
         if sent == limit {
             range.count_only = true;
-            page.count = sent + count(store, range, meter).await?.count;
+            page.count = sent + count(permit, range, meter).await?.count;
             return send_piece(out, meter, Some(now), page).await;
         }
         page.more = false;
         send_piece(out, meter, None, page).await?;
     }
-    send_piece(out, meter, Some(now), count(store, range, meter).await?).await
+    send_piece(out, meter, Some(now), count(permit, range, meter).await?).await
 }
 
 /// Answers a request with a sort target but no order, which means ascending. etcd sorts each piece separately,
 /// so its answer is in order only if there is one piece. Anything larger is refused here.
-async fn sorted_piece(store: &Store, range: RangeRequest) -> Result<RangeResponse, Error> {
-    let piece = store.member.config.max_request_bytes;
-    let view = store.read(true, Kv::read_view).await?;
-    let sorted = blocking_read(move || {
+async fn sorted_piece(permit: Permit<'_>, range: RangeRequest) -> Result<RangeResponse, Error> {
+    let piece = permit.store().member.config.max_request_bytes;
+    let sorted = permit.read_view(Work::NextStep, move |view| {
         // Sorting by value reads the values even if they are not returned.
         let sorted_rows = RangeRequest {
             keys_only: range.keys_only && range.sort_target != SortTarget::Value,
@@ -141,9 +143,10 @@ async fn sorted_piece(store: &Store, range: RangeRequest) -> Result<RangeRespons
     sorted.await?.ok_or(UnpageableRange::Sorted.into())
 }
 
-async fn count(store: &Store, range: RangeRequest, meter: &Meter) -> Result<RangeResponse, Error> {
-    let view = store.read(true, Kv::read_view).await?;
-    let counted = blocking_read(move || view.range(&range)).await?;
+async fn count(permit: Permit<'_>, range: RangeRequest, meter: &Meter) -> Result<RangeResponse, Error> {
+    let counted = permit
+        .read_view(Work::Whole, move |view| view.range(&range))
+        .await?;
     meter.add_scanned(counted.count);
     Ok(counted)
 }
