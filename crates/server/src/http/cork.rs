@@ -14,6 +14,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// At most this many bytes gather. Beyond that, writes go out at once, and the writer waits for the peer.
 const LIMIT: usize = 64 << 10;
 
+/// The HTTP/1 layer doubles its buffer whenever a read fills it, up to 400 KiB that no budget counts.
+const MAX_READ: usize = (32 << 10) - 1;
+
 /// A connection keeps an empty buffer of up to this size.
 const KEPT_BUFFER: usize = 16 << 10;
 
@@ -115,7 +118,15 @@ impl<T: AsyncRead + Unpin> AsyncRead for Cork<T> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let mut inner = self.lock();
         inner.check()?;
-        Pin::new(&mut inner.socket).poll_read(cx, into)
+        let socket = Pin::new(&mut inner.socket);
+        if into.remaining() <= MAX_READ {
+            return socket.poll_read(cx, into);
+        }
+        let mut part = ReadBuf::new(into.initialize_unfilled_to(MAX_READ));
+        ready!(socket.poll_read(cx, &mut part))?;
+        let length = part.filled().len();
+        into.advance(length);
+        Poll::Ready(Ok(()))
     }
 }
 
