@@ -19,7 +19,7 @@ pub(crate) async fn end_waits_when_refusing(replica: Arc<Replica>) {
     let follow = async {
         loop {
             replica.refusing().await;
-            if let Some(tree) = replica.tree_observer.get() {
+            if let Some(tree) = replica.zookeeper.observer.get() {
                 tree.store_replaced();
             }
             replica.consul.waiters.wake_all();

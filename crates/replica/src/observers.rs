@@ -1,7 +1,7 @@
 //! Passes what the state machine does to the layers above it. The order of the calls is decided here.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use quorate_base::{Disk, LogRetention, StateMachine};
@@ -14,7 +14,7 @@ use crate::gate::auth::Authentication;
 use crate::gate::budget::Budget;
 use crate::keyspaces::consul::Consul;
 use crate::keyspaces::etcd::hub::ChargedBatch;
-use crate::keyspaces::zookeeper::TreeObserver;
+use crate::keyspaces::zookeeper::ZooKeeper;
 use crate::records::Records;
 use crate::records::journal::Recorder;
 use crate::store::observer::Observer;
@@ -31,8 +31,7 @@ pub(crate) struct Observers {
     /// Instead, a batch that exceeds the budget loses its events, and watchers read them from history.
     pub hub: mpsc::UnboundedSender<ChargedBatch>,
     pub consul: Arc<Consul>,
-    /// Set if the server listens for ZooKeeper clients.
-    pub tree: Arc<OnceLock<Arc<dyn TreeObserver>>>,
+    pub zookeeper: Arc<ZooKeeper>,
 }
 
 impl Observers {
@@ -63,7 +62,7 @@ impl Observer for Observers {
         self.advance_backup(kv);
         self.records.events.applied(kv, &applied.response);
         if !kv.zookeeper_effects().is_empty()
-            && let Some(tree) = self.tree.get()
+            && let Some(tree) = self.zookeeper.observer.get()
         {
             tree.applied(kv.zookeeper_effects());
         }
@@ -99,7 +98,7 @@ impl Observer for Observers {
     }
 
     fn batch_published(&mut self) {
-        if let Some(tree) = self.tree.get() {
+        if let Some(tree) = self.zookeeper.observer.get() {
             tree.batch_applied();
         }
     }
@@ -109,7 +108,7 @@ impl Observer for Observers {
     }
 
     fn replaced(&mut self, kv: &Kv) {
-        if let Some(tree) = self.tree.get() {
+        if let Some(tree) = self.zookeeper.observer.get() {
             tree.store_replaced();
         }
         self.records.events.store_opened(kv);

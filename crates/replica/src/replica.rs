@@ -1,18 +1,19 @@
 //! [`Replica`]: the layers of one member. Each request method is defined in its layer.
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use tokio::runtime::Handle as Runtime;
 
+use crate::Options;
 use crate::cluster::Cluster;
 use crate::diagnostics::Diagnostics;
 use crate::gate::Gate;
 use crate::keyspaces::consul::Consul;
 use crate::keyspaces::etcd::Etcd;
+use crate::keyspaces::zookeeper::ZooKeeper;
 use crate::records::Records;
 use crate::store::member::MemberState;
-use crate::{Options, TreeObserver};
 
 /// One member of a replicated key-value store. [`Replica::start`] creates it.
 ///
@@ -25,7 +26,7 @@ pub struct Replica {
     pub(crate) records: Records,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) etcd: Arc<Etcd>,
-    pub(crate) tree_observer: Arc<OnceLock<Arc<dyn TreeObserver>>>,
+    pub(crate) zookeeper: Arc<ZooKeeper>,
     pub(crate) consul: Arc<Consul>,
     pub(crate) diagnostics: Arc<Diagnostics>,
 }

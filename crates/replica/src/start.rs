@@ -1,6 +1,6 @@
 //! Starts a replica with its background tasks, and reports when it has ended.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use quorate::{Builder, Fatal, Handle, StartError};
@@ -18,6 +18,7 @@ use crate::gate::budget::{Budget, MemoryLimit};
 use crate::gate::{Gate, flow_control};
 use crate::keyspaces::consul::Consul;
 use crate::keyspaces::etcd::{Etcd, hub};
+use crate::keyspaces::zookeeper::ZooKeeper;
 use crate::observers::Observers;
 use crate::records::Records;
 use crate::records::events::EventLog;
@@ -58,7 +59,7 @@ impl Replica {
         tracing::info!(%limit, source, "memory limit");
         let budget = Arc::new(Budget::new(limit, options.stall_timeout));
         let (records, repairs) = (Records::default(), Arc::new(Repairs::default()));
-        let (tree_observer, consul) = (Arc::new(OnceLock::new()), Arc::new(Consul::default()));
+        let (zookeeper, consul) = (Arc::new(ZooKeeper::default()), Arc::new(Consul::default()));
         let observers = Box::new(Observers {
             auth: auth.clone(),
             budget: budget.clone(),
@@ -68,7 +69,7 @@ impl Replica {
             backup: options.archiver.clone(),
             hub: events,
             consul: consul.clone(),
-            tree: tree_observer.clone(),
+            zookeeper: zookeeper.clone(),
         });
         let mut config = NodeConfig::of(&node);
         let store_options = budget.store_options(quorate_kv::Options::of_member(node.id.0));
@@ -141,7 +142,7 @@ impl Replica {
                 hub,
                 permitted: Default::default(),
             }),
-            tree_observer,
+            zookeeper,
             consul,
             diagnostics: Arc::default(),
         });

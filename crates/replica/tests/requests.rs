@@ -37,6 +37,7 @@ impl One {
         adjust(&mut node);
         let mut options = Options::default();
         options.auth.bcrypt_cost = 4;
+        options.memory_limit = Some(quorate_replica::MemoryLimit::MIN);
         let (replica, running) = Replica::start(node, options).await.unwrap();
         One {
             replica,
@@ -196,6 +197,50 @@ async fn authorization_needs_no_front_end() {
         assert_eq!(
             replica.change_auth(&root, AuthChange(change)).await.unwrap_err(),
             denied
+        );
+    }
+    one.stop().await;
+}
+
+#[tokio::test]
+async fn a_delete_that_can_never_fit_is_refused_and_works_in_parts() {
+    use quorate_kv::{DeleteRangeRequest, RequestOp, TxnRequest};
+    let (one, caller) = (One::start("large-delete").await, Caller::default());
+    let txn = |success| {
+        one.replica.txn(
+            &caller,
+            TxnRequest {
+                success,
+                ..TxnRequest::default()
+            },
+            false,
+        )
+    };
+    for batch in 0..1040 {
+        let put = |n| {
+            RequestOp::Put(PutRequest {
+                key: format!("{batch:04}/{n}").into(),
+                ..PutRequest::default()
+            })
+        };
+        txn((0..125).map(put).collect()).await.unwrap();
+    }
+    let up_to = |end: &'static str| DeleteRangeRequest {
+        key: "0".into(),
+        range_end: end.into(),
+        prev_kv: false,
+    };
+    let refused = one.replica.delete_range(&caller, up_to("2")).await.unwrap_err();
+    assert!(refused.to_string().contains("delete fewer keys"), "{refused}");
+    assert_eq!(txn(vec![RequestOp::DeleteRange(up_to("2"))]).await, Err(refused));
+    for end in ["0520", "2"] {
+        assert_eq!(
+            one.replica
+                .delete_range(&caller, up_to(end))
+                .await
+                .unwrap()
+                .deleted,
+            65_000
         );
     }
     one.stop().await;

@@ -29,7 +29,7 @@ const FIELDS: &[(&str, &str)] = &[
     ("records", "records"),
     ("cluster", "cluster"),
     ("etcd", "keyspaces::etcd"),
-    ("tree_observer", "keyspaces::zookeeper"),
+    ("zookeeper", "keyspaces::zookeeper"),
     ("consul", "keyspaces::consul"),
     ("diagnostics", "diagnostics"),
 ];

@@ -62,7 +62,7 @@ impl Replica {
     }
 
     fn watching_clients(&self, etcd: HashMap<Client, u64>) -> Vec<WatchingClient> {
-        let tree = self.tree_observer.get().map(|tree| tree.watches());
+        let tree = self.zookeeper.observer.get().map(|tree| tree.watches());
         let by_address = [
             (Protocol::Zookeeper, tree.unwrap_or_default()),
             (Protocol::Consul, self.consul.waiters.by_client()),

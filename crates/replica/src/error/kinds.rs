@@ -21,6 +21,11 @@ pub enum MemoryError {
         "etcdserver: the write was applied, but its response needs more memory than --memory-limit={0} allows"
     )]
     Applied(MemoryLimit),
+    /// The delete has too many keys. It was not executed.
+    #[error(
+        "etcdserver: the delete needs more memory than --memory-limit={0} allows; delete fewer keys at a time"
+    )]
+    Delete(MemoryLimit),
 }
 
 /// Why a password or token could not be processed. A wrong password is `quorate_kv::AuthError::Failed`.

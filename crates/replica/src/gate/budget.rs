@@ -34,11 +34,16 @@ pub const UNACCOUNTED_BYTES: usize = 4 << 10;
 /// Requests that need at most this much memory pass the queue of larger ones.
 const SMALL_REQUEST: usize = 256 << 10;
 
+/// Like quick reads, results that need at most this much memory do not queue behind lists.
+const SMALL_RESULT: usize = 2 * MIB;
+
 /// The pools of one member.
 #[derive(Debug)]
 pub struct Budget {
     limit: MemoryLimit,
     cache_bytes: usize,
+    /// What the baseline and the cache leave of the limit.
+    pub(crate) spare_bytes: usize,
     stall_timeout: Duration,
     /// What has been received of requests that wait for `requests`.
     queued: Arc<Pool>,
@@ -71,11 +76,13 @@ impl Budget {
         let eighth = limit.bytes() / 8;
         let baseline = 80 * MIB + eighth + eighth.min(48 * MIB);
         let percent = |share: usize| (limit.bytes() - baseline) / 100 * share;
+        // The shares leave a reserve of at least half the cache's size. The allocator keeps pages that one
+        // thread has read and another has evicted.
+        let cache_bytes = percent(30).saturating_sub(32 * MIB).max(16 * MIB);
         Budget {
             limit,
-            // The shares leave a reserve of at least half the cache's size. The allocator keeps pages that one
-            // thread has read and another has evicted.
-            cache_bytes: percent(30).saturating_sub(32 * MIB).max(16 * MIB),
+            cache_bytes,
+            spare_bytes: percent(100) - cache_bytes,
             stall_timeout,
             queued: Pool::new(percent(6)),
             requests: Pool::new(percent(14)),
@@ -175,6 +182,26 @@ impl Budget {
     /// Waits for memory for a small response that is about to be encoded.
     pub async fn reserve_response(&self, bytes: usize) -> Reservation {
         self.responses.reserve(Lane::Small, bytes).await
+    }
+
+    /// Waits for memory for a result of known size that is built as a whole.
+    ///
+    /// # Errors
+    /// If slow downloads hold the memory for too long.
+    pub async fn reserve_result(&self, bytes: usize) -> Result<Reservation, MemoryError> {
+        let pool = &self.responses;
+        if bytes <= SMALL_RESULT {
+            return Ok(if pool.admits_quick(bytes) {
+                pool.charge(bytes)
+            } else {
+                pool.reserve(Lane::Small, bytes).await
+            });
+        }
+        // Its client cannot ask for less, so one result at a time may overdraw the pool.
+        let required = bytes.min(pool.capacity() / 2);
+        let mut memory = self.reserve_whole(required..=required).await?;
+        memory.resize(bytes);
+        Ok(memory)
     }
 
     /// Reserves as many of `bytes` as are free, for a response that is built as a whole.

@@ -21,7 +21,7 @@ use std::time::Duration;
 use quorate_base::{NodeId, StateMachine};
 use quorate_kv::consul::{
     Command, Entry, FEATURE_LEVEL, Failure, Found, MAX_HELD_BYTES, MAX_OVERLAPPING_TREES,
-    MAX_WRITE_TXN_READ_BYTES, Op, Outcome, Proposal, Query, Session, SessionId, State, TxnResult,
+    MAX_WRITE_TXN_READ_BYTES, Op, Outcome, Proposal, Query, Session, SessionId, State, TxnResult, Verb,
 };
 use quorate_kv::reserved::Limit;
 use quorate_kv::{Applied, Kv, Requester};
@@ -263,6 +263,11 @@ impl Replica {
             self.gate.auth.state().check_user(who.as_ref())?;
             if command.takes_space() {
                 self.gate.check_room()?;
+            }
+            if let Command::Txn { ops, .. } = &command
+                && ops.iter().any(|op| op.verb == Verb::DeleteTree)
+            {
+                Box::pin(permit.check_delete_fits(results::deleted_rows(ops))).await?;
             }
             self.gate.flow_control.admit().await;
             self.propose_consul(permit, who, command.clone()).await

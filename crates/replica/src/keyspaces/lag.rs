@@ -22,7 +22,11 @@ pub(crate) async fn run(replica: Arc<Replica>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let before = std::mem::replace(&mut commit, replica.member.status.borrow().commit);
-        let has_tree_clients = replica.tree_observer.get().is_some_and(|tree| tree.has_clients());
+        let has_tree_clients = replica
+            .zookeeper
+            .observer
+            .get()
+            .is_some_and(|tree| tree.has_clients());
         watched = if replica.etcd.hub.streams() > 0 || has_tree_clients || replica.blocked_queries() > 0 {
             AFTER_WATCHERS
         } else {

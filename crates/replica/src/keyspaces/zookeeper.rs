@@ -2,10 +2,11 @@
 //! effects of every applied entry. The tree has its own ACLs, so etcd's users and roles do not apply here.
 
 pub(crate) mod activity;
+mod ephemerals;
 pub(crate) mod sweeper;
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use quorate_kv::zookeeper::{Command, Effect, FEATURE_LEVEL, Limit, Totals, Tree};
@@ -32,6 +33,14 @@ pub trait TreeObserver: Send + Sync {
     }
 }
 
+/// What the state machine and the requests share.
+#[derive(Default)]
+pub(crate) struct ZooKeeper {
+    /// Set if the server listens for ZooKeeper clients.
+    pub observer: OnceLock<Arc<dyn TreeObserver>>,
+    allowances: ephemerals::Allowances,
+}
+
 impl Replica {
     /// Sets the observer of the tree.
     ///
@@ -39,7 +48,7 @@ impl Replica {
     /// If there is one already.
     pub fn observe_tree(&self, observer: Arc<dyn TreeObserver>) {
         assert!(
-            self.tree_observer.set(observer).is_ok(),
+            self.zookeeper.observer.set(observer).is_ok(),
             "a replica has one ZooKeeper front end"
         );
     }
@@ -78,6 +87,11 @@ impl Replica {
         let permit = self.gate.admit_local(&ANONYMOUS).await?;
         self.member.check_level(FEATURE_LEVEL)?;
         self.gate.flow_control.admit().await;
+        let command = self
+            .zookeeper
+            .allowances
+            .enforce(permit, &self.gate.budget, command)
+            .await?;
         permit.store().propose(command).await?;
         Ok(())
     }

@@ -111,3 +111,26 @@ async fn a_cluster_below_the_feature_level_refuses_sessions() {
     assert_eq!(proposed, Err(quorate_replica::Error::UpgradeRequired));
     one.stop().await;
 }
+
+#[tokio::test]
+async fn a_session_gets_only_as_many_ephemeral_nodes_as_its_end_has_memory_for() {
+    let one = One::start("ephemerals").await;
+    one.plant_tree().await;
+    let path = |n| format!("/{n:04}{}", "x".repeat(10_000));
+    let succeeds = async |op| one.replica.sync_tree().await.unwrap() < one.write(vec![vec![op]]).await;
+    let mut created = 0;
+    while created < 1000 && succeeds(create(&path(created), Mode::Ephemeral(0))).await {
+        created += 1;
+    }
+    assert!((400..500).contains(&created), "{created}");
+    assert!(succeeds(create(&path(2000), Mode::Persistent)).await);
+    assert!(
+        succeeds(Op::Delete {
+            path: path(0).into(),
+            version: -1
+        })
+        .await
+    );
+    assert!(succeeds(create(&path(created), Mode::Ephemeral(0))).await);
+    one.stop().await;
+}

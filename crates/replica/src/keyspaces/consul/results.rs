@@ -3,17 +3,15 @@
 
 use std::sync::Arc;
 
-use quorate_kv::ListError;
-use quorate_kv::consul::{MAX_WRITE_TXN_READ_BYTES, Op, State, Verb};
+use bytes::Bytes;
+use quorate_kv::consul::{MAX_WRITE_TXN_READ_BYTES, Op, Query, State, Verb};
 use quorate_kv::reserved::Limit;
+use quorate_kv::{ListError, prefix_end};
 
 use super::RESPONSE_COPIES;
 use super::reads::read_consul;
 use crate::gate::budget::{Reservation, UNACCOUNTED_BYTES};
 use crate::{Caller, Error, Replica};
-
-/// Like quick reads, results that need at most this much memory do not queue behind lists.
-const QUICK_BYTES: usize = 2 << 20;
 
 /// Waits for the memory, unless the results are small.
 pub(super) async fn reserve(
@@ -33,18 +31,8 @@ pub(super) async fn reserve(
     if size <= UNACCOUNTED_BYTES {
         return Ok(None);
     }
-    let (budget, bytes) = (&replica.gate.budget, size * RESPONSE_COPIES);
-    if bytes <= QUICK_BYTES && budget.responses.admits_quick(bytes) {
-        return Ok(Some(budget.charge_response(bytes)));
-    }
-    // The memory limit must not rule out a write, so one transaction at a time may overdraw the pool.
-    let required = bytes.min(budget.responses.capacity() / 2);
-    let mut memory = replica
-        .member
-        .unless_stopping(budget.reserve_whole(required..=required))
-        .await??;
-    memory.resize(bytes);
-    Ok(Some(memory))
+    let memory = replica.gate.budget.reserve_result(size * RESPONSE_COPIES);
+    Ok(Some(replica.member.unless_stopping(memory).await??))
 }
 
 /// Whether the result of an operation has values.
@@ -62,4 +50,13 @@ fn estimate(state: State<'_>, ops: &[Op], mut limit: Limit) -> Result<usize, Lis
         Err(ListError::Store(quorate_kv::Error::Auth(_))) => Ok(0),
         Err(error) => Err(error),
     }
+}
+
+/// The ranges of rows of the trees that a transaction deletes.
+pub(super) fn deleted_rows(ops: &[Op]) -> Vec<(Bytes, Bytes)> {
+    let trees = ops.iter().filter(|op| op.verb == Verb::DeleteTree);
+    let prefixes = trees.map(|op| Query::Tree(op.key.clone()).rows().0);
+    prefixes
+        .map(|prefix| (prefix.clone(), prefix_end(&prefix)))
+        .collect()
 }

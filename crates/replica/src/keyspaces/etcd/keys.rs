@@ -2,18 +2,20 @@
 //! then goes through the log or reads the store. The store's rules are in `quorate-kv`.
 
 mod download;
+mod estimate;
 mod pages;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use bytes::Bytes;
 use quorate_kv::{
     Access, Applied, Command, DeleteRangeRequest, DeleteRangeResponse, KeyValue, Kv, PutRequest, PutResponse,
     RangeRequest, RangeResponse, ReadView, Response, ResponseOp, TxnRequest, TxnResponse,
 };
 
 use crate::gate::auth::USERS_LEVEL;
-use crate::gate::budget::{Budget, Lane, MemoryError, Reservation, UNACCOUNTED_BYTES};
+use crate::gate::budget::{Budget, MemoryError, Reservation, UNACCOUNTED_BYTES};
 use crate::gate::permit::{Permit, Rows};
 use crate::records::activity::{Kind, Served};
 use crate::records::journal::deleted_by;
@@ -136,6 +138,10 @@ impl Replica {
     ) -> Result<Answer<DeleteRangeResponse>, Error> {
         let permit = self.gate.admit(caller).await?;
         delete.check()?;
+        if !delete.range_end.is_empty() {
+            Box::pin(self.check_deletes(permit, vec![(delete.key.clone(), delete.range_end.clone())]))
+                .await?;
+        }
         match self.write(&Command::DeleteRange(delete), permit).await? {
             Answer::Ready(Response::DeleteRange(response), memory) => Ok(Answer::Ready(response, memory)),
             Answer::Ready(..) => Err(Error::mismatched_response()),
@@ -267,6 +273,10 @@ impl Replica {
         if txn.has_put() {
             permit.check_space().await?;
         }
+        let deleted = estimate::deleted_ranges(&txn);
+        if !deleted.is_empty() {
+            Box::pin(self.check_deletes(permit, deleted)).await?;
+        }
         settle_negative_revisions(permit.store(), &mut txn).await?;
         match self.write(&Command::Txn(txn), permit).await? {
             Answer::Ready(Response::Txn(response), memory) => Ok(Answer::Ready(response, memory)),
@@ -275,19 +285,25 @@ impl Replica {
         }
     }
 
+    /// Ranges that the caller may not delete are left to the state machine, which refuses them.
+    async fn check_deletes(&self, permit: Permit<'_>, mut ranges: Vec<(Bytes, Bytes)>) -> Result<(), Error> {
+        let (who, auth) = (permit.requester().await?, self.gate.auth.state());
+        ranges.retain(|(key, end)| auth.check_keys(who.as_ref(), Access::Write, key, end).is_ok());
+        permit.check_delete_fits(ranges).await
+    }
+
     /// Replicates a command whose response may contain keys.
     async fn write(&self, command: &Command, permit: Permit<'_>) -> Result<Answer<Response>, Error> {
         let caller = permit.caller;
         let ticket = self.begin_request(Kind::Write);
         self.gate.flow_control.admit().await;
         let max_keys = command.max_response_keys();
-        if max_keys > 0 && !self.gate.budget.responses.admits_quick(0) {
-            // A small response is built when the command is applied, where nothing can wait. So this waits before.
-            Box::pin(
-                self.member
-                    .unless_stopping(self.gate.budget.responses.reserve(Lane::Small, 0)),
-            )
-            .await?;
+        let mut memory = None;
+        if max_keys > 0 {
+            memory = estimate::reserve_if_idle(&self.gate);
+            if memory.is_none() {
+                memory = Box::pin(estimate::reserve(&self.gate, permit, command)).await?;
+            }
         }
         if max_keys <= 1 {
             let Applied { revision, response } = permit.propose(command).await?;
@@ -295,7 +311,7 @@ impl Replica {
                 self.records.journal.note_client(revision, caller.address);
             }
             self.record(&ticket, caller, Served::Write(command, Some(&response)));
-            return Ok(Answer::Ready(response, None));
+            return Ok(Answer::Ready(response, memory));
         }
         let encoded = command.encode_from(permit.requester().await?.as_ref());
         let budget = self.gate.budget.clone();
@@ -312,7 +328,7 @@ impl Replica {
         match permit.store().propose_with(encoded, apply, note_client).await? {
             (applied, None) => {
                 self.record(&ticket, caller, Served::Write(command, Some(&applied.response)));
-                Ok(Answer::Ready(applied.response, None))
+                Ok(Answer::Ready(applied.response, memory))
             }
             (_, Some(written @ Some(_))) => {
                 let meter = self.record_streamed(&ticket, caller, Served::Write(command, None));

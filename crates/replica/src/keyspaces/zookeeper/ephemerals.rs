@@ -1,0 +1,89 @@
+//! Limits the ephemeral nodes of a session. Its end deletes them all in one command, which cannot be refused.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use quorate_kv::zookeeper::{Command, ErrorCode, Mode, Op, lease_id};
+
+use crate::Error;
+use crate::gate::budget::Budget;
+use crate::gate::permit::Permit;
+use crate::gate::workers::Work;
+
+/// The memory for the deletion of one of a node's two keys, and for each byte of that key.
+const KEY_BYTES: usize = 750;
+const KEY_COPIES: usize = 4;
+
+/// The most bytes that a key has beyond its node's path: its prefix and a sequence number.
+const KEY_OVERHEAD: usize = 32;
+
+/// The most connections that are remembered. The others count their nodes again.
+const MAX_CONNECTIONS: usize = 50_000;
+
+/// How much memory the session of each connection may certainly still commit to. Deletes are not followed: when this
+/// has run out, the nodes are counted.
+#[derive(Debug, Default)]
+pub(crate) struct Allowances(Mutex<HashMap<u64, usize>>);
+
+fn key_cost(length: usize) -> usize {
+    KEY_BYTES + KEY_COPIES * length
+}
+
+fn cost(op: &Op) -> usize {
+    match op {
+        Op::Create {
+            path,
+            mode: Mode::Ephemeral(_),
+            ..
+        } => 2 * key_cost(path.len() + KEY_OVERHEAD),
+        _ => 0,
+    }
+}
+
+impl Allowances {
+    fn lock(&self) -> MutexGuard<'_, HashMap<u64, usize>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the command, in which the creations beyond the limit fail. The refusal is thus in the log, and the same
+    /// on members with other limits.
+    pub async fn enforce(&self, permit: Permit<'_>, budget: &Budget, command: Bytes) -> Result<Bytes, Error> {
+        let Ok(Command::Write(mut batch)) = Command::decode(&command) else {
+            return Ok(command);
+        };
+        let (writer, wanted) = (
+            batch.writer,
+            batch.requests.iter().flatten().map(cost).sum::<usize>(),
+        );
+        if wanted == 0 {
+            return Ok(command);
+        }
+        let mut left = self.lock().get(&writer.connection).copied().unwrap_or(0);
+        if left < wanted {
+            let used = permit.read_view(Work::FirstStep, move |view| {
+                let keys = view.lease_keys(lease_id(writer.session))?;
+                Ok(keys.iter().flatten().map(|key| key_cost(key.len())).sum())
+            });
+            left = (budget.spare_bytes / 4 * 3).saturating_sub(Box::pin(used).await?);
+        }
+        let mut refused = 0;
+        for op in batch.requests.iter_mut().flatten() {
+            match left.checked_sub(cost(op)) {
+                Some(rest) => left = rest,
+                None => (*op, refused) = (Op::Invalid(ErrorCode::QuotaExceeded), refused + 1),
+            }
+        }
+        let mut allowances = self.lock();
+        if allowances.len() >= MAX_CONNECTIONS {
+            allowances.clear();
+        }
+        allowances.insert(writer.connection, left);
+        drop(allowances);
+        if refused == 0 {
+            return Ok(command);
+        }
+        budget.count_refusals(refused);
+        Ok(Command::Write(batch).encode())
+    }
+}
