@@ -20,7 +20,7 @@ use std::sync::Arc;
 use quorate_kv::auth::ROOT;
 use quorate_kv::{Applied, Command, Requester};
 use tokio::runtime::Handle as Runtime;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use crate::store::Store;
 use crate::store::member::MemberState;
@@ -41,6 +41,8 @@ pub(crate) struct Gate {
     pub budget: Arc<Budget>,
     pub disks: Arc<Disks>,
     pub flow_control: Arc<FlowControl>,
+    /// Held by a read that occupies the node's thread for long, so that such reads alternate with other work.
+    node_turn: Arc<Semaphore>,
     pub workers: Arc<Workers>,
     pub list_threads: ListThreads,
 }
@@ -60,6 +62,7 @@ impl Gate {
             auth,
             budget,
             disks: Arc::default(),
+            node_turn: Arc::new(Semaphore::new(1)),
             workers: Arc::new(Workers::new()),
             list_threads: ListThreads::new(),
         }

@@ -89,7 +89,7 @@ impl Observer for Observers {
 
     fn keys_changed(&mut self, mut events: Arc<EventBatch>) {
         self.consul.waiters.notify(&events);
-        if self.budget.events_are_full() {
+        if !self.budget.admits_new_events() {
             events = Arc::new(events.as_gap());
         }
         let charge = self.budget.events.charge(events.bytes());

@@ -128,6 +128,12 @@ impl Budget {
         self.events.bytes() >= self.event_capacity
     }
 
+    /// Whether new events go to the watchers. They may overdraw their share, which reads of history may not, so watchers
+    /// that keep up do not wait for those that have filled it.
+    pub(crate) fn admits_new_events(&self) -> bool {
+        self.events.bytes() < self.event_capacity / 2 * 3
+    }
+
     /// How many bytes of a request the transport should accept before the request is admitted.
     pub fn receive_window(&self) -> usize {
         (self.queued.capacity() / 128).clamp(64 << 10, MIB)

@@ -19,9 +19,15 @@ const QUICK: Limit = Limit {
     bytes: (1 << 20) + UNACCOUNTED_BYTES,
 };
 
+/// The work of such a read that does not wait for a turn.
+const SMALL: Limit = Limit {
+    rows: 64,
+    bytes: 16 << 10,
+};
+
 /// The store between two entries.
 pub struct Latest<'a> {
-    pub(crate) kv: &'a Kv,
+    kv: &'a Kv,
     budget: &'a Budget,
 }
 
@@ -43,6 +49,20 @@ impl Latest<'_> {
         let has_room = self.budget.responses.admits_quick(QUICK.bytes);
         let bytes = if has_room { QUICK.bytes } else { UNACCOUNTED_BYTES };
         Limit { bytes, ..QUICK }
+    }
+
+    fn read_within<R>(
+        &self,
+        mut limit: Limit,
+        read: impl FnOnce(&Kv, &mut Limit) -> Result<R, ListError>,
+    ) -> Result<Option<(R, Option<Reservation>)>, Error> {
+        limit.bytes = limit.bytes.min(self.limit().bytes);
+        let allowed = limit.bytes;
+        match read(self.kv, &mut limit) {
+            Ok(value) => Ok(Some((value, self.charge(allowed - limit.bytes)))),
+            Err(ListError::Store(error)) => Err(error.into()),
+            Err(_) => Ok(None),
+        }
     }
 
     /// Accounts for a result, before the next read takes its limit.
@@ -69,6 +89,27 @@ impl Permit<'_> {
         let budget = self.gate.budget.clone();
         let read = move |kv: &Kv| read(Latest { kv, budget: &budget });
         self.store().read_on_node(serializable, read).await
+    }
+
+    /// Like [`read_latest`](Permit::read_latest), and charges the result. `None` if the read needs a view. Reads that
+    /// turn out not to be small take turns: one change may wake a thousand of them.
+    pub async fn read_quick<R: Send + 'static>(
+        &self,
+        serializable: bool,
+        read: impl Fn(&Kv, &mut Limit) -> Result<R, ListError> + Clone + Send + 'static,
+    ) -> Result<Option<(R, Option<Reservation>)>, Error> {
+        let small = self.read_latest(serializable, {
+            let read = read.clone();
+            move |latest| latest.read_within(SMALL, read)
+        });
+        if let Some(found) = small.await?? {
+            return Ok(Some(found));
+        }
+        let _turn = self.gate.node_turn.acquire().await;
+        // Requests that have arrived meanwhile go first.
+        tokio::task::yield_now().await;
+        self.read_latest(true, move |latest| latest.read_within(QUICK, read))
+            .await?
     }
 
     /// Runs a read of this member's state on a worker. It gets its view only when its turn has come, so the queue

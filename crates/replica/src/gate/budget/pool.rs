@@ -16,6 +16,9 @@ use tokio::time::timeout;
 /// How long a whole response may hold up the large lane while the pool does not drain.
 const MAX_BLOCKING: Duration = Duration::from_secs(1);
 
+/// How long a large request may hold up the small lane, once in [`MAX_BLOCKING`].
+const MAX_SMALL_DELAY: Duration = Duration::from_millis(100);
+
 /// The index of the side queue, after those of the lanes. It has no order.
 const SIDE: usize = 2;
 
@@ -37,6 +40,8 @@ pub(crate) struct Pool {
     capacity: usize,
     /// [`Pool::charge`] may take this beyond the capacity.
     used: AtomicUsize,
+    /// The part of `used` that the large lane has granted.
+    large: AtomicUsize,
     queues: [Queue; 3],
     released: Notify,
 }
@@ -46,6 +51,7 @@ pub(crate) struct Pool {
 pub struct Reservation {
     pool: Arc<Pool>,
     bytes: usize,
+    is_large: bool,
 }
 
 /// A place in a queue.
@@ -79,6 +85,7 @@ impl Pool {
         Arc::new(Pool {
             capacity,
             used: AtomicUsize::new(0),
+            large: AtomicUsize::new(0),
             queues: Default::default(),
             released: Notify::new(),
         })
@@ -124,10 +131,15 @@ impl Pool {
             .used
             .fetch_update(SeqCst, SeqCst, |used| Some(used + share(used)?))
             .ok()?;
-        Some(Reservation {
+        let mut reservation = Reservation {
             pool: self.clone(),
             bytes: share(before)?,
-        })
+            is_large: false,
+        };
+        if matches!(lane, Lane::Large) {
+            reservation.make_large();
+        }
+        Some(reservation)
     }
 
     fn release(&self, bytes: usize) {
@@ -141,7 +153,11 @@ impl Pool {
     pub fn charge(self: &Arc<Self>, bytes: usize) -> Reservation {
         self.used.fetch_add(bytes, SeqCst);
         let pool = self.clone();
-        Reservation { pool, bytes }
+        Reservation {
+            pool,
+            bytes,
+            is_large: false,
+        }
     }
 
     /// Reserves memory if it is free and nobody in this lane waits.
@@ -157,7 +173,35 @@ impl Pool {
             return reservation;
         }
         let _head = self.queues[lane as usize].head().await;
-        self.when_free(lane, &(bytes..=bytes)).await
+        match lane {
+            Lane::Small => self.when_free(lane, &(bytes..=bytes)).await,
+            Lane::Large => loop {
+                if let Some(reserved) = self.next_large(&(bytes..=bytes)).await {
+                    return reserved;
+                }
+            },
+        }
+    }
+
+    /// One attempt of the first in the large lane. If only a stream of small requests is in its way, it holds them up briefly.
+    async fn next_large(self: &Arc<Self>, bytes: &RangeInclusive<usize>) -> Option<Reservation> {
+        if let Ok(reserved) = timeout(MAX_BLOCKING, self.when_free(Lane::Large, bytes)).await {
+            return Some(reserved);
+        }
+        let (small, least) = (&self.queues[Lane::Small as usize], *bytes.start());
+        if self.large.load(SeqCst) + least > self.max(Lane::Large) {
+            return None;
+        }
+        let in_small_lane = async {
+            let _head = small.head().await;
+            let mut reserved = timeout(MAX_SMALL_DELAY, self.when_free(Lane::Small, &(least..=least)))
+                .await
+                .ok()?;
+            reserved.make_large();
+            Some(reserved)
+        };
+        // Slow clients may hold up the small lane too.
+        timeout(5 * MAX_BLOCKING, in_small_lane).await.ok()?
     }
 
     /// Reserves as many of `bytes` as are free in the large lane. Gives up after `max_wait` in the side queue.
@@ -171,7 +215,7 @@ impl Pool {
         let mut is_draining = side.is_empty();
         while is_draining {
             let before = self.used();
-            if let Ok(reserved) = timeout(MAX_BLOCKING, self.when_free(Lane::Large, &bytes)).await {
+            if let Some(reserved) = self.next_large(&bytes).await {
                 return Some(reserved);
             }
             is_draining = self.used() + self.capacity / 16 < before;
@@ -202,10 +246,19 @@ impl Reservation {
     /// Changes the size to what is in use, whether or not that fits.
     pub(crate) fn resize(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
+        if self.is_large {
+            self.pool.large.fetch_add(bytes.wrapping_sub(before), SeqCst);
+        }
         if bytes >= before {
             self.pool.used.fetch_add(bytes - before, SeqCst);
         } else {
             self.pool.release(before - bytes);
+        }
+    }
+
+    fn make_large(&mut self) {
+        if !std::mem::replace(&mut self.is_large, true) {
+            self.pool.large.fetch_add(self.bytes, SeqCst);
         }
     }
 
@@ -223,6 +276,10 @@ impl Reservation {
     /// Takes over another reservation of the same pool.
     pub(crate) fn merge(&mut self, mut other: Reservation) {
         assert!(Arc::ptr_eq(&self.pool, &other.pool), "the pools differ");
+        if self.is_large || other.is_large {
+            self.make_large();
+            other.make_large();
+        }
         self.bytes += std::mem::take(&mut other.bytes);
     }
 
@@ -237,7 +294,7 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         if self.bytes > 0 {
-            self.pool.release(self.bytes);
+            self.resize(0);
         }
     }
 }
@@ -248,8 +305,8 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn large_requests_are_served_in_order_and_small_ones_pass_them() {
+    #[tokio::test(start_paused = true)]
+    async fn large_requests_are_served_in_order_and_small_ones_pass_them() {
         let pool = Pool::new(100);
         let held = pool.try_reserve(Lane::Large, 60).unwrap();
         let mut first = Box::pin(pool.reserve(Lane::Large, 70));
@@ -275,7 +332,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn whole_responses_that_do_not_fit_delay_the_large_lane_only_once() {
         let (pool, begun) = (Pool::new(100), tokio::time::Instant::now());
-        let mut slow_download = pool.charge(20);
+        let mut slow_download = pool.try_reserve(Lane::Large, 20).unwrap();
         let whole = async |bytes| Some(pool.reserve_whole(bytes, 10 * MAX_BLOCKING).await?.bytes());
         let list = async {
             pool.reserve(Lane::Large, 20).await;
@@ -292,7 +349,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_whole_response_keeps_its_place_while_the_pool_drains() {
         let pool = Pool::new(100);
-        let downloads = [20; 3].map(|bytes| pool.charge(bytes));
+        let downloads = [20; 3].map(|bytes| pool.try_reserve(Lane::Large, bytes).unwrap());
         let finish = async {
             for download in downloads {
                 tokio::time::sleep(MAX_BLOCKING * 9 / 10).await;
@@ -303,8 +360,23 @@ mod tests {
         assert!(whole.is_some());
     }
 
-    #[test]
-    fn a_cancelled_request_gives_up_its_place() {
+    #[tokio::test(start_paused = true)]
+    async fn a_stream_of_small_requests_does_not_starve_a_large_one() {
+        let pool = Pool::new(100);
+        let small = async |millis| loop {
+            let _held = pool.reserve(Lane::Small, 20).await;
+            tokio::time::sleep(Duration::from_millis(millis)).await;
+        };
+        tokio::select! {
+            biased;
+            _ = futures_util::future::join_all([7, 11, 13, 17].map(small)) => {}
+            large = timeout(2 * MAX_BLOCKING, pool.reserve(Lane::Large, 70)) => assert!(large.is_ok()),
+        }
+        assert_eq!((pool.used(), pool.large.load(SeqCst)), (0, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_cancelled_request_gives_up_its_place() {
         let pool = Pool::new(100);
         let _held = pool.charge(60);
         let mut first = Box::pin(pool.reserve(Lane::Large, 70));

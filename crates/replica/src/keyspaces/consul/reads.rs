@@ -39,16 +39,12 @@ pub(super) async fn read_consul<R: Send + 'static>(
 ) -> Result<(Charged<R>, Option<Requester>), Error> {
     let attempt = |who: Option<Requester>| async {
         let (quick_read, quick_who) = (read.clone(), who.clone());
-        let quick = permit.read_latest(is_local, move |latest| {
-            let (allowed, mut limit) = (latest.limit(), latest.limit());
-            let value = quick_read(latest.kv.consul(quick_who.as_ref()), &mut limit)?;
-            let memory = latest.charge(allowed.bytes - limit.bytes);
-            Ok(Charged { value, memory })
+        let quick = permit.read_quick(is_local, move |kv, limit| {
+            quick_read(kv.consul(quick_who.as_ref()), limit)
         });
         match quick.await? {
-            Ok(result) => Ok(result),
-            Err(ListError::Store(error)) => Err(error.into()),
-            Err(_) => Box::pin(read_consul_view(permit, who, copies, read.clone())).await,
+            Some((value, memory)) => Ok(Charged { value, memory }),
+            None => Box::pin(read_consul_view(permit, who, copies, read.clone())).await,
         }
     };
     as_user(permit, attempt).await
