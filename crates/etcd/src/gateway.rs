@@ -165,7 +165,7 @@ macro_rules! calls {
         async fn unary(api: &Api, call: &str, caller: &Caller, body: Bytes, deadline: Option<Instant>) -> Result<Response<Body>, Status> {
             match call {
                 $($key_path => reply(api, api.$start(caller, read(api, body).await?).await?, deadline).await,)*
-                $($($path)|+ => whole(api, api.$method(request_from(caller, read(api, body).await?)).await?.into_inner()).await,)*
+                $($($path)|+ => whole(api, api.$method(request_from(caller, read(api, body).await?)).await?).await,)*
                 _ => Err(Status::not_found("Not Found")),
             }
         }
@@ -368,7 +368,12 @@ async fn read<M: Message + Name + Default + 'static>(api: &Api, body: Bytes) -> 
 }
 
 /// The response with a message that is in memory.
-async fn whole<M: Message + Name + 'static>(api: &Api, message: M) -> Result<Response<Body>, Status> {
+async fn whole<M: Message + Name + 'static>(
+    api: &Api,
+    response: tonic::Response<M>,
+) -> Result<Response<Body>, Status> {
+    // The extensions may hold the message's memory.
+    let (_, message, _extensions) = response.into_parts();
     let encoded = if message.encoded_len() > MAX_INLINE {
         transfer::off_thread(api, move || json::encode(&message)).await?
     } else {
@@ -388,7 +393,7 @@ async fn reply<M: Message + Name + 'static>(
             // The message may wait for a thread, and is then in memory beside its JSON.
             let length = Some(message.encoded_len()).filter(|length| *length > MAX_INLINE);
             let _memory = length.map(|length| api.budget().charge_response(3 * length));
-            return whole(api, message).await;
+            return whole(api, tonic::Response::new(message)).await;
         }
         Reply::Large(download) => download,
     };

@@ -22,6 +22,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use axum::body::Body as AxumBody;
+use futures_util::future::{Either, FutureExt};
 use hyper::body::Incoming;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::health::health_server::HealthServer;
@@ -187,20 +188,31 @@ pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request
         }
     };
     let request = request.map(|body| Body::new(Admitted::grpc(calls.request(&call, Body::new(body)), &api)));
-    let answer = routes.clone().call(request);
+    let answer = if uri.path() == concurrency::OBSERVE {
+        Either::Left(Box::pin(concurrency::observe(api.clone(), request)).map(Ok))
+    } else {
+        Either::Right(routes.clone().call(request))
+    };
     let begun = Instant::now();
     Box::pin(async move {
         let mut attempt = failures::Attempt::begin(api.replica(), &caller);
         let answer = pin!(async { answer.await.map_err(|never| match never {}) });
         let answer = api.shared.timers.until(deadline, answer).await;
-        let response = name_unknown(
+        let mut response = name_unknown(
             answer.map_or_else(Status::into_http, with_etcd_status),
             uri.path(),
         );
+        let held = response.extensions_mut().remove();
         // Watchers share their events, which the hub accounts for.
         let is_charged = uri.path() != watch::WATCH;
-        let response =
-            response.map(|body| Body::new(Outgoing::new(body, &api).charged(is_charged).until(deadline)));
+        let response = response.map(|body| {
+            Body::new(
+                Outgoing::new(body, &api)
+                    .keeping(held)
+                    .charged(is_charged)
+                    .until(deadline),
+            )
+        });
         let error = Status::from_header_map(response.headers());
         attempt.end(error.as_ref().filter(|status| status.code() != tonic::Code::Ok));
         slow::check(&api, &caller, begun, uri.path(), error.as_ref());

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http_body::{Body, Frame, SizeHint};
 use quorate_replica::budget::{MemoryError, Reservation, Transfer, UNACCOUNTED_BYTES};
@@ -206,6 +207,50 @@ pub(crate) async fn off_thread<T: Send + 'static>(
     api.shared.replica.convert(work).await.map_err(status)
 }
 
+/// The memory of a response that is not encoded yet. It travels in the response's extensions.
+#[derive(Clone)]
+pub(crate) struct Held {
+    _memory: Arc<Reservation>,
+}
+
+/// A response is in memory up to this many times: as a message, and encoded with base64.
+const RESPONSE_COPIES: usize = 3;
+
+/// Waits for memory for a response of this encoded length, unless it is small.
+pub(crate) async fn reserve_message(api: &Api, length: usize) -> Result<Option<Held>, Status> {
+    if length <= UNACCOUNTED_BYTES {
+        return Ok(None);
+    }
+    let memory = api.budget().reserve_result(RESPONSE_COPIES * length).await;
+    Ok(Some(Held {
+        _memory: Arc::new(memory.map_err(status)?),
+    }))
+}
+
+/// Builds a response whose size is not known beforehand. If there is no memory for it, it is dropped, and read again when
+/// there is. So a small response never waits, and a waiting one holds nothing.
+pub(crate) async fn within_budget<M: prost::Message, F: Future<Output = Result<M, Status>>>(
+    api: &Api,
+    read: impl Fn() -> F,
+) -> Result<tonic::Response<M>, Status> {
+    let mut message = read().await?;
+    let mut reserving = Box::pin(reserve_message(api, message.encoded_len()));
+    let held = match (&mut reserving).now_or_never() {
+        Some(held) => held?,
+        None => {
+            drop(message);
+            let held = reserving.await?;
+            message = read().await?;
+            held
+        }
+    };
+    let mut response = tonic::Response::new(message);
+    if let Some(held) = held {
+        response.extensions_mut().insert(held);
+    }
+    Ok(response)
+}
+
 /// Bytes that keep something else alive.
 struct Holding<T> {
     bytes: Bytes,
@@ -230,6 +275,8 @@ pub(crate) struct Outgoing<B> {
     rest: Bytes,
     api: Api,
     is_charged: bool,
+    /// Until the first frame is encoded.
+    held: Option<(Held, Transfer)>,
     deadline: Option<Pin<Box<Sleep>>>,
 }
 
@@ -240,8 +287,15 @@ impl<B> Outgoing<B> {
             rest: Bytes::new(),
             api: api.clone(),
             is_charged: true,
+            held: None,
             deadline: None,
         }
+    }
+
+    /// Keeps the memory of a message that the body has yet to encode.
+    pub fn keeping(self, held: Option<Held>) -> Outgoing<B> {
+        let held = held.map(|held| (held, self.api.link.begin()));
+        Outgoing { held, ..self }
     }
 
     /// For bytes that are accounted elsewhere.
@@ -280,6 +334,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Outgoing<B> {
             let Some(frame) = ready!(Pin::new(body).poll_frame(cx)) else {
                 return Poll::Ready(None);
             };
+            let _held = this.held.take();
             this.rest = match frame?.into_data() {
                 Ok(data) if this.is_charged && data.len() > UNACCOUNTED_BYTES => {
                     let charge = this.api.budget().charge_response(data.len());

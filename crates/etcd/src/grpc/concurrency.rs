@@ -2,20 +2,20 @@
 //! keys: the client that created the first one holds the lock or leads. The keys are those that etcd's
 //! libraries make, so both work together.
 
+mod observe;
 mod queue;
 
 use bytes::Bytes;
-use queue::{QueueKey, event_header};
+use queue::QueueKey;
 use quorate_proto::etcdserverpb::lease_server::Lease;
-use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
 use quorate_replica::Caller;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
 
 use super::{Api, ResponseStream};
 use crate::caller::request_from;
+use crate::transfer::within_budget;
+pub(super) use observe::{OBSERVE, observe};
 
 /// The time to live of a lease that the server grants, since the client named none. It is not renewed.
 const LEASE_TTL: i64 = 60;
@@ -31,70 +31,6 @@ impl Api {
         };
         let granted = self.lease_grant(request_from(caller, grant)).await?;
         Ok(granted.into_inner().id)
-    }
-
-    /// Responds with every leader and value from now on. The stream ends with an error if the keys cannot be
-    /// read any more.
-    pub fn observe_leader(&self, name: Bytes, caller: Caller) -> ResponseStream<election::LeaderResponse> {
-        let (out, responses) = mpsc::channel(1);
-        let api = self.clone();
-        tokio::spawn(async move {
-            tokio::select! {
-                Err(status) = api.send_leaders(&name, &caller, &out) => drop(out.send(Err(status)).await),
-                () = out.closed() => {}
-            }
-        });
-        Box::pin(ReceiverStream::new(responses))
-    }
-
-    async fn send_leaders(
-        &self,
-        name: &[u8],
-        caller: &Caller,
-        out: &mpsc::Sender<Result<election::LeaderResponse, Status>>,
-    ) -> Result<(), Status> {
-        loop {
-            let found = self.first_in_queue(caller, name).await?;
-            let mut from = found.header.map_or(0, |header| header.revision);
-            let first = match found.kvs.into_iter().next() {
-                Some(kv) => (found.header, kv),
-                None => self.next_in_queue(caller, name, from).await?,
-            };
-            let key = first.1.key.clone();
-            from = from.max(first.1.mod_revision);
-            let leader = |(header, kv)| Ok(election::LeaderResponse { header, kv: Some(kv) });
-            if out.send(leader(first)).await.is_err() {
-                return Ok(());
-            }
-            let mut events = self.watch_keys(caller, key, Bytes::new(), from + 1).await?;
-            while let Some((header, event)) = events.next().await? {
-                match event.kv {
-                    Some(kv) if event.r#type == EventType::Put as i32 => {
-                        if out.send(leader((Some(header), kv))).await.is_err() {
-                            return Ok(());
-                        }
-                    }
-                    _ => break,
-                }
-            }
-        }
-    }
-
-    /// Waits for the first key that is put into an empty queue.
-    async fn next_in_queue(
-        &self,
-        caller: &Caller,
-        name: &[u8],
-        from: i64,
-    ) -> Result<(Option<pb::ResponseHeader>, quorate_proto::mvccpb::KeyValue), Status> {
-        let (key, range_end) = queue::range(name);
-        let mut events = self.watch_keys(caller, key, range_end, from).await?;
-        while let Some((header, event)) = events.next().await? {
-            if let Some(kv) = event.kv.filter(|_| event.r#type == EventType::Put as i32) {
-                return Ok((Some(event_header(header, &kv)), kv));
-            }
-        }
-        Err(crate::errors::stopped())
     }
 }
 
@@ -179,14 +115,17 @@ impl election::election_server::Election for Api {
         request: Request<election::LeaderRequest>,
     ) -> Result<Response<election::LeaderResponse>, Status> {
         let (election::LeaderRequest { name }, caller) = self.admit(request).await?;
-        let found = self.first_in_queue(&caller, &name).await;
-        let found = found.map_err(without_code)?;
-        let kv = found.kvs.into_iter().next();
-        let kv = kv.ok_or_else(|| Status::unknown("election: no leader"))?;
-        Ok(Response::new(election::LeaderResponse {
-            header: found.header,
-            kv: Some(kv),
-        }))
+        let read = || async {
+            let found = self.first_in_queue(&caller, &name).await;
+            let found = found.map_err(without_code)?;
+            let kv = found.kvs.into_iter().next();
+            let kv = kv.ok_or_else(|| Status::unknown("election: no leader"))?;
+            Ok(election::LeaderResponse {
+                header: found.header,
+                kv: Some(kv),
+            })
+        };
+        within_budget(self, read).await
     }
 
     async fn observe(

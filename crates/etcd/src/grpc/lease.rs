@@ -9,6 +9,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{Api, ResponseStream};
 use crate::caller;
 use crate::errors::status;
+use crate::transfer::within_budget;
 
 #[tonic::async_trait]
 impl pb::lease_server::Lease for Api {
@@ -57,18 +58,21 @@ impl pb::lease_server::Lease for Api {
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
         let (pb::LeaseTimeToLiveRequest { id, keys }, caller) = caller::split(request);
-        let remaining = self.replica().lease_time_to_live(&caller, id, keys).await;
-        let (ttl, granted_ttl, keys) = match remaining.map_err(status)? {
-            Some(left) => (left.ttl, left.granted, left.keys),
-            None => (-1, 0, Vec::new()),
+        let read = || async {
+            let remaining = self.replica().lease_time_to_live(&caller, id, keys).await;
+            let (ttl, granted_ttl, keys) = match remaining.map_err(status)? {
+                Some(left) => (left.ttl, left.granted, left.keys),
+                None => (-1, 0, Vec::new()),
+            };
+            Ok(pb::LeaseTimeToLiveResponse {
+                header: self.header(),
+                id,
+                ttl,
+                granted_ttl,
+                keys,
+            })
         };
-        Ok(Response::new(pb::LeaseTimeToLiveResponse {
-            header: self.header(),
-            id,
-            ttl,
-            granted_ttl,
-            keys,
-        }))
+        within_budget(self, read).await
     }
 
     async fn lease_leases(
@@ -76,10 +80,13 @@ impl pb::lease_server::Lease for Api {
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         let (_, caller) = caller::split(request);
-        let ids = self.replica().list_leases(&caller).await.map_err(status)?;
-        Ok(Response::new(pb::LeaseLeasesResponse {
-            header: self.header(),
-            leases: ids.into_iter().map(|id| pb::LeaseStatus { id }).collect(),
-        }))
+        let read = || async {
+            let ids = self.replica().list_leases(&caller).await.map_err(status)?;
+            Ok(pb::LeaseLeasesResponse {
+                header: self.header(),
+                leases: ids.into_iter().map(|id| pb::LeaseStatus { id }).collect(),
+            })
+        };
+        within_budget(self, read).await
     }
 }

@@ -82,7 +82,7 @@ impl Service<http::Request<Body>> for WatchService {
 }
 
 /// How the requests are compressed. Any other encoding is refused with the words of the other services.
-fn encoding(headers: &HeaderMap) -> Result<Option<CompressionEncoding>, Status> {
+pub(super) fn encoding(headers: &HeaderMap) -> Result<Option<CompressionEncoding>, Status> {
     let Some(encoding) = headers.get("grpc-encoding") else {
         return Ok(None);
     };

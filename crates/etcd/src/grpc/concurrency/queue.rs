@@ -123,33 +123,33 @@ impl Api {
         let queue = range(name);
         let key = own_key(&queue.0, lease);
         let put = put(&key, value.clone(), lease);
-        let read = request_op::Request::RequestRange;
-        let first = by_creation(&queue, range_request::SortOrder::Ascend);
-        let txn = if_created_at(
-            &key,
-            0,
-            vec![put, read(first.clone())],
-            vec![read(get(&key)), read(first)],
+        // A read of the queue could need memory that is not there, and the call would fail with its key in place.
+        let mut is_empty = if_created_at(&queue.0, 0, Vec::new(), Vec::new());
+        is_empty.compare[0].range_end = queue.1.clone();
+        let (then, otherwise) = (
+            request_op::Request::RequestTxn(is_empty),
+            request_op::Request::RequestRange(get(&key)),
         );
+        let txn = if_created_at(&key, 0, vec![then, put], vec![otherwise]);
         let entered = self.txn(request_from(caller, txn)).await?.into_inner();
-        let mut found = entered.responses.into_iter().filter_map(|op| match op.response {
-            Some(response_op::Response::ResponseRange(found)) => found.kvs.into_iter().next(),
-            _ => None,
-        });
         let missing = || Status::internal("etcdserver: a key that exists is not found");
         let revision = entered.header.map_or(0, |header| header.revision);
         let mut place = QueueKey::of(self, caller.clone(), key.clone(), revision);
         (place.header, place.queue) = (entered.header, queue);
-        if entered.succeeded {
-            place.is_first = found.next().ok_or_else(missing)?.key == key;
-        } else {
-            let own = found.next().ok_or_else(missing)?;
-            place.revision = own.create_revision;
-            place.is_first = found.next().ok_or_else(missing)?.key == key;
-            if own.value != value {
-                let changed = place.if_unchanged(self::put(&key, value, lease)).await?;
-                changed.ok_or_else(|| Status::unknown("election: not leader"))?;
+        match entered.responses.into_iter().next().and_then(|op| op.response) {
+            Some(response_op::Response::ResponseTxn(was_empty)) => place.is_first = was_empty.succeeded,
+            Some(response_op::Response::ResponseRange(mut found)) => {
+                let own = found.kvs.pop().ok_or_else(missing)?;
+                place.revision = own.create_revision;
+                let first = self.first_in_queue(caller, name).await?.kvs.pop();
+                place.is_first =
+                    first.is_some_and(|first| first.key == key && first.create_revision == place.revision);
+                if own.value != value {
+                    let changed = place.if_unchanged(self::put(&key, value, lease)).await?;
+                    changed.ok_or_else(|| Status::unknown("election: not leader"))?;
+                }
             }
+            _ => return Err(missing()),
         }
         place.waiting = !place.is_first;
         Ok(place)

@@ -60,7 +60,6 @@ mod tests {
     use quorate_proto::etcdserverpb as pb;
     use quorate_proto::quoratepb::auth_command::Change;
 
-    use super::*;
     use crate::Options;
     use crate::{Caller, Replica};
 
