@@ -242,8 +242,8 @@ fn envelope() -> impl Strategy<Value = Envelope> {
         any::<(bool, u64)>().prop_map(|(is_healthy, leaders)| Content::Beat(beat(is_healthy, leaders))),
         (term(), successor).prop_map(|(term, to)| Content::Transfer { term, to }),
         term().prop_map(|term| Content::Pin { term }),
-        (any::<u64>().prop_map(NodeId), index())
-            .prop_map(|(member, index)| Content::Durable { member, index }),
+        (any::<u64>().prop_map(NodeId), any::<u64>(), index())
+            .prop_map(|(member, nonce, index)| Content::Durable { member, nonce, index }),
         (index(), any::<(u64, bool)>()).prop_map(|(index, (hash, asks))| Content::StateHash {
             index,
             hash,

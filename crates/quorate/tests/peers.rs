@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use common::*;
 use quorate::*;
+use quorate_node::groups::{Content, Envelope, HOST};
 use quorate_node::handshake::{
     ANSWER_HEAD, Answer, FEATURE_LEVEL, HELLO_LEN, Hello, NodeInfo, Verdict, answer_len,
 };
@@ -448,6 +449,49 @@ async fn a_follower_rejects_another_that_has_lost_acknowledged_entries() {
         "is older",
     )
     .await;
+    cluster.stop_all().await;
+}
+
+fn envelope_frame(envelope: &Envelope) -> Vec<u8> {
+    let content = [&[0x84][..], &envelope.encode().to_vec()].concat();
+    let header = [content.len() as u32, crc32c::crc32c(&content)].map(u32::to_le_bytes);
+    [header.concat(), content].concat()
+}
+
+/// Member 9 has restarted and acknowledged entries, and greets this member only after the leader's report of that.
+#[tokio::test]
+async fn a_report_about_a_start_that_is_not_known_here_rejects_nobody() {
+    let cluster = Cluster::start(1).await;
+    let (address, leader, restarted) = (cluster.address(1), NodeId(8), NodeId(9));
+    accepted(address, &guest()).await;
+    let mut stream = accepted(
+        address,
+        &Hello {
+            from: leader,
+            ..guest()
+        },
+    )
+    .await;
+    for (member, nonce) in [(restarted, 4), (leader, 0)] {
+        let content = Content::Durable {
+            member,
+            nonce,
+            index: Index(150),
+        };
+        stream
+            .write_all(&envelope_frame(&Envelope::new(HOST, leader, NodeId(1), content)))
+            .await
+            .unwrap();
+    }
+    let file = cluster.dirs[&1].path().join(known_peers::FILE);
+    let peers = || KnownPeers::decode(&std::fs::read(&file).unwrap()).unwrap();
+    until(|| peers().known(leader).unwrap().matched == Index(150)).await;
+    let next_start = Hello {
+        boot: 4,
+        info: info(|info| (info.nonces, info.last) = (vec![1, 2, 3, 4], Index(100))),
+        ..guest()
+    };
+    accepted(address, &next_start).await;
     cluster.stop_all().await;
 }
 

@@ -84,6 +84,8 @@ pub enum Content {
     Durable {
         /// The voter, which may be the leader.
         member: NodeId,
+        /// The nonce of its latest start that the leader knows; 0 for the leader itself.
+        nonce: u64,
         /// The last of these entries.
         index: Index,
     },
@@ -133,7 +135,7 @@ impl Envelope {
                 put(STATE_HASH, &[index.0, *hash]);
                 head.put_u8((*asks).into());
             }
-            Content::Durable { member, index } => put(DURABLE, &[member.0, index.0]),
+            Content::Durable { member, nonce, index } => put(DURABLE, &[member.0, *nonce, index.0]),
             Content::Repair(message) => {
                 put(REPAIR, &[]);
                 message.encode(&mut head);
@@ -174,6 +176,7 @@ impl Envelope {
             },
             DURABLE => Content::Durable {
                 member: NodeId(reader.u64()?),
+                nonce: reader.u64()?,
                 index: reader.index()?,
             },
             REPAIR => RepairMessage::decode(&mut reader)?.map_or(Content::Unknown, Content::Repair),

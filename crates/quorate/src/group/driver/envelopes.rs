@@ -37,8 +37,11 @@ impl<S: StateMachine> Driver<S> {
                 self.node.step_repair(now, RepairEvent::Message(from, message));
             }
             Content::StateHash { index, hash, asks } => self.take_state_hash(from, (index, hash), asks),
-            Content::Durable { member, index } => {
-                if let Attachment::Root(root) = &self.attachment {
+            Content::Durable { member, nonce, index } => {
+                // A handshake shows the log as of its start. A late one would seem to lack what was acknowledged since.
+                if let Attachment::Root(root) = &self.attachment
+                    && (member == from || root.links.nonce_of(member) == Some(nonce))
+                {
                     root.links.note(member, Term::ZERO, index);
                 }
             }

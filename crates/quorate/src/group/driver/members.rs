@@ -193,8 +193,8 @@ impl<S: StateMachine> Driver<S> {
                 continue;
             }
             for &(member, durable) in voters.iter().filter(|(member, _)| *member != id) {
-                let index = durable.min(raft.commit());
-                self.send_content(id, Content::Durable { member, index });
+                let (nonce, index) = (links.nonce_of(member).unwrap_or(0), durable.min(raft.commit()));
+                self.send_content(id, Content::Durable { member, nonce, index });
             }
         }
     }

@@ -121,6 +121,11 @@ impl KnownPeersFile {
         self.state().peers.known(peer).is_some()
     }
 
+    /// The nonce of the latest start with which a peer has connected here.
+    pub(crate) fn nonce_of(&self, peer: NodeId) -> Option<u64> {
+        Some(self.state().peers.known(peer)?.nonce)
+    }
+
     /// See [`KnownPeers::note`].
     pub(crate) fn note(&self, peer: NodeId, term: Term, matched: Index) {
         let mut state = self.state();

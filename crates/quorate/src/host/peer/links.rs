@@ -387,6 +387,12 @@ impl Links {
         }
     }
 
+    /// See [`KnownPeersFile::nonce_of`].
+    pub(crate) fn nonce_of(&self, peer: NodeId) -> Option<u64> {
+        let dialing = self.lock().dialing.clone()?;
+        dialing.known_peers.nonce_of(peer)
+    }
+
     /// See [`Hello::check`].
     pub(crate) fn check(&self, hello: &Hello, myself: &Myself) -> Result<(), Refusal> {
         let state = self.lock();
