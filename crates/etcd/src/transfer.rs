@@ -5,6 +5,7 @@
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -216,6 +217,9 @@ pub(crate) struct Held {
 /// A response is in memory up to this many times: as a message, and encoded with base64.
 const RESPONSE_COPIES: usize = 3;
 
+/// How long the memory for a response is held while that is read again.
+const MAX_SECOND_READ: Duration = Duration::from_secs(2);
+
 /// Waits for memory for a response of this encoded length, unless it is small.
 pub(crate) async fn reserve_message(api: &Api, length: usize) -> Result<Option<Held>, Status> {
     if length <= UNACCOUNTED_BYTES {
@@ -239,9 +243,20 @@ pub(crate) async fn within_budget<M: prost::Message, F: Future<Output = Result<M
         Some(held) => held?,
         None => {
             drop(message);
-            let held = reserving.await?;
-            message = read().await?;
-            held
+            let (held, mut again) = (reserving.await?, Box::pin(read()));
+            if let Ok(read) = tokio::time::timeout(MAX_SECOND_READ, &mut again).await {
+                message = read?;
+                held
+            } else {
+                // The read may be waiting for the memory that such responses hold.
+                drop(held);
+                message = again.await?;
+                let _memory = Arc::new(
+                    api.budget()
+                        .charge_response(RESPONSE_COPIES * message.encoded_len()),
+                );
+                Some(Held { _memory })
+            }
         }
     };
     let mut response = tonic::Response::new(message);

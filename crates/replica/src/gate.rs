@@ -11,6 +11,7 @@ pub(crate) mod disks;
 pub(crate) mod flow_control;
 pub(crate) mod lifecycle;
 pub(crate) mod list_threads;
+mod node_turns;
 pub(crate) mod permit;
 pub(crate) mod views;
 pub(crate) mod workers;
@@ -20,7 +21,7 @@ use std::sync::Arc;
 use quorate_kv::auth::ROOT;
 use quorate_kv::{Applied, Command, Requester};
 use tokio::runtime::Handle as Runtime;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use crate::store::Store;
 use crate::store::member::MemberState;
@@ -41,8 +42,7 @@ pub(crate) struct Gate {
     pub budget: Arc<Budget>,
     pub disks: Arc<Disks>,
     pub flow_control: Arc<FlowControl>,
-    /// Held by a read that occupies the node's thread for long, so that such reads alternate with other work.
-    node_turn: Arc<Semaphore>,
+    node_turns: Arc<node_turns::NodeTurns>,
     pub workers: Arc<Workers>,
     pub list_threads: ListThreads,
 }
@@ -62,7 +62,7 @@ impl Gate {
             auth,
             budget,
             disks: Arc::default(),
-            node_turn: Arc::new(Semaphore::new(1)),
+            node_turns: Arc::default(),
             workers: Arc::new(Workers::new()),
             list_threads: ListThreads::new(),
         }

@@ -17,7 +17,8 @@ use crate::store::member::MemberState;
 
 /// One member of a replicated key-value store. [`Replica::start`] creates it.
 ///
-/// Methods that take a [`Caller`] serve clients. The others are for the process itself and check nothing.
+/// Methods that take a [`Caller`](crate::Caller) authorize it. The others are for the process itself, and for
+/// ZooKeeper's sessions.
 #[derive(Clone)]
 pub struct Replica {
     pub(crate) options: Arc<Options>,

@@ -34,8 +34,9 @@ pub const UNACCOUNTED_BYTES: usize = 4 << 10;
 /// Requests that need at most this much memory pass the queue of larger ones.
 const SMALL_REQUEST: usize = 256 << 10;
 
-/// Like quick reads, results that need at most this much memory do not queue behind lists.
-const SMALL_RESULT: usize = 2 * MIB;
+/// Like quick reads, results that need at most this much memory do not queue behind lists. It allows for one
+/// value of the default maximum size.
+const SMALL_RESULT: usize = 5 * MIB;
 
 /// The pools of one member.
 #[derive(Debug)]
@@ -196,16 +197,16 @@ impl Budget {
     /// If slow downloads hold the memory for too long.
     pub async fn reserve_result(&self, bytes: usize) -> Result<Reservation, MemoryError> {
         let pool = &self.responses;
-        if bytes <= SMALL_RESULT {
-            return Ok(if pool.admits_quick(bytes) {
-                pool.charge(bytes)
-            } else {
-                pool.reserve(Lane::Small, bytes).await
-            });
+        if bytes <= SMALL_RESULT && pool.admits_quick(bytes) {
+            return Ok(pool.charge(bytes));
         }
         // Its client cannot ask for less, so one result at a time may overdraw the pool.
-        let required = bytes.min(pool.capacity() / 2);
-        let mut memory = self.reserve_whole(required..=required).await?;
+        let mut memory = if bytes <= SMALL_RESULT {
+            pool.reserve(Lane::Small, bytes.min(pool.capacity() / 8)).await
+        } else {
+            let required = bytes.min(pool.capacity() / 2);
+            self.reserve_whole(required..=required).await?
+        };
         memory.resize(bytes);
         Ok(memory)
     }

@@ -2,15 +2,18 @@
 //! until the next flush.
 
 use bytes::Bytes;
-use quorate_kv::RangeRequest;
+use quorate_kv::{RangeRequest, ReadView};
 
 use super::budget::MemoryError;
 use super::permit::Permit;
 use super::workers::Work;
 use crate::Error;
 
-/// The memory for the deletion of a short key.
+/// The memory for the deletion of a key, besides the key itself.
 const KEY_BYTES: usize = 400;
+
+/// The first keys of a range, up to this size, stand for the length of all.
+const SAMPLE_BYTES: usize = 64 << 10;
 
 impl Permit<'_> {
     /// Counts the keys in these ranges, each given as a key and an end.
@@ -22,27 +25,34 @@ impl Permit<'_> {
             ..RangeRequest::default()
         };
         let ranges = Vec::from_iter(disjoint(ranges).into_iter().map(counting));
-        let mut count = 0;
+        let mut bytes = 0;
         for range in ranges {
             let quick = self
                 .store()
                 .read_on_node(true, move |kv| (kv.quick_range(&range), range));
             let (found, range) = quick.await?;
-            count += match found? {
-                Some(found) => found.count,
+            bytes += match found? {
+                Some(found) => found.count as usize * KEY_BYTES,
                 None => {
-                    self.read_view(Work::FirstStep, move |view| view.range(&range))
+                    self.read_view(Work::Whole, move |view| memory(view, range))
                         .await?
-                        .count
                 }
             };
         }
         let budget = &self.gate.budget;
-        if count as usize > budget.spare_bytes / KEY_BYTES {
+        if bytes > budget.spare_bytes {
             return Err(budget.refuse(MemoryError::Delete).into());
         }
         Ok(())
     }
+}
+
+fn memory(view: &ReadView, mut range: RangeRequest) -> Result<usize, quorate_kv::Error> {
+    let count = view.range(&range)?.count as usize;
+    (range.count_only, range.keys_only) = (false, true);
+    let sample = view.page(&range, SAMPLE_BYTES)?.kvs;
+    let length = sample.iter().map(|kv| kv.key.len()).sum::<usize>() / sample.len().max(1);
+    Ok(count * (KEY_BYTES + length))
 }
 
 /// Joins the ranges that overlap. An end of one zero byte means no end.

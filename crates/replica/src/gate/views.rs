@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quorate_kv::reserved::Limit;
 use quorate_kv::zookeeper::Tree;
 use quorate_kv::{Kv, ListError, ReadView};
@@ -81,7 +82,7 @@ impl Latest<'_> {
 
 impl Permit<'_> {
     /// Runs `read` between two entries. It is linearizable unless `serializable` allows this member's state.
-    pub async fn read_latest<R: Send + 'static>(
+    async fn read_latest<R: Send + 'static>(
         &self,
         serializable: bool,
         read: impl FnOnce(Latest<'_>) -> R + Send + 'static,
@@ -105,11 +106,30 @@ impl Permit<'_> {
         if let Some(found) = small.await?? {
             return Ok(Some(found));
         }
-        let _turn = self.gate.node_turn.acquire().await;
-        // Requests that have arrived meanwhile go first.
-        tokio::task::yield_now().await;
+        let _turn = self.gate.node_turns.take().await;
         self.read_latest(true, move |latest| latest.read_within(QUICK, read))
             .await?
+    }
+
+    /// The same for a read of this member's state that can run only once. It takes a turn if it would directly follow a slow one.
+    pub async fn read_once<R: Send + 'static>(
+        &self,
+        read: impl FnOnce(Latest<'_>) -> R + Send + 'static,
+    ) -> Result<R, Error> {
+        let turns = self.gate.node_turns.clone();
+        let first = self.read_latest(true, move |latest| {
+            if turns.is_after_slow_read() {
+                Err(read)
+            } else {
+                Ok(turns.timed(|| read(latest)))
+            }
+        });
+        let read = match first.await? {
+            Ok(result) => return Ok(result),
+            Err(read) => read,
+        };
+        let _turn = self.gate.node_turns.take().await;
+        self.read_latest(true, read).await
     }
 
     /// Runs a read of this member's state on a worker. It gets its view only when its turn has come, so the queue
@@ -122,6 +142,21 @@ impl Permit<'_> {
         let turn = self.gate.workers.turn(kind).await;
         let view = self.store().read(true, Kv::read_view).await?;
         Ok(turn.run(move || read(&view)).await??)
+    }
+
+    /// The keys of a lease in this member's state; `None` if there is no such lease. Only many keys wait for a worker.
+    pub async fn lease_keys(&self, id: i64) -> Result<Option<Vec<Bytes>>, Error> {
+        let few = self.store().read_on_node(true, move |kv| {
+            let view = kv.read_view();
+            let (_, next) = view.leased_keys((id, Bytes::new()), SMALL.rows)?;
+            next.is_none_or(|(lease, _)| lease != id)
+                .then(|| view.lease_keys(id))
+                .transpose()
+        });
+        match few.await?? {
+            Some(keys) => Ok(keys),
+            None => self.read_view(Work::Whole, move |view| view.lease_keys(id)).await,
+        }
     }
 
     /// A view of this member's state, once there is memory for it.

@@ -267,7 +267,8 @@ impl Replica {
             if let Command::Txn { ops, .. } = &command
                 && ops.iter().any(|op| op.verb == Verb::DeleteTree)
             {
-                Box::pin(permit.check_delete_fits(results::deleted_rows(ops))).await?;
+                let rows = results::deleted_rows(ops, &self.gate.auth.state(), who.as_ref());
+                Box::pin(permit.check_delete_fits(rows)).await?;
             }
             self.gate.flow_control.admit().await;
             self.propose_consul(permit, who, command.clone()).await

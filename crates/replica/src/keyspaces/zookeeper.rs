@@ -105,7 +105,7 @@ impl Replica {
         read: impl FnOnce(Latest<'_>) -> R + Send + 'static,
     ) -> Result<R, Error> {
         let permit = self.gate.admit_local(&ANONYMOUS).await?;
-        permit.read_latest(true, read).await
+        permit.read_once(read).await
     }
 
     /// Waits until a view probably fits in memory.

@@ -1,5 +1,5 @@
-//! What this member's clients are doing: the busiest prefixes, addresses and users, failed and slow requests,
-//! and watchers. All of it is in bounded memory, and none of it needs a leader.
+//! What this member's clients are doing: the busiest prefixes, addresses and users, and failed and slow
+//! requests. All of it is in bounded memory, and none of it needs a leader.
 //!
 //! | | |
 //! | --- | --- |

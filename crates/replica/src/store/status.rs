@@ -47,7 +47,7 @@ impl StoreStatus {
         self.no_space_alarm.load(Relaxed)
     }
 
-    /// See [`Kv::was_damaged`].
+    /// See [`quorate_kv::Kv::was_damaged`].
     pub fn was_damaged(&self) -> bool {
         self.was_damaged.load(Relaxed)
     }

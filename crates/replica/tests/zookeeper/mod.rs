@@ -122,7 +122,7 @@ async fn a_session_gets_only_as_many_ephemeral_nodes_as_its_end_has_memory_for()
     while created < 1000 && succeeds(create(&path(created), Mode::Ephemeral(0))).await {
         created += 1;
     }
-    assert!((400..500).contains(&created), "{created}");
+    assert!((250..350).contains(&created), "{created}");
     assert!(succeeds(create(&path(2000), Mode::Persistent)).await);
     assert!(
         succeeds(Op::Delete {

@@ -141,7 +141,10 @@ impl Api {
             Some(response_op::Response::ResponseRange(mut found)) => {
                 let own = found.kvs.pop().ok_or_else(missing)?;
                 place.revision = own.create_revision;
-                let first = self.first_in_queue(caller, name).await?.kvs.pop();
+                let mut queue = self.first_in_queue(caller, name).await?;
+                let first = queue.kvs.pop();
+                // The previous holder may have written since the transaction.
+                place.header = queue.header;
                 place.is_first =
                     first.is_some_and(|first| first.key == key && first.create_revision == place.revision);
                 if own.value != value {

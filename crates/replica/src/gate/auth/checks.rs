@@ -13,6 +13,7 @@ pub(crate) type WatchOwner = Result<Option<Requester>, AuthError>;
 impl Permit<'_> {
     /// The user who sent a request. `None` if authentication is off, or if the request names no user.
     pub async fn requester(&self) -> Result<Option<Requester>, Error> {
+        self.gate.ready().await?;
         if !self.gate.auth.is_enabled() {
             return Ok(None);
         }

@@ -40,7 +40,7 @@ pub(crate) struct Pool {
     capacity: usize,
     /// [`Pool::charge`] may take this beyond the capacity.
     used: AtomicUsize,
-    /// The part of `used` that the large lane has granted.
+    /// The part of `used` that the large lane has granted, or that was charged in large pieces.
     large: AtomicUsize,
     queues: [Queue; 3],
     released: Notify,
@@ -152,12 +152,15 @@ impl Pool {
     /// Accounts for memory that is in use already, whether or not it fits.
     pub fn charge(self: &Arc<Self>, bytes: usize) -> Reservation {
         self.used.fetch_add(bytes, SeqCst);
-        let pool = self.clone();
-        Reservation {
-            pool,
+        let mut charged = Reservation {
+            pool: self.clone(),
             bytes,
             is_large: false,
+        };
+        if bytes > self.capacity / 8 {
+            charged.make_large();
         }
+        charged
     }
 
     /// Reserves memory if it is free and nobody in this lane waits.
@@ -188,20 +191,17 @@ impl Pool {
         if let Ok(reserved) = timeout(MAX_BLOCKING, self.when_free(Lane::Large, bytes)).await {
             return Some(reserved);
         }
-        let (small, least) = (&self.queues[Lane::Small as usize], *bytes.start());
-        if self.large.load(SeqCst) + least > self.max(Lane::Large) {
+        if self.large.load(SeqCst) + bytes.start() > self.max(Lane::Large) {
             return None;
         }
-        let in_small_lane = async {
-            let _head = small.head().await;
-            let mut reserved = timeout(MAX_SMALL_DELAY, self.when_free(Lane::Small, &(least..=least)))
+        let ahead_of_small = async {
+            let _head = self.queues[Lane::Small as usize].head().await;
+            timeout(MAX_SMALL_DELAY, self.when_free(Lane::Large, bytes))
                 .await
-                .ok()?;
-            reserved.make_large();
-            Some(reserved)
+                .ok()
         };
         // Slow clients may hold up the small lane too.
-        timeout(5 * MAX_BLOCKING, in_small_lane).await.ok()?
+        timeout(MAX_BLOCKING, ahead_of_small).await.ok()?
     }
 
     /// Reserves as many of `bytes` as are free in the large lane. Gives up after `max_wait` in the side queue.
@@ -332,7 +332,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn whole_responses_that_do_not_fit_delay_the_large_lane_only_once() {
         let (pool, begun) = (Pool::new(100), tokio::time::Instant::now());
-        let mut slow_download = pool.try_reserve(Lane::Large, 20).unwrap();
+        let mut slow_download = pool.charge(20);
         let whole = async |bytes| Some(pool.reserve_whole(bytes, 10 * MAX_BLOCKING).await?.bytes());
         let list = async {
             pool.reserve(Lane::Large, 20).await;
@@ -349,7 +349,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_whole_response_keeps_its_place_while_the_pool_drains() {
         let pool = Pool::new(100);
-        let downloads = [20; 3].map(|bytes| pool.try_reserve(Lane::Large, bytes).unwrap());
+        let downloads = [20; 3].map(|bytes| pool.charge(bytes));
         let finish = async {
             for download in downloads {
                 tokio::time::sleep(MAX_BLOCKING * 9 / 10).await;

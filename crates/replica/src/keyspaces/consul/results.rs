@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_kv::consul::{MAX_WRITE_TXN_READ_BYTES, Op, Query, State, Verb};
 use quorate_kv::reserved::Limit;
-use quorate_kv::{ListError, prefix_end};
+use quorate_kv::{Access, Auth, ListError, Requester, prefix_end};
 
 use super::RESPONSE_COPIES;
 use super::reads::read_consul;
@@ -52,9 +52,17 @@ fn estimate(state: State<'_>, ops: &[Op], mut limit: Limit) -> Result<usize, Lis
     }
 }
 
-/// The ranges of rows of the trees that a transaction deletes.
-pub(super) fn deleted_rows(ops: &[Op]) -> Vec<(Bytes, Bytes)> {
-    let trees = ops.iter().filter(|op| op.verb == Verb::DeleteTree);
+/// The ranges of rows of the trees that a transaction deletes. The state machine refuses the trees of others.
+pub(super) fn deleted_rows(ops: &[Op], auth: &Auth, who: Option<&Requester>) -> Vec<(Bytes, Bytes)> {
+    let is_permitted = |op: &&Op| {
+        let start = op.key.clone().max(Bytes::from_static(&[0]));
+        auth.check_keys(who, Access::Write, &start, &prefix_end(&op.key))
+            .is_ok()
+    };
+    let trees = ops
+        .iter()
+        .filter(|op| op.verb == Verb::DeleteTree)
+        .filter(is_permitted);
     let prefixes = trees.map(|op| Query::Tree(op.key.clone()).rows().0);
     prefixes
         .map(|prefix| (prefix.clone(), prefix_end(&prefix)))

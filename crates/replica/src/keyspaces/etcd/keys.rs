@@ -273,9 +273,11 @@ impl Replica {
         if txn.has_put() {
             permit.check_space().await?;
         }
-        let deleted = estimate::deleted_ranges(&txn);
-        if !deleted.is_empty() {
-            Box::pin(self.check_deletes(permit, deleted)).await?;
+        for branch in [&txn.success, &txn.failure] {
+            let deleted = estimate::deleted_ranges(branch);
+            if !deleted.is_empty() {
+                Box::pin(self.check_deletes(permit, deleted)).await?;
+            }
         }
         settle_negative_revisions(permit.store(), &mut txn).await?;
         match self.write(&Command::Txn(txn), permit).await? {
@@ -289,6 +291,9 @@ impl Replica {
     async fn check_deletes(&self, permit: Permit<'_>, mut ranges: Vec<(Bytes, Bytes)>) -> Result<(), Error> {
         let (who, auth) = (permit.requester().await?, self.gate.auth.state());
         ranges.retain(|(key, end)| auth.check_keys(who.as_ref(), Access::Write, key, end).is_ok());
+        if auth.has_reserved_keys() {
+            ranges = ranges.into_iter().flat_map(estimate::unreserved).collect();
+        }
         permit.check_delete_fits(ranges).await
     }
 

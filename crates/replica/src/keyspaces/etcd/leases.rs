@@ -96,10 +96,7 @@ impl Replica {
         };
         // This member lists the keys itself: they may not fit into a response of the leader.
         permit.store().sync().await?;
-        let Some(keys) = permit
-            .read_view(Work::Whole, move |view| view.lease_keys(id))
-            .await?
-        else {
+        let Some(keys) = permit.lease_keys(id).await? else {
             // The lease has been revoked in the meantime.
             return Ok(None);
         };

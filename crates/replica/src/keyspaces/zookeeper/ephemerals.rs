@@ -9,7 +9,6 @@ use quorate_kv::zookeeper::{Command, ErrorCode, Mode, Op, lease_id};
 use crate::Error;
 use crate::gate::budget::Budget;
 use crate::gate::permit::Permit;
-use crate::gate::workers::Work;
 
 /// The memory for the deletion of one of a node's two keys, and for each byte of that key.
 const KEY_BYTES: usize = 750;
@@ -61,11 +60,9 @@ impl Allowances {
         }
         let mut left = self.lock().get(&writer.connection).copied().unwrap_or(0);
         if left < wanted {
-            let used = permit.read_view(Work::FirstStep, move |view| {
-                let keys = view.lease_keys(lease_id(writer.session))?;
-                Ok(keys.iter().flatten().map(|key| key_cost(key.len())).sum())
-            });
-            left = (budget.spare_bytes / 4 * 3).saturating_sub(Box::pin(used).await?);
+            let keys = Box::pin(permit.lease_keys(lease_id(writer.session))).await?;
+            let used = keys.iter().flatten().map(|key| key_cost(key.len())).sum();
+            left = (budget.spare_bytes / 2).saturating_sub(used);
         }
         let mut refused = 0;
         for op in batch.requests.iter_mut().flatten() {

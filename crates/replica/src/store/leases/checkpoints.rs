@@ -13,7 +13,7 @@ const MAX_AT_ONCE: usize = 1000;
 /// The pause after an entry, or after finding no checkpoint due.
 const TICK: Duration = Duration::from_millis(100);
 
-/// Takes checkpoints whenever this member leads, if they are enabled.
+/// Takes checkpoints whenever this member leads.
 pub(crate) async fn run(store: &Store, has_room: impl Fn() -> bool) {
     let mut term = store.leases.term.subscribe();
     while term.wait_for(Option::is_some).await.is_ok() {

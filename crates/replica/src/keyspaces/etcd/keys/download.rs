@@ -206,7 +206,13 @@ impl Download {
     pub async fn collect(self) -> Result<ResponseOp, Error> {
         let cancel = CancelOnDrop::default();
         let reading = Box::new(self.begin(None, &cancel).await?);
-        let (_, response) = step(&self.replica.gate.workers, Work::Whole, reading, Reading::collect).await?;
+        let (_, response) = step(
+            &self.replica.gate.workers,
+            Work::FirstStep,
+            reading,
+            Reading::collect,
+        )
+        .await?;
         let response = response.map_err(|error| self.source.error(&self.replica.gate.budget, error))?;
         self.meter.add_response(&response);
         Ok(response)

@@ -2,7 +2,7 @@
 //! from this member's state.
 
 use bytes::Bytes;
-use quorate_kv::{Access, Command, RangeRequest, RequestOp, TxnRequest};
+use quorate_kv::{Access, Command, RangeRequest, RequestOp, reserved};
 
 use super::range_memory;
 use crate::Error;
@@ -10,8 +10,10 @@ use crate::gate::Gate;
 use crate::gate::budget::{Reservation, UNACCOUNTED_BYTES};
 use crate::gate::permit::{Permit, Rows};
 
-/// A response with more bytes or rows is streamed, and reserves its memory then.
+/// A response with more bytes is streamed, and reserves its memory then.
 const MAX_BYTES: usize = 2 << 20;
+
+/// The estimate gives up after this many keys.
 const MAX_ROWS: i64 = 1000;
 
 /// A response is in memory as keys, and encoded.
@@ -43,13 +45,13 @@ pub(super) async fn reserve(
             .filter(is_permitted)
             .filter_map(|range| kv.quick_range(range).ok())
         {
-            let Some(found) = found else { break };
+            let Some(found) = found else { return Ok(MAX_BYTES) };
             (bytes, rows) = (bytes + range_memory(&found), rows + found.count);
             if bytes > MAX_BYTES || rows > MAX_ROWS {
-                break;
+                return Ok(MAX_BYTES);
             }
         }
-        Ok(bytes.min(MAX_BYTES))
+        Ok(bytes)
     });
     let size = size.await?;
     if size <= UNACCOUNTED_BYTES {
@@ -59,10 +61,10 @@ pub(super) async fn reserve(
     Ok(Some(gate.member.unless_stopping(memory).await??))
 }
 
-/// The ranges, other than single keys, that either branch deletes.
-pub(super) fn deleted_ranges(txn: &TxnRequest) -> Vec<(Bytes, Bytes)> {
+/// The ranges, other than single keys, that a branch deletes.
+pub(super) fn deleted_ranges(branch: &[RequestOp]) -> Vec<(Bytes, Bytes)> {
     let mut ranges = Vec::new();
-    visit(txn, &mut |op| {
+    visit(branch, &mut |op| {
         if let RequestOp::DeleteRange(delete) = op
             && !delete.range_end.is_empty()
         {
@@ -70,6 +72,22 @@ pub(super) fn deleted_ranges(txn: &TxnRequest) -> Vec<(Bytes, Bytes)> {
         }
     });
     ranges
+}
+
+/// The parts of a range before and after the reserved keys, which a delete skips.
+pub(super) fn unreserved((key, end): (Bytes, Bytes)) -> impl Iterator<Item = (Bytes, Bytes)> {
+    let (first, after) = (
+        Bytes::from_static(reserved::PREFIX),
+        Bytes::from_static(reserved::END),
+    );
+    let before = if end[..] == [0] {
+        first
+    } else {
+        first.min(end.clone())
+    };
+    [(key.clone(), before), (key.max(after), end)]
+        .into_iter()
+        .filter(|(key, end)| key < end || end[..] == [0])
 }
 
 fn returned_ranges(command: &Command) -> Vec<RangeRequest> {
@@ -82,7 +100,7 @@ fn returned_ranges(command: &Command) -> Vec<RangeRequest> {
     match command {
         Command::Put(put) => ranges.push(range(&put.key, &Bytes::new())),
         Command::DeleteRange(delete) => ranges.push(range(&delete.key, &delete.range_end)),
-        Command::Txn(txn) => visit(txn, &mut |op| match op {
+        Command::Txn(txn) => visit(txn.success.iter().chain(&txn.failure), &mut |op| match op {
             RequestOp::Range(read) => ranges.push(RangeRequest::clone(read)),
             RequestOp::Put(put) if put.prev_kv => ranges.push(range(&put.key, &Bytes::new())),
             RequestOp::DeleteRange(delete) if delete.prev_kv => {
@@ -95,10 +113,10 @@ fn returned_ranges(command: &Command) -> Vec<RangeRequest> {
     ranges
 }
 
-fn visit(txn: &TxnRequest, each: &mut impl FnMut(&RequestOp)) {
-    for op in txn.success.iter().chain(&txn.failure) {
+fn visit<'a>(ops: impl IntoIterator<Item = &'a RequestOp>, each: &mut impl FnMut(&RequestOp)) {
+    for op in ops {
         match op {
-            RequestOp::Txn(nested) => visit(nested, each),
+            RequestOp::Txn(nested) => visit(nested.success.iter().chain(&nested.failure), each),
             op => each(op),
         }
     }
