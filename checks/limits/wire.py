@@ -7,7 +7,8 @@ import struct
 from dataclasses import dataclass
 from typing import Protocol
 
-Reader, Writer = asyncio.StreamReader, asyncio.StreamWriter
+Reader = asyncio.StreamReader
+Writer = asyncio.StreamWriter
 DATA, HEADERS, RST_STREAM, SETTINGS, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 7, 8
 END_STREAM, END_HEADERS, ACK, INITIAL_WINDOW_SIZE = 1, 4, 1, 4
 
