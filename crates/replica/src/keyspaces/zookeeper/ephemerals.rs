@@ -10,9 +10,9 @@ use crate::Error;
 use crate::gate::budget::Budget;
 use crate::gate::permit::Permit;
 
-/// The memory for the deletion of one of a node's two keys, and for each byte of that key.
-const KEY_BYTES: usize = 750;
-const KEY_COPIES: usize = 4;
+/// The memory for the deletion of a node, and for each byte of its key.
+const NODE_BYTES: usize = 1500;
+const KEY_COPIES: usize = 8;
 
 /// The most bytes that a key has beyond its node's path: its prefix and a sequence number.
 const KEY_OVERHEAD: usize = 32;
@@ -25,8 +25,8 @@ const MAX_CONNECTIONS: usize = 50_000;
 #[derive(Debug, Default)]
 pub(crate) struct Allowances(Mutex<HashMap<u64, usize>>);
 
-fn key_cost(length: usize) -> usize {
-    KEY_BYTES + KEY_COPIES * length
+fn node_cost(length: usize) -> usize {
+    NODE_BYTES + KEY_COPIES * length
 }
 
 fn cost(op: &Op) -> usize {
@@ -35,7 +35,7 @@ fn cost(op: &Op) -> usize {
             path,
             mode: Mode::Ephemeral(_),
             ..
-        } => 2 * key_cost(path.len() + KEY_OVERHEAD),
+        } => node_cost(path.len() + KEY_OVERHEAD),
         _ => 0,
     }
 }
@@ -61,7 +61,7 @@ impl Allowances {
         let mut left = self.lock().get(&writer.connection).copied().unwrap_or(0);
         if left < wanted {
             let keys = Box::pin(permit.lease_keys(lease_id(writer.session))).await?;
-            let used = keys.iter().flatten().map(|key| key_cost(key.len())).sum();
+            let used = keys.iter().flatten().map(|key| node_cost(key.len())).sum();
             left = (budget.spare_bytes / 2).saturating_sub(used);
         }
         let mut refused = 0;
