@@ -10,7 +10,7 @@ use super::workers::Work;
 use crate::Error;
 
 /// The memory for the deletion of a key, besides the key itself.
-const KEY_BYTES: usize = 400;
+const KEY_BYTES: usize = 600;
 
 /// The first keys of a range, up to this size, stand for the length of all.
 const SAMPLE_BYTES: usize = 64 << 10;
