@@ -164,7 +164,9 @@ fn table(page: &DetailedHistory, args: &Args) -> String {
 }
 
 fn deleted_by(deletion: &Deletion) -> String {
-    let lease = deletion.lease.map_or_else(String::new, |lease| lease.to_string());
+    let lease = deletion
+        .lease
+        .map_or_else(String::new, |lease| format!("{:016x}", lease.0));
     let mut text = match deletion.cause {
         Cause::Request => "a request".to_owned(),
         Cause::Revert => "a revert".to_owned(),
