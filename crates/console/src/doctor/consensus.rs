@@ -23,7 +23,8 @@ pub(super) fn quorum(evidence: &Evidence, check: &mut Check) {
     if !cluster.has_quorum {
         let fix = if margin < 0 {
             "Start the members that are down, or repair the network between them. If a majority is lost \
-             permanently, run `quorate recover` on a survivor."
+             permanently, restart a survivor with the `--recover-from` flag that the waiting members log, \
+             or run `quorate recover` on it."
         } else {
             "An election normally ends within seconds. If this one does not, see `quorate events` and the \
              members' logs."

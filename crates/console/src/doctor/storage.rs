@@ -148,9 +148,7 @@ pub(super) fn history(cluster: &Cluster, check: &mut Check) {
         let message = format!("Automatic compaction is off, and the store keeps {kept}.");
         check.add(Warning, message, ENABLE_COMPACTION);
     } else {
-        check.pass(format!(
-            "A client has compacted the history; the store keeps {kept}."
-        ));
+        check.pass(format!("The history has been compacted; the store keeps {kept}."));
     }
 }
 
