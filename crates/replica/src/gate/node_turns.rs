@@ -9,16 +9,22 @@ const SLOW: Duration = Duration::from_millis(1);
 /// Reads take turns for at most this long after a slow one, which may merely have been preempted.
 const MAX_AFTER_SLOW: Duration = Duration::from_millis(5);
 
+/// A read that may well be short does not queue behind those that are known to be long.
+pub(super) enum Length {
+    Long,
+    Unknown,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct NodeTurns {
-    turn: tokio::sync::Mutex<()>,
+    turns: [tokio::sync::Mutex<()>; 2],
     slow_until: Mutex<Option<Instant>>,
 }
 
 impl NodeTurns {
-    /// Waits for the other long reads, and lets the requests that have arrived meanwhile go first.
-    pub async fn take(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        let turn = self.turn.lock().await;
+    /// Waits for the other reads of this length, and lets the requests that have arrived meanwhile go first.
+    pub async fn take(&self, length: Length) -> tokio::sync::MutexGuard<'_, ()> {
+        let turn = self.turns[length as usize].lock().await;
         tokio::task::yield_now().await;
         turn
     }

@@ -9,6 +9,7 @@ use quorate_kv::zookeeper::Tree;
 use quorate_kv::{Kv, ListError, ReadView};
 
 use super::budget::{Budget, Lane, MemoryError, Reservation, UNACCOUNTED_BYTES};
+use super::node_turns::Length;
 use super::permit::Permit;
 use super::workers::Work;
 use crate::Error;
@@ -106,7 +107,7 @@ impl Permit<'_> {
         if let Some(found) = small.await?? {
             return Ok(Some(found));
         }
-        let _turn = self.gate.node_turns.take().await;
+        let _turn = self.gate.node_turns.take(Length::Long).await;
         self.read_latest(true, move |latest| latest.read_within(QUICK, read))
             .await?
     }
@@ -128,8 +129,10 @@ impl Permit<'_> {
             Ok(result) => return Ok(result),
             Err(read) => read,
         };
-        let _turn = self.gate.node_turns.take().await;
-        self.read_latest(true, read).await
+        let _turn = self.gate.node_turns.take(Length::Unknown).await;
+        let turns = self.gate.node_turns.clone();
+        self.read_latest(true, move |latest| turns.timed(|| read(latest)))
+            .await
     }
 
     /// Runs a read of this member's state on a worker. It gets its view only when its turn has come, so the queue
