@@ -40,7 +40,11 @@ pub struct PinnedView {
     _pins: Vec<Arc<Reservation>>,
 }
 
-impl Latest<'_> {
+impl<'a> Latest<'a> {
+    fn new(kv: &'a Kv, budget: &'a Budget) -> Latest<'a> {
+        Latest { kv, budget }
+    }
+
     /// ZooKeeper's tree.
     pub fn tree(&self) -> Tree<'_> {
         self.kv.tree()
@@ -89,7 +93,7 @@ impl Permit<'_> {
         read: impl FnOnce(Latest<'_>) -> R + Send + 'static,
     ) -> Result<R, Error> {
         let budget = self.gate.budget.clone();
-        let read = move |kv: &Kv| read(Latest { kv, budget: &budget });
+        let read = move |kv: &Kv| read(Latest::new(kv, &budget));
         self.store().read_on_node(serializable, read).await
     }
 
