@@ -8,9 +8,6 @@ ADD rootfs-${TARGETARCH}.tar /
 USER 65532:65532
 WORKDIR /var/lib/quorate
 ENV PATH=/usr/local/bin
-# For how many milliseconds free memory is kept. With the default of 1000, a burst of large responses can exceed
-# a small memory limit.
-ENV MIMALLOC_PURGE_DELAY=100
 # With --backup-to, a member that has lost its volume does not bootstrap an empty cluster.
 ENV ETCD_REFUSE_EMPTY_START=true
 EXPOSE 2379 2380

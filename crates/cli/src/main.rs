@@ -2,6 +2,7 @@
 //! into a message and an exit code. The modules hold the commands.
 
 mod admin;
+mod allocator;
 mod args;
 mod backup;
 mod bench;
@@ -42,12 +43,8 @@ use args::{Command, DebugCommand, MemberCommand, parse};
 use client::Failure;
 use flags::Program;
 
-/// Serving a request takes many small allocations. This allocator does them with markedly less work than the
-/// system's.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 fn main() -> ExitCode {
+    allocator::tune();
     let result = match serve_as_etcd() {
         Some(flags) => flags.and_then(run_as_etcd),
         None => run(parse::parse(std::env::args_os())

@@ -380,8 +380,6 @@ impl Cluster {
 pub fn serve_command(flags: &[String]) -> Command {
     let mut command = Command::new(QUORATE);
     command.arg("serve").args(flags);
-    // As in the packages.
-    command.env("MIMALLOC_PURGE_DELAY", "100");
     without_settings(command)
 }
 
