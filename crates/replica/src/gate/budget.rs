@@ -216,7 +216,7 @@ impl Budget {
         &self,
         bytes: RangeInclusive<usize>,
     ) -> Result<Reservation, MemoryError> {
-        // Connections that have stalled are closed within this time. Whoever still holds memory then is reading slowly.
+        // Connections that have stalled are closed within this time. A client that still holds memory then is reading slowly.
         let max_wait = self.stall_timeout / 3 * 2;
         let reserved = self.responses.reserve_whole(bytes, max_wait).await;
         reserved.ok_or_else(|| self.refuse(MemoryError::Overloaded))

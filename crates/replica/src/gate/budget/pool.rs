@@ -16,8 +16,9 @@ use tokio::time::timeout;
 /// How long a whole response may hold up the large lane while the pool does not drain.
 const MAX_BLOCKING: Duration = Duration::from_secs(1);
 
-/// How long a large request may hold up the small lane, once in [`MAX_BLOCKING`].
-const MAX_SMALL_DELAY: Duration = Duration::from_millis(100);
+/// How long a large request holds up the small lane at first, and at most. It waits ten times as long in between.
+const MIN_PAUSE: Duration = Duration::from_millis(100);
+const MAX_PAUSE: Duration = Duration::from_millis(1600);
 
 /// The index of the side queue, after those of the lanes. It has no order.
 const SIDE: usize = 2;
@@ -176,32 +177,37 @@ impl Pool {
             return reservation;
         }
         let _head = self.queues[lane as usize].head().await;
+        let mut pause = MIN_PAUSE;
         match lane {
             Lane::Small => self.when_free(lane, &(bytes..=bytes)).await,
             Lane::Large => loop {
-                if let Some(reserved) = self.next_large(&(bytes..=bytes)).await {
+                if let Some(reserved) = self.next_large(&(bytes..=bytes), &mut pause).await {
                     return reserved;
                 }
             },
         }
     }
 
-    /// One attempt of the first in the large lane. If only a stream of small requests is in its way, it holds them up briefly.
-    async fn next_large(self: &Arc<Self>, bytes: &RangeInclusive<usize>) -> Option<Reservation> {
-        if let Ok(reserved) = timeout(MAX_BLOCKING, self.when_free(Lane::Large, bytes)).await {
+    /// One attempt of the first in the large lane. If only a stream of small requests is in its way, it holds them up for
+    /// `pause`, which then doubles.
+    async fn next_large(
+        self: &Arc<Self>,
+        bytes: &RangeInclusive<usize>,
+        pause: &mut Duration,
+    ) -> Option<Reservation> {
+        if let Ok(reserved) = timeout(10 * *pause, self.when_free(Lane::Large, bytes)).await {
             return Some(reserved);
         }
         if self.large.load(SeqCst) + bytes.start() > self.max(Lane::Large) {
             return None;
         }
+        let pause = std::mem::replace(pause, MAX_PAUSE.min(2 * *pause));
         let ahead_of_small = async {
             let _head = self.queues[Lane::Small as usize].head().await;
-            timeout(MAX_SMALL_DELAY, self.when_free(Lane::Large, bytes))
-                .await
-                .ok()
+            timeout(pause, self.when_free(Lane::Large, bytes)).await.ok()
         };
         // Slow clients may hold up the small lane too.
-        timeout(MAX_BLOCKING, ahead_of_small).await.ok()?
+        timeout(MAX_BLOCKING + pause, ahead_of_small).await.ok()?
     }
 
     /// Reserves as many of `bytes` as are free in the large lane. Gives up after `max_wait` in the side queue.
@@ -215,7 +221,7 @@ impl Pool {
         let mut is_draining = side.is_empty();
         while is_draining {
             let before = self.used();
-            if let Some(reserved) = self.next_large(&bytes).await {
+            if let Some(reserved) = self.next_large(&bytes, &mut { MIN_PAUSE }).await {
                 return Some(reserved);
             }
             is_draining = self.used() + self.capacity / 16 < before;
@@ -362,17 +368,19 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stream_of_small_requests_does_not_starve_a_large_one() {
-        let pool = Pool::new(100);
-        let small = async |millis| loop {
-            let _held = pool.reserve(Lane::Small, 20).await;
-            tokio::time::sleep(Duration::from_millis(millis)).await;
-        };
-        tokio::select! {
-            biased;
-            _ = futures_util::future::join_all([7, 11, 13, 17].map(small)) => {}
-            large = timeout(2 * MAX_BLOCKING, pool.reserve(Lane::Large, 70)) => assert!(large.is_ok()),
+        for (scale, within) in [(1, 2), (71, 40)] {
+            let pool = Pool::new(100);
+            let small = async |millis: u64| loop {
+                let _held = pool.reserve(Lane::Small, 20).await;
+                tokio::time::sleep(Duration::from_millis(millis * scale)).await;
+            };
+            tokio::select! {
+                biased;
+                _ = futures_util::future::join_all([7, 11, 13, 17].map(small)) => {}
+                large = timeout(within * MAX_BLOCKING, pool.reserve(Lane::Large, 70)) => assert!(large.is_ok()),
+            }
+            assert_eq!((pool.used(), pool.large.load(SeqCst)), (0, 0));
         }
-        assert_eq!((pool.used(), pool.large.load(SeqCst)), (0, 0));
     }
 
     #[tokio::test(start_paused = true)]
