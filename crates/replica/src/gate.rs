@@ -6,7 +6,7 @@ pub(crate) mod auth;
 pub mod budget;
 pub(crate) mod caller;
 pub(crate) mod capacity;
-mod deletes;
+pub(crate) mod deletes;
 pub(crate) mod disks;
 pub(crate) mod flow_control;
 pub(crate) mod lifecycle;

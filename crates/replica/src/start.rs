@@ -141,6 +141,7 @@ impl Replica {
             etcd: Arc::new(Etcd {
                 hub,
                 permitted: Default::default(),
+                lease_sizes: Default::default(),
             }),
             zookeeper,
             consul,

@@ -26,6 +26,9 @@ pub enum MemoryError {
         "etcdserver: the delete needs more memory than --memory-limit={0} allows; delete fewer keys at a time"
     )]
     Delete(MemoryLimit),
+    /// The end of the put's lease would be such a delete. The put was not executed.
+    #[error("etcdserver: the lease has more keys than --memory-limit={0} allows; use several leases")]
+    Lease(MemoryLimit),
 }
 
 /// Why a password or token could not be processed. A wrong password is `quorate_kv::AuthError::Failed`.

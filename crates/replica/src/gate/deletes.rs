@@ -1,6 +1,8 @@
 //! Refuses a delete that can never fit in the memory limit. A command is atomic, so all of its changes are in memory
 //! until the next flush.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 use quorate_kv::{RangeRequest, ReadView};
 
@@ -10,10 +12,7 @@ use super::workers::Work;
 use crate::Error;
 
 /// The memory for the deletion of a key, besides the key itself.
-const KEY_BYTES: usize = 600;
-
-/// The first keys of a range, up to this size, stand for the length of all.
-const SAMPLE_BYTES: usize = 64 << 10;
+pub(crate) const KEY_BYTES: usize = 600;
 
 impl Permit<'_> {
     /// Counts the keys in these ranges, each given as a key and an end.
@@ -47,12 +46,13 @@ impl Permit<'_> {
     }
 }
 
-fn memory(view: &ReadView, mut range: RangeRequest) -> Result<usize, quorate_kv::Error> {
-    let count = view.range(&range)?.count as usize;
-    (range.count_only, range.keys_only) = (false, true);
-    let sample = view.page(&range, SAMPLE_BYTES)?.kvs;
-    let length = sample.iter().map(|kv| kv.key.len()).sum::<usize>() / sample.len().max(1);
-    Ok(count * (KEY_BYTES + length))
+fn memory(view: &ReadView, range: RangeRequest) -> Result<usize, quorate_kv::Error> {
+    let (end, mut bytes) = (Some(&range.range_end).filter(|end| end[..] != [0]), 0);
+    view.walk_keys(&range.key, end, &mut { usize::MAX }, |found| {
+        bytes += KEY_BYTES + found.key.len();
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(bytes)
 }
 
 /// Joins the ranges that overlap. An end of one zero byte means no end.

@@ -8,4 +8,5 @@ pub(crate) mod watch;
 pub(crate) struct Etcd {
     pub hub: hub::HubClient,
     pub permitted: leases::permitted::Permitted,
+    pub lease_sizes: leases::sizes::Sizes,
 }

@@ -102,6 +102,9 @@ impl Replica {
         let permit = self.gate.admit(caller).await?;
         put.check()?;
         permit.check_space().await?;
+        if !self.etcd.lease_sizes.try_draw(&self.gate, &put)? {
+            Box::pin(self.etcd.lease_sizes.count(&self.gate, permit, &put)).await?;
+        }
         match self.write(&Command::Put(put), permit).await? {
             Answer::Ready(Response::Put(response), _) => Ok(response),
             _ => Err(Error::mismatched_response()),
@@ -274,6 +277,11 @@ impl Replica {
             permit.check_space().await?;
         }
         for branch in [&txn.success, &txn.failure] {
+            for put in estimate::leased_puts(branch) {
+                if !self.etcd.lease_sizes.try_draw(&self.gate, put)? {
+                    Box::pin(self.etcd.lease_sizes.count(&self.gate, permit, put)).await?;
+                }
+            }
             let deleted = estimate::deleted_ranges(branch);
             if !deleted.is_empty() {
                 Box::pin(self.check_deletes(permit, deleted)).await?;

@@ -2,6 +2,7 @@
 //! remaining times.
 
 pub(crate) mod permitted;
+pub(crate) mod sizes;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

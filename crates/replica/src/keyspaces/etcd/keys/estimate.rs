@@ -2,7 +2,7 @@
 //! from this member's state.
 
 use bytes::Bytes;
-use quorate_kv::{Access, Command, RangeRequest, RequestOp, reserved};
+use quorate_kv::{Access, Command, PutRequest, RangeRequest, RequestOp, reserved};
 
 use super::range_memory;
 use crate::Error;
@@ -61,6 +61,18 @@ pub(super) async fn reserve(
     Ok(Some(gate.member.unless_stopping(memory).await??))
 }
 
+pub(super) fn leased_puts(branch: &[RequestOp]) -> Vec<&PutRequest> {
+    let mut puts = Vec::new();
+    visit(branch, &mut |op| {
+        if let RequestOp::Put(put) = op
+            && put.lease != 0
+        {
+            puts.push(put);
+        }
+    });
+    puts
+}
+
 /// The ranges, other than single keys, that a branch deletes.
 pub(super) fn deleted_ranges(branch: &[RequestOp]) -> Vec<(Bytes, Bytes)> {
     let mut ranges = Vec::new();
@@ -113,7 +125,7 @@ fn returned_ranges(command: &Command) -> Vec<RangeRequest> {
     ranges
 }
 
-fn visit<'a>(ops: impl IntoIterator<Item = &'a RequestOp>, each: &mut impl FnMut(&RequestOp)) {
+fn visit<'a>(ops: impl IntoIterator<Item = &'a RequestOp>, each: &mut impl FnMut(&'a RequestOp)) {
     for op in ops {
         match op {
             RequestOp::Txn(nested) => visit(nested.success.iter().chain(&nested.failure), each),
