@@ -95,7 +95,7 @@ pub fn state_hash(view: &ReadView) -> Result<Hash, Error> {
         ..RangeRequest::default()
     };
     loop {
-        let page = view.page(&request, PAGE_BYTES).map_err(Error::io)?;
+        let page = view.page_of_rows(&request, PAGE_BYTES).map_err(Error::io)?;
         for kv in &page.kvs {
             hash.bytes(&kv.key).bytes(&kv.value);
             for number in [kv.create_revision, kv.mod_revision, kv.version, kv.lease] {

@@ -37,6 +37,8 @@ pub(crate) const ZOOKEEPER: u8 = 12;
 pub(crate) const CONSUL: u8 = 13;
 /// A [`CheckpointCommand`](crate::lease::CheckpointCommand), which has its own encoding.
 pub(crate) const LEASE_CHECKPOINT: u8 = 14;
+/// A [`keyspace::Command`](crate::keyspace::Command), which has its own encoding.
+pub(crate) const KEYSPACE: u8 = 15;
 /// The maximum depth of nested transactions. [`check`](crate::check) allows one level for each operation of
 /// its default budget of 128, and an empty leaf.
 const MAX_DEPTH: u32 = 130;

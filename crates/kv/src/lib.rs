@@ -10,6 +10,7 @@
 //! | `store/` | the tables in memory and on disk, snapshots, the file |
 //! | [`lease`] | leases on the leader: their expiry and renewal |
 //! | [`zookeeper`], [`consul`], [`reserved`] | the data and sessions of other protocols, in keys that etcd's commands cannot change |
+//! | [`keyspace`] | the separate history of those protocols, and restoring from it |
 //! | [`watch`] | the delivery of events to watchers |
 //!
 //! `lease` uses `rules`, `rules` uses `store` and `watch`, and `store` uses `auth`. Nothing depends the other
@@ -22,6 +23,7 @@ pub mod command;
 pub mod consul;
 pub mod convert;
 pub mod error;
+pub mod keyspace;
 pub mod lease;
 mod options;
 mod ranges;

@@ -1,7 +1,8 @@
 //! The keys and lease IDs that hold the data of other protocols than etcd's.
 //!
 //! Nothing is reserved until the first command of such a protocol writes the marker key. From then on, etcd's
-//! commands cannot change reserved keys or leases, and only `root` reads them. Because all of this state consists
+//! commands cannot change reserved keys or leases, and wider reads and watches leave them out. Only `root` reads them, with
+//! a range inside the prefix. Because all of this state consists
 //! of ordinary keys and leases, it survives every snapshot and backup format.
 
 use std::ops::{Bound, RangeInclusive};
@@ -10,6 +11,7 @@ use bytes::Bytes;
 
 use crate::command::{Applied, Response};
 use crate::error::Error;
+use crate::ranges::interval;
 use crate::rules::list::ListError;
 use crate::types::TxnResponse;
 
@@ -36,6 +38,27 @@ pub fn is_key(key: &[u8]) -> bool {
 /// Whether a lease ID is in the reserved range.
 pub fn is_lease(id: i64) -> bool {
     LEASES.contains(&id)
+}
+
+/// Whether a range has only reserved keys.
+#[inline]
+pub fn contains(key: &[u8], range_end: &[u8]) -> bool {
+    is_key(key) && range_end != [0] && range_end <= END
+}
+
+/// Whether a range has both reserved and other keys.
+#[inline]
+pub fn is_crossed(key: &[u8], range_end: &[u8]) -> bool {
+    (range_end == [0] || range_end > PREFIX) && key < END && !contains(key, range_end)
+}
+
+/// The parts of a range of several keys that are not reserved, each as a key and an end.
+pub fn without(key: &Bytes, range_end: &Bytes) -> impl Iterator<Item = (Bytes, Bytes)> + use<> {
+    let parts = around(key, interval::exclusive_end(key, range_end));
+    parts.into_iter().filter_map(|(start, end)| match end {
+        Bound::Unbounded => Some((start, Bytes::from_static(&[0]))),
+        Bound::Included(end) | Bound::Excluded(end) => (start < end).then_some((start, end)),
+    })
 }
 
 /// The parts of a range that lie before and after the reserved keys. Either may be empty or reversed.

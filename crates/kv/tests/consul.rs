@@ -127,7 +127,7 @@ fn commands_and_rows_keep_their_bytes() {
     }
     let rows = RangeRequest {
         key: text("__quorate/c"),
-        range_end: text("a"),
+        range_end: text("__quorate0"),
         ..RangeRequest::default()
     };
     for row in kv.range(&rows).unwrap().kvs {

@@ -66,6 +66,10 @@ impl Machines {
                 .apply(&mut self.model, at, &TreeCommand::decode(bytes)?);
             return Ok((None, Ok(applied)));
         }
+        if quorate_kv::keyspace::Command::is_encoded_in(bytes) {
+            let (_, command) = quorate_kv::keyspace::Command::decode(bytes)?;
+            return Ok((None, self.consul.apply_keyspace(&mut self.model, at, command)));
+        }
         if Proposal::is_encoded_in(bytes) {
             let applied = self.consul.apply(&mut self.model, at, Proposal::decode(bytes)?);
             return Ok((None, Ok(applied)));

@@ -15,7 +15,7 @@ use crate::trace::Nanos;
 use crate::zookeeper::Counts;
 
 const LOCKS: [&str; 2] = ["lock/a", "lock/b"];
-const DATA: [&str; 2] = ["data/a", "data/b"];
+pub(super) const DATA: [&str; 2] = ["data/a", "data/b"];
 
 #[derive(Clone)]
 pub(super) enum Request {

@@ -4,6 +4,7 @@
 
 mod client;
 mod model;
+mod operator;
 
 use quorate_base::{Index, NodeId};
 use quorate_kv::consul::{Items, Proposal, Query};
@@ -41,15 +42,34 @@ pub(crate) struct Workload {
 pub(crate) enum Event {
     /// A client sends its next request.
     Turn(usize),
+    OperatorTurn,
     /// A response reaches its client, or the client gives up.
     Response(Token, Outcome),
 }
 
 impl World {
+    fn keyspace_operator_turn(&mut self) {
+        self.after(SEC / 2, Happening::Consul(Event::OperatorTurn));
+        let running = self.running();
+        if running.is_empty() {
+            return;
+        }
+        let id = self.rng.pick(&running);
+        self.consul.requests += 1;
+        let event = event::Event::Propose {
+            token: FIRST_TOKEN + self.consul.requests,
+            command: operator::choose(&mut self.rng, self.checker.machines.model().revision()).encode(None),
+            deadline: self.hosts[&id].local(self.now) + TIMEOUT,
+        };
+        let run = self.hosts[&id].run;
+        self.after(0, Happening::Completion { id, run, event });
+    }
+
     pub(crate) fn start_consul(&mut self) {
         if !self.params.consul {
             return;
         }
+        self.at(SEC, Happening::Consul(Event::OperatorTurn));
         for number in 0..CLIENTS {
             self.consul.clients.push(Client::new(self.rng.fork()));
             self.at(SEC, Happening::Consul(Event::Turn(number)));
@@ -59,7 +79,8 @@ impl World {
     pub(crate) fn consul_event(&mut self, event: Event) -> Result<(), Failure> {
         match event {
             // The sessions of silent clients expire, which the end of a run waits for.
-            Event::Turn(_) if self.healing => {}
+            Event::Turn(_) | Event::OperatorTurn if self.healing => {}
+            Event::OperatorTurn => self.keyspace_operator_turn(),
             Event::Turn(number) => self.consul_turn(number),
             Event::Response(token, outcome) => {
                 let Workload { clients, counts, .. } = &mut self.consul;

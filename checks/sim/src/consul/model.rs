@@ -19,6 +19,10 @@ pub(crate) struct Model {
     pub(super) entries: BTreeMap<Bytes, Entry>,
     sessions: BTreeMap<SessionId, Session>,
     delays: BTreeMap<Bytes, Delay>,
+    /// The compacted revisions of the keyspaces, once they are separate.
+    pub(super) horizons: Option<[i64; 2]>,
+    /// The last revision at which a transaction or a restore changed each key.
+    pub(super) changed: BTreeMap<Bytes, i64>,
     /// The ID and the outcome of the proposal at each index.
     pub(super) outcomes: BTreeMap<Index, (u64, Outcome)>,
 }
@@ -102,6 +106,10 @@ impl Model {
             return Err(failures);
         }
         if self.entries != before {
+            let changed = ops
+                .iter()
+                .filter(|op| self.entries.get(&op.key) != before.get(&op.key));
+            self.changed.extend(changed.map(|op| (op.key.clone(), revision)));
             use_revision(store, at);
         }
         results.iter_mut().for_each(|entry| entry.value = Bytes::new());

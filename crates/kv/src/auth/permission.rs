@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::{Auth, AuthError, ROOT, User};
 use crate::ranges::{RangeSet, interval};
+use crate::reserved;
 
 /// The user who sent a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +54,41 @@ impl Auth {
 
     /// Whether the user may do this with every key of a range, which is named as in a request.
     pub fn check_keys(
+        &self,
+        who: Option<&Requester>,
+        access: Access,
+        key: &Bytes,
+        range_end: &Bytes,
+    ) -> Result<(), AuthError> {
+        match self.check_whole_range(who, access, key, range_end) {
+            // Such a read leaves the reserved keys out.
+            Err(AuthError::PermissionDenied)
+                if access == Access::Read && self.reserved_keys && reserved::is_crossed(key, range_end) =>
+            {
+                reserved::without(key, range_end)
+                    .try_for_each(|(key, end)| self.check_whole_range(who, access, &key, &end))
+            }
+            result => result,
+        }
+    }
+
+    /// Whether a user may write something, and all that `other` may write, if that user exists.
+    pub(crate) fn may_act_for(&self, user: &str, other: &str) -> bool {
+        let Some(own) = self.users.get(user).map(|user| &user.granted.write) else {
+            return false;
+        };
+        let is_covered = |other: &User| {
+            !other.is_root()
+                && other
+                    .granted
+                    .write
+                    .iter()
+                    .all(|(start, end)| own.covers(start, end.cloned()))
+        };
+        own.iter().next().is_some() && self.users.get(other).is_none_or(is_covered)
+    }
+
+    pub(crate) fn check_whole_range(
         &self,
         who: Option<&Requester>,
         access: Access,

@@ -43,11 +43,11 @@ impl Entry {
             && self.value == other.value
     }
 
-    pub(super) fn lease(&self) -> i64 {
+    pub(crate) fn lease(&self) -> i64 {
         self.session.map_or(0, SessionId::lease)
     }
 
-    pub(super) fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let is_plain = (self.flags, self.lock_index, self.session) == (0, 0, None);
         if is_plain && !self.value.starts_with(HEADER.as_bytes()) {
             return self.value.clone();
@@ -57,7 +57,7 @@ impl Entry {
         [header.as_bytes(), &self.value].concat().into()
     }
 
-    pub(super) fn decode(key: Bytes, row: Version) -> Option<Entry> {
+    pub(crate) fn decode(key: Bytes, row: Version) -> Option<Entry> {
         let mut entry = Entry {
             key,
             value: row.value,

@@ -9,6 +9,7 @@
 //! | `entry`, `session` | The rows of keys and of sessions |
 //! | `command`, `codec` | Commands, their outcomes, and their encoding |
 //! | `apply`, `transaction` | The rules for sessions, and for keys |
+//! | `marks` | What remains of compacted deletions |
 //! | `limits` | The most work that one entry may cause |
 //! | `state`, `permission` | Reads, and what a user's roles allow |
 
@@ -17,6 +18,7 @@ mod codec;
 mod command;
 mod entry;
 mod limits;
+mod marks;
 mod permission;
 mod session;
 mod state;
@@ -25,6 +27,7 @@ mod transaction;
 pub use command::{Command, Delay, Failure, Op, Outcome, Proposal, TxnResult, Verb};
 pub use entry::Entry;
 pub use limits::{MAX_HELD_BYTES, MAX_OVERLAPPING_TREES, MAX_WRITE_TXN_READ_BYTES};
+pub use marks::Mark;
 pub use session::{Behavior, Session, SessionId};
 pub use state::{Found, Items, Query, State};
 

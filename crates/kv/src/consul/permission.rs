@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Op, Session, SessionId, State, Verb};
+use super::{KEY_PREFIX, Op, Session, SessionId, State, Verb, row_key};
 use crate::auth::{Access, AuthError};
 use crate::error::Error;
 use crate::ranges::interval::prefix_end;
@@ -51,16 +51,49 @@ impl State<'_> {
         Ok(())
     }
 
-    /// A session that the user may renew, destroy and lock with: one that this user has created, or that was created
-    /// while authentication was off. `root` may use all.
+    /// A session that the user may renew, destroy and lock with: the user may write all keys that it holds, or if it holds
+    /// none, all that its creator may write. The creator always may, so nobody can take a session by adding a key to it.
     pub fn own_session(&self, id: SessionId) -> Result<Option<Session>, Error> {
         self.check_user()?;
         let Some((session, owner)) = self.session_and_owner(id)? else {
             return Ok(None);
         };
-        if !owner.is_empty() && self.who.is_none_or(|who| who.user != owner) {
+        if self.reader.horizons().are_separate() {
+            self.check_session(id, &owner)?;
+        } else if !owner.is_empty() && self.who.is_none_or(|who| who.user != owner) {
+            // Version 0.1.2 allows only the creator, and its members may apply this entry too.
             self.auth.check_root(self.who)?;
         }
         Ok(Some(session))
+    }
+
+    fn check_session(&self, id: SessionId, creator: &[u8]) -> Result<(), Error> {
+        let Some(who) = self
+            .who
+            .filter(|who| who.user.as_bytes() != creator && self.auth.check_root(self.who).is_err())
+        else {
+            return Ok(());
+        };
+        let held_from = |key: &[u8]| {
+            let row = self.reader.first_attached(id.lease(), row_key(KEY_PREFIX, key))?;
+            Ok::<_, Error>(
+                row.filter(|row| row.starts_with(KEY_PREFIX))
+                    .map(|row| row.slice(KEY_PREFIX.len()..)),
+            )
+        };
+        let mut held = held_from(b"")?;
+        if held.is_none()
+            && !self
+                .auth
+                .may_act_for(&who.user, &String::from_utf8_lossy(creator))
+        {
+            return Err(AuthError::PermissionDenied.into());
+        }
+        while let Some(key) = held
+            && let Some(end) = self.auth.allowed_until(self.who, Access::Write, &key)?
+        {
+            held = held_from(&end)?;
+        }
+        Ok(())
     }
 }

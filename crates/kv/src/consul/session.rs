@@ -76,9 +76,9 @@ pub struct Session {
     pub id: SessionId,
     /// The name that its client gave it.
     pub name: String,
-    /// The node that its client named. It has no effect.
+    /// The node that its client named.
     pub node: String,
-    /// Whether it names the node check `serfHealth`, which never fails here.
+    /// Whether it names the node check `serfHealth`, which ends it with its node if it has no TTL.
     pub has_node_check: bool,
     /// What its end does.
     pub behavior: Behavior,

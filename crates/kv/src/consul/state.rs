@@ -11,6 +11,7 @@ use super::{
 use crate::auth::{Access, Auth, Requester};
 use crate::codec::Reader as Input;
 use crate::error::Error;
+use crate::keyspace::Keyspace;
 use crate::ranges::interval::prefix_end;
 use crate::reserved::Limit;
 use crate::rules::kv::Kv;
@@ -145,6 +146,22 @@ impl State<'_> {
         Transaction::begin(*self, 0).execute_all(ops, limit)
     }
 
+    /// The sessions that end only with their node, with its name.
+    pub fn node_bound_sessions(&self) -> Result<Vec<(SessionId, String)>, ListError> {
+        let mut found = Vec::new();
+        self.scan(SESSION_PREFIX, b"", &mut { Limit::NONE }, |id, row, _| {
+            let session = session(
+                SessionId::parse(id).ok_or_else(undecodable)?,
+                self.reader.version(row.at)?,
+            )?;
+            found.extend(
+                (session.ttl.is_zero() && session.has_node_check).then_some((session.id, session.node)),
+            );
+            Ok(())
+        })?;
+        Ok(found)
+    }
+
     /// All delays, with their keys.
     pub fn delays(&self) -> Result<Vec<(Bytes, Delay)>, ListError> {
         let mut delays = Vec::new();
@@ -223,7 +240,7 @@ impl State<'_> {
     /// The index of what does not exist. Compaction removes tombstones, at a different time on each member, so the
     /// compacted revision stands for all of those.
     fn least_index(&self) -> i64 {
-        self.reader.compacted.max(1)
+        self.reader.horizons().of(Keyspace::Consul).max(1)
     }
 
     /// A row if it exists, and its index in any case. Without the reservation, such keys belong to etcd clients.
@@ -246,10 +263,10 @@ impl State<'_> {
         limit: &mut Limit,
         mut visit: impl FnMut(&[u8], Summary, &mut Limit) -> Result<(), ListError>,
     ) -> Result<i64, ListError> {
-        let mut index = self.least_index();
         if !self.auth.has_reserved_keys() {
-            return Ok(index);
+            return Ok(self.least_index());
         }
+        let (mut index, mut is_empty) = (self.reader.horizons().horizon(Keyspace::Consul).floor, true);
         let start = row_key(table, prefix);
         let end = Bound::Excluded(prefix_end(&start));
         self.reader
@@ -258,11 +275,15 @@ impl State<'_> {
                 limit.spend(1, 0)?;
                 index = index.max(row.at.0);
                 if row.version != 0 {
+                    is_empty = false;
                     visit(&key[table.len()..], row, limit)?;
                 }
                 Ok::<_, ListError>(ControlFlow::Continue(()))
             })?;
-        Ok(index)
+        if is_empty || table != KEY_PREFIX {
+            return Ok(index.max(self.least_index()));
+        }
+        self.reader.with_marks(prefix, index, limit)
     }
 }
 

@@ -136,7 +136,7 @@ impl Kv {
         held: usize,
         output: &mut Output,
     ) -> Result<TxnResponse, Error> {
-        let reader = self.reader();
+        let reader = self.replicated_reader();
         let plan = reader.plan(txn)?;
         reader.check_plan(&plan, &mut RangeSet::default())?;
         let mut writes = Writes::begin(self, held);
@@ -421,6 +421,7 @@ impl<'a> Writes<'a> {
         let latest = latest.expect("only keys that were just found are deleted");
         // The key in memory shares a buffer with the value put with it. The copy lets that buffer go.
         let key = Bytes::copy_from_slice(&key);
+        self.count_written(&key, 0);
         self.attach(&key, latest.lease, 0);
         self.record(key, None, Some(latest));
     }

@@ -39,7 +39,10 @@ impl Kv {
         cursor: &mut ChangeCursor,
         budget: usize,
     ) -> Result<Option<bool>, Error> {
-        if cursor.0.0 < self.compacted_revision() {
+        let compacted = ranges
+            .iter()
+            .map(|(start, end)| self.horizons().of_range(start, end.as_deref().unwrap_or(&[0])));
+        if cursor.0.0 < compacted.max().unwrap_or(self.compacted_revision()) {
             return Ok(Some(true));
         }
         let changed = match self.search_changes(ranges, cursor, budget)? {

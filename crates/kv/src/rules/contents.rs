@@ -9,6 +9,8 @@ use quorate_proto::quoratepb::AuthState;
 
 use crate::auth::Auth;
 use crate::error::Error;
+use crate::keyspace::Horizons;
+use crate::keyspace::horizons::Horizon;
 use crate::options::Options;
 use crate::rules::hash;
 use crate::rules::kv::Kv;
@@ -59,7 +61,11 @@ impl ReadView {
     /// Calls `each`, in order, with every change that was current at some revision from the compacted one to
     /// `revision`.
     pub fn each_current(&self, revision: i64, mut each: impl FnMut(Event)) -> Result<(), Error> {
-        hash::current(self.reader(), revision, |place, change| {
+        let shared = Horizons {
+            own: [None; 2],
+            ..self.horizons()
+        };
+        hash::current(self.reader(), shared, revision, |place, change| {
             each(event(place.0, place.1, change.key, change.put, None));
         })
     }
@@ -82,6 +88,11 @@ impl Kv {
     pub fn raise_revision(&mut self, by: i64, compacts: bool) {
         self.meta.revision += by;
         if compacts {
+            self.set_horizons(
+                self.meta
+                    .own
+                    .map(|own| own.map(|_| Horizon::at(self.meta.revision))),
+            );
             self.meta.compacted = self.meta.revision;
         }
     }

@@ -6,6 +6,8 @@ use std::io;
 use std::ops::Bound;
 
 use crate::error::Error;
+use crate::keyspace::horizons::Horizon;
+use crate::keyspace::{Horizons, Keyspace};
 use crate::rules::kv::Kv;
 use crate::rules::range::Reader;
 use crate::store::build::build;
@@ -68,7 +70,8 @@ impl Kv {
         let mut kept = events
             .filter(|event| event.as_ref().map_or(true, keep))
             .map(|event| event.map_err(io::Error::other));
-        self.store.replace(|file| build(file, &contents, &mut kept))
+        self.store.replace(|file| build(file, &contents, &mut kept))?;
+        self.load_reservation()
     }
 }
 
@@ -77,9 +80,24 @@ impl Kv {
 pub(crate) fn hash_kv(reader: Reader<'_>, revision: i64) -> Result<HashKv, Error> {
     reader.check_revision(revision)?;
     let revision = if revision > 0 { revision } else { reader.latest };
+    let mut horizons = reader.horizons();
+    for keyspace in Keyspace::ALL {
+        let Some(own) = &mut horizons.own[keyspace as usize] else {
+            continue;
+        };
+        // Members that compare this revision may differ in later compactions of the keyspace, so only its state at the revision counts.
+        let was_separate = reader
+            .latest(&Horizon::key(keyspace))?
+            .is_some_and(|row| row.create <= revision);
+        let first = if was_separate { revision } else { reader.compacted };
+        if first < own.compacted {
+            return Err(Error::Compacted);
+        }
+        own.compacted = first;
+    }
     let mut hash = 0;
     let (mut key, mut value) = (Vec::new(), Vec::new());
-    current(reader, revision, |place, change| {
+    current(reader, horizons, revision, |place, change| {
         key.clear();
         value.clear();
         Changes::put_key(place, &mut key);
@@ -98,14 +116,15 @@ pub(crate) fn hash_kv(reader: Reader<'_>, revision: i64) -> Result<HashKv, Error
 /// Passes on every change that was current at some revision from the compacted one to `revision`, in order.
 pub(crate) fn current(
     reader: Reader<'_>,
+    horizons: Horizons,
     revision: i64,
     mut each: impl FnMut(&Place, Change),
 ) -> Result<(), Error> {
-    let compacted = reader.compacted;
     let bounds = (Bound::Unbounded, Bound::Excluded((revision + 1, 0)));
     for row in reader.layers.range::<Changes>(&bounds)? {
         let row = row?;
         let change = row.value()?;
+        let compacted = horizons.of_key(&change.key);
         if row.key.0 < compacted {
             // Up to the compacted revision, compaction keeps only the last put of each key. Other rows may be
             // on disk still, but do not count.

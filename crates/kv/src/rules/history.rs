@@ -54,7 +54,10 @@ impl Reader<'_> {
             // As in etcd, a put that creates a key has no previous version, even if the same transaction
             // deleted the key first.
             let creates = change.put.as_ref().is_some_and(|version| version.create == main);
-            let before = if wanted.prev_kv && main > history.compacted && !creates {
+            let before = if wanted.prev_kv
+                && main > history.compacted.max(self.horizons().of_key(&change.key))
+                && !creates
+            {
                 self.before(&change, main)?
             } else {
                 None

@@ -10,6 +10,7 @@ use quorate_base::{Digest, Disk, Index, Job, LogId, SnapshotReader, StateMachine
 use crate::command::{Applied, Command};
 use crate::consul::{Outcome, Proposal};
 use crate::error::Error;
+use crate::keyspace::{self, Horizons, Restored};
 use crate::lease::CheckpointCommand;
 use crate::options::Options;
 use crate::ranges::interval;
@@ -60,6 +61,10 @@ pub struct Kv {
     pub(crate) effects: Vec<Effect>,
     /// What the last entry did, if it was one of Consul's, with the ID of its proposal.
     pub(crate) consul_outcome: Option<(u64, Outcome)>,
+    /// See [`Kv::written_bytes`].
+    pub(crate) written: [u64; 2],
+    /// See [`Kv::take_restored`].
+    pub(crate) restored: Vec<Restored>,
     /// `None` if damage ends the process.
     pub(super) repairable: Option<Repairable>,
 }
@@ -112,6 +117,8 @@ impl Kv {
             writers: Writers::new(),
             effects: Vec::new(),
             consul_outcome: None,
+            written: [0; 2],
+            restored: Vec::new(),
             repairable: None,
         };
         kv.load_reservation()?;
@@ -126,6 +133,11 @@ impl Kv {
     /// Reads below this revision are refused. −1 before the first compaction.
     pub fn compacted_revision(&self) -> i64 {
         self.meta.compacted
+    }
+
+    /// The compacted revisions of all keyspaces.
+    pub fn horizons(&self) -> Horizons {
+        self.meta.horizons()
     }
 
     /// Whether physical compaction has freed everything that a compaction at `revision` allows.
@@ -302,6 +314,7 @@ impl Kv {
             prev_kv: pending.prev_kv,
             events: pending.events,
             wanted: pending.wanted,
+            horizons: self.horizons(),
         }))
     }
 
@@ -411,6 +424,7 @@ impl Kv {
                 match Command::decode_with_requester(command) {
                     Ok((who, command)) => kv.apply_command(at, who.as_ref(), &command, held, check, output),
                     Err(_) if CheckpointCommand::is_encoded_in(command) => kv.apply_checkpoints(at, command),
+                    Err(_) if keyspace::Command::is_encoded_in(command) => kv.apply_keyspace(command),
                     Err(error) => Err(error),
                 }
             }
@@ -425,11 +439,22 @@ impl Kv {
         self.load_reservation()
     }
 
+    /// For what decides a command's effect. Until the keyspaces are separate, members of version 0.1.2 may apply it too,
+    /// and their ranges include the reserved keys.
+    pub(crate) fn replicated_reader(&self) -> Reader<'_> {
+        Reader {
+            hides_reserved: self.horizons().are_separate(),
+            ..self.reader()
+        }
+    }
+
     pub(crate) fn reader(&self) -> Reader<'_> {
         Reader {
             layers: self.store.layers(),
             latest: self.meta.revision,
             compacted: self.meta.compacted,
+            meta: &self.meta,
+            hides_reserved: self.auth().has_reserved_keys(),
             workers: None,
             cancelled: None,
         }

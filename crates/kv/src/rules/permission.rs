@@ -41,7 +41,10 @@ impl Kv {
         if !self.auth().is_enabled() {
             return Ok(());
         }
-        let permissions = self.permissions(who);
+        let permissions = Permissions {
+            reader: self.replicated_reader(),
+            ..self.permissions(who)
+        };
         match command {
             Command::Put(put) => permissions.put(put),
             Command::DeleteRange(delete) => permissions.delete(delete),
@@ -89,7 +92,12 @@ struct Permissions<'a> {
 
 impl Permissions<'_> {
     fn keys(&self, access: Access, key: &Bytes, range_end: &Bytes) -> Result<(), Error> {
-        Ok(self.auth.check_keys(self.who, access, key, range_end)?)
+        let check = if self.reader.hides_reserved {
+            Auth::check_keys
+        } else {
+            Auth::check_whole_range
+        };
+        Ok(check(self.auth, self.who, access, key, range_end)?)
     }
 
     fn key(&self, access: Access, key: &Bytes) -> Result<(), Error> {

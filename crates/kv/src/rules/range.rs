@@ -1,17 +1,20 @@
 //! Reads single keys and ranges, at the latest or an earlier revision, with all of etcd's options.
 
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 
 use crate::error::Error;
+use crate::keyspace::Horizons;
 use crate::ranges::interval;
+use crate::reserved;
 use crate::rules::list::{List, ListError, Work};
 use crate::store::chain::Place;
-use crate::store::row::{Attached, Change, Changes, Keys, Latest, Version};
-use crate::store::view::{Bounds, Layers, ReadError};
+use crate::store::meta::Meta;
+use crate::store::row::{Attached, Change, Changes, Keys, Latest, Summary, Version};
+use crate::store::view::{Bounds, Found, Layers, ReadError};
 use crate::types::{Event, EventKind, KeyValue, RangeRequest, RangeResponse};
 
 /// Runs the parts of a long read. This crate starts no threads, so the caller brings them.
@@ -28,6 +31,9 @@ pub(crate) struct Reader<'a> {
     pub(crate) layers: Layers<'a>,
     pub(crate) latest: i64,
     pub(crate) compacted: i64,
+    pub(crate) meta: &'a Meta,
+    /// Whether a range that has other keys too leaves out the reserved ones.
+    pub(crate) hides_reserved: bool,
     /// `None`: the caller's thread reads everything.
     pub(crate) workers: Option<&'a dyn Workers>,
     /// Once this is set, scans end early and their results are discarded.
@@ -57,14 +63,67 @@ pub(crate) fn key_bounds(key: &Bytes, range_end: &Bytes) -> Bounds<Bytes> {
     (Bound::Included(key.clone()), end)
 }
 
-impl Reader<'_> {
-    /// Checks that `revision` can be read.
+impl<'a> Reader<'a> {
+    #[inline]
+    pub(crate) fn horizons(&self) -> Horizons {
+        self.meta.horizons()
+    }
+
+    /// Checks that etcd's keys can be read at `revision`.
     pub(crate) fn check_revision(&self, revision: i64) -> Result<(), Error> {
+        self.check_range(b"", b"", revision)
+    }
+
+    pub(crate) fn check_request(&self, request: &RangeRequest) -> Result<(), Error> {
+        self.check_range(&request.key, &request.range_end, request.revision)
+    }
+
+    /// Checks that a range can be read at `revision`.
+    #[inline]
+    pub(crate) fn check_range(&self, key: &[u8], range_end: &[u8], revision: i64) -> Result<(), Error> {
         if revision > self.latest {
             return Err(Error::FutureRevision);
         }
-        if revision > 0 && revision < self.compacted {
+        if revision > 0 && revision < self.horizons().of_range(key, range_end) {
             return Err(Error::Compacted);
+        }
+        Ok(())
+    }
+
+    /// The one or two parts of a range that a read sees. The range must not be empty.
+    fn parts(&self, key: &Bytes, range_end: &Bytes) -> [Option<Bounds<Bytes>>; 2] {
+        if !(self.hides_reserved && reserved::is_crossed(key, range_end)) {
+            return [Some(key_bounds(key, range_end)), None];
+        }
+        let mut parts = reserved::without(key, range_end).map(|(key, end)| key_bounds(&key, &end));
+        [parts.next(), parts.next()]
+    }
+
+    /// The rows of those parts.
+    pub(crate) fn rows(
+        &self,
+        key: &Bytes,
+        range_end: &Bytes,
+    ) -> Result<impl Iterator<Item = Result<Found<'a, Keys>, ReadError>> + use<'a>, ReadError> {
+        let [first, second] = self
+            .parts(key, range_end)
+            .map(|part| part.map(|part| self.layers.range::<Keys>(&part)).transpose());
+        Ok([first?, second?].into_iter().flatten().flatten())
+    }
+
+    /// Visits the rows of those parts, like [`Layers::scan_keys`].
+    pub(crate) fn scan(
+        &self,
+        key: &Bytes,
+        range_end: &Bytes,
+        mut visit: impl FnMut(&[u8], Summary) -> Result<ControlFlow<()>, ListError>,
+    ) -> Result<(), ListError> {
+        let mut flow = ControlFlow::Continue(());
+        for part in self.parts(key, range_end).iter().flatten() {
+            if flow.is_continue() {
+                self.layers
+                    .scan_keys(part, |key, row| visit(key, row).inspect(|next| flow = *next))?;
+            }
         }
         Ok(())
     }
@@ -102,7 +161,7 @@ impl Reader<'_> {
     /// The first keys of a range in order, within the limit and until they have `max_bytes`, and whether
     /// there are more. This does not count the rest.
     pub(crate) fn page(&self, request: &RangeRequest, max_bytes: usize) -> Result<RangeResponse, Error> {
-        self.check_revision(request.revision)?;
+        self.check_request(request)?;
         let revision = Some(request.revision)
             .filter(|revision| *revision > 0)
             .unwrap_or(self.latest);
@@ -116,10 +175,7 @@ impl Reader<'_> {
         if interval::is_empty(&request.key, &request.range_end) {
             return Ok(page);
         }
-        for row in self
-            .layers
-            .range::<Keys>(&key_bounds(&request.key, &request.range_end))?
-        {
+        for row in self.rows(&request.key, &request.range_end)? {
             let row = row?;
             let latest = row.value()?.at;
             let change = self.last_change(Some(latest), (revision, u32::MAX), &mut 0)?;
@@ -154,7 +210,7 @@ impl Reader<'_> {
         known_count: Option<i64>,
         work: &mut Work,
     ) -> Result<RangeResponse, ListError> {
-        self.check_revision(request.revision)?;
+        self.check_request(request)?;
         let (revision, bound) = (self.latest, self.bound(request));
         let (kvs, more, count);
         if request.range_end.is_empty() && !request.count_only && !request.keys_only && !has_filter(request) {
@@ -301,7 +357,7 @@ impl Reader<'_> {
                 // Compaction keeps every change after the compacted revision. Before it, only superseded
                 // changes and deletions are removed.
                 assert!(
-                    place.0 < self.compacted,
+                    place.0 < self.horizons().newest(),
                     "a change names {}/{}, but changes lack it",
                     place.0,
                     place.1

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::error::Error;
+use crate::keyspace::Horizons;
 use crate::rules::hash::{self, HashKv};
 use crate::rules::list::Work;
 use crate::rules::paging::Paging;
@@ -44,9 +45,16 @@ impl ReadView {
             },
             latest: self.meta.revision,
             compacted: self.meta.compacted,
+            meta: &self.meta,
+            hides_reserved: self.meta.auth.has_reserved_keys(),
             workers: None,
             cancelled: None,
         }
+    }
+
+    /// Like [`Kv::horizons`](crate::Kv::horizons).
+    pub fn horizons(&self) -> Horizons {
+        self.meta.horizons()
     }
 
     /// The tables in memory that this view keeps alive: the address of each, by which views that share it can be
@@ -89,6 +97,16 @@ impl ReadView {
         self.reader().page(request, max_bytes)
     }
 
+    /// Like [`page`](ReadView::page) at the latest revision, but a wide range includes the reserved keys.
+    pub fn page_of_rows(&self, request: &RangeRequest, max_bytes: usize) -> Result<RangeResponse, Error> {
+        assert!(request.revision <= 0, "the keyspaces retain different revisions");
+        Reader {
+            hides_reserved: false,
+            ..self.reader()
+        }
+        .page(request, max_bytes)
+    }
+
     /// Evaluates a read-only transaction, after checking the request.
     ///
     /// # Panics
@@ -99,7 +117,7 @@ impl ReadView {
 
     /// Reads an oversized revision for as many of its watchers as `max_bytes` allow.
     pub fn portion(&self, laggards: Laggards, max_bytes: usize) -> Result<Portion, Error> {
-        laggards.portion(|from, prev_kv, filter| {
+        laggards.portion(self.horizons(), |from, prev_kv, filter| {
             let one_revision = HistoryWanted {
                 from,
                 max_bytes: 0,

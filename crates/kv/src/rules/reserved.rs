@@ -9,6 +9,8 @@ use bytes::Bytes;
 use crate::auth::AuthError;
 use crate::command::Command;
 use crate::error::Error;
+use crate::keyspace::Keyspace;
+use crate::keyspace::horizons::Horizon;
 use crate::reserved::{self, END, LEASES, MARKER_VALUE, MARKER_VERSION, PREFIX};
 use crate::rules::apply::Writes;
 use crate::rules::kv::Kv;
@@ -17,13 +19,28 @@ use crate::store::view::fatal;
 use crate::types::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
 impl Kv {
-    /// Derives the reservation from the marker. It is not part of any stored format.
+    /// Derives the reservation and the horizons from their rows, in a store that was just opened.
     pub(crate) fn load_reservation(&mut self) -> io::Result<()> {
         let marker = self.reader().latest(&Bytes::from_static(PREFIX))?;
         let is_active = marker.is_some_and(|marker| marker.version == MARKER_VERSION);
         if is_active != self.meta.auth.has_reserved_keys() {
             Arc::make_mut(&mut self.meta.auth).set_reserved_keys(is_active);
         }
+        for keyspace in Keyspace::ALL.into_iter().filter(|_| is_active) {
+            let Some(row) = self.reader().at(&Horizon::key(keyspace), self.revision())? else {
+                continue;
+            };
+            let invalid = || {
+                io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    format!("the row {} is invalid", row.key.escape_ascii()),
+                )
+            };
+            let horizon = Horizon::decode(&row.value)
+                .filter(|horizon| (-1..=self.revision()).contains(&horizon.compacted));
+            self.meta.own[keyspace as usize] = Some(horizon.ok_or_else(invalid)?);
+        }
+        self.store.derived(&self.meta);
         Ok(())
     }
 
@@ -76,7 +93,7 @@ fn puts_reserved(put: &PutRequest) -> bool {
 }
 
 fn deletes_only_reserved(delete: &DeleteRangeRequest) -> bool {
-    reserved::is_key(&delete.key) && delete.range_end != [0][..] && delete.range_end <= END
+    reserved::contains(&delete.key, &delete.range_end)
 }
 
 fn writes_reserved(txn: &TxnRequest) -> bool {
@@ -107,6 +124,15 @@ impl Writes<'_> {
         Arc::make_mut(&mut self.kv.meta.auth).set_reserved_keys(true);
     }
 
+    /// See [`Kv::written_bytes`].
+    pub(super) fn count_written(&mut self, key: &[u8], value_bytes: usize) {
+        /// What the store needs for a change, besides its value and two copies of its key.
+        const OVERHEAD: usize = 64;
+        if let Some(keyspace) = Keyspace::of(key) {
+            self.kv.written[keyspace as usize] += (OVERHEAD + 2 * key.len() + value_bytes) as u64;
+        }
+    }
+
     /// Puts a reserved key. The lease, if not 0, must exist.
     pub(crate) fn put_row(&mut self, key: Bytes, value: Bytes, lease: i64) {
         let latest = self.latest(&key);
@@ -127,6 +153,7 @@ impl Writes<'_> {
         lease: i64,
         is_new: bool,
     ) {
+        self.count_written(&key, value.len());
         let existing = latest.as_ref().filter(|latest| !latest.is_tombstone());
         let continued = existing.filter(|_| !is_new);
         let version = Version {

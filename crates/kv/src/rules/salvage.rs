@@ -13,6 +13,7 @@ use bytes::Bytes;
 use quorate_base::{Disk, Index, LogId};
 
 use crate::codec::DecodeError;
+use crate::keyspace::raise_horizon;
 use crate::options::Options;
 use crate::reserved;
 use crate::rules::kv::Kv;
@@ -142,6 +143,14 @@ impl StoreSalvage {
         let mut events = std::iter::from_fn(|| next_change(&mut file, &mut changes).transpose())
             .filter_map(Result::transpose)
             .filter(|event| !event.as_ref().is_ok_and(|it| self.omitted.contains(&it.kv.key)));
+        let lost_before = if self.loss.history {
+            self.contents.compacted
+        } else {
+            -1
+        };
+        let mut events = events
+            .by_ref()
+            .map(|event| Ok(raise_horizon(event?, lost_before)));
         Kv::create(to, options, &self.contents, &mut events)?;
         // A failing disk loses more with every read.
         if StoreSalvage::inspect(from)?.loss != self.loss {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::ranges::interval;
 use crate::rules::list::{Entry, ListError, Work};
-use crate::rules::range::{Reader, VALUE_ROWS, has_filter, key_bounds};
+use crate::rules::range::{Reader, VALUE_ROWS, has_filter};
 use crate::store::chain::Place;
 use crate::store::row::Summary;
 use crate::types::{KeyValue, RangeRequest, SortOrder, SortTarget};
@@ -81,8 +81,7 @@ impl Selection {
         max_bytes: usize,
     ) -> Result<Vec<Entry>, ListError> {
         let (mut entries, mut bytes, mut resume) = (Vec::new(), 0, None);
-        let bounds = key_bounds(&self.request.key, &self.request.range_end);
-        reader.layers.scan_keys(&bounds, |key, row| {
+        reader.scan(&self.request.key, &self.request.range_end, |key, row| {
             let Some(row) = visible(reader, work, row, self.bound)? else {
                 return Ok::<_, ListError>(Continue(()));
             };
@@ -134,8 +133,7 @@ impl Selection {
             cutoff: None,
         };
         let (mut count, mut candidates, mut total_bytes) = (0, 0, 0);
-        let bounds = key_bounds(&request.key, &request.range_end);
-        reader.layers.scan_keys(&bounds, |key, row| {
+        reader.scan(&request.key, &request.range_end, |key, row| {
             let Some(row) = visible(reader, work, row, self.bound)? else {
                 return Ok(Continue(()));
             };

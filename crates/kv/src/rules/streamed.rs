@@ -108,7 +108,7 @@ impl StreamedResponse {
     pub fn range(view: ReadView, request: &RangeRequest) -> Result<StreamedResponse, Error> {
         request.check()?;
         let reader = view.reader();
-        reader.check_revision(request.revision)?;
+        reader.check_request(request)?;
         let list = List::range(request, reader.bound(request), view.paging.count(reader, request));
         Ok(StreamedResponse {
             steps: [begin(Operation::Range, reader.latest), Step::List(list)].into(),

@@ -8,8 +8,8 @@ use crate::error::Error;
 use crate::ranges::RangeSet;
 use crate::ranges::interval;
 use crate::rules::list::{ListError, Work};
-use crate::rules::range::{Reader, key_bounds};
-use crate::store::row::{Keys, Latest, Leases};
+use crate::rules::range::Reader;
+use crate::store::row::{Latest, Leases};
 use crate::types::{
     Compare, CompareOp, CompareTarget, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseOp,
     TxnRequest, TxnResponse,
@@ -53,7 +53,7 @@ impl Reader<'_> {
     fn check_reads(&self, plan: &Plan<'_>) -> Result<(), Error> {
         plan.ops.iter().try_for_each(|op| match op {
             PlannedOp::Range(range) if range.revision < self.compacted.min(0) => Err(Error::Compacted),
-            PlannedOp::Range(range) => self.check_revision(range.revision),
+            PlannedOp::Range(range) => self.check_request(range),
             PlannedOp::Txn(plan) => self.check_reads(plan),
             PlannedOp::Put(_) | PlannedOp::DeleteRange(_) => unreachable!("it was found to write nothing"),
         })
@@ -94,7 +94,7 @@ impl Reader<'_> {
     ) -> Result<(), Error> {
         for op in &plan.ops {
             match op {
-                PlannedOp::Range(range) => self.check_revision(range.revision)?,
+                PlannedOp::Range(range) => self.check_request(range)?,
                 PlannedOp::Put(put) => {
                     if keeps(put) && deleted.contains(&put.key) {
                         return Err(Error::KeyNotFound);
@@ -155,10 +155,7 @@ impl Reader<'_> {
             return self.holds_for(compare, None);
         }
         let mut any = false;
-        for row in self
-            .layers
-            .range::<Keys>(&key_bounds(&compare.key, &compare.range_end))?
-        {
+        for row in self.rows(&compare.key, &compare.range_end)? {
             if self.is_cancelled() {
                 return Ok(false);
             }

@@ -67,7 +67,8 @@ impl ReadView {
         let reader = self.reader();
         let mut within = from.within;
         let key = reader.walk_rows(&from.key, end, budget, |key, row, budget| {
-            if row.version == 0 && row.at.0 <= reader.compacted {
+            let compacted = reader.horizons().of_key(key);
+            if row.version == 0 && row.at.0 <= compacted {
                 return Ok(ControlFlow::Continue(()));
             }
             let mut usage = KeyUsage::default();
@@ -76,7 +77,7 @@ impl ReadView {
                 && *budget > 0
             {
                 // The first change at or before the compacted revision is the last that a read can reach.
-                let is_oldest = place.0 <= reader.compacted;
+                let is_oldest = place.0 <= compacted;
                 let Some(change) = reader.layers.get::<Changes>(&place)? else {
                     assert!(is_oldest, "a key names the change {place:?}, but changes lack it");
                     next = None;

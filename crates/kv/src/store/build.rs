@@ -52,6 +52,7 @@ impl Contents {
                 compacted: self.compacted,
                 alarms: self.alarms.iter().copied().collect(),
                 auth: Arc::new(Auth::from_proto(self.auth.clone())),
+                own: [None; 2],
             },
             ..Flushed::default()
         }

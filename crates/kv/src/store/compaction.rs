@@ -4,6 +4,8 @@ use std::io;
 
 use redb::{ReadableTable, ReadableTableMetadata, WriteTransaction};
 
+use crate::codec::Reader;
+use crate::keyspace::Keyspace;
 use crate::store::chain::Place;
 use crate::store::file::engine;
 use crate::store::flush::Writer;
@@ -12,7 +14,9 @@ use crate::store::pieces::{self, Pieces};
 use crate::store::rewrite::CopyTxn;
 use crate::store::row::{Change, Changes, Keys, Row};
 
-/// Compacts the next revisions physically. For each change it removes the change before it of the same key.
+/// Compacts the next revisions of a keyspace physically; `None` is etcd's.
+///
+/// For each change it removes the change before it of the same key.
 /// Of a deletion it also removes the change itself, and the key's row. No read at an uncompacted revision
 /// needs them.
 ///
@@ -25,24 +29,24 @@ pub(super) fn compact(
     txn: &WriteTransaction,
     copy: Option<&CopyTxn<'_>>,
     after: &mut Flushed,
+    keyspace: Option<Keyspace>,
     revisions: i64,
     all: bool,
 ) -> io::Result<u64> {
-    let last = after.compaction_target();
+    let (done, last) = (after.progress(keyspace), after.compaction_target(keyspace));
+    let horizons = after.meta.horizons();
     let mut changes = Writer::with_copy::<Changes>(txn, copy)?;
-    let begin = before_next(&changes, after.physically_compacted, last)?;
-    let target = last
-        .min(begin.saturating_add(revisions))
-        .max(after.physically_compacted);
+    let begin = before_next(&changes, done, last)?;
+    let target = last.min(begin.saturating_add(revisions)).max(done);
     let through = if target >= last { last + 1 } else { target };
-    if through <= after.physically_compacted || target == after.physically_compacted && !all {
+    if through <= done || target == done && !all {
         return Ok(0);
     }
     let mut keys = Writer::with_copy::<Keys>(txn, copy)?;
     let mut garbage = Vec::new();
     let mut deleted = Vec::new();
     let (mut from, mut to) = (Vec::new(), Vec::new());
-    Changes::put_key(&(after.physically_compacted + 1, 0), &mut from);
+    Changes::put_key(&(done + 1, 0), &mut from);
     Changes::put_key(&(through + 1, 0), &mut to);
     for row in changes
         .table
@@ -50,6 +54,10 @@ pub(super) fn compact(
         .map_err(engine)?
     {
         let (at, change) = row.map_err(engine)?;
+        let key = Reader(change.value()).slice("key").map_err(io::Error::other)?;
+        if horizons.owner(key) != keyspace {
+            continue;
+        }
         let at = Changes::get_key(at.value()).map_err(io::Error::other)?;
         let change = Changes::get_value(change.value()).map_err(io::Error::other)?;
         garbage.extend(change.links.before.filter(|before| before.0 <= target));
@@ -76,7 +84,10 @@ pub(super) fn compact(
         }
     }
     after.stored += keys.gained + changes.gained + long.gained;
-    after.physically_compacted = target;
+    match keyspace {
+        Some(keyspace) => after.swept[keyspace as usize] = target,
+        None => after.physically_compacted = target,
+    }
     Ok(changes.removed)
 }
 

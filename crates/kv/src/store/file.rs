@@ -152,6 +152,16 @@ impl File {
         let txn = self.db.begin_read().map_err(engine)?;
         let mut flushed = state_record(&txn)?;
         flushed.recent = recent(&txn)?;
+        let table = txn.open_table(meta::TABLE).map_err(engine)?;
+        if let Some(row) = table.get(meta::SWEPT_KEY).map_err(engine)? {
+            let ([zookeeper, consul], []) = row.value().as_chunks() else {
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    format!("{FILE} has an invalid compaction record"),
+                ));
+            };
+            flushed.swept = [*zookeeper, *consul].map(i64::from_be_bytes);
+        }
         Ok(flushed)
     }
 }
@@ -210,6 +220,11 @@ pub(crate) fn commit(txn: WriteTransaction, after: &Flushed) -> io::Result<()> {
     table
         .insert(meta::KEY, after.encode(after.store_format()).as_slice())
         .map_err(engine)?;
+    if after.meta.own != [None; 2] {
+        table
+            .insert(meta::SWEPT_KEY, after.swept.map(i64::to_be_bytes).as_flattened())
+            .map_err(engine)?;
+    }
     drop(table);
     txn.commit().map_err(engine)
 }

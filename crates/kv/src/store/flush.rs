@@ -232,10 +232,7 @@ impl Flush {
 
     fn transact(&self, rewrite: &mut Rewrite) -> io::Result<Flushed> {
         let all = matches!(rewrite, Rewrite::Due);
-        if self.frozen.is_none()
-            && !all
-            && self.before.physically_compacted >= self.before.compaction_target()
-        {
+        if self.frozen.is_none() && !all && self.before.is_compacted() {
             // Even an empty transaction needs room, and the disk may be full.
             return Ok(self.before.clone());
         }
@@ -252,7 +249,10 @@ impl Flush {
             after.stored += write_keys(&txn, copy.as_ref(), &frozen.table.keys, &mut after, &self.options)?;
             after.meta = frozen.meta.clone();
         }
-        let mut removed = compact(&txn, copy.as_ref(), &mut after, self.compact_chunk, all)?;
+        let mut removed = 0;
+        for keyspace in after.keyspaces() {
+            removed += compact(&txn, copy.as_ref(), &mut after, keyspace, self.compact_chunk, all)?;
+        }
         if let Some(frozen) = &self.frozen {
             removed += frozen.left_out.load(Ordering::Relaxed);
         }
@@ -406,7 +406,8 @@ fn write_keys(
     for (key, value) in step.due() {
         // Compaction may have passed a deletion before its row reached the table. Then the row is not needed.
         let latest = Keys::get_value(value).map_err(io::Error::other)?;
-        let is_garbage = latest.is_tombstone() && latest.at.0 <= after.physically_compacted;
+        let is_garbage =
+            latest.is_tombstone() && latest.at.0 <= after.progress(after.meta.horizons().owner(key));
         keys.set_raw(key, Some(value).filter(|_| !is_garbage))?;
     }
     let mut parts = Writer::with_copy::<Parts>(txn, copy)?;
@@ -430,13 +431,19 @@ fn write_changes(
     frozen: &Frozen,
     extended: &mut bool,
 ) -> io::Result<i64> {
-    let (changes, compacted) = (Changes::layer(&frozen.table), frozen.meta.compacted);
+    let (changes, horizons) = (Changes::layer(&frozen.table), frozen.meta.horizons());
     let before = |place: &Place| changes.get(place)?.as_ref()?.links.before;
-    let known = changes.range(..(compacted + 1, 0));
-    let superseded = known.filter_map(|(place, _)| before(place));
-    let garbage: BTreeSet<Place> = superseded
-        .filter(|place| place.0 < compacted && changes.contains_key(place))
-        .collect();
+    let superseded = changes
+        .range(..(horizons.newest() + 1, 0))
+        .filter_map(|(place, change)| {
+            let change = change.as_ref()?;
+            let compacted = horizons.of_key(&change.key);
+            change
+                .links
+                .before
+                .filter(|before| place.0 <= compacted && before.0 < compacted)
+        });
+    let garbage: BTreeSet<Place> = superseded.filter(|place| changes.contains_key(place)).collect();
     frozen.left_out.store(garbage.len() as u64, Ordering::Relaxed);
     let mut writer = Writer::with_copy::<Changes>(txn, copy)?;
     let mut long = Writer::with_copy::<Pieces>(txn, copy)?;

@@ -8,6 +8,8 @@ use quorate_base::LogId;
 
 use crate::auth::Auth;
 use crate::codec::{DecodeError, Reader, put_bytes, put_int, put_varint};
+use crate::keyspace::horizons::Horizon;
+use crate::keyspace::{Horizons, Keyspace};
 use crate::store::recent::Recent;
 use crate::store::row::Definition;
 use crate::types::{Alarm, AlarmKind};
@@ -27,6 +29,8 @@ pub(crate) enum Format {
 pub(crate) const TABLE: Definition = Definition::new("meta");
 /// Its key.
 pub(crate) const KEY: &[u8] = b"meta";
+/// The key of [`Flushed::swept`]: two big-endian numbers. It exists once the keyspaces are separate.
+pub(crate) const SWEPT_KEY: &[u8] = b"swept";
 
 /// The replicated part. Only `apply` changes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +45,24 @@ pub(crate) struct Meta {
     pub(crate) alarms: BTreeSet<Alarm>,
     /// Users and roles.
     pub(crate) auth: Arc<Auth>,
+    /// The horizons of the other keyspaces. They are stored in rows, not in the state record.
+    pub(crate) own: [Option<Horizon>; 2],
+}
+
+impl Meta {
+    #[inline]
+    pub(crate) fn horizons(&self) -> Horizons {
+        Horizons {
+            etcd: self.compacted,
+            has_reserved_keys: self.auth.has_reserved_keys(),
+            own: self.own,
+        }
+    }
+
+    /// Whether some history was compacted since `earlier`.
+    pub(crate) fn has_compacted_since(&self, earlier: &Meta) -> bool {
+        self.compacted > earlier.compacted || self.own != earlier.own
+    }
 }
 
 impl Default for Meta {
@@ -51,6 +73,7 @@ impl Default for Meta {
             compacted: -1,
             alarms: BTreeSet::new(),
             auth: Arc::default(),
+            own: [None; 2],
         }
     }
 }
@@ -62,6 +85,8 @@ pub(crate) struct Flushed {
     pub(crate) meta: Meta,
     /// Physical compaction has removed all that the changes up to this revision superseded.
     pub(crate) physically_compacted: i64,
+    /// The same for each keyspace with a horizon of its own.
+    pub(crate) swept: [i64; 2],
     /// Bytes of keys and values in all tables.
     pub(crate) stored: i64,
     /// Whether there ever were rows in the table `recent` or `pieces`.
@@ -73,8 +98,30 @@ pub(crate) struct Flushed {
 impl Flushed {
     /// The last revision for which physical compaction may run now. Clients may still watch the changes *at*
     /// the compacted revision, so these stay until the next compaction.
-    pub(crate) fn compaction_target(&self) -> i64 {
-        self.meta.compacted - 1
+    pub(crate) fn compaction_target(&self, keyspace: Option<Keyspace>) -> i64 {
+        keyspace.map_or(self.meta.compacted, |keyspace| self.meta.horizons().of(keyspace)) - 1
+    }
+
+    /// How far physical compaction has come in a keyspace, or in etcd's.
+    pub(crate) fn progress(&self, keyspace: Option<Keyspace>) -> i64 {
+        keyspace.map_or(self.physically_compacted, |keyspace| {
+            self.swept[keyspace as usize]
+        })
+    }
+
+    /// The keyspaces that are compacted independently. `None` is etcd's.
+    pub(crate) fn keyspaces(&self) -> impl Iterator<Item = Option<Keyspace>> + use<> {
+        let own = self.meta.own;
+        let separate = Keyspace::ALL
+            .into_iter()
+            .filter(move |keyspace| own[*keyspace as usize].is_some());
+        [None].into_iter().chain(separate.map(Some))
+    }
+
+    /// Whether physical compaction has nothing to do.
+    pub(crate) fn is_compacted(&self) -> bool {
+        self.keyspaces()
+            .all(|keyspace| self.progress(keyspace) >= self.compaction_target(keyspace))
     }
 
     /// Bytes of keys and values.
@@ -151,6 +198,7 @@ impl Flushed {
             compacted,
             alarms,
             auth: Arc::new(auth),
+            own: [None; 2],
         };
         Ok(Flushed {
             meta,
@@ -158,6 +206,7 @@ impl Flushed {
             stored,
             extended: value == Format::ExtendedStore as u64,
             recent: Recent::default(),
+            swept: [0; 2],
         })
     }
 }

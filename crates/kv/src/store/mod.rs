@@ -243,6 +243,12 @@ impl Store {
         &self.flushed
     }
 
+    /// Completes the state on disk with what was derived from its rows. Call this before the first job.
+    pub(crate) fn derived(&mut self, meta: &Meta) {
+        self.flushed.meta.own = meta.own;
+        Arc::make_mut(&mut self.flushed.meta.auth).set_reserved_keys(meta.auth.has_reserved_keys());
+    }
+
     /// The whole store as a stream, in its current state.
     pub(crate) fn snapshot(&self, meta: &Meta) -> Stream {
         let state = Flushed {
@@ -361,10 +367,7 @@ impl Store {
                 let (table, written) = (std::mem::take(&mut self.active), self.file.backend.written());
                 let frozen = Frozen::new(table, meta.clone(), written, self.amplification);
                 self.frozen = Some(Arc::new(frozen));
-            } else if self.rewrite.is_none()
-                && !self.space_low()
-                && self.flushed.physically_compacted >= self.flushed.compaction_target()
-            {
+            } else if self.rewrite.is_none() && !self.space_low() && self.flushed.is_compacted() {
                 return Ok(None);
             }
         }
@@ -413,7 +416,7 @@ impl Store {
     /// entries counts, so many compactions share a flush, and the members do not all flush at once.
     fn flushes_compaction(&mut self, meta: &Meta) -> bool {
         let asked_at = std::mem::replace(&mut self.asked_at, meta.applied.index);
-        asked_at == meta.applied.index && meta.compacted > self.flushed.meta.compacted
+        asked_at == meta.applied.index && meta.has_compacted_since(&self.flushed.meta)
     }
 
     /// Whether a flush is likely to find room. A flush that finds none holds up everything after it,
@@ -422,7 +425,7 @@ impl Store {
     fn has_room_for(&self, meta: &Meta) -> bool {
         !self.space_low()
             || self.log_is_out_of_room
-            || meta.compacted > self.flushed.meta.compacted
+            || meta.has_compacted_since(&self.flushed.meta)
             || self.reserve.suffices(self.active.bytes() as u64)
     }
 

@@ -180,7 +180,7 @@ pub(crate) fn advance(
     bytes: usize,
     reserve: &Arc<Reserve>,
 ) -> io::Result<Option<File>> {
-    if matches!(rewrite, Rewrite::Due) && flushed.physically_compacted >= flushed.compaction_target() {
+    if matches!(rewrite, Rewrite::Due) && flushed.is_compacted() {
         let reserve = reserve.suffices(flushed.live()).then(|| reserve.clone());
         match File::begin(disk, options, reserve.as_deref()) {
             Ok(file) => {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::keyspace::Horizons;
 use crate::types::{Event, KeyValue};
 
 /// The events of one batch of applied commands, in order. All watchers share them.
@@ -21,6 +22,7 @@ pub struct EventBatch {
     pub events: Vec<Arc<Event>>,
     /// Through this the hub tells the store whether later batches need previous versions.
     pub(crate) wanted: Wanted,
+    pub(crate) horizons: Horizons,
 }
 
 impl EventBatch {

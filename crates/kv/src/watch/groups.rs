@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::WatchRequest;
 use super::matcher::{Matcher, Scope};
+use crate::reserved;
 use bytes::Bytes;
 
 use crate::types::{Event, EventKind};
@@ -18,6 +19,8 @@ pub(super) struct Filter {
     pub(super) no_delete: bool,
     pub(super) prev_kv: bool,
     pub(super) fragment: bool,
+    /// Whether it asks for reserved keys only. Other watchers get none of them.
+    pub(super) is_reserved: bool,
 }
 
 impl Filter {
@@ -29,6 +32,7 @@ impl Filter {
             no_delete: request.no_delete,
             prev_kv: request.prev_kv,
             fragment: request.fragment,
+            is_reserved: reserved::contains(&request.key, &request.range_end),
         })
     }
 
@@ -42,12 +46,15 @@ impl Filter {
     }
 
     /// Whether the watcher wants this event.
-    pub(super) fn matches(&self, event: &Event) -> bool {
-        self.wants_kind(event) && self.scope.contains(&event.kv.key)
+    pub(super) fn matches(&self, event: &Event, hides_reserved: bool) -> bool {
+        self.wants(event, hides_reserved) && self.scope.contains(&event.kv.key)
     }
 
     /// Whether the watcher wants events of this kind.
-    fn wants_kind(&self, event: &Event) -> bool {
+    fn wants(&self, event: &Event, hides_reserved: bool) -> bool {
+        if hides_reserved && !self.is_reserved && reserved::is_key(&event.kv.key) {
+            return false;
+        }
         match event.kind {
             EventKind::Put => !self.no_put,
             EventKind::Delete => !self.no_delete,
@@ -133,11 +140,15 @@ impl Groups {
     }
 
     /// The events that each group wants. Groups that want none, or have no synced watcher, are left out.
-    pub(super) fn distribute(&self, events: &[Arc<Event>]) -> BTreeMap<u64, Vec<Arc<Event>>> {
+    pub(super) fn distribute(
+        &self,
+        events: &[Arc<Event>],
+        hides_reserved: bool,
+    ) -> BTreeMap<u64, Vec<Arc<Event>>> {
         let mut wanted: BTreeMap<u64, Vec<Arc<Event>>> = BTreeMap::new();
         for event in events {
             self.matcher.each(&event.kv.key, &mut |id| {
-                if self[id].filter.wants_kind(event) {
+                if self[id].filter.wants(event, hides_reserved) {
                     wanted.entry(id).or_default().push(event.clone());
                 }
             });

@@ -14,6 +14,7 @@ use super::meter::Meter;
 use super::oversized::{Laggards, Portion};
 use super::stream::{Kind, Stream};
 use super::{HistoryWanted, HubOptions, StreamId, WatchRequest, WatchResponse};
+use crate::keyspace::Horizons;
 use crate::types::Event;
 
 pub use backlog::Backlog;
@@ -32,6 +33,7 @@ pub struct Hub {
     /// The last published revision.
     revision: i64,
     compacted: i64,
+    horizons: Horizons,
     next_id: u64,
     streams: BTreeMap<StreamId, Stream>,
     watchers: BTreeMap<u64, Watcher>,
@@ -110,6 +112,7 @@ impl Hub {
             options,
             revision,
             compacted,
+            horizons: Horizons::default(),
             next_id: 0,
             streams: BTreeMap::new(),
             watchers: BTreeMap::new(),
@@ -282,6 +285,7 @@ impl Hub {
             batch.revision >= self.revision || batch.gap,
             "batches come in order"
         );
+        self.observe(&batch.horizons);
         if batch.gap {
             self.fall_behind(batch.revision);
         } else {
@@ -292,6 +296,11 @@ impl Hub {
         self.compacted = batch.compacted;
         self.cancel_compacted();
         self.answer_waiting();
+    }
+
+    /// Call this before [`history`](Hub::history), with the horizons of the state that it was read from.
+    pub fn observe(&mut self, horizons: &Horizons) {
+        self.horizons.advance(horizons);
     }
 
     /// Events are missing, so the synced watchers read them from history.
@@ -315,7 +324,7 @@ impl Hub {
     fn deliver_to_synced(&mut self, batch: &EventBatch) {
         let events = batch.events.as_slice();
         let through = events.last().map_or(self.revision, |event| event.kv.mod_revision);
-        for (group, events) in self.groups.distribute(events) {
+        for (group, events) in self.groups.distribute(events, self.horizons.has_reserved_keys) {
             let group = &self.groups[group];
             let fragment = group.filter.fragment;
             let members: Vec<u64> = group.synced.iter().copied().collect();
@@ -442,6 +451,7 @@ impl Hub {
     /// Delivers a portion of an oversized revision. If it is too large, its watchers are canceled for `reason` as
     /// if the revision were compacted, so that their clients read the current state. Returns how many are.
     pub fn portion(&mut self, portion: &Portion, reason: &'static str) -> usize {
+        self.observe(&portion.horizons);
         if let Some(history) = &portion.history {
             self.history_for(history, |group| portion.groups.contains(&group));
             return 0;
@@ -480,6 +490,12 @@ impl Hub {
         // Watchers of one group that miss the same revisions share the responses.
         let mut read: BTreeMap<(u64, i64), Vec<Piece>> = BTreeMap::new();
         for key in served {
+            let (first, range_end) = self.filter_of(&key).keys();
+            let compacted = self.horizons.of_range(&first, &range_end);
+            if self.filter_of(&key).is_reserved && self.watchers[&key].next < compacted {
+                self.end(key, |response| response.compact_revision = compacted);
+                continue;
+            }
             let watcher = &self.watchers[&key];
             // Most streams take all of it at once, so it need not be read again for some of their watchers.
             if self.streams[&watcher.stream].queued > self.options.stream_bytes / 4 * 3 {
@@ -502,7 +518,9 @@ impl Hub {
     /// The events of `history` for the watchers of a group that want them from `next` on.
     fn read(&self, history: &History, group: u64, next: i64) -> Vec<Piece> {
         let filter = &self.groups[group].filter;
-        let wanted = |event: &&Arc<Event>| event.kv.mod_revision >= next && filter.matches(event);
+        let wanted = |event: &&Arc<Event>| {
+            event.kv.mod_revision >= next && filter.matches(event, self.horizons.has_reserved_keys)
+        };
         let events: Vec<Arc<Event>> = history.events.iter().filter(wanted).cloned().collect();
         match events.is_empty() {
             true => Vec::new(),

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 
 use super::History;
 use super::groups::Filter;
+use crate::keyspace::Horizons;
 use crate::ranges::{RangeSet, interval};
+use crate::reserved;
 use crate::types::EventKind;
 
 /// The groups of watchers that need an oversized revision next.
@@ -22,6 +24,7 @@ pub struct Portion {
     pub(super) groups: BTreeSet<u64>,
     /// `None` if it is still too large.
     pub(super) history: Option<History>,
+    pub(super) horizons: Horizons,
 }
 
 /// Selects events by their kind and key.
@@ -32,6 +35,7 @@ impl Laggards {
     /// versions are wanted, and a filter.
     pub(crate) fn portion<E>(
         mut self,
+        horizons: Horizons,
         read: impl Fn(i64, bool, EventFilter<'_>) -> Result<Option<History>, E>,
     ) -> Result<Portion, E> {
         loop {
@@ -45,7 +49,10 @@ impl Laggards {
                 }
             }
             let prev_kv = self.groups.iter().any(|(_, filter)| filter.prev_kv);
+            let hides_reserved =
+                horizons.has_reserved_keys && !self.groups.iter().any(|(_, filter)| filter.is_reserved);
             let history = read(self.revision, prev_kv, &|kind, key| match kind {
+                _ if hides_reserved && reserved::is_key(key) => false,
                 EventKind::Put => puts.contains(key),
                 EventKind::Delete => deletes.contains(key),
             })?;
@@ -54,6 +61,7 @@ impl Laggards {
                     revision: self.revision,
                     groups: self.groups.iter().map(|(group, _)| *group).collect(),
                     history,
+                    horizons,
                 });
             }
             self.groups.truncate(self.groups.len() / 2);

@@ -106,15 +106,9 @@ impl Kv {
             .active_mut()
             .put::<Leases>(id, LeaseRow::new(ttl, at.index));
         self.writers.remove(&id);
-        let has_root = must_read(self.tree().node(path::ROOT)).is_some();
         let mut writes = Writes::begin(self, 0);
         writes.reserve();
-        if !has_root {
-            for (path, node) in built_in_nodes() {
-                writes.put_row(rows::stat_key(path), node.encode(), 0);
-                writes.put_row(rows::data_key(path), Bytes::new(), 0);
-            }
-        }
+        writes.create_built_in_nodes();
         let row = Session {
             id: session,
             connection,
@@ -201,5 +195,17 @@ impl Kv {
             }
         }
         transaction.commit(0).end();
+    }
+}
+
+impl Writes<'_> {
+    /// Creates the nodes that every tree has, unless they exist. The keys must be reserved.
+    pub(crate) fn create_built_in_nodes(&mut self) {
+        if must_read(self.kv.tree().node(path::ROOT)).is_none() {
+            for (path, node) in built_in_nodes() {
+                self.put_row(rows::stat_key(path), node.encode(), 0);
+                self.put_row(rows::data_key(path), Bytes::new(), 0);
+            }
+        }
     }
 }

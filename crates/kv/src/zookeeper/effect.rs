@@ -105,6 +105,7 @@ pub enum ErrorCode {
     AuthFailed = -115,
     NoWatcher = -121,
     ReconfigDisabled = -123,
+    SessionClosedRequireAuth = -124,
     QuotaExceeded = -125,
 }
 

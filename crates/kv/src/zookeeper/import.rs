@@ -163,3 +163,17 @@ impl Import {
         }
     }
 }
+
+/// ZooKeeper stores no passwords. It derives them from the session ID, with the linear congruential generator
+/// that `java.util.Random` specifies.
+pub fn session_password(id: i64) -> [u8; 16] {
+    const ZOOKEEPER_SEED: u64 = 0xb341_5c00;
+    const MULTIPLIER: u64 = 0x5_deec_e66d;
+    let mut state = id.cast_unsigned() ^ ZOOKEEPER_SEED ^ MULTIPLIER;
+    let mut password = [0; 16];
+    for word in password.chunks_exact_mut(4) {
+        state = state.wrapping_mul(MULTIPLIER).wrapping_add(11);
+        word.copy_from_slice(&((state >> 16) as u32).to_le_bytes());
+    }
+    password
+}

@@ -22,8 +22,8 @@ pub mod import;
 mod listings;
 mod node;
 pub mod path;
-mod rows;
-mod transaction;
+pub(crate) mod rows;
+pub(crate) mod transaction;
 mod tree;
 
 pub use acl::{Acl, AclEntry, Id, permission};
@@ -32,7 +32,7 @@ pub use command::{Attach, Batch, Command, Op, Writer};
 pub use effect::{Change, ChangeKind, Effect, ErrorCode, Failure, OpResult, Refusal};
 pub(crate) use listings::Listings;
 pub use node::{MAX_TTL_MS, Mode, Node, Stat};
-pub use rows::{DATA_PREFIX, lease_id, lease_seconds};
+pub use rows::{DATA_PREFIX, lease_id, lease_seconds, path_of};
 pub use tree::{Totals, Tree};
 
 pub use crate::reserved::Limit;

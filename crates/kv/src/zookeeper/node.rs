@@ -120,7 +120,7 @@ impl Node {
         }
     }
 
-    pub(super) fn owner(&self) -> Option<i64> {
+    pub(crate) fn owner(&self) -> Option<i64> {
         match self.mode {
             Mode::Ephemeral(session) => Some(session),
             _ => None,
@@ -137,7 +137,7 @@ impl Node {
             }
     }
 
-    pub(super) fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(48 + self.acl.0.len());
         out.put_u8(FORMAT);
         let counters = [self.version, self.aversion, self.sequence, self.num_children];
@@ -151,7 +151,7 @@ impl Node {
         out.into()
     }
 
-    pub(super) fn decode(row: Bytes) -> Result<Node, DecodeError> {
+    pub(crate) fn decode(row: Bytes) -> Result<Node, DecodeError> {
         let mut input = Reader(row);
         match input.byte("node format")? {
             FORMAT => {}

@@ -32,7 +32,7 @@ pub(super) fn expiring_key(path: &[u8]) -> Bytes {
 }
 
 /// The path must be valid.
-pub(super) fn stat_key(path: &[u8]) -> Bytes {
+pub(crate) fn stat_key(path: &[u8]) -> Bytes {
     match path::split(path).filter(|_| path != ROOT) {
         Some((parent, name)) => [STAT_PREFIX, without_root(parent), b"\0", name].concat().into(),
         None => Bytes::from_static(STAT_PREFIX),
@@ -40,7 +40,7 @@ pub(super) fn stat_key(path: &[u8]) -> Bytes {
 }
 
 /// The path of the node with this stat row. `None` for other rows, and for the root.
-pub(super) fn path_of(stat_key: &[u8]) -> Option<Bytes> {
+pub fn path_of(stat_key: &[u8]) -> Option<Bytes> {
     let mut path = stat_key.strip_prefix(STAT_PREFIX)?.to_vec();
     *path.iter_mut().rfind(|byte| **byte == 0)? = b'/';
     Some(path.into())

@@ -2,6 +2,8 @@
 //! and a failure leaves nothing behind. A commit then writes each changed row once. The checks of an operation
 //! come in ZooKeeper's order, which decides the error when several apply.
 
+mod restore;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -24,7 +26,7 @@ const ACL_BYTES: usize = 32 << 10;
 const ACL_BYTES_PER_OP: usize = 1 << 10;
 
 /// The changes of one revision.
-pub(super) struct Transaction<'a> {
+pub(crate) struct Transaction<'a> {
     kv: &'a mut Kv,
     zxid: i64,
     /// Most transactions have one or two entries, and a map allocates room for eleven.

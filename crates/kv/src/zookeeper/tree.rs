@@ -132,6 +132,33 @@ impl Tree<'_> {
             .map_err(undecodable)
     }
 
+    /// The bytes of all paths and data. This reads the stat of every node.
+    pub fn data_bytes(&self) -> Result<u64, ListError> {
+        let mut bytes = 0;
+        self.scan(STAT_PREFIX, &mut { Limit::NONE }, |path, row, _| {
+            if row.version != 0 {
+                let node = Node::decode(self.reader.version(row.at)?.value).map_err(undecodable)?;
+                bytes += path.len() as u64 + node.data_length.unwrap_or(0) as u64;
+            }
+            Ok(true)
+        })?;
+        Ok(bytes)
+    }
+
+    /// The ID of each session, with the hash of its password.
+    pub fn sessions(&self, limit: &mut Limit) -> Result<Vec<(i64, [u8; 32])>, ListError> {
+        let mut ids = Vec::new();
+        self.scan(SESSION_PREFIX, limit, |_, row, limit| {
+            if row.version != 0 {
+                limit.spend(0, NAME_OVERHEAD)?;
+                let session = Session::decode(&self.reader.version(row.at)?.value).map_err(undecodable)?;
+                ids.push((session.id, session.password_hash));
+            }
+            Ok(true)
+        })?;
+        Ok(ids)
+    }
+
     /// Whether a session exists.
     pub fn has_session(&self, id: i64) -> Result<bool, Error> {
         Ok(self

@@ -58,8 +58,8 @@ fn commands_and_rows_keep_their_bytes() {
     .unwrap();
     let rows = kv
         .range(&RangeRequest {
-            key: text("_"),
-            range_end: text("a"),
+            key: text("__quorate/"),
+            range_end: text("__quorate0"),
             ..RangeRequest::default()
         })
         .unwrap();

@@ -3,6 +3,7 @@
 
 mod formats;
 mod isolation;
+mod keyspaces;
 mod listings;
 mod sessions;
 

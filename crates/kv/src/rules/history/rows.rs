@@ -5,6 +5,7 @@ use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 
+use crate::consul;
 use crate::error::Error;
 use crate::rules::kv::Kv;
 use crate::rules::range::Reader;
@@ -21,7 +22,13 @@ fn charge(budget: &mut usize, bytes: usize) {
 }
 
 fn value_len(change: &Change) -> Option<usize> {
-    change.put.as_ref().map(|put| put.value.len())
+    let put = change.put.as_ref()?;
+    // The row of a Consul key may begin with its flags and session.
+    let entry = change
+        .key
+        .starts_with(consul::KEY_PREFIX)
+        .then(|| consul::Entry::decode(Bytes::new(), put.clone()));
+    Some(entry.flatten().map_or(put.value.len(), |entry| entry.value.len()))
 }
 
 impl Reader<'_> {
@@ -41,7 +48,7 @@ impl ReadView {
     /// lacks. Returns the position at which to continue if the budget ran out.
     ///
     /// # Errors
-    /// If `from` is compacted, or the store cannot be read.
+    /// If `from` is compacted in every keyspace, or the store cannot be read.
     pub fn walk_changes(
         &self,
         from: (i64, u32),
@@ -49,7 +56,7 @@ impl ReadView {
         budget: &mut usize,
         mut visit: impl FnMut(i64, &[u8], Option<usize>),
     ) -> Result<Option<(i64, u32)>, Error> {
-        if from.0 < self.meta.compacted {
+        if from.0 < self.horizons().oldest() {
             return Err(Error::Compacted);
         }
         if from.0 > through {
@@ -64,7 +71,9 @@ impl ReadView {
             let change = row.value()?;
             let length = value_len(&change);
             charge(budget, change.key.len() + length.unwrap_or(0));
-            visit(row.key.0, &change.key, length);
+            if row.key.0 >= self.horizons().of_key(&change.key) {
+                visit(row.key.0, &change.key, length);
+            }
         }
         Ok(None)
     }
@@ -81,12 +90,13 @@ impl ReadView {
         mut visit: impl FnMut(i64, Option<usize>) -> ControlFlow<()>,
     ) -> Result<(), Error> {
         let reader = self.reader();
+        let compacted = self.horizons().of_key(key);
         let mut next = reader.layers.get::<Keys>(key)?.map(|latest| latest.at);
-        while through >= reader.compacted
+        while through >= compacted
             && let Some(from) = next
             && let Some(((revision, _), change)) = reader.change_as_of(from, through)?
         {
-            if revision < reader.compacted || visit(revision, value_len(&change)).is_break() {
+            if revision < compacted || visit(revision, value_len(&change)).is_break() {
                 break;
             }
             next = change.links.before;
@@ -108,16 +118,13 @@ impl ReadView {
         mut visit: impl FnMut(Bytes, Option<KeyValue>, Option<KeyValue>),
     ) -> Result<Option<Bytes>, Error> {
         let reader = self.reader();
-        reader.check_revision(after)?;
-        reader.check_revision(through)?;
+        let range_end = end.cloned().unwrap_or(Bytes::from_static(&[0]));
+        reader.check_range(start, &range_end, after)?;
+        reader.check_range(start, &range_end, through)?;
         if through <= after || end.is_some_and(|end| end <= start) {
             return Ok(None);
         }
-        let end = end.map_or(Bound::Unbounded, |end| Bound::Excluded(end.clone()));
-        for row in reader
-            .layers
-            .range::<Keys>(&(Bound::Included(start.clone()), end))?
-        {
+        for row in reader.rows(start, &range_end)? {
             let row = row?;
             if *budget == 0 {
                 return Ok(Some(row.key));
@@ -156,8 +163,8 @@ impl ReadView {
         through: i64,
     ) -> Result<Option<Option<KeyValue>>, Error> {
         let reader = self.reader();
-        reader.check_revision(after)?;
-        reader.check_revision(through)?;
+        reader.check_range(key, b"", after)?;
+        reader.check_range(key, b"", through)?;
         let latest = reader.layers.get::<Keys>(key)?.map(|latest| latest.at);
         let Some(latest) = latest.filter(|latest| latest.0 > after && through > after) else {
             return Ok(None);
