@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use quorate::{Disk, LogId, NodeId, StartError};
+use quorate_kv::keyspace::raise_horizon;
 use quorate_kv::{Alarm, AlarmKind, Contents, Event, EventKind, Kv, Options};
 use quorate_proto::authpb;
 use quorate_proto::etcdserverpb as pb;
@@ -472,6 +473,13 @@ impl Snapshot {
             marker,
             ..
         } = self;
+        // Only etcd records a finished compaction, and it compacts all keyspaces alike.
+        let mut lost_before = -1;
+        for row in reader.rows(META.as_bytes())? {
+            if row?.0 == COMPACTED {
+                lost_before = contents.compacted;
+            }
+        }
         let rows = reader.rows(KEYS.as_bytes())?;
         let events = rows.map(|row| {
             done += 1;
@@ -488,7 +496,7 @@ impl Snapshot {
             }
             last = at;
             if !is_marker(&event) {
-                return Ok(Some(event));
+                return Ok(Some(raise_horizon(event, lost_before)));
             }
             *marker = (event.kind == EventKind::Put).then_some(Marker {
                 revision: at.0,

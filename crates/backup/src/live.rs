@@ -228,7 +228,10 @@ impl LiveCopy {
             limit: 1,
             ..RangeRequest::default()
         };
-        let first = kv.read_view().page(&all, PAGE).map_err(io::Error::other)?;
+        let first = kv
+            .read_view()
+            .page_of_rows(&all, PAGE)
+            .map_err(io::Error::other)?;
         let value = hash.value(!first.kvs.is_empty());
         self.hash = Some(hash);
         Ok(value)

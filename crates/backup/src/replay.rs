@@ -134,14 +134,17 @@ impl Replay {
         if bump == Bump::default() {
             return Ok(());
         }
-        self.end_sessions()?;
+
         let before = self.0.applied();
         // Only a later entry makes the store write its state.
         self.0.skip(LogId {
             index: before.index.next(),
             ..before
         });
-        self.0.raise_revision(bump.revisions, bump.mark_compacted);
+        self.0.raise_revision(bump.revisions, false);
+        // Locks are released above every index that their holders have seen, which wakes their blocking queries.
+        self.end_sessions()?;
+        self.0.raise_revision(0, bump.mark_compacted);
         Ok(())
     }
 

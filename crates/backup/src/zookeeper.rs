@@ -8,6 +8,7 @@
 //! | `source`, `survey` | Recover and check the tree, with only a part of it in memory |
 
 mod error;
+mod export;
 mod files;
 mod jute;
 mod log;
@@ -27,6 +28,7 @@ use std::path::Path;
 use bytes::Bytes;
 use quorate::{Disk, LogId, StartError};
 use quorate_kv::zookeeper::import::Import;
+use quorate_kv::zookeeper::import::session_password;
 use quorate_kv::zookeeper::{self as tree, Mode};
 use quorate_kv::{Contents, Event, Kv, Options};
 use ring::digest::{SHA256, digest};
@@ -34,6 +36,7 @@ use ring::digest::{SHA256, digest};
 use crate::replay::Replay;
 use crate::{NodeConfigSource, Restored};
 pub use error::{Defect, SourceError, Warning};
+pub use export::{Exported, export};
 use node::Node;
 use source::Source;
 pub use source::Summary;
@@ -53,7 +56,10 @@ impl DataDir {
     /// # Errors
     /// If a file is missing or corrupt, or changes while it is read.
     pub fn open(data_dir: &Path, log_dir: Option<&Path>) -> Result<DataDir, SourceError> {
-        Source::open(data_dir, log_dir).map(DataDir)
+        let mut source = Source::open(data_dir, log_dir)?;
+        let warning = survey::long_timeouts(source.sessions());
+        source.summary.warnings.extend(warning);
+        Ok(DataDir(source))
     }
 
     /// What will be imported.
@@ -162,18 +168,4 @@ fn events(import: &mut Import, path: &str, node: Node) -> io::Result<Vec<Event>>
     };
     let events = import.node(path.as_bytes(), metadata, node.data.map(Bytes::from));
     events.map_err(|error| io::Error::other(format!("cannot import {path:?}: {error}")))
-}
-
-/// ZooKeeper stores no passwords. It derives them from the session ID, with the linear congruential generator
-/// that `java.util.Random` specifies.
-fn session_password(id: i64) -> [u8; 16] {
-    const ZOOKEEPER_SEED: u64 = 0xb341_5c00;
-    const MULTIPLIER: u64 = 0x5_deec_e66d;
-    let mut state = id.cast_unsigned() ^ ZOOKEEPER_SEED ^ MULTIPLIER;
-    let mut password = [0; 16];
-    for word in password.chunks_exact_mut(4) {
-        state = state.wrapping_mul(MULTIPLIER).wrapping_add(11);
-        word.copy_from_slice(&((state >> 16) as u32).to_le_bytes());
-    }
-    password
 }

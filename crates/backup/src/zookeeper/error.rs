@@ -184,8 +184,13 @@ pub enum Warning {
     )]
     UnsupportedScheme { count: u64, example: String },
     #[error(
-        "requests are limited to 1 MiB; nodes that are too large to be written again: {count}, such as \
-         {example:?}"
+        "requests are limited to 1 MiB unless you raise --max-request-bytes; nodes that are too large to be \
+         written again: {count}, such as {example:?}"
     )]
     LargeNodes { count: u64, example: String },
+    #[error(
+        "sessions whose timeout is shortened to 40 s when they reconnect: {count}; to keep it, start the members \
+         with --zookeeper-max-session-timeout={seconds}s"
+    )]
+    LongTimeouts { count: u64, seconds: u32 },
 }

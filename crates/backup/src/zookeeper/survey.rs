@@ -4,6 +4,7 @@ use quorate_kv::zookeeper::path::is_valid;
 
 use super::error::{SourceError, Warning};
 use super::node::{self, Node};
+use super::snapshot::Sessions;
 
 pub const QUOTA: &str = "/zookeeper/quota";
 
@@ -81,4 +82,13 @@ impl Survey {
         }
         Ok(())
     }
+}
+
+/// Warns about timeouts above the default of `--zookeeper-max-session-timeout`.
+pub fn long_timeouts(sessions: &Sessions) -> Option<Warning> {
+    let long = sessions.values().filter(|timeout_ms| **timeout_ms > 40_000);
+    Some(Warning::LongTimeouts {
+        seconds: long.clone().max()?.cast_unsigned().div_ceil(1000),
+        count: long.count() as u64,
+    })
 }
