@@ -274,7 +274,7 @@ records! {
         pub stale: bool,
     }
 
-    /// A lock or election in the layout of etcd's clients: one key `NAME/LEASE` for each contender.
+    /// A lock or election. ZooKeeper's and Consul's have [prefixed names](crate::keyspaces).
     Lock {
         /// The name.
         pub name: Blob,
@@ -288,7 +288,7 @@ records! {
 
     /// The holder of a lock, or a waiter.
     Contender {
-        /// Its lease.
+        /// Its lease; 0 for a Consul client that waits in a blocking query.
         pub lease: Id,
         /// The seconds left of the lease. Unknown without a leader.
         pub remaining_ttl: Option<i64>,

@@ -48,6 +48,7 @@ pub mod cluster;
 pub mod doctor;
 pub mod history;
 pub mod keys;
+pub mod keyspaces;
 pub mod repair;
 mod scalars;
 pub mod session;

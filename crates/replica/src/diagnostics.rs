@@ -7,6 +7,7 @@ pub(crate) mod inspect;
 pub(crate) mod leases;
 pub(crate) mod locks;
 pub(crate) mod metrics;
+mod objects;
 pub(crate) mod operator;
 pub(crate) mod raft_state;
 pub mod revert;

@@ -17,9 +17,10 @@ pub(crate) mod views;
 pub(crate) mod workers;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_kv::auth::ROOT;
-use quorate_kv::{Applied, Command, Requester};
+use quorate_kv::{Applied, Command, Requester, keyspace};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::watch;
 
@@ -88,6 +89,34 @@ impl Gate {
             revision: self.auth.state().revision(),
         });
         self.store.propose(command.encode_from(root.as_ref())).await
+    }
+
+    /// Whether other keyspaces depend on etcd's compaction, because the upgrade from version 0.1.2 is not finalized.
+    pub fn shares_history(&self) -> bool {
+        self.auth.state().has_reserved_keys() && !self.has_keyspace_level()
+    }
+
+    /// Whether the level is committed, so that no member can be rolled back any more.
+    pub fn has_keyspace_level(&self) -> bool {
+        self.store.handle.feature_level() >= keyspace::FEATURE_LEVEL
+    }
+
+    /// Call this before a command whose effect depends on whether the keyspaces are [separate](keyspace::Horizons).
+    pub async fn adopt_keyspace_rules(&self) -> Result<(), Error> {
+        if self.auth.state().has_reserved_keys() && !self.shares_history() {
+            Box::pin(self.separate_keyspaces()).await?;
+        }
+        Ok(())
+    }
+
+    /// The upgrade must be finalized.
+    pub async fn separate_keyspaces(&self) -> Result<(), Error> {
+        if !self.member.store_status.keyspaces_are_separate.load(Relaxed) {
+            self.store
+                .propose(keyspace::Command::Separate.encode(None))
+                .await?;
+        }
+        Ok(())
     }
 
     /// Completes when the store holds data of another protocol than etcd's.

@@ -17,6 +17,10 @@ pub struct Options {
     pub auth: AuthOptions,
     /// How much history automatic compaction keeps. `None` turns it off.
     pub auto_compaction: Option<Retention>,
+    /// For how long the history of ZooKeeper's nodes is kept, as far as the quota allows.
+    pub zookeeper_retention: Duration,
+    /// The same for Consul's keys.
+    pub consul_retention: Duration,
     /// The maximum size of the store in bytes. `None`: limited only by the disk.
     pub quota: Option<u64>,
     /// Whether this member, while it leads, records the remaining TTL of leases for the next leader.
@@ -51,6 +55,8 @@ impl Default for Options {
             client_urls: Vec::new(),
             auth: AuthOptions::default(),
             auto_compaction: None,
+            zookeeper_retention: Duration::from_secs(3600),
+            consul_retention: Duration::from_secs(3600),
             quota: None,
             lease_checkpoints: false,
             consistency: ConsistencyChecks::default(),

@@ -194,6 +194,16 @@ impl Replica {
             crate::records::journal::run,
         ));
         tasks.spawn(optional(&replica, "auto compaction", auto_compaction::run));
+        tasks.spawn(optional(
+            &replica,
+            "keyspace retention",
+            crate::cluster::retention::run,
+        ));
+        tasks.spawn(optional(
+            &replica,
+            "Consul node checks",
+            crate::keyspaces::consul::node_checks::run,
+        ));
         tasks.spawn(optional(&replica, "consistency checks", consistency::run));
         tasks.spawn(optional(&replica, "repair reports", crate::cluster::repair::run));
         tasks.spawn(optional(&replica, "scrubbing", crate::cluster::scrub::run));

@@ -22,7 +22,7 @@ pub enum Retention {
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// How much history a store with ZooKeeper or Consul data keeps if nothing is configured.
+/// What version 0.1.2 keeps in a store with ZooKeeper or Consul data if nothing is configured.
 const DEFAULT_RETENTION: Duration = Duration::from_secs(600);
 
 /// How often the history is cut, with [`Retention::Revisions`].
@@ -92,11 +92,6 @@ pub(crate) async fn run(replica: Arc<Replica>) {
         Some(retention) => retention,
         None => {
             replica.gate.reserved_keys_in_use().await;
-            tracing::warn!(
-                retention = ?DEFAULT_RETENTION,
-                "ZooKeeper and Consul clients never compact: automatic compaction is now on, also for etcd's keys; \
-                 set --auto-compaction-retention to keep more history"
-            );
             Retention::Time(DEFAULT_RETENTION)
         }
     };
@@ -109,6 +104,10 @@ pub(crate) async fn run(replica: Arc<Replica>) {
         let Some(target) = schedule.look(revision) else {
             continue;
         };
+        let is_forced = replica.options.auto_compaction.is_none();
+        if is_forced && !replica.gate.shares_history() {
+            return;
+        }
         if replica.member.status.borrow().leader != Some(replica.member.config.id) {
             continue;
         }
@@ -116,7 +115,16 @@ pub(crate) async fn run(replica: Arc<Replica>) {
             revision: target,
             physical: false,
         };
-        match replica.gate.propose_own(&command).await {
+        let compaction = async {
+            replica.gate.adopt_keyspace_rules().await?;
+            replica.gate.propose_own(&command).await
+        };
+        match compaction.await {
+            Ok(_) if is_forced => tracing::warn!(
+                revision = target,
+                "compacted etcd's history for the sake of ZooKeeper and Consul clients. This ends when the upgrade is \
+                 finalized; set --auto-compaction-retention if you rely on it"
+            ),
             Ok(_) => tracing::info!(revision = target, "compacted the history automatically"),
             // A client may have compacted further. After any other error, the next sample tries again.
             Err(Error::Store(quorate_kv::Error::Compacted | quorate_kv::Error::FutureRevision)) => {}

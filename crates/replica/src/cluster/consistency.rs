@@ -155,25 +155,37 @@ impl Hashes {
 /// compared.
 async fn ask_all(replica: &Arc<Replica>) -> Result<Hashes, Error> {
     let began = Instant::now();
-    let own = hash(replica, 0).await?;
-    let until = Instant::now() + began.elapsed() * HASH_TIME_FACTOR;
+    // Normally this member hashes first, so that not all are busy at once. But the other keyspaces may be compacted past
+    // the revision within seconds.
+    let (revision, own) = if replica.member.store_status.keyspaces_are_separate.load(Relaxed) {
+        (replica.read_unchecked(false, |kv| kv.revision()).await?, None)
+    } else {
+        let own = hash(replica, 0).await?;
+        (own.hash_revision, Some(own))
+    };
+    let until = Arc::new(std::sync::OnceLock::new());
     let membership = replica.member.membership();
     let all = || membership.voters.iter().chain(membership.learners.keys());
     let mut asked = JoinSet::new();
     for id in all().copied().filter(|id| *id != replica.member.config.id) {
-        let (replica, revision) = (replica.clone(), own.hash_revision);
+        let (replica, until) = (replica.clone(), until.clone());
         asked.spawn(async move {
             let request = Request::Hash { revision };
             loop {
                 match peer_requests::send::<HashKv>(replica.own_store(), id, &request).await {
                     // The hash of a large store takes longer than a request may.
                     Err(Refusal::Failed(Error::OutcomeUnknown(Reason::Timeout)))
-                        if Instant::now() < until => {}
+                        if until.get().is_none_or(|until| Instant::now() < *until) => {}
                     response => return (id, response),
                 }
             }
         });
     }
+    let own = match own {
+        Some(own) => own,
+        None => hash(replica, revision).await?,
+    };
+    until.get_or_init(|| Instant::now() + began.elapsed() * HASH_TIME_FACTOR);
     let mut hashes = Hashes {
         revision: own.hash_revision,
         known: BTreeMap::from([(replica.member.config.id, own.hash)]),

@@ -70,7 +70,12 @@ impl Query {
     /// # Errors
     /// If `first` is compacted, or the store cannot be read.
     pub fn read(&self, view: &ReadView, first: i64, last: i64) -> Result<Page, quorate_kv::Error> {
-        let mut pager = Pager::new(self, [self.span.clone()].into(), first, last);
+        let spans = if view.horizons().has_reserved_keys() {
+            self.span.visible()
+        } else {
+            vec![self.span.clone()]
+        };
+        let mut pager = Pager::new(self, spans.into(), first, last);
         while !pager.is_done() {
             pager.step(view)?;
         }

@@ -281,8 +281,7 @@ impl Replica {
             keys: keys.map(i64::unsigned_abs),
             quota_bytes: self.options.quota,
             disk_free_bytes: self.samples().disk_free_bytes,
-            auto_compaction: self.options.auto_compaction.is_some()
-                || self.gate.auth.state().has_reserved_keys(),
+            auto_compaction: self.options.auto_compaction.is_some() || self.gate.shares_history(),
             ..store
         }
     }

@@ -9,10 +9,12 @@
 //!
 //! [`preview`] and [`apply`] are the engine. A [`Backend`] gives it the two states and the cluster: `live` does
 //! so inside a member, and the command line does so for a backup, through the calls in `requests`.
+//! [`objects`] is the engine for ZooKeeper's nodes and Consul's keys.
 
 mod batch;
 mod engine;
 mod live;
+pub mod objects;
 mod requests;
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_kv::{Access, ReadView, prefix_end};
+use quorate_kv::{Access, ReadView, prefix_end, reserved};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::gate::budget::{Lane, Reservation};
@@ -72,6 +72,20 @@ impl Span {
         *self.start <= *key && self.end.as_deref().is_none_or(|end| key < end)
     }
 
+    /// The parts that a read sees if the keys are [reserved].
+    pub fn visible(&self) -> Vec<Span> {
+        if !reserved::is_crossed(&self.start, &self.range_end()) {
+            return vec![self.clone()];
+        }
+        let part = |(start, end): (Bytes, Bytes)| Span {
+            start,
+            end: (end[..] != [0]).then_some(end),
+        };
+        reserved::without(&self.start, &self.range_end())
+            .map(part)
+            .collect()
+    }
+
     /// The keys that are in both spans, if there are any.
     pub fn intersect(&self, other: &Span) -> Option<Span> {
         let start = (&self.start).max(&other.start).clone();
@@ -101,6 +115,8 @@ pub(crate) struct Scan {
     pub stale: bool,
     /// The parts of the requested span that the caller may read, in order. Nothing else may be revealed.
     pub readable: Arc<[Span]>,
+    /// The same, with the other keyspaces that a wide span leaves out.
+    pub with_reserved: Vec<Span>,
     held: Arc<Held>,
     workers: Arc<Workers>,
 }
@@ -150,15 +166,26 @@ impl Replica {
         let turn = self.member.unless_stopping(admission).await?;
         let opened = permit.read(true, Rows::InMemory, |kv, who| {
             let allowed = kv.auth().allowed_ranges(who, Access::Read)?;
-            Ok((kv.read_view(), kv.revision(), kv.compacted_revision(), allowed))
+            Ok((
+                kv.read_view(),
+                kv.revision(),
+                kv.auth().has_reserved_keys(),
+                allowed,
+            ))
         });
-        let (view, revision, compacted, allowed) = opened.await?;
+        let (view, revision, has_reserved_keys, allowed) = opened.await?;
         let allowed = allowed.into_iter().map(|(start, end)| Span { start, end });
+        let with_reserved = Vec::from_iter(allowed.filter_map(|allowed| allowed.intersect(span)));
         Ok(Scan {
             revision,
-            compacted,
+            compacted: view.horizons().of_range(&span.start, &span.range_end()),
             stale,
-            readable: allowed.filter_map(|allowed| allowed.intersect(span)).collect(),
+            readable: if has_reserved_keys {
+                with_reserved.iter().flat_map(Span::visible).collect()
+            } else {
+                with_reserved.clone().into()
+            },
+            with_reserved,
             held: Arc::new(Held {
                 _pins: self.gate.budget.pin(&view),
                 view,

@@ -27,13 +27,27 @@ impl Replica {
         request: UsageRequest,
         progress: &Reporter,
     ) -> Result<Usage, Error> {
+        self.measure_usage(caller, request, true, progress).await
+    }
+
+    pub(super) async fn measure_usage(
+        &self,
+        caller: &Caller,
+        request: UsageRequest,
+        all_keyspaces: bool,
+        progress: &Reporter,
+    ) -> Result<Usage, Error> {
         let depth = bounded("depth", request.depth, 1, MAX_DEPTH)?;
         let limit = bounded("limit", request.limit, DEFAULT_ROWS, MAX_ROWS)?;
         let scan = self
             .scan(caller, &Span::prefix(&request.prefix), Length::Long)
             .await?;
         let mut tally = Tally::new(request.prefix, depth, limit);
-        for span in scan.readable.iter() {
+        for span in if all_keyspaces {
+            &scan.with_reserved
+        } else {
+            &scan.readable[..]
+        } {
             let mut next = Some(UsageCursor::at(span.start.clone()));
             while let Some(from) = next {
                 let end = span.end.clone();

@@ -225,8 +225,20 @@ impl Permit<'_> {
         &self,
         scan: impl FnOnce(&ReadView) -> Result<R, ListError> + Send + 'static,
     ) -> Result<R, Error> {
-        let view = self.pinned_view().await?;
-        blocking_read(move || match scan(&{ view }.view) {
+        self.pinned_view().await?.scan(scan).await
+    }
+}
+
+impl PinnedView {
+    /// Runs a read without a limit, whose result is small, on a blocking thread.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub async fn scan<R: Send + 'static>(
+        self,
+        scan: impl FnOnce(&ReadView) -> Result<R, ListError> + Send + 'static,
+    ) -> Result<R, Error> {
+        blocking_read(move || match scan(&{ self }.view) {
             Ok(result) => Ok(result),
             Err(ListError::Store(error)) => Err(error),
             Err(_) => unreachable!("the scan has no limit"),

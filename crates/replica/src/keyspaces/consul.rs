@@ -7,9 +7,11 @@
 //! | `results` | Reserves memory for the results of a write |
 //! | `waiters` | The blocked queries, by the keys that they wait for |
 //! | `delays` | Ends lock-delays, on the leader |
+//! | `node_checks` | Ends the sessions that depend on a lost member, on the leader |
 
 mod activity;
 pub(crate) mod delays;
+pub(crate) mod node_checks;
 mod reads;
 mod results;
 pub(crate) mod waiters;
@@ -30,7 +32,7 @@ use tokio::time::Instant;
 
 use crate::gate::budget::Reservation;
 use crate::gate::permit::Permit;
-use crate::records::activity::Kind;
+use crate::records::activity::{Client, Kind};
 use crate::{Caller, Code, Error, MemberInfo, Replica};
 use activity::client;
 use reads::{as_user, read_consul};
@@ -179,13 +181,15 @@ impl Replica {
                 id,
                 ..session.clone()
             });
-            if self.write_consul(caller, command).await?.0 != Outcome::IdInUse {
+            let (outcome, who) = self.write_consul(caller, command).await?;
+            if outcome != Outcome::IdInUse {
+                self.record_session_owner(caller, who, id);
                 return Ok(id);
             }
         }
     }
 
-    /// Ends a session, if it exists. Only its creator and `root` may do this.
+    /// Ends a session, if it exists. The caller must be allowed to write its keys.
     ///
     /// # Errors
     /// As for [`consul_txn`](Replica::consul_txn).
@@ -204,10 +208,18 @@ impl Replica {
         id: SessionId,
     ) -> Result<Option<Session>, Error> {
         let permit = self.gate.admit(caller).await?;
+        self.adopt_session_rules().await?;
         let read = move |state: State<'_>, _: &mut Limit| Ok(state.own_session(id)?);
-        let Some(session) = read_consul(permit, false, RESPONSE_COPIES, read).await?.0.value else {
+        let (
+            Charged {
+                value: Some(session), ..
+            },
+            who,
+        ) = read_consul(permit, false, RESPONSE_COPIES, read).await?
+        else {
             return Ok(None);
         };
+        self.record_session_owner(caller, who, id);
         let left = crate::store::leases::renew(permit.store(), &[id.lease()]).await?;
         Ok(matches!(left[..], [Some(_)]).then_some(session))
     }
@@ -246,6 +258,19 @@ impl Replica {
         self.consul.waiters.len()
     }
 
+    /// The permissions on sessions have changed since version 0.1.2.
+    async fn adopt_session_rules(&self) -> Result<(), Error> {
+        if self.gate.auth.is_enabled() {
+            self.gate.adopt_keyspace_rules().await?;
+        }
+        Ok(())
+    }
+
+    fn record_session_owner(&self, caller: &Caller, who: Option<Requester>, id: SessionId) {
+        let client = Client::new(caller.address, who.as_ref().map(|who| &who.user[..]));
+        self.records.lease_owners.record(&Arc::new(client), [id.lease()]);
+    }
+
     async fn write_consul(
         &self,
         caller: &Caller,
@@ -261,6 +286,7 @@ impl Replica {
         let write = |who: Option<Requester>| async {
             // What is refused in any case must not fill the log.
             self.gate.auth.state().check_user(who.as_ref())?;
+            self.adopt_session_rules().await?;
             if command.takes_space() {
                 self.gate.check_room()?;
             }

@@ -9,12 +9,13 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use quorate_kv::zookeeper::{Command, Effect, FEATURE_LEVEL, Limit, Totals, Tree};
+use quorate_kv::zookeeper::{Command, Effect, FEATURE_LEVEL, Limit, Totals, Tree, lease_id};
 use quorate_kv::{Kv, ListError};
 
 use crate::gate::budget::{Lane, Reservation};
 use crate::gate::caller::ANONYMOUS;
 use crate::gate::views::{Latest, PinnedView};
+use crate::records::activity::Client;
 use crate::{Caller, Code, Error, Replica};
 
 /// Follows the tree. It is called while the state machine is locked, so it must be quick.
@@ -149,6 +150,33 @@ impl Replica {
     pub async fn renew_sessions(self: &Arc<Self>, leases: &[i64]) -> Result<Vec<Option<i64>>, Error> {
         let permit = self.gate.admit_local(&ANONYMOUS).await?;
         crate::store::leases::renew(permit.store(), leases).await
+    }
+
+    /// Notes which client uses a session, for `quorate locks`.
+    pub fn record_session_client(&self, session: i64, address: Option<IpAddr>) {
+        self.records
+            .lease_owners
+            .record(&Arc::new(Client::new(address, None)), [lease_id(session)]);
+    }
+
+    /// Takes a view of the tree, and calls `also` between the same two entries.
+    ///
+    /// # Errors
+    /// As for [`read_tree`](Replica::read_tree).
+    pub async fn tree_view<R: Send + 'static>(
+        &self,
+        also: impl Fn() -> R + Clone + Send + 'static,
+    ) -> Result<(PinnedView, R), Error> {
+        loop {
+            let also = also.clone();
+            match self
+                .read_tree(move |latest| Some((latest.view()?, also())))
+                .await?
+            {
+                Some(found) => return Ok(found),
+                None => self.wait_for_tree_view().await,
+            }
+        }
     }
 
     /// Counts the nodes and sessions on this member. This scans all of them on a blocking thread.

@@ -111,6 +111,9 @@ impl KvMachine {
 
     fn publish_state(&self, kv: &Kv) {
         self.status.revision.store(kv.revision(), Relaxed);
+        self.status
+            .keyspaces_are_separate
+            .store(kv.horizons().are_separate(), Relaxed);
         let alarms = kv.alarms();
         let raised = |kind| alarms.iter().any(|alarm| alarm.kind == kind);
         let corrupt_alarm = raised(AlarmKind::Corrupt);
@@ -161,6 +164,9 @@ impl StateMachine for KvMachine {
             kv.take_events()
         };
         if let Some(events) = events {
+            if self.kv.read().auth().has_reserved_keys() {
+                self.status.keyspace_written.notify_one();
+            }
             self.observer.keys_changed(events);
         }
         self.kv.publish();

@@ -24,6 +24,9 @@ pub(crate) struct StoreStatus {
     pub operations: Operations,
     /// Notified when background work of the store has ended.
     pub work_done: Notify,
+    /// Notified when ZooKeeper's or Consul's data may have changed.
+    pub(crate) keyspace_written: Notify,
+    pub(crate) keyspaces_are_separate: AtomicBool,
 }
 
 impl StoreStatus {

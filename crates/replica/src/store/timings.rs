@@ -135,6 +135,9 @@ fn operation(command: &Bytes, response: Option<&Response>) -> &'static str {
     if consul::Proposal::is_encoded_in(command) {
         return "Consul";
     }
+    if quorate_kv::keyspace::Command::is_encoded_in(command) {
+        return "Keyspace";
+    }
     match response {
         Some(Response::Put(_)) => return "Put",
         Some(Response::DeleteRange(_)) => return "DeleteRange",

@@ -116,7 +116,7 @@ async fn the_history_names_the_user_of_a_write_and_nobody_for_an_expiry() {
 }
 
 #[tokio::test]
-async fn consul_keys_are_measured_and_listed_but_not_reverted() {
+async fn consul_keys_are_measured_and_listed_but_not_reverted_with_etcds() {
     let (one, anyone) = (One::start("consul-browse").await, &Caller::default());
     let (replica, progress) = (&one.replica, &Reporter::default());
     let to_revision = one
@@ -130,7 +130,7 @@ async fn consul_keys_are_measured_and_listed_but_not_reverted() {
         ..RevertRequest::default()
     };
     let result = replica.revert(anyone, &revert, progress).await.unwrap();
-    assert_eq!((result.deleted, result.reserved.count), (0, 2));
+    assert_eq!((result.deleted, result.reserved.count), (0, 0));
 
     let request = GetRequest {
         key: "__quorate/consul/kv/app/config".into(),

@@ -88,14 +88,25 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_etcd_requests() {
         start_revision: 1,
         ..watch(APP)
     };
-    control.create(everything()).await;
     control.create(from_start).await;
-    // The first of these ends the watcher from before the tree.
-    for _ in 0..3 {
+    assert_eq!(
+        stream.next().await.unwrap().unwrap().cancel_reason,
+        "permission denied"
+    );
+    // Wide watchers get only etcd's keys, live and from the history.
+    control
+        .create(WatchRequest {
+            start_revision: 1,
+            ..everything()
+        })
+        .await;
+    assert!(!stream.next().await.unwrap().unwrap().canceled);
+    replica.put(&guest, put("key")).await.unwrap();
+    for _ in 0..2 {
         let response = stream.next().await.unwrap().unwrap();
         assert_eq!(
-            (response.cancel_reason, response.events.iter().count()),
-            ("permission denied", 0)
+            Vec::from_iter(response.events.iter().map(|event| event.kv.key.clone())),
+            ["key"]
         );
     }
 
@@ -107,7 +118,32 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_etcd_requests() {
         count_only: true,
         ..range(b"_", b"a")
     };
-    for read in [get(APP), get("__quorate/"), range(b"\0", b"\0"), count] {
+    for caller in [&guest, &root] {
+        for (read, keys) in [
+            (count.clone(), 0),
+            (range(b"\0", b"\0"), 1),
+            (range(reserved::PREFIX, b"\0"), 1),
+        ] {
+            assert_eq!(replica.range(caller, read, false).await.unwrap().count, keys);
+        }
+        let is_empty = Compare {
+            key: "_".into(),
+            range_end: "a".into(),
+            op: CompareOp::Equal,
+            target: CompareTarget::Version(0),
+        };
+        let txn = TxnRequest {
+            compare: vec![is_empty],
+            success: vec![RequestOp::Put(put("key"))],
+            failure: Vec::new(),
+        };
+        assert!(replica.txn(caller, txn, false).await.unwrap().succeeded);
+    }
+    for read in [
+        get(APP),
+        get("__quorate/"),
+        range(reserved::PREFIX, reserved::END),
+    ] {
         for serializable in [false, true] {
             assert_denied(replica.range(&guest, read.clone(), serializable).await);
         }
@@ -127,7 +163,15 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_etcd_requests() {
         }
         assert_denied(replica.txn(&guest, nested(RequestOp::Range(read)), false).await);
     }
-    assert_denied(replica.delete_range(&guest, deletion(b"\0", b"\0", true)).await);
+    assert_eq!(
+        replica
+            .delete_range(&guest, deletion(b"\0", b"\0", true))
+            .await
+            .unwrap()
+            .prev_kvs
+            .len(),
+        1
+    );
     assert_denied(replica.snapshot(&guest).await.map(drop));
     for caller in [&guest, &root] {
         let lease = replica.lease_time_to_live(caller, session_lease(), true).await;
@@ -163,17 +207,12 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_the_admin_api() {
             .usage(caller, UsageRequest::default(), progress)
             .await
             .unwrap();
-        // Without the tree, each has `key` alone.
-        let counts = [
-            history.changes.len(),
-            listed.entries.len(),
-            found.entries.len(),
-            usage.total.keys as usize,
-        ];
-        assert!(
-            counts.iter().all(|count| *count > 0 && (*count > 1) == sees_tree),
-            "{counts:?}"
+        // Only the sizes include the other keyspaces.
+        assert_eq!(
+            [history.changes.len(), listed.entries.len(), found.entries.len()],
+            [1; 3]
         );
+        assert_eq!(usage.total.keys > 1, sees_tree);
         let wait = WaitRequest {
             after_revision: before,
             timeout_ms: Some(0),
@@ -186,7 +225,7 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_the_admin_api() {
         let locks = replica
             .list_locks(caller, LocksRequest::default(), progress)
             .await;
-        assert!(locks.unwrap().locks.is_empty());
+        assert_eq!(locks.unwrap().locks.is_empty(), !sees_tree);
     }
 
     let get = GetRequest {
@@ -203,8 +242,24 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_the_admin_api() {
         to_revision: Some(before),
         ..PreviewRequest::default()
     };
-    assert_denied(replica.preview_revert(&guest, preview, progress).await);
-    assert_denied(replica.revert_keys(&guest, KeysRequest::default()).await);
+    assert_eq!(
+        replica
+            .preview_revert(&guest, preview, progress)
+            .await
+            .unwrap()
+            .reserved
+            .count,
+        0
+    );
+    assert_eq!(
+        replica
+            .revert_keys(&guest, KeysRequest::default())
+            .await
+            .unwrap()
+            .keys
+            .len(),
+        1
+    );
     let check = CheckRequest {
         preview_revision: before,
         keys: vec![APP.into()],

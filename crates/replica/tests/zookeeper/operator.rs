@@ -137,13 +137,7 @@ async fn a_revert_of_all_keys_skips_the_tree_and_says_so() {
             (preview.sample.len(), preview.leased.count, preview.atomic),
             (2, 0, true)
         );
-        // The data and the stat of the new node, and the stat of the root. Before the tree, all rows differ.
-        let differing = if to_revision == with_tree {
-            3
-        } else {
-            one.reserved_rows(anyone).await.len()
-        };
-        assert_eq!(preview.reserved.count, differing as u64);
+        assert_eq!(preview.reserved.count, 0);
 
         one.write(vec![vec![set_data("/")]]).await;
         let rows = one.reserved_rows(anyone).await;
@@ -275,11 +269,11 @@ async fn requests_count_under_the_prefix_of_their_data() {
 }
 
 #[tokio::test]
-async fn the_doctor_learns_that_a_tree_turns_automatic_compaction_on() {
+async fn a_tree_leaves_automatic_compaction_off() {
     let one = One::start("compaction").await;
     let root = one.replica.authorize_root(&Caller::default()).await.unwrap();
     assert!(!one.replica.store_state(&root).await.auto_compaction);
     one.plant_tree().await;
-    assert!(one.replica.store_state(&root).await.auto_compaction);
+    assert!(!one.replica.store_state(&root).await.auto_compaction);
     one.stop().await;
 }

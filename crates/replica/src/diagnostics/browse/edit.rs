@@ -38,17 +38,7 @@ impl Replica {
         if !(span.contains(&tree.start) && self.gate.auth.state().has_reserved_keys()) {
             return vec![(span, delete.range_end.clone())];
         }
-        let before = Span {
-            start: span.start,
-            end: Some(tree.start),
-        };
-        let after = Span {
-            start: Bytes::from_static(reserved::END),
-            end: span.end,
-        };
-        let parts = [before, after]
-            .into_iter()
-            .filter(|part| part.contains(&part.start));
+        let parts = span.visible().into_iter();
         parts.map(|part| (part.clone(), part.range_end())).collect()
     }
 

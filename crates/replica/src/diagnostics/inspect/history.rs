@@ -88,7 +88,9 @@ impl Replica {
             limit: Some(1),
             ..UsageRequest::default()
         };
-        let usage = self.usage(caller, request, &Reporter::default()).await?;
+        let usage = self
+            .measure_usage(caller, request, false, &Reporter::default())
+            .await?;
         let mut reuse = started.elapsed() * REUSE_FACTOR;
         if asked.elapsed() >= wait {
             reuse = reuse.max(LATE_REUSE);

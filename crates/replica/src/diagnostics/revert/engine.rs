@@ -214,7 +214,7 @@ fn keys(writes: &[Write]) -> Vec<Blob> {
     writes.iter().map(|write| write.key.clone().into()).collect()
 }
 
-fn has_room<'a>(listed: impl ExactSizeIterator<Item = &'a Blob>) -> bool {
+pub(super) fn has_room<'a>(listed: impl ExactSizeIterator<Item = &'a Blob>) -> bool {
     listed.len() < MAX_LISTED && listed.map(|key| key.len()).sum::<usize>() < MAX_LISTED_BYTES
 }
 
@@ -225,7 +225,7 @@ pub(super) fn skip(skipped: &mut Skipped, key: Bytes) {
     }
 }
 
-fn difference(pair: &Pair) -> Difference {
+pub(super) fn difference(pair: &Pair) -> Difference {
     let (current, restored) = (
         pair.previewed.as_ref().map(|(_, content)| content),
         pair.earlier.as_ref(),

@@ -6,21 +6,28 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use bytes::Bytes;
 use quorate_admin::Millis;
 use quorate_admin::history::{Check, CheckRequest, Preview, PreviewRequest, RevertRequest, Reverted};
+use quorate_kv::keyspace::Keyspace;
 use quorate_kv::{AuthError, convert};
 use quorate_proto::etcdserverpb::TxnRequest;
 
 use super::requests::{check_preview, refused};
-use super::{Backend, Content, Pair, STEP_ROWS, TARGET_COMPACTED, apply, preview, remainder};
+use super::{Backend, Content, Pair, STEP_ROWS, TARGET_COMPACTED, apply, objects, preview, remainder};
 use crate::diagnostics::scan::{Length, Scan};
 use crate::{Caller, Code, Error, Replica, Reporter, now_millis};
 
-struct Live<'a> {
-    replica: &'a Replica,
-    caller: &'a Caller,
-    revert: &'a RevertRequest,
-    scan: Scan,
-    progress: &'a Reporter,
-    has_written: AtomicBool,
+pub(super) struct Live<'a> {
+    pub replica: &'a Replica,
+    pub caller: &'a Caller,
+    pub revert: &'a RevertRequest,
+    pub scan: Scan,
+    pub progress: &'a Reporter,
+    pub has_written: AtomicBool,
+}
+
+impl Live<'_> {
+    fn is_of_objects(&self) -> bool {
+        self.replica.gate.auth.state().has_reserved_keys() && Keyspace::split(&self.revert.prefix).is_some()
+    }
 }
 
 impl Backend for Live<'_> {
@@ -145,9 +152,15 @@ impl Replica {
             progress,
             has_written: AtomicBool::new(false),
         };
+        let preview = if live.is_of_objects() {
+            self.check_finalized()?;
+            objects::run(&live, &revert, false).await?.0
+        } else {
+            preview(&live, &revert).await?
+        };
         Ok(Preview {
             to_time: self.records.journal.time_of(to_revision),
-            ..preview(&live, &revert).await?
+            ..preview
         })
     }
 
@@ -172,7 +185,12 @@ impl Replica {
             progress,
             has_written: AtomicBool::new(false),
         };
-        match apply(&live, revert).await {
+        let result = if live.is_of_objects() {
+            objects::run(&live, revert, true).await.map(|(_, result)| result)
+        } else {
+            apply(&live, revert).await
+        };
+        match result {
             Err(error) if live.has_written.load(Relaxed) => Err(partly_applied(&error)),
             result => result,
         }

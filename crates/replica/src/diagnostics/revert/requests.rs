@@ -32,10 +32,16 @@ pub(super) fn check_preview(preview: i64, compacted: i64, current: i64) -> Resul
         return Err(refused(Code::OutOfRange, message));
     }
     if preview < compacted {
-        let message = format!("the preview revision {preview} has been compacted, {PREVIEW_COMPACTED}");
-        return Err(refused(Code::OutOfRange, message));
+        return Err(preview_compacted(preview));
     }
     Ok(())
+}
+
+pub(super) fn preview_compacted(preview: i64) -> Error {
+    refused(
+        Code::OutOfRange,
+        format!("the preview revision {preview} has been compacted, {PREVIEW_COMPACTED}"),
+    )
 }
 
 fn check_permissions(kv: &Kv, who: Option<&Requester>, span: &Span) -> Result<(), quorate_kv::Error> {
@@ -152,6 +158,9 @@ impl Replica {
         });
         let (compacted, revision, has_reserved_keys) = current.await?;
         check_preview(preview_revision, compacted, revision)?;
+        if has_reserved_keys && keys.iter().any(|key| reserved::is_key(key)) {
+            permit.check_root().await?;
+        }
         let through = through_revision.unwrap_or(revision);
         let (mut keys, mut changed) = (keys.into_iter(), Vec::new());
         while keys.len() > 0 {

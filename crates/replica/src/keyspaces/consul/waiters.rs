@@ -28,8 +28,8 @@ struct Table {
     prefixes: HashMap<Bytes, watch::Sender<()>>,
     /// How many of `prefixes` have each length. A change is looked up once for each length.
     lengths: BTreeMap<usize, usize>,
-    /// The number of queries of each client that has any.
-    clients: HashMap<IpAddr, u64>,
+    /// The number of queries for each row and client that has any.
+    clients: BTreeMap<(Bytes, IpAddr), u64>,
 }
 
 /// A registered query.
@@ -71,11 +71,22 @@ impl Waiters {
 
     /// The address of each client that has blocked queries, with their number.
     pub fn by_client(&self) -> Vec<(Option<IpAddr>, u64)> {
+        let mut totals = HashMap::new();
+        for ((_, client), count) in &self.lock().clients {
+            *totals.entry(Some(*client)).or_default() += count;
+        }
+        totals.into_iter().collect()
+    }
+
+    /// The same for the queries of one row.
+    pub fn of_key(&self, row: &[u8]) -> Vec<(IpAddr, u64)> {
         let table = self.lock();
-        table
+        let queries = table
             .clients
-            .iter()
-            .map(|(client, count)| (Some(*client), *count))
+            .range((Bytes::copy_from_slice(row), IpAddr::from([0; 4]))..);
+        queries
+            .take_while(|((other, _), _)| other == row)
+            .map(|((_, client), count)| (*client, *count))
             .collect()
     }
 
@@ -127,7 +138,12 @@ impl Waiter<'_> {
     /// Counts the query for a client.
     pub fn of_client(mut self, client: Option<IpAddr>) -> Self {
         if let Some(client) = client {
-            *self.waiters.lock().clients.entry(client).or_default() += 1;
+            *self
+                .waiters
+                .lock()
+                .clients
+                .entry((self.row.clone(), client))
+                .or_default() += 1;
         }
         self.client = client;
         self
@@ -146,6 +162,7 @@ impl Drop for Waiter<'_> {
         self.changes = None;
         self.waiters.count.fetch_sub(1, Relaxed);
         if let Some(client) = self.client {
+            let client = (self.row.clone(), client);
             let count = table.clients.get_mut(&client).expect("each client is counted");
             *count -= 1;
             if *count == 0 {

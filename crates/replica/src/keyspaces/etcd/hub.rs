@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::Handle;
+use quorate_kv::keyspace::Horizons;
 use quorate_kv::watch::{Charge, Hub, Portion, StreamId, WatchRequest, WatchResponse};
 use quorate_kv::{Access, Auth, AuthError, EventBatch, History, Requester};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -121,7 +122,7 @@ const TOO_LARGE: &str = "etcdserver: the events of one revision need more memory
 
 /// The result of a read for watchers that lag.
 enum Read {
-    History(History),
+    History(History, Horizons),
     /// This revision is too large to read for all watchers at once.
     Oversized(i64),
     Portion(Portion),
@@ -372,7 +373,7 @@ impl HubTask {
                     let oversized = Read::Oversized(wanted.from.max(kv.compacted_revision()));
                     Ok(kv
                         .history_within(wanted, revision_bytes)?
-                        .map_or(oversized, Read::History))
+                        .map_or(oversized, |history| Read::History(history, kv.horizons())))
                 });
                 read.await?
             });
@@ -393,7 +394,10 @@ impl HubTask {
         self.history_read = None;
         self.check_owners();
         match read {
-            Ok(Read::History(history)) => self.hub.history(&history),
+            Ok(Read::History(history, horizons)) => {
+                self.hub.observe(&horizons);
+                self.hub.history(&history);
+            }
             Ok(Read::Oversized(revision)) => self.history_read = Some(self.read_portion(revision)),
             Ok(Read::Portion(portion)) => self.budget.count_refusals(self.hub.portion(&portion, TOO_LARGE)),
             // The node is busy, restores a snapshot or stops.

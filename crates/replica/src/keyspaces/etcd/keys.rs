@@ -11,7 +11,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use quorate_kv::{
     Access, Applied, Command, DeleteRangeRequest, DeleteRangeResponse, KeyValue, Kv, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, ReadView, Response, ResponseOp, TxnRequest, TxnResponse,
+    RangeRequest, RangeResponse, ReadView, RequestOp, Response, ResponseOp, TxnRequest, TxnResponse,
+    reserved,
 };
 
 use crate::gate::auth::USERS_LEVEL;
@@ -85,6 +86,21 @@ fn read_txn_memory(txn: &TxnResponse) -> usize {
     txn.responses.iter().map(of_op).sum()
 }
 
+/// Whether a transaction reads a range that surrounds other keyspaces.
+fn crosses_reserved(txn: &TxnRequest) -> bool {
+    txn.compare
+        .iter()
+        .any(|compare| reserved::is_crossed(&compare.key, &compare.range_end))
+        || txn.success.iter().chain(&txn.failure).any(|op| match op {
+            RequestOp::Range(range) => reserved::is_crossed(&range.key, &range.range_end),
+            RequestOp::DeleteRange(delete) => {
+                delete.prev_kv && reserved::is_crossed(&delete.key, &delete.range_end)
+            }
+            RequestOp::Txn(nested) => crosses_reserved(nested),
+            _ => false,
+        })
+}
+
 fn has_deleted(response: &Response) -> bool {
     match response {
         Response::DeleteRange(delete) => delete.deleted > 0,
@@ -102,7 +118,7 @@ impl Replica {
         let permit = self.gate.admit(caller).await?;
         put.check()?;
         permit.check_space().await?;
-        if !self.etcd.lease_sizes.try_draw(&self.gate, &put)? {
+        if !self.etcd.lease_sizes.try_draw(&self.gate, &put) {
             Box::pin(self.etcd.lease_sizes.count(&self.gate, permit, &put)).await?;
         }
         match self.write(&Command::Put(put), permit).await? {
@@ -144,6 +160,9 @@ impl Replica {
         if !delete.range_end.is_empty() {
             Box::pin(self.check_deletes(permit, vec![(delete.key.clone(), delete.range_end.clone())]))
                 .await?;
+        }
+        if delete.prev_kv && reserved::is_crossed(&delete.key, &delete.range_end) {
+            self.gate.adopt_keyspace_rules().await?;
         }
         match self.write(&Command::DeleteRange(delete), permit).await? {
             Answer::Ready(Response::DeleteRange(response), memory) => Ok(Answer::Ready(response, memory)),
@@ -278,7 +297,7 @@ impl Replica {
         }
         for branch in [&txn.success, &txn.failure] {
             for put in estimate::leased_puts(branch) {
-                if !self.etcd.lease_sizes.try_draw(&self.gate, put)? {
+                if !self.etcd.lease_sizes.try_draw(&self.gate, put) {
                     Box::pin(self.etcd.lease_sizes.count(&self.gate, permit, put)).await?;
                 }
             }
@@ -286,6 +305,9 @@ impl Replica {
             if !deleted.is_empty() {
                 Box::pin(self.check_deletes(permit, deleted)).await?;
             }
+        }
+        if crosses_reserved(&txn) {
+            self.gate.adopt_keyspace_rules().await?;
         }
         settle_negative_revisions(permit.store(), &mut txn).await?;
         match self.write(&Command::Txn(txn), permit).await? {
@@ -300,7 +322,10 @@ impl Replica {
         let (who, auth) = (permit.requester().await?, self.gate.auth.state());
         ranges.retain(|(key, end)| auth.check_keys(who.as_ref(), Access::Write, key, end).is_ok());
         if auth.has_reserved_keys() {
-            ranges = ranges.into_iter().flat_map(estimate::unreserved).collect();
+            ranges = ranges
+                .into_iter()
+                .flat_map(|(key, end)| reserved::without(&key, &end))
+                .collect();
         }
         permit.check_delete_fits(ranges).await
     }
@@ -362,6 +387,7 @@ impl Replica {
     /// As for [`put`](Replica::put).
     pub async fn compact(&self, caller: &Caller, revision: i64, physical: bool) -> Result<i64, Error> {
         let permit = self.gate.admit_root(caller).await?;
+        self.gate.adopt_keyspace_rules().await?;
         let applied = permit.propose(&Command::Compact { revision, physical }).await?;
         if physical {
             physically_compacted(permit.store(), revision).await?;

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use quorate_admin::Id;
 use quorate_admin::history::{Cause, Deletion};
-use quorate_kv::{Command, Kv, consul, reserved, zookeeper};
+use quorate_kv::{Command, Kv, consul, keyspace, reserved, zookeeper};
 
 /// The cause of the deletes of an encoded command that `kv` has applied, and the lease that it has ended, or 0.
 pub(crate) fn cause_of(kv: &Kv, command: &Bytes) -> (Cause, i64) {
@@ -19,6 +19,12 @@ pub(crate) fn cause_of(kv: &Kv, command: &Bytes) -> (Cause, i64) {
             Ok(consul::Command::DestroySession(_)) => Cause::SessionClosed,
             Ok(consul::Command::EndDelays(_)) => Cause::Cleanup,
             _ => Cause::Request,
+        }
+    } else if let Ok((_, command)) = keyspace::Command::decode(command) {
+        if matches!(command, keyspace::Command::Restore(_)) {
+            Cause::Revert
+        } else {
+            Cause::Cleanup
         }
     } else {
         match Command::decode(command) {

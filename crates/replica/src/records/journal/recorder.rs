@@ -7,7 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_admin::cluster::EventKind;
 use quorate_admin::history::Cause;
-use quorate_kv::consul::{DELAY_PREFIX, Proposal, SESSION_PREFIX};
+use quorate_kv::consul::Proposal;
+use quorate_kv::keyspace::{self, Keyspace};
 use quorate_kv::zookeeper::{self, ChangeKind, Effect};
 use quorate_kv::{Applied, Command, Kv, Response, ResponseOp};
 
@@ -87,6 +88,7 @@ impl Recorder {
             // These responses say nothing about what was deleted.
             Response::Txn(_) if zookeeper::Command::is_encoded_in(command) => true,
             Response::Txn(_) if Proposal::is_encoded_in(command) => true,
+            Response::Txn(_) if keyspace::Command::is_encoded_in(command) => true,
             Response::Txn(txn) => deleted_by(&txn.responses) > 0,
             _ => is_revoke,
         }
@@ -142,8 +144,7 @@ impl Recorder {
 
     fn report_keys(&self, kv: &Kv, command: &Bytes) {
         let is_bookkeeping = |key: &[u8]| {
-            (key.starts_with(SESSION_PREFIX) || key.starts_with(DELAY_PREFIX))
-                && kv.auth().has_reserved_keys()
+            Keyspace::of(key).is_some() && Keyspace::split(key).is_none() && kv.auth().has_reserved_keys()
         };
         let Some((count, prefix)) = mass_delete(kv.just_deleted().filter(|key| !is_bookkeeping(key))) else {
             return;

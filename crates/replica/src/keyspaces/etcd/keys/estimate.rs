@@ -2,7 +2,7 @@
 //! from this member's state.
 
 use bytes::Bytes;
-use quorate_kv::{Access, Command, PutRequest, RangeRequest, RequestOp, reserved};
+use quorate_kv::{Access, Command, PutRequest, RangeRequest, RequestOp};
 
 use super::range_memory;
 use crate::Error;
@@ -84,22 +84,6 @@ pub(super) fn deleted_ranges(branch: &[RequestOp]) -> Vec<(Bytes, Bytes)> {
         }
     });
     ranges
-}
-
-/// The parts of a range before and after the reserved keys, which a delete skips.
-pub(super) fn unreserved((key, end): (Bytes, Bytes)) -> impl Iterator<Item = (Bytes, Bytes)> {
-    let (first, after) = (
-        Bytes::from_static(reserved::PREFIX),
-        Bytes::from_static(reserved::END),
-    );
-    let before = if end[..] == [0] {
-        first
-    } else {
-        first.min(end.clone())
-    };
-    [(key.clone(), before), (key.max(after), end)]
-        .into_iter()
-        .filter(|(key, end)| key < end || end[..] == [0])
 }
 
 fn returned_ranges(command: &Command) -> Vec<RangeRequest> {

@@ -7,13 +7,13 @@ use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate_kv::{Access, PutRequest};
+use quorate_kv::{Access, PutRequest, RangeRequest};
 
 use crate::Error;
 use crate::gate::Gate;
 use crate::gate::budget::MemoryError;
 use crate::gate::deletes::KEY_BYTES;
-use crate::gate::permit::Permit;
+use crate::gate::permit::{Permit, Rows};
 
 /// An allowance is at least this fraction of the limit, so that small leases are never counted.
 const MIN_SHARE: usize = 64;
@@ -40,13 +40,18 @@ impl Sizes {
     }
 
     /// Whether the put fits the allowance of its lease. If not, call [`count`](Sizes::count).
-    pub fn try_draw(&self, gate: &Gate, put: &PutRequest) -> Result<bool, MemoryError> {
+    pub fn try_draw(&self, gate: &Gate, put: &PutRequest) -> bool {
         if put.lease == 0 {
-            return Ok(true);
+            return true;
         }
         let mut allowances = self.lock();
         if allowances.len() >= MAX_LEASES {
-            allowances.retain(|_, allowance| matches!(allowance, Allowance::FullSince(_)));
+            // Leases that have used little of their first allowance are forgotten first.
+            let first = gate.budget.spare_bytes / MIN_SHARE;
+            allowances.retain(|_, allowance| !matches!(allowance, Allowance::Bytes(left) if (first / 16 * 15..first).contains(left)));
+            if allowances.len() > MAX_LEASES / 2 {
+                allowances.clear();
+            }
         }
         match allowances
             .entry(put.lease)
@@ -54,22 +59,35 @@ impl Sizes {
         {
             Allowance::Bytes(left) => {
                 *left = left.saturating_sub(KEY_BYTES + put.key.len());
-                Ok(*left > 0)
+                *left > 0
             }
-            Allowance::FullSince(at) if at.elapsed() < RECOUNT => Err(gate.budget.refuse(MemoryError::Lease)),
-            Allowance::FullSince(_) => Ok(false),
+            Allowance::FullSince(_) => false,
         }
     }
 
-    /// Renews the allowance of the put's lease, or refuses the put.
+    /// Renews the allowance of the put's lease, or refuses the put if it would add a key.
     pub async fn count(&self, gate: &Gate, permit: Permit<'_>, put: &PutRequest) -> Result<(), Error> {
         let who = permit.requester().await?;
         gate.auth
             .state()
             .check_keys(who.as_ref(), Access::Write, &put.key, &Default::default())?;
-        let _counting = self.counting.lock().await;
-        if self.try_draw(gate, put)? {
+        let key = RangeRequest {
+            key: put.key.clone(),
+            keys_only: true,
+            ..RangeRequest::default()
+        };
+        let found = permit
+            .read(true, Rows::OnDisk, move |kv, _| kv.range(&key))
+            .await?;
+        if found.kvs.first().is_some_and(|kv| kv.lease == put.lease) {
             return Ok(());
+        }
+        let _counting = self.counting.lock().await;
+        if self.try_draw(gate, put) {
+            return Ok(());
+        }
+        if matches!(self.lock().get(&put.lease), Some(Allowance::FullSince(at)) if at.elapsed() < RECOUNT) {
+            return Err(gate.budget.refuse(MemoryError::Lease).into());
         }
         let keys = permit.lease_keys(put.lease).await?;
         let used = keys.iter().flatten().map(|key| KEY_BYTES + key.len()).sum();
