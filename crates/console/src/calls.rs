@@ -14,7 +14,9 @@ use tokio::task::JoinSet;
 use crate::http::Client;
 use crate::transfer::{Payload, Received};
 use crate::{Console, Context, Error};
-use crate::{activity, backups, cluster, doctor, events, history, keys, leases, repairs, session, upgrade};
+use crate::{
+    activity, backups, cluster, doctor, events, history, keys, keyspaces, leases, repairs, session, upgrade,
+};
 
 /// How often a long call reports its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
@@ -59,6 +61,11 @@ calls! {
     admin::history::RevertRequest => history::revert,
     admin::history::KeysRequest => history::keys,
     admin::history::CheckRequest => history::check,
+    admin::keyspaces::GetObjectRequest => keyspaces::get,
+    admin::keyspaces::PutObjectRequest => keyspaces::put,
+    admin::keyspaces::EndSessionRequest => keyspaces::end_session,
+    admin::keyspaces::ObjectsRequest => keyspaces::objects,
+    admin::keyspaces::RestoreRequest => keyspaces::restore,
     admin::activity::ActivityRequest => activity::top,
     admin::activity::LeasesRequest => leases::leases,
     admin::activity::LocksRequest => leases::locks,

@@ -37,6 +37,7 @@ struct Evidence {
     vitals: BTreeMap<Id, Vitals>,
     history: History,
     upgrade: Option<Upgrade>,
+    is_auth_enabled: bool,
 }
 
 impl Evidence {
@@ -84,7 +85,12 @@ const CHECKS: &[(&str, Rule)] = &[
     }),
     ("versions", |it, check| upkeep::versions(&it.cluster, check)),
     ("upgrade", |it, check| upkeep::upgrade(it.upgrade.as_ref(), check)),
-    ("settings", |it, check| upkeep::settings(&it.cluster, check)),
+    ("settings", |it, check| {
+        if it.is_auth_enabled {
+            upkeep::anonymous_port(&it.cluster, check);
+        }
+        upkeep::settings(&it.cluster, check)
+    }),
     ("clocks", |it, check| upkeep::clocks(&it.cluster, check)),
 ];
 
@@ -106,6 +112,9 @@ pub(crate) async fn doctor(ctx: &Context, _: DoctorRequest) -> Result<Diagnosis,
         vitals,
         history,
         upgrade: upgrade.ok(),
+        is_auth_enabled: crate::session::session(ctx, Default::default())
+            .await?
+            .auth_enabled,
     }))
 }
 

@@ -3,8 +3,10 @@
 use std::collections::{BTreeSet, HashMap};
 
 use futures_util::future::join_all;
+use quorate_admin::Blob;
 use quorate_admin::Id;
 use quorate_admin::activity::{Contender, Leases, LeasesRequest, Lock, Locks, LocksRequest, Owner};
+use quorate_kv::keyspace::Keyspace;
 use quorate_replica::Root;
 use quorate_replica::activity::LeaseOwner;
 use serde::{Deserialize, Serialize};
@@ -15,6 +17,8 @@ use crate::{Console, Context, Error};
 /// With this many leases, an answer fits in a peer message whatever the users' names.
 const LEASES_PER_QUESTION: usize = 400;
 const CONCURRENT_QUESTIONS: usize = 16;
+const LOCKS_PER_QUESTION: usize = 100;
+const MAX_WAITERS: usize = 20;
 
 /// Asks a member which of these leases its clients have granted or renewed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -76,6 +80,7 @@ pub(crate) async fn locks(ctx: &Context, request: LocksRequest) -> Result<Locks,
         for contender in contenders(&mut found.locks) {
             contender.owner = owners.get(&contender.lease).cloned();
         }
+        add_blocked_queries(&ctx.console, &root, &mut found.locks).await;
     }
     Ok(found)
 }
@@ -84,4 +89,65 @@ fn contenders(locks: &mut [Lock]) -> impl Iterator<Item = &mut Contender> {
     locks
         .iter_mut()
         .flat_map(|lock| std::iter::once(&mut lock.holder).chain(&mut lock.waiters))
+}
+
+/// The clients of a member whose blocking queries wait for each of these keys.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct BlockedQuestion {
+    keys: Vec<Blob>,
+}
+
+impl Question for BlockedQuestion {
+    const NAME: &'static str = "blocked-queries";
+    type Answer = Vec<Vec<(Owner, u64)>>;
+
+    async fn answer(self, console: &Console, root: &Root) -> Result<Self::Answer, Error> {
+        Ok(self
+            .keys
+            .iter()
+            .map(|key| console.replica.blocked_on(root, key))
+            .collect())
+    }
+}
+
+/// Consul has no queue for a lock: its contenders wait in blocking queries.
+async fn add_blocked_queries(console: &Console, root: &Root, locks: &mut [Lock]) {
+    let mut locks = Vec::from_iter(
+        locks
+            .iter_mut()
+            .filter(|lock| Keyspace::of(&lock.name) == Some(Keyspace::Consul)),
+    );
+    for batch in locks.chunks_mut(LOCKS_PER_QUESTION) {
+        let keys = batch.iter().map(|lock| lock.name.clone()).collect();
+        let asked = console.ask_all(root, BlockedQuestion { keys }).await;
+        for (at, lock) in batch.iter_mut().enumerate() {
+            let mut holder = lock.holder.owner.as_ref();
+            for (owner, queries) in asked
+                .answers
+                .iter()
+                .filter_map(|(_, keys)| keys.get(at))
+                .flatten()
+                .cloned()
+            {
+                // A holder watches its own lock.
+                let count = queries
+                    - u64::from(
+                        holder
+                            .take_if(|holder| {
+                                (&holder.client, &holder.member) == (&owner.client, &owner.member)
+                            })
+                            .is_some(),
+                    );
+                lock.waiter_count += count;
+                let listed = MAX_WAITERS.saturating_sub(lock.waiters.len()).min(count as usize);
+                lock.waiters.extend(std::iter::repeat_n(
+                    Contender {
+                        owner: Some(owner),
+                        ..Contender::default()
+                    },
+                    listed,
+                ));
+            }
+        }
+    }
 }

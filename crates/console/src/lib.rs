@@ -22,6 +22,7 @@ mod grpc;
 mod history;
 pub mod http;
 mod keys;
+mod keyspaces;
 mod leases;
 pub mod pages;
 mod peers;

@@ -22,6 +22,7 @@ static FILES: &[(&str, &str)] = files![
     "core/dom.js",
     "core/format.js",
     "core/json.js",
+    "core/keyspaces.js",
     "core/monitor.js",
     "core/poll.js",
     "core/route.js",

@@ -128,6 +128,7 @@ impl Console {
             }
             repairs::RepairsQuestion::NAME => self.answer_as::<repairs::RepairsQuestion>(root, json).await,
             repairs::ScrubQuestion::NAME => self.answer_as::<repairs::ScrubQuestion>(root, json).await,
+            leases::BlockedQuestion::NAME => self.answer_as::<leases::BlockedQuestion>(root, json).await,
             leases::OwnersQuestion::NAME => self.answer_as::<leases::OwnersQuestion>(root, json).await,
             _ => None,
         }

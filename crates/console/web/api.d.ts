@@ -18,6 +18,9 @@ export interface Calls {
   "keys/search": [{ prefix: Base64; contains: Base64; from: Base64 | null; limit: number }, Listing];
   "keys/get": [{ key: Base64; revision?: number }, Got];
   "keys/put": [{ key: Base64; value: Base64; mod_revision: number }, Swapped];
+  "keyspaces/get": [{ key: Base64; revision?: number }, Got];
+  "keyspaces/put": [{ key: Base64; value: Base64; mod_revision: number }, Swapped];
+  "keyspaces/end-session": [{ lease: string }, object];
   "keys/delete": [{ key: Base64; prefix: boolean; dry_run?: boolean; unchanged_since?: number }, Deleted];
   "keys/wait": [{ prefix: Base64; after_revision: number; timeout_ms?: number }, Waited];
   du: [{ prefix: Base64; depth?: number; limit?: number }, Usage];
@@ -114,6 +117,8 @@ export interface Got {
   stale: boolean;
   found: KeyValue | null;
   writable: boolean;
+  /** Only for ZooKeeper and Consul. */
+  details?: [string, string][];
 }
 export interface KeyValue {
   key: Base64;

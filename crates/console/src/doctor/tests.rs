@@ -76,6 +76,7 @@ impl Scene {
         };
         let reporting = self.members.iter().filter(|it| it.report.is_some());
         Evidence {
+            is_auth_enabled: true,
             cluster: assess(Id(7), Id(1), self.members.clone()),
             vitals: reporting.map(|it| (it.id, vitals(it.id))).collect(),
             history: self.history.clone(),
@@ -498,6 +499,17 @@ fn a_rolling_upgrade_is_only_a_version_skew() {
         problems,
         ["Versions differ: 0.1.1 or earlier on n2, n3; 0.1.2 on n1."]
     );
+}
+
+#[test]
+fn an_anonymous_zookeeper_port_is_reported_while_authentication_is_enabled() {
+    let mut members = healthy(3);
+    for (value, severity) in [("true", Ok), ("false", Warning)] {
+        report(&mut members, 1)
+            .settings
+            .insert("zookeeper-require-auth".into(), value.into());
+        assert_eq!(worst("settings", &members).severity, severity);
+    }
 }
 
 #[test]

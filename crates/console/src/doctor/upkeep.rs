@@ -84,6 +84,24 @@ pub(super) fn upgrade(upgrade: Option<&Upgrade>, check: &mut Check) {
     check.add(severity, &upgrade.summary, fix);
 }
 
+/// `auth enable` does not protect the ZooKeeper port.
+pub(super) fn anonymous_port(cluster: &Cluster, check: &mut Check) {
+    let open = reports(cluster).filter(|(_, it)| {
+        it.settings
+            .get("zookeeper-require-auth")
+            .is_some_and(|value| value == "false")
+    });
+    let names = Vec::from_iter(open.map(|(member, _)| member.name.as_str())).join(", ");
+    if !names.is_empty() {
+        let fix = "Give the clients SASL users or certificates, and set `--zookeeper-require-auth`.";
+        check.add(
+            Warning,
+            format!("Authentication is enabled, but anyone can use the ZooKeeper port of {names}."),
+            fix,
+        );
+    }
+}
+
 pub(super) fn settings(cluster: &Cluster, check: &mut Check) {
     let flags: BTreeSet<&String> = reports(cluster).flat_map(|(_, it)| it.settings.keys()).collect();
     for flag in flags.iter().filter(|flag| !has_only_defaults(cluster, flag)) {

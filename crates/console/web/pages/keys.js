@@ -4,8 +4,10 @@
 import { ApiError, attempt, call } from "../core/api.js";
 import { encode, parentOf } from "../core/bytes.js";
 import { h, mount, patch } from "../core/dom.js";
+import { keyspaceOf, KEYSPACES } from "../core/keyspaces.js";
 import { poll, scopes } from "../core/poll.js";
 import { href } from "../core/route.js";
+import { session } from "../core/session.js";
 import { icon } from "../ui/icons.js";
 import { keyText } from "../ui/text.js";
 import { button, pageHeader } from "../ui/widgets.js";
@@ -27,6 +29,7 @@ export function keysPage(route, signal) {
   const [folderScope, keyScope] = [scopes(signal), scopes(signal)];
   const browser = h("section", { class: "card browser", "aria-label": "Keys" });
   const creation = h("div");
+  const tabs = h("nav", { class: "tabs", "aria-label": "Keyspace" });
   let place = placeOf(route);
   let folder = openFolder();
   let selected = openKey();
@@ -48,6 +51,7 @@ export function keysPage(route, signal) {
         selected?.refresh();
       });
     });
+    patch(tabs, keyspaceLinks(prefix));
     patch(crumbs, breadcrumbs(prefix));
     mount(browser, list.element);
     return { list, panel };
@@ -85,7 +89,8 @@ export function keysPage(route, signal) {
   }
 
   const header = pageHeader("Keys", "Browse, edit and restore the keys that you may read.", creation);
-  return { element: h("div", "page", header, crumbs, h("div", "keys", browser, side)), navigate };
+  const element = h("div", "page", header, session.is_root && tabs, crumbs, h("div", "keys", browser, side));
+  return { element, navigate };
 }
 
 /**
@@ -105,9 +110,17 @@ function placeOf({ params }) {
 const hrefOf = (place) => href("keys", place);
 
 /** @param {Bytes} prefix */
+function keyspaceLinks(prefix) {
+  const current = keyspaceOf(prefix)?.root ?? "";
+  return [{ title: "etcd", root: "" }, ...KEYSPACES].map(({ title, root }) =>
+    h("a", { href: href("keys", { prefix: root }), "aria-current": root === current ? "page" : null }, title),
+  );
+}
+
+/** @param {Bytes} prefix */
 function breadcrumbs(prefix) {
   const chain = [prefix];
-  while (chain[0] !== "") chain.unshift(parentOf(chain[0]));
+  while (chain[0] !== (keyspaceOf(prefix)?.root ?? "")) chain.unshift(parentOf(chain[0]));
   return chain.map((folder, depth) => {
     const attributes = {
       href: href("keys", { prefix: folder }),

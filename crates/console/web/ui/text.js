@@ -3,6 +3,7 @@
 import { decode, prefixEnd, segments } from "../core/bytes.js";
 import { h } from "../core/dom.js";
 import { clock, dateTime } from "../core/format.js";
+import { keyspaceOf } from "../core/keyspaces.js";
 import { href } from "../core/route.js";
 /** @import { Base64 } from "../api.js" */
 /** @import { Bytes } from "../core/bytes.js" */
@@ -20,8 +21,10 @@ export function visible(bytes, kept) {
 
 /** @param {Bytes} key */
 export function keyText(key, maxBytes = MAX_KEY_BYTES) {
-  const isCut = key.length > maxBytes;
-  return h("span", "bytes", visible(key.slice(0, maxBytes)), isCut && h("span", "escape", "…"));
+  const keyspace = keyspaceOf(key);
+  const name = key.slice(keyspace?.prefix.length ?? 0);
+  const label = keyspace ? h("span", "muted", `${keyspace.title.toLowerCase()}:`) : null;
+  return h("span", "bytes", label, visible(name.slice(0, maxBytes)), name.length > maxBytes && h("span", "escape", "…"));
 }
 
 /** @param {Bytes} key */

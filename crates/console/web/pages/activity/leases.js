@@ -1,14 +1,17 @@
 // Leases with their keys, and locks with their holders and waiters.
 
-import { call } from "../../core/api.js";
+import { ApiError, attempt, call } from "../../core/api.js";
 import { decode, encode, parseEscaped, toEscaped } from "../../core/bytes.js";
 import { h } from "../../core/dom.js";
 import { count, counted, duration } from "../../core/format.js";
+import { keyspaceOf } from "../../core/keyspaces.js";
 import { href } from "../../core/route.js";
+import { session } from "../../core/session.js";
+import { openDialog, toast } from "../../ui/dialog.js";
 import { icon } from "../../ui/icons.js";
 import { live, staleNotice, state } from "../../ui/states.js";
 import { keyLink, keyText, time, unknown } from "../../ui/text.js";
-import { badge, bar, card, notice, table, textInput } from "../../ui/widgets.js";
+import { badge, bar, button, card, notice, table, textInput } from "../../ui/widgets.js";
 import { originText } from "./top.js";
 /** @import { Lease, Leases, Lock, Locks } from "../../api.js" */
 /** @import { Route } from "../../core/route.js" */
@@ -141,20 +144,37 @@ function lockCard({ name, holder, waiters, waiter_count: waiting }) {
         title: "Position",
         cell: ({ place }) => (place === 0 ? badge("ok", "Holder") : badge("neutral", `Waiter ${place}`)),
       },
-      { title: "Lease", cell: ({ lease }) => h("span", "id", lease) },
+      { title: "Lease", cell: ({ lease, revision }) => (revision === 0 ? unknown() : h("span", "id", lease)) },
       { title: "Client", cell: ({ owner }) => originText(owner) },
       { title: "Value", class: "optional", cell: ({ value }) => (value === "" ? unknown() : keyText(decode(value))) },
       {
         title: "Queued",
         class: "number optional",
-        cell: ({ since, revision }) => (since === null ? `revision ${count(revision)}` : time(since)),
+        cell: ({ since, revision }) => (since === null && revision > 0 ? `revision ${count(revision)}` : time(since)),
       },
       { title: "Expires in", class: "number optional", cell: (contender) => remaining(contender.remaining_ttl) },
     ],
     [holder, ...waiters].map((contender, place) => ({ ...contender, place })),
   );
-  const header = h("header", "card-header", title, h("span", "muted", counted(waiting, "waiter")));
-  return h("section", { class: "card", "data-key": name }, header, queue);
+  const mayEnd = session.is_root && keyspaceOf(decode(name)) !== undefined;
+  const end = mayEnd && button("End session…", () => endSession(holder.lease), { class: "small danger" });
+  const header = h("header", "card-header", title, h("span", "muted", counted(waiting, "waiter")), end);
+  return h("section", { class: "card", "data-key": name + holder.lease }, header, queue);
+}
+
+/** @param {string} lease */
+function endSession(lease) {
+  async function confirm() {
+    dialog.close();
+    const result = await attempt(call("keyspaces/end-session", { lease }));
+    const failed = result instanceof ApiError;
+    toast(failed ? result.message : "The session has ended.", { failed });
+  }
+  const dialog = openDialog({
+    title: "End the holder's session?",
+    body: h("p", null, "This releases all of its locks and ephemeral nodes. Its client may not notice at once."),
+    footer: [button("Cancel", () => dialog.close()), button("End session", confirm, { class: "danger" })],
+  });
 }
 
 /**

@@ -1,13 +1,14 @@
 // The selected key: its value, its revisions and its history.
 
-import { ApiError, attempt, call, Code } from "../../core/api.js";
-import { decode, encode, toArray } from "../../core/bytes.js";
+import { ApiError, attempt, Code } from "../../core/api.js";
+import { decode, toArray } from "../../core/bytes.js";
 import { h, patch } from "../../core/dom.js";
 import { count, size } from "../../core/format.js";
+import { getKey, keyspaceOf } from "../../core/keyspaces.js";
 import { openDialog } from "../../ui/dialog.js";
 import { icon } from "../../ui/icons.js";
 import { live, staleNotice, state } from "../../ui/states.js";
-import { keyText } from "../../ui/text.js";
+import { keyText, time } from "../../ui/text.js";
 import { badge, button, card, notice, segmented } from "../../ui/widgets.js";
 import { difference } from "./difference.js";
 import { editKey } from "./editor.js";
@@ -40,26 +41,26 @@ export function keyPanel(key, closeHref, signal, onWrite) {
     }),
   );
   const view = live(body, signal, {
-    load: (options) => call("keys/get", { key: encode(key) }, options),
+    load: (options) => getKey(key, options),
     interval: ({ stale }) => (stale ? 3000 : Infinity),
     onLoad(got) {
       if (latest && latest.found?.mod_revision !== got.found?.mod_revision) history.refresh();
       latest = got;
     },
-    render: ({ found, writable, stale }) => [staleNotice(stale), found ? present(found, writable) : absent(writable)],
+    render: (got) => [staleNotice(got.stale), got.found ? present(got.found, got) : absent(got.writable)],
   });
 
   /** @param {boolean} writable */
   function absent(writable) {
-    const create = writable && button("Create it", () => editKey(key, null, "", onWrite));
+    const create = writable && !keyspaceOf(key) && button("Create it", () => editKey(key, null, "", onWrite));
     return state("file", "This key does not exist", "If it was deleted, its history has the earlier values.", create);
   }
 
   /**
    * @param {KeyValue} found
-   * @param {boolean} writable
+   * @param {Got} got
    */
-  function present(found, writable) {
+  function present(found, { writable, details }) {
     const value = decode(found.value);
     const formats = formatsOf(value);
     const format = preferred && formats.all.includes(preferred) ? preferred : formats.best;
@@ -69,17 +70,19 @@ export function keyPanel(key, closeHref, signal, onWrite) {
     });
     const actions = writable
       ? [
-          button("Delete…", () => deleteKeys(key, false, onWrite), { class: "small danger" }),
+          !keyspaceOf(key) && button("Delete…", () => deleteKeys(key, false, onWrite), { class: "small danger" }),
           button("Edit", () => editKey(key, found, value, onWrite), { class: "small", "data-shortcut": "e" }),
         ]
       : badge("neutral", "Read-only");
-    const facts = [
-      ["Size", size(value.length)],
+    const metadata = details ?? [
       ["Version", count(found.version)],
       ["Created", `revision ${count(found.create_revision)}`],
       ["Modified", `revision ${count(found.mod_revision)}`],
       ["Lease", found.lease ?? "none"],
-    ].map(([name, text]) => h("div", null, h("dt", null, name), h("dd", null, text)));
+    ];
+    const facts = [["Size", size(value.length)], ...metadata].map(([name, text]) =>
+      h("div", null, h("dt", null, name), h("dd", null, name.endsWith("time") ? time(Number(text)) : text)),
+    );
     const download = button("Download", () => save(key, value), { class: "small" });
     const toolbar = h("div", "toolbar", chooser, h("div", "actions", download, actions));
     return [toolbar, h("div", "padded", valueView(value, format)), h("dl", "facts", facts)];
@@ -132,7 +135,7 @@ function showChange(key, { revision }, current, onWrite) {
     async load(options) {
       /** @param {number} at */
       const read = async (at) => {
-        const { found } = await call("keys/get", { key: encode(key), revision: at }, options);
+        const { found } = await getKey(key, options, at);
         return found && decode(found.value);
       };
       const [after, before] = [await read(revision), await attempt(read(revision - 1))];

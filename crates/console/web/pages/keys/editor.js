@@ -4,6 +4,7 @@ import { ApiError, attempt, call } from "../../core/api.js";
 import { decode, encode, parseEscaped, toEscaped } from "../../core/bytes.js";
 import { h, patch } from "../../core/dom.js";
 import { count } from "../../core/format.js";
+import { keyspaceOf } from "../../core/keyspaces.js";
 import { href } from "../../core/route.js";
 import { openDialog, toast } from "../../ui/dialog.js";
 import { showWriteFailure } from "../../ui/states.js";
@@ -68,7 +69,8 @@ function openEditor(title, heading, readKey, base, editor, onSaved) {
     if (value === null) return patch(problem, notice("critical", BAD_HEX));
     const revision = key === expected.key ? expected.revision : 0;
     submit.disabled = editor.area.readOnly = true;
-    const result = await attempt(call("keys/put", { key: encode(key), value: encode(value), mod_revision: revision }));
+    const name = keyspaceOf(key) ? "keyspaces/put" : "keys/put";
+    const result = await attempt(call(name, { key: encode(key), value: encode(value), mod_revision: revision }));
     submit.disabled = editor.area.readOnly = false;
     if (result instanceof ApiError) {
       return showWriteFailure(problem, result, "Saving again is safe: it cannot overwrite a newer value.");

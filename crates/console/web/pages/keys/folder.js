@@ -5,6 +5,7 @@ import { ApiError, attempt, call } from "../../core/api.js";
 import { decode, encode, hasReservedPrefix } from "../../core/bytes.js";
 import { h, patch } from "../../core/dom.js";
 import { count, size } from "../../core/format.js";
+import { keyspaceOf } from "../../core/keyspaces.js";
 import { href } from "../../core/route.js";
 import { icon } from "../../ui/icons.js";
 import { live, loading } from "../../ui/states.js";
@@ -38,8 +39,8 @@ export function folderPanel(prefix, signal, onUsage, onWrite, onAccess) {
   function offerWrites(writable) {
     const remove = button("Delete…", () => deleteKeys(prefix, true, onWrite), { class: "small danger" });
     const revert = button([icon("undo"), "Revert to…"], () => revertPrefix(prefix, null, onWrite), { class: "small" });
-    patch(removal, writable ? prefix !== "" && remove : badge("neutral", "Read-only"));
-    patch(reversion, writable && revert);
+    patch(removal, writable ? prefix !== "" && remove : !keyspaceOf(prefix) && badge("neutral", "Read-only"));
+    patch(reversion, (writable || keyspaceOf(prefix) !== undefined) && revert);
     onAccess(writable);
   }
 
@@ -80,12 +81,15 @@ export function folderPanel(prefix, signal, onUsage, onWrite, onAccess) {
   function undo({ revision, key, count: keys }) {
     // As a prefix, the key /users/1 would also cover /users/10.
     if (keys === 1) return h("a", { class: "button small", href: href("keys", { key: decode(key) }) }, "Versions");
-    if (hasReservedPrefix(decode(key))) return null;
+    // The common prefix of several nodes need not be a node.
+    const scope = keyspaceOf(prefix)?.title === "ZooKeeper" ? prefix : decode(key);
+    if (hasReservedPrefix(scope) && !keyspaceOf(scope)) return null;
     const attributes = { class: "small", "aria-label": `Revert to before revision ${revision}` };
-    return button("Revert…", () => revertPrefix(decode(key), revision - 1, onWrite), attributes);
+    return button("Revert…", () => revertPrefix(scope, revision - 1, onWrite), attributes);
   }
 
-  if (hasReservedPrefix(prefix)) void askForAccess();
+  if (keyspaceOf(prefix)) offerWrites(false);
+  else if (hasReservedPrefix(prefix)) void askForAccess();
   else offerWrites(true);
   const element = [
     card(prefix === "" ? "All keys" : "Folder", sizes, update, removal),

@@ -153,7 +153,7 @@ function leftAlone(result) {
   const reserved = result.reserved.count;
   return [
     skippedKeys(result.lease_gone, "Not restored, because the lease has expired or was revoked"),
-    skippedKeys(result.leased, "Left alone, because a running client holds the lease"),
+    skippedKeys(result.leased, "Left alone, because of a client's lease or session"),
     result.leased.count > 0 &&
       h("p", "muted", "These may be locks, held or released. Only their owners can safely write them."),
     reserved > 0 && notice("info", `Left alone: ${counted(reserved, "key")} of ZooKeeper or Consul clients.`),

@@ -1,0 +1,30 @@
+//! The calls for ZooKeeper's nodes and Consul's keys.
+
+use quorate_admin::Done;
+use quorate_admin::keys::Swapped;
+use quorate_admin::keyspaces::{
+    EndSessionRequest, GetObjectRequest, GotObject, Objects, ObjectsRequest, PutObjectRequest,
+    RestoreRequest, RestoreResult,
+};
+
+use crate::{Context, Error};
+
+pub(crate) async fn get(ctx: &Context, request: GetObjectRequest) -> Result<GotObject, Error> {
+    Ok(ctx.replica().get_object(&ctx.caller, request).await?)
+}
+
+pub(crate) async fn put(ctx: &Context, request: PutObjectRequest) -> Result<Swapped, Error> {
+    Ok(ctx.replica().put_object(&ctx.caller, request).await?)
+}
+
+pub(crate) async fn end_session(ctx: &Context, request: EndSessionRequest) -> Result<Done, Error> {
+    Ok(ctx.replica().end_session(&ctx.caller, request).await?)
+}
+
+pub(crate) async fn objects(ctx: &Context, request: ObjectsRequest) -> Result<Objects, Error> {
+    Ok(ctx.replica().revert_objects(&ctx.caller, request).await?)
+}
+
+pub(crate) async fn restore(ctx: &Context, request: RestoreRequest) -> Result<RestoreResult, Error> {
+    Ok(ctx.replica().restore_objects(&ctx.caller, request).await?)
+}
