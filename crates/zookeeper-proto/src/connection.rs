@@ -71,6 +71,8 @@ pub enum CloseReason {
     TooManyWatches,
     #[error("the client does not read its notifications fast enough")]
     SlowWatcher,
+    #[error("the client has not authenticated, and --zookeeper-require-auth is set")]
+    Unauthenticated,
 }
 
 #[derive(Debug)]
@@ -128,6 +130,8 @@ pub(crate) struct Connection {
     pub is_woken: bool,
     pub received: u64,
     pub sent: u64,
+    /// See [`ConnectionInfo::is_imported`](crate::ConnectionInfo::is_imported).
+    pub is_imported: bool,
 }
 
 impl Connection {
@@ -155,6 +159,7 @@ impl Connection {
             is_woken: false,
             received: 0,
             sent: 0,
+            is_imported: false,
         }
     }
 

@@ -27,6 +27,8 @@ pub struct Credentials {
     pub super_digest: Option<String>,
     /// The passwords for SASL DIGEST-MD5, by user.
     pub sasl_users: BTreeMap<String, String>,
+    /// Whether a client must prove an identity before it uses the tree.
+    pub are_required: bool,
 }
 
 impl fmt::Debug for Credentials {
@@ -41,6 +43,13 @@ impl fmt::Debug for Credentials {
 pub(crate) struct Identities(pub Arc<[Id]>);
 
 impl Identities {
+    /// Whether the server has verified one. Anybody can claim a `digest` identity.
+    pub fn has_verified(&self) -> bool {
+        self.0
+            .iter()
+            .any(|id| matches!(&id.scheme[..], b"sasl" | b"x509" | b"super"))
+    }
+
     /// Handles an `auth` request. Returns whether it succeeded. Any password gives a `digest` identity.
     pub fn authenticate(&mut self, scheme: &[u8], secret: &[u8], credentials: &Credentials) -> bool {
         match scheme {

@@ -3,6 +3,7 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -28,6 +29,9 @@ const FIRST_BYTES: Duration = Duration::from_secs(10);
 
 /// How long a client may take to receive the last response.
 const LINGER: Duration = Duration::from_secs(2);
+
+/// For how many milliseconds the requests of a client that has disconnected are still executed.
+const DRAIN_MS: u64 = 10_000;
 
 /// A handshake has about 45 bytes.
 const MAX_HANDSHAKE_BYTES: u32 = 1024;
@@ -64,11 +68,11 @@ impl End {
             End::Stopping => Disconnect::Shutdown,
             End::Closed(SessionExpired) => Disconnect::Expired,
             End::Closed(Silent) => Disconnect::Silent,
-            End::Closed(AuthFailed | Sasl(_)) => Disconnect::Authentication,
+            End::Closed(AuthFailed | Sasl(_) | CloseReason::Unauthenticated) => Disconnect::Authentication,
             End::Closed(FutureZxid) => Disconnect::FutureZxid,
             End::Closed(Occupied) => Disconnect::Occupied,
             End::Closed(Malformed | UnknownOperation(_))
-            | End::Input(InputError::Length(_))
+            | End::Input(InputError::Length(..))
             | End::Protocol => Disconnect::Protocol,
             End::Closed(TooManyWatches | SlowWatcher) | End::Input(InputError::Memory(_)) | End::Stalled => {
                 Disconnect::Memory
@@ -159,6 +163,11 @@ struct Connection<'a> {
     sending: Option<Sending>,
     /// For output that a job has queued.
     output_memory: Option<Reservation>,
+    /// When the client's input has ended, or its socket has failed. Its queued requests may include `closeSession`.
+    gone_since: Option<u64>,
+    input_end: Option<io::Error>,
+    address: Option<IpAddr>,
+    is_attached: bool,
 }
 
 /// Output on its way to the socket.
@@ -208,6 +217,10 @@ impl<'a> Connection<'a> {
             job: None,
             sending: None,
             output_memory: None,
+            gone_since: None,
+            input_end: None,
+            is_attached: false,
+            address: peer.address.map(|address| address.ip()),
         })
     }
 
@@ -224,7 +237,13 @@ impl<'a> Connection<'a> {
                 self.job = None;
                 self.output_memory = done?.or(self.output_memory.take());
             }
-            let is_blocked = self.poll_send(cx, stream)?.is_pending();
+            let sent = self.poll_send(cx, stream);
+            if let Poll::Ready(Err(_)) = sent {
+                // Requests may still wait in the socket, and reading them ends with an error too.
+                self.sending = None;
+                self.gone_since.get_or_insert(shared.now());
+            }
+            let is_blocked = sent.is_pending();
             let frames: Vec<_> =
                 std::iter::from_fn(|| self.input.next_frame().transpose()).collect::<Result<_, _>>()?;
 
@@ -245,6 +264,15 @@ impl<'a> Connection<'a> {
             } else {
                 Vec::new()
             };
+            if progress.closed.is_none()
+                && !output.is_empty()
+                && !std::mem::replace(&mut self.is_attached, true)
+                && let Some(info) = state.sessions.connection_info(id)
+            {
+                self.frontend
+                    .replica
+                    .record_session_client(info.session, self.address);
+            }
             state.wake(Some(id));
             drop(state);
 
@@ -262,13 +290,26 @@ impl<'a> Connection<'a> {
             if !output.is_empty() {
                 self.begin_sending(output);
             }
-            if self
-                .input
-                .poll_read(cx, stream, progress.request_bytes)?
-                .is_pending()
-                && !has_work
-            {
-                return Poll::Pending;
+            if self.gone_since.is_some_and(|since| now > since + DRAIN_MS) {
+                return Poll::Ready(Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()));
+            }
+            let is_drained = progress.request_bytes == 0 && self.sending.is_none();
+            if let Some(error) = self.input_end.take_if(|_| is_drained) {
+                return Poll::Ready(Err(error.into()));
+            }
+            let read = match self.input_end {
+                Some(_) => Poll::Pending,
+                None => self.input.poll_read(cx, stream, progress.request_bytes),
+            };
+            match read {
+                // An abandoned handshake would take the session from its client's next connection.
+                Poll::Ready(Err(InputError::Disconnected(error))) if self.is_attached => {
+                    self.input_end = Some(error);
+                    self.gone_since.get_or_insert(now);
+                }
+                Poll::Ready(result) => result?,
+                Poll::Pending if has_work => {}
+                Poll::Pending => return Poll::Pending,
             }
         }
     }

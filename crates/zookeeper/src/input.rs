@@ -25,7 +25,7 @@ const CHUNK_BYTES: usize = 32 << 10;
 const MAX_QUEUED_BYTES: usize = 512 << 10;
 
 /// A request takes up to this many times its size: decoded, as a command, as a log entry, and as its results.
-/// The largest request must fit in the budget of the smallest memory limit.
+/// The largest request by default must fit in the budget of the smallest memory limit.
 const COPIES: usize = 6;
 
 /// Why no more frames are read.
@@ -33,8 +33,8 @@ const COPIES: usize = 6;
 pub(crate) enum InputError {
     #[error("the client disconnected: {0}")]
     Disconnected(#[from] io::Error),
-    #[error("the client announced a request of {0} bytes; the limit is {MAX_FRAME_BYTES}")]
-    Length(i32),
+    #[error("the client announced a request of {0} bytes; the limit is {1}; see --max-request-bytes")]
+    Length(i32, usize),
     #[error(transparent)]
     Memory(#[from] MemoryError),
 }
@@ -68,9 +68,10 @@ impl Input {
         let Some(length) = self.buffer.first_chunk().map(|bytes| i32::from_be_bytes(*bytes)) else {
             return Ok(None);
         };
+        let max = self.replica.raised_request_limit().unwrap_or(MAX_FRAME_BYTES);
         match usize::try_from(length) {
-            Ok(length) if length <= MAX_FRAME_BYTES => Ok(Some(4 + length)),
-            _ => Err(InputError::Length(length)),
+            Ok(length) if length <= max => Ok(Some(4 + length)),
+            _ => Err(InputError::Length(length, max)),
         }
     }
 

@@ -6,7 +6,7 @@
 //! | `shared` | The member's sessions behind one lock, and their link to the state machine |
 //! | `connection`, `input` | The task of one connection; reading frames within the memory budget |
 //! | `jobs` | Proposals, reads, syncs and renewals |
-//! | `words`, `metrics`, `totals` | Monitoring: the four-letter words, Prometheus series, and the size of the tree |
+//! | `words`, `metrics`, `totals`, `node_count` | Monitoring: the four-letter words, Prometheus series, and the size of the tree |
 //! | `jaas` | The file with the SASL users |
 
 mod connection;
@@ -14,6 +14,7 @@ mod input;
 mod jaas;
 mod jobs;
 mod metrics;
+mod node_count;
 mod shared;
 mod totals;
 mod words;
@@ -114,7 +115,11 @@ impl Frontend {
         let frontend = self.clone();
         Box::pin(async move {
             let totals = frontend.shared.totals.run(|| frontend.replica.tree_totals());
-            tokio::join!(jobs::renew_sessions(frontend.clone()), totals);
+            let resources = frontend
+                .shared
+                .resources
+                .run(|| words::resources::Resources::measure(&frontend.replica));
+            tokio::join!(jobs::renew_sessions(frontend.clone()), totals, resources);
         })
     }
 

@@ -1,13 +1,14 @@
 //! [`Shared`]: the member's [`Sessions`] behind one lock. Connection tasks, the state machine and the renewal task
 //! all take it, each only for work in memory.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Mutex, MutexGuard};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
+use quorate::NodeId;
 use quorate_kv::zookeeper::{ChangeKind, Effect};
 use quorate_replica::TreeObserver;
 use quorate_zookeeper_proto::{Config, ConnectionId, Sessions};
@@ -15,7 +16,9 @@ use tokio::sync::Notify;
 
 use crate::Member;
 use crate::metrics::{Disconnect, Disconnects};
+use crate::node_count::NodeCount;
 use crate::totals::TotalsCache;
+use crate::words::resources::Resources;
 
 /// Clients reconnect several times a second, so each kind of warning is logged at most this often.
 const WARN_AGAIN: Duration = Duration::from_secs(10);
@@ -30,6 +33,12 @@ pub(crate) struct Shared {
     warned: Mutex<HashMap<Disconnect, Instant>>,
     pub disconnects: Disconnects,
     pub totals: TotalsCache,
+    pub nodes: NodeCount,
+    pub resources: TotalsCache<Resources>,
+    /// Held while the word `dump` is answered.
+    pub dumping: tokio::sync::Mutex<()>,
+    /// The last result of [`Replica::synced_peers`](quorate_replica::Replica::synced_peers), and when it came.
+    pub synced: tokio::sync::Mutex<Option<(Instant, BTreeSet<NodeId>)>>,
     pub member: Member,
     pub max_timeout_ms: u32,
 }
@@ -92,6 +101,10 @@ impl Shared {
             warned: Mutex::default(),
             disconnects: Disconnects::default(),
             totals: TotalsCache::default(),
+            nodes: NodeCount::default(),
+            resources: TotalsCache::default(),
+            dumping: Default::default(),
+            synced: Default::default(),
             member,
             max_timeout_ms,
         }
@@ -135,6 +148,7 @@ impl Shared {
 
 impl TreeObserver for Shared {
     fn applied(&self, effects: &[Effect]) {
+        self.nodes.applied(effects);
         let mut state = self.lock();
         state.keep_results(effects);
         state.sessions.applied(effects, self.now());
@@ -156,6 +170,7 @@ impl TreeObserver for Shared {
     }
 
     fn store_replaced(&self) {
+        self.nodes.store_replaced();
         self.lock().sessions.store_replaced();
     }
 }

@@ -18,29 +18,29 @@ const LIFETIME_PER_SCAN: u32 = 50;
 const MAX_WAIT: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
-pub(crate) struct TotalsCache {
-    latest: watch::Sender<Option<Scan>>,
+pub(crate) struct TotalsCache<T = Totals> {
+    latest: watch::Sender<Option<Scan<T>>>,
     wanted: Notify,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Scan {
+struct Scan<T> {
     /// `None` if the scan failed.
-    totals: Option<Totals>,
+    totals: Option<T>,
     took: Duration,
     ended: Instant,
 }
 
-impl Scan {
+impl<T> Scan<T> {
     fn is_fresh(&self) -> bool {
         self.ended.elapsed() < MIN_LIFETIME.max(self.took * LIFETIME_PER_SCAN)
     }
 }
 
-impl TotalsCache {
+impl<T: Copy> TotalsCache<T> {
     /// The result of the latest scan, if there is one. If it is old, this starts another scan, and waits for it
     /// only if the tree is small.
-    pub async fn get(&self) -> Option<Totals> {
+    pub async fn get(&self) -> Option<T> {
         let mut latest = self.latest.subscribe();
         let scan = *latest.borrow_and_update();
         if !scan.is_some_and(|scan| scan.is_fresh()) {
@@ -54,7 +54,7 @@ impl TotalsCache {
     }
 
     /// Scans whenever a new result is wanted. It never completes.
-    pub async fn run<F: Future<Output = Result<Totals, Error>>>(&self, scan: impl Fn() -> F) {
+    pub async fn run<F: Future<Output = Result<T, Error>>>(&self, scan: impl Fn() -> F) {
         loop {
             self.wanted.notified().await;
             if self.latest.borrow().is_some_and(|scan| scan.is_fresh()) {

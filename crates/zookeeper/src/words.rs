@@ -3,12 +3,17 @@
 //! The formats are those of ZooKeeper 3.9, which programs parse. A figure that has no counterpart here is left out.
 //! The words need no authentication, so none of them reveals a path or data of the tree.
 
-use std::fmt::Display;
+mod dump;
+pub(crate) mod resources;
 
-use quorate::Status;
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::time::Instant;
+
+use quorate::{NodeId, Status};
 use quorate_zookeeper_proto::{MIN_TIMEOUT_MS, Statistics};
 
-use crate::Frontend;
+use crate::{Frontend, node_count};
 
 /// Clients choose their features by the leading number. A reproducible build has no date.
 const VERSION: &str = concat!(
@@ -31,9 +36,15 @@ pub(crate) async fn answer(frontend: &Frontend, word: &str) -> String {
     let is_serving = has_state && status.leader.is_some() && !status.stopping;
     match word {
         "isro" => if is_serving { "rw" } else { "null" }.into(),
-        "srvr" | "stat" | "mntr" | "conf" | "cons" | "wchs" if !is_serving => NOT_SERVING.into(),
-        "srvr" | "stat" => summary(frontend, &status, word == "stat").await,
-        "mntr" => monitor(frontend, &status).await,
+        "srvr" | "stat" | "mntr" | "conf" | "cons" | "wchs" | "dump" if !is_serving => NOT_SERVING.into(),
+        "srvr" | "stat" | "mntr" => match node_count::get(frontend).await {
+            Ok(nodes) if word == "mntr" => monitor(frontend, &status, nodes).await,
+            Ok(nodes) => summary(frontend, &status, nodes, word == "stat"),
+            Err(_) => NOT_SERVING.into(),
+        },
+        "dump" => dump::answer(frontend)
+            .await
+            .unwrap_or_else(|error| format!("{error}\n")),
         "conf" => configuration(frontend),
         "cons" => connections(frontend, true),
         "wchs" => {
@@ -94,8 +105,8 @@ fn environment() -> String {
     format!("Environment:\n{}", lines.text)
 }
 
-async fn summary(frontend: &Frontend, status: &Status, lists_clients: bool) -> String {
-    let (totals, now) = (frontend.shared.totals.get().await, statistics(frontend));
+fn summary(frontend: &Frontend, status: &Status, nodes: i64, lists_clients: bool) -> String {
+    let now = statistics(frontend);
     let mut lines = Lines::new(": ");
     lines.add("Zookeeper version", VERSION);
     if lists_clients {
@@ -117,14 +128,25 @@ async fn summary(frontend: &Frontend, status: &Status, lists_clients: bool) -> S
     lines.add("Outstanding", now.outstanding);
     lines.add("Zxid", format!("{:#x}", frontend.replica.revision()));
     lines.add("Mode", mode(status));
-    if let Some(totals) = totals {
-        lines.add("Node count", totals.nodes);
-    }
+    lines.add("Node count", nodes);
     lines.text
 }
 
-async fn monitor(frontend: &Frontend, status: &Status) -> String {
-    let (totals, now) = (frontend.shared.totals.get().await, statistics(frontend));
+/// Requests that wait together share one round of questions to the peers.
+async fn synced_peers(frontend: &Frontend) -> BTreeSet<NodeId> {
+    let asked = Instant::now();
+    let mut last = frontend.shared.synced.lock().await;
+    if let Some((_, peers)) = last.as_ref().filter(|(ended, _)| *ended >= asked) {
+        return peers.clone();
+    }
+    let peers = frontend.replica.synced_peers().await;
+    *last = Some((Instant::now(), peers.clone()));
+    peers
+}
+
+async fn monitor(frontend: &Frontend, status: &Status, nodes: i64) -> String {
+    let (totals, resources) = tokio::join!(frontend.shared.totals.get(), frontend.shared.resources.get());
+    let now = statistics(frontend);
     let mut lines = Lines::new("\t");
     lines.add("zk_version", VERSION);
     lines.add("zk_server_state", mode(status));
@@ -137,8 +159,15 @@ async fn monitor(frontend: &Frontend, status: &Status) -> String {
     lines.add("zk_num_alive_connections", now.connections);
     lines.add("zk_outstanding_requests", now.outstanding);
     lines.add("zk_watch_count", now.watches);
+    lines.add("zk_znode_count", nodes);
+    if let Some(resources) = resources {
+        lines.add("zk_approximate_data_size", resources.data_bytes);
+        if let Some((open, max)) = resources.descriptors {
+            lines.add("zk_open_file_descriptor_count", open);
+            lines.add("zk_max_file_descriptor_count", max);
+        }
+    }
     if let Some(totals) = totals {
-        lines.add("zk_znode_count", totals.nodes);
         lines.add("zk_ephemerals_count", totals.ephemerals);
         lines.add("zk_global_sessions", totals.sessions);
     }
@@ -149,8 +178,14 @@ async fn monitor(frontend: &Frontend, status: &Status) -> String {
         // ZooKeeper's learners are followers and observers.
         lines.add("zk_learners", followers.len() + observers.len());
         lines.add("zk_followers", followers.len());
-        lines.add("zk_synced_followers", followers.len());
-        lines.add("zk_synced_observers", observers.len());
+        let synced = synced_peers(frontend).await;
+        for (name, peers) in [
+            ("zk_synced_followers", followers),
+            ("zk_synced_observers", observers),
+        ] {
+            lines.add(name, peers.iter().filter(|(id, _)| synced.contains(id)).count());
+        }
+        lines.add("zk_pending_syncs", now.pending_syncs);
     }
     lines.text
 }
@@ -194,7 +229,10 @@ fn connections(frontend: &Frontend, with_sessions: bool) -> String {
             info.outstanding, info.received, info.sent
         );
         if with_sessions && info.session != 0 {
-            // ZooKeeper also shows the session's ID, from which the password of an imported session follows.
+            // The password of an imported session follows from its ID.
+            if !info.is_imported {
+                text += &format!(",sid={:#x}", info.session);
+            }
             text += &format!(",to={}", info.timeout_ms);
         }
         text += ")\n";

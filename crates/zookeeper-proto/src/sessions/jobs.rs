@@ -5,6 +5,7 @@ use bytes::Bytes;
 use quorate_kv::zookeeper::{Batch, Command, Writer};
 
 use super::Sessions;
+use super::local::needs_identity;
 use crate::connection::{Connection, Phase};
 use crate::jute::put_string;
 use crate::liveness::Liveness;
@@ -57,6 +58,17 @@ impl Sessions {
                     ..connection.writer
                 })),
                 Phase::Serving if connection.output.len() > MAX_BACKLOG_BYTES => return None,
+                Phase::Serving
+                    if self.config.credentials.are_required
+                        && !connection.identities.has_verified()
+                        && needs_identity(
+                            &connection.requests.front()?.request.body,
+                            now.saturating_sub(connection.opened),
+                        ) =>
+                {
+                    self.refuse_anonymous(id, now);
+                    return None;
+                }
                 Phase::Serving => match connection.requests.front()?.request.body {
                     Body::Write(..) => propose(&Command::Write(batch(
                         connection,

@@ -11,7 +11,35 @@ use crate::{CloseReason, ConnectionId};
 /// The error of a request, and whether it also ends the connection.
 type Refusal = (ErrorCode, Option<CloseReason>);
 
+/// Pings keep an anonymous session alive for this long.
+const LOGIN_MS: u64 = 30_000;
+
+pub(super) fn needs_identity(body: &Body, connected_ms: u64) -> bool {
+    match body {
+        Body::Close => false,
+        Body::Local(Local::Ping | Local::Auth { .. } | Local::Sasl(_)) => connected_ms > LOGIN_MS,
+        _ => true,
+    }
+}
+
 impl Sessions {
+    /// Refuses the next request, and closes the connection.
+    pub(super) fn refuse_anonymous(&mut self, id: ConnectionId, now: u64) {
+        let zxid = self.connections[&id].zxid;
+        let request = self
+            .pop_request(id, zxid, now)
+            .expect("the caller saw the request");
+        self.write_output(id, 1, |output| {
+            response::error(
+                output.tail(),
+                request.xid,
+                zxid,
+                ErrorCode::SessionClosedRequireAuth,
+            )
+        });
+        self.close(id, CloseReason::Unauthenticated);
+    }
+
     /// Answers the first request of a connection that is serving.
     pub(super) fn answer_local(&mut self, id: ConnectionId, now: u64) {
         let zxid = self.connections[&id].zxid;

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_kv::watch::Meter;
+use quorate_kv::zookeeper::import::session_password;
 use quorate_kv::zookeeper::{Attach, Id};
 use ring::digest::{SHA256, digest};
 
@@ -297,6 +298,7 @@ fn begin_attaching(
         .unwrap_or(0)
         .min(max_timeout_ms)
         .max(MIN_TIMEOUT_MS);
+    connection.is_imported = password == session_password(session);
     let command = Attach {
         session,
         is_new,

@@ -38,6 +38,8 @@ pub struct Statistics {
     pub watched_paths: usize,
     /// Their memory.
     pub watch_bytes: usize,
+    /// The connections whose next request is a `sync`.
+    pub pending_syncs: usize,
 }
 
 /// One connection.
@@ -48,6 +50,8 @@ pub struct ConnectionInfo {
     pub session: i64,
     /// The session's timeout.
     pub timeout_ms: u32,
+    /// Whether the session came from ZooKeeper, so that its password follows from its ID.
+    pub is_imported: bool,
     /// Requests that are not answered yet.
     pub outstanding: usize,
     /// Frames received.
@@ -85,6 +89,12 @@ impl Sessions {
             watchers: self.watches.connections(),
             watched_paths: self.watches.paths(),
             watch_bytes: self.watches.bytes(),
+            pending_syncs: self
+                .connections
+                .values()
+                .filter_map(|connection| connection.requests.front())
+                .filter(|queued| matches!(queued.request.body, Body::Sync(_)))
+                .count(),
             ..self.statistics
         }
     }
@@ -102,6 +112,7 @@ impl Sessions {
             outstanding: connection.requests.len(),
             received: connection.received,
             sent: connection.sent,
+            is_imported: connection.is_imported,
         })
     }
 }
