@@ -5,12 +5,15 @@ use std::sync::Arc;
 use axum::body::{Body, HttpBody as _};
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use quorate_replica::budget::{Budget, Link, Received, Upload};
+use quorate_replica::Replica;
+use quorate_replica::budget::{Link, Received, Upload};
 
 use crate::error::{Error, bad_request};
 
 /// The size of the largest value, and of the largest transaction.
-pub(crate) const MAX_BYTES: usize = 512 << 10;
+pub(crate) fn max_bytes(replica: &Replica) -> usize {
+    replica.raised_request_limit().unwrap_or(512 << 10)
+}
 
 /// This much of a body that is too large is read and discarded. If the connection were closed while its client still
 /// writes, the client would not see the error.
@@ -31,17 +34,20 @@ impl Content {
 
     /// A client that `awaits_continue` has not sent its body yet.
     pub async fn receive(
-        budget: &Budget,
+        replica: &Replica,
         link: &Arc<Link>,
         mut body: Body,
         awaits_continue: bool,
     ) -> Result<Content, Error> {
+        let (budget, max_bytes) = (replica.budget(), max_bytes(replica));
         let declared = body.size_hint().upper();
         if declared == Some(0) {
             return Ok(Content::empty());
         }
-        let length = declared.map_or(MAX_BYTES, |length| length.try_into().unwrap_or(usize::MAX));
-        if length <= MAX_BYTES {
+        let length = declared.map_or(max_bytes.min(budget.max_request() / 4), |length| {
+            length.try_into().unwrap_or(usize::MAX)
+        });
+        if length <= max_bytes {
             let mut upload = Upload::begin(budget, link);
             loop {
                 let Some(data) = next(&mut body).await? else {

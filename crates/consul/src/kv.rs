@@ -5,7 +5,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use quorate_kv::consul::{Failure, Items, Op, Query, Verb};
 
-use crate::body::MAX_BYTES;
+use crate::body::max_bytes;
 use crate::error::{Error, bad_request, invalid};
 use crate::json::{Array, EntryJson, Key};
 use crate::request::Request;
@@ -71,7 +71,7 @@ pub(crate) async fn put(request: &Request, key: Bytes) -> Result<Response, Error
     } else if let Some(session) = request.get("release") {
         (op.verb, op.session) = (Verb::Unlock, session.clone());
     }
-    op.value = request.body.bytes(MAX_BYTES)?.clone();
+    op.value = request.body.bytes(max_bytes(request.replica()))?.clone();
     write(request, op).await
 }
 

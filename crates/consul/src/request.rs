@@ -37,6 +37,8 @@ pub(crate) struct Request {
     pub path: Bytes,
     parameters: Vec<(Bytes, Bytes)>,
     pub body: Content,
+    /// A header that selects a feature of Consul Enterprise, and that feature.
+    scope_header: Option<(&'static str, &'static str)>,
 }
 
 /// `None` if an escape is invalid.
@@ -80,7 +82,7 @@ impl Request {
     ) -> Result<Request, Error> {
         let (parts, body) = request.into_parts();
         let awaits_continue = parts.headers.contains_key(header::EXPECT);
-        let body = Content::receive(frontend.replica.budget(), &peer.link, body, awaits_continue).await?;
+        let body = Content::receive(&frontend.replica, &peer.link, body, awaits_continue).await?;
         // A query may block for minutes, and must not keep memory for a body that it ignores.
         let body = if parts.method == Method::PUT {
             body
@@ -110,6 +112,12 @@ impl Request {
             path,
             parameters: parameters.ok_or_else(|| invalid("Invalid escape in the query"))?,
             body,
+            scope_header: [
+                ("X-Consul-Namespace", "Namespaces"),
+                ("X-Consul-Partition", "Partitions"),
+            ]
+            .into_iter()
+            .find(|(name, _)| parts.headers.get(*name).is_some_and(|value| !value.is_empty())),
         };
         let token = request.nonempty("token").map(|token| &token[..]);
         let token = token.or_else(|| header_token(&parts.headers));
@@ -184,6 +192,11 @@ impl Request {
 
     /// Refuses a request that is meant for other data than this cluster's.
     pub fn check_scope(&self) -> Result<(), Error> {
+        if let Some((name, feature)) = self.scope_header {
+            return Err(bad_request(format!(
+                "Bad request: Invalid header: {name:?} - {feature} is a Consul Enterprise feature"
+            )));
+        }
         for (name, feature) in [("ns", "Namespaces"), ("partition", "Partitions")] {
             if self.nonempty(name).is_some() {
                 return Err(bad_request(format!(

@@ -21,7 +21,7 @@ const TTL_NANOS: RangeInclusive<i64> = 10 * SECOND..=24 * 3600 * SECOND;
 const DEFAULT_LOCK_DELAY: i64 = 15 * SECOND;
 const MAX_BODY_BYTES: usize = 64 << 10;
 
-/// Consul's check that a node is alive. There are no agents here, so it never fails.
+/// Consul's check that a node is alive. It ends only sessions without a TTL here.
 const NODE_CHECK: &str = "serfHealth";
 
 object! {

@@ -12,7 +12,7 @@ use quorate_replica::Charged;
 use serde::Serialize;
 use serde::de::{Deserialize, Deserializer, IgnoredAny, SeqAccess, Visitor};
 
-use crate::body::MAX_BYTES;
+use crate::body::max_bytes;
 use crate::error::{Error, bad_request};
 use crate::json::EntryJson;
 use crate::object::{self, object};
@@ -170,7 +170,7 @@ fn decode(body: &[u8]) -> Result<(Vec<Op>, BTreeMap<usize, String>), Error> {
 }
 
 pub(crate) async fn run(request: &Request) -> Result<Response, Error> {
-    let (ops, unknown) = decode(request.body.bytes(MAX_BYTES)?)?;
+    let (ops, unknown) = decode(request.body.bytes(max_bytes(request.replica()))?)?;
     let is_read = !ops.iter().any(|op| op.verb.is_write());
     let stale = is_read && request.query_options()?.stale;
     request.check_scope()?;

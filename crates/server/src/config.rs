@@ -181,6 +181,10 @@ pub struct ServerOptions {
     pub consul: ConsulOptions,
     /// How long all members must have run this version before the upgrade is finalized. `None`: only on request.
     pub finalize_after: Option<Duration>,
+    /// For how long the history of ZooKeeper's nodes is kept, as far as the quota allows.
+    pub zookeeper_retention: Duration,
+    /// The same for Consul's keys.
+    pub consul_retention: Duration,
     /// Whether the leader records the remaining TTL of leases, so that the next one does not restart them.
     pub lease_checkpoints: bool,
 }
@@ -192,6 +196,8 @@ impl Default for ServerOptions {
             memory_limit: replica.memory_limit,
             stall_timeout: replica.stall_timeout,
             finalize_after: replica.finalize_after,
+            zookeeper_retention: replica.zookeeper_retention,
+            consul_retention: replica.consul_retention,
             lease_checkpoints: replica.lease_checkpoints,
             repair: replica.repair,
             console: true,

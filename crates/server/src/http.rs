@@ -7,6 +7,7 @@ mod console;
 pub(crate) mod consul;
 mod cork;
 mod environment;
+mod half_close;
 pub(crate) mod metrics;
 mod origins;
 mod probes;

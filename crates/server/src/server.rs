@@ -173,6 +173,8 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
     }
     (options.memory_limit, options.stall_timeout) = (extra.memory_limit, extra.stall_timeout);
     options.finalize_after = extra.finalize_after;
+    options.zookeeper_retention = extra.zookeeper_retention;
+    options.consul_retention = extra.consul_retention;
     options.lease_checkpoints = extra.lease_checkpoints;
     options.repair = extra.repair;
     options.archiver = backup.as_ref().map(Backup::archiver);

@@ -22,6 +22,7 @@ use tokio::sync::watch;
 use super::authority::AnyAuthority;
 use super::consul::Consul;
 use super::cork::{Cork, drive};
+use super::half_close::Peekable;
 use super::{Context, console, not_found, routes};
 use crate::config::Serves;
 use crate::listener::{ByteStream, Connection, ConnectionHandler, ConnectionSlot};
@@ -65,7 +66,15 @@ impl HttpHandler {
 
 impl ConnectionHandler for HttpHandler {
     fn serve(self: Arc<Self>, connection: Connection) -> BoxFuture<'static, ()> {
+        let (stream, input): (Box<dyn ByteStream>, _) = match self.api {
+            Api::Etcd { .. } => (connection.stream, None),
+            Api::Consul(_) => {
+                let stream = Peekable::new(connection.stream);
+                (Box::new(stream.clone()), Some(stream))
+            }
+        };
         let service = ConnectionService {
+            input,
             handler: self,
             peer: Peer {
                 address: connection.address,
@@ -75,8 +84,7 @@ impl ConnectionHandler for HttpHandler {
             slot: connection.slot,
         };
         let (replica, peer) = (service.handler.ctx.replica.clone(), service.peer.clone());
-        let served: BoxFuture<'static, ()> =
-            Box::pin(serve_connection(connection.stream, service, connection.stop));
+        let served: BoxFuture<'static, ()> = Box::pin(serve_connection(stream, service, connection.stop));
         Box::pin(async move {
             tokio::select! {
                 biased;
@@ -96,6 +104,8 @@ struct ConnectionService {
     handler: Arc<HttpHandler>,
     peer: Peer,
     slot: ConnectionSlot,
+    /// Set if clients may shut down their sending side.
+    input: Option<Peekable>,
 }
 
 impl Service<Request<Incoming>> for ConnectionService {
@@ -112,7 +122,7 @@ impl Service<Request<Incoming>> for ConnectionService {
                     address: self.peer.address,
                     link: self.peer.link.clone(),
                 };
-                return consul.serve(peer, request.map(Body::new));
+                return consul.serve(peer, self.input.clone(), request.map(Body::new));
             }
         };
         if matches!(serves, Serves::Everything | Serves::Grpc) && is_grpc(&request) {
@@ -142,7 +152,11 @@ async fn serve_connection(
     let stream_window = service.handler.ctx.replica.budget().receive_window() as u32;
     let mut server = auto::Builder::new(TokioExecutor::new());
     // A client may be silent between two requests for as long as it likes.
-    server.http1().timer(TokioTimer::new()).header_read_timeout(None);
+    server
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(None)
+        .half_close(service.input.is_some());
     server
         .http2()
         .timer(TokioTimer::new())

@@ -1,19 +1,27 @@
 //! The ports for Consul clients: their settings, the checks on requests from web pages, and the metrics. Requests
 //! go straight to the front end; these ports serve nothing else.
 
+use std::future::{pending, poll_fn};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version, header};
 use axum::response::Response;
 use quorate::MetricsText;
 use quorate_consul::{Frontend, Peer};
 use quorate_etcd::GrpcResponse;
 
+use super::half_close::Peekable;
 use super::origins::{self, PageOrigin};
 use super::{Context, TEXT, refuse_origin, text};
+
+/// How long a request continues after its client has shut down its sending side, or gone.
+const GRACE: Duration = Duration::from_secs(3);
+const ABANDONED: &str =
+    "the client closed its side of the connection; the outcome of the request is unknown\n";
 
 const ALLOWED_HEADERS: &str = "accept, content-type, authorization, x-consul-token";
 const EXPOSED_HEADERS: &str = "x-consul-index, x-consul-knownleader, x-consul-lastcontact";
@@ -48,8 +56,22 @@ impl Consul {
         Consul { ctx, frontend }
     }
 
-    /// Dropping the future ends a blocking query. The connection does that when its client disconnects.
-    pub fn serve(&self, peer: Peer, request: Request<Body>) -> GrpcResponse {
+    /// Dropping the future ends a blocking query. HTTP/2 does that when its client disconnects; with HTTP/1,
+    /// this watches `input`.
+    pub fn serve(&self, peer: Peer, input: Option<Peekable>, request: Request<Body>) -> GrpcResponse {
+        let input = input.filter(|_| request.version() < Version::HTTP_2);
+        let may_block = request
+            .uri()
+            .query()
+            .is_some_and(|query| query.contains("index="));
+        let abandoned = async move {
+            let Some(input) = input else {
+                return pending().await;
+            };
+            if poll_fn(|cx| input.poll_end(cx)).await.is_ok() {
+                tokio::time::sleep(if may_block { GRACE / 10 } else { GRACE }).await;
+            }
+        };
         let ctx = self.ctx.clone();
         let sender = origins::page_origin(&ctx.config, &request);
         let own_response = if let PageOrigin::Refused(origin) = &sender {
@@ -75,7 +97,11 @@ impl Consul {
             }
         };
         Box::pin(async move {
-            let mut response = response.await;
+            let mut response = tokio::select! {
+                biased;
+                response = response => response,
+                () = abandoned => return Ok(text(StatusCode::INTERNAL_SERVER_ERROR, TEXT, ABANDONED)),
+            };
             if let PageOrigin::Allowed(origin) = sender {
                 allow(response.headers_mut(), origin);
             }

@@ -83,7 +83,15 @@ impl Environment for Context {
             ("max-txn-ops", config.max_txn_ops.to_string()),
             ("quota-backend-bytes", config.quota.unwrap_or(0).to_string()),
             ("strict-reconfig-check", config.strict_reconfig_check.to_string()),
+            ("zookeeper-retention", duration(self.options.zookeeper_retention)),
+            ("consul-retention", duration(self.options.consul_retention)),
         ];
+        if !self.options.zookeeper_ports.is_empty() {
+            settings.push((
+                "zookeeper-require-auth",
+                self.options.zookeeper.credentials.are_required.to_string(),
+            ));
+        }
         let backup = config.backup.as_ref();
         settings.extend(backup.map(|backup| ("backup-retention", duration(backup.retention))));
         if !self.options.consul_ports.is_empty() {

@@ -47,7 +47,11 @@ pub(super) fn page_origin<B>(config: &ServerConfig, request: &Request<B>) -> Pag
 /// clients may use any name, so this relies on the user agent.
 pub(super) fn rebound_host<B>(config: &ServerConfig, request: &Request<B>) -> Option<String> {
     let agent = request.headers().get(header::USER_AGENT)?;
+    // PowerShell sends no language, unlike a browser whose page has changed the user agent.
+    let is_powershell = agent.to_str().is_ok_and(|agent| agent.contains("PowerShell/"))
+        && !request.headers().contains_key(header::ACCEPT_LANGUAGE);
     if !agent.as_bytes().starts_with(b"Mozilla/")
+        || is_powershell
         || request.headers().contains_key(header::ORIGIN)
         || config.cors.iter().any(|allowed| allowed == "*")
     {

@@ -11,6 +11,7 @@ mod consul_store;
 mod downgrade;
 mod endings;
 mod gateway;
+mod keyspaces;
 mod kv;
 mod lease;
 mod lifecycle;

@@ -572,6 +572,7 @@ async fn a_lease_takes_no_more_keys_than_its_expiry_has_memory_for() {
     );
     assert_eq!(refused(one.kv().put(long(keys, 1)).await).0, code);
     ok(one.kv().put(long(keys, 2))).await;
+    ok(one.kv().put(long(0, 1))).await;
     ok(one.lease().lease_revoke(pb::LeaseRevokeRequest { id: 1 })).await;
     assert_eq!(ok(one.kv().range(all())).await.count, 1);
 }

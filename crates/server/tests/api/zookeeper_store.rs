@@ -192,7 +192,7 @@ async fn recovery_stops_at_any_revision_of_a_batch() {
         let ended = i64::from(bump == BUMP);
         assert_eq!(
             (revision, stat.pzxid),
-            (target + ended + bump.revisions, target + ended),
+            (target + ended + bump.revisions, revision),
             "{moment:?}"
         );
         let lock: &[&str] = if bump == BUMP { &[] } else { &["lock"] };
@@ -219,7 +219,11 @@ async fn a_snapshot_keeps_the_tree_its_protection_and_its_sessions() {
     let (one, scratch) = (One::start().await, Scratch::new());
     let last = plant_tree(&one.server).await;
     // The marker is older than this compaction.
-    ok(one.kv().compact(compact_to(last))).await;
+    let last = ok(one.kv().compact(compact_to(last)))
+        .await
+        .header
+        .unwrap()
+        .revision;
     let file = save(&one, &scratch.0).await;
     let (_, stat, children) = app(&one.server).await;
     let new = One::start_with(|config| restore(&file, config, Bump::default())).await;

@@ -91,11 +91,17 @@ async fn roles_refuse_keys_and_filter_lists() {
 }
 
 #[tokio::test]
-async fn only_its_creator_and_root_may_use_a_session() {
+async fn a_session_needs_permission_for_all_of_its_keys() {
     let (_one, consul) = start().await;
     let (ann, root) = (user(&consul, "ann"), user(&consul, "root"));
     let others = root.session(json!({})).await;
+    let renew = async |id| ann.call("PUT", &format!("session/renew/{id}"), "").await.status;
+    assert_eq!(renew(others.clone()).await, 403);
     assert!(root.acquire("a/1", &others).await);
+    assert_eq!(renew(others.clone()).await, 200);
+    let own = ann.session(json!({})).await;
+    assert!(root.acquire("z/1", &others).await && root.acquire("z/2", &own).await);
+    assert_eq!(renew(own).await, 200, "its creator keeps it");
     for path in [
         format!("session/renew/{others}"),
         format!("session/destroy/{others}"),

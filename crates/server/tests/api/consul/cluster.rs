@@ -211,3 +211,24 @@ async fn changes_that_arrive_in_a_snapshot_wake_queries() {
     write("PUT", "kv/untouched", b"new").await;
     assert_eq!(untouched.await.unwrap().body, "new");
 }
+
+#[tokio::test]
+async fn only_a_session_without_a_ttl_ends_with_its_node() {
+    let scratch = Scratch::new();
+    let mut configs = three_configs(&scratch);
+    for config in &mut configs {
+        (config.heartbeat, config.election) = (Duration::from_millis(50), Duration::from_millis(500));
+    }
+    let mut servers = start_all(configs).await;
+    let (lost, survivor) = (Client::of(&servers[0]), Client::of(&servers[1]));
+    let kept = [
+        lost.session(json!({"TTL": "1h"})).await,
+        lost.session(json!({"Checks": []})).await,
+        survivor.session(json!({})).await,
+    ];
+    let bound = lost.session(json!({})).await;
+    servers.remove(0).node().shutdown().await;
+    eventually(async || survivor.get(&format!("session/info/{bound}")).await.body == "[]").await;
+    let listed = survivor.get("session/list?stale").await.text();
+    assert!(kept.iter().all(|id| listed.contains(id)), "{listed}");
+}

@@ -72,7 +72,7 @@ impl Route {
 }
 
 /// ZooKeeper's four-letter words, and whether they describe a serving member.
-pub const WORDS: [(&str, bool); 9] = [
+pub const WORDS: [(&str, bool); 10] = [
     ("ruok", false),
     ("envi", false),
     ("isro", true),
@@ -82,6 +82,7 @@ pub const WORDS: [(&str, bool); 9] = [
     ("conf", true),
     ("cons", true),
     ("wchs", true),
+    ("dump", true),
 ];
 
 const KEY: &str = r#"{"key":"c2VjcmV0"}"#;
@@ -248,7 +249,7 @@ fn grpc_extras() -> Vec<Route> {
 }
 
 #[rustfmt::skip]
-const ADMIN: [(&str, Access, &str); 28] = [
+const ADMIN: [(&str, Access, &str); 33] = [
     ("session", Anybody, NONE),
     ("login", Anybody, r#"{"user":"ann","password":"ann's password"}"#),
     ("users", Restricted, NONE),
@@ -264,6 +265,11 @@ const ADMIN: [(&str, Access, &str); 28] = [
     ("revert/apply", Restricted, r#"{"prefix":"c2VjcmV0","to_revision":1,"preview_revision":2}"#),
     ("revert/keys", Restricted, PREFIX),
     ("revert/check", Restricted, r#"{"prefix":"c2VjcmV0","preview_revision":2}"#),
+    ("revert/objects", Restricted, NONE),
+    ("revert/restore", Restricted, NONE),
+    ("keyspaces/get", Restricted, NONE),
+    ("keyspaces/put", Restricted, NONE),
+    ("keyspaces/end-session", Restricted, NONE),
     ("top", Restricted, NONE),
     ("leases", Restricted, NONE),
     ("locks", AnyUser, NONE),

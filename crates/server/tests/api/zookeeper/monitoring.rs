@@ -75,7 +75,10 @@ async fn words_and_metrics_report_the_state() {
     );
     let cons = word(address, "cons").await;
     assert!(
-        cons.contains(&format!("{client},to={LONG_TIMEOUT_MS})\n")),
+        cons.contains(&format!(
+            "{client},sid={:#x},to={LONG_TIMEOUT_MS})\n",
+            watcher.session.id
+        )),
         "{cons}"
     );
 
@@ -110,8 +113,8 @@ async fn words_and_metrics_report_the_state() {
     );
     assert_eq!(word(address, "isro").await, "rw");
     assert_eq!(
-        word(address, "dump").await,
-        "dump is not executed because it is not in the whitelist.\n"
+        word(address, "wchp").await,
+        "wchp is not executed because it is not in the whitelist.\n"
     );
 
     for (name, value) in [
@@ -179,7 +182,8 @@ async fn the_history_names_the_client_or_the_session_that_deleted_a_node() {
     // The reply may precede the record, but this request waits for it.
     client.ok(set_data("/b", "")).await;
     client.ok(close_session()).await;
-    let (_, body) = post(one.address, "/admin/v1/history", r#"{"prefix":true}"#).await;
+    let request = json!({"key": crate::consul::client::base64("__quorate/zk/data"), "prefix": true});
+    let (_, body) = post(one.address, "/admin/v1/history", &request.to_string()).await;
     let page: Value = serde_json::from_str(body.lines().last().unwrap()).unwrap();
     let deletions = page["result"]["deletions"].as_array().unwrap().iter();
     assert_eq!(
