@@ -5,6 +5,7 @@ pub mod doctor;
 pub mod du;
 pub mod events;
 pub mod history;
+mod keyspace;
 pub mod locks;
 pub mod revert;
 pub mod scrub;
@@ -71,6 +72,7 @@ pub async fn call<C: Call>(cluster: &Cluster, request: &C) -> Result<C::Response
 pub fn unsupported(call: &str) -> String {
     let version = match call {
         "repairs" | "scrub" | "upgrade" | "upgrade/finalize" => "0.1.3",
+        "keyspaces/end-session" | "revert/objects" | "revert/restore" => "0.1.3",
         _ => "0.1.2",
     };
     format!("this server does not support the request; it needs Quorate {version} or later")

@@ -270,6 +270,8 @@ unchanged. Leases are not copied.")]
     Restore(crate::backup::RestoreArgs),
     /// Import the data directory of a stopped etcd or ZooKeeper
     Import(crate::snapshot::args::ImportArgs),
+    /// Write a snapshot's ZooKeeper tree in ZooKeeper's format
+    Export(crate::snapshot::export::Args),
     /// Migrate from a running etcd cluster
     Migrate(crate::migrate::args::MigrateArgs),
     /// Rebuild a cluster after permanent loss of quorum

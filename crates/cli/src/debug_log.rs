@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use quorate_base::{Disk, DiskFile};
 use quorate_kv::codec::DecodeError;
+use quorate_kv::keyspace;
 use quorate_kv::lease::CheckpointCommand;
 use quorate_kv::{Command, types};
 use quorate_node::entry::{Content, Entry};
@@ -126,6 +127,19 @@ fn command(record: &Record) -> String {
     format!(": {}", describe_encoded(&command))
 }
 
+fn describe_keyspace(command: &keyspace::Command) -> String {
+    match command {
+        keyspace::Command::Compact(keyspace, revision) => format!("{} compact {revision}", keyspace.name()),
+        keyspace::Command::Mark(marks) => format!("consul mark {} deletions", marks.len()),
+        keyspace::Command::Restore(restore) => format!(
+            "{} restore {} objects",
+            restore.keyspace.name(),
+            restore.writes.len()
+        ),
+        _ => "separate the keyspaces".to_owned(),
+    }
+}
+
 /// Describes a command of any protocol.
 pub fn describe_encoded(command: &bytes::Bytes) -> String {
     let malformed = |error: DecodeError| quorate_kv::Error::Malformed(error.to_string());
@@ -133,6 +147,10 @@ pub fn describe_encoded(command: &bytes::Bytes) -> String {
         zookeeper::describe(command).map_err(malformed)
     } else if quorate_kv::consul::Proposal::is_encoded_in(command) {
         consul::describe(command).map_err(malformed)
+    } else if keyspace::Command::is_encoded_in(command) {
+        keyspace::Command::decode(command)
+            .map(|(_, command)| describe_keyspace(&command))
+            .map_err(malformed)
     } else if CheckpointCommand::is_encoded_in(command) {
         CheckpointCommand::decode(command)
             .map(|command| describe_checkpoints(&command))

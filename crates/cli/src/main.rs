@@ -142,6 +142,7 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Backup { command } => backup::run(command),
         Command::Restore(args) => block_on(backup::restore(args)),
         Command::Import(args) => snapshot::import(args),
+        Command::Export(args) => snapshot::export::run(&args),
         Command::Migrate(args) => migrate::run(&args),
         Command::Recover(args) => recover::run(&args),
         Command::Salvage(args) => salvage::run(&args),

@@ -382,6 +382,7 @@ impl Process<'_> {
         let mut options = ServerOptions::default();
         options.memory_limit = settings.memory_limit;
         options.finalize_after = settings.finalize_after;
+        [options.zookeeper_retention, options.consul_retention] = settings.retentions;
         options.repair = settings.repair;
         options.lease_checkpoints = settings.lease_checkpoints;
         options.console = values.is_true("enable-console");

@@ -124,6 +124,8 @@ pub struct Settings {
     pub memory_limit: Option<MemoryLimit>,
     /// `None`: upgrades are finalized only on request.
     pub finalize_after: Option<Duration>,
+    /// How long ZooKeeper's and Consul's history is kept.
+    pub retentions: [Duration; 2],
 }
 
 /// Why the flags are not accepted.
@@ -207,6 +209,8 @@ impl Settings {
         let max_concurrent_streams = errors.or_nothing(max_concurrent_streams(values));
         let client_threads = errors.or_nothing(client_threads(values));
         let memory_limit = errors.or_nothing(memory_limit(values));
+        let retentions = ["zookeeper-retention", "consul-retention"]
+            .map(|flag| errors.or_nothing(limits::retention(values, flag)));
         let finalize_after = errors.or_nothing(finalize_after(values));
         let auto_compaction = errors.or_nothing(auto_compaction(values));
         let backup = errors.or_nothing(backup(values));
@@ -238,6 +242,7 @@ impl Settings {
             data_dir,
             listen_peers,
             ports,
+            retentions,
             zookeeper_ports,
             zookeeper,
             consul_ports,

@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStringExt;
 use clap::value_parser;
 use quorate_admin::keys::{Usage, UsageRequest, UsageRow};
 
+use super::keyspace::{self, Choice};
 use crate::args::ClientArgs;
 use crate::client::{Cluster, Failure};
 use crate::output;
@@ -17,14 +18,19 @@ use crate::output;
 Examples:
   quorate du
   quorate du /registry/ --depth 2
+  quorate du --keyspace zookeeper /kafka
 
 Keys are grouped at each '/'. Keys without one are grouped by the part before an ID, such as 'session:*'; give that \
 part as PREFIX to look inside. LIVE is the size of the current keys and values. HISTORY is the size of the \
 superseded versions and deletions that 'quorate compaction' would discard. Neither includes the store's \
-overhead. Only keys that you may read are counted.")]
+overhead. Only keys that you may read are counted; the other keyspaces need the root role.")]
 pub struct Args {
     /// Prefix to measure [default: all keys]
     prefix: Option<OsString>,
+    /// Whose data to show [default: the first that has any; with -o json, etcd]
+    #[arg(long, value_enum)]
+    keyspace: Option<Choice>,
+
     /// Number of levels to show below PREFIX
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u32).range(1..=64))]
     depth: u32,
@@ -38,18 +44,42 @@ pub struct Args {
 /// Runs the command.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let json = super::wants_json(&args.client)?;
-    let request = UsageRequest {
-        prefix: args.prefix.unwrap_or_default().into_vec().into(),
-        depth: Some(args.depth),
-        limit: Some(args.limit),
+    let cluster = Cluster::new(&args.client)?;
+    let query = async |prefix| {
+        super::call(
+            &cluster,
+            &UsageRequest {
+                prefix,
+                depth: Some(args.depth),
+                limit: Some(args.limit),
+            },
+        )
+        .await
     };
-    let usage = super::call(&Cluster::new(&args.client)?, &request).await?;
+    let (chosen, prefix) = (
+        args.keyspace.or(json.then_some(Choice::Etcd)),
+        args.prefix.unwrap_or_default().into_vec(),
+    );
+    let (keyspace, mut usage) =
+        keyspace::search(chosen, &prefix, query, |usage| bytes(&usage.total) == 0).await?;
+    usage
+        .rows
+        .iter_mut()
+        .chain([&mut usage.total])
+        .for_each(|row| keyspace.strip(&mut row.prefix));
     super::warn_if_stale(usage.stale);
     if json {
         super::print_json(&usage);
     } else {
         let width = output::width(&io::stdout()).unwrap_or(80);
         output::print(report(&usage, width, output::styled()).as_bytes());
+        if usage
+            .rows
+            .iter()
+            .any(|row| row.prefix[..] == *quorate_kv::reserved::PREFIX)
+        {
+            output::print(b"To look inside __quorate/, add --keyspace zookeeper or --keyspace consul.\n");
+        }
     }
     Ok(())
 }

@@ -9,7 +9,9 @@ use std::os::unix::ffi::OsStrExt;
 use quorate_admin::history::{
     Cause, Change, Deletion, DetailedHistory, DetailedHistoryRequest, History, HistoryRequest,
 };
+use quorate_kv::keyspace::Keyspace;
 
+use super::keyspace::{self, Choice};
 use super::revert::CommandLine;
 use crate::args::ClientArgs;
 use crate::backup::shown_exactly;
@@ -26,17 +28,22 @@ Examples:
   quorate history /app/config
   quorate history --prefix /app/
   quorate history --prefix /app/ --from /backups
+  quorate history --keyspace zookeeper --prefix /kafka
 
 Changes are listed newest first. Times are in UTC; '-' means that the member
 does not know the time or the user. A delete is followed by who or what caused
-it; only root sees a client's address. To print a value, use
-'quorate get KEY --rev REVISION'.")]
+it; only root sees a client's address. To print an etcd value, use
+'quorate get KEY --rev REVISION'. The other keyspaces need the root role.")]
 pub struct Args {
     /// Key, or with --prefix, the prefix
     key: OsString,
     /// Show all keys with the prefix KEY ('' selects every key)
     #[arg(long)]
     prefix: bool,
+    /// Whose data to show [default: the first that has any; with -o json or --from, etcd]
+    #[arg(long, value_enum)]
+    keyspace: Option<Choice>,
+
     /// Maximum number of revisions to show
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
@@ -63,28 +70,52 @@ pub struct Source {
 /// Runs the command.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let json = super::wants_json(&args.client)?;
-    let request = HistoryRequest {
-        key: args.key.as_bytes().to_vec().into(),
+    let request = |key| HistoryRequest {
+        key,
         prefix: args.prefix,
         before_revision: args.before,
         limit: Some(args.limit),
     };
-    let page = match &args.source.from {
+    let (keyspace, mut page) = match &args.source.from {
         Some(location) => {
-            let (page, timeline) = backup::read(location, args.source.backup, &request).await?;
+            let keyspace = args.keyspace.unwrap_or(Choice::Etcd);
+            let (page, timeline) = backup::read(
+                location,
+                args.source.backup,
+                &request(keyspace.row(args.key.as_bytes())?),
+            )
+            .await?;
             args.source.backup = Some(timeline);
             if args.before.is_none() {
                 eprintln!("The backup ends at revision {}.", page.history.revision);
             }
-            page
+            if args.keyspace.is_none() && page.history.changes.is_empty() && !json {
+                eprintln!("Only etcd's keys were searched; --keyspace selects the others.");
+            }
+            (keyspace, page)
         }
-        None => super::call(&Cluster::new(&args.client)?, &DetailedHistoryRequest(request)).await?,
+        None => {
+            let cluster = Cluster::new(&args.client)?;
+            let query = async |key| super::call(&cluster, &DetailedHistoryRequest(request(key))).await;
+            let chosen = args.keyspace.or(json.then_some(Choice::Etcd));
+            keyspace::search(chosen, args.key.as_bytes(), query, |page| {
+                page.history.changes.is_empty()
+            })
+            .await?
+        }
     };
+    args.keyspace = Some(keyspace);
+    page.history
+        .changes
+        .iter_mut()
+        .for_each(|change| keyspace.strip(&mut change.key));
     super::warn_if_stale(page.history.stale);
     if json {
         super::print_json(&page);
     } else {
-        output::print((table(&page, &args) + &footer(&page.history, &args)).as_bytes());
+        output::print(
+            (table(&page, &args) + &subtree_hint(&page, &args) + &footer(&page.history, &args)).as_bytes(),
+        );
     }
     Ok(())
 }
@@ -210,6 +241,14 @@ fn undo_hint(deletes: &[Change], history: &History, args: &Args) -> String {
     if quorate_kv::reserved::is_key(prefix) {
         return String::new();
     }
+    let keyspace = args.keyspace.unwrap_or(Choice::Etcd);
+    let Ok(row) = keyspace.row(prefix) else {
+        return String::new();
+    };
+    // A subtree is deleted bottom up, often in several revisions, so no one of them tells what to revert.
+    if keyspace == Choice::Zookeeper {
+        return String::new();
+    }
     let (target, mut source) = (deletes[0].revision - 1, args.source.clone());
     if target < history.compacted_revision {
         if source.from.is_some() {
@@ -223,7 +262,35 @@ fn undo_hint(deletes: &[Change], history: &History, args: &Args) -> String {
         "the prefix"
     };
     let limits = format!("    (also undoes later changes to {scope}; skips keys with a lease)\n");
-    CommandLine::new(prefix, target, &source, &args.client).format("  undo: ") + &limits
+    CommandLine::new(&row, target, &source, &args.client).format("  undo: ") + &limits
+}
+
+/// The revert for the deletes with which a subtree's history ends.
+fn subtree_hint(page: &DetailedHistory, args: &Args) -> String {
+    let history = &page.history;
+    let node = args
+        .key
+        .as_bytes()
+        .strip_suffix(b"/")
+        .unwrap_or(args.key.as_bytes());
+    // The list has all names with the prefix, but a revert takes one subtree.
+    let is_inside = |change: &&Change| matches!(change.key.strip_prefix(node), Some([] | [b'/', ..]));
+    let changes = Vec::from_iter(history.changes.iter().filter(is_inside));
+    let deletes = changes.iter().take_while(|change| change.deleted).count();
+    let is_whole = deletes > 0 && (deletes < changes.len() || history.next.is_none());
+    let was_expiry = page
+        .deletions
+        .first()
+        .is_some_and(|deletion| deletion.cause.ends_lease());
+    if args.keyspace != Some(Choice::Zookeeper) || !args.prefix || !is_whole || was_expiry {
+        return String::new();
+    }
+    let (row, target) = (
+        Keyspace::ZooKeeper.row(args.key.as_bytes()),
+        changes[deletes - 1].revision - 1,
+    );
+    "\nTo undo the latest deletes of this node and its descendants:\n".to_owned()
+        + &CommandLine::new(&row, target, &args.source, &args.client).format("  ")
 }
 
 fn footer(history: &History, args: &Args) -> String {

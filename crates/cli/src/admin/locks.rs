@@ -4,7 +4,11 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
 use clap::value_parser;
+use quorate_admin::Id;
 use quorate_admin::activity::{Contender, Lock, LocksRequest};
+use quorate_admin::keyspaces::EndSessionRequest;
+use quorate_kv::consul::SessionId;
+use quorate_kv::zookeeper::lease_id;
 
 use super::top::table;
 use crate::args::ClientArgs;
@@ -20,20 +24,50 @@ Examples:
 
 Elections are listed too, with each candidate's value. AGE is the time since a contender joined the queue, and TTL \
 the time left of its lease. CLIENT renews that lease, and is shown only to root. A lock is listed only if you may \
-read all keys under NAME/. To release a lock by force, run 'quorate lease revoke' on its holder's lease.")]
+read its keys; only root sees ZooKeeper's. To release a lock by force, give its holder's lease to 'quorate lease \
+revoke', or for ZooKeeper and Consul, to --end-session.")]
 pub struct Args {
     /// List only locks whose names begin with this
     prefix: Option<OsString>,
     /// Maximum number of locks
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = value_parser!(u32).range(1..=1000))]
     limit: u32,
+    /// End a ZooKeeper or Consul session, given its lease or its own ID (root only)
+    #[arg(long, value_name = "ID", value_parser = session_lease, conflicts_with = "prefix")]
+    end_session: Option<i64>,
     #[command(flatten)]
     client: ClientArgs,
+}
+
+fn session_lease(text: &str) -> Result<i64, &'static str> {
+    if let Some(session) = SessionId::parse(text.as_bytes()) {
+        return Ok(session.lease());
+    }
+    let number = |digits| u64::from_str_radix(digits, 16).map(u64::cast_signed);
+    let lease = text
+        .strip_prefix("0x")
+        .map_or_else(|| number(text), |digits| number(digits).map(lease_id));
+    lease.map_err(|_| "expected a lease, a ZooKeeper session (0x...) or a Consul session (a UUID)")
 }
 
 /// Runs the command.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let json = super::wants_json(&args.client)?;
+    if let Some(lease) = args.end_session {
+        let done = super::call(
+            &Cluster::new(&args.client)?,
+            &EndSessionRequest {
+                lease: Id(lease.cast_unsigned()),
+            },
+        )
+        .await?;
+        if json {
+            super::print_json(&done);
+        } else {
+            output::print(b"The session has ended.\n");
+        }
+        return Ok(());
+    }
     let request = LocksRequest {
         prefix: args.prefix.unwrap_or_default().into_vec().into(),
         limit: Some(args.limit),
@@ -59,7 +93,10 @@ fn report(locks: &[Lock]) -> String {
         vec![
             name,
             state.to_owned(),
-            format!("{:016x}", contender.lease.0),
+            match contender.lease.0 {
+                0 => "-".to_owned(),
+                lease => format!("{lease:016x}"),
+            },
             table::seconds(contender.remaining_ttl),
             table::since(contender.since),
             table::owner(contender.owner.as_ref()),
@@ -68,7 +105,7 @@ fn report(locks: &[Lock]) -> String {
     };
     let mut rows = Vec::new();
     for lock in locks {
-        rows.push(row(output::readable(&lock.name), "holds", &lock.holder));
+        rows.push(row(super::keyspace::labeled(&lock.name), "holds", &lock.holder));
         rows.extend(
             lock.waiters
                 .iter()

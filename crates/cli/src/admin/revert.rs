@@ -15,6 +15,7 @@ use quorate_replica::revert::{PREVIEW_COMPACTED, Refusal, TARGET_COMPACTED};
 use quorate_server::backup::archive::Moment;
 
 use super::history::Source;
+use super::keyspace::Choice;
 use crate::args::ClientArgs;
 use crate::client::{Cluster, Failure, signals};
 use crate::output::{self, counted};
@@ -33,6 +34,7 @@ Examples:
   quorate revert --prefix /app/ --to 1041 --dry-run
   quorate revert --prefix /app/ --to 10m
   quorate revert --prefix /app/ --to 2026-12-24T18:00:00Z --from /backups
+  quorate revert --keyspace zookeeper --prefix /kafka --to 10m
 
 The difference is written as new revisions, so watchers see it. A key that
 changes after the preview is never overwritten; the exit code is then 1.
@@ -41,6 +43,9 @@ pub struct Args {
     /// Prefix of the keys to revert ('' selects every key)
     #[arg(long)]
     prefix: OsString,
+    /// Whose data to revert; for zookeeper, the prefix is a node with its descendants
+    #[arg(long, value_enum, default_value = "etcd")]
+    keyspace: Choice,
     /// State to restore: a revision, a time such as 2026-12-24T18:00:00Z, or a duration before now such as 10m
     #[arg(long, value_name = "REVISION|TIME", value_parser = target)]
     to: Moment,
@@ -75,7 +80,7 @@ fn target(text: &str) -> Result<Moment, &'static str> {
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let json = super::wants_json(&args.client)?;
     let cluster = Cluster::new(&args.client)?;
-    let prefix = Blob::from(args.prefix.as_bytes().to_vec());
+    let prefix = args.keyspace.row(args.prefix.as_bytes())?;
     let scratch = args
         .source
         .from
@@ -89,7 +94,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         None => None,
     };
     args.source.backup = backup.as_ref().map(FromBackup::timeline);
-    let preview = match &backup {
+    let mut preview = match &backup {
         Some(backup) => backup.preview(&cluster, &prefix, args.resume).await?,
         None => preview_live(&cluster, &prefix, &args).await?,
     };
@@ -100,6 +105,15 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         ));
     }
 
+    if args.keyspace != Choice::Etcd && preview.reserved.count > 0 {
+        return Err(Failure::refused(
+            "this member's version can revert only etcd's keys; upgrade it",
+        ));
+    }
+    let sampled = preview.sample.iter_mut().map(|difference| &mut difference.key);
+    sampled
+        .chain(&mut preview.leased.keys)
+        .for_each(|key| args.keyspace.strip(key));
     let writes = !args.dry_run && preview.creates + preview.updates + preview.deletes > 0;
     let text = report::preview(&preview, &prefix, backup.is_some(), args.resume.is_some());
     if !json {
@@ -115,6 +129,24 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
             && is_empty(&cluster, &prefix, preview.preview_revision).await?
         {
             output::print(b"No key has this prefix, now or at that revision.\n");
+            for other in Choice::OTHERS
+                .into_iter()
+                .filter(|_| args.keyspace == Choice::Etcd)
+            {
+                if let Ok(row) = other.row(&prefix)
+                    && preview_live(&cluster, &row, &args)
+                        .await
+                        .is_ok_and(|preview| !preview.sample.is_empty())
+                {
+                    output::print(
+                        format!(
+                            "It has changed in another keyspace: add --keyspace {}.\n",
+                            other.name()
+                        )
+                        .as_bytes(),
+                    );
+                }
+            }
         }
         return Ok(());
     }
@@ -135,21 +167,30 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         preview_revision: preview.preview_revision,
         atomic: preview.atomic,
     };
-    let (result, attempts) = apply(&cluster, backup.as_ref(), &request)
-        .await
-        .map_err(|mut failure| {
-            if let Some(hint) = hint_after(&failure.message, &request, &args.source, &args.client) {
-                failure.message += &format!("\n{}", hint.trim_end());
-            }
-            failure
-        })?;
+    let (mut result, attempts) =
+        apply(&cluster, backup.as_ref(), &request)
+            .await
+            .map_err(|mut failure| {
+                if let Some(hint) = hint_after(&failure.message, &request, &args.source, &args.client) {
+                    failure.message += &format!("\n{}", hint.trim_end());
+                }
+                failure
+            })?;
+    result
+        .conflicts
+        .keys
+        .iter_mut()
+        .chain(&mut result.leased.keys)
+        .for_each(|key| args.keyspace.strip(key));
     let is_continued = attempts > 1 || args.resume.is_some();
     if json {
         super::print_json(
             &serde_json::json!({ "preview": preview, "result": result, "continued": is_continued }),
         );
     } else {
-        output::print(report::result(&result, is_continued, args.resume.is_some()).as_bytes());
+        output::print(
+            report::result(&result, &request.prefix, is_continued, args.resume.is_some()).as_bytes(),
+        );
     }
     match result.conflicts.count {
         0 => Ok(()),

@@ -174,7 +174,7 @@ fn traffic_table<'a>(heading: &'a str, rows: &[Traffic]) -> (Vec<&'a str>, Vec<V
     let mut columns: Vec<(&str, Cell)> = vec![
         (heading, |row| match &row.load.name[..] {
             [] => "(other)".to_owned(),
-            name => output::readable(name),
+            name => super::keyspace::labeled(name),
         }),
         ("READS/S", |row| rate(row.load.reads)),
         ("WRITES/S", |row| rate(row.load.writes)),

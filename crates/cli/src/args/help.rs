@@ -40,7 +40,10 @@ pub const GROUPS: [(&str, &[&str]); 9] = [
         "Backup and recovery",
         &["revert", "snapshot", "backup", "restore", "recover", "salvage"],
     ),
-    ("Migration", &["migrate", "import", "make-mirror", "downgrade"]),
+    (
+        "Migration",
+        &["migrate", "import", "export", "make-mirror", "downgrade"],
+    ),
     (
         "Tools",
         &["bench", "check", "debug", "completions", "options", "version"],

@@ -50,7 +50,12 @@ pub async fn call_grant(cluster: &Cluster, ttl: i64) -> Result<LeaseGrantRespons
 
 async fn revoke(args: LeaseArgs) -> Result<(), Failure> {
     let cluster = Cluster::new(&args.client)?;
-    let answer = call_revoke(&cluster, args.lease).await?;
+    let answer = call_revoke(&cluster, args.lease).await.map_err(|mut failure| {
+        if quorate_kv::reserved::is_lease(args.lease) {
+            failure.message += "\nTo end a ZooKeeper or Consul session, use 'quorate locks --end-session'.";
+        }
+        failure
+    })?;
     etcdctl::print_done(
         &args.client,
         &answer,

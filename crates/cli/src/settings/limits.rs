@@ -90,6 +90,15 @@ pub(super) fn finalize_after(values: &Values) -> Result<Option<Duration>> {
     }
 }
 
+/// The retention of a keyspace. Unlike etcd's it cannot be turned off, so 0 is refused.
+pub(super) fn retention(values: &Values, flag: &'static str) -> Result<Duration> {
+    let retention = values.duration(flag);
+    if retention < Duration::from_secs(1) {
+        return wrong(format!("{} must be at least 1s", values.called(flag)));
+    }
+    Ok(retention)
+}
+
 /// A whole number with an optional unit. Kubernetes' units, such as `Mi` and `G`, are accepted too.
 pub(super) fn memory_limit(values: &Values) -> Result<Option<MemoryLimit>> {
     let given = values.get("memory-limit");

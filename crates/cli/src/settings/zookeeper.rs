@@ -70,6 +70,7 @@ pub(super) fn options(values: &Values, errors: &mut SettingsErrors) -> ZooKeeper
     options.max_session_timeout = errors.or_nothing(max_session_timeout(values));
     options.credentials.super_digest = errors.or_nothing(super_digest(values));
     options.credentials.sasl_users = errors.or_nothing(sasl_users(values));
+    options.credentials.are_required = values.is_true("zookeeper-require-auth");
     options
 }
 

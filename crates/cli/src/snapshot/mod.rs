@@ -2,6 +2,7 @@
 //! from them. `quorate import` makes one from a data directory of etcd or ZooKeeper.
 
 pub mod args;
+pub mod export;
 mod zookeeper;
 
 use std::path::Path;

@@ -39,7 +39,7 @@ pub async fn read(
         page.prepend(std::mem::replace(&mut replayed, query.page()));
         let is_oldest = first == last || state.revision < last;
         if is_oldest {
-            let oldest = state.kv.compacted_revision().max(0);
+            let oldest = state.kv.horizons().of_key(&request.key).max(0);
             let stored = query.read(&state.kv.read_view(), oldest, state.revision);
             page.prepend(stored.map_err(|error| Failure::refused(error.to_string()))?);
             history.compacted_revision = oldest;

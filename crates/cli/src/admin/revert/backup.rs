@@ -1,7 +1,9 @@
 //! Reverts to a state from a backup. The state is restored locally and compared with the cluster's keys page by
 //! page, so neither has to fit into memory, and the members need no access to the backup.
 
-use std::cell::RefCell;
+mod objects;
+
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -24,8 +26,8 @@ use crate::scratch::Scratch;
 /// Progress is shown from this many keys on.
 const MIN_PROGRESS: u64 = 1000;
 
-/// The state to restore, and the time of its revision if that is known.
-pub struct FromBackup(Opened, Option<Millis>);
+/// The state to restore, the time of its revision if that is known, and the counters of nodes deleted since.
+pub struct FromBackup(Opened, Option<Millis>, objects::Deleted);
 
 impl FromBackup {
     /// Restores and verifies the state.
@@ -56,7 +58,7 @@ impl FromBackup {
                  again in 15 seconds."
             )));
         }
-        let oldest = state.kv.compacted_revision();
+        let oldest = state.kv.horizons().of_key(prefix);
         if state.revision < oldest {
             return Err(Failure::refused(format!(
                 "revision {} is not in the backup: the nearest later revision is {oldest}",
@@ -64,9 +66,11 @@ impl FromBackup {
             )));
         }
         state.warn_if_unproven();
+        let deleted = objects::deleted_since(&state, prefix, location).await?;
         Ok(FromBackup(
             state,
             Some(last_time.load(Relaxed)).filter(|time| *time > 0),
+            deleted,
         ))
     }
 
@@ -91,20 +95,32 @@ impl FromBackup {
             },
             atomic: false,
         };
+        let remote = self.against(cluster, &request);
+        let preview = if remote.is_of_objects() {
+            revert::objects::run(&remote, &request, false).await?.0
+        } else {
+            revert::preview(&remote, &request).await?
+        };
         Ok(Preview {
             to_time: self.1,
-            ..revert::preview(&self.against(cluster, &request), &request).await?
+            ..preview
         })
     }
 
     /// Writes the difference.
     pub async fn apply(&self, cluster: &Cluster, request: &RevertRequest) -> Result<Reverted, Failure> {
-        revert::apply(&self.against(cluster, request), request).await
+        let remote = self.against(cluster, request);
+        if remote.is_of_objects() {
+            return Ok(revert::objects::run(&remote, request, true).await?.1);
+        }
+        revert::apply(&remote, request).await
     }
 
     fn against<'a>(&'a self, cluster: &'a Cluster, revert: &'a RevertRequest) -> Remote<'a> {
         Remote {
             state: &self.0,
+            deleted: &self.2,
+            max_request_bytes: Cell::new(0),
             cluster,
             revert,
             progress: RefCell::new(Progress::new()),
@@ -128,9 +144,11 @@ impl From<Refusal> for Failure {
 
 struct Remote<'a> {
     state: &'a Opened,
+    deleted: &'a objects::Deleted,
     cluster: &'a Cluster,
     revert: &'a RevertRequest,
     progress: RefCell<Progress>,
+    max_request_bytes: Cell<usize>,
 }
 
 impl Backend for Remote<'_> {

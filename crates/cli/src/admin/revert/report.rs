@@ -5,9 +5,11 @@ use std::os::unix::ffi::OsStrExt;
 
 use quorate_admin::Blob;
 use quorate_admin::history::{Action, Difference, Preview, Reverted, Skipped};
+use quorate_kv::keyspace::Keyspace;
 
 use crate::admin::history::Source;
 use crate::admin::history::text::{WIDTH, columns, cut, hanging};
+use crate::admin::keyspace::labeled;
 use crate::args::ClientArgs;
 use crate::backup::shown_exactly;
 use crate::output::{counted, readable, shell_word};
@@ -25,9 +27,12 @@ impl CommandLine {
     /// The command that reverts a prefix in the cluster of `client`. It contains no password or token.
     pub fn new(prefix: &[u8], to: i64, source: &Source, client: &ClientArgs) -> CommandLine {
         // A value that starts with a hyphen would be taken for an option.
+        let (keyspace, prefix) =
+            Keyspace::split(prefix).map_or((None, prefix), |(keyspace, name)| (Some(keyspace), name));
         let separator = if prefix.starts_with(b"-") { '=' } else { ' ' };
         let prefix = shell_word(OsStr::from_bytes(prefix));
         let mut options = vec![format!("--prefix{separator}{prefix}"), format!("--to {to}")];
+        options.extend(keyspace.map(|keyspace| format!("--keyspace {}", keyspace.name())));
         let location = source
             .from
             .as_deref()
@@ -82,7 +87,7 @@ pub fn preview(preview: &Preview, prefix: &Blob, from_backup: bool, is_resumed: 
     let scope = if prefix.is_empty() {
         "all keys".to_owned()
     } else {
-        format!("\"{}\"", readable(prefix))
+        format!("\"{}\"", labeled(prefix))
     };
     let origin = match preview.to_time {
         Some(time) if from_backup => format!(" of the backup ({})", shown_exactly(time)),
@@ -101,7 +106,7 @@ pub fn preview(preview: &Preview, prefix: &Blob, from_backup: bool, is_resumed: 
         out.extend(preview.sample.iter().take(MAX_SHOWN).map(difference));
         out += &more(total, preview.sample.len());
     }
-    out += &leases(&preview.lease_gone, &preview.leased);
+    out += &leases(prefix, &preview.lease_gone, &preview.leased);
     out += &reserved(&preview.reserved);
     if total == 0 {
         return out + "\nNothing to revert.\n";
@@ -157,7 +162,7 @@ fn difference(difference: &Difference) -> String {
 }
 
 /// What a revert has done. `is_continued` if there was an earlier attempt, whose writes are not counted.
-pub fn result(result: &Reverted, is_continued: bool, is_resumed: bool) -> String {
+pub fn result(result: &Reverted, prefix: &Blob, is_continued: bool, is_resumed: bool) -> String {
     let Reverted {
         created,
         updated,
@@ -183,7 +188,7 @@ pub fn result(result: &Reverted, is_continued: bool, is_resumed: bool) -> String
     if is_continued {
         out += "The counts cover only the last attempt. Earlier attempts may have written keys.\n";
     }
-    out += &leases(&result.lease_gone, &result.leased);
+    out += &leases(prefix, &result.lease_gone, &result.leased);
     out += &reserved(&result.reserved);
     if result.conflicts.count > 0 {
         out += &skipped(
@@ -196,7 +201,13 @@ pub fn result(result: &Reverted, is_continued: bool, is_resumed: bool) -> String
     out
 }
 
-fn leases(gone: &Skipped, leased: &Skipped) -> String {
+fn leases(prefix: &Blob, gone: &Skipped, leased: &Skipped) -> String {
+    if Keyspace::split(prefix).is_some() {
+        return skipped(
+            "Left alone, because a session owns or owned them, or a node below them",
+            leased,
+        );
+    }
     let mut out = skipped(
         "Not restored, because their lease has expired or was revoked",
         gone,
@@ -215,7 +226,7 @@ fn reserved(reserved: &Skipped) -> String {
     }
     let keys = counted(reserved.count, "key", "keys");
     format!(
-        "\nLeft alone: {keys} of ZooKeeper or Consul clients under __quorate/.\nOnly 'quorate restore' brings back their earlier state.\n"
+        "\nLeft alone: {keys} of ZooKeeper or Consul clients under __quorate/.\nRevert them with --keyspace, through a member of version 0.1.3 or later.\n"
     )
 }
 
@@ -246,10 +257,10 @@ mod tests {
     #[test]
     fn a_continued_revert_does_not_claim_that_nothing_was_written() {
         assert_eq!(
-            result(&Reverted::default(), false, false),
+            result(&Reverted::default(), &Blob::default(), false, false),
             "\nNothing was written.\n"
         );
-        let text = result(&Reverted::default(), true, false);
+        let text = result(&Reverted::default(), &Blob::default(), true, false);
         assert!(!text.contains("Nothing was") && text.contains("Earlier attempts may have written"));
     }
 
