@@ -8,6 +8,7 @@
   opentofu         the consul backend, with locking and a state over 512 KiB
   consul-template  templates follow changes and deletions; requires Go
   patroni          a PostgreSQL failover; requires Debian's postgresql package
+  vault            two Vault servers with high availability
 """
 
 import argparse
@@ -21,6 +22,7 @@ from clients_partitions import partitions
 from clients_patroni import patroni
 from clients_support import Part, follower, request
 from clients_ttl import ttl
+from clients_vault import vault
 from servers import CACHE
 from zookeeper import harness
 
@@ -109,6 +111,7 @@ PARTS: dict[str, Callable[[Part], None]] = {
     "opentofu": opentofu,
     "consul-template": consul_template,
     "patroni": patroni,
+    "vault": vault,
 }
 QUORATE_ONLY = ("auth", "partitions")
 

@@ -30,7 +30,7 @@ from releases import released_binary
 from resources import Resources, disk_mib
 from store import Store
 from store_consul import Consul
-from store_etcd import ALL_KEYS, Etcd, decode
+from store_etcd import ALL_ROWS, Etcd, decode
 from store_zookeeper import ZooKeeper
 from workloads import COUNTER, REGISTERS, Holders, Load, Locker, Writer
 
@@ -153,7 +153,7 @@ class Campaign:
             self.verdicts.add(*verdict)
 
     def has_sessions(self) -> bool:
-        rows = self.cluster.call("kv/range", ALL_KEYS | {"keys_only": True})["kvs"]
+        rows = [row for keys in ALL_ROWS for row in self.cluster.call("kv/range", keys | {"keys_only": True})["kvs"]]
         return any(int(row.get("lease", 0)) or decode(row)[0].startswith("__quorate/consul/delay/") for row in rows)
 
     def settle(self) -> tuple[int, dict[str, State]]:

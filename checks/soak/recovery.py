@@ -17,7 +17,7 @@ from network import Network
 from observers import Change
 from store import Store
 from store_consul import Consul, split_row
-from store_etcd import ALL_KEYS, Etcd, Json, decode
+from store_etcd import ALL_ROWS, Etcd, Json, decode
 from store_zookeeper import ZooKeeper
 from workloads import LOCK
 
@@ -103,9 +103,9 @@ class Archive:
 def read_piece(cluster: Deployment, first: int, last: int) -> tuple[int, list[Change]]:
     """The changes after `first` or after the compacted revision, whichever is later, and that revision."""
     changes: list[Change] = []
-    seen = first
-    with closing(cluster.admin().watch(ALL_KEYS, first + 1)) as responses:
-        while seen < last:
+    missing = set(range(first + 1, last + 1))
+    with closing(cluster.admin().watch(ALL_ROWS[0], first + 1, ALL_ROWS[1])) as responses:
+        while missing:
             response = next(responses)
             if first < (compacted := int(response.get("compact_revision", 0))) < last:
                 return read_piece(cluster, compacted, last)
@@ -114,9 +114,7 @@ def read_piece(cluster: Deployment, first: int, last: int) -> tuple[int, list[Ch
             for event in response.get("events", []):
                 if (revision := int(event["kv"]["mod_revision"])) > last:
                     break
-                if revision not in (seen, seen + 1):
-                    raise Failed(f"in a restore of {last}, revision {revision} follows {seen}")
-                seen = revision
+                missing.discard(revision)
                 if change := change_of(event):
                     changes.append(change)
-    return first, changes
+    return first, sorted(changes, key=lambda change: change.revision)

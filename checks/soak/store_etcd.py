@@ -24,7 +24,6 @@ ERRORS: dict[str, type[Unavailable]] = {
     "etcdserver: request timed out": Unknown,
     "etcdserver: server stopped": Unknown,
 }
-ALL_KEYS = {"key": "AA==", "range_end": "AA=="}
 Json = dict[str, Any]
 
 
@@ -34,6 +33,10 @@ def b64(data: str | bytes) -> str:
 
 def prefix_range(prefix: str) -> Json:
     return {"key": b64(prefix), "range_end": b64(prefix[:-1] + chr(ord(prefix[-1]) + 1))}
+
+
+# A range of all keys leaves out the other keyspaces.
+ALL_ROWS = ({"key": "AA==", "range_end": "AA=="}, prefix_range("__quorate/"))
 
 
 def decode(kv: Json) -> tuple[str, bytes]:
@@ -81,10 +84,10 @@ class Etcd(Store):
         self.log_in()
         return self.post(path, body)
 
-    def watch(self, keys: Json, revision: int) -> Generator[Json, None, None]:
+    def watch(self, keys: Json, revision: int, *more_keys: Json) -> Generator[Json, None, None]:
         """The responses of a watch that starts at this revision. It never ends without an error."""
         self.log_in()
-        body = json.dumps({"create_request": keys | {"start_revision": revision}}).encode()
+        body = "\n".join(json.dumps({"create_request": each | {"start_revision": revision}}) for each in (keys, *more_keys)).encode()
         try:
             with self.https.request("POST", "/v3/watch", body, self.headers) as response:
                 while (line := response.readline()).endswith(b"}\n"):

@@ -4,7 +4,8 @@
   clients   runs third-party client libraries and their tests
   kafka     runs Apache Kafka
   solr      runs Apache Solr
-  migration imports the directory of a real ZooKeeper that is killed under load
+  migration imports the directory of a real ZooKeeper that is killed under load, and exports it again
+  undo      reverts a deleted subtree from the archive
 
 Each subcommand has a --help, prints "N passed, M failed" last, and exits with code 1 if a check fails.
 Java and Maven are required. Downloads are kept in target/zookeeper.
@@ -15,7 +16,7 @@ import signal
 import sys
 from pathlib import Path
 
-SUBCOMMANDS = ("compare", "clients", "kafka", "solr", "migration")
+SUBCOMMANDS = ("compare", "clients", "kafka", "solr", "migration", "undo")
 
 if __name__ == "__main__":
     if len(sys.argv) < 2 or sys.argv[1] not in SUBCOMMANDS:

@@ -1,7 +1,7 @@
 """Kills a real ZooKeeper under load, imports its directory, and compares the result with what ZooKeeper shows after a restart.
 
 Snapshots are frequent, so most of them are fuzzy: they contain some of the transactions that were applied while they were written.
-The last round starts three members, and continues ZooKeeper's sessions there.
+The last round starts three members, and continues ZooKeeper's sessions there. Its tree is then exported, and ZooKeeper is started on that.
 """
 
 import argparse
@@ -16,7 +16,7 @@ from pathlib import Path
 
 from harness import Report, running
 from migration_support import LATEST, OPEN, SESSION_TIMEOUT_MS, SUPER_DIGEST, Node, Release, Session, as_imported, dump
-from servers import Quorate
+from servers import Quorate, four_letter_word
 from wire import Op, ProtocolError, Request
 
 CLIENTS = 4
@@ -130,6 +130,8 @@ def differences(tree: Mapping[str, Node], expected: Mapping[str, Node]) -> list[
 
 def continue_session(report: Report, quorate: Imported, old: Session, sequential: str) -> None:
     session = Session(quorate.addresses[-1], old)
+    words = [four_letter_word(quorate.addresses[-1], word) for word in ("cons", "dump")]
+    check(report, "no word reveals an imported session's ID", [f"{old.id:x}" in text for text in words], [False, False])
     check(report, "the session owns its ephemeral node", session.call(Op.EXISTS, "/lock", False)[0].owner, old.id)
     check(report, "the sequence continues", session.call(Op.CREATE, "/d0/next-", b"", OPEN, 2)[0], sequential)
     session.call(Op.MULTI, (Op.DELETE, "/container/child", -1), (Op.DELETE, "/ttl/child", -1))
@@ -139,6 +141,37 @@ def continue_session(report: Report, quorate: Imported, old: Session, sequential
         quorate.wait_for(f"{path} to be removed", lambda: session.pipeline([(Op.EXISTS, path, False)])[0].error == NO_NODE or None)
         report.ok(f"{path} is removed")
     session.close()
+
+
+class Exported(Release):
+    """An ensemble whose servers each start on an export of `snapshot`."""
+
+    def __init__(self, binary: Path, snapshot: Path) -> None:
+        super().__init__(LATEST, {}, {})
+        self.members, self.export = 3, [str(binary), "export", str(snapshot)]
+
+    def command(self, i: int) -> list[str]:
+        subprocess.run([*self.export, f"--to-zookeeper={self.data_directories[i]}"], check=True, stdout=subprocess.DEVNULL)
+        return super().command(i)
+
+
+def export(report: Report, directory: Path, binary: Path, quorate: Imported) -> None:
+    session, snapshot = Session(quorate.addresses[0]), directory / "export.db"
+    session.call(Op.CREATE, "/null", None, [(1, "ip", "127.0.0.0/8")], 0)
+    session.call(Op.CREATE, "/left-out", b"", OPEN, 1)
+    subprocess.run([binary, "snapshot", "save", snapshot, f"--endpoints={quorate.endpoints[0]}"], check=True, capture_output=True)
+    expected = dump(quorate.addresses[0])
+    for path in [path for path, node in expected.items() if node.stat.owner]:
+        del expected[path]
+        parent = path.rpartition("/")[0] or "/"
+        stat = expected[parent].stat
+        expected[parent] = expected[parent]._replace(stat=stat._replace(children=stat.children - 1, cversion=stat.cversion + 1))
+    zookeeper = Exported(binary, snapshot)
+    with running(zookeeper, directory):
+        tree = as_imported(dump(zookeeper.addresses[0]))
+        check(report, f"ZooKeeper serves the {len(expected)} exported nodes", differences(tree, expected), [])
+        request = (Op.CREATE, "/d0/next-", b"", OPEN, 2)
+        check(report, "the sequence continues there", Session(zookeeper.addresses[1]).call(*request), session.call(*request))
 
 
 def migrate(report: Report, directory: Path, binary: Path, rounds: int, generator: random.Random) -> None:
@@ -161,6 +194,8 @@ def migrate(report: Report, directory: Path, binary: Path, rounds: int, generato
                 if number >= rounds and fuzzy:
                     sequential = Session(zookeeper.addresses[0]).call(Op.CREATE, "/d0/next-", b"", OPEN, 2)[0]
                     continue_session(report, quorate, session, sequential)
+                    check(report, "long timeouts are reported", "--zookeeper-max-session-timeout" in quorate.output, True)
+                    export(report, directory, binary, quorate)
                     break
         check(report, f"{fuzzy} of the imported snapshots were fuzzy", fuzzy > 0, True)
 

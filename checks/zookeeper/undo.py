@@ -1,0 +1,60 @@
+"""Deletes a subtree, lets the cluster forget it, and brings it back from the archive with `quorate revert`."""
+
+import argparse
+import subprocess
+from collections.abc import Sequence
+from pathlib import Path
+
+from harness import Report, running
+from migration import check
+from migration_support import OPEN, SUPER_DIGEST, Session, dump
+from servers import Quorate
+from wire import Op
+
+SEQUENTIAL = 2
+
+
+def undo(report: Report, directory: Path, binary: Path) -> None:
+    archive = directory / "archive"
+    archive.mkdir()
+    quorate = Quorate(binary, 3, [f"--zookeeper-super-digest={SUPER_DIGEST}", "--zookeeper-retention=1s", f"--backup-to={archive}"])
+
+    def run(*arguments: str) -> str:
+        done = subprocess.run([binary, *arguments, f"--endpoints={quorate.endpoints[0]}"], capture_output=True, text=True, timeout=120)
+        return done.stdout + done.stderr
+
+    def until(text: str, *arguments: str) -> None:
+        quorate.wait_for(f"{arguments} to print {text!r}", lambda: text in run(*arguments) or None)
+
+    def contents() -> dict[str, object]:
+        return {path: (node.data, node.acl) for path, node in dump(quorate.addresses[0]).items()}
+
+    with running(quorate, directory):
+        session, history = Session(quorate.addresses[0]), ("history", "--keyspace=zookeeper", "/app", f"--from={archive}")
+        session.call(Op.CREATE, "/app", None, [(1, "ip", "127.0.0.0/8")], 0)
+        until("put /app", *history)
+        paths = [session.call(Op.CREATE, "/app/n", bytes(size), OPEN, SEQUENTIAL)[0] for size in (0, 10, 1_000_000, 600_000)]
+        expected, revert = contents(), ("revert", "--keyspace=zookeeper", "--prefix=/app", f"--to={session.zxid}")
+        check(report, "du finds the tree by its own names", paths[2] in run("du", "/app").split(), True)
+        for _ in range(10):
+            paths += session.call(Op.CREATE, "/app/n", b"", OPEN, SEQUENTIAL)
+            session.call(Op.SET_DATA, "/app", b"later", -1)
+        for path in [*paths, "/app"]:
+            session.call(Op.DELETE, path, -1)
+        session.call(Op.CREATE, "/app2", b"", OPEN, 0)
+        until("No changes found", *history[:-1])
+        check(report, "the live history refuses", "has been compacted" in run(*revert, "--yes"), True)
+        until("delete /app", *history)
+        print(run(*revert, "--yes", f"--from={archive}").splitlines()[-1])
+        check(report, "the subtree is back with its ACLs", contents() == {**expected, "/app2": (b"", OPEN)}, True)
+        check(report, "the version has risen", session.call(Op.EXISTS, "/app", False)[0].version, 11)
+        check(report, "no sequence number is reused", session.call(Op.CREATE, "/app/n", b"", OPEN, SEQUENTIAL)[0] > paths[-1], True)
+
+
+def main(arguments: Sequence[str]) -> int:
+    parser = argparse.ArgumentParser(prog="checks/zookeeper undo", description=__doc__)
+    parser.add_argument("quorate", type=Path, help="the Quorate binary")
+    binary, report = parser.parse_args(arguments).quorate, Report(False)
+    with report.part("undo") as directory:
+        undo(report, directory, binary)
+    return report.finish()
