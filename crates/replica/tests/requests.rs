@@ -216,7 +216,7 @@ async fn a_delete_that_can_never_fit_is_refused_and_works_in_parts() {
             false,
         )
     };
-    for batch in 0..1040 {
+    for batch in 0..520 {
         let put = |n| {
             RequestOp::Put(PutRequest {
                 key: format!("{batch:04}/{n}").into(),
@@ -233,14 +233,14 @@ async fn a_delete_that_can_never_fit_is_refused_and_works_in_parts() {
     let refused = one.replica.delete_range(&caller, up_to("2")).await.unwrap_err();
     assert!(refused.to_string().contains("delete fewer keys"), "{refused}");
     assert_eq!(txn(vec![RequestOp::DeleteRange(up_to("2"))]).await, Err(refused));
-    for end in ["0520", "2"] {
+    for end in ["0260", "2"] {
         assert_eq!(
             one.replica
                 .delete_range(&caller, up_to(end))
                 .await
                 .unwrap()
                 .deleted,
-            65_000
+            32_500
         );
     }
     one.stop().await;

@@ -11,8 +11,9 @@ use super::permit::Permit;
 use super::workers::Work;
 use crate::Error;
 
-/// The memory for the deletion of a key, besides the key itself.
-pub(crate) const KEY_BYTES: usize = 600;
+/// The memory for the deletion of a key, besides the key itself. Its rows take about half of this, but the next write
+/// copies them if a view holds their table.
+pub(crate) const KEY_BYTES: usize = 1200;
 
 impl Permit<'_> {
     /// Counts the keys in these ranges, each given as a key and an end.
