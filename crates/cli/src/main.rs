@@ -44,7 +44,6 @@ use client::Failure;
 use flags::Program;
 
 fn main() -> ExitCode {
-    allocator::tune();
     let result = match serve_as_etcd() {
         Some(flags) => flags.and_then(run_as_etcd),
         None => run(parse::parse(std::env::args_os())
@@ -90,13 +89,18 @@ fn run_as_etcd(args: Vec<String>) -> Result<(), Failure> {
             "grpc-proxy is not supported; connect clients directly to the members, or use 'etcd \
              gateway'",
         )),
-        _ => serve::run(args, Program::Etcd),
+        _ => run_server(args, Program::Etcd),
     }
+}
+
+fn run_server(flags: Vec<String>, program: Program) -> Result<(), Failure> {
+    allocator::tune();
+    serve::run(flags, program)
 }
 
 fn run(command: Command) -> Result<(), Failure> {
     match command {
-        Command::Serve { flags } => serve::run(flags, Program::Quorate),
+        Command::Serve { flags } => run_server(flags, Program::Quorate),
         Command::Demo(args) => block_on(demo::run(args)),
         Command::Put(args) => block_on(client::keys::put(args)),
         Command::Get(args) => block_on(client::keys::get(args)),
