@@ -139,7 +139,15 @@ fn the_store_has_what_zookeeper_reports() {
         assert_eq!(lines, expected.lines().collect::<Vec<_>>(), "{name}");
 
         let summary = source.summary();
-        assert_eq!(summary.warnings, [Warning::Quotas { count: 1 }], "{name}");
+        let timeouts = Warning::LongTimeouts {
+            count: source.0.sessions().len() as u64,
+            seconds: 600,
+        };
+        assert_eq!(
+            summary.warnings,
+            [Warning::Quotas { count: 1 }, timeouts],
+            "{name}"
+        );
         assert_eq!(summary.snapshot.is_none(), name == "3.4-no-snapshot", "{name}");
         let has_digest = matches!(name, "3.6-gzip" | "3.9" | "3.9-ensemble");
         assert_eq!(summary.matches_digest, has_digest, "{name}");
