@@ -52,6 +52,7 @@ pub(super) async fn members_change(client: &mut Client) -> Result {
     let id = member.id();
     same!((member.name(), member.is_learner()), ("", true));
     same!(added.member_list().len(), 4);
+    catch_up(client).await?;
     same!(
         refusal(client.member_promote(id).await)?,
         "FailedPrecondition: etcdserver: can only promote a learner member which is in sync with leader"
@@ -68,10 +69,20 @@ pub(super) async fn members_change(client: &mut Client) -> Result {
     );
     client.member_update(first.id(), first.peer_urls()).await?;
     client.member_remove(id).await?;
+    catch_up(client).await?;
     same!(client.member_list().await?.members().len(), 3);
     same!(
         refusal(client.member_remove(id).await)?,
         "NotFound: etcdserver: member not found"
     );
+    Ok(())
+}
+
+/// etcd 3.4 decides membership requests from what one member has applied. A linearizable read makes a member catch up,
+/// and the client picks one at random for each.
+async fn catch_up(client: &mut Client) -> Result {
+    for _ in 0..30 {
+        client.get("members", None).await?;
+    }
     Ok(())
 }
