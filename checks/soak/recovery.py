@@ -114,6 +114,9 @@ def read_piece(cluster: Deployment, first: int, last: int) -> tuple[int, list[Ch
             for event in response.get("events", []):
                 if (revision := int(event["kv"]["mod_revision"])) > last:
                     break
+                # In version 0.1.2, the first watch has the rows of the second too.
+                if not int(response.get("watch_id", 0)) and decode(event["kv"])[0].startswith("__quorate/"):
+                    continue
                 missing.discard(revision)
                 if change := change_of(event):
                     changes.append(change)
