@@ -109,9 +109,11 @@ impl Kv {
         output: &mut Output,
     ) -> Result<PutResponse, Error> {
         put.check()?;
-        // Outside a transaction etcd checks the lease first, so its error wins.
-        self.reader().check_lease(put)?;
-        self.reader().check_put(put)?;
+        if put.lease != 0 || put.ignore_value || put.ignore_lease {
+            // Outside a transaction etcd checks the lease first, so its error wins.
+            self.reader().check_lease(put)?;
+            self.reader().check_put(put)?;
+        }
         let mut writes = Writes::begin(self, held);
         let response = writes.put(put, output);
         writes.end();
