@@ -114,6 +114,12 @@ pub trait DiskFile: Send + Sync + Debug + 'static {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    /// Whether [`reserve`](DiskFile::reserve) is known to take real blocks, which no other file can get. A file system
+    /// that compresses or copies on write may only pretend to.
+    fn reserves_blocks(&self) -> bool {
+        false
+    }
+
     /// Makes everything written so far durable (`fdatasync`). After an error it is unknown what is durable,
     /// and the file must not be used any more.
     fn sync(&self) -> io::Result<()>;

@@ -11,13 +11,14 @@ pub struct Options {
     /// `StateMachine::backlog` asks to slow down when more bytes wait to be written. Bytes that a job is
     /// writing stay in memory too, so memory may hold twice as much.
     pub backlog_bytes: usize,
-    /// The size of the store's page cache.
+    /// The total size of the store's caches and its write buffer.
     pub cache_bytes: usize,
     /// With many keys, a flush keeps rows in memory and writes them to the table `keys` when many of them
     /// share a page there. These rows have at most this many bytes. A flush makes a new copy of them, and
     /// needs as much memory again meanwhile.
     pub recent_bytes: usize,
-    /// There is also at most one of these rows for this many rows of the table `keys`.
+    /// There is also at most one of these rows for this many rows of the table `keys`, or twice
+    /// `recent_from` if that is more.
     pub recent_share: usize,
     /// With fewer rows than this in the table `keys`, a flush writes all its rows at once.
     pub recent_from: usize,
@@ -55,7 +56,7 @@ impl Default for Options {
             cache_bytes: 24 << 20,
             recent_bytes: 24 << 20,
             recent_share: 16,
-            recent_from: 200_000,
+            recent_from: 25_000,
             compact_chunk: 20_000,
             event_bytes: 32 << 20,
             slack_bytes: 64 << 20,

@@ -6,6 +6,7 @@ mod bounded;
 mod checkpoints;
 mod consul;
 mod consul_codec;
+mod counts;
 mod crash;
 mod damage;
 mod expiry;

@@ -456,9 +456,16 @@ impl<'a> Writes<'a> {
             put.clone(),
             prev_kv,
         )));
-        let (chain, links) = Latest::follow(latest, place);
         let active = self.kv.store.active_mut();
-        active.put::<Keys>(key.clone(), Latest::of(place, put.as_ref(), chain));
+        let existed = latest.as_ref().is_some_and(|latest| active.exists_below(latest));
+        let (chain, links) = Latest::follow(latest, place);
+        active.put::<Keys>(
+            key.clone(),
+            Latest {
+                existed,
+                ..Latest::of(place, put.as_ref(), chain)
+            },
+        );
         active.put::<Changes>(place, Change { key, put, links });
     }
 

@@ -435,7 +435,7 @@ impl Kv {
     fn reload(&mut self) -> io::Result<()> {
         self.meta = self.store.flushed().meta.clone();
         self.pending = Pending::after(&self.meta, true, self.pending.wanted.clone());
-        (self.listings, self.writers, self.effects) = Default::default();
+        (self.paging, self.listings, self.writers, self.effects) = Default::default();
         self.load_reservation()
     }
 

@@ -91,7 +91,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The one or two parts of a range that a read sees. The range must not be empty.
-    fn parts(&self, key: &Bytes, range_end: &Bytes) -> [Option<Bounds<Bytes>>; 2] {
+    pub(super) fn parts(&self, key: &Bytes, range_end: &Bytes) -> [Option<Bounds<Bytes>>; 2] {
         if !(self.hides_reserved && reserved::is_crossed(key, range_end)) {
             return [Some(key_bounds(key, range_end)), None];
         }

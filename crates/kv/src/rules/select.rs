@@ -10,7 +10,7 @@ use std::ops::ControlFlow::{Break, Continue};
 use bytes::Bytes;
 
 use crate::ranges::interval;
-use crate::rules::list::{Entry, ListError, Work};
+use crate::rules::list::{Entry, ListError, QUICK_ROWS, Work};
 use crate::rules::range::{Reader, VALUE_ROWS, has_filter};
 use crate::store::chain::Place;
 use crate::store::row::Summary;
@@ -81,7 +81,16 @@ impl Selection {
         max_bytes: usize,
     ) -> Result<Vec<Entry>, ListError> {
         let (mut entries, mut bytes, mut resume) = (Vec::new(), 0, None);
+        let (mut only_counted, mut uncounted) = (0, None);
         reader.scan(&self.request.key, &self.request.range_end, |key, row| {
+            // A short rest is cheaper to scan.
+            if self.more || self.request.count_only {
+                only_counted += 1;
+                if only_counted == QUICK_ROWS && reader.layers.can_count_at(self.bound) {
+                    uncounted = Some(Bytes::copy_from_slice(key));
+                    return Ok(Break(()));
+                }
+            }
             let Some(row) = visible(reader, work, row, self.bound)? else {
                 return Ok::<_, ListError>(Continue(()));
             };
@@ -104,6 +113,14 @@ impl Selection {
             self.count += 1;
             Ok(Continue(()))
         })?;
+        for part in uncounted
+            .iter()
+            .flat_map(|key| reader.parts(key, &self.request.range_end))
+            .flatten()
+        {
+            let exists = |row| visible(reader, work, row, self.bound).map(|row| row.is_some());
+            self.count += reader.layers.count_keys(&part, exists)?;
+        }
         match resume {
             Some(key) => self.request.key = key,
             None => (self.is_done, self.count) = (true, self.known_count.unwrap_or(self.count)),

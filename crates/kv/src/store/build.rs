@@ -14,10 +14,10 @@ use crate::auth::Auth;
 use crate::codec::DecodeError;
 use crate::store::chain::Place;
 use crate::store::file::{File, begin, engine};
-use crate::store::flush::Writer;
 use crate::store::meta::{Flushed, Meta};
 use crate::store::row::{Attached, Change, Changes, Keys, Latest, LeaseRow, Leases, Row, Version};
 use crate::store::wire;
+use crate::store::writer::Writer;
 use crate::types::{Alarm, Event, EventKind, Lease};
 
 /// Rows are committed after this many bytes.

@@ -8,11 +8,11 @@ use crate::codec::Reader;
 use crate::keyspace::Keyspace;
 use crate::store::chain::Place;
 use crate::store::file::engine;
-use crate::store::flush::Writer;
 use crate::store::meta::Flushed;
 use crate::store::pieces::{self, Pieces};
 use crate::store::rewrite::CopyTxn;
 use crate::store::row::{Change, Changes, Keys, Row};
+use crate::store::writer::Writer;
 
 /// Compacts the next revisions of a keyspace physically; `None` is etcd's.
 ///

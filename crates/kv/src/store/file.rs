@@ -13,6 +13,7 @@ use redb::{
 
 use crate::options::Options;
 use crate::store::backend::Backend;
+use crate::store::buffered::Buffered;
 use crate::store::checked::{self, ChecksummedFile};
 use crate::store::meta::{self, Flushed, Format};
 use crate::store::recent::{Parts, Recent};
@@ -59,9 +60,10 @@ impl File {
 
     fn new(file: ChecksummedFile, cache_bytes: usize) -> io::Result<File> {
         let backend = Backend::new(file);
+        let buffered = Buffered::new(backend.clone(), cache_bytes);
         let db = Builder::new()
-            .set_cache_size(cache_bytes)
-            .create_with_backend(backend.clone())
+            .set_cache_size(buffered.engine_cache_bytes())
+            .create_with_backend(buffered)
             .map_err(engine)?;
         let db = Arc::new(db);
         Ok(File { db, backend })

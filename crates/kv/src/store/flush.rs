@@ -9,22 +9,27 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 use quorate_base::Index;
-use redb::{Database, ReadableTable, ReadableTableMetadata, WriteTransaction};
+use redb::{Database, ReadableTableMetadata, WriteTransaction};
 
+use crate::codec::put_bytes;
 use crate::options::Options;
 use crate::store::backend::Backend;
 use crate::store::chain::{Links, Place};
 use crate::store::compaction::compact;
-use crate::store::file::{DiskTable, File, begin, commit, engine};
+use crate::store::file::{File, begin, commit, engine};
 use crate::store::lock::lock;
 use crate::store::meta::{Flushed, Meta};
 use crate::store::pieces::{self, Pieces};
-use crate::store::recent::Parts;
+use crate::store::recent::{self, Parts, Rows};
 use crate::store::reserve::Reserve;
-use crate::store::rewrite::{self, CopiedTable, CopyTxn, Rewrite, SharedRewrite};
-use crate::store::row::{Attached, Changes, Keys, Layer, Leases, OnDisk, Row};
+use crate::store::rewrite::{self, CopyTxn, Rewrite, SharedRewrite};
+use crate::store::row::{Attached, Changes, Keys, Layer, Leases, Row};
 use crate::store::table::Table;
 use crate::store::write_errors::RecordingDisk;
+use crate::store::writer::Writer;
+
+/// Rows of `changes` are handed to redb in batches of about this size.
+const BATCH_BYTES: usize = 256 << 10;
 
 /// A table that takes no more writes, and the state after them.
 #[derive(Debug)]
@@ -267,94 +272,6 @@ impl Flush {
     }
 }
 
-/// A table in a transaction. It counts the bytes that the table gains.
-pub(crate) struct Writer<'txn> {
-    pub(super) table: DiskTable<'txn>,
-    /// The same table of an unfinished copy, which gets the same writes.
-    copy: Option<CopiedTable<'txn>>,
-    key: Vec<u8>,
-    value: Vec<u8>,
-    pub(crate) gained: i64,
-    /// Rows that were removed.
-    pub(super) removed: u64,
-}
-
-impl<'txn> Writer<'txn> {
-    pub(crate) fn open<T: OnDisk>(txn: &'txn WriteTransaction) -> io::Result<Writer<'txn>> {
-        Ok(Writer {
-            table: txn.open_table(T::TABLE).map_err(engine)?,
-            copy: None,
-            key: Vec::new(),
-            value: Vec::new(),
-            gained: 0,
-            removed: 0,
-        })
-    }
-
-    pub(super) fn with_copy<T: OnDisk>(
-        txn: &'txn WriteTransaction,
-        copy: Option<&'txn CopyTxn<'_>>,
-    ) -> io::Result<Writer<'txn>> {
-        let copy = copy.map(|copy| copy.table::<T>()).transpose()?.flatten();
-        Ok(Writer {
-            copy,
-            ..Writer::open::<T>(txn)?
-        })
-    }
-
-    /// Writes or removes a row.
-    pub(crate) fn set<R: Row>(&mut self, key: &R::Key, value: Option<&R::Value>) -> io::Result<()> {
-        let (mut bytes, mut value_bytes) = (std::mem::take(&mut self.key), std::mem::take(&mut self.value));
-        bytes.clear();
-        R::put_key(key, &mut bytes);
-        value_bytes.clear();
-        let value = value.map(|value| {
-            R::put_value(value, &mut value_bytes);
-            value_bytes.as_slice()
-        });
-        let done = self.set_raw(&bytes, value);
-        (self.key, self.value) = (bytes, value_bytes);
-        done
-    }
-
-    /// Writes or removes a row that is already encoded.
-    pub(super) fn set_raw(&mut self, key: &[u8], value: Option<&[u8]>) -> io::Result<()> {
-        let size = |value: usize| (key.len() + value) as i64;
-        let old = match value {
-            Some(value) => self.table.insert(key, value),
-            None => self.table.remove(key),
-        };
-        let old = old.map_err(engine)?.map(|old| size(old.value().len()));
-        self.removed += u64::from(old.is_some() && value.is_none());
-        self.gained -= old.unwrap_or(0);
-        self.gained += value.map_or(0, |value| size(value.len()));
-        if let Some(copy) = self.copy.as_mut().filter(|copy| copy.includes(key)) {
-            match value {
-                Some(value) => copy.table.insert(key, value),
-                None => copy.table.remove(key),
-            }
-            .map_err(engine)?;
-        }
-        Ok(())
-    }
-
-    /// Inserts a new row that is already encoded.
-    pub(crate) fn put_raw(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        self.table.insert(key, value).map_err(engine)?;
-        self.gained += (key.len() + value.len()) as i64;
-        Ok(())
-    }
-
-    /// Reads a row, with the writes of this transaction.
-    pub(crate) fn get<R: Row>(&mut self, key: &R::Key) -> io::Result<Option<R::Value>> {
-        self.key.clear();
-        R::put_key(key, &mut self.key);
-        let row = self.table.get(self.key.as_slice()).map_err(engine)?;
-        row.map(|row| R::get_value(row.value()).map_err(io::Error::other))
-            .transpose()
-    }
-}
-
 /// Writes all rows of a frozen table but those of `keys`, in order. Returns the bytes gained.
 fn write_table(
     txn: &WriteTransaction,
@@ -392,24 +309,30 @@ fn write_keys(
     }
     let mut keys = Writer::with_copy::<Keys>(txn, copy)?;
     let rows = keys.table.len().map_err(engine)? as usize;
-    let max_rows = rows / options.recent_share;
+    let max_rows = (rows / options.recent_share).max(options.recent_from.saturating_mul(2));
     let worthwhile = rows >= options.recent_from && max_rows >= new.len();
     if after.recent.is_empty() && !worthwhile {
-        for (key, latest) in new {
-            keys.set::<Keys>(key, latest.as_ref())?;
-        }
+        keys.put_sorted(&Vec::from_iter(Rows(&recent::encode(new))))?;
         return Ok(keys.gained);
     }
     // When it is not worthwhile any more, the rows that wait go to the table too.
     let max_rows = if worthwhile { max_rows } else { 0 };
     let step = after.recent.add(new, max_rows, options.recent_bytes);
+    let mut due = Vec::new();
     for (key, value) in step.due() {
         // Compaction may have passed a deletion before its row reached the table. Then the row is not needed.
         let latest = Keys::get_value(value).map_err(io::Error::other)?;
         let is_garbage =
             latest.is_tombstone() && latest.at.0 <= after.progress(after.meta.horizons().owner(key));
-        keys.set_raw(key, Some(value).filter(|_| !is_garbage))?;
+        if is_garbage {
+            keys.set_raw(key, None)?;
+        } else {
+            due.push((key, value));
+        }
     }
+    // The sweep may have wrapped around.
+    due.chunk_by(|a, b| a.0 < b.0)
+        .try_for_each(|rows| keys.put_sorted(rows))?;
     let mut parts = Writer::with_copy::<Parts>(txn, copy)?;
     for (number, part) in &step.added {
         parts.set_raw(&number.to_be_bytes(), Some(part))?;
@@ -448,7 +371,12 @@ fn write_changes(
     let mut writer = Writer::with_copy::<Changes>(txn, copy)?;
     let mut long = Writer::with_copy::<Pieces>(txn, copy)?;
     let (mut key, mut row) = (Vec::new(), Vec::new());
-    for (place, change) in changes.iter().filter(|(place, _)| !garbage.contains(place)) {
+    let (mut batch, mut batch_pieces, mut batch_bytes) = (Vec::new(), Vec::new(), 0);
+    let mut live = changes
+        .iter()
+        .filter(|(place, _)| !garbage.contains(place))
+        .peekable();
+    while let Some((place, change)) = live.next() {
         let mut last = before(place);
         while let Some(skipped) = last.filter(|place| garbage.contains(place)) {
             last = before(&skipped);
@@ -462,7 +390,7 @@ fn write_changes(
         for (number, piece) in (0..).zip(&pieces) {
             key.clear();
             pieces::put_key(place, number, &mut key);
-            long.set_raw(&key, Some(piece))?;
+            batch_pieces.push((key.clone(), *piece));
             *extended = true;
         }
         key.clear();
@@ -474,9 +402,18 @@ fn write_changes(
             pieces.len() as u32,
             rest,
         );
-        writer.set_raw(&key, Some(&row))?;
-        let inserted = (value.len() - rest.len() + row.len()) as u64;
-        frozen.inserted.fetch_add(inserted, Ordering::Relaxed);
+        put_bytes(&mut batch, &key);
+        put_bytes(&mut batch, &row);
+        batch_bytes += value.len() - rest.len() + row.len();
+        if batch_bytes >= BATCH_BYTES || live.peek().is_none() {
+            long.put_sorted(&batch_pieces)?;
+            writer.put_sorted(&Vec::from_iter(Rows(&batch)))?;
+            frozen
+                .inserted
+                .fetch_add(std::mem::take(&mut batch_bytes) as u64, Ordering::Relaxed);
+            batch_pieces.clear();
+            batch.clear();
+        }
     }
     Ok(writer.gained + long.gained)
 }

@@ -3,12 +3,14 @@
 //!
 //! | | |
 //! | --- | --- |
-//! | rows | their definition in [`row`], [`table`] in memory, [`view`] of the disk, [`recent`] ones on their way to the table `keys`, long values in [`pieces`], [`chain`] of a key's changes, [`meta`] about the whole |
-//! | writing | [`flush`] of a table, [`compaction`] of history, [`rewrite`] of the whole file, [`snapshot`] and its rows on the [`wire`] |
-//! | the file | [`file`], redb's [`backend`], [`checked`] blocks and their [`layout`], [`reserve`] of disk space, [`write_errors`] |
+//! | rows | their definition in [`row`], [`table`] in memory, [`view`] of the disk, [`recent`] ones on their way to the table `keys`, long values in [`pieces`], [`chain`] of a key's changes, counts of keys in [`spans`], [`meta`] about the whole |
+//! | writing | [`flush`] of a table through a [`writer`], [`compaction`] of history, [`rewrite`] of the whole file, [`snapshot`] and its rows on the [`wire`] |
+//! | the file | [`file`], redb's [`backend`] ([`buffered`], with a [`block_cache`]), [`checked`] blocks and their [`layout`], [`reserve`] of disk space, [`write_errors`] |
 //! | damage | [`scrub`], [`rebuild`] and its [`placeholder`], [`damage_marker`], the rows that are still [`readable`] |
 
 pub(crate) mod backend;
+mod block_cache;
+mod buffered;
 pub(crate) mod build;
 pub(crate) mod chain;
 pub(crate) mod checked;
@@ -29,10 +31,12 @@ pub(crate) mod rewrite;
 pub(crate) mod row;
 pub(crate) mod scrub;
 pub(crate) mod snapshot;
+mod spans;
 pub(crate) mod table;
 pub(crate) mod view;
 pub(crate) mod wire;
 mod write_errors;
+pub(crate) mod writer;
 
 use std::io;
 use std::sync::{Arc, Mutex, Weak};
@@ -153,7 +157,7 @@ impl Store {
             options.slack_bytes,
         )?);
         let (file, flushed, full) = open_file(&disk, &options, &reserve)?;
-        let view = Arc::new(View::new(&file, flushed.recent.clone())?);
+        let view = Arc::new(View::new(&file, &flushed)?);
         let shared = Arc::new(Shared::new(flushed.meta.applied.index, full));
         let was_damaged = damage_marker::exists(&disk)?;
         let mut store = Store {
@@ -485,7 +489,9 @@ impl Store {
             let views = std::mem::take(&mut self.views);
             self.replaced_files.push(ReplacedFile { file, views });
         }
-        self.view = Arc::new(View::new(&self.file, flushed.recent.clone())?);
+        let view = View::new(&self.file, &flushed)?;
+        view.inherit_counts(&self.view, self.frozen.as_ref().map(|frozen| &*frozen.table));
+        self.view = Arc::new(view);
         self.to_free = self.frozen.take();
         self.flushed = flushed;
         self.update_auto_rewrite()

@@ -33,7 +33,7 @@ impl OnDisk for Parts {
 /// A part has about this many bytes. redb puts it into a page of 32 KiB.
 const PART_BYTES: usize = 31 << 10;
 /// The index has every n-th row.
-const INDEXED: usize = 64;
+const INDEXED: usize = 16;
 /// A flush sweeps at most this many times the bytes that it adds, so that it does not take long when much
 /// becomes due at once.
 const MAX_SWEEP_FACTOR: usize = 4;
@@ -346,7 +346,7 @@ fn successor(key: &[u8]) -> Vec<u8> {
 
 /// Encoded rows: keys and values.
 #[derive(Clone, Default)]
-pub(crate) struct Rows<'a>(&'a [u8]);
+pub(crate) struct Rows<'a>(pub(super) &'a [u8]);
 
 impl<'a> Iterator for Rows<'a> {
     type Item = (&'a [u8], &'a [u8]);
@@ -360,7 +360,7 @@ impl<'a> Iterator for Rows<'a> {
     }
 }
 
-fn encode(rows: &Layer<Keys>) -> Vec<u8> {
+pub(super) fn encode(rows: &Layer<Keys>) -> Vec<u8> {
     let (mut out, mut value) = (Vec::new(), Vec::new());
     for (key, latest) in rows {
         let latest = latest.as_ref().expect("only a compaction removes rows of `keys`");

@@ -16,7 +16,7 @@ use quorate_base::{Disk, DiskFile};
 use crate::store::lock::lock;
 use crate::store::write_errors::RecordingDisk;
 
-/// The reserve's file. It is full of [`filler`].
+/// The reserve's file. Its space is preallocated where that is reliable, and otherwise full of [`filler`].
 const FILE: &str = "store.reserve";
 /// The reserve grows in steps of this many bytes.
 const STEP: u64 = 1 << 20;
@@ -113,8 +113,9 @@ impl Reserve {
             };
             let upto = wanted.min(state.len + MAX_STEPS * STEP);
             while state.len < upto {
-                match file.write_at(state.len, &filler(state.len)) {
-                    Ok(()) => file.sync()?,
+                match extend(&*file, state.len) {
+                    Ok(true) => file.sync()?,
+                    Ok(false) => {}
                     Err(error) if is_full(&error) => {
                         state.depleted = true;
                         return file.set_len(state.len);
@@ -122,6 +123,9 @@ impl Reserve {
                     Err(error) => return Err(error),
                 }
                 state.len += STEP;
+            }
+            if file.reserves_blocks() {
+                file.sync()?;
             }
         }
         state.depleted &= state.len < wanted;
@@ -133,6 +137,17 @@ impl Reserve {
         state.len = len;
         Ok(())
     }
+}
+
+/// Adds a step at `offset`. Returns whether it had to be written.
+fn extend(file: &dyn DiskFile, offset: u64) -> io::Result<bool> {
+    if file.reserves_blocks() {
+        match file.reserve(offset, STEP) {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
+            reserved => return reserved.map(|()| false),
+        }
+    }
+    file.write_at(offset, &filler(offset)).map(|()| true)
 }
 
 /// The step of the reserve that begins at `offset`. A file system that compresses or deduplicates would store
@@ -149,10 +164,14 @@ fn filler(offset: u64) -> Vec<u8> {
     bytes
 }
 
-/// Overwrites the zeros that earlier releases wrote, and cuts off what there is no space for. Returns the
+/// Overwrites zeros that may take no space, and cuts off what there is no space for. Returns the
 /// length of the reserve.
 fn replace_zeros(file: &dyn DiskFile) -> io::Result<u64> {
     let len = file.len()?;
+    // A copy of the file may be sparse.
+    if file.reserves_blocks() && file.allocated()? >= len {
+        return Ok(len);
+    }
     for offset in (0..len / STEP).map(|step| step * STEP) {
         let mut last = [0; 8];
         file.read_at(offset + STEP - 8, &mut last)?;

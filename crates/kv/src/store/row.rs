@@ -143,6 +143,8 @@ pub(crate) struct Latest {
     pub version: i64,
     pub lease: i64,
     pub chain: Chain,
+    /// In a memory table: whether the key exists in the layers below. This is not stored.
+    pub existed: bool,
 }
 
 impl Latest {
@@ -159,6 +161,7 @@ impl Latest {
             version: put.map_or(0, |version| version.version),
             lease: put.map_or(0, |version| version.lease),
             chain,
+            existed: false,
         }
     }
 
@@ -262,6 +265,7 @@ impl Row for Keys {
             version,
             lease,
             chain,
+            existed: false,
         })
     }
 

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use crate::store::row::{Attached, Changes, Keys, Layer, Leases, Row};
+use crate::store::row::{Attached, Changes, Keys, Latest, Layer, Leases, Row};
 use crate::store::view::Bounds;
 
 /// A row takes this much memory beyond its bytes: map nodes, reference counts, fixed fields.
@@ -35,6 +35,14 @@ impl Table {
     fn set<R: Row>(&mut self, key: R::Key, value: Option<R::Value>) {
         self.bytes += ROW_OVERHEAD + R::weight(&key, value.as_ref());
         R::layer_mut(self).insert(key, value);
+    }
+
+    /// Whether the key with this latest change exists in the layers below this table, which is the active one.
+    pub(crate) fn exists_below(&self, latest: &Latest) -> bool {
+        match self.changes.first_key_value() {
+            Some((first, _)) if *first <= latest.at => latest.existed,
+            _ => !latest.is_tombstone(),
+        }
     }
 
     /// The keys within the bounds, each with its changes back to the one that was the latest at `revision`.

@@ -3,6 +3,7 @@
 //! table overrides the frozen one, which overrides the view.
 
 mod changes;
+mod count;
 mod keys;
 
 use std::cmp::Ordering;
@@ -11,6 +12,7 @@ use std::fmt;
 use std::io;
 use std::iter::Peekable;
 use std::ops::Bound;
+use std::sync::Mutex;
 
 use bytes::BytesMut;
 use redb::{AccessGuard, ReadOnlyTable, ReadableDatabase, TableHandle};
@@ -21,9 +23,11 @@ use crate::error::{self, Damage};
 use crate::store::chain::Place;
 use crate::store::checked::FirstDamage;
 use crate::store::file::{File, open_if_there};
+use crate::store::meta::Flushed;
 use crate::store::pieces::{self, Pieces};
 use crate::store::recent::{self, Recent};
 use crate::store::row::{Attached, Change, Changes, Keys, Leases, OnDisk, Row, Version};
+use crate::store::spans::Spans;
 use crate::store::table::Table;
 
 /// Why the store could not be read.
@@ -105,6 +109,9 @@ pub(crate) struct View {
     /// Stores of earlier releases have none.
     pieces: Option<RawTable>,
     recent: Recent,
+    /// No change on disk is later.
+    revision: i64,
+    spans: Mutex<Spans>,
     damage: FirstDamage,
 }
 
@@ -115,8 +122,8 @@ impl fmt::Debug for View {
 }
 
 impl View {
-    /// Opens the latest committed state. `recent` has its rows that have not reached the table `keys`.
-    pub(crate) fn new(file: &File, recent: Recent) -> Result<View, ReadError> {
+    /// Opens the latest committed state, which is `flushed`.
+    pub(crate) fn new(file: &File, flushed: &Flushed) -> Result<View, ReadError> {
         let damage = file.backend.damage().clone();
         let txn = file.db.begin_read().map_err(|e| ReadError::engine(&damage, e))?;
         let open = |table| txn.open_table(table).map_err(|e| ReadError::engine(&damage, e));
@@ -129,7 +136,9 @@ impl View {
             ],
             pieces: open_if_there(&txn, Pieces::TABLE)
                 .map_err(|e| ReadError::engine(&damage, redb::Error::Io(e)))?,
-            recent,
+            recent: flushed.recent.clone(),
+            revision: flushed.meta.revision,
+            spans: Mutex::default(),
             damage,
         })
     }

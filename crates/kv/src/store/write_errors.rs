@@ -107,6 +107,14 @@ impl DiskFile for RecordingFile {
         self.disk.written(self.file.write_vectored_at(offset, parts))
     }
 
+    fn reserve(&self, offset: u64, len: u64) -> io::Result<()> {
+        self.file.reserve(offset, len)
+    }
+
+    fn reserves_blocks(&self) -> bool {
+        self.file.reserves_blocks()
+    }
+
     fn sync(&self) -> io::Result<()> {
         self.disk.synced(self.file.sync())
     }

@@ -221,7 +221,8 @@ impl DiskFile for OpenFile {
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        if data.len() <= ZEROS_AT_ONCE || data.iter().any(|byte| *byte != 0) {
+        // Comparing slices is much faster than testing each byte.
+        if data.len() <= ZEROS_AT_ONCE || data[0] != 0 || data[1..] != data[..data.len() - 1] {
             return self.0.write_all_at(data, offset);
         }
         let mut parts = (offset..).step_by(ZEROS_AT_ONCE).zip(data.chunks(ZEROS_AT_ONCE));
@@ -258,6 +259,12 @@ impl DiskFile for OpenFile {
             Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL => io::ErrorKind::Unsupported.into(),
             error => error.into(),
         })
+    }
+
+    #[cfg(target_os = "linux")]
+    fn reserves_blocks(&self) -> bool {
+        const EXT4_AND_XFS: [u32; 2] = [0xef53, 0x5846_5342];
+        rustix::fs::fstatfs(&self.0).is_ok_and(|about| EXT4_AND_XFS.contains(&(about.f_type as u32)))
     }
 
     fn sync(&self) -> io::Result<()> {

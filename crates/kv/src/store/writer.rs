@@ -1,0 +1,148 @@
+//! Writes the rows of one table in a transaction.
+
+use std::io;
+use std::ops::Bound;
+
+use redb::{CursorError, ReadableTable, WriteTransaction};
+
+use crate::store::file::{DiskTable, engine};
+use crate::store::rewrite::{CopiedTable, CopyTxn};
+use crate::store::row::{OnDisk, Row};
+
+/// A cursor pays off for at least this many rows that fall between the same two existing ones.
+const MIN_RUN: usize = 16;
+/// A cursor copies each row once more, which for longer rows costs more than it saves.
+const MAX_CURSOR_ROW: usize = 32 << 10;
+
+/// A table in a transaction. It counts the bytes that the table gains.
+pub(crate) struct Writer<'txn> {
+    pub(super) table: DiskTable<'txn>,
+    /// The same table of an unfinished copy, which gets the same writes.
+    copy: Option<CopiedTable<'txn>>,
+    key: Vec<u8>,
+    value: Vec<u8>,
+    pub(crate) gained: i64,
+    /// Rows that were removed.
+    pub(super) removed: u64,
+}
+
+impl<'txn> Writer<'txn> {
+    pub(crate) fn open<T: OnDisk>(txn: &'txn WriteTransaction) -> io::Result<Writer<'txn>> {
+        Ok(Writer {
+            table: txn.open_table(T::TABLE).map_err(engine)?,
+            copy: None,
+            key: Vec::new(),
+            value: Vec::new(),
+            gained: 0,
+            removed: 0,
+        })
+    }
+
+    pub(super) fn with_copy<T: OnDisk>(
+        txn: &'txn WriteTransaction,
+        copy: Option<&'txn CopyTxn<'_>>,
+    ) -> io::Result<Writer<'txn>> {
+        let copy = copy.map(|copy| copy.table::<T>()).transpose()?.flatten();
+        Ok(Writer {
+            copy,
+            ..Writer::open::<T>(txn)?
+        })
+    }
+
+    /// Writes or removes a row.
+    pub(crate) fn set<R: Row>(&mut self, key: &R::Key, value: Option<&R::Value>) -> io::Result<()> {
+        let (mut bytes, mut value_bytes) = (std::mem::take(&mut self.key), std::mem::take(&mut self.value));
+        bytes.clear();
+        R::put_key(key, &mut bytes);
+        value_bytes.clear();
+        let value = value.map(|value| {
+            R::put_value(value, &mut value_bytes);
+            value_bytes.as_slice()
+        });
+        let done = self.set_raw(&bytes, value);
+        (self.key, self.value) = (bytes, value_bytes);
+        done
+    }
+
+    /// Writes or removes a row that is already encoded.
+    pub(super) fn set_raw(&mut self, key: &[u8], value: Option<&[u8]>) -> io::Result<()> {
+        let size = |value: usize| (key.len() + value) as i64;
+        let old = match value {
+            Some(value) => self.table.insert(key, value),
+            None => self.table.remove(key),
+        };
+        let old = old.map_err(engine)?.map(|old| size(old.value().len()));
+        self.removed += u64::from(old.is_some() && value.is_none());
+        self.gained -= old.unwrap_or(0);
+        self.gained += value.map_or(0, |value| size(value.len()));
+        if let Some(copy) = self.copy.as_mut().filter(|copy| copy.includes(key)) {
+            match value {
+                Some(value) => copy.table.insert(key, value),
+                None => copy.table.remove(key),
+            }
+            .map_err(engine)?;
+        }
+        Ok(())
+    }
+
+    /// Inserts a new row that is already encoded.
+    pub(crate) fn put_raw(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        self.table.insert(key, value).map_err(engine)?;
+        self.gained += (key.len() + value.len()) as i64;
+        Ok(())
+    }
+
+    /// Reads a row, with the writes of this transaction.
+    pub(crate) fn get<R: Row>(&mut self, key: &R::Key) -> io::Result<Option<R::Value>> {
+        self.key.clear();
+        R::put_key(key, &mut self.key);
+        let row = self.table.get(self.key.as_slice()).map_err(engine)?;
+        row.map(|row| R::get_value(row.value()).map_err(io::Error::other))
+            .transpose()
+    }
+
+    /// Writes encoded rows in ascending order. Runs of new rows go through a cursor, which builds whole pages.
+    pub(super) fn put_sorted<K: AsRef<[u8]>>(&mut self, mut rows: &[(K, &[u8])]) -> io::Result<()> {
+        while !rows.is_empty() {
+            let mut written = self.put_run(rows)?;
+            if written == 0 {
+                written = rows.len().min(MIN_RUN);
+                for (key, value) in &rows[..written] {
+                    self.set_raw(key.as_ref(), Some(value))?;
+                }
+            }
+            rows = &rows[written..];
+        }
+        Ok(())
+    }
+
+    /// Inserts the first rows if they are such a run, and returns their number.
+    fn put_run<K: AsRef<[u8]>>(&mut self, rows: &[(K, &[u8])]) -> io::Result<usize> {
+        let is_short = |(_, value): &(K, &[u8])| value.len() <= MAX_CURSOR_ROW;
+        if self.copy.is_some() || !rows.get(..MIN_RUN).is_some_and(|run| run.iter().all(is_short)) {
+            return Ok(0);
+        }
+        let (first, last) = (rows[0].0.as_ref(), rows[MIN_RUN - 1].0.as_ref());
+        let mut cursor = self
+            .table
+            .lower_bound_mut(Bound::Included(first))
+            .map_err(engine)?;
+        let mut written = 0;
+        if cursor
+            .peek_next()
+            .map_err(engine)?
+            .is_none_or(|(next, _)| next.value() > last)
+        {
+            for (key, value) in rows.iter().take_while(|row| is_short(row)) {
+                match cursor.insert_before(key.as_ref(), *value) {
+                    Err(CursorError::UnorderedKey) => break,
+                    inserted => inserted.map_err(engine)?,
+                }
+                self.gained += (key.as_ref().len() + value.len()) as i64;
+                written += 1;
+            }
+        }
+        cursor.close().map_err(engine)?;
+        Ok(written)
+    }
+}
