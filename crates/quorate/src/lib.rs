@@ -127,6 +127,8 @@ pub use host::priority::lower_thread_priority;
 pub use host::tls;
 pub use host::transport::{Accepted, Connecting, Stream, TcpTransport, Transport};
 pub use host::unix_socket::UnixSocket;
+#[doc(hidden)]
+pub use host::wakers::{wake_after_work, when_woken};
 pub use join::{JoinError, Joined, join, join_over};
 pub use metrics::{BUCKETS, Counter, Gauge, Histogram, HistogramReading, Metrics, PeerMetrics};
 pub use prometheus::MetricsText;

@@ -219,7 +219,7 @@ impl Replica {
             crate::keyspaces::consul::delays::run,
         ));
         tasks.spawn(crate::keyspaces::consul::waiters::interrupt(replica.clone()));
-        tasks.spawn_on(hub_task.run(), &watch_runtime);
+        tasks.spawn_on(quorate::when_woken(hub_task.run()), &watch_runtime);
         let running = Running {
             handle,
             node,

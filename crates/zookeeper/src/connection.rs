@@ -10,6 +10,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quorate::when_woken;
 use quorate_kv::zookeeper::Id;
 use quorate_replica::budget::{Link, Reservation, Transfer, UNACCOUNTED_BYTES};
 use quorate_replica::{Error, now_millis};
@@ -92,8 +93,8 @@ pub(crate) async fn serve(
     let result = tokio::select! {
         biased;
         result = converse(&frontend, &mut *stream, &peer, &link) => result,
-        () = frontend.replica.budget().stalled(&link) => Err(End::Stalled),
-        _ = stop.wait_for(|stop| *stop) => Err(End::Stopping),
+        () = when_woken(frontend.replica.budget().stalled(&link)) => Err(End::Stalled),
+        _ = when_woken(stop.wait_for(|stop| *stop)) => Err(End::Stopping),
     };
     if let Err(end) = result {
         frontend.shared.disconnected(end.kind(), peer.address, &end);

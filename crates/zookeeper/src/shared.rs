@@ -155,7 +155,12 @@ impl TreeObserver for Shared {
     }
 
     fn batch_applied(&self) {
-        self.lock().wake(None);
+        let State { sessions, tasks } = &mut *self.lock();
+        for id in sessions.take_woken() {
+            if let Some(task) = tasks.get(&id) {
+                quorate::wake_after_work(&task.waker);
+            }
+        }
     }
 
     fn has_clients(&self) -> bool {

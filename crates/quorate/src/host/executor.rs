@@ -293,7 +293,11 @@ impl Shared {
                 self.standby_needed.notify_one();
             }
             drop(state);
-            let done = work();
+            let (done, woken) = super::wakers::postponing(work);
+            let done = || {
+                done();
+                woken.into_iter().for_each(Waker::wake);
+            };
             let parked = self.lock().parked.take();
             match parked {
                 Some(parked) => (runtime, completion) = (parked.0, Some(done)),
@@ -311,7 +315,7 @@ impl Shared {
 
     /// The next inline work, or `None` if the executor closes. The runtime always gets a round first, so that
     /// a queue of work cannot starve it.
-    fn next_inline(&self, mut completion: Option<Completion>) -> impl Future<Output = Option<Work>> {
+    fn next_inline(&self, mut completion: Option<impl FnOnce()>) -> impl Future<Output = Option<Work>> {
         let mut first = true;
         poll_fn(move |context| {
             if let Some(done) = completion.take() {

@@ -3,7 +3,7 @@
 //!
 //! | what | where |
 //! | --- | --- |
-//! | the threads that run Raft and apply commands | [`executor`]; [`slices`] for many groups |
+//! | the threads that run Raft and apply commands | [`executor`] and its [`wakers`]; [`slices`] for many groups |
 //! | the thread of the log, the threads of the stores | [`disk_thread`], [`flusher`] on a [`pool`]; [`work`] queues |
 //! | the disk that they write to | [`disk`], [`staging`] of an incoming snapshot |
 //! | connections to the other members | [`peer`], over a [`transport`]; TLS is in `tls` |
@@ -25,4 +25,5 @@ pub(crate) mod staging;
 pub mod tls;
 pub(crate) mod transport;
 pub(crate) mod unix_socket;
+pub(crate) mod wakers;
 pub(crate) mod work;

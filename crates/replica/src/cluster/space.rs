@@ -20,6 +20,9 @@ const RETRY: Duration = Duration::from_secs(1);
 const SETTLED: Duration = Duration::from_secs(10);
 /// How often the size of a store with a quota is checked.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Within this many bytes of the quota, the size is checked after every batch of entries. It is more than the store
+/// can grow between two flushes.
+const MARGIN: u64 = 128 << 20;
 /// Near its quota a store gives free space back, at most once in this time.
 const SHRINK_EVERY: Duration = Duration::from_secs(60);
 
@@ -34,6 +37,8 @@ struct Shrunk {
 /// What this member's quota says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Room {
+    /// No quota, or more than [`MARGIN`] below it.
+    Plenty,
     Enough,
     /// No reason to raise the alarm, nor to end it.
     Little,
@@ -61,15 +66,18 @@ pub(crate) async fn run(replica: Arc<Replica>) {
             return;
         }
         let is_ready = *lifecycle.borrow_and_update() == Lifecycle::Ready;
-        let alarms = alarms(&replica).await;
+        let listed = alarms(&replica).await;
+        let may_have_alarms = listed != Some(Vec::new());
+        let alarms = listed.unwrap_or_default();
         clear_alarms_of_removed(&replica, &alarms).await;
         let is_raised = alarms.contains(&own_alarm(&replica));
         let room = room(&replica, is_raised, &mut shrunk).await;
         let is_full = replica.member.disk_full();
-        replica.gate.disks.store_checked(is_full, room != Room::Enough);
+        let at_quota = matches!(room, Room::Little | Room::None);
+        replica.gate.disks.store_checked(is_full, at_quota);
         own |= is_full || is_raised && !was_ready;
         was_ready |= is_ready;
-        if room != Room::Enough || is_full {
+        if at_quota || is_full {
             enough_since = None;
         }
         let mut pause = replica.options.quota.map(|_| LOOK_EVERY);
@@ -89,7 +97,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
                     .await
                     .or(pause);
             }
-            Room::Enough if own && is_raised && !is_full => {
+            Room::Plenty | Room::Enough if own && is_raised && !is_full => {
                 let since = *enough_since.get_or_insert_with(Instant::now);
                 pause = match SETTLED.checked_sub(since.elapsed()) {
                     Some(left) if !left.is_zero() => Some(left),
@@ -103,10 +111,13 @@ pub(crate) async fn run(replica: Arc<Replica>) {
             }
             _ => {}
         }
+        // A check costs about as much as a write.
+        let is_tight = room != Room::Plenty || is_full || may_have_alarms;
         tokio::select! {
             changed = status.changed() => if changed.is_err() { return },
             Ok(()) = lifecycle.changed() => {}
-            () = replica.member.store_status.work_done.notified() => {}
+            () = replica.member.store_status.work_done.notified(), if is_tight => {}
+            () = replica.member.store_status.space_changed.notified() => {}
             () = tokio::time::sleep(pause.unwrap_or(Duration::MAX)) => {}
         }
     }
@@ -143,7 +154,7 @@ async fn clear_alarms_of_removed(replica: &Replica, alarms: &[Alarm]) {
 /// give it back to the disk.
 async fn room(replica: &Replica, is_raised: bool, shrunk: &mut Option<Shrunk>) -> Room {
     let Some(quota) = replica.options.quota else {
-        return Room::Enough;
+        return Room::Plenty;
     };
     let (last, is_full) = (*shrunk, replica.member.disk_full());
     let size = replica.node().local(move |machine| {
@@ -177,6 +188,7 @@ async fn room(replica: &Replica, is_raised: bool, shrunk: &mut Option<Shrunk>) -
             Room::Little
         }
         Ok((total, None)) if total >= quota => Room::None,
+        Ok((total, None)) if total + MARGIN < percent(quota, 98) => Room::Plenty,
         Ok((total, None)) if total < percent(quota, 98) => Room::Enough,
         _ => Room::Little,
     }
@@ -194,6 +206,10 @@ pub(crate) fn largest_size(replica: &Replica, size: u64) -> Option<u64> {
     })
 }
 
+async fn alarms(replica: &Replica) -> Option<Vec<Alarm>> {
+    replica.node().local(|machine| machine.kv().alarms()).await.ok()
+}
+
 fn own_alarm(replica: &Replica) -> Alarm {
     alarm_of(replica.member.config.id)
 }
@@ -203,9 +219,4 @@ fn alarm_of(member: NodeId) -> Alarm {
         member: member.0,
         kind: AlarmKind::NoSpace,
     }
-}
-
-async fn alarms(replica: &Replica) -> Vec<Alarm> {
-    let listed = replica.node().local(|machine| machine.kv().alarms()).await;
-    listed.unwrap_or_default()
 }

@@ -27,6 +27,8 @@ pub struct KvMachine {
     observer: Box<dyn Observer>,
     /// Why a command was applied only in part. Nothing is published until the store is rebuilt.
     failure: Option<String>,
+    /// The durable index, the number of alarms and whether the disk was full, at the last request for a job.
+    space: (Index, usize, bool),
 }
 
 impl KvMachine {
@@ -46,6 +48,7 @@ impl KvMachine {
             results: Arc::default(),
             observer,
             failure: None,
+            space: (Index::ZERO, 0, false),
         };
         machine.publish_state(&machine.kv.read());
         machine.publish_damage(&machine.kv.read());
@@ -191,6 +194,10 @@ impl StateMachine for KvMachine {
         // A defragmentation may have replaced the file.
         if self.status.was_damaged() {
             self.publish_damage(&kv);
+        }
+        let space = (kv.durable(), kv.alarms().len(), kv.space_low());
+        if std::mem::replace(&mut self.space, space) != space {
+            self.status.space_changed.notify_one();
         }
         drop(kv);
         self.status.work_done.notify_waiters();

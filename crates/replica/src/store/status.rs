@@ -22,8 +22,10 @@ pub(crate) struct StoreStatus {
     pub(super) was_damaged: AtomicBool,
     /// Counts for the metrics.
     pub operations: Operations,
-    /// Notified when background work of the store has ended.
+    /// Notified after each batch of entries, and when background work of the store has ended.
     pub work_done: Notify,
+    /// Notified after a flush, and when the number of alarms or the state of the disk has changed.
+    pub space_changed: Notify,
     /// Notified when ZooKeeper's or Consul's data may have changed.
     pub(crate) keyspace_written: Notify,
     pub(crate) keyspaces_are_separate: AtomicBool,

@@ -14,6 +14,7 @@ use hyper::service::Service;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
+use quorate::when_woken;
 use quorate_admin::wire::GRPC_METHOD;
 use quorate_etcd::{GrpcResponse, Peer, is_grpc};
 use quorate_replica::budget::Link;
@@ -90,7 +91,7 @@ impl ConnectionHandler for HttpHandler {
                 biased;
                 () = served => {}
                 // The HTTP layer holds the stalled bytes, and releases them only with the connection.
-                () = replica.budget().stalled(&peer.link) => {
+                () = when_woken(replica.budget().stalled(&peer.link)) => {
                     let remote = peer.address.map(|address| address.to_string());
                     tracing::warn!(remote, "closing a client connection that does not read its response or finish its request");
                 }
@@ -175,7 +176,7 @@ async fn serve_connection(
     tokio::pin!(connection);
     tokio::select! {
         ended = drive(connection.as_mut(), &cork) => return log_end(ended),
-        _ = stop.wait_for(|stop| *stop) => connection.as_mut().graceful_shutdown(),
+        _ = when_woken(stop.wait_for(|stop| *stop)) => connection.as_mut().graceful_shutdown(),
     }
     log_end(drive(connection.as_mut(), &cork).await);
 }

@@ -25,6 +25,7 @@ mod slice;
 mod state_check;
 mod status;
 mod stop;
+mod timer;
 mod watchdog;
 
 use std::collections::BTreeMap;
@@ -194,13 +195,13 @@ impl<S: StateMachine> Driver<S> {
         // The first event starts the node's clock.
         self.node.step(self.now(), Event::Wake);
         loop {
-            self.turn()?;
+            let now = self.turn()?;
             if let Err(fatal) = self.check_agreement() {
                 // The others must still get this member's hash.
                 self.close_connections().await;
                 return Err(fatal);
             }
-            if self.has_left(self.now()) {
+            if self.has_left(now) {
                 self.close_connections().await;
                 return Err(Fatal::Removed);
             }
@@ -210,7 +211,7 @@ impl<S: StateMachine> Driver<S> {
                     Attachment::Hosted(_) => None,
                 });
             }
-            self.wait().await;
+            self.wait(now).await;
         }
     }
 
@@ -218,8 +219,8 @@ impl<S: StateMachine> Driver<S> {
         nanos(self.began.elapsed())
     }
 
-    /// Waits until there is something to do.
-    async fn wait(&mut self) {
+    /// Waits until there is something to do. The last turn began at `turned_at`.
+    async fn wait(&mut self, turned_at: Nanos) {
         if let Attachment::Root(root) = &mut self.attachment {
             root.send_commits(self.machine.applies_inline()).await;
         }
@@ -246,7 +247,7 @@ impl<S: StateMachine> Driver<S> {
         let Some(deadline) = deadlines.into_iter().flatten().min() else {
             return self.shared.inbox.ready().await;
         };
-        let until = (self.began + Duration::from_nanos(deadline)).into();
+
         let inbound = match &mut self.attachment {
             Attachment::Root(root) => tokio::select! {
                 biased;
@@ -254,9 +255,10 @@ impl<S: StateMachine> Driver<S> {
                 () = self.shared.inbox.ready() => None,
                 // The held commit index and the answers of finished reads must not wait for a long command.
                 () = self.machine.taken_over(), if self.machine.applies_inline() => None,
-                () = tokio::time::sleep_until(until) => None,
+                () = root.timer.until(self.began, turned_at, deadline) => None,
             },
             Attachment::Hosted(_) => {
+                let until = (self.began + Duration::from_nanos(deadline)).into();
                 let _ = tokio::time::timeout_at(until, self.shared.inbox.ready()).await;
                 None
             }
@@ -270,7 +272,8 @@ impl<S: StateMachine> Driver<S> {
         }
     }
 
-    fn turn(&mut self) -> Result<(), Fatal> {
+    /// Returns the time of the turn.
+    fn turn(&mut self) -> Result<Nanos, Fatal> {
         self.take_waiting_frames();
         let Batch { requests, done, now } = self.shared.inbox.take(|| self.now());
         self.observe_host(now);
@@ -313,7 +316,7 @@ impl<S: StateMachine> Driver<S> {
         if self.attachment.seat().is_some() {
             self.shared.inbox.defer(self.deferrable());
         }
-        Ok(())
+        Ok(now)
     }
 
     /// Logs and counts that requests wait for the state machine.

@@ -8,6 +8,7 @@ use tokio::sync::mpsc;
 
 use super::batching::{Batching, Leading};
 use super::observer::Trigger;
+use super::timer::Timer;
 use super::{Attachment, Driver, nanos};
 use crate::config::Config;
 use crate::host::disk_thread::{DiskOp, DiskThread};
@@ -25,6 +26,7 @@ pub(crate) struct Root {
     pub(super) log: DiskThread,
     pub(super) links: Links,
     pub(super) batching: Batching,
+    pub(super) timer: Timer,
     pub(super) frames: mpsc::Receiver<Inbound>,
     /// Dropping it ends all connections.
     pub(super) network: Network,
@@ -49,6 +51,7 @@ impl Root {
             log,
             links,
             batching: Batching::new(nanos(config.heartbeat)),
+            timer: Timer::default(),
             frames,
             network,
             log_leaves_room: false,

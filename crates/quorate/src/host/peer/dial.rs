@@ -23,6 +23,7 @@ use super::outbox::{Item, Outbox};
 use super::{Jitter, Lane};
 use crate::error::Fatal;
 use crate::host::transport::Stream;
+use crate::host::wakers::when_woken;
 use crate::host::work::Report;
 use crate::metrics::PeerMetrics;
 
@@ -372,10 +373,10 @@ impl Dialer {
         };
         tokio::select! {
             why = write => why,
-            () = drain => "it is no longer a member, or this node is stopping".to_owned(),
-            () = self.reconnect.notified(), if !bulk => "it is not responding".to_owned(),
+            () = when_woken(drain) => "it is no longer a member, or this node is stopping".to_owned(),
+            () = when_woken(self.reconnect.notified()), if !bulk => "it is not responding".to_owned(),
             // The peer never writes on this connection. Whatever comes ends it.
-            read = reading.read(&mut unexpected) => match read {
+            read = when_woken(reading.read(&mut unexpected)) => match read {
                 Ok(0) => "closed by the peer".to_owned(),
                 Ok(_) => "unexpected data from the peer".to_owned(),
                 Err(error) => error.to_string(),

@@ -32,6 +32,7 @@ use crate::host::pending_connections::{PendingConnections, Place, host_of};
 #[cfg(feature = "tls")]
 pub(crate) use crate::host::tls::{certificate_of, is_stranger};
 use crate::host::transport::{Accepted, Stream, Transport};
+use crate::host::wakers::when_woken;
 use crate::host::work::{Report, Reports};
 use crate::metrics::Metrics;
 
@@ -164,8 +165,8 @@ impl Listener {
                 }
             }
             // The peer then dials again and learns that it was removed, perhaps only from this node.
-            () = self.removed(peer) => {}
-            () = self.links.reconnect_signal(peer), if lane == Lane::Control => {}
+            () = when_woken(self.removed(peer)) => {}
+            () = when_woken(self.links.reconnect_signal(peer)), if lane == Lane::Control => {}
         }
         let mut current = self.lock_current();
         if current

@@ -241,7 +241,10 @@ impl Monitor {
     fn change_alarms(&mut self, action: AlarmAction, wanted: Vec<Alarm>) {
         let replica = self.replica.clone();
         spawn_if_idle(&mut self.alarm_change, async move {
-            let (active, raises) = (alarms(&replica).await, action == AlarmAction::Activate);
+            let (active, raises) = (
+                alarms(&replica).await.unwrap_or_default(),
+                action == AlarmAction::Activate,
+            );
             for alarm in wanted
                 .into_iter()
                 .filter(|alarm| active.contains(alarm) != raises)

@@ -44,6 +44,9 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The pause between two checks whether there is memory for history again.
 const MEMORY_POLL: Duration = Duration::from_millis(20);
 
+/// Without streams, events are taken at most this often. A request takes them at once.
+const UNWATCHED_PAUSE: Duration = Duration::from_millis(50);
+
 /// A batch of events that counts against the budget until the hub has seen it.
 pub(crate) type ChargedBatch = (Arc<EventBatch>, Charge);
 
@@ -190,6 +193,7 @@ impl HubTask {
     pub async fn run(mut self) {
         let mut batches = Vec::with_capacity(MAX_BATCHES);
         let mut progress_timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
+        let mut paused_until = None;
         loop {
             let due = self.progress.next();
             if let Some(due) = due
@@ -197,12 +201,22 @@ impl HubTask {
             {
                 progress_timer.as_mut().reset(due);
             }
+            let pause = paused_until.take();
+            let events = async {
+                if let Some(until) = pause {
+                    tokio::time::sleep_until(until).await;
+                }
+                self.events.recv_many(&mut batches, MAX_BATCHES).await
+            };
             tokio::select! {
-                taken = self.events.recv_many(&mut batches, MAX_BATCHES) => {
+                taken = events => {
                     if taken == 0 {
                         return;
                     }
                     self.publish(batches.drain(..));
+                    if self.streams.is_empty() && taken < MAX_BATCHES {
+                        paused_until = Some(Instant::now() + UNWATCHED_PAUSE);
+                    }
                 }
                 Some(request) = self.requests.recv() => {
                     // The client may know of the events that are here now, and a new watcher gets only later

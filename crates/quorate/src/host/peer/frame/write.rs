@@ -1,7 +1,10 @@
 //! Frames on their way out.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
+use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -26,6 +29,15 @@ pub(crate) struct WriteBuffer {
     pub(super) pieces: VecDeque<Bytes>,
     pub(super) tail: BytesMut,
     pub(super) timeout: Duration,
+}
+
+/// Limits the time of a write. Most complete at once, and need neither the clock nor a timer.
+async fn within<T>(limit: Duration, write: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let mut write = pin!(write);
+    match poll_fn(|context| Poll::Ready(write.as_mut().poll(context))).await {
+        Poll::Ready(result) => result,
+        Poll::Pending => timeout(limit, write).await?,
+    }
 }
 
 impl Default for WriteBuffer {
@@ -97,14 +109,14 @@ impl WriteBuffer {
                 .take(MAX_SLICES)
                 .map(|piece| IoSlice::new(piece))
                 .collect();
-            let written = timeout(self.timeout, stream.write_vectored(&slices)).await??;
+            let written = within(self.timeout, stream.write_vectored(&slices)).await?;
             if written == 0 && slices.iter().any(|slice| !slice.is_empty()) {
                 return Err(io::ErrorKind::WriteZero.into());
             }
             total += written as u64;
             self.advance(written);
         }
-        timeout(self.timeout, stream.flush()).await??;
+        within(self.timeout, stream.flush()).await?;
         Ok(total)
     }
 
