@@ -11,7 +11,7 @@ pub struct Options {
     /// `StateMachine::backlog` asks to slow down when more bytes wait to be written. Bytes that a job is
     /// writing stay in memory too, so memory may hold twice as much.
     pub backlog_bytes: usize,
-    /// The total size of the store's caches and its write buffer.
+    /// The size of the store's page cache. A flush buffers up to an eighth as much in addition.
     pub cache_bytes: usize,
     /// With many keys, a flush keeps rows in memory and writes them to the table `keys` when many of them
     /// share a page there. These rows have at most this many bytes. A flush makes a new copy of them, and

@@ -299,6 +299,26 @@ fn commands_that_change_nothing_still_lead_to_a_flush() {
 }
 
 #[test]
+fn write_pressure_rises_gradually_while_a_flush_falls_behind() {
+    let options = Options {
+        backlog_bytes: 512 << 10,
+        ..options()
+    };
+    let mut kv = Kv::open(Arc::new(MemDisk::default()), options).unwrap();
+    let (mut job, mut pressure) = (None, 0);
+    while !kv.backlog() {
+        apply(&mut kv, &Command::Put(put("key", vec![7; 10_000]))).unwrap();
+        job = job.or_else(|| kv.job(false));
+        assert!((pressure..=pressure + 5).contains(&kv.write_pressure()));
+        pressure = kv.write_pressure();
+    }
+    assert_eq!(pressure, 100);
+    job.unwrap()().unwrap();
+    jobs(&mut kv, false);
+    assert_eq!(kv.write_pressure(), 0);
+}
+
+#[test]
 fn written_bytes_no_longer_count_as_backlog() {
     let options = Options {
         flush_bytes: 128 << 10,

@@ -261,6 +261,11 @@ impl Kv {
         Size { total, in_use }
     }
 
+    /// How close the store is to a [backlog](StateMachine::backlog), in percent. It is 0 while flushes keep up.
+    pub fn write_pressure(&self) -> u32 {
+        self.store.pressure()
+    }
+
     /// How many changes compactions have removed since the store was opened.
     pub fn compacted_changes(&self) -> u64 {
         self.store.compacted_changes()

@@ -1,10 +1,10 @@
-//! The buffers between redb and its [`Backend`].
+//! The write buffer between redb and its [`Backend`].
 //!
 //! redb writes the pages of a commit one by one, in an order that scatters neighbors. They are collected here until
 //! the next sync, and then written in ascending runs.
 //!
-//! redb also caches every page that it writes, although most are history that nobody reads. So its own cache is small,
-//! and the rest of the memory goes to a [`BlockCache`], which only reads fill.
+//! This relies on commits being two-phase, since the header may overtake buffered pages, and durable, since redb would
+//! otherwise write from the threads of readers.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,14 +13,12 @@ use std::sync::Mutex;
 use redb::StorageBackend;
 
 use crate::store::backend::Backend;
-use crate::store::block_cache::BlockCache;
+
 use crate::store::layout::BLOCK;
 use crate::store::lock::lock;
 
-/// The maximum size of redb's own cache. It uses up to half for dirty pages, which suffices for an ordinary flush.
-const ENGINE_CACHE_BYTES: usize = 12 << 20;
 /// Longer pages are written at once.
-const MAX_BUFFERED_PAGE: usize = 32 << 10;
+const MAX_BUFFERED_PAGE: usize = 8 << 10;
 /// The maximum size of a run.
 const RUN_BYTES: usize = 256 << 10;
 
@@ -30,24 +28,16 @@ pub(crate) struct Buffered<B = Backend> {
     backend: B,
     /// Blocks of the running transaction by their numbers. Only its own thread reads or writes them.
     unwritten: Mutex<BTreeMap<u64, Box<[u8]>>>,
-    engine_cache_bytes: usize,
-    cache: BlockCache,
+    max_bytes: usize,
 }
 
 impl<B: StorageBackend> Buffered<B> {
-    /// Divides `cache_bytes` among redb's cache, the unwritten blocks and the block cache.
-    pub(crate) fn new(backend: B, cache_bytes: usize) -> Buffered<B> {
-        let engine_cache_bytes = ENGINE_CACHE_BYTES.min(cache_bytes / 3 * 2);
+    pub(crate) fn new(backend: B, max_bytes: usize) -> Buffered<B> {
         Buffered {
             backend,
             unwritten: Mutex::default(),
-            engine_cache_bytes,
-            cache: BlockCache::new(cache_bytes - engine_cache_bytes / 2 * 3),
+            max_bytes,
         }
-    }
-
-    pub(crate) fn engine_cache_bytes(&self) -> usize {
-        self.engine_cache_bytes
     }
 
     fn write_out(&self) -> io::Result<()> {
@@ -83,20 +73,17 @@ impl<B: StorageBackend> StorageBackend for Buffered<B> {
             out[((block - first) * BLOCK) as usize..][..data.len()].copy_from_slice(data);
             found += 1;
         }
-        if found == count || found == 0 && self.cache.read(first, out) {
+        if found == count {
             return Ok(());
         }
         if found > 0 {
             self.write_out()?;
         }
-        self.backend.read(offset, out)?;
-        self.cache.offer(first, out);
-        Ok(())
+        self.backend.read(offset, out)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let blocks = offset / BLOCK..(offset + data.len() as u64).div_ceil(BLOCK);
-        self.cache.invalidate(blocks.clone());
         let mut unwritten = lock(&self.unwritten);
         if offset < BLOCK || data.len() > MAX_BUFFERED_PAGE {
             unwritten.extract_if(blocks, |_, _| true).for_each(drop);
@@ -104,14 +91,13 @@ impl<B: StorageBackend> StorageBackend for Buffered<B> {
             return self.backend.write(offset, data);
         }
         unwritten.extend(blocks.zip(data.chunks(BLOCK as usize).map(Box::from)));
-        let is_full = unwritten.len() * BLOCK as usize > self.engine_cache_bytes / 2;
+        let is_full = unwritten.len() * BLOCK as usize > self.max_bytes;
         drop(unwritten);
         if is_full { self.write_out() } else { Ok(()) }
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.write_out()?;
-        self.cache.truncate(len / BLOCK);
         self.backend.set_len(len)
     }
 
@@ -139,13 +125,10 @@ mod tests {
     proptest! {
         #[test]
         fn it_reads_like_the_plain_file_and_a_sync_writes_everything(
-            steps in prop::collection::vec((0..16, 1..30u64, prop_oneof![1..3u64, 1..11u64], any::<u8>()), 1..100),
+            steps in prop::collection::vec((0..16, 1..30u64, 1..5u64, any::<u8>()), 1..100),
         ) {
             let plain = InMemoryBackend::new();
-            let file = Buffered {
-                cache: BlockCache::new(16 * BLOCK as usize),
-                ..Buffered::new(InMemoryBackend::new(), 48 * BLOCK as usize)
-            };
+            let file = Buffered::new(InMemoryBackend::new(), 6 * BLOCK as usize);
             let both: [&dyn StorageBackend; 2] = [&plain, &file];
             both.iter().for_each(|it| it.set_len(BLOCKS * BLOCK).unwrap());
             for (kind, block, count, byte) in steps {
@@ -161,9 +144,7 @@ mod tests {
                     2..8 => for it in both {
                         it.write(block * BLOCK, &vec![byte; (count * BLOCK) as usize]).unwrap();
                     },
-                    _ => for _ in 0..3 {
-                        prop_assert!(read(&file, block, count) == read(&plain, block, count));
-                    },
+                    _ => prop_assert!(read(&file, block, count) == read(&plain, block, count)),
                 }
             }
         }

@@ -30,6 +30,9 @@ pub(crate) const NEW_FILE: &str = "store.new";
 /// The maximum cache of an unfinished store. The current store keeps its own cache meanwhile.
 const BUILD_CACHE_BYTES: usize = 24 << 20;
 
+/// It holds all pages of an ordinary flush.
+const MAX_WRITE_BUFFER: usize = 12 << 20;
+
 /// The store's file has no bytes.
 #[derive(Debug, thiserror::Error)]
 #[error("{FILE} is empty although it was completely written: the disk has lost its contents")]
@@ -60,9 +63,9 @@ impl File {
 
     fn new(file: ChecksummedFile, cache_bytes: usize) -> io::Result<File> {
         let backend = Backend::new(file);
-        let buffered = Buffered::new(backend.clone(), cache_bytes);
+        let buffered = Buffered::new(backend.clone(), (cache_bytes / 8).min(MAX_WRITE_BUFFER));
         let db = Builder::new()
-            .set_cache_size(buffered.engine_cache_bytes())
+            .set_cache_size(cache_bytes)
             .create_with_backend(buffered)
             .map_err(engine)?;
         let db = Arc::new(db);

@@ -5,11 +5,11 @@
 //! | --- | --- |
 //! | rows | their definition in [`row`], [`table`] in memory, [`view`] of the disk, [`recent`] ones on their way to the table `keys`, long values in [`pieces`], [`chain`] of a key's changes, counts of keys in [`spans`], [`meta`] about the whole |
 //! | writing | [`flush`] of a table through a [`writer`], [`compaction`] of history, [`rewrite`] of the whole file, [`snapshot`] and its rows on the [`wire`] |
-//! | the file | [`file`], redb's [`backend`] ([`buffered`], with a [`block_cache`]), [`checked`] blocks and their [`layout`], [`reserve`] of disk space, [`write_errors`] |
+//! | the file | [`file`], redb's [`buffered`] [`backend`], [`checked`] blocks and their [`layout`], [`reserve`] of disk space, [`write_errors`] |
 //! | damage | [`scrub`], [`rebuild`] and its [`placeholder`], [`damage_marker`], the rows that are still [`readable`] |
 
 pub(crate) mod backend;
-mod block_cache;
+
 mod buffered;
 pub(crate) mod build;
 pub(crate) mod chain;
@@ -304,6 +304,21 @@ impl Store {
         let written = self.file.backend.written();
         let frozen = self.frozen.as_ref();
         self.active.bytes() + frozen.map_or(0, |frozen| frozen.pending_bytes(written))
+    }
+
+    /// See [`Kv::write_pressure`](crate::Kv::write_pressure).
+    pub(crate) fn pressure(&self) -> u32 {
+        if !self.running || self.space_low() {
+            return 0;
+        }
+        let Options {
+            flush_bytes,
+            backlog_bytes,
+            ..
+        } = self.options;
+        let range = (backlog_bytes.saturating_sub(flush_bytes) / 4 * 3).max(1) as u64;
+        let room = backlog_bytes.saturating_sub(self.pending_bytes()) as u64;
+        (range.saturating_sub(room).saturating_mul(100) / range) as u32
     }
 
     /// Disk space that the file takes.

@@ -172,7 +172,10 @@ impl Recent {
 
     /// An address that identifies the rows, and their size in memory.
     pub(crate) fn memory(&self) -> (usize, usize) {
-        (Arc::as_ptr(&self.0).addr(), self.0.rows.bytes.capacity())
+        (
+            Arc::as_ptr(&self.0).addr(),
+            self.0.rows.bytes.capacity() + size_of_val(&self.0.rows.index[..]),
+        )
     }
 
     /// Whether there are no rows.
