@@ -173,7 +173,7 @@ pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request
         request.extensions_mut().insert(peer.clone());
     }
     if let Some(call) = call {
-        return Box::pin(async move { Ok(unary::serve(call, api, request).await) });
+        return Box::pin(unary::serve(call, api, request).map(Ok));
     }
     let uri = request.uri().clone();
     let caller = caller::from_metadata(request.headers(), Some(peer.clone()));

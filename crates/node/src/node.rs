@@ -288,7 +288,9 @@ impl Node {
             return Effects::default();
         }
         self.drain_core();
-        self.tail.evict(self.raft.durable());
+        let peers = self.raft.peers().map(|(_, peer)| peer.matched);
+        self.tail
+            .evict_behind(self.raft.durable(), peers.chain([self.applier.handed()]));
         std::mem::take(&mut self.out.effects)
     }
 

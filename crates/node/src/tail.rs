@@ -17,6 +17,8 @@ pub(crate) struct Tail {
     bodies: VecDeque<(Term, Bytes)>,
     bytes: usize,
     limit: usize,
+    /// How many bytes it may hold beyond the limit for readers that are behind.
+    pub(crate) overflow: usize,
     /// The log's epoch when the bodies were last compared with it.
     epoch: u64,
 }
@@ -28,6 +30,7 @@ impl Tail {
             bodies: VecDeque::new(),
             bytes: 0,
             limit,
+            overflow: 0,
             epoch: 0,
         }
     }
@@ -126,9 +129,24 @@ impl Tail {
         self.bodies.shrink_to(4);
     }
 
+    /// Like [`evict`](Tail::evict), but uses the overflow for the entries that readers need next. Each position is the
+    /// last entry that a reader has. One that is before the cache already reads the log, and holds nothing here.
+    pub(crate) fn evict_behind(&mut self, durable: Index, positions: impl Iterator<Item = Index>) {
+        if self.bytes <= self.limit {
+            return;
+        }
+        self.evict_to(self.limit.saturating_add(self.overflow), durable);
+        let cached = positions.filter(|position| position.next() >= self.first);
+        self.evict(cached.fold(durable, Index::min));
+    }
+
     /// Drops the oldest bodies while the cache is over its limit. Only entries up to `durable` may go.
-    pub(crate) fn evict(&mut self, durable: Index) {
-        while self.bytes > self.limit && self.first <= durable {
+    fn evict(&mut self, durable: Index) {
+        self.evict_to(self.limit, durable);
+    }
+
+    fn evict_to(&mut self, limit: usize, durable: Index) {
+        while self.bytes > limit && self.first <= durable {
             reached!("node.tail.evicts");
             let Some((_, body)) = self.bodies.pop_front() else {
                 return;
@@ -212,5 +230,19 @@ mod tests {
     #[should_panic(expected = "no gaps")]
     fn a_gap_panics() {
         cache(1000, 9).put(LogId::new(1, 11), body(11));
+    }
+
+    #[test]
+    fn a_reader_holds_entries_until_it_exceeds_the_overflow() {
+        let mut tail = Tail {
+            overflow: 3,
+            ..Tail::new(2)
+        };
+        let sizes = (1..=7).map(Index).map(|index| {
+            tail.put(LogId { term: Term(1), index }, Bytes::from_static(b"x"));
+            tail.evict_behind(index, [Index::ZERO, index].into_iter());
+            tail.bytes
+        });
+        assert_eq!(Vec::from_iter(sizes), [1, 2, 3, 4, 5, 2, 2]);
     }
 }

@@ -18,6 +18,11 @@ impl Node {
         }
     }
 
+    /// Lets the cache of entries exceed its size by this much, while a follower or the state machine still needs them.
+    pub fn set_cache_overflow(&mut self, bytes: usize) {
+        self.tail.overflow = bytes;
+    }
+
     /// Replaces [`NodeConfig::cache_bytes`].
     pub fn set_cache_bytes(&mut self, bytes: usize) {
         self.tail.set_limit(bytes);

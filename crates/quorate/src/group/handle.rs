@@ -417,6 +417,12 @@ impl<S: StateMachine> Handle<S> {
         self.shared.inbox.request(Request::AllowLag(follower, lasts));
     }
 
+    /// Keeps up to this many more bytes of log entries in memory while a follower or the state machine is behind. Otherwise
+    /// they are read back from the log, where they compete with new writes. The default is 0.
+    pub fn set_cache_overflow(&self, bytes: usize) {
+        self.shared.inbox.request(Request::CacheOverflow(bytes));
+    }
+
     /// Transfers leadership to `to`, or to the voter that is best prepared (thesis §3.10). A follower asks the
     /// leader to do that. Returns when this node knows of another leader, or at once if it takes `to` for the leader.
     ///

@@ -59,6 +59,7 @@ pub(crate) enum Request<S: StateMachine> {
     LeaveFullDisk(NodeId),
     AvoidLeading(bool),
     AllowLag(NodeId, Duration),
+    CacheOverflow(usize),
     Shutdown,
 }
 
@@ -78,6 +79,7 @@ impl<S: StateMachine> Request<S> {
             | Request::LeaveFullDisk(_)
             | Request::AvoidLeading(_)
             | Request::AllowLag(..)
+            | Request::CacheOverflow(_)
             | Request::Shutdown => false,
         }
     }
@@ -106,6 +108,7 @@ impl<S: StateMachine> Request<S> {
             | Request::LeaveFullDisk(_)
             | Request::AvoidLeading(_)
             | Request::AllowLag(..)
+            | Request::CacheOverflow(_)
             | Request::Shutdown => {}
         }
     }

@@ -20,7 +20,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const SETTLED: Duration = Duration::from_secs(10);
 /// How often the size of a store with a quota is checked.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Within this many bytes of the quota, the size is checked after every batch of entries. It is more than the store
+/// Within this many bytes of the quota, the size is also checked between flushes. It is more than the store
 /// can grow between two flushes.
 const MARGIN: u64 = 128 << 20;
 /// Near its quota a store gives free space back, at most once in this time.

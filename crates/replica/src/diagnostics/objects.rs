@@ -178,7 +178,7 @@ impl Replica {
             permit.check_space().await?;
         }
         self.gate.separate_keyspaces().await?;
-        self.gate.flow_control.admit().await;
+        self.gate.pace_write().await;
         let (names, is_atomic) = (
             Vec::from_iter(restore.writes.iter().map(|(name, _)| name.clone())),
             restore.is_atomic,

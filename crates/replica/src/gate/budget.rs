@@ -115,6 +115,11 @@ impl Budget {
         }
     }
 
+    /// The part of the baseline for log entries that a lagging member needs. A small limit has none to spare.
+    pub(crate) fn log_overflow(&self) -> usize {
+        (self.limit.bytes().saturating_sub(512 * MIB) / 16).min(64 * MIB)
+    }
+
     /// Fits the queues of watchers to the limit.
     pub(crate) fn hub_options(&self, options: HubOptions) -> HubOptions {
         HubOptions {

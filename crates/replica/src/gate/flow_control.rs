@@ -1,4 +1,7 @@
-//! Keeps the members' stores close together under a sustained write load.
+//! Paces writes, and keeps the members' stores close together under a sustained write load.
+//!
+//! A store with a backlog stops applying, which holds up reads too. So as its own store nears that point, a member delays its
+//! clients' writes more and more.
 //!
 //! A client waits only for the store of its own member. So the clients of the fastest member set the pace, and a
 //! member that is a little slower falls further and further behind, until its own clients time out. To prevent
@@ -21,6 +24,8 @@ use crate::store::peer_requests::{self, Request};
 
 /// How often a member measures its lag and reports it.
 const INTERVAL: Duration = Duration::from_millis(250);
+/// The delay of a write when the store is about to have a backlog, as a fraction of the request timeout.
+const PACING_DIVISOR: u32 = 80;
 /// A report counts for this long.
 const REPORT_LIFETIME: Duration = Duration::from_secs(1);
 /// A store counts as saturated for this long after it last had a backlog.
@@ -33,6 +38,7 @@ pub(crate) struct FlowControl {
     controller: Mutex<Controller>,
     /// The current delay in microseconds. Every write reads it.
     delay: AtomicU64,
+    max_pacing: Duration,
 }
 
 impl FlowControl {
@@ -42,6 +48,7 @@ impl FlowControl {
             started: Instant::now(),
             controller: Mutex::new(Controller::new(timeout)),
             delay: AtomicU64::new(0),
+            max_pacing: (timeout / PACING_DIVISOR).min(Duration::from_millis(100)),
         }
     }
 
@@ -50,17 +57,22 @@ impl FlowControl {
         self.controller().reported(self.started.elapsed(), lag);
     }
 
-    /// Delays a client's write while another member catches up.
-    pub async fn admit(&self) {
-        let delay = self.delay.load(Relaxed);
+    fn controller(&self) -> MutexGuard<'_, Controller> {
+        self.controller.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Gate {
+    /// Delays a client's write while this member's store or another member catches up.
+    pub async fn pace_write(&self) {
+        let flow = &self.flow_control;
+        let pacing =
+            flow.max_pacing.as_micros() as u64 * u64::from(self.member.store_status.write_pressure()) / 100;
+        let delay = flow.delay.load(Relaxed).max(pacing);
         if delay > 0 {
             // Boxed, so that the timer is not part of every write's future.
             Box::pin(tokio::time::sleep(Duration::from_micros(delay))).await;
         }
-    }
-
-    fn controller(&self) -> MutexGuard<'_, Controller> {
-        self.controller.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -74,7 +86,8 @@ pub(crate) async fn run(gate: &Gate) {
             let status = gate.member.status.borrow();
             (status.commit, status.applied)
         };
-        let backlog = gate.member.store_status.take_backlog();
+        let backlog =
+            gate.member.store_status.take_backlog() || gate.member.store_status.write_pressure() > 0;
         let Decision { report, delay } =
             flow.controller()
                 .tick(flow.started.elapsed(), commit, applied, backlog);

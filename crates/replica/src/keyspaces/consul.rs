@@ -296,7 +296,7 @@ impl Replica {
                 let rows = results::deleted_rows(ops, &self.gate.auth.state(), who.as_ref());
                 Box::pin(permit.check_delete_fits(rows)).await?;
             }
-            self.gate.flow_control.admit().await;
+            self.gate.pace_write().await;
             self.propose_consul(permit, who, command.clone()).await
         };
         as_user(permit, write).await

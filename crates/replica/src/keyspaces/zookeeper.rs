@@ -87,7 +87,7 @@ impl Replica {
         );
         let permit = self.gate.admit_local(&ANONYMOUS).await?;
         self.member.check_level(FEATURE_LEVEL)?;
-        self.gate.flow_control.admit().await;
+        self.gate.pace_write().await;
         let command = self
             .zookeeper
             .allowances

@@ -125,6 +125,7 @@ impl KvMachine {
         let no_space_alarm = raised(AlarmKind::NoSpace) && !corrupt_alarm;
         self.status.no_space_alarm.store(no_space_alarm, Relaxed);
         self.status.disk_full.store(kv.space_low(), Relaxed);
+        self.status.write_pressure.store(kv.write_pressure(), Relaxed);
         self.observer.state_changed(kv);
     }
 }
@@ -195,6 +196,7 @@ impl StateMachine for KvMachine {
         if self.status.was_damaged() {
             self.publish_damage(&kv);
         }
+
         let space = (kv.durable(), kv.alarms().len(), kv.space_low());
         if std::mem::replace(&mut self.space, space) != space {
             self.status.space_changed.notify_one();

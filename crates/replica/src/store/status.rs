@@ -1,6 +1,6 @@
 //! What the state machine publishes for every task to read: its revision, its alarms and its counts.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering::Relaxed};
 
 use quorate_kv::{AlarmKind, Applied, Response, ResponseOp};
 use tokio::sync::Notify;
@@ -18,11 +18,12 @@ pub(crate) struct StoreStatus {
     pub(super) corrupt_alarm: AtomicBool,
     /// Whether entries have waited for a flush since flow control last asked.
     pub(super) backlog: AtomicBool,
+    pub(super) write_pressure: AtomicU32,
     /// Whether a read hit a corrupt block of the store's file before the store was opened.
     pub(super) was_damaged: AtomicBool,
     /// Counts for the metrics.
     pub operations: Operations,
-    /// Notified after each batch of entries, and when background work of the store has ended.
+    /// Notified when background work of the store has ended, and after each batch of entries while none runs.
     pub work_done: Notify,
     /// Notified after a flush, and when the number of alarms or the state of the disk has changed.
     pub space_changed: Notify,
@@ -40,6 +41,11 @@ impl StoreStatus {
     /// Whether the store found the disk of this member full.
     pub fn disk_full(&self) -> bool {
         self.disk_full.load(Relaxed)
+    }
+
+    /// See [`quorate_kv::Kv::write_pressure`].
+    pub fn write_pressure(&self) -> u32 {
+        self.write_pressure.load(Relaxed)
     }
 
     /// Whether entries have waited for a flush since the last call.

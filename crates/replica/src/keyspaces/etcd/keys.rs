@@ -334,7 +334,7 @@ impl Replica {
     async fn write(&self, command: &Command, permit: Permit<'_>) -> Result<Answer<Response>, Error> {
         let caller = permit.caller;
         let ticket = self.begin_request(Kind::Write);
-        self.gate.flow_control.admit().await;
+        self.gate.pace_write().await;
         let max_keys = command.max_response_keys();
         let mut memory = None;
         if max_keys > 0 {
