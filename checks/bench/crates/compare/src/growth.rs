@@ -93,6 +93,9 @@ fn count(bench: &mut Bench, cluster: &mut Cluster, keys: u64) -> Result<()> {
         let mut sample = Sample::new(&cluster.system().name, "count", round)
             .with("ms", ms)
             .with("server_cpu_us", cluster.spent(&before)?.cpu_us);
+        if round == 1 {
+            sample = sample.with("first_ms", ms);
+        }
         sample.x = Some(keys as f64);
         bench.add(sample);
     }
@@ -136,11 +139,18 @@ pub fn table(results: &Results, peer: &str) -> Table {
 
 /// The cost of a count, with one row per number of keys counted.
 pub fn count_table(results: &Results, peer: &str) -> Table {
-    let mut table = Table::new(&["keys counted", "latency, ms", "server CPU, µs", "CPU ratio"]);
+    let mut table = Table::new(&[
+        "keys counted",
+        "first count, ms",
+        "latency, ms",
+        "server CPU, µs",
+        "CPU ratio",
+    ]);
     for (keys, _) in results.line(QUORATE, "count", "ms") {
         let at = results.at(keys);
         table.row(vec![
             keys.to_string(),
+            report::pair(&at, peer, "count", "first_ms"),
             report::pair(&at, peer, "count", "ms"),
             report::pair(&at, peer, "count", "server_cpu_us"),
             spread(at.ratio(QUORATE, peer, "count", "server_cpu_us")),

@@ -43,7 +43,7 @@ pub fn table(results: &Results, peer: &str) -> Table {
             1,
         ),
         (
-            "Memory per member with 10 million keys, without the page cache, MiB",
+            "Memory per member with 10 million keys, without the page cache (Quorate with `--memory-limit=1GiB`), MiB",
             grown,
             "growth",
             "anonymous_bytes",

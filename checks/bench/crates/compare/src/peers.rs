@@ -39,7 +39,7 @@ pub fn etcd(which: &str, cache: &Path) -> Result<System> {
 }
 
 /// Our own server: the binary that is named, or one of the repository around this program's source, built as
-/// for packages.
+/// for packages but without profile-guided optimization.
 pub fn quorate(path: Option<&Path>) -> Result<System> {
     let binary = match path {
         Some(path) => path.to_owned(),
