@@ -9,6 +9,9 @@ use quorate_base::{Index, LogId, Term};
 use quorate_marks::reached;
 use quorate_raft::Log;
 
+/// The overflow is for large entries. Many small ones would take much more memory than their bodies.
+const MAX_OVERFLOW_ENTRIES: usize = 1 << 15;
+
 /// The bodies of consecutive entries up to the end of the log.
 #[derive(Debug)]
 pub(crate) struct Tail {
@@ -132,8 +135,8 @@ impl Tail {
     /// Like [`evict`](Tail::evict), but uses the overflow for the entries that readers need next. Each position is the
     /// last entry that a reader has. One that is before the cache already reads the log, and holds nothing here.
     pub(crate) fn evict_behind(&mut self, durable: Index, positions: impl Iterator<Item = Index>) {
-        if self.bytes <= self.limit {
-            return;
+        if self.bytes <= self.limit || self.bodies.len() > MAX_OVERFLOW_ENTRIES {
+            return self.evict(durable);
         }
         self.evict_to(self.limit.saturating_add(self.overflow), durable);
         let cached = positions.filter(|position| position.next() >= self.first);
@@ -230,6 +233,19 @@ mod tests {
     #[should_panic(expected = "no gaps")]
     fn a_gap_panics() {
         cache(1000, 9).put(LogId::new(1, 11), body(11));
+    }
+
+    #[test]
+    fn small_entries_do_not_fill_the_overflow() {
+        let mut tail = Tail {
+            overflow: usize::MAX,
+            ..Tail::new(2)
+        };
+        for index in (1..100_000).map(Index) {
+            tail.put(LogId { term: Term(1), index }, Bytes::from_static(b"x"));
+            tail.evict_behind(index, [Index::ZERO].into_iter());
+        }
+        assert_eq!(tail.bytes, 2);
     }
 
     #[test]

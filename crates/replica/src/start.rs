@@ -93,11 +93,11 @@ impl Replica {
             .await?;
         // The IDs in the data directory count. Those in the configuration may date from before this member's
         // cluster changed.
-        handle.set_cache_overflow(budget.log_overflow());
         let owner = handle.status();
         (config.id, config.cluster) = (owner.id, owner.cluster);
         let (revision, compacted, (kv, store_status, leases, results), marker) =
             at_open.expect("a node that has started has opened its machine");
+        handle.set_cache_overflow(budget.log_overflow());
         let hub_options = HubOptions {
             fragment_bytes: config.max_request_bytes,
             ..HubOptions::default()

@@ -154,7 +154,7 @@ impl Controller {
         self.reports.push((now + REPORT_LIFETIME, lag));
     }
 
-    /// `backlog` says whether entries have waited for the store's flush since the last tick.
+    /// `backlog` says whether the store's flushes have fallen behind since the last tick.
     fn tick(&mut self, now: Duration, commit: Index, applied: Index, backlog: bool) -> Decision {
         self.unapplied.retain(|(_, index)| *index > applied);
         let lag = self.unapplied.front().map_or(Duration::ZERO, |(at, _)| now - *at);
