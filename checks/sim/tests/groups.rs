@@ -18,17 +18,21 @@ const COMMON: [(&str, u64); 9] = [
 ];
 
 /// What the full campaign must exercise at least once, besides the coverage marks.
-const RARE: [&str; 11] = [
+const RARE: [&str; 15] = [
     "catalog commands refused",
     "crashes inside a disk operation",
     "envelopes for another replica of the host",
     "farewells lost",
     "frames refused by a full queue",
+    "groups recovered",
     "groups removed",
     "hosts drained or undrained",
     "moves back to a former host",
     "moves begun during another",
+    "moves canceled",
+    "replica sets changed",
     "replicas failed",
+    "replicas renewed",
     "unhealthy beats",
 ];
 

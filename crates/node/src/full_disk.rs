@@ -215,7 +215,7 @@ impl FullDisk {
 }
 
 /// Cuts a leader's entries before the first command, for a member without room.
-fn without_commands(mut message: PeerMessage) -> Option<PeerMessage> {
+pub(crate) fn without_commands(mut message: PeerMessage) -> Option<PeerMessage> {
     if let PeerMessage::Append { entries, .. } = &mut message {
         let all = entries.len();
         let taken = entries.iter().take_while(|body| !entry::is_command(body)).count();

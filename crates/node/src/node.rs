@@ -71,6 +71,8 @@ pub struct Node {
     retention: Option<LogRetention>,
     /// Until the log begins after this entry, it keeps nothing for followers that are away.
     compact_through: Index,
+    /// The log keeps the entries after this one for followers that catch up.
+    held_after: Option<Index>,
     /// The peers whose links have gone down and not come up again.
     disconnected: BTreeSet<NodeId>,
     out: Outbox,
@@ -118,6 +120,7 @@ impl Node {
             machine_durable: start.durable,
             retention: None,
             compact_through: Index::ZERO,
+            held_after: None,
             disconnected: BTreeSet::new(),
             raft,
             config,
@@ -783,7 +786,12 @@ impl Node {
         };
         let by_count = covered.0.saturating_sub(keep_entries).max(base.0);
         let low = retention::base_within(log, Index(by_count), covered, keep_bytes).0;
-        let follower = self.slow_follower(covered).filter(|_| self.full_disk.has_room());
+        let follower = self
+            .slow_follower(covered)
+            .into_iter()
+            .chain(self.held_after.filter(|held| *held >= base))
+            .min()
+            .filter(|_| self.full_disk.has_room());
         let kept = follower.map_or(Index(low), |matched| matched.min(Index(low)));
         reached!("node.compact.held_by_follower", kept < Index(low));
         let retention = self.retention.filter(|_| self.full_disk.has_room());

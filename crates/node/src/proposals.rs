@@ -51,6 +51,8 @@ pub(crate) struct Proposals {
     /// [`Refused::Busy`]. All later ones wait behind them.
     crowded: VecDeque<Requester>,
     crowded_bytes: usize,
+    /// The bytes that may still go to the core. Further proposals join `crowded`.
+    allowance: u64,
     /// Proposals of this node by the index of their entry.
     places: BTreeSet<(Index, u64)>,
     /// Who made each proposal that the core has not appended yet, by the core's token.
@@ -125,6 +127,7 @@ impl Proposals {
             held_bytes: 0,
             crowded: VecDeque::new(),
             crowded_bytes: 0,
+            allowance: u64::MAX,
             places: BTreeSet::new(),
             in_core: BTreeMap::new(),
             last_token: 0,
@@ -222,7 +225,7 @@ impl Proposals {
     }
 
     fn give_to_core(&mut self, requester: Requester, out: &mut Outbox) {
-        match self.crowded.is_empty() {
+        match self.crowded.is_empty() && self.allowance > 0 {
             true => self.put_in_core(requester, out),
             false => self.wait_for_room(requester, out),
         }
@@ -274,7 +277,8 @@ impl Proposals {
         let mut uncommitted = raft.log().bytes_between(raft.commit(), raft.log().last_index());
         while let Some(first) = self.crowded.front() {
             let after = uncommitted + size(first) as u64;
-            if uncommitted > 0 && after > self.max_uncommitted_bytes && raft.role() == RoleKind::Leader {
+            let is_full = self.allowance == 0 || (uncommitted > 0 && after > self.max_uncommitted_bytes);
+            if is_full && raft.role() == RoleKind::Leader {
                 return;
             }
             let first = self.crowded.pop_front().expect("seen above");
@@ -288,8 +292,18 @@ impl Proposals {
         }
     }
 
+    /// Returns whether waiting proposals have gone to the core.
+    pub(crate) fn set_allowance(&mut self, bytes: u64, raft: &Raft, out: &mut Outbox) -> bool {
+        self.allowance = bytes;
+        if !self.crowded.is_empty() {
+            self.try_crowded(raft, out);
+        }
+        !out.inputs.is_empty()
+    }
+
     fn put_in_core(&mut self, requester: Requester, out: &mut Outbox) {
         let size = size(&requester);
+        self.allowance = self.allowance.saturating_sub(size.into());
         self.last_token += 1;
         self.in_core.insert(self.last_token, requester);
         out.inputs.push(Input::Propose {

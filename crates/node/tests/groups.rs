@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use quorate_base::{GroupId, Index, LogId, NodeId, Term};
 use quorate_node::PeerMessage;
 use quorate_node::groups::{
-    Beat, Catalog, CatalogError, Command, Content, Envelope, HOST, Label, MAX_REPLICAS, Presence,
+    Beat, Catalog, CatalogError, Command, Content, Envelope, HOST, Label, MAX_REPLICAS, Presence, ReplicaSet,
 };
 
 const GROUP: GroupId = GroupId(7);
@@ -320,4 +320,56 @@ proptest! {
             }
         }
     }
+}
+
+/// Version 0.1.2 must be able to read the catalog until a newer command is used.
+#[test]
+fn only_the_newer_commands_lead_to_the_second_format() {
+    let (group, [a, b, c]) = (GROUP, [1, 2, 3].map(NodeId));
+    let restore = |version| Command::Recover {
+        group,
+        version,
+        source: a,
+        is_restore: true,
+        hosts: ReplicaSet::new([a]).with_learners([c]),
+    };
+    let mut catalog = Catalog::default();
+    for (command, format) in [
+        (create(GROUP.0, [1, 2]), 1),
+        (
+            Command::Move {
+                group,
+                from: a,
+                to: c,
+            },
+            1,
+        ),
+        (Command::Cancel(group), 2),
+        (
+            Command::Renew {
+                group,
+                version: 5,
+                replicas: vec![NodeId(1)],
+            },
+            2,
+        ),
+        (Command::Settle { group, version: 6 }, 1),
+        (Command::Place(group, ReplicaSet::new([b])), 2),
+        (Command::SkipIds, 2),
+        (Command::Remove(group), 1),
+        (restore(1 << 32), 2),
+        (Command::Remove(group), 2),
+    ] {
+        assert_eq!(Command::decode(command.encode()).as_ref(), Ok(&command));
+        catalog.apply(&command).unwrap();
+        assert_eq!(catalog.encode()[0], format, "{command:?}");
+        assert_eq!(Catalog::decode(catalog.encode().into()).as_ref(), Ok(&catalog));
+    }
+    // A late duplicate must not revive the group, and the removal must not apply to a later restore.
+    assert_eq!(
+        catalog.apply(&restore(1 << 32)),
+        Err(CatalogError::Changed(group))
+    );
+    assert!(catalog.is_obsolete(group, NodeId((1 << 32) + 1)));
+    assert!(!catalog.is_obsolete(group, NodeId(catalog.version(group) + 1)));
 }

@@ -35,6 +35,7 @@ pub(crate) struct Tuning {
     pub log_budget: u64,
     pub finalize_after: Option<Duration>,
     pub repair_limit: RepairLimit,
+    pub replace_after: Option<Duration>,
 }
 
 /// Configures and starts a node.
@@ -76,6 +77,7 @@ impl Builder {
             log_budget: 256 << 20,
             finalize_after: Some(Duration::from_nanos(quorate_node::FINALIZE_AFTER)),
             repair_limit: RepairLimit::new(3, 3600),
+            replace_after: None,
         };
         Builder {
             config,
@@ -204,7 +206,7 @@ impl Builder {
     /// How often a [damaged](crate::Damage) state machine is rebuilt from a peer. A member that needs more than
     /// `count` repairs within `period`, also across restarts, probably has failing hardware, and ends with
     /// [`Fatal::Machine`](crate::Fatal::Machine). The default is 3 per hour, and 0 turns repair off.
-    /// [Many groups](Builder::start_groups) are not repaired.
+    /// With [many groups](Builder::start_groups), the limit applies to each replica, and the catalog is not repaired.
     pub fn repair_limit(mut self, count: u32, period: Duration) -> Builder {
         self.tuning.repair_limit = RepairLimit::new(count, period.as_secs());
         self
@@ -223,6 +225,13 @@ impl Builder {
     /// much in its oldest part then write a checkpoint. The default is 256 MiB, and the minimum 64 MiB.
     pub fn log_budget(mut self, bytes: u64) -> Builder {
         self.tuning.log_budget = bytes;
+        self
+    }
+
+    /// For [`start_groups`](Builder::start_groups): moves the replicas of a host that has been unreachable for this long
+    /// to other hosts. Only the catalog's leader does that, so set it on all hosts. By default nothing moves by itself.
+    pub fn replace_after(mut self, period: Duration) -> Builder {
+        self.tuning.replace_after = Some(period);
         self
     }
 

@@ -3,9 +3,11 @@
 //! application with its own storage engine implements [`StateMachine`] instead. `file` has the format of the
 //! file.
 
+mod body;
 mod file;
 
-use std::io;
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, Read};
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,6 +17,7 @@ use quorate_base::disk::is_full;
 use quorate_base::{Damage, Disk, Index, Job, LogId, SnapshotReader, StateMachine};
 
 use crate::host::work::explain_panic;
+pub(crate) use body::Body;
 
 /// The bytes of commands between two checkpoints, unless the state is larger.
 const EVERY: u64 = 16 << 20;
@@ -25,6 +28,9 @@ const ENTRY_COST: u64 = 64;
 /// The result of [`State::freeze`]. Another thread calls it once, and it returns the bytes of the frozen
 /// state.
 pub type Frozen = Box<dyn FnOnce() -> Vec<u8> + Send>;
+
+/// Completes the body of a frozen state, on another thread.
+pub(crate) type Finish = Box<dyn FnOnce(&mut Body) -> io::Result<()> + Send>;
 
 /// A deterministic state in memory: the same commands in the same order give the same state and the same
 /// outputs on every node.
@@ -60,6 +66,22 @@ pub trait State: Send + 'static {
     fn freeze(&self) -> Frozen {
         let saved = self.save();
         Box::new(move || saved)
+    }
+
+    /// Like [`freeze`](State::freeze), for this crate's states, which stream their bytes.
+    #[doc(hidden)]
+    fn freeze_into(&self, _body: &mut Body) -> Finish {
+        let frozen = self.freeze();
+        Box::new(|body| {
+            body.push(frozen());
+            Ok(())
+        })
+    }
+
+    /// Like [`load`](State::load), for the bytes from `offset` on.
+    #[doc(hidden)]
+    fn load_from(&mut self, body: &Body, offset: u64) -> io::Result<()> {
+        self.load(&body.bytes(offset)?)
     }
 
     /// See [`StateMachine::failure`].
@@ -147,12 +169,13 @@ impl<S: State> Checkpointed<S> {
             refused_at: None,
             progress: Arc::default(),
         };
-        let saved = match file::read(&*machine.disk) {
+        Body::clean_up(&*machine.disk)?;
+        let saved = match file::read(&machine.disk) {
             Ok(saved) => saved,
             Err(error) => match Damage::of(&error) {
                 Some(damage) if machine.disk.request_repair(damage) => return Ok(machine),
-                Some(damage) => return Err(beyond_repair(damage)),
-                None => return Err(error),
+                Some(damage) if !machine.disk.is_shared() => return Err(beyond_repair(damage)),
+                _ => return Err(error),
             },
         };
         let has_commands = saved.as_ref().is_some_and(|(at, _)| *at != LogId::ZERO);
@@ -160,16 +183,18 @@ impl<S: State> Checkpointed<S> {
         let saves_initial = !has_commands && !machine.disk.is_shared();
         if saves_initial && !quorate_wal::is_written(&*machine.disk).map_err(io::Error::other)? {
             // Otherwise a restart with another program would apply the log to the `initial` of that program.
-            file::write(&*machine.disk, LogId::ZERO, &machine.state.save())?;
+            let mut body = machine.new_body();
+            body.push(machine.state.save());
+            file::write(LogId::ZERO, body)?;
         } else if let Some((at, body)) = saved {
             let file = format!("the file `{}`", file::FILE);
             machine
                 .state
-                .load(&body)
+                .load_from(&body, 0)
                 .map_err(|error| unreadable(&file, &error))?;
             machine.applied = at;
             machine.progress.durable.store(at.index.0, Ordering::SeqCst);
-            machine.progress.size.store(body.len() as u64, Ordering::SeqCst);
+            machine.progress.size.store(body.len(), Ordering::SeqCst);
             // There may be no command to apply after the start.
             machine.state.batch_applied();
         }
@@ -187,6 +212,12 @@ impl<S: State> Checkpointed<S> {
     /// The state. The same as dereferencing.
     pub fn state(&self) -> &S {
         &self.state
+    }
+
+    fn new_body(&self) -> Body {
+        // A snapshot may outlive this machine, so a counter would not make the name unique.
+        let suffix = format!("{}-{:x}", self.applied.index, RandomState::new().hash_one(()));
+        Body::new(self.disk.clone(), Some(suffix))
     }
 
     fn advance(&mut self, at: LogId, bytes: usize) {
@@ -294,37 +325,50 @@ impl<S: State> StateMachine for Checkpointed<S> {
             return None;
         }
         self.since = 0;
-        let (at, frozen) = (self.applied, self.state.freeze());
+        let mut body = self.new_body();
+        let (at, finish) = (self.applied, self.state.freeze_into(&mut body));
         let (disk, progress) = (self.disk.clone(), self.progress.clone());
         Some(Box::new(move || {
-            let body = frozen();
-            let written = file::write(&*disk, at, &body);
+            finish(&mut body)?;
+            let size = body.len();
+            let written = file::write(at, body);
             let no_room = matches!(&written, Err(error) if is_full(error));
             progress.no_room.store(no_room, Ordering::SeqCst);
             if no_room {
                 return file::remove_unfinished(&*disk);
             }
             written?;
-            progress.size.store(body.len() as u64, Ordering::SeqCst);
+            progress.size.store(size, Ordering::SeqCst);
             progress.durable.store(at.index.0, Ordering::SeqCst);
             Ok(())
         }))
     }
 
     fn snapshot(&self) -> io::Result<Box<dyn SnapshotReader>> {
-        Ok(Box::new(Reader::Frozen(Some(self.state.freeze()))))
+        let mut body = self.new_body();
+        let finish = Some(self.state.freeze_into(&mut body));
+        Ok(Box::new(Reader {
+            body: Some(body),
+            finish,
+            read: (0, 0),
+        }))
     }
 
     fn restore(&mut self, at: LogId, source: &mut dyn io::Read) -> io::Result<()> {
-        let mut body = Vec::new();
-        source.read_to_end(&mut body)?;
+        let mut body = self.new_body();
+        let size = io::copy(source, &mut body)?;
+        body.verify(body.read_checksum()?)?;
         self.state
-            .load(&body)
-            .map_err(|error| unreadable("the snapshot", &error))?;
-        file::write(&*self.disk, at, &body)?;
+            .load_from(&body, 0)
+            .map_err(|error| {
+// The snapshot may be an application's file, which nothing has checked.
+let why = format!("this program cannot load the snapshot, which is incomplete or which another version saved: {error}");
+io::Error::new(error.kind(), why)
+})?;
+        file::write(at, body)?;
         self.applied = at;
         self.since = 0;
-        self.progress.size.store(body.len() as u64, Ordering::SeqCst);
+        self.progress.size.store(size, Ordering::SeqCst);
         self.progress.durable.store(at.index.0, Ordering::SeqCst);
         Ok(())
     }
@@ -344,20 +388,36 @@ impl<S: State> StateMachine for Checkpointed<S> {
 }
 
 /// A snapshot. The first read turns the frozen state into bytes, on the reading thread.
-enum Reader {
-    Frozen(Option<Frozen>),
-    Bytes(Bytes),
+struct Reader {
+    /// `None` after its end, so that the reading thread deletes its file.
+    body: Option<Body>,
+    finish: Option<Finish>,
+    /// The bytes read so far, and the checksum of those from the file.
+    read: (u64, u32),
 }
 
 impl SnapshotReader for Reader {
     fn read_chunk(&mut self, max: usize) -> io::Result<Bytes> {
-        if let Reader::Frozen(frozen) = self {
-            let frozen = frozen.take().expect("a frozen state is thawed once");
-            *self = Reader::Bytes(frozen().into());
+        let Some(body) = &mut self.body else {
+            return Ok(Bytes::new());
+        };
+        if let Some(finish) = self.finish.take() {
+            finish(body).inspect_err(|_| {
+                self.finish = Some(Box::new(|_| Err(io::Error::other("an earlier read has failed"))))
+            })?;
         }
-        match self {
-            Reader::Bytes(rest) => Ok(rest.split_to(max.min(rest.len()))),
-            Reader::Frozen(_) => unreachable!("it was just thawed"),
+        let offset = self.read.0;
+        let mut chunk = vec![0; (body.len() - offset).min(max as u64) as usize];
+        let count = body.reader(offset).read(&mut chunk)?;
+        chunk.truncate(count);
+        self.read.0 += count as u64;
+        if offset < body.stored.0 {
+            self.read.1 = crc32c::crc32c_append(self.read.1, &chunk);
         }
+        if self.read.0 == body.len() {
+            body.verify(self.read.1)?;
+            self.body = None;
+        }
+        Ok(chunk.into())
     }
 }

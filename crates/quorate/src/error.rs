@@ -139,17 +139,17 @@ pub enum Fatal {
     #[error("this node is stopping because the log cannot be written: {0}")]
     Log(String),
     /// Staging an incoming snapshot failed.
-    #[error("this node is stopping because a snapshot from the leader cannot be staged: {0}")]
+    #[error("stopped because a snapshot from the leader cannot be staged: {0}")]
     Stage(String),
     /// This node could not record what the other members show in their greetings. It did not accept their
     /// connections.
     #[error("this node is stopping because the peers' identities cannot be recorded: {0}")]
     Peers(String),
     /// The state machine could not write or replace its state.
-    #[error("this node is stopping because the state machine failed: {0}")]
+    #[error("stopped because the state machine failed: {0}")]
     Machine(String),
     /// The node found an error in its own data.
-    #[error("this node is stopping: {0}")]
+    #[error("stopped: {0}")]
     Node(String),
     /// Another member refused this node for good. This data directory is not the one that the member knew,
     /// has lost data, or was founded with other members than the cluster. Or the node itself found that its data
@@ -165,7 +165,7 @@ pub enum Fatal {
     DiskHangs,
     /// There was a panic: in the state machine, in the application's transport, or in Quorate itself. Or the
     /// node's tokio runtime was shut down.
-    #[error("this node is stopping after a panic: {0}")]
+    #[error("stopped after a panic: {0}")]
     Panic(String),
 }
 

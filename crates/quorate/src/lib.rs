@@ -117,6 +117,8 @@ pub use group::upgrade::FinalizeError;
 pub use groups::Groups;
 pub use groups::error::{CatalogError, GroupError};
 pub use groups::events::{GroupEvent, GroupEvents, GroupStats};
+pub use groups::recovery::RecoveredGroup;
+pub use groups::routing::Route;
 pub use host::disk::DirDisk;
 pub use host::executor::Executor;
 pub use host::peer::requests::PeerRequest;
@@ -137,6 +139,7 @@ pub use quorate_base::{
     SnapshotReader, StateMachine, Term,
 };
 pub use quorate_node::Upgrade;
+pub use quorate_node::groups::{ReplicaReport, ReplicaSet, ReplicaState};
 pub use quorate_raft::{Priority, Promote};
 pub use repair::{Repair, RepairObstacle, RepairPhase, RepairStatus};
 pub use start::{Owner, Resources, Running, awaits_founding, owner, rename_owner, start, start_with};
@@ -172,6 +175,8 @@ mod guide {
     struct Membership;
     #[doc = include_str!("../../../docs/library/groups.md")]
     struct Groups;
+    #[doc = include_str!("../../../docs/library/groups-recovery.md")]
+    struct GroupsRecovery;
     #[doc = include_str!("../../../docs/library/tls.md")]
     struct Tls;
     #[doc = include_str!("../../../docs/library/monitoring.md")]

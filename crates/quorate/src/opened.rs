@@ -43,6 +43,7 @@ pub(crate) struct Opened<S> {
 
 /// The node's own files, before its state machine is opened.
 pub(crate) struct Stored {
+    kind: Kind,
     identity: Identity,
     known_peers: KnownPeers,
     wal: Wal,
@@ -98,6 +99,7 @@ pub(crate) fn open_stored(
         });
     }
     Ok(Stored {
+        kind,
         identity,
         known_peers,
         wal,
@@ -134,6 +136,7 @@ pub(crate) fn open_node<S: StateMachine>(
     machine: S,
 ) -> Result<Opened<S>, StartError> {
     let Stored {
+        kind,
         mut identity,
         mut known_peers,
         wal,
@@ -176,7 +179,7 @@ pub(crate) fn open_node<S: StateMachine>(
         .map_err(StartError::io(format!("record this start in {}", dir.display())))?;
     Ok(Opened {
         wal,
-        myself: own_greeting(config, &identity, &node, served),
+        myself: own_greeting(config, kind, &identity, &node, served),
         known_addresses: known_addresses(config, &identity, &node),
         node,
         machine,
@@ -363,7 +366,7 @@ fn known_addresses(config: &Config, identity: &Identity, node: &Node) -> BTreeMa
 }
 
 /// The node's part of every greeting.
-fn own_greeting(config: &Config, identity: &Identity, node: &Node, served: Served) -> Myself {
+fn own_greeting(config: &Config, kind: Kind, identity: &Identity, node: &Node, served: Served) -> Myself {
     let raft = node.raft();
     let logged = raft.config().about.get(&config.id);
     let logged = logged.map(|about| Member::decode(config.id, about).addresses);
@@ -382,6 +385,7 @@ fn own_greeting(config: &Config, identity: &Identity, node: &Node, served: Serve
     }
     let election = u32::try_from(config.election.as_millis()).unwrap_or(u32::MAX);
     Myself {
+        kind,
         id: config.id,
         cluster: config.cluster,
         features: config.features,

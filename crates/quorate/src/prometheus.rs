@@ -41,7 +41,7 @@ impl MetricsText {
     }
 
     /// Adds the counts of a host with many groups.
-    pub(crate) fn with_groups(mut self, stats: &GroupStats) -> MetricsText {
+    pub(crate) fn with_groups(mut self, stats: &GroupStats, log_bytes: u64) -> MetricsText {
         for (name, help, value) in [
             ("replicas", "Replicas that run on this host.", stats.replicas),
             ("leaders", "Groups that this host leads.", stats.leaders),
@@ -57,6 +57,16 @@ impl MetricsText {
                 stats.failed,
             ),
             (
+                "blocked",
+                "Replicas whose state machine makes no progress.",
+                stats.blocked,
+            ),
+            (
+                "repairing",
+                "Replicas whose state is being rebuilt.",
+                stats.repairing,
+            ),
+            (
                 "request_bytes",
                 "Memory held by unanswered requests.",
                 stats.request_bytes,
@@ -64,6 +74,7 @@ impl MetricsText {
         ] {
             self.gauge(&format!("quorate_groups_{name}"), help, value);
         }
+        self.gauge("quorate_groups_log_bytes", "Size of the shared log.", log_bytes);
         self
     }
 

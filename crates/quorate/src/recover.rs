@@ -22,6 +22,7 @@
 //! ```
 
 mod amend;
+mod catalog;
 pub(crate) mod places;
 
 use std::fmt;
@@ -42,6 +43,7 @@ use crate::opened::{open_log, random, unusable};
 use crate::start::open_directory;
 pub(crate) use amend::check_finished;
 pub use amend::is_interrupted;
+pub use catalog::{CatalogRecoveryError, RecoveredCatalog, recover_catalog, recover_catalog_on};
 
 /// The data that one member still has.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -34,10 +34,12 @@ pub(super) enum Fault {
     Pause,
     HangingDisk,
     FailedReplica,
+    /// The state machines on a host make no progress, except for the catalog.
+    BlockedMachines,
 }
 
 impl Fault {
-    pub const ALL: [Fault; 13] = [
+    pub const ALL: [Fault; 14] = [
         Fault::Kill,
         Fault::PowerLoss,
         Fault::PowerLossInDisk,
@@ -51,6 +53,7 @@ impl Fault {
         Fault::Pause,
         Fault::HangingDisk,
         Fault::FailedReplica,
+        Fault::BlockedMachines,
     ];
 }
 
@@ -62,7 +65,14 @@ impl World {
             let delay = self.rng.within(0..SEC);
             self.after(delay, first);
         }
-        self.run_for(duration)
+        self.run_for(duration)?;
+        let running = Vec::from_iter(
+            self.hosts
+                .iter()
+                .filter(|(_, host)| host.process.is_some())
+                .map(|(id, _)| *id),
+        );
+        running.into_iter().try_for_each(|host| self.follow_catalog(host))
     }
 
     pub fn inject_fault(&mut self) {
@@ -104,6 +114,7 @@ impl World {
                 self.after(lasts, Happening::Resume(host));
             }
             Fault::HangingDisk => self.host(host).hangs_until = self.now + lasts,
+            Fault::BlockedMachines => self.host(host).blocked_until = self.now + lasts,
             Fault::FailedReplica => {
                 let group = self.random_group();
                 self.fail_replica(host, group);
@@ -146,7 +157,7 @@ impl World {
         }
     }
 
-    fn fail_replica(&mut self, host: NodeId, group: GroupId) {
+    pub fn fail_replica(&mut self, host: NodeId, group: GroupId) {
         let process = self.process(host);
         if process.paused.is_none() && process.replicas.contains_key(&group) {
             self.count("replicas failed");
@@ -163,7 +174,7 @@ impl World {
             let host = self.host(id);
             host.disk.disarm();
             host.congested.clear();
-            host.hangs_until = 0;
+            (host.hangs_until, host.blocked_until) = (0, 0);
             self.after(0, Happening::Resume(id));
             self.after(0, Happening::Start(id));
         }

@@ -36,6 +36,8 @@ pub(super) struct Host {
     pub has_power: bool,
     /// No disk operation returns before this time.
     pub hangs_until: Nanos,
+    /// No state machine but the catalog's works before this time.
+    pub blocked_until: Nanos,
     /// Before the time, this share per million of its frames for a peer does not fit the queue.
     pub congested: BTreeMap<NodeId, (Nanos, u32)>,
 }
@@ -67,6 +69,7 @@ impl Host {
             process: None,
             has_power: true,
             hangs_until: 0,
+            blocked_until: 0,
             congested: BTreeMap::new(),
         }
     }

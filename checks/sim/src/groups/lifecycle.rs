@@ -100,6 +100,7 @@ impl World {
 
     pub fn follow_catalog(&mut self, host: NodeId) -> Result<(), Failure> {
         let is_trusting = self.params.trusts_replayed_catalog;
+        let unaware = self.unaware_of(host);
         let process = self.process(host);
         let catalog = &process.replicas[&GroupId::ZERO].machine.state.catalog;
         process.presence.set_drained(catalog.drained());
@@ -108,6 +109,7 @@ impl World {
             let placement = catalog.placement(*group).ok();
             match slot.stage {
                 Stage::Creating | Stage::Deleting => {}
+                _ if unaware == Some((*group, slot.id)) => {}
                 _ if catalog.is_obsolete(*group, slot.id) => obsolete.push((*group, slot.id)),
                 _ if placement == slot.placement.as_ref() => {}
                 _ => {

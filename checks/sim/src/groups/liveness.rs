@@ -102,7 +102,12 @@ impl World {
         {
             let (leader, _) = self.leader_of(group).expect("the cluster has converged");
             let host = self.random_host_of(group).expect("a majority runs");
-            if self.oracle.catalog.drained().contains(&host) {
+            let votes = self
+                .oracle
+                .catalog
+                .placement(group)
+                .is_ok_and(|placement| placement.wanted().voters.contains(&host));
+            if !votes || self.oracle.catalog.drained().contains(&host) {
                 continue;
             }
             let to = self.process(host).replicas[&group].id;
@@ -139,7 +144,14 @@ impl World {
 
     fn groups_with_majority(&self) -> impl Iterator<Item = (GroupId, &Placement)> {
         let groups = self.oracle.catalog.groups();
-        groups.filter(|(group, placement)| 2 * self.replicas_of(*group).count() > placement.hosts().count())
+        groups.filter(|(group, placement)| {
+            let voters = placement.wanted().voters;
+            2 * self
+                .replicas_of(*group)
+                .filter(|(host, _)| voters.contains(host))
+                .count()
+                > voters.len()
+        })
     }
 
     fn check_groups(&self, check: impl Fn(&World, GroupId, &Placement) -> Check) -> Check {
@@ -197,7 +209,10 @@ impl World {
         let ids: BTreeSet<NodeId> = self.replicas_of(group).map(|(_, replica)| replica.id).collect();
         let config = leader.node.raft().config();
         require!(
-            config.voters == ids && config.members() == ids,
+            self.replicas_of(group)
+                .all(|(host, replica)| config.is_voter(replica.id)
+                    == placement.wanted().voters.contains(&host))
+                && config.members() == ids,
             "its members are not {ids:?}: {config:?}"
         );
         let preferred = placement

@@ -9,7 +9,7 @@
 //! | machines and processes; their connections; their disk thread | `host`, `links`, `storage` |
 //! | creating, stopping and deleting replicas as the catalog says | `lifecycle` |
 //! | one turn of a replica; its state machine and files | `replica`, `machine`, `files` |
-//! | requests and catalog commands; faults | `workload`, `faults` |
+//! | requests and catalog commands; faults; a lost majority | `workload`, `faults`, `recovery` |
 //! | safety after every step; liveness once the faults have ended | `oracle`, `liveness` |
 
 mod campaign;
@@ -22,6 +22,7 @@ mod liveness;
 mod machine;
 mod oracle;
 mod params;
+mod recovery;
 mod replica;
 mod storage;
 mod workload;
@@ -35,11 +36,14 @@ pub use params::Params;
 use world::World;
 
 /// The coverage marks that a [`Report`] counts.
-pub const MARKS: [&str; 10] = [
+pub const MARKS: [&str; 13] = [
     "node.balance.pauses",
     "node.balance.pins",
     "node.balance.transfers",
+    "node.flow.full",
+    "node.health.blocked",
     "node.move.placement_outdated",
+    "node.move.renews",
     "node.sleep.declined",
     "node.sleep.dormant",
     "node.sleep.follower_returns",
@@ -76,11 +80,15 @@ pub fn run(params: Params, is_traced: bool) -> Result<Report, Failure> {
 /// wrongly stayed asleep.
 fn script(world: &mut World) -> Result<(), Failure> {
     world.create_first_groups()?;
-    for _ in 0..world.params.rounds {
+    for round in 0..world.params.rounds {
+        if round == 1 {
+            world.lose_majority();
+        }
         world.run_with_faults()?;
         world.heal();
         world.restart_hosts_of_failed_replicas()?;
         world.expect_convergence("after healing")?;
+        world.oracle.recovering = None;
     }
     world.fail_leaders();
     world.expect_leaders("after replicas failed")?;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::{GroupId, Index, LogId, NodeId, Term};
 use quorate_node::PeerMessage;
-use quorate_node::groups::{Catalog, Command};
+use quorate_node::groups::{Catalog, Command, Recovery};
 use quorate_raft::{Body, Membership, Message, Raft, RoleKind, invariants};
 
 use super::lifecycle::Slot;
@@ -16,6 +16,8 @@ use crate::failure::Failure;
 pub(super) struct Oracle {
     /// The catalog after the last command that any host has applied.
     pub catalog: Catalog,
+    /// The group that is being recovered, and the last entry that it must keep.
+    pub recovering: Option<(GroupId, Index)>,
     groups: BTreeMap<GroupId, History>,
 }
 
@@ -36,6 +38,12 @@ struct History {
     held: BTreeMap<NodeId, Index>,
     /// The last replica that has run on each host.
     residents: BTreeMap<NodeId, (NodeId, Life)>,
+    /// For each learner, an entry from before it was added; and the last entry that each replica has applied.
+    added_after: BTreeMap<NodeId, Index>,
+    reached: BTreeMap<NodeId, Index>,
+    /// The recovery that the catalog has decided, and the one that has taken effect.
+    decided: Option<Recovery>,
+    recovery: Option<Recovery>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,6 +72,39 @@ impl Oracle {
         )
     }
 
+    pub fn is_recovering(&self, group: GroupId) -> bool {
+        self.recovering.is_some_and(|recovering| recovering.0 == group)
+    }
+
+    fn is_abandoned(&mut self, group: GroupId, id: NodeId) -> bool {
+        self.group(group)
+            .recovery
+            .is_some_and(|recovery| recovery.abandons(id))
+    }
+
+    /// Continues a group's history from the source of its recovery, once that has rewritten its log.
+    fn follow_recovery(&mut self, group: GroupId, raft: &Raft) -> Result<(), Failure> {
+        let needed = self.recovering.map_or(Index::ZERO, |recovering| recovering.1);
+        let history = self.group(group);
+        let Some(recovery) = history
+            .decided
+            .take_if(|recovery| recovery.precedes(raft.config()))
+        else {
+            return Ok(());
+        };
+        let log = raft.log();
+        history
+            .applied
+            .retain(|(at, _)| at.index < log.first() || (at.index < log.last_index() && log.contains(*at)));
+        (history.recovery, history.commit, history.config) =
+            (Some(recovery), raft.commit(), raft.config().clone());
+        history.leaders.clear();
+        if self.last_applied(group) < needed {
+            return violation(group, format!("its recovery has lost entry {needed}"));
+        }
+        Ok(())
+    }
+
     /// Whether a replica of the group has ever run on the host.
     pub fn has_had(&self, host: NodeId, group: GroupId) -> bool {
         self.groups
@@ -74,6 +115,9 @@ impl Oracle {
     /// Checks a core whose effects were just taken.
     pub fn stepped(&mut self, group: GroupId, raft: &Raft) -> Result<(), Failure> {
         invariants::check(raft);
+        if self.is_abandoned(group, raft.id()) {
+            return Ok(());
+        }
         let (history, id, term) = (self.group(group), raft.id(), raft.term());
         if raft.role() == RoleKind::Leader {
             let first = *history.leaders.entry(term).or_insert(id);
@@ -85,6 +129,18 @@ impl Oracle {
             }
         }
         if raft.commit() > history.commit || history.config.voters.is_empty() {
+            let config = raft.log().config_at(raft.commit());
+            for learner in config.learners.keys() {
+                history.added_after.entry(*learner).or_insert(history.commit);
+            }
+            for voter in config.voters.difference(&history.config.voters) {
+                if history.reached.get(voter) < history.added_after.get(voter) {
+                    return violation(
+                        group,
+                        format!("replica {voter} votes before it has applied the log"),
+                    );
+                }
+            }
             history.commit = raft.commit();
             history.config.clone_from(raft.log().config_at(raft.commit()));
         }
@@ -115,7 +171,18 @@ impl Oracle {
     }
 
     /// The node of replica `id` is about to be stepped with a message for `to`.
-    pub fn received(&self, group: GroupId, id: NodeId, to: NodeId) -> Result<(), Failure> {
+    pub fn received(
+        &mut self,
+        group: GroupId,
+        id: NodeId,
+        (from, to): (NodeId, NodeId),
+    ) -> Result<(), Failure> {
+        if self.is_abandoned(group, from) && !self.is_abandoned(group, id) {
+            return violation(
+                group,
+                format!("replica {id} accepts a message of the abandoned replica {from}"),
+            );
+        }
         if to != id {
             return violation(group, format!("replica {id} accepts a message for replica {to}"));
         }
@@ -124,6 +191,9 @@ impl Oracle {
 
     /// A replica has applied an entry. Returns whether it is the first to do so.
     pub fn applied(&mut self, group: GroupId, id: NodeId, state: &State) -> Result<bool, Failure> {
+        if self.is_abandoned(group, id) {
+            return Ok(false);
+        }
         let applied = &mut self.group(group).applied;
         let is_first = state.applied.index.0 == applied.len() as u64 + 1;
         if is_first {
@@ -135,7 +205,12 @@ impl Oracle {
     /// Compares a state with the history. So a replica that lacks an acknowledged write is noticed at the next
     /// entry, checkpoint or snapshot.
     pub fn loaded(&mut self, group: GroupId, id: NodeId, state: &State) -> Result<(), Failure> {
-        let Some(position) = (state.applied.index.0 as usize).checked_sub(1) else {
+        let reached = self.group(group).reached.entry(id).or_default();
+        *reached = state.applied.index.max(*reached);
+        let Some(position) = (state.applied.index.0 as usize)
+            .checked_sub(1)
+            .filter(|_| !self.is_abandoned(group, id))
+        else {
             return Ok(());
         };
         if self.group(group).applied.get(position) != Some(&(state.applied, state.hash)) {
@@ -159,6 +234,9 @@ impl Oracle {
                 history.founders = hosts;
             }
             Command::Remove(group) => self.group(*group).is_removed = true,
+            Command::Recover { group, .. } => {
+                self.group(*group).decided = catalog.placement(*group).expect("it was accepted").recovery()
+            }
             _ => {}
         }
         Ok(())
@@ -177,6 +255,7 @@ impl Oracle {
         group: GroupId,
         replica: &Replica,
     ) -> Result<(), Failure> {
+        self.follow_recovery(group, replica.node.raft())?;
         let (history, id, last) = (self.group(group), replica.id, replica.node.raft().last().index);
         if history.residents.insert(host, (id, Life::Needed)) == Some((id, Life::Deleted)) {
             return violation(group, format!("replica {id} has returned after its deletion"));

@@ -42,6 +42,8 @@ pub struct Params {
     keep_entries: u64,
     chunk_bytes: usize,
     cache_bytes: usize,
+    /// The bytes of entries that may wait for a state machine.
+    backlog: u64,
 }
 
 impl Params {
@@ -80,6 +82,7 @@ impl Params {
             keep_entries: rng.pick(&[0, 8, 1_000]),
             chunk_bytes: rng.pick(&[16, 256]),
             cache_bytes: rng.pick(&[0, 1 << 10, 1 << 20]),
+            backlog: rng.pick(&[2 << 10, 16 << 20]),
         }
     }
 
@@ -91,6 +94,7 @@ impl Params {
             keep_entries: self.keep_entries,
             chunk_bytes: self.chunk_bytes,
             cache_bytes: self.cache_bytes,
+            lag_bytes: self.backlog,
             ..Hosted::node_config(id, nonce, nonce)
         }
     }

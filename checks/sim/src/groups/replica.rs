@@ -106,8 +106,9 @@ impl World {
         for input in std::mem::take(&mut replica.inbox) {
             self.take_input(now, &mut replica, input)?;
         }
+        let is_blocked = group != GroupId::ZERO && self.now < self.hosts[&host].blocked_until;
         // Sometimes the state machine lags by a turn.
-        if self.rng.below(8) != 0 {
+        if self.rng.below(8) != 0 && !is_blocked {
             self.run_machine(host, &mut replica)?;
         }
         if replica
@@ -128,11 +129,22 @@ impl World {
         {
             return Err(Failure::Liveness(format!("group {group} spins on host {host}")));
         }
-        let has_work = !replica.inbox.is_empty() || replica.machine.has_work();
+        let has_work = !replica.inbox.is_empty() || (replica.machine.has_work() && !is_blocked);
+        let deadline = deadline
+            .into_iter()
+            .chain(is_blocked.then_some(now + 100 * MS))
+            .min();
+        let recovery = replica
+            .hosted
+            .as_ref()
+            .and_then(|hosted| hosted.superseded_by(&replica.node));
+        let recovery = recovery.filter(|recovery| recovery.source.id == replica.id);
         let has_changed_catalog = std::mem::take(&mut replica.has_changed_catalog);
         replica.turn_at = None;
         self.process(host).replicas.insert(group, replica);
-        if is_removed {
+        if let Some(recovery) = recovery {
+            self.begin_recovery(group, recovery);
+        } else if is_removed {
             self.stop_replica(host, group, Stage::Removed);
         } else if has_work {
             let delay = self.turn_delay();
@@ -160,7 +172,7 @@ impl World {
                     self.count("envelopes for another replica of the host");
                 }
                 if let Some((from, Content::Message(message))) = hosted.receive(now, node, host, envelope) {
-                    self.oracle.received(replica.group, replica.id, to)?;
+                    self.oracle.received(replica.group, replica.id, (from, to))?;
                     node.step(now, Event::Peer { from, message });
                 }
             }

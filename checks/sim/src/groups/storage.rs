@@ -6,8 +6,8 @@ use std::error::Error;
 use std::io::Read;
 
 use quorate_base::{GroupId, NodeId};
-use quorate_node::groups::Label;
-use quorate_node::{Event, LogOp, StageOp, Staging, staging};
+use quorate_node::groups::{Label, Recovery};
+use quorate_node::{Boot, Event, LogOp, StageOp, Staging, staging};
 use quorate_wal::{GroupOp, ReadError};
 
 use super::files::{self, GroupDisk};
@@ -26,12 +26,14 @@ pub(super) enum Work {
     Checkpoint(State),
     /// Replaces the checkpoint by the staged snapshot.
     Restore,
+    Recover(Recovery),
     RemoveLog,
     RemoveFiles,
 }
 
 pub(super) enum Done {
     Created(Label),
+    Recovered(Box<Boot>),
     Input(Input),
     LogRemoved,
     FilesRemoved,
@@ -104,6 +106,7 @@ impl World {
         for (group, id, done) in results {
             match done {
                 Done::Created(label) => self.replica_created(host, group, &label)?,
+                Done::Recovered(boot) => self.replica_recovered(host, group, id, *boot)?,
                 Done::Input(input) => self.post(host, group, input),
                 Done::LogRemoved => {
                     self.oracle.replica_deleted(host, group);
@@ -192,6 +195,15 @@ impl Process {
                     state.save(&*disk)
                 })?;
                 return Ok(Some(Done::Input(Input::Restored(state))));
+            }
+            Work::Recover(recovery) => {
+                self.thread.stagings.remove(&group);
+                let mut boot = Box::<Boot>::default();
+                self.wal.visit_group(group, &mut |record| boot.record(record))?;
+                let records = recovery.continue_log(&boot.survey()?);
+                records.iter().for_each(|record| boot.record(record.clone()));
+                self.wal.append_groups(&[GroupOp::Write { group, records }])?;
+                return Ok(Some(Done::Recovered(boot)));
             }
             Work::RemoveFiles => {
                 self.thread.stagings.remove(&group);

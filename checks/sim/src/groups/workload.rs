@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_base::{GroupId, Index, NodeId};
 use quorate_node::event::Token;
-use quorate_node::groups::{Catalog, Command};
+use quorate_node::groups::{Catalog, Command, ReplicaSet};
 use quorate_node::{Event, Failure as Refusal};
 
 use super::oracle::violation;
@@ -60,7 +60,10 @@ impl World {
         }
         self.workload.burst.0 -= 1;
         let group = if self.rng.coin() { hot } else { self.random_group() };
-        if let Some(host) = self.random_host_of(group) {
+        if let Some(host) = self
+            .random_host_of(group)
+            .filter(|_| !self.oracle.is_recovering(group))
+        {
             if self.rng.below(3) == 0 {
                 self.read(host, group);
             } else {
@@ -134,7 +137,7 @@ impl World {
     pub fn serve_read(&mut self, host: NodeId, replica: &mut Replica, token: Token) -> Result<(), Failure> {
         let needed = self.workload.reads.remove(&token).expect("a read is served once");
         let (id, applied) = (replica.id, replica.machine.state.applied.index);
-        if applied < needed {
+        if applied < needed && !self.oracle.is_recovering(replica.group) {
             let what =
                 format!("stale read {token}: replica {id} is at {applied}, and {needed} was applied before");
             return violation(replica.group, what);
@@ -185,7 +188,7 @@ impl World {
     }
 
     pub fn operate(&mut self) {
-        match self.rng.below(16) {
+        match self.rng.below(21) {
             0 | 1 => self.create_group(),
             2 => {
                 // The ID is or was in use.
@@ -205,6 +208,14 @@ impl World {
                     self.submit(&Command::Drain(host, false));
                 }
             }
+            9..=11 => {
+                let (group, hosts) = (self.recent_group(), self.random_replicas());
+                self.submit(&Command::Place(group, hosts));
+            }
+            12 | 13 => {
+                let group = self.recent_group();
+                self.submit(&Command::Cancel(group));
+            }
             _ => self.move_replica(),
         }
         let pause = self.rng.log_within(20 * MS..4 * SEC);
@@ -219,6 +230,17 @@ impl World {
             let hosts = self.random_hosts();
             self.submit(&Command::Create { group, hosts });
         }
+    }
+
+    fn recent_group(&mut self) -> GroupId {
+        let last = self.workload.last_move.filter(|_| self.rng.below(3) != 0);
+        last.map_or_else(|| self.random_group(), |last| last.0)
+    }
+
+    pub fn random_replicas(&mut self) -> ReplicaSet {
+        let mut voters = self.random_hosts();
+        let learners = voters.split_off(1 + self.rng.below(voters.len()));
+        ReplicaSet::new(voters).with_learners(learners)
     }
 
     fn random_hosts(&mut self) -> Vec<NodeId> {
@@ -250,7 +272,7 @@ impl World {
         self.submit(&Command::Move { group, from, to });
     }
 
-    fn submit(&mut self, command: &Command) {
+    pub fn submit(&mut self, command: &Command) {
         if let Some(host) = self.random_host_of(GroupId::ZERO) {
             self.propose_to_catalog(host, command);
         }
@@ -286,6 +308,10 @@ impl World {
                 Command::Move { .. } => "moves begun",
                 Command::Settle { .. } => "moves completed",
                 Command::Remove(_) => "groups removed",
+                Command::Place(..) => "replica sets changed",
+                Command::Cancel(_) => "moves canceled",
+                Command::Renew { .. } => "replicas renewed",
+                Command::Recover { .. } => "groups recovered",
                 _ => "hosts drained or undrained",
             });
         }

@@ -7,6 +7,7 @@
 //! only when it [is obsolete](Catalog::is_obsolete), which stays true for ever.
 
 mod bytes;
+mod reshape;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,10 +15,13 @@ use quorate_base::{GroupId, NodeId};
 use thiserror::Error;
 
 use super::envelope::HOST;
-use super::placement::{Placement, Replica};
+use super::placement::{Placement, Replica, ReplicaSet};
 
 /// The most replicas of a group.
 pub const MAX_REPLICAS: usize = 9;
+
+/// The feature level of group 0 that the commands from [`Command::Place`] on need.
+pub const RESHAPE_LEVEL: u32 = 5;
 
 /// A change of the catalog. Each can be repeated.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +57,34 @@ pub enum Command {
     /// Only advances group 0's log. Peers recognize an old copy of a data directory by that log's length, so a
     /// host proposes this regularly while its other groups write.
     Tick,
+    /// Begins to change a group's replicas to these.
+    Place(GroupId, ReplicaSet),
+    /// Returns a group to the hosts that it had before the change in progress.
+    Cancel(GroupId),
+    /// The group has removed replicas that its placement lists, so their hosts must start over with new ones.
+    Renew {
+        /// The group.
+        group: GroupId,
+        /// The version of its placement.
+        version: u64,
+        /// Their IDs.
+        replicas: Vec<NodeId>,
+    },
+    /// Begins a [`Recovery`](super::Recovery).
+    Recover {
+        /// The group.
+        group: GroupId,
+        /// The [version](Catalog::version) on which the caller has based its choice.
+        version: u64,
+        /// The host from whose data the group continues.
+        source: NodeId,
+        /// Whether that is a snapshot for a new replica, instead of the host's present replica.
+        is_restore: bool,
+        /// The group's hosts afterwards.
+        hosts: ReplicaSet,
+    },
+    /// Skips the replica IDs that the lost end of a recovered catalog's log may have assigned.
+    SkipIds,
 }
 
 /// Why the catalog refused a command. It is unchanged.
@@ -83,6 +115,9 @@ pub enum CatalogError {
     /// This host is drained.
     #[error("host {:#x} is drained and gets no new replicas", .0.0)]
     Drained(NodeId),
+    /// Another request has changed the group's replicas.
+    #[error("the replicas of group {0} have changed in the meantime")]
+    Changed(GroupId),
 }
 
 /// See the module.
@@ -90,6 +125,8 @@ pub enum CatalogError {
 pub struct Catalog {
     groups: BTreeMap<GroupId, Placement>,
     removed: BTreeSet<GroupId>,
+    /// The generation that each removed group had reached, unless it is 0.
+    generations: BTreeMap<GroupId, u64>,
     drained: BTreeSet<NodeId>,
     /// For how many groups each host is the preferred leader. Hosts with none are absent.
     preferred: BTreeMap<NodeId, usize>,
@@ -102,8 +139,12 @@ impl Command {
             Command::Create { group, .. }
             | Command::Move { group, .. }
             | Command::Settle { group, .. }
+            | Command::Renew { group, .. }
+            | Command::Recover { group, .. }
+            | Command::Place(group, _)
+            | Command::Cancel(group)
             | Command::Remove(group) => Some(*group),
-            Command::Drain(..) | Command::Tick => None,
+            Command::Drain(..) | Command::Tick | Command::SkipIds => None,
         }
     }
 }
@@ -117,18 +158,34 @@ impl Catalog {
             Command::Settle { group, version } => {
                 let current = self.groups.get_mut(&group);
                 if let Some(placement) = current.filter(|placement| placement.next_id == version) {
-                    placement.retiring = Vec::new();
+                    (placement.retiring, placement.previous) = (Vec::new(), None);
                 }
             }
             Command::Remove(group) if self.removed.contains(&group) => {}
             Command::Remove(group) => {
                 self.placement(group)?;
-                self.take(group);
+                let placement = self.take(group);
+                self.keep_generation(group, &placement);
                 self.removed.insert(group);
             }
             Command::Drain(host, true) => drop(self.drained.insert(host)),
             Command::Drain(host, false) => drop(self.drained.remove(&host)),
             Command::Tick => {}
+            Command::Place(group, ref hosts) => self.place(group, hosts)?,
+            Command::Cancel(group) => self.change_to(group, &self.placement(group)?.settled()),
+            Command::Renew {
+                group,
+                version,
+                ref replicas,
+            } => self.renew(group, version, replicas),
+            Command::Recover {
+                group,
+                version,
+                source,
+                is_restore,
+                ref hosts,
+            } => self.recover(group, version, (source, is_restore), hosts)?,
+            Command::SkipIds => self.skip_ids(),
         }
         Ok(())
     }
@@ -159,7 +216,7 @@ impl Catalog {
             Some(placement) => {
                 replica.0 < placement.next_id && placement.replicas().all(|known| known.id != replica)
             }
-            None => self.removed.contains(&group),
+            None => self.removed.contains(&group) && replica.0 < self.version(group),
         }
     }
 
@@ -194,8 +251,7 @@ impl Catalog {
     fn begin_move(&mut self, group: GroupId, from: NodeId, to: NodeId) -> Result<(), CatalogError> {
         let placement = self.placement(group)?;
         let Some(position) = placement.hosts().position(|host| host == from) else {
-            let is_repeated = placement.hosts().any(|host| host == to);
-            return is_repeated.then_some(()).ok_or(CatalogError::NoReplica(from));
+            return self.move_learner(group, from, to);
         };
         if placement.replica_on(to).is_some() {
             return Err(CatalogError::HasReplica(to));
@@ -208,10 +264,14 @@ impl Catalog {
         placement.next_id += 1;
         let old = std::mem::replace(&mut placement.target[position], Replica { id, host: to });
         placement.retiring.push(old);
+        self.put_balanced(group, placement);
+        Ok(())
+    }
+
+    fn put_balanced(&mut self, group: GroupId, mut placement: Placement) {
         let first = self.least_preferred(placement.hosts());
         placement.target[..=first].rotate_right(1);
         self.put(group, placement);
-        Ok(())
     }
 
     fn preferences(&self, host: NodeId) -> usize {

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use quorate_base::{GroupId, Index, NodeId, Term};
 
 use super::presence::Beat;
+use super::report::ReplicaReport;
 use crate::codec::{DecodeError, Put, Reader};
 use crate::message::PeerMessage;
 use crate::repair::RepairMessage;
@@ -23,6 +24,10 @@ const TRANSFER: u8 = 6;
 const STATE_HASH: u8 = 7;
 const PIN: u8 = 8;
 const DURABLE: u8 = 9;
+const PROBE: u8 = 10;
+const HEALTH: u8 = 11;
+const INQUIRY: u8 = 12;
+const REPORT: u8 = 13;
 const REPAIR: u8 = 32;
 
 /// A frame from one member of a group to another.
@@ -93,6 +98,26 @@ pub enum Content {
     Repair(RepairMessage),
     /// Content of a later release, which is ignored.
     Unknown,
+    /// Asks for [`Content::Health`], as soon as the receiver is healthy and has applied this entry.
+    Probe(Index),
+    /// The condition of the sender's state machine.
+    Health {
+        /// The last entry that it has applied.
+        applied: Index,
+        /// Whether it is neither blocked nor under repair.
+        is_healthy: bool,
+    },
+    /// Asks a host for a [`Content::Report`].
+    Inquiry {
+        /// The number that the report repeats.
+        number: u64,
+        /// The group.
+        group: GroupId,
+        /// The replica's ID.
+        replica: NodeId,
+    },
+    /// The answer to the inquiry with this number.
+    Report(u64, Box<ReplicaReport>),
 }
 
 impl Envelope {
@@ -129,6 +154,7 @@ impl Envelope {
             Content::Beat(beat) => {
                 put(BEAT, &[beat.epoch, beat.leaders]);
                 head.put_u8(beat.is_healthy.into());
+                head.put_u8(beat.answers_probes.into());
             }
             Content::Transfer { term, to } => put(TRANSFER, &[term.0, to.map_or(0, |to| to.0)]),
             Content::StateHash { index, hash, asks } => {
@@ -139,6 +165,20 @@ impl Envelope {
             Content::Repair(message) => {
                 put(REPAIR, &[]);
                 message.encode(&mut head);
+            }
+            Content::Probe(index) => put(PROBE, &[index.0]),
+            Content::Health { applied, is_healthy } => {
+                put(HEALTH, &[applied.0]);
+                head.put_u8((*is_healthy).into());
+            }
+            Content::Inquiry {
+                number,
+                group,
+                replica,
+            } => put(INQUIRY, &[*number, group.0, replica.0]),
+            Content::Report(number, report) => {
+                put(REPORT, &[*number]);
+                report.encode(&mut head);
             }
             Content::Unknown => put(0, &[]),
         }
@@ -164,6 +204,7 @@ impl Envelope {
                 epoch: reader.u64()?,
                 leaders: reader.u64()?,
                 is_healthy: reader.bool()?,
+                answers_probes: !reader.is_empty() && reader.bool()?,
             }),
             TRANSFER => Content::Transfer {
                 term: reader.term()?,
@@ -180,6 +221,17 @@ impl Envelope {
                 index: reader.index()?,
             },
             REPAIR => RepairMessage::decode(&mut reader)?.map_or(Content::Unknown, Content::Repair),
+            PROBE => Content::Probe(reader.index()?),
+            HEALTH => Content::Health {
+                applied: reader.index()?,
+                is_healthy: reader.bool()?,
+            },
+            INQUIRY => Content::Inquiry {
+                number: reader.u64()?,
+                group: GroupId(reader.u64()?),
+                replica: NodeId(reader.u64()?),
+            },
+            REPORT => Content::Report(reader.u64()?, Box::new(ReplicaReport::decode(&mut reader)?)),
             _ => Content::Unknown,
         };
         Ok(Envelope::new(group, from, to, content))

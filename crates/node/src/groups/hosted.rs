@@ -1,11 +1,13 @@
 //! The companion of a [`Node`] that is one of many on its host. It routes the node's messages by replica ID,
-//! and turns the host's [`View`] into the node's link events. `sleep` stops the timers of an idle group, and
-//! `steering` makes the group follow its placement.
+//! and turns the host's [`View`] into the node's link events. `sleep` stops the timers of an idle group,
+//! `steering` makes the group follow its placement, `health` watches the state machines, and `flow` limits the log.
 //!
 //! In each turn the driver calls [`observe`](Hosted::observe) first, then [`receive`](Hosted::receive) for each
 //! envelope. It sends the node's messages through [`address`](Hosted::address). When the node has no effects
 //! left, it calls [`end_turn`](Hosted::end_turn), and sends [`take_notices`](Hosted::take_notices).
 
+mod flow;
+mod health;
 mod patience;
 mod sleep;
 mod steering;
@@ -18,10 +20,13 @@ use super::catalog::Command;
 use super::envelope::{Content, Envelope};
 use super::placement::{Placement, Replica};
 use super::presence::{HostState, Reach, View};
+use super::recovery::Recovery;
 use crate::config::NodeConfig;
 use crate::event::{Event, Nanos, Token};
 use crate::message::PeerMessage;
 use crate::node::Node;
+use flow::Flow;
+use health::Health;
 use patience::Patience;
 pub use sleep::Activity;
 use sleep::Sleep;
@@ -35,6 +40,9 @@ struct Peer {
     has_stopped: bool,
     /// It has asked this leader for a read index, and has not been answered.
     awaits_read: bool,
+    /// What it has last said about its state machine.
+    is_healthy: bool,
+    applied: Index,
 }
 
 /// See the module.
@@ -50,6 +58,10 @@ pub struct Hosted {
     view: Arc<View>,
     sleep: Sleep,
     patience: Patience,
+    health: Health,
+    flow: Flow,
+    /// Replicas with lower IDs belong to a history that a [`Recovery`] has abandoned.
+    fence: NodeId,
     steering: Steering,
     notices: Vec<(NodeId, Envelope)>,
 }
@@ -85,6 +97,9 @@ impl Hosted {
             view,
             sleep: Sleep::default(),
             patience: Patience::default(),
+            health: Health::default(),
+            flow: Flow::new(config),
+            fence: NodeId::ZERO,
             steering: Steering::default(),
             notices: Vec::new(),
         };
@@ -104,6 +119,20 @@ impl Hosted {
     pub fn is_present(&self, id: NodeId) -> bool {
         let is_running = |peer: &Peer| !peer.has_stopped && self.view.is_up(peer.replica.host);
         id == self.me.id || self.peer(id).is_some_and(is_running)
+    }
+
+    /// Whether this replica has received the group's state. Until then it must get no requests.
+    pub fn has_joined(&self, node: &Node) -> bool {
+        let (log, applied) = (node.raft().log(), node.applied());
+        log.config().is_voter(self.me.id)
+            || (applied >= log.base().last.index && log.config_at(applied).is_member(self.me.id))
+    }
+
+    /// The recovery that has abandoned this replica's configuration, if any. The replica then ignores its peers. If it
+    /// is the source, the driver must stop it, [continue its log](Recovery::continue_log) and start it again.
+    pub fn superseded_by(&self, node: &Node) -> Option<Recovery> {
+        let recovery = self.steering.placement()?.recovery?;
+        (self.me.id < recovery.fence && !recovery.precedes(node.raft().config())).then_some(recovery)
     }
 
     /// Follows the host's view of the others.
@@ -140,6 +169,9 @@ impl Hosted {
         } = envelope;
         // The addressee may be an earlier replica on this host.
         if to != self.me.id || from == self.me.id {
+            return None;
+        }
+        if from < self.fence || self.superseded_by(node).is_some() {
             return None;
         }
         let peer = self.add_route(Replica { id: from, host });
@@ -202,7 +234,8 @@ impl Hosted {
     /// Ends a turn. Returns whether it has stepped the node, which then has new effects.
     pub fn end_turn(&mut self, now: Nanos, node: &mut Node) -> bool {
         self.learn_routes(node);
-        let stepped = self.steer(now, node);
+        self.update_health(now, node);
+        let stepped = self.limit_writes(now, node) || self.steer(now, node);
         self.update_patience(now, node);
         self.update_sleep(now, node);
         let raft = node.raft();
@@ -237,7 +270,12 @@ impl Hosted {
 
     /// When the next turn is due, apart from the node's own deadline.
     pub fn next_deadline(&self) -> Option<Nanos> {
-        let deadlines = [self.sleep.next_deadline(), self.steering.next_deadline()];
+        let deadlines = [
+            self.sleep.next_deadline(),
+            self.steering.next_deadline(),
+            self.health.next_deadline(),
+            self.patience.next_deadline(),
+        ];
         deadlines.into_iter().flatten().min()
     }
 
@@ -259,6 +297,8 @@ impl Hosted {
                 replica,
                 has_stopped: false,
                 awaits_read: false,
+                is_healthy: true,
+                applied: Index::ZERO,
             });
             self.peers.len() - 1
         });
@@ -278,7 +318,9 @@ impl Hosted {
         self.peers
             .retain(|peer| !committed.removed.contains(&peer.replica.id) || is_needed(peer.replica.id));
         for (id, about) in raft.config().about.iter().chain(&committed.about) {
-            if self.host_of(*id).is_none()
+            if *id == self.me.id {
+                self.fence = self.fence.max(Replica::fence_in(about).unwrap_or(NodeId::ZERO));
+            } else if self.host_of(*id).is_none()
                 && let Some(replica) = Replica::described(*id, about)
             {
                 self.add_route(replica);

@@ -23,6 +23,8 @@ pub struct Beat {
     pub(super) leaders: u64,
     /// False while its disk is stalled.
     pub(super) is_healthy: bool,
+    /// False for version 0.1.2, which ignores probes and inquiries.
+    pub(super) answers_probes: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,6 +46,7 @@ pub(super) struct HostState {
     pub outages: u64,
     pub epoch: u64,
     pub is_stable: bool,
+    pub answers_probes: bool,
 }
 
 /// The hosts at one moment.
@@ -57,6 +60,11 @@ impl View {
     /// Whether another host is connected and working.
     pub fn is_up(&self, host: NodeId) -> bool {
         self.state(host).reach == Reach::Up
+    }
+
+    /// Whether a host's release answers probes and inquiries.
+    pub fn answers_probes(&self, host: NodeId) -> bool {
+        self.state(host).answers_probes
     }
 
     /// Whether a host is drained.
@@ -78,6 +86,8 @@ struct Peer {
     /// Time counts in ticks, so that a pause of this process does not look like the peer's silence.
     silent_ticks: u64,
     up_ticks: u64,
+    /// The last tick at which it was up.
+    last_up: u64,
     /// Added to the nonce for the epoch of the beats to it.
     losses: u64,
 }
@@ -87,6 +97,7 @@ struct Peer {
 pub struct Presence {
     nonce: u64,
     ticks_per_election: u64,
+    ticks: u64,
     is_healthy: bool,
     leaders: u64,
     peers: BTreeMap<NodeId, Peer>,
@@ -99,6 +110,7 @@ impl Presence {
         Presence {
             nonce,
             ticks_per_election: election.div_ceil(heartbeat),
+            ticks: 0,
             is_healthy: true,
             leaders: 0,
             peers: BTreeMap::new(),
@@ -116,6 +128,11 @@ impl Presence {
     pub fn leaders_on(&self, host: NodeId) -> Option<u64> {
         let beat = self.peers.get(&host)?.beat.filter(|_| self.view.is_up(host));
         beat.map(|beat| beat.leaders)
+    }
+
+    /// For how many heartbeat intervals of this process another host has not been up.
+    pub fn ticks_down(&self, host: NodeId) -> u64 {
+        self.ticks - self.peers.get(&host).map_or(0, |peer| peer.last_up)
     }
 
     /// The connection to `host` is up. Returns the beat to send first.
@@ -161,6 +178,7 @@ impl Presence {
     /// disk is stalled.
     pub fn tick(&mut self, is_healthy: bool, leaders: u64) -> Vec<(NodeId, Beat)> {
         (self.is_healthy, self.leaders) = (is_healthy, leaders);
+        self.ticks += 1;
         for host in self.peers.keys().copied().collect::<Vec<_>>() {
             self.change(host, |peer| {
                 peer.silent_ticks += 1;
@@ -176,6 +194,7 @@ impl Presence {
             epoch: self.nonce.wrapping_add(peer.losses),
             leaders: self.leaders,
             is_healthy: self.is_healthy,
+            answers_probes: true,
         }
     }
 
@@ -188,7 +207,9 @@ impl Presence {
             Some(_) if peer.is_linked => Reach::Up,
             _ => Reach::Down,
         };
-        if reach != Reach::Up {
+        if reach == Reach::Up {
+            peer.last_up = self.ticks;
+        } else {
             peer.up_ticks = 0;
         }
         let before = self.view.state(host);
@@ -197,6 +218,9 @@ impl Presence {
             outages: before.outages + u64::from(before.reach == Reach::Up && reach != Reach::Up),
             epoch: peer.beat.map_or(before.epoch, |beat| beat.epoch),
             is_stable: peer.up_ticks >= STABLE_AFTER * self.ticks_per_election,
+            answers_probes: peer
+                .beat
+                .map_or(before.answers_probes, |beat| beat.answers_probes),
         };
         if after != before {
             self.publish(|view| {

@@ -4,7 +4,7 @@
 //! offset  bytes  field
 //!      0      8  "quorate" and a byte 1
 //!      8      4  protocol version: 2
-//!     12      1  the dialler's feature level
+//!     12      1  the dialler's feature level; from level 5 on, a host of many groups adds 128
 //!     13      3  lowest bit: whether the dialler has ever had a leader; the other 23: the founders of its
 //!                cluster, see [`Founding`], or 0
 //!     16      8  cluster; 0 in an inquiry

@@ -1,7 +1,7 @@
 //! What a node offers so that many can share a host: timers that can be suspended, and memory and log space
 //! that it gives up on request.
 
-use quorate_base::Index;
+use quorate_base::{Index, NodeId};
 use quorate_raft::Timer;
 
 use super::Node;
@@ -30,6 +30,39 @@ impl Node {
 
     pub(crate) fn config(&self) -> &NodeConfig {
         &self.config
+    }
+
+    /// Whether the state machine has entries that it has not reported as applied.
+    pub(crate) fn is_applying(&self) -> bool {
+        self.applier.is_applying()
+    }
+
+    /// As the leader, holds commands once this many more bytes are appended. Returns whether it has released any.
+    pub(crate) fn set_allowance(&mut self, bytes: u64) -> bool {
+        let has_released = self.proposals.set_allowance(bytes, &self.raft, &mut self.out);
+        if has_released {
+            self.step_inputs();
+        }
+        has_released
+    }
+
+    /// Keeps the entries after `index` for followers that catch up, and replaces [`NodeConfig::hold_bytes`].
+    pub(crate) fn hold_log(&mut self, index: Option<Index>, bytes: u64) {
+        (self.held_after, self.outgoing.hold_bytes) = (index, bytes);
+    }
+
+    /// Ends the pause after the failed snapshots to a follower whose state machine works again.
+    pub(crate) fn retry_snapshot(&mut self, now: Nanos, to: NodeId) {
+        self.outgoing.link_up(self.now.max(now), to, &mut self.out);
+    }
+
+    pub(crate) fn sends_snapshots(&self) -> bool {
+        !self.outgoing.is_idle()
+    }
+
+    /// The last entry and the acknowledged bytes of the snapshot that a follower is being sent.
+    pub(crate) fn snapshot_progress(&self, to: NodeId) -> Option<(Index, u64)> {
+        self.outgoing.progress(to)
     }
 
     /// Thousands of groups may hold elections at once, so each takes longer than it would alone.

@@ -71,7 +71,7 @@ impl Ledger {
     }
 
     /// Records new damage, whose repair is not allowed yet.
-    pub(crate) fn open(&mut self, damage: Damage) {
+    pub fn open(&mut self, damage: Damage) {
         self.open = Some((damage, false));
     }
 

@@ -6,6 +6,7 @@
 //!          run:   session, 8 bytes; sequence number, 8 bytes; the command
 //!          close: session, 8 bytes
 //!          plain: the command
+//!          salted open: limit, 4 bytes; salt, 8 bytes
 //! ```
 //!
 //! Numbers are little-endian.
@@ -21,8 +22,9 @@ const OPEN: u8 = 1;
 const RUN: u8 = 2;
 const CLOSE: u8 = 3;
 const PLAIN: u8 = 4;
+const SALTED_OPEN: u8 = 5;
 
-/// The id of a session: the index of the entry that opened it, so it is unique.
+/// The ID of a session: the index of the entry that opened it, or a [salted](SessionCommand::salted_open) number below 2⁵³.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub Index);
 
@@ -91,6 +93,23 @@ impl SessionCommand {
         bytes.freeze()
     }
 
+    /// Like the bytes of [`SessionCommand::Open`], but the session's ID depends on a random `salt`, so that no other
+    /// group has a session with that ID. All members must support feature level 5.
+    pub fn salted_open(limit: u32, salt: u64) -> Bytes {
+        [
+            &[FORMAT << 4 | SALTED_OPEN][..],
+            &limit.to_le_bytes(),
+            &salt.to_le_bytes(),
+        ]
+        .concat()
+        .into()
+    }
+
+    /// The salt in the bytes of a command that opens a session.
+    pub(super) fn salt(open: &[u8]) -> Option<u64> {
+        Some(u64::from_le_bytes(open.get(5..)?.try_into().ok()?))
+    }
+
     /// Decodes what [`encode`](SessionCommand::encode) wrote. The command inside shares its memory.
     ///
     /// # Errors
@@ -113,6 +132,9 @@ impl SessionCommand {
                     limit: u32::from_le_bytes(limit),
                 });
             }
+            (FORMAT, SALTED_OPEN) if bytes.len() == 13 => SessionCommand::Open {
+                limit: u32::from_le_bytes(bytes[1..5].try_into().expect("4 bytes")),
+            },
             (FORMAT, RUN) => SessionCommand::Run {
                 session: SessionId(Index(number()?)),
                 sequence: number()?,

@@ -11,6 +11,8 @@ use quorate_base::Index;
 use super::command::{Answer, SessionCommand, SessionId};
 
 const FORMAT: u8 = 1;
+/// Salted IDs lie between this and twice this: above every index, and exact as JSON numbers.
+const SALTED: u64 = 1 << 52;
 
 /// The record of one session.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,7 +86,7 @@ impl SessionTable {
             );
         }
         match SessionCommand::decode(command) {
-            Ok(SessionCommand::Open { limit }) => self.open(at, limit),
+            Ok(SessionCommand::Open { limit }) => self.open(at, limit, SessionCommand::salt(command)),
             Ok(SessionCommand::Run {
                 session,
                 sequence,
@@ -99,12 +101,18 @@ impl SessionTable {
         }
     }
 
-    fn open(&mut self, at: Index, limit: u32) -> Answer {
+    fn open(&mut self, at: Index, limit: u32, salt: Option<u64>) -> Answer {
         while self.sessions.len() >= (limit as usize).max(1) {
             let (_, oldest) = self.by_use.pop_first().expect("every session was used once");
             self.sessions.remove(&oldest);
         }
-        let id = SessionId(at);
+        // With the index in it, a repeated command cannot revive a session that was closed.
+        let salted = |salt: u64| {
+            let mut ids = (at.0..).map(|n| SessionId(Index(SALTED + salt.wrapping_add(n) % SALTED)));
+            ids.find(|id| !self.sessions.contains_key(id))
+                .expect("not all IDs are in use")
+        };
+        let id = salt.map_or(SessionId(at), salted);
         let record = Record {
             used: at,
             sequence: 0,

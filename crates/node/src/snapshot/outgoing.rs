@@ -39,7 +39,7 @@ pub(crate) struct Outgoing {
     chunk_bytes: usize,
     window: usize,
     timeout: Nanos,
-    hold_bytes: u64,
+    pub(crate) hold_bytes: u64,
     /// Other groups wait to send their snapshots, and views are opened in turn.
     pub(crate) takes_turns: bool,
 }
@@ -142,6 +142,15 @@ impl Outgoing {
         stream.meta = Some(meta);
         stream.begin(now + self.timeout, id, out);
         self.streams.insert(id, stream);
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.streams.is_empty()
+    }
+
+    pub(crate) fn progress(&self, to: NodeId) -> Option<(Index, u64)> {
+        let mut streams = self.streams.values().filter(|stream| stream.to == to);
+        streams.find_map(|stream| Some((stream.holds()?, stream.acked)))
     }
 
     pub(crate) fn is_sending(&self, id: StreamId) -> bool {

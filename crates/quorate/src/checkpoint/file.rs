@@ -11,8 +11,11 @@
 //! Numbers are little-endian.
 
 use std::io;
+use std::sync::Arc;
 
 use quorate_base::{Damage, DamageKind, Disk, Index, LogId, Term};
+
+use super::body::Body;
 
 /// The checkpoint.
 pub(super) const FILE: &str = "checkpoint";
@@ -22,18 +25,26 @@ const NEXT: &str = "checkpoint.new";
 const DAMAGED: &str = "checkpoint.damaged";
 
 const MAGIC: [u8; 8] = *b"QCHKPNT\x01";
-const HEADER: usize = 36;
+pub(super) const HEADER: usize = 36;
 
 /// Makes `body` the checkpoint as of `at`, durably. A crash leaves either the old checkpoint or the new one.
-pub(super) fn write(disk: &dyn Disk, at: LogId, body: &[u8]) -> io::Result<()> {
-    let file = disk.open(NEXT, true)?;
-    // An earlier attempt may have left a longer file.
-    file.set_len(0)?;
-    file.write_at(0, &header(at, body))?;
-    file.write_at(HEADER as u64, body)?;
+pub(super) fn write(at: LogId, mut body: Body) -> io::Result<()> {
+    body.check()?;
+    let (name, file) = match body.name.as_deref().zip(body.file.clone()) {
+        Some(spilled) => spilled,
+        None => {
+            let file = body.disk.open(NEXT, true)?;
+            // An earlier attempt may have left a longer file.
+            file.set_len(0)?;
+            (NEXT, file)
+        }
+    };
+    file.write_at(0, &header(at, &body))?;
+    file.write_at(HEADER as u64 + body.stored.0, &body.tail)?;
     file.sync()?;
-    disk.rename(NEXT, FILE)?;
-    disk.sync_dir()
+    body.disk.rename(name, FILE)?;
+    body.name = None;
+    body.disk.sync_dir()
 }
 
 /// Removes the file of a failed attempt.
@@ -64,12 +75,13 @@ fn remove(disk: &dyn Disk, name: &str) -> io::Result<()> {
 }
 
 /// Reads the checkpoint, if there is one.
-pub(super) fn read(disk: &dyn Disk) -> io::Result<Option<(LogId, Vec<u8>)>> {
+pub(super) fn read(disk: &Arc<dyn Disk>) -> io::Result<Option<(LogId, Body)>> {
     let file = match disk.open(FILE, false) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened?,
     };
-    let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
+    let len = file.len()?;
+    let mut bytes = vec![0; len.min(HEADER as u64) as usize];
     file.read_at(0, &mut bytes)?;
     if bytes.len() < HEADER || bytes[..7] != MAGIC[..7] {
         return Err(damaged("invalid file header"));
@@ -84,9 +96,11 @@ pub(super) fn read(disk: &dyn Disk) -> io::Result<Option<(LogId, Vec<u8>)>> {
             ),
         ));
     }
-    let body = bytes.split_off(HEADER);
+    let mut body = Body::new(disk.clone(), None);
+    (body.file, body.stored.0) = (Some(file), len - HEADER as u64);
+    body.stored.1 = body.read_checksum()?;
     let number = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
-    if number(28) != body.len() as u64 {
+    if number(28) != body.len() {
         return Err(damaged("its length does not match its header"));
     }
     let at = LogId {
@@ -99,12 +113,13 @@ pub(super) fn read(disk: &dyn Disk) -> io::Result<Option<(LogId, Vec<u8>)>> {
     Ok(Some((at, body)))
 }
 
-fn header(at: LogId, body: &[u8]) -> Vec<u8> {
+fn header(at: LogId, body: &Body) -> Vec<u8> {
     let mut rest = Vec::with_capacity(HEADER);
     rest.extend_from_slice(&at.term.0.to_le_bytes());
     rest.extend_from_slice(&at.index.0.to_le_bytes());
-    rest.extend_from_slice(&(body.len() as u64).to_le_bytes());
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&rest), body);
+    rest.extend_from_slice(&body.len().to_le_bytes());
+    let stored = crc32c::crc32c_combine(crc32c::crc32c(&rest), body.stored.1, body.stored.0 as usize);
+    let crc = crc32c::crc32c_append(stored, &body.tail);
     let mut header = MAGIC.to_vec();
     header.extend_from_slice(&crc.to_le_bytes());
     header.append(&mut rest);
@@ -121,21 +136,40 @@ fn damaged(why: &str) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
 
     use super::*;
     use crate::host::disk::DirDisk;
     use crate::testing::TempDir;
 
+    fn write(disk: &Arc<dyn Disk>, at: LogId, bytes: &[u8]) -> io::Result<()> {
+        let mut body = Body::new(disk.clone(), Some("test".into()));
+        io::Write::write_all(&mut body, bytes)?;
+        super::write(at, body)
+    }
+
+    fn read(disk: &Arc<dyn Disk>) -> io::Result<Option<(LogId, Vec<u8>)>> {
+        Ok(super::read(disk)?.map(|(at, body)| (at, body.bytes(0).unwrap().into_owned())))
+    }
+
+    #[test]
+    fn a_spilled_body_becomes_the_checkpoint() {
+        let dir = TempDir::new();
+        let disk: Arc<dyn Disk> = Arc::new(DirDisk::open(dir.path()).unwrap());
+        let (at, bytes) = (LogId::new(3, 17), b"seven b".repeat(1_500_000));
+        write(&disk, at, &bytes).unwrap();
+        assert!(read(&disk).unwrap() == Some((at, bytes)));
+        assert_eq!(disk.list().unwrap(), [FILE]);
+    }
+
     #[test]
     fn a_checkpoint_is_read_back_and_any_flipped_bit_is_noticed() {
         let dir = TempDir::new();
         let disk: Arc<dyn Disk> = Arc::new(DirDisk::open(dir.path()).unwrap());
-        assert_eq!(read(&*disk).unwrap(), None);
+        assert_eq!(read(&disk).unwrap(), None);
         let at = LogId::new(3, 17);
-        write(&*disk, LogId::new(1, 1), &[7; 5000]).unwrap();
-        write(&*disk, at, b"state").unwrap();
-        assert_eq!(read(&*disk).unwrap(), Some((at, b"state".to_vec())));
+        write(&disk, LogId::new(1, 1), &[7; 5000]).unwrap();
+        write(&disk, at, b"state").unwrap();
+        assert_eq!(read(&disk).unwrap(), Some((at, b"state".to_vec())));
         assert_eq!(disk.list().unwrap(), [FILE]);
 
         let file = disk.open(FILE, false).unwrap();
@@ -145,13 +179,13 @@ mod tests {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
             file.write_at(0, &flipped).unwrap();
-            let error = read(&*disk).expect_err("a flipped bit");
+            let error = read(&disk).expect_err("a flipped bit");
             assert_eq!(error.kind(), io::ErrorKind::InvalidData, "bit {bit}: {error}");
         }
         for len in 0..bytes.len() {
             file.set_len(0).unwrap();
             file.write_at(0, &bytes[..len]).unwrap();
-            read(&*disk).expect_err("a file cut short");
+            read(&disk).expect_err("a file cut short");
         }
     }
 
@@ -169,6 +203,6 @@ mod tests {
         let crc = crc32c::crc32c(&fixture[12..]).to_le_bytes();
         fixture[8..12].copy_from_slice(&crc);
         disk.open(FILE, true).unwrap().write_at(0, &fixture).unwrap();
-        assert_eq!(read(&*disk).unwrap(), Some((LogId::new(2, 9), b"ok".to_vec())));
+        assert_eq!(read(&disk).unwrap(), Some((LogId::new(2, 9), b"ok".to_vec())));
     }
 }

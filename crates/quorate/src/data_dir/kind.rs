@@ -11,6 +11,11 @@ use crate::error::StartError;
 /// This empty file marks a directory with many groups. It is created before `identity`.
 const MARKER: &str = "quorate-groups";
 
+/// From this feature level on, a host sets this bit in the level that its handshakes show. Earlier releases only ask
+/// whether a peer's level is high enough.
+const MARKED_FROM: u32 = 5;
+const HOST_BIT: u32 = 0x80;
+
 /// See the module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -19,6 +24,26 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
+    /// The feature level for this node's handshakes.
+    pub(crate) fn mark(self, features: u32) -> u32 {
+        if self == Kind::ManyGroups && features >= MARKED_FROM {
+            features | HOST_BIT
+        } else {
+            features
+        }
+    }
+
+    /// The inverse of [`mark`](Kind::mark). The kind of an earlier release is unknown.
+    pub(crate) fn unmark(features: &mut u32) -> Option<Kind> {
+        let kind = if *features & HOST_BIT == 0 {
+            Kind::OneGroup
+        } else {
+            Kind::ManyGroups
+        };
+        *features &= !HOST_BIT;
+        (*features >= MARKED_FROM).then_some(kind)
+    }
+
     /// The kind of an existing directory.
     pub(crate) fn of(disk: &dyn Disk, dir: &Path) -> Result<Kind, StartError> {
         match disk.open(MARKER, false) {

@@ -2,7 +2,7 @@
 //! itself while it is opened.
 
 use std::io;
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
@@ -36,13 +36,17 @@ impl MachineDisk {
         Arc::new(MachineDisk { disk, request })
     }
 
-    /// Called once the machine is open. `None` if repair is off.
-    pub(crate) fn setup(&self, dir: &Path, limit: RepairLimit) -> Result<Option<RepairSetup>, StartError> {
+    /// Called once the machine is open. `None` if repair is off. `path` gives a file's path, for errors.
+    pub(crate) fn setup(
+        &self,
+        path: impl Fn(&str) -> PathBuf,
+        limit: RepairLimit,
+    ) -> Result<Option<RepairSetup>, StartError> {
         let request = std::mem::replace(
             &mut *self.request.lock().unwrap_or_else(PoisonError::into_inner),
             Request::Impossible,
         );
-        let file = dir.join(LEDGER);
+        let file = path(LEDGER);
         let ledger = Ledger::load(&*self.disk).map_err(StartError::io(format!("read {}", file.display())))?;
         if let (Some(damage), Request::Impossible) = (ledger.damage(), &request) {
             let why = format!(
@@ -57,7 +61,7 @@ impl MachineDisk {
         }
         let epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let mut setup = RepairSetup::new(ledger, limit, epoch);
-        let read = format!("read {}", dir.join(staging::STAGING).display());
+        let read = format!("read {}", path(staging::STAGING).display());
         setup.staged = staging::staged(&*self.disk).map_err(StartError::io(read))?;
         if let Request::Made(damage) = request {
             setup.damage = Some(damage);

@@ -2,12 +2,13 @@
 //! answers. The driver carries them out.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::atomic::AtomicU32;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_base::{Index, NodeId, StateMachine, Term};
+use quorate_node::groups::Recovery;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
@@ -35,7 +36,7 @@ pub(crate) struct Shared<S: StateMachine> {
     pub inbox: Inbox<S>,
     pub status: watch::Sender<Status>,
     /// The committed feature level.
-    pub level: AtomicU32,
+    pub level: Arc<AtomicU32>,
     pub events: Publisher,
     /// Becomes true when the node has ended and has released its directory.
     pub ended: watch::Sender<bool>,
@@ -47,8 +48,21 @@ pub(crate) struct Shared<S: StateMachine> {
     pub mailboxes: Mutex<Vec<Arc<Mailbox<S>>>>,
     pub log: Arc<LogAccess>,
     pub repair: RepairState,
-    /// The group's share of its host's memory. `None` for group 0.
-    pub share: Option<Arc<Share>>,
+    /// `None` for group 0.
+    pub hosting: Option<Hosting>,
+}
+
+/// What a replica of one of many groups shares with its host.
+pub(crate) struct Hosting {
+    /// The group's share of the host's memory.
+    pub share: Arc<Share>,
+    /// The committed feature level of the hosts.
+    pub level: Arc<AtomicU32>,
+    pub is_blocked: AtomicBool,
+    /// A recovery has abandoned this replica's history.
+    pub is_superseded: AtomicBool,
+    /// The recovery for which the driver has ended.
+    pub recovery: OnceLock<Recovery>,
 }
 
 /// Wakes the callers of [`Handle::shutdown`] however the node ends, even if its runtime shuts down.
@@ -66,13 +80,13 @@ impl<S: StateMachine> Shared<S> {
         config: &Config,
         metrics: Arc<Metrics>,
         requests: Arc<PeerRequests>,
-        share: Option<Arc<Share>>,
+        hosting: Option<Hosting>,
     ) -> Arc<Shared<S>> {
         Arc::new(Shared {
             inbox: Inbox::new(),
             status: watch::Sender::default(),
-            level: AtomicU32::new(0),
-            events: Publisher::new(share.is_some()),
+            level: Arc::default(),
+            events: Publisher::new(hosting.is_some()),
             ended: watch::Sender::default(),
             metrics,
             requests,
@@ -81,7 +95,7 @@ impl<S: StateMachine> Shared<S> {
             mailboxes: Mutex::default(),
             log: Arc::default(),
             repair: RepairState::default(),
-            share,
+            hosting,
         })
     }
 
@@ -91,10 +105,22 @@ impl<S: StateMachine> Shared<S> {
         Arc::new(move |report| shared.inbox.done(Done::Report(report)))
     }
 
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.hosting
+            .as_ref()
+            .is_some_and(|hosting| hosting.is_blocked.load(Relaxed))
+    }
+
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.hosting
+            .as_ref()
+            .is_some_and(|hosting| hosting.is_superseded.load(Relaxed))
+    }
+
     /// Takes memory for a request from the host's budget, if there is one.
     fn reserve(&self, payload: usize) -> Result<Option<Reservation>, Reason> {
-        let reserve = |share: &Arc<Share>| share.reserve(payload).ok_or(Reason::Busy);
-        self.share.as_ref().map(reserve).transpose()
+        let reserve = |hosting: &Hosting| hosting.share.reserve(payload).ok_or(Reason::Busy);
+        self.hosting.as_ref().map(reserve).transpose()
     }
 
     fn mailboxes(&self) -> MutexGuard<'_, Vec<Arc<Mailbox<S>>>> {
@@ -110,7 +136,7 @@ impl<S: StateMachine> Shared<S> {
     pub(crate) fn close(&self) {
         self.inbox.close();
         self.mailboxes().iter().for_each(|mailbox| mailbox.close());
-        if self.share.is_none() {
+        if self.hosting.is_none() {
             self.requests.close();
         }
         self.events.close();
@@ -375,7 +401,7 @@ impl<S: StateMachine> Handle<S> {
     /// [`Config::timeout`](crate::Config::timeout).
     ///
     /// One of [many groups](crate::Groups) refuses all changes with
-    /// [`ChangeRefusal::Level`](crate::ChangeRefusal::Level): use [`Groups::relocate`](crate::Groups::relocate).
+    /// [`ChangeRefusal::Level`](crate::ChangeRefusal::Level): use [`Groups::set_replicas`](crate::Groups::set_replicas).
     ///
     /// # Errors
     /// [`ChangeError::NotDone`] if the membership is certainly unchanged. [`ChangeError::Unknown`] if it may

@@ -1,9 +1,12 @@
 //! The memory that a host's groups share: half for requests that have not been answered, a quarter for cached
 //! entries, and a quarter for replicated entries that wait for the disk. Requests cannot take the other parts,
 //! so replication continues when they are refused.
+//!
+//! The second half of the memory for requests is reserved for groups that make progress. A group may be stuck before
+//! its host knows, so none gets more than half of what is left.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 /// The bookkeeping for one request takes about this many bytes.
 const REQUEST_BYTES: usize = 512;
@@ -22,6 +25,7 @@ pub(crate) struct Budget {
 pub(crate) struct Share {
     budget: Arc<Budget>,
     requests: AtomicUsize,
+    is_stuck: AtomicBool,
 }
 
 /// Memory for one request, until it is dropped.
@@ -44,7 +48,11 @@ impl Budget {
 
     pub(super) fn share(self: &Arc<Self>) -> Arc<Share> {
         let (budget, requests) = (self.clone(), AtomicUsize::new(0));
-        Arc::new(Share { budget, requests })
+        Arc::new(Share {
+            budget,
+            requests,
+            is_stuck: AtomicBool::new(false),
+        })
     }
 
     /// The cache of each of this many groups that are awake.
@@ -63,13 +71,24 @@ impl Budget {
 }
 
 impl Share {
+    /// Sets whether the group lacks a quorum, or its state machine is blocked.
+    pub(crate) fn set_stuck(&self, is_stuck: bool) {
+        self.is_stuck.store(is_stuck, Relaxed);
+    }
+
     /// Reserves memory for a request with a payload of this length, if there is any left.
     pub(crate) fn reserve(self: &Arc<Self>, payload: usize) -> Option<Reservation> {
         let (share, bytes) = (self.clone(), payload + REQUEST_BYTES);
         let limit = self.budget.bytes / 2;
         let own = self.requests.fetch_add(bytes, Relaxed);
         let all = self.budget.requests.fetch_add(bytes, Relaxed);
-        let fits = all + bytes <= limit && (own == 0 || own + bytes <= limit / GROUP_FRACTION);
+        let total = if self.is_stuck.load(Relaxed) {
+            limit / 2
+        } else {
+            limit
+        };
+        let fair = (limit / GROUP_FRACTION).min(limit.saturating_sub(all) / 2);
+        let fits = all + bytes <= total && (own == 0 || own + bytes <= fair);
         Some(Reservation { share, bytes }).filter(|_| fits)
     }
 }
@@ -78,5 +97,23 @@ impl Drop for Reservation {
     fn drop(&mut self) {
         self.share.requests.fetch_sub(self.bytes, Relaxed);
         self.share.budget.requests.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_number_of_stuck_groups_leaves_half() {
+        let budget = Budget::new(256 << 20);
+        let reserve = |is_stuck| {
+            let share = budget.share();
+            share.set_stuck(is_stuck);
+            share.reserve((1 << 20) - REQUEST_BYTES)
+        };
+        let stuck = Vec::from_iter((0..1000).filter_map(|_| reserve(true)));
+        let healthy = Vec::from_iter((0..1000).filter_map(|_| reserve(false)));
+        assert_eq!((stuck.len(), healthy.len()), (64, 64));
     }
 }

@@ -20,7 +20,7 @@ pub(super) type Root = Handle<Checkpointed<CatalogState>>;
 const PREFIX: &[u8] = b"QCAT";
 
 /// A command as group 0's log has it.
-pub(super) fn proposal(command: &Command) -> Bytes {
+pub(crate) fn proposal(command: &Command) -> Bytes {
     [PREFIX, &command.encode()].concat().into()
 }
 
@@ -88,6 +88,7 @@ impl State for CatalogState {
             Ok(command) => {
                 self.shared.lock().apply(&command)?;
                 self.shared.changes().groups.extend(command.group());
+                self.shared.changes().all |= command == Command::SkipIds;
             }
             Err(error) => {
                 let why = format!(

@@ -25,6 +25,8 @@ pub enum GroupEvent {
     Deleted(GroupId),
     /// The subscriber was too slow, and has missed this many events.
     Missed(u64),
+    /// The replica's state machine has made no progress for two election timeouts.
+    Blocked(GroupId),
 }
 
 /// A subscription to the [`GroupEvent`]s after its creation.
@@ -101,6 +103,10 @@ pub struct GroupStats {
     pub failed: usize,
     /// The part of the memory budget that unanswered requests hold.
     pub request_bytes: usize,
+    /// The replicas whose state machine makes no progress.
+    pub blocked: usize,
+    /// The replicas whose damaged state is being rebuilt.
+    pub repairing: usize,
 }
 
 /// What one replica adds to the [`Census`].
@@ -111,6 +117,10 @@ pub(crate) struct Standing {
     pub is_awake: bool,
     pub is_asleep: bool,
     pub is_leaderless: bool,
+    pub is_blocked: bool,
+    pub is_repairing: bool,
+    pub lacks_quorum: bool,
+    pub is_superseded: bool,
 }
 
 /// The sums of all replicas' [`Standing`].
@@ -121,6 +131,8 @@ pub(crate) struct Census {
     pub awake: AtomicUsize,
     pub asleep: AtomicUsize,
     pub leaderless: AtomicUsize,
+    pub blocked: AtomicUsize,
+    pub repairing: AtomicUsize,
     /// Those that are awake and leaderless.
     pub electing: AtomicUsize,
 }
@@ -137,6 +149,8 @@ impl Census {
         update(&self.awake, |standing| standing.is_awake);
         update(&self.asleep, |standing| standing.is_asleep);
         update(&self.leaderless, |standing| standing.is_leaderless);
+        update(&self.blocked, |standing| standing.is_blocked);
+        update(&self.repairing, |standing| standing.is_repairing);
         update(&self.electing, |standing| {
             standing.is_awake && standing.is_leaderless
         });
@@ -150,6 +164,8 @@ impl Census {
             leaderless: self.leaderless.load(Relaxed),
             failed,
             request_bytes,
+            blocked: self.blocked.load(Relaxed),
+            repairing: self.repairing.load(Relaxed),
         }
     }
 }

@@ -74,7 +74,24 @@ impl ReplicaDisk {
         self.list()?.iter().try_for_each(|name| self.remove(name))
     }
 
-    fn full(&self, name: &str) -> String {
+    /// Renames all files to those of another replica, durably.
+    pub(super) fn move_to(&self, other: &ReplicaDisk) -> io::Result<()> {
+        self.list()?
+            .iter()
+            .try_for_each(|name| self.rename_to(name, other.full(name)))?;
+        self.sync_dir()
+    }
+
+    fn rename_to(&self, from: &str, to: String) -> io::Result<()> {
+        let from = self.existing(from)?;
+        self.files.disk.rename(&from, &to)?;
+        let mut names = self.files.names();
+        names.remove(&from);
+        names.insert(to);
+        Ok(())
+    }
+
+    pub(super) fn full(&self, name: &str) -> String {
         prefix(self.owner) + name
     }
 
@@ -106,12 +123,7 @@ impl Disk for ReplicaDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let (from, to) = (self.existing(from)?, self.full(to));
-        self.files.disk.rename(&from, &to)?;
-        let mut names = self.files.names();
-        names.remove(&from);
-        names.insert(to);
-        Ok(())
+        self.rename_to(from, self.full(to))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {

@@ -9,26 +9,31 @@
 //! | one replica from creation to deletion; its files | `replica`, `slots`; `files` |
 //! | envelopes and shared conditions; background tasks | `router`; `upkeep` |
 //! | the memory budget; counts and events | `budget`; `events` |
-//! | taking a host out of service | `drain` |
+//! | finding a replica for a request; asking hosts about theirs | `routing`; `inspect` |
+//! | changing replicas; taking a host out of service; lost majorities | `moves`; `drain`; `recovery` |
 
 pub(crate) mod budget;
-mod catalog;
+pub(crate) mod catalog;
 mod drain;
 pub(crate) mod error;
 pub(crate) mod events;
 mod files;
+mod inspect;
+mod moves;
+pub(crate) mod recovery;
 mod replica;
 pub(crate) mod router;
+pub(crate) mod routing;
 mod slots;
 pub(crate) mod start;
 mod supervisor;
 mod upkeep;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use quorate_base::{GroupId, NodeId, StateMachine};
-use quorate_node::groups::{CatalogError, Command, HOST};
+use quorate_node::groups::{CatalogError, Command, HOST, Placement, RESHAPE_LEVEL};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -37,12 +42,14 @@ use crate::error::{ChangeError, ChangeRefusal, Fatal, PeerRequestError, ProposeE
 use crate::group::handle::Handle;
 use crate::group::membership::{MemberChange, Membership};
 use crate::group::status::Status;
+use crate::group::upgrade::FinalizeError;
 use crate::host::peer::requests::PeerRequest;
 use crate::metrics::Metrics;
 use crate::prometheus::MetricsText;
 use catalog::{Root, SharedCatalog};
 use error::GroupError;
 use events::{GroupEvents, GroupStats};
+use replica::Host;
 use router::Router;
 use slots::Slots;
 
@@ -60,6 +67,7 @@ pub struct Groups<S: StateMachine> {
     router: Arc<Router>,
     slots: Arc<Slots<S>>,
     catalog: Arc<SharedCatalog>,
+    host: Weak<Host<S>>,
 }
 
 impl<S: StateMachine> Clone for Groups<S> {
@@ -70,6 +78,7 @@ impl<S: StateMachine> Clone for Groups<S> {
             router: self.router.clone(),
             slots: self.slots.clone(),
             catalog: self.catalog.clone(),
+            host: self.host.clone(),
         }
     }
 }
@@ -107,9 +116,12 @@ impl<S: StateMachine> Groups<S> {
             self.hosts(group)
                 .is_some_and(|hosts| hosts.contains(&self.config.id))
         };
-        let is_done = || match self.replica(group) {
-            Some(replica) => Some(replica.map(drop)),
-            None => (!is_here() || self.slots.has_stopped(group)).then_some(Ok(())),
+        let is_done = || {
+            let has_started = self.slots.has_started(group);
+            match self.replica(group) {
+                Some(replica) => Some(replica.map(drop)),
+                None => (!is_here() || has_started).then_some(Ok(())),
+            }
         };
         self.slots.wait(group, is_done).await
     }
@@ -126,37 +138,13 @@ impl<S: StateMachine> Groups<S> {
             .await
     }
 
-    /// Moves a group's replica from one host to another, and returns when the new replica votes. The group keeps
-    /// serving meanwhile, and `from` may be down.
-    ///
-    /// There is no time limit. Once begun, the move continues after a crash or if this future is dropped. A move
-    /// to a host that never returns can be redirected: relocate from that host to a third one.
-    ///
-    /// If `to` has a replica and `from` has none, the call counts as a repetition and only waits for the move.
-    ///
-    /// # Errors
-    /// If both hosts have a replica or neither has, if `to` is unknown or drained, or if the group is removed or
-    /// the move redirected meanwhile.
-    pub async fn relocate(&self, group: GroupId, from: NodeId, to: NodeId) -> Result<(), GroupError> {
-        self.check_hosts(&[to]).await?;
-        self.submit(Command::Move { group, from, to }).await?;
-        let check = || match self.catalog.lock().placement(group) {
-            Ok(placement) if placement.hosts().all(|host| host != to) => {
-                Some(Err(GroupError::Redirected(group)))
-            }
-            Ok(placement) => (!placement.is_moving()).then_some(Ok(())),
-            Err(error) => Some(Err(error.into())),
-        };
-        self.slots.wait(group, check).await
-    }
-
     /// The ID of this host.
     pub fn id(&self) -> NodeId {
         self.config.id
     }
 
-    /// This host's replica of a group, if it has one that runs. All IDs that the handle shows or takes are those
-    /// of hosts. It becomes useless when the group moves away, even if it later returns.
+    /// This host's replica of a group, if it has one that runs and has received the group's state. All IDs that the handle
+    /// shows or takes are those of hosts. It becomes useless when the group moves away or is recovered.
     pub fn get(&self, group: GroupId) -> Option<Handle<S>> {
         self.slots.get(group)?.ok()
     }
@@ -168,6 +156,14 @@ impl<S: StateMachine> Groups<S> {
     pub async fn wait_for(&self, group: GroupId) -> Result<Handle<S>, GroupError> {
         if group == GroupId::ZERO || group == HOST {
             return Err(CatalogError::Reserved(group).into());
+        }
+        let is_removed = matches!(
+            self.catalog.lock().placement(group),
+            Err(CatalogError::Removed(_))
+        );
+        if is_removed && !self.slots.is_vacant(group) {
+            // The catalog may be replaying the removal of a group that was restored since.
+            self.catch_up().await?;
         }
         let check = || match self.catalog.lock().placement(group) {
             Err(removed @ CatalogError::Removed(_)) => Some(Err(removed.into())),
@@ -182,7 +178,7 @@ impl<S: StateMachine> Groups<S> {
         self.slots.get(group)?.err()
     }
 
-    /// The hosts of a group, with the preferred leader first. During a move, these are the hosts after it. Like
+    /// The hosts of a group's voters, with the preferred leader first. During a move, these are the hosts after it. Like
     /// [`ids`](Groups::ids), this reads the local copy of the catalog.
     pub fn hosts(&self, group: GroupId) -> Option<Vec<NodeId>> {
         Some(self.catalog.lock().placement(group).ok()?.hosts().collect())
@@ -234,7 +230,7 @@ impl<S: StateMachine> Groups<S> {
     }
 
     /// Adds, promotes or removes hosts, as [`Handle::change_membership`] does with members. A host need not vote
-    /// to run groups. [Evacuate](Groups::evacuate) a host before you remove it: its replicas stop with it.
+    /// to run groups. Prefer [`retire`](Groups::retire) for a removal, which also takes care of its replicas and its vote.
     ///
     /// # Errors
     /// As [`Handle::change_membership`]. Without `force`, removing a host that still has replicas fails with
@@ -249,7 +245,23 @@ impl<S: StateMachine> Groups<S> {
                 self.check_removal(*host).await.map_err(ChangeError::NotDone)?;
             }
         }
-        self.root.change_membership(changes, force).await
+        let voters = self.root.status().membership.voters.len();
+        let after = self.root.change_membership(changes, force).await?;
+        if after.voters.len() < voters.min(drain::MIN_VOTERS) {
+            tracing::warn!(
+                voters = after.voters.len(),
+                "the catalog cannot tolerate the loss of a voting host: promote another host"
+            );
+        }
+        Ok(after)
+    }
+
+    /// As [`Handle::finalize_upgrade`], for the hosts.
+    ///
+    /// # Errors
+    /// Unless all hosts run this release and are connected.
+    pub async fn finalize_upgrade(&self) -> Result<(), FinalizeError> {
+        self.root.finalize_upgrade().await
     }
 
     /// Sends a request of the application to a host, for example one for a group that has no replica here. See
@@ -275,7 +287,8 @@ impl<S: StateMachine> Groups<S> {
     /// The [`metrics`](Groups::metrics), the [`stats`](Groups::stats) and the
     /// [`host_status`](Groups::host_status) in Prometheus' text format.
     pub fn prometheus(&self) -> MetricsText {
-        self.root.prometheus().with_groups(&self.stats())
+        let log_bytes = self.host.upgrade().map_or(0, |host| host.log.size());
+        self.root.prometheus().with_groups(&self.stats(), log_bytes)
     }
 
     /// Stops the host cleanly. Its groups hand over their leadership and finish their proposals. They write no
@@ -315,13 +328,16 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
-    /// Waits until the group is not moving.
-    async fn settled(&self, group: GroupId) -> Result<(), GroupError> {
-        let check = || match self.catalog.lock().placement(group) {
-            Ok(placement) => (!placement.is_moving()).then_some(Ok(())),
-            Err(error) => Some(Err(error.into())),
-        };
-        self.slots.wait(group, check).await
+    fn placement(&self, group: GroupId) -> Result<Placement, CatalogError> {
+        self.catalog.lock().placement(group).cloned()
+    }
+
+    /// Catches up, and checks that all hosts know the catalog's newer commands.
+    async fn check_finalized(&self) -> Result<(), GroupError> {
+        self.catch_up().await?;
+        (self.root.feature_level() >= RESHAPE_LEVEL)
+            .then_some(())
+            .ok_or(GroupError::NotFinalized)
     }
 
     /// A removed host never returns, so a group that needs its replica for a majority would be lost.

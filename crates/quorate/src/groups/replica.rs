@@ -3,9 +3,10 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 use std::time::Instant;
 
-use quorate_base::{Disk, GroupId, NodeId, StateMachine};
+use quorate_base::{Disk, GroupId, NodeId, REJOIN, StateMachine};
 use quorate_node::event::MachineOp;
 use quorate_node::groups::{Hosted, Label};
 use quorate_node::{Boot, Node};
@@ -14,24 +15,29 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use super::catalog::SharedCatalog;
 use super::events::GroupEvent;
 use super::files::{Files, ReplicaDisk};
+use super::recovery::Restores;
 use super::router::{Route, Router};
 use super::slots::{Slot, Slots};
 use crate::builder::Tuning;
 use crate::config::Config;
+use crate::data_dir::repairs::MachineDisk;
 use crate::error::Fatal;
 use crate::group::driver::{Attachment, DirectoryGuard, Driver, Machine, Parts, Seat, Sharing};
-use crate::group::handle::{Ending, Handle, Shared};
+use crate::group::handle::{Ending, Handle, Hosting, Shared};
 use crate::group::inbox::Done;
 use crate::host::disk_thread::{GroupLog, HostLog};
 use crate::host::executor::Spawner;
 use crate::host::flusher::Flusher;
 use crate::host::peer::requests::PeerRequests;
 use crate::host::pool::{Lane, Pool};
-use crate::host::slices::Slices;
+
 use crate::host::staging::Staging;
 use crate::host::work::{Report, Reports, catch_panic, catch_task_panic};
 use crate::metrics::Metrics;
 use crate::opened::node_config;
+
+/// The entries that wait for one state machine may take this fraction of the log's budget.
+const BACKLOG_FRACTION: u64 = 16;
 
 /// Opens the state machine of a group.
 pub(super) type Open<S> = Box<dyn Fn(GroupId, Arc<dyn Disk>) -> io::Result<S> + Send + Sync>;
@@ -48,7 +54,9 @@ pub(super) struct Host<S: StateMachine> {
     pub log: HostLog,
     pub files: Arc<Files>,
     pub pool: Arc<Pool>,
-    pub slices: Arc<Slices>,
+    /// The committed feature level of group 0.
+    pub level: Arc<AtomicU32>,
+    pub restores: Restores,
     pub snapshots: Arc<Semaphore>,
     pub executor: Spawner,
     pub runtime: tokio::runtime::Handle,
@@ -78,7 +86,28 @@ struct Opened<S> {
 /// What remains of a replica after its driver has ended.
 struct Remains {
     log: GroupLog,
-    machine_gone: oneshot::Receiver<()>,
+    machine_gone: Option<oneshot::Receiver<()>>,
+}
+
+impl Remains {
+    /// Waits until the state machine has been dropped. Cancel-safe.
+    async fn release(&mut self) {
+        if let Some(gone) = &mut self.machine_gone {
+            let _ = gone.await;
+        }
+        self.machine_gone = None;
+    }
+}
+
+/// Names the group in an error about its replica, and adds a remedy.
+fn explain(group: GroupId, mut fatal: Fatal) -> Fatal {
+    if let Fatal::Stage(why) | Fatal::Machine(why) | Fatal::Node(why) | Fatal::Panic(why) = &mut fatal {
+        *why = format!(
+            "group {group}: {why}. The host tries again at its next start, unless the state is damaged. To replace this \
+             replica, use `Groups::relocate` or `Groups::set_replicas`; without a majority, `Groups::recover` or `Groups::restore`"
+        );
+    }
+    fatal
 }
 
 impl<S: StateMachine> Host<S> {
@@ -117,7 +146,7 @@ impl<S: StateMachine> Host<S> {
         self.router.set_route(group, Some(Route::Failed(id)));
         let fatal = match result {
             Ok(()) | Err(Fatal::Removed) => return self.slots.set(group, Some(Slot::Stopped)),
-            Err(fatal) => Arc::new(fatal),
+            Err(fatal) => Arc::new(explain(group, fatal)),
         };
         tracing::error!(%fatal, "the replica of this group has failed; the other groups continue");
         self.slots.set(group, Some(Slot::Failed(fatal.clone())));
@@ -134,27 +163,39 @@ impl<S: StateMachine> Host<S> {
         let Plan {
             group,
             label,
-            stored,
-            nonce,
+            mut stored,
+            mut nonce,
             ..
         } = plan;
-        let new_label = stored.is_none().then(|| label.encode());
-        let (host, own_disk) = (self.clone(), disk.clone());
-        let open = move || host.open(group, &label, stored.unwrap_or_default(), nonce, own_disk);
-        let Some(opened) = lane.run(|| catch_panic(open)).await else {
-            return Ok(());
-        };
-        let (driver, first, shared) = self.assemble(group, opened?, (disk, lane), remains);
-        if let (Some(label), Some(remains)) = (new_label, remains) {
-            remains.log.create(label);
+        if let Some(restored) = self.restores.take(group, label.id(), &self.catalog) {
+            stored = Some(Box::pin(self.install(restored, &label, disk.clone())).await?);
         }
-        let _ending = Ending(shared.clone());
-        self.router.set_route(group, Some(Route::To(shared.reports())));
-        self.send_placement(group);
-        self.slots.set(group, Some(Slot::Running(Handle::new(shared))));
-        self.router.events.announce(GroupEvent::Started(group));
-        *starting = None;
-        driver.run(first).await
+        loop {
+            let new_label = stored.is_none().then(|| label.encode());
+            let (host, own_disk, own_label) = (self.clone(), disk.clone(), label.clone());
+            let open = move || host.open(group, &own_label, stored.unwrap_or_default(), nonce, own_disk);
+            let Some(opened) = lane.run(|| catch_panic(open)).await else {
+                return Ok(());
+            };
+            let (driver, first, shared) = self.assemble(group, opened?, (disk, lane), remains);
+            let remains = remains.as_mut().expect("it is assembled");
+            if let Some(label) = new_label {
+                remains.log.create(label);
+            }
+            let ending = Ending(shared.clone());
+            self.router.set_route(group, Some(Route::To(shared.reports())));
+            self.send_placement(group);
+            *starting = None;
+            driver.run(first).await?;
+            let Some(&recovery) = shared.hosting.as_ref().and_then(|hosting| hosting.recovery.get()) else {
+                return Ok(());
+            };
+            self.slots.set(group, Some(Slot::Idle));
+            drop(ending);
+            remains.release().await;
+            stored = Some(Box::pin(self.continue_alone(group, recovery)).await?);
+            nonce = nonce.wrapping_add(1 << 48);
+        }
     }
 
     /// Tells a running replica its placement.
@@ -169,17 +210,26 @@ impl<S: StateMachine> Host<S> {
         &self,
         group: GroupId,
         label: &Label,
-        boot: Box<Boot>,
+        mut boot: Box<Boot>,
         nonce: u64,
         disk: Arc<ReplicaDisk>,
     ) -> Result<Box<Opened<S>>, Fatal> {
         let _runtime = self.runtime.enter();
-        let machine = (self.open)(group, disk);
+        let limit = self.tuning.repair_limit;
+        let machine_disk =
+            MachineDisk::new(disk.clone(), limit.count > 0 && boot.has_other_voter(label.id()));
+        let machine = (self.open)(group, machine_disk.clone());
         let machine = machine.map_err(|error| Fatal::Machine(format!("cannot open it: {error}")))?;
-        let defaults = Hosted::node_config(label.id(), nonce, nonce);
+        let setup = machine_disk.setup(|name| self.config.data_dir.join(disk.full(name)), limit);
+        if let Some(setup) = setup.map_err(|error| Fatal::Node(error.to_string()))? {
+            boot.enable_repair(setup);
+        }
+        let mut defaults = Hosted::node_config(label.id(), nonce, nonce);
+        defaults.lag_bytes = self.tuning.log_budget / BACKLOG_FRACTION;
         let config = node_config(&self.config, self.tuning, defaults);
         let booted = boot.finish(config, label.initial(), machine.applied(), machine.durable());
-        let (node, first) = booted.map_err(|error| Fatal::Node(error.to_string()))?;
+        let (node, first) =
+            booted.map_err(|error| Fatal::Node(error.to_string().replace(&format!("; {REJOIN}"), "")))?;
         Ok(Box::new(Opened { node, machine, first }))
     }
 
@@ -199,17 +249,40 @@ impl<S: StateMachine> Host<S> {
             machine,
             first,
         } = *opened;
-        let share = Some(self.router.budget.share());
-        let shared = Shared::new(&self.config, self.metrics.clone(), self.requests.clone(), share);
+        let hosting = Hosting {
+            share: self.router.budget.share(),
+            level: self.level.clone(),
+            is_blocked: false.into(),
+            is_superseded: false.into(),
+            recovery: Default::default(),
+        };
+        let shared = Shared::new(
+            &self.config,
+            self.metrics.clone(),
+            self.requests.clone(),
+            Some(hosting),
+        );
         let (reports, flushed): (Reports, _) = (shared.reports(), shared.clone());
         let log = self
             .log
             .group(group, reports, lane.clone(), Staging::new(disk.clone()));
         let (guard, machine_gone) = DirectoryGuard::new(self.guard.clone());
-        let seat = Seat::new(group, &mut node, self.router.clone(), log.clone());
-        *remains = Some(Remains { log, machine_gone });
+        let mut seat = Seat::new(group, &mut node, self.router.clone(), log.clone());
+        let (slots, router, handle) = (
+            self.slots.clone(),
+            self.router.clone(),
+            Handle::new(shared.clone()),
+        );
+        seat.on_joined = Some(Box::new(move || {
+            slots.set(group, Some(Slot::Running(handle)));
+            router.events.announce(GroupEvent::Started(group));
+        }));
+        let joined = seat.on_joined.take_if(|_| seat.hosted.has_joined(&node));
+        *remains = Some(Remains {
+            log,
+            machine_gone: Some(machine_gone),
+        });
         let sharing = Sharing {
-            slices: self.slices.clone(),
             snapshots: self.snapshots.clone(),
             lane: lane.clone(),
         };
@@ -231,15 +304,22 @@ impl<S: StateMachine> Host<S> {
             shared: shared.clone(),
             began: Instant::now(),
         };
-        (Driver::new(parts), first, shared)
+        let driver = Driver::new(parts);
+        match joined {
+            Some(joined) => joined(),
+            None => self
+                .slots
+                .set(group, Some(Slot::Joining(Handle::new(shared.clone())))),
+        }
+        (driver, first, shared)
     }
 
     /// The records go before the files. Files without records are removed at the next start, but records without
     /// their files would look like corruption.
     async fn delete(&self, group: GroupId, disk: Arc<ReplicaDisk>, lane: Lane, remains: Option<Remains>) {
         let mut log = None;
-        if let Some(remains) = remains {
-            let _ = remains.machine_gone.await;
+        if let Some(mut remains) = remains {
+            remains.release().await;
             log = Some(remains.log);
         }
         if !self.log.remove(group, log).await {

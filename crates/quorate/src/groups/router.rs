@@ -15,6 +15,7 @@ use tokio::sync::{Notify, mpsc};
 
 use super::budget::Budget;
 use super::events::{Announcer, Census};
+use super::inspect::{Inquiries, Inquiry};
 use crate::group::status::Space;
 use crate::host::peer::Links;
 use crate::host::work::{Report, Reports};
@@ -45,6 +46,7 @@ pub(crate) struct Router {
     pub(super) backlog: OnceLock<Arc<AtomicUsize>>,
     /// Signalled with each new `version`.
     pub(super) changed: Notify,
+    pub(super) inquiries: Inquiries,
     links: Links,
     metrics: Arc<Metrics>,
     batches: mpsc::UnboundedSender<Batch>,
@@ -64,9 +66,10 @@ struct Conditions {
 pub(super) struct Receivers {
     pub commands: mpsc::UnboundedReceiver<Command>,
     pub batches: mpsc::UnboundedReceiver<Batch>,
+    pub inquiries: mpsc::Receiver<Inquiry>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // No code runs under these locks that could leave the state half changed.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -74,13 +77,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Router {
     pub(super) fn new(
         id: NodeId,
-        presence: Presence,
+        (presence, nonce): (Presence, u64),
         budget: Arc<Budget>,
         links: Links,
         metrics: Arc<Metrics>,
     ) -> (Arc<Router>, Receivers) {
         let (commands, batches) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let space = Space::Ok;
+        let inquiries = Inquiries::new(nonce);
         let router = Router {
             id,
             budget,
@@ -89,6 +93,7 @@ impl Router {
             commands: commands.0,
             backlog: OnceLock::new(),
             changed: Notify::new(),
+            inquiries: inquiries.0,
             links,
             metrics,
             batches: batches.0,
@@ -98,7 +103,14 @@ impl Router {
             warned_at: Mutex::default(),
         };
         let (commands, batches) = (commands.1, batches.1);
-        (Arc::new(router), Receivers { commands, batches })
+        (
+            Arc::new(router),
+            Receivers {
+                commands,
+                batches,
+                inquiries: inquiries.1,
+            },
+        )
     }
 
     /// Wraps group 0's `reports`, and takes from them what concerns the other groups.
@@ -203,6 +215,32 @@ impl Router {
         lock(&self.conditions).presence.leaders_on(host)
     }
 
+    pub(super) fn is_up(&self, host: NodeId) -> bool {
+        self.leaders_on(host).is_some()
+    }
+
+    pub(super) fn answers_inquiries(&self, host: NodeId) -> bool {
+        host == self.id || lock(&self.conditions).presence.view().answers_probes(host)
+    }
+
+    /// For how many heartbeat intervals a host has been down.
+    pub(super) fn ticks_down(&self, host: NodeId) -> u64 {
+        if host == self.id {
+            0
+        } else {
+            lock(&self.conditions).presence.ticks_down(host)
+        }
+    }
+
+    /// Sends an inquiry or a report, also to this host. It may be lost.
+    pub(super) fn tell(&self, host: NodeId, content: Content) {
+        if host == self.id {
+            self.inquiries.receive(host, content);
+        } else {
+            let _ = self.send(host, Envelope::new(HOST, self.id, host, content));
+        }
+    }
+
     /// A heartbeat interval has passed.
     pub(super) fn tick(&self, is_healthy: bool) {
         let leaders = self.census.leaders.load(Ordering::Relaxed) as u64;
@@ -260,6 +298,9 @@ impl Router {
         for envelope in envelopes {
             match (routes.get(&envelope.group), &envelope.content) {
                 (_, Content::Beat(_)) => {}
+                (_, Content::Inquiry { .. } | Content::Report(..)) => {
+                    self.inquiries.receive(host, envelope.content)
+                }
                 (_, Content::Message(PeerMessage::Append { entries, .. }))
                     if is_congested && !entries.is_empty() =>
                 {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_base::{GroupId, StateMachine};
+use quorate_node::groups::ReplicaState;
 use tokio::sync::oneshot;
 
 use super::error::GroupError;
@@ -15,6 +16,8 @@ use crate::group::handle::Handle;
 pub(super) enum Slot<S: StateMachine> {
     /// It is being opened or deleted.
     Idle,
+    /// It runs, but does not have the group's state yet.
+    Joining(Handle<S>),
     Running(Handle<S>),
     /// It was shut down, or its group has removed it.
     Stopped,
@@ -49,14 +52,26 @@ impl<S: StateMachine> Slots<S> {
     /// The running replica, or why it has failed. `None` otherwise.
     pub(super) fn get(&self, group: GroupId) -> Option<Result<Handle<S>, Arc<Fatal>>> {
         match self.lock().slots.get(&group)? {
-            Slot::Idle | Slot::Stopped => None,
+            Slot::Idle | Slot::Joining(_) | Slot::Stopped => None,
             Slot::Running(handle) => Some(Ok(handle.clone())),
             Slot::Failed(fatal) => Some(Err(fatal.clone())),
         }
     }
 
-    pub(super) fn has_stopped(&self, group: GroupId) -> bool {
-        matches!(self.lock().slots.get(&group), Some(Slot::Stopped))
+    /// Whether the replica has been opened, whatever has become of it.
+    pub(super) fn has_started(&self, group: GroupId) -> bool {
+        !matches!(self.lock().slots.get(&group), None | Some(Slot::Idle))
+    }
+
+    /// A replica that takes part in Raft and whether it is joining, or else its state.
+    pub(super) fn find(&self, group: GroupId) -> Result<(Handle<S>, bool), ReplicaState> {
+        match self.lock().slots.get(&group).ok_or(ReplicaState::Absent)? {
+            Slot::Joining(handle) => Ok((handle.clone(), true)),
+            Slot::Running(handle) => Ok((handle.clone(), false)),
+            Slot::Idle => Err(ReplicaState::Opening),
+            Slot::Stopped => Err(ReplicaState::Stopped),
+            Slot::Failed(fatal) => Err(ReplicaState::Failed(fatal.to_string())),
+        }
     }
 
     /// Whether the host has no replica of the group. After [`close`](Slots::close) that is unknown.

@@ -27,7 +27,7 @@ use crate::data_dir::kind::Kind;
 use crate::error::StartError;
 use crate::group::driver::{DirectoryGuard, nanos};
 use crate::host::pool::Pool;
-use crate::host::slices::Slices;
+
 use crate::host::work::blocking;
 use crate::opened::random;
 use crate::start::{Extension, Launched, Running, Site};
@@ -82,7 +82,13 @@ pub(crate) async fn start<S: StateMachine>(
     let (shared, links) = site.share(&opened);
     let presence = Presence::new(nonce, nanos(config.heartbeat), nanos(config.election));
     let budget = Budget::new(tuning.memory);
-    let (router, receivers) = Router::new(config.id, presence, budget, links.clone(), shared.metrics.clone());
+    let (router, receivers) = Router::new(
+        config.id,
+        (presence, nonce),
+        budget,
+        links.clone(),
+        shared.metrics.clone(),
+    );
     let (pool, pool_gone) =
         Pool::spawn(POOL_THREADS, site.lock.clone()).map_err(StartError::io("start the flusher threads"))?;
     let (guard, machines_gone) = DirectoryGuard::new(site.lock.clone());
@@ -93,7 +99,7 @@ pub(crate) async fn start<S: StateMachine>(
     let executor = site.executor.clone();
     let Launched { running, log } = site.launch(*opened, (shared.clone(), links), extension)?;
     router.backlog.get_or_init(|| log.backlog());
-    let slices = Slices::new(executor.clone());
+
     let pool = Arc::new(pool);
     let slots = Arc::new(Slots::new());
     let host = Host {
@@ -106,7 +112,8 @@ pub(crate) async fn start<S: StateMachine>(
         log: log.clone(),
         files,
         pool: pool.clone(),
-        slices: slices.clone(),
+        level: shared.level.clone(),
+        restores: Default::default(),
         snapshots: Arc::new(Semaphore::new(MAX_SNAPSHOTS)),
         executor: executor.clone(),
         runtime: tokio::runtime::Handle::current(),
@@ -115,14 +122,20 @@ pub(crate) async fn start<S: StateMachine>(
         guard: Arc::new(guard),
     };
     let root = crate::Handle::new(shared);
-    let mut supervisor = Supervisor::new(Arc::new(host), root.clone(), nonce);
+    let host = Arc::new(host);
+    let mut supervisor = Supervisor::new(host.clone(), root.clone(), nonce);
     supervisor.keep(log.clone().submit_regularly());
     supervisor.keep(upkeep::deliver(receivers.batches));
     supervisor.keep(upkeep::propose(root.clone(), receivers.commands));
     supervisor.keep(upkeep::tick(root.clone(), log.clone()));
     supervisor.keep(upkeep::wake_in_waves(router.clone()));
     supervisor.keep(upkeep::relieve(pool, config.clone()));
-    supervisor.keep(upkeep::beat(router.clone(), log.clone(), slices, config.clone()));
+    supervisor.keep(upkeep::beat(
+        router.clone(),
+        log.clone(),
+        executor.clone(),
+        config.clone(),
+    ));
     let (starting, mut started) = mpsc::channel(1);
     for (group, (label, boot)) in stored {
         supervisor.start(|nonce| Plan {
@@ -134,14 +147,21 @@ pub(crate) async fn start<S: StateMachine>(
         });
     }
     drop(starting);
-    executor.runtime().spawn(supervisor.run().in_current_span());
+
     let groups = Groups {
         config,
         root,
         router,
         slots,
         catalog,
+        host: Arc::downgrade(&{ host }),
     };
+    if let Some(period) = tuning.replace_after {
+        supervisor.keep(groups.clone().replace_lost_hosts(period));
+    }
+    executor
+        .runtime()
+        .spawn(supervisor.run(receivers.inquiries).in_current_span());
     let unfinished = Unfinished(Some(&groups));
     started.recv().await;
     unfinished.finish();

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_base::{GroupId, NodeId, StateMachine};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tracing::Instrument;
 
 use super::catalog::{Changes, Root};
+use super::inspect::Inquiry;
 use super::replica::{Host, Plan};
 use super::slots::Slot;
 use crate::host::work::{Report, panic_text};
@@ -66,7 +67,7 @@ impl<S: StateMachine> Supervisor<S> {
     }
 
     /// Runs until group 0 stops.
-    pub(super) async fn run(mut self) {
+    pub(super) async fn run(mut self, mut inquiries: mpsc::Receiver<Inquiry>) {
         let (root, catalog) = (self.root.clone(), self.host.catalog.clone());
         let pause = self.host.config.heartbeat;
         let catch_up = async {
@@ -93,6 +94,10 @@ impl<S: StateMachine> Supervisor<S> {
                     }
                     Err(error) => break error,
                 },
+                Some(inquiry) = inquiries.recv() => {
+                    let present = self.replicas.get(&inquiry.group).map(|replica| replica.id);
+                    inquiry.answer(present, &self.host);
+                }
                 Some(Err(error)) = self.upkeep.join_next() => break error,
             }
         };
@@ -147,6 +152,5 @@ impl<S: StateMachine> Drop for Supervisor<S> {
     fn drop(&mut self) {
         self.host.slots.close();
         self.host.router.close();
-        self.host.slices.clear();
     }
 }

@@ -13,8 +13,8 @@ use super::catalog::{Root, proposal};
 use super::router::{Batch, Router};
 use crate::config::Config;
 use crate::host::disk_thread::HostLog;
+use crate::host::executor::Spawner;
 use crate::host::pool::Pool;
-use crate::host::slices::Slices;
 use crate::host::work::Report;
 
 /// After a change of the hosts, this many replicas get a turn at once.
@@ -28,7 +28,7 @@ const STALLED_AFTER: u32 = 2;
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sends the beats, and watches the disk and the threads of slow state machines.
-pub(super) async fn beat(router: Arc<Router>, log: HostLog, slices: Arc<Slices>, config: Arc<Config>) {
+pub(super) async fn beat(router: Arc<Router>, log: HostLog, executor: Spawner, config: Arc<Config>) {
     let (mut operation, mut pending) = (None, Duration::ZERO);
     let mut was_stalled = false;
     loop {
@@ -44,7 +44,7 @@ pub(super) async fn beat(router: Arc<Router>, log: HostLog, slices: Arc<Slices>,
             tracing::warn!("the disk is stalled: the other hosts will take over this host's groups");
         }
         router.tick(!is_stalled);
-        slices.relieve();
+        executor.relieve();
         sleep(config.heartbeat).await;
     }
 }

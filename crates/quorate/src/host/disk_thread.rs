@@ -58,8 +58,10 @@ pub(crate) enum DiskOp {
     Scrub(Scrub),
     /// For a group other than 0.
     Group(Arc<Client>, GroupWork),
-    /// Removes such a group, and answers when that is durable.
-    Remove(GroupId, oneshot::Sender<()>),
+    /// Changes the log of such a group that has no driver, and answers when that is durable.
+    Change(Vec<GroupOp>, oneshot::Sender<()>),
+    /// Reads the whole log of such a group.
+    Load(GroupId, oneshot::Sender<Box<quorate_node::Boot>>),
     /// The replicas have started, and missed the requests to compact so far.
     RepeatCompactionRequests,
     /// Only wakes the thread, since an inline write has left it something to maintain.
@@ -131,6 +133,8 @@ struct SharedLog {
     backlog: Arc<AtomicUsize>,
     /// The number of writes that had entries of theirs.
     group_writes: AtomicU64,
+    /// The size of the log as of the last such write or maintenance.
+    size: AtomicU64,
     repairs: Arc<Published>,
     span: tracing::Span,
 }
@@ -220,6 +224,7 @@ impl DiskThread {
         };
         worker.publish_repair();
         let log = Arc::new(SharedLog {
+            size: AtomicU64::new(worker.wal.size()),
             worker: Mutex::new(Some(worker)),
             probation,
             reports,
@@ -347,6 +352,9 @@ impl Worker {
         if self.wal.is_repairing() {
             self.continue_repair(&mut events)?;
         }
+        if idle || written > 0 {
+            shared.size.store(self.wal.size(), Relaxed);
+        }
         self.notice_space();
         self.report(&mut events);
         Ok(self.maintenance_delay())
@@ -409,7 +417,8 @@ impl Worker {
                 DiskOp::Fetch(fetch) => fetches.push(fetch),
                 DiskOp::Scrub(scrub) => self.scrub(scrub),
                 DiskOp::Group(client, work) => self.gathered.add(client, work),
-                DiskOp::Remove(group, done) => self.gathered.remove(group, done),
+                DiskOp::Change(ops, done) => self.gathered.change(ops, done),
+                DiskOp::Load(group, reply) => self.gathered.loads.push((group, reply)),
                 DiskOp::RepeatCompactionRequests => self.wal.repeat_compaction_requests(),
                 DiskOp::Wake => {}
                 DiskOp::LeaveRoom(leave) => {

@@ -9,6 +9,8 @@
 //! So the runtime is never unattended for longer than one interval, whatever the work does.
 //! Decision 21 has the alternatives.
 
+mod pooled;
+
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -90,6 +92,7 @@ struct State {
     /// The runtime and the time since when nobody drives it. `None` while a poller has it.
     parked: Option<(Runtime, Instant)>,
     inline: VecDeque<Work>,
+    pooled: pooled::Pooled,
     /// Makes the poller leave the runtime.
     poller: Option<Waker>,
     /// Whether inline work has begun since the standby thread's last check.
@@ -124,6 +127,7 @@ impl Executor {
             state: Mutex::new(State {
                 parked: None,
                 inline: VecDeque::new(),
+                pooled: Default::default(),
                 poller: None,
                 active: false,
                 standby_sleeps: false,
@@ -283,7 +287,7 @@ impl Shared {
     }
 
     /// Drives the runtime and does the inline work, until another thread takes over or the executor closes.
-    fn poll(&self, mut runtime: Runtime) {
+    fn poll(self: &Arc<Self>, mut runtime: Runtime) {
         let mut completion = None;
         while let Some(work) = runtime.block_on(self.next_inline(completion.take())) {
             let mut state = self.lock();
@@ -308,6 +312,7 @@ impl Shared {
         runtime.shutdown_background();
         let unused = std::mem::take(&mut self.lock().inline);
         drop(unused);
+        self.clear_pooled();
         self.lock().dropped = true;
         self.standby_needed.notify_all();
         self.runtime_dropped.notify_all();
@@ -315,7 +320,10 @@ impl Shared {
 
     /// The next inline work, or `None` if the executor closes. The runtime always gets a round first, so that
     /// a queue of work cannot starve it.
-    fn next_inline(&self, mut completion: Option<impl FnOnce()>) -> impl Future<Output = Option<Work>> {
+    fn next_inline(
+        self: &Arc<Self>,
+        mut completion: Option<impl FnOnce()>,
+    ) -> impl Future<Output = Option<Work>> {
         let mut first = true;
         poll_fn(move |context| {
             if let Some(done) = completion.take() {
@@ -325,13 +333,14 @@ impl Shared {
             if state.closed {
                 return Poll::Ready(None);
             }
-            if state.inline.is_empty() {
+            if state.inline.is_empty() && !state.pooled.has_batch() {
                 first = false;
                 state.poller = Some(context.waker().clone());
             } else if std::mem::take(&mut first) {
                 context.waker().wake_by_ref();
             } else {
-                return Poll::Ready(state.inline.pop_front());
+                let work = state.inline.pop_front();
+                return Poll::Ready(Some(work.unwrap_or_else(|| state.pooled.begin_batch(self))));
             }
             Poll::Pending
         })

@@ -3,7 +3,7 @@
 //!
 //! | what | where |
 //! | --- | --- |
-//! | the threads that run Raft and apply commands | [`executor`] and its [`wakers`]; [`slices`] for many groups |
+//! | the threads that run Raft and apply commands | [`executor`] and its [`wakers`] |
 //! | the thread of the log, the threads of the stores | [`disk_thread`], [`flusher`] on a [`pool`]; [`work`] queues |
 //! | the disk that they write to | [`disk`], [`staging`] of an incoming snapshot |
 //! | connections to the other members | [`peer`], over a [`transport`]; TLS is in `tls` |
@@ -19,7 +19,7 @@ pub(crate) mod peer;
 pub(crate) mod pending_connections;
 pub(crate) mod pool;
 pub(crate) mod priority;
-pub(crate) mod slices;
+
 pub(crate) mod staging;
 #[cfg(feature = "tls")]
 pub mod tls;

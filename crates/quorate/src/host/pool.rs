@@ -134,6 +134,14 @@ impl Shared {
 }
 
 impl Lane {
+    /// Another lane of the same pool.
+    pub(crate) fn sibling(&self) -> Lane {
+        Lane(Arc::new(LaneInner {
+            pool: self.0.pool.clone(),
+            tasks: Mutex::default(),
+        }))
+    }
+
     /// Queues a task, which must not panic. After the pool was dropped, the task is dropped instead.
     pub(crate) fn put(&self, task: impl FnOnce() + Send + 'static) {
         let pool = &self.0.pool;

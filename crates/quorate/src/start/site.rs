@@ -129,10 +129,12 @@ impl Site {
         let machine = open(machine_disk.clone()).await.map_err(StartError::Machine)?;
         let (disk, tuning) = (self.disk.clone(), self.tuning);
         let opened = blocking(move || {
-            let opened = { machine_disk }.setup(&config.data_dir, limit).and_then(|setup| {
-                setup.into_iter().for_each(|setup| stored.enable_repair(setup));
-                open_node(&config, tuning, &disk, stored, machine)
-            });
+            let opened = { machine_disk }
+                .setup(|name| config.data_dir.join(name), limit)
+                .and_then(|setup| {
+                    setup.into_iter().for_each(|setup| stored.enable_repair(setup));
+                    open_node(&config, tuning, &disk, stored, machine)
+                });
             (opened.map(Box::new), lock)
         });
         opened.await.0

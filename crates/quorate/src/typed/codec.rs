@@ -4,12 +4,15 @@
 //! Decoding rejects unknown fields, which serde would ignore. A member that ignored a field of a newer release
 //! would execute a different command than the other members, or drop a part of a snapshot.
 
-use rmp_serde::decode::{Deserializer, Error as DecodeError};
+use std::io::{self, BufReader, BufWriter, Read, Write};
+
+use rmp_serde::decode::{Deserializer, Error as DecodeError, ReadSlice};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::strict::Fields;
+use crate::checkpoint::Body;
 
 const FORMAT: u8 = 1;
 
@@ -39,18 +42,50 @@ pub enum CodecError {
 }
 
 pub(super) fn encode<V: Serialize + ?Sized>(value: &V) -> Result<Vec<u8>, CodecError> {
-    let mut bytes = vec![FORMAT];
-    rmp_serde::encode::write_named(&mut bytes, value)
+    let mut bytes = Vec::new();
+    encode_into(value, &mut bytes).map(|()| bytes)
+}
+
+pub(super) fn encode_into<V: Serialize + ?Sized>(
+    value: &V,
+    output: &mut impl Write,
+) -> Result<(), CodecError> {
+    output
+        .write_all(&[FORMAT])
         .map_err(|error| CodecError::Serialize(error.to_string()))?;
-    Ok(bytes)
+    rmp_serde::encode::write_named(output, value).map_err(|error| CodecError::Serialize(error.to_string()))
+}
+
+/// Decodes the bytes from `offset` on. A large value is streamed. If that fails, it is decoded from memory, which a
+/// `Deserialize` that borrows from its input needs, and which names an unknown field.
+pub(super) fn decode_body<V: DeserializeOwned>(
+    body: &Body,
+    offset: u64,
+) -> io::Result<Result<V, CodecError>> {
+    if body.is_large() {
+        let (mut reader, mut format) = (BufReader::with_capacity(1 << 20, body.reader(offset)), [0]);
+        reader.read_exact(&mut format)?;
+        if format == [FORMAT]
+            && let Ok(value) = decode_value(Deserializer::new(reader))
+        {
+            return Ok(Ok(value));
+        }
+    }
+    Ok(decode(&body.bytes(offset)?))
 }
 
 pub(super) fn decode<V: DeserializeOwned>(bytes: &[u8]) -> Result<V, CodecError> {
-    let mut input = match bytes {
+    let input = match bytes {
         [FORMAT, rest @ ..] => Deserializer::from_read_ref(rest),
         [other, ..] => return Err(CodecError::UnknownFormat(*other)),
         [] => return Err(CodecError::Deserialize("the input is empty".into())),
     };
+    decode_value(input)
+}
+
+fn decode_value<'de, V: DeserializeOwned>(
+    mut input: Deserializer<impl ReadSlice<'de>>,
+) -> Result<V, CodecError> {
     let fields = Fields::default();
     let value = V::deserialize(fields.strict(&mut input));
     if let Some(name) = fields.unknown.get() {
@@ -89,8 +124,30 @@ pub(super) fn encode_for_log<V: Serialize + DeserializeOwned>(value: &V) -> Resu
 ///
 /// Equal values must serialize in the same order, so the value must not contain a `HashMap` or `HashSet`.
 pub fn hash<V: Serialize + ?Sized>(value: &V) -> Option<u64> {
-    let bytes = encode(value).ok()?;
-    Some((bytes.len() as u64) << 32 | u64::from(crc32c::crc32c(&bytes)))
+    let mut output = BufWriter::new(Checksum::default());
+    encode_into(value, &mut output).ok()?;
+    let Checksum { len, crc } = output.into_inner().ok()?;
+    Some(len << 32 | u64::from(crc))
+}
+
+#[derive(Default)]
+struct Checksum {
+    len: u64,
+    crc: u32,
+}
+
+impl Write for Checksum {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        (self.len, self.crc) = (
+            self.len + bytes.len() as u64,
+            crc32c::crc32c_append(self.crc, bytes),
+        );
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::codec::{self, CodecError};
-use crate::checkpoint::{Checkpointed, Frozen, State};
+use crate::checkpoint::{Body, Checkpointed, Finish, Frozen, State};
 use crate::group::session::Sessions;
 
 /// A deterministic state in memory whose commands, replies and snapshots are encoded with serde. The rules of
@@ -33,7 +33,7 @@ pub trait TypedState: Serialize + DeserializeOwned + Send + 'static {
     }
 
     /// A copy to serialize on another thread. By default there is none, and commands wait while the state is
-    /// serialized. Return `Some(self.clone())` if the state is large and cheap to clone.
+    /// serialized, beyond 4 MiB into a file. Return `Some(self.clone())` if the state is large and cheap to clone.
     fn freeze(&self) -> Option<Self> {
         None
     }
@@ -122,6 +122,25 @@ impl<T: TypedState> State for Typed<T> {
         Ok(())
     }
 
+    fn load_from(&mut self, body: &Body, offset: u64) -> io::Result<()> {
+        self.state = codec::decode_body(body, offset)?.map_err(invalid)?;
+        Ok(())
+    }
+
+    fn freeze_into(&self, body: &mut Body) -> Finish {
+        let (offset, copy) = (body.len(), self.state.freeze());
+        let encoded = if copy.is_none() {
+            codec::encode_into(&self.state, body)
+        } else {
+            Ok(())
+        };
+        Box::new(move |body| {
+            saved(copy.map_or(encoded, |copy| codec::encode_into(&copy, body)));
+            saved(codec::decode_body::<T>(body, offset)?);
+            Ok(())
+        })
+    }
+
     fn freeze(&self) -> Frozen {
         if let Some(copy) = self.state.freeze() {
             return Box::new(move || saved(codec::encode_checked(&copy)));
@@ -134,7 +153,7 @@ impl<T: TypedState> State for Typed<T> {
 
 /// An unreadable checkpoint would replace the last readable one and let the log be compacted, which loses the
 /// state. [`State::save`] cannot return an error, so a panic stops the node before that happens.
-fn saved(checked: Result<Vec<u8>, CodecError>) -> Vec<u8> {
+fn saved<V>(checked: Result<V, CodecError>) -> V {
     checked.unwrap_or_else(|error| panic!("{}", unsavable(&error)))
 }
 

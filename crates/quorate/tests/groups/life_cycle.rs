@@ -306,12 +306,38 @@ async fn an_operation_is_retried_when_the_leader_of_the_catalog_is_lost() {
 }
 
 #[tokio::test]
-async fn the_catalog_skips_foreign_commands_and_stops_at_its_own_unknown_ones() {
+async fn hosts_reject_a_single_group_member_and_keep_its_id_usable() {
     let (mut hosts, dir) = (Hosts::prepare(&THREE), TempDir::new());
     hosts.restart(A).await;
     hosts.restart(B).await;
+    let wrong = timed(hosts.founder(C, dir.path())).transport(hosts.network.transport(C));
+    let (wrong, _running) =
+        within(wrong.start(|disk| Checkpointed::open(disk, crate::common::Count::default())))
+            .await
+            .unwrap();
+    hosts.create(1, &[A, B]).await;
+    until(|| {
+        [hosts.on(A).metrics(), wrong.metrics()]
+            .iter()
+            .all(|metrics| metrics.peer_refused.get() > 2)
+    })
+    .await;
+    assert_eq!(wrong.status().last_log, LogId::ZERO);
+    within(wrong.shutdown()).await;
+    hosts.restart(C).await;
+    done(|| hosts.on(C).catch_up()).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_catalog_skips_foreign_commands_and_stops_at_its_own_unknown_ones() {
+    let (mut hosts, dir) = (Hosts::prepare(&THREE), TempDir::new());
+    // The handshakes of version 0.1.2 do not show how a member was started.
+    hosts.adjust = |builder| builder.configure(|config| config.features = 4);
+    hosts.restart(A).await;
+    hosts.restart(B).await;
     let builder = timed(hosts.founder(C, dir.path())).transport(hosts.network.transport(C));
-    let starting = builder.start(|disk| Checkpointed::open(disk, crate::common::Count::default()));
+    let starting =
+        (hosts.adjust)(builder).start(|disk| Checkpointed::open(disk, crate::common::Count::default()));
     let (mistaken, _running) = within(starting).await.unwrap();
     for command in ["", "QC", "an application's command"] {
         repeat(|| mistaken.propose(command.into()), |_| true)

@@ -85,8 +85,8 @@ async fn a_machine_that_cannot_be_opened_fails_only_its_replica() {
 }
 
 #[tokio::test]
-async fn a_diverging_replica_fails_alone() {
-    let hosts = Hosts::start(&THREE).await;
+async fn without_repair_a_diverging_replica_fails_alone_and_stays_failed() {
+    let mut hosts = Hosts::start_with(&THREE, |builder| builder.repair_limit(0, ELECTION)).await;
     hosts.create(1, &THREE).await;
     hosts.faults(B).set(HASHED, Fault::Diverges);
     done(|| hosts.on(A).create(HASHED, THREE)).await.unwrap();
@@ -104,6 +104,18 @@ async fn a_diverging_replica_fails_alone() {
     hosts.write(C, HASHED, 2).await;
     assert_eq!(hosts.read(A, HASHED).await, [1, 2]);
     hosts.write(B, G1, 1).await;
+
+    hosts.stop(B).await;
+    hosts.restart(B).await;
+    let why = hosts
+        .on(B)
+        .failure(HASHED)
+        .expect("the verdict is stored")
+        .to_string();
+    assert!(
+        why.contains("has diverged") && why.contains("group 1000000") && why.contains("set_replicas"),
+        "{why}"
+    );
 }
 
 #[tokio::test]

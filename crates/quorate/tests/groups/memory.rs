@@ -51,8 +51,7 @@ async fn stuck_groups_take_only_their_share_and_give_it_back() {
         stuck.push(fill(&hosts, group).await);
     }
     assert!(held() <= MEMORY / 2, "{}", held());
-    let refused = within(healthy.propose(insert_padded(2, COMMAND))).await;
-    assert_eq!(refused, Err(ProposeError::NotDone(Reason::Busy)));
+    assert_eq!(within(healthy.propose(insert_padded(1, COMMAND))).await, Ok(()));
     done(|| hosts.on(A).create(GroupId(7), [A]))
         .await
         .expect("the catalog needs no share");

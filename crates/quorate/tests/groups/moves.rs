@@ -3,7 +3,7 @@
 use super::support::*;
 
 /// Checks that exactly these hosts have the group, and that all of them have these numbers.
-async fn assert_placed(hosts: &Hosts, group: GroupId, on: &[NodeId], expected: &[u64]) {
+pub async fn assert_placed(hosts: &Hosts, group: GroupId, on: &[NodeId], expected: &[u64]) {
     for host in hosts.up() {
         if on.contains(&host) {
             assert_eq!(hosts.read(host, group).await, expected);
@@ -17,7 +17,7 @@ async fn assert_placed(hosts: &Hosts, group: GroupId, on: &[NodeId], expected: &
 }
 
 /// Begins a move that cannot finish yet, and gives up waiting for it.
-async fn begin_move(groups: &Groups<Machine>, from: NodeId, to: NodeId) {
+pub async fn begin_move(groups: &Groups<Machine>, from: NodeId, to: NodeId) {
     tokio::select! {
         moved = done(|| groups.relocate(G1, from, to)) => panic!("{moved:?}"),
         () = until(|| groups.hosts(G1).is_some_and(|hosts| hosts.contains(&to))) => {}
@@ -167,6 +167,26 @@ async fn change_hosts(groups: &Groups<Machine>, change: MemberChange) {
     let _ = repeat(request, |error| !is_repeated(error)).await;
 }
 
+/// Adds and starts a host that does not vote.
+pub async fn add_host(hosts: &mut Hosts, id: NodeId) {
+    let member = Member::new(address(id), address(id));
+    change_hosts(
+        hosts.on(B),
+        MemberChange::AddLearner {
+            id,
+            promote: Promote::Never,
+            member,
+        },
+    )
+    .await;
+    let (transport, others, own) = (hosts.network.transport(id), THREE.map(address), [address(id)]);
+    let joined = repeat(|| join_over(transport.clone(), &others, &own), |_| true).await;
+    hosts
+        .launch(id, Builder::joining(joined.unwrap(), "unused"))
+        .await;
+    done(|| hosts.on(id).catch_up()).await.unwrap();
+}
+
 #[tokio::test]
 async fn a_new_host_takes_over_the_replicas_of_one_that_leaves() {
     let mut hosts = Hosts::start(&THREE).await;
@@ -174,16 +194,7 @@ async fn a_new_host_takes_over_the_replicas_of_one_that_leaves() {
     for group in groups(6) {
         hosts.write(A, group, group.0).await;
     }
-    let add = MemberChange::AddLearner {
-        id: D,
-        promote: Promote::Never,
-        member: Member::new("d", address(D)),
-    };
-    change_hosts(hosts.on(B), add).await;
-    let (transport, others, own) = (hosts.network.transport(D), THREE.map(address), [address(D)]);
-    let joined = repeat(|| join_over(transport.clone(), &others, &own), |_| true).await;
-    hosts.launch(D, Builder::joining(joined.unwrap(), "unused")).await;
-
+    add_host(&mut hosts, D).await;
     evacuate(hosts.on(B), A).await;
     for group in groups(6) {
         assert_placed(&hosts, group, &[B, C, D], &[group.0]).await;
@@ -225,6 +236,11 @@ async fn a_host_that_was_removed_too_early_can_still_be_evacuated() {
 
 /// A host is a destination only while its beats arrive.
 async fn evacuate(groups: &Groups<Machine>, host: NodeId) {
-    let is_early = |error: &_| matches!(error, GroupError::NoDestination(_) | GroupError::Unavailable(_));
+    let is_early = |error: &_| {
+        matches!(
+            error,
+            GroupError::NoDestination(_) | GroupError::Incomplete(_) | GroupError::Unavailable(_)
+        )
+    };
     repeat(|| groups.evacuate(host), is_early).await.unwrap();
 }

@@ -52,7 +52,7 @@ pub struct Hosts {
     pub network: Network,
     pub sites: BTreeMap<NodeId, Site>,
     founders: Vec<NodeId>,
-    adjust: fn(Builder) -> Builder,
+    pub adjust: fn(Builder) -> Builder,
 }
 
 pub fn address(host: NodeId) -> String {
@@ -287,9 +287,9 @@ pub fn repeat<T, E, F: Future<Output = Result<T, E>>>(
 
 /// Repeats an operation on the catalog through elections.
 #[track_caller]
-pub fn done<F: Future<Output = Result<(), GroupError>>>(
+pub fn done<T, F: Future<Output = Result<T, GroupError>>>(
     operation: impl FnMut() -> F,
-) -> impl Future<Output = Result<(), GroupError>> {
+) -> impl Future<Output = Result<T, GroupError>> {
     repeat(operation, |error| matches!(error, GroupError::Unavailable(_)))
 }
 

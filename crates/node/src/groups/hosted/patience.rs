@@ -23,9 +23,16 @@ pub(super) struct Patience {
     vacated: Option<Term>,
     /// This follower has asked its leader about the present silence.
     has_asked: bool,
+    /// When a learner without a leader next looks for one. It cannot campaign, which is how a voter wakes its leader.
+    search_at: Option<Nanos>,
+    lacks_quorum: bool,
 }
 
 impl Patience {
+    pub(super) fn next_deadline(&self) -> Option<Nanos> {
+        self.search_at
+    }
+
     pub(super) fn note_received(&mut self, node: &Node, from: NodeId, message: &PeerMessage) {
         if let PeerMessage::Raft(Message {
             term,
@@ -44,6 +51,11 @@ impl Patience {
 }
 
 impl Hosted {
+    /// Whether too few of the group's voters are reachable to serve a request.
+    pub fn lacks_quorum(&self) -> bool {
+        self.patience.lacks_quorum
+    }
+
     pub(super) fn update_patience(&mut self, now: Nanos, node: &mut Node) {
         let raft = node.raft();
         let is_patient = match raft.leader() {
@@ -61,6 +73,20 @@ impl Hosted {
             && let Some(leader) = silent_leader
         {
             self.notify(leader, Content::Wake);
+        }
+        let config = raft.config();
+        let lacks_leader = !is_patient || silent_leader.is_some();
+        self.patience.lacks_quorum = lacks_leader
+            && (config.voters.is_empty() || !quorum::has_quorum(config, |id| self.is_present(id)));
+        let is_lost = lacks_leader && !self.patience.lacks_quorum;
+        if !is_lost || !config.learners.contains_key(&self.me.id) {
+            self.patience.search_at = None;
+        } else if self.patience.search_at.is_none_or(|at| at <= now) {
+            self.patience.search_at = Some(now + self.election);
+            config
+                .voters
+                .iter()
+                .for_each(|voter| self.notify(*voter, Content::Wake));
         }
         node.set_patient(now, is_patient);
     }

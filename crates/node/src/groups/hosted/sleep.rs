@@ -100,6 +100,8 @@ impl Hosted {
             Content::Wake if node.raft().role() == RoleKind::Leader => self.wake(now, node),
             Content::Wake => {}
             Content::Pin { term } => self.steering.pin(term),
+            Content::Probe(index) => self.health.probed(from, index),
+            Content::Health { applied, is_healthy } => self.take_health(now, node, from, applied, is_healthy),
             Content::Message(ref message) if !is_acknowledgement(message) => {
                 let is_from_leader = node.raft().leader() == Some(from);
                 self.sleep.must_tell_leader |= self.sleep.activity == Activity::Asleep && !is_from_leader;
@@ -113,7 +115,7 @@ impl Hosted {
                 {
                     self.set_awaits_read(from, true);
                 }
-                return Some(content);
+                return self.flow.admit(content);
             }
             content => return Some(content),
         }
@@ -192,7 +194,8 @@ impl Hosted {
     /// for as long as it is isolated.
     fn is_stranded(&self, node: &Node) -> bool {
         let (raft, config) = (node.raft(), node.raft().config());
-        raft.leader().is_none()
+        // A learner never forgets its leader, since it does not campaign.
+        (raft.leader().is_none() || config.learners.contains_key(&self.me.id))
             && !node.has_requests()
             && !node.withholds_vote()
             && !self.patience.owes_pre_vote(node)

@@ -4,7 +4,7 @@
 
 use quorate_base::{NodeId, StateMachine, Term};
 use quorate_node::event::{Event, Nanos};
-use quorate_node::groups::{Content, Envelope, HOST};
+use quorate_node::groups::{Content, Envelope};
 use quorate_node::repair::RepairEvent;
 
 use super::observer::Trigger;
@@ -16,16 +16,11 @@ pub(crate) const ENVELOPE_LEVEL: u32 = 2;
 
 impl<S: StateMachine> Driver<S> {
     pub(super) fn take_envelope(&mut self, now: Nanos, host: NodeId, envelope: Envelope) {
-        let (from, content) = match &mut self.attachment {
-            Attachment::Root(_) if envelope.group == HOST => (host, envelope.content),
-            Attachment::Root(_) => return self.shared.metrics.frames_skipped.add(1),
-            Attachment::Hosted(seat) => match seat.hosted.receive(now, &mut self.node, host, envelope) {
-                Some(received) => received,
-                None => return,
-            },
+        let Some((from, content)) = self.attachment.receive(now, &mut self.node, host, envelope) else {
+            return;
         };
         match content {
-            Content::Message(message) if self.attachment.seat().is_some() => {
+            Content::Message(message) => {
                 self.observe_message(now, from, &message);
                 self.node.step(now, Event::Peer { from, message });
                 self.take_notes(now, Trigger::Messages);
@@ -33,7 +28,7 @@ impl<S: StateMachine> Driver<S> {
             Content::Transfer { term, to } if self.leading_term() == Some(term) => {
                 self.transfer(now, to, TransferReason::Requested);
             }
-            Content::Repair(message) if self.attachment.seat().is_none() => {
+            Content::Repair(message) => {
                 self.node.step_repair(now, RepairEvent::Message(from, message));
             }
             Content::StateHash { index, hash, asks } => self.take_state_hash(from, (index, hash), asks),
@@ -51,18 +46,7 @@ impl<S: StateMachine> Driver<S> {
 
     /// Sends something that may be lost.
     pub(super) fn send_content(&self, to: NodeId, content: Content) {
-        match &self.attachment {
-            Attachment::Root(_) if self.node.raft().config().level < ENVELOPE_LEVEL => {}
-            Attachment::Root(root) => {
-                let envelope = Envelope::new(HOST, self.node.raft().id(), to, content);
-                let _ = root.links.send_envelope(to, envelope);
-            }
-            Attachment::Hosted(seat) => {
-                if let Some(host) = seat.hosted.host_of(to) {
-                    let _ = seat.router.send(host, seat.hosted.envelope(to, content));
-                }
-            }
-        }
+        self.attachment.send_content(&self.node, to, content);
     }
 
     /// Transfers leadership, or asks the leader to. The caller watches the status for the result.

@@ -28,7 +28,7 @@ use crate::group::status::Space;
 use crate::host::executor::{Placement, Spawner};
 use crate::host::flusher::{FlushOp, Flusher};
 use crate::host::pool::Lane;
-use crate::host::slices::Slices;
+
 use crate::host::work::{Report, catch_panic};
 
 /// A slice applies entries for this fraction of a heartbeat interval, and runs reads for as long.
@@ -55,7 +55,6 @@ pub(crate) struct Machine<S> {
 
 /// What a machine shares with those of the other groups on its host.
 pub(crate) struct Sharing {
-    pub slices: Arc<Slices>,
     /// One permit for each outgoing snapshot.
     pub snapshots: Arc<Semaphore>,
     /// Where their chunks are read.
@@ -109,7 +108,8 @@ pub(crate) struct MachineHost<S: StateMachine> {
     /// When the next slice is due, even if it has nothing to apply or read.
     poll_at: Nanos,
     pace: Pace,
-    job_runs: bool,
+    /// The applied index when the running job began.
+    pub(super) job_began: Option<Index>,
     /// The node stops: every job makes everything durable.
     stopping: bool,
     /// Jobs are also urgent until the machine is durable up to here.
@@ -120,8 +120,8 @@ pub(crate) struct MachineHost<S: StateMachine> {
     out_of_jobs: bool,
     /// When the next slice must consider hashing the state.
     check_at: Option<Nanos>,
-    /// `None` for group 0, which has the executor to itself.
-    slices: Option<Arc<Slices>>,
+    /// It shares threads with the machines of other groups.
+    is_pooled: bool,
     log_space: Space,
     pub(crate) snapshots: OutgoingSnapshots<S>,
     flusher: Flusher<S>,
@@ -158,13 +158,13 @@ impl<S: StateMachine> MachineHost<S> {
             placement: Placement::Inline,
             poll_at,
             pace: Pace::new(nanos(config.election / 2)),
-            job_runs: false,
+            job_began: None,
             stopping: false,
             checkpoint_upto: Index::ZERO,
             checkpoints: Vec::new(),
             out_of_jobs: false,
             check_at: None,
-            slices: parts.sharing.as_ref().map(|sharing| sharing.slices.clone()),
+            is_pooled: parts.sharing.is_some(),
             log_space: Space::Ok,
             snapshots: OutgoingSnapshots::new(shared.clone(), parts.sharing),
             flusher: parts.flusher,
@@ -317,7 +317,7 @@ impl<S: StateMachine> MachineHost<S> {
 
     /// The flusher has finished a job.
     pub(crate) fn job_done(&mut self) {
-        (self.job_runs, self.poll_at) = (false, 0);
+        (self.job_began, self.poll_at) = (None, 0);
     }
 
     /// Hands the machine to the flusher if its next operation is a restore.
@@ -444,7 +444,7 @@ impl<S: StateMachine> MachineHost<S> {
             unreachable!("the machine is here");
         };
         slice.input.opens.append(&mut self.opens);
-        slice.input.job_runs = self.job_runs;
+        slice.input.job_runs = self.job_began.is_some();
         slice.input.is_urgent = self.stopping || self.state.durable < self.checkpoint_upto;
         slice.input.checks_state = checks_state;
         slice.input.log_space = self.log_space;
@@ -472,9 +472,10 @@ impl<S: StateMachine> MachineHost<S> {
             (done, guard)
         };
         let done = move |(done, _guard)| shared.inbox.done(done);
-        match &self.slices {
-            Some(slices) => slices.run(self.placement, work, done),
-            None => self.executor.run(self.placement, work, done),
+        if self.is_pooled {
+            self.executor.run_pooled(self.placement, work, done);
+        } else {
+            self.executor.run(self.placement, work, done);
         }
     }
 
@@ -514,7 +515,7 @@ impl<S: StateMachine> MachineHost<S> {
             self.check_at = Some(now + nanos(state_check::INTERVAL));
         }
         if let Some(job) = output.job.take() {
-            self.job_runs = true;
+            self.job_began = Some(self.state.applied);
             self.flusher.put(FlushOp::Job(job));
         }
         self.pace.applied(now, output.applied);

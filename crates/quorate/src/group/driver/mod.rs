@@ -7,6 +7,7 @@
 //! while the disk works. Commands and reads go to the state machine, which works on them between turns or on
 //! another thread. A turn never waits for it.
 
+mod attachment;
 mod batching;
 mod commits;
 mod envelopes;
@@ -37,7 +38,7 @@ use quorate_base::{NodeId, StateMachine};
 use quorate_node::Node;
 use quorate_node::divergence::StateHashes;
 use quorate_node::event::{Effects, Event, MachineOp, Nanos};
-use quorate_node::groups::Hosted;
+use quorate_node::groups::{HOST, Hosted};
 use quorate_node::repair::RepairEvent;
 use quorate_raft::RoleKind;
 
@@ -50,6 +51,7 @@ use crate::group::membership::Membership;
 use crate::host::disk_thread::DiskThread;
 use crate::host::flusher::Flushed;
 use crate::host::work::Report;
+pub(crate) use attachment::Attachment;
 pub(crate) use envelopes::ENVELOPE_LEVEL;
 use machine::MachineHost;
 pub(crate) use machine::{DirectoryGuard, Machine, Sharing};
@@ -68,14 +70,6 @@ use watchdog::Watchdog;
 /// The most rounds of effects in one turn. A peer that refuses everything at once must not keep the driver
 /// from the others.
 const MAX_ROUNDS: usize = 64;
-
-/// How a group reaches the log and its peers.
-pub(crate) enum Attachment {
-    /// Group 0 owns them.
-    Root(Box<Root>),
-    /// Any other group shares them.
-    Hosted(Box<Seat>),
-}
 
 /// The parts of a driver.
 pub(crate) struct Parts<'a, S: StateMachine> {
@@ -138,10 +132,7 @@ impl<S: StateMachine> Driver<S> {
             shared,
             began,
         } = parts;
-        shared.log.source.get_or_init(|| match &attachment {
-            Attachment::Root(root) => root.log.source(),
-            Attachment::Hosted(seat) => seat.log.source(),
-        });
+        shared.log.source.get_or_init(|| attachment.log_source());
         node.set_conflict_key(S::conflict_key);
         let raft = node.raft();
         let members = Members::new(
@@ -239,10 +230,7 @@ impl<S: StateMachine> Driver<S> {
             self.members.removal_deadline,
             self.machine.next_deadline(),
             self.replies.next_deadline(),
-            match &self.attachment {
-                Attachment::Root(root) => Some(root.next_deadline()),
-                Attachment::Hosted(seat) => seat.hosted.next_deadline(),
-            },
+            self.attachment.next_deadline(),
         ];
         let Some(deadline) = deadlines.into_iter().flatten().min() else {
             return self.shared.inbox.ready().await;
@@ -324,7 +312,7 @@ impl<S: StateMachine> Driver<S> {
         if let Some(Lag { lasts, applied }) = self.machine.end_turn(now) {
             self.shared.metrics.apply_stalls.add(1);
             // On an overloaded host, every group's machine seems slow.
-            if self.attachment.seat().is_some_and(|seat| !seat.router.may_warn()) {
+            if !self.attachment.may_warn() {
                 return;
             }
             let waiting = self.unapplied();
@@ -357,9 +345,14 @@ impl<S: StateMachine> Driver<S> {
             Done::Report(Report::Written(id)) => self.node.step(now, Event::Written(id)),
             Done::Report(Report::Envelope(host, envelope)) => self.take_envelope(now, host, envelope),
             Done::Report(Report::Envelopes(host, envelopes)) => {
-                envelopes
-                    .into_iter()
-                    .for_each(|envelope| self.take_envelope(now, host, envelope));
+                // Only a node without a router gets these.
+                for envelope in envelopes {
+                    if envelope.group == HOST {
+                        self.take_envelope(now, host, envelope);
+                    } else {
+                        self.shared.metrics.frames_skipped.add(1);
+                    }
+                }
             }
             Done::Report(Report::Batch(_)) => unreachable!("the router takes the reports for other groups"),
             Done::Report(Report::Compact(_)) => {
@@ -474,14 +467,7 @@ impl<S: StateMachine> Driver<S> {
             self.update_links();
         }
         self.send(now, send, &mut events);
-        match &self.attachment {
-            _ if log.is_empty() && stage.is_empty() => {}
-            Attachment::Root(root) => {
-                self.watchdog.submitted(now, &log);
-                root.submit(log, stage);
-            }
-            Attachment::Hosted(seat) => seat.log.submit(log, stage),
-        }
+        self.attachment.submit(now, log, stage, &mut self.watchdog);
         for op in machine {
             self.machine.carry_out(op, &mut self.replies);
         }

@@ -166,6 +166,15 @@ impl<S: StateMachine> Driver<S> {
             EventKind::Diverged { .. } | EventKind::RepairBlocked(_) => {
                 tracing::error!(term = term.0, "{message}")
             }
+            EventKind::SnapshotFailed(to)
+                if self.is_connected(to)
+                    && self.attachment.seat().is_some_and(|seat| seat.router.may_warn()) =>
+            {
+                tracing::warn!(term = term.0, "{message}")
+            }
+            EventKind::RepairStarted(_) | EventKind::RepairFinished { .. } => {
+                tracing::info!(term = term.0, "{message}")
+            }
             // The loss of a host would log thousands of these.
             _ if self.attachment.seat().is_some() => tracing::debug!(term = term.0, "{message}"),
             EventKind::LeaderLost(_)
@@ -173,8 +182,6 @@ impl<S: StateMachine> Driver<S> {
             | EventKind::SteppedDown(_)
             | EventKind::TransferStarted { .. }
             | EventKind::TransferFailed(_)
-            | EventKind::RepairStarted(_)
-            | EventKind::RepairFinished { .. }
             | EventKind::SnapshotSent { .. } => tracing::info!(term = term.0, "{message}"),
             // These are logged elsewhere, or repeat after a restart or for as long as a follower is down.
             _ => tracing::debug!(term = term.0, "{message}"),

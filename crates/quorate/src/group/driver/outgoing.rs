@@ -22,6 +22,7 @@ use crate::host::work::{Report, catch_panic, panic_text, spawn_blocking};
 struct OpenSnapshot {
     reader: Option<Box<dyn SnapshotReader>>,
     asked: VecDeque<usize>,
+    has_begun: bool,
 }
 
 /// See the module.
@@ -82,7 +83,14 @@ impl<S: StateMachine> OutgoingSnapshots<S> {
             Ok((at, reader, digest)) => {
                 digest.into_iter().for_each(|digest| self.compute(stream, digest));
                 let (reader, asked) = (Some(reader), VecDeque::new());
-                self.snapshots.insert(stream, OpenSnapshot { reader, asked });
+                self.snapshots.insert(
+                    stream,
+                    OpenSnapshot {
+                        reader,
+                        asked,
+                        has_begun: false,
+                    },
+                );
                 Some(at)
             }
             Err(error) => {
@@ -126,8 +134,23 @@ impl<S: StateMachine> OutgoingSnapshots<S> {
     }
 
     pub(crate) fn close(&mut self, stream: StreamId) {
-        self.snapshots.remove(&stream);
+        if let Some(reader) = self
+            .snapshots
+            .remove(&stream)
+            .and_then(|snapshot| snapshot.reader)
+        {
+            self.discard(reader);
+        }
         self.permits.remove(&stream);
+    }
+
+    /// A reader may delete a file when it is dropped, which must not delay all groups of a host.
+    fn discard(&self, reader: Box<dyn SnapshotReader>) {
+        if let Some(sharing) = &self.sharing {
+            sharing
+                .lane
+                .put(move || drop(std::panic::catch_unwind(AssertUnwindSafe(|| drop(reader)))));
+        }
     }
 
     /// Reads the next requested chunk on a blocking thread, if the reader is here.
@@ -154,6 +177,11 @@ impl<S: StateMachine> OutgoingSnapshots<S> {
             });
         };
         match &self.sharing {
+            // The first read may copy the state, so it takes turns with the group's jobs. If all did, a busy group would
+            // send one chunk per checkpoint.
+            Some(sharing) if std::mem::replace(&mut snapshot.has_begun, true) => {
+                sharing.lane.sibling().put(read)
+            }
             Some(sharing) => sharing.lane.put(read),
             None => drop(spawn_blocking(read)),
         }
@@ -169,7 +197,7 @@ impl<S: StateMachine> OutgoingSnapshots<S> {
     ) {
         // The snapshot was closed meanwhile, and nobody needs the chunk.
         let Some(snapshot) = self.snapshots.get_mut(&stream) else {
-            return;
+            return self.discard(reader);
         };
         snapshot.reader = Some(reader);
         if let Err(error) = &chunk {

@@ -9,7 +9,7 @@ use quorate_base::{Damage, LogId, StateMachine};
 use quorate_node::divergence::StateHashes;
 use quorate_node::event::{Failure, Nanos};
 use quorate_node::groups::Content;
-use quorate_node::repair::{LEDGER, RepairEvent, RepairOp, RepairPhase, RepairProgress};
+use quorate_node::repair::{LEDGER, Ledger, RepairEvent, RepairOp, RepairPhase, RepairProgress};
 
 use super::Driver;
 use super::observer::Trigger;
@@ -65,14 +65,35 @@ impl<S: StateMachine> Driver<S> {
             return Ok(());
         }
         if !self.node.can_repair() {
-            return Err(Fatal::Machine(format!(
-                "{damage}. A repair needs another voter and a repair limit above 0: restore a backup, or replace \
-                 this member"
-            )));
+            let remedy = ". A repair needs another voter and a repair limit above 0: restore a backup, or replace this member";
+            return Err(self.beyond_repair(damage, remedy));
         }
         self.machine.refuse_reads(true);
         self.repairing.reported.get_or_insert(damage);
         Ok(())
+    }
+
+    /// The error for damage that no repair will fix. A host restarts its replicas along with all others, so each must
+    /// remember that. The host also adds its own remedy.
+    pub(super) fn beyond_repair(&self, damage: Damage, remedy: &str) -> Fatal {
+        if self.attachment.seat().is_none() {
+            return Fatal::Machine(format!("{damage}{remedy}"));
+        }
+        let (mut ledger, why) = (Ledger::default(), damage.to_string());
+        ledger.open(damage);
+        self.machine.save_ledger(ledger);
+        Fatal::Machine(why)
+    }
+
+    /// Refuses reads while the state is damaged, or differs from that of too many others.
+    pub(super) fn update_refusal(&mut self) {
+        let Repairing {
+            reported,
+            outvoted_at,
+            ..
+        } = &self.repairing;
+        self.machine
+            .refuse_reads(reported.is_some() || outvoted_at.is_some() || self.node.repair().is_some());
     }
 
     /// Stops a damaged state machine as soon as it is idle.
@@ -150,8 +171,7 @@ impl<S: StateMachine> Driver<S> {
         }
         self.publish_repair(progress);
         self.repairing.began = None;
-        self.machine
-            .refuse_reads(self.repairing.reported.is_some() || self.node.repair().is_some());
+        self.update_refusal();
         Ok(())
     }
 
@@ -165,7 +185,7 @@ impl<S: StateMachine> Driver<S> {
             damage: progress.damage,
             phase: progress.phase,
             obstacle: progress.obstacle,
-            source: progress.source,
+            source: progress.source.map(|id| self.attachment.public_id(id)),
             bytes: progress.bytes,
             started,
             took: (is_done || progress.phase == RepairPhase::Failed).then(|| began.elapsed()),
@@ -183,9 +203,12 @@ impl<S: StateMachine> Driver<S> {
         if let Some(obstacle) = repair.obstacle.filter(|obstacle| before != Some(*obstacle)) {
             self.publish(term, EventKind::RepairBlocked(obstacle));
         }
-        metrics.repairing.set((!is_done).into());
-        metrics.repair_blocked.set(repair.obstacle.is_some().into());
-        if let (true, Some(source), Some(took)) = (is_done, repair.source, repair.took) {
+        // A host counts its replicas instead.
+        if self.attachment.seat().is_none() {
+            metrics.repairing.set((!is_done).into());
+            metrics.repair_blocked.set(repair.obstacle.is_some().into());
+        }
+        if let (true, Some(source), Some(took)) = (is_done, progress.source, repair.took) {
             metrics.repairs_completed.add(1);
             let bytes = repair.bytes;
             self.publish(term, EventKind::RepairFinished { source, bytes, took });

@@ -19,6 +19,11 @@ impl<S: StateMachine> Driver<S> {
         let (mut reads, mut confirmations, mut local) = (Vec::new(), Vec::new(), Vec::new());
         for request in requests {
             match request {
+                Request::Propose { .. } | Request::Read(_) | Request::Confirm(..)
+                    if self.shared.is_superseded() =>
+                {
+                    request.refuse(Reason::Stopped)
+                }
                 Request::Propose {
                     command,
                     arrived,

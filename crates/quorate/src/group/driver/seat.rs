@@ -1,28 +1,28 @@
 //! The driver's side of being one of many groups on a host. [`Hosted`] makes the decisions. This file connects it
-//! to the router, and translates between replica IDs, which the node uses, and host IDs, which the application
-//! sees.
+//! to the router.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_base::{GroupId, NodeId, StateMachine, Term};
 use quorate_node::event::{Event, Nanos};
-use quorate_node::groups::{Activity, Content, Hosted, Replica};
+use quorate_node::groups::{Activity, Content, Hosted};
 use quorate_node::{Node, PeerMessage};
 use quorate_raft as raft;
 
+use super::Driver;
 use super::commits::Commits;
-use super::{Attachment, Driver};
+use super::stop::Stop;
 use crate::group::events::TransferReason;
 use crate::group::inbox::Deferrable;
-use crate::group::membership::{Member, Membership};
+
 use crate::groups::events::{GroupEvent, Standing};
 use crate::groups::router::Router;
 use crate::host::disk_thread::GroupLog;
 
 /// A replica's place on its host. Dropping it tells the other replicas.
 pub(crate) struct Seat {
-    pub(super) hosted: Hosted,
+    pub hosted: Hosted,
     pub(super) router: Arc<Router>,
     pub(super) log: GroupLog,
     group: GroupId,
@@ -32,6 +32,8 @@ pub(crate) struct Seat {
     commits: Commits,
     /// The last term in which this replica has given up its leadership of its own accord.
     yielded: Option<Term>,
+    /// Called when a new replica has the group's state.
+    pub on_joined: Option<Box<dyn FnOnce() + Send + Sync>>,
 }
 
 impl Seat {
@@ -51,6 +53,7 @@ impl Seat {
             standing,
             commits: Commits::default(),
             yielded: None,
+            on_joined: None,
         }
     }
 
@@ -97,64 +100,6 @@ impl Drop for Seat {
         self.router.census.replace(self.standing, Standing::default());
         for (host, envelope) in self.hosted.farewells() {
             self.router.send_farewell(host, envelope);
-        }
-    }
-}
-
-impl Attachment {
-    pub(super) fn seat(&self) -> Option<&Seat> {
-        match self {
-            Attachment::Root(_) => None,
-            Attachment::Hosted(seat) => Some(seat),
-        }
-    }
-
-    pub(super) fn seat_mut(&mut self) -> Option<&mut Seat> {
-        match self {
-            Attachment::Root(_) => None,
-            Attachment::Hosted(seat) => Some(seat),
-        }
-    }
-
-    /// The ID by which the application knows a member of the node's group. It is 0 for a replica that was removed
-    /// long ago.
-    pub(super) fn public_id(&self, id: NodeId) -> NodeId {
-        self.seat()
-            .map_or(id, |seat| seat.hosted.host_of(id).unwrap_or(NodeId::ZERO))
-    }
-
-    /// The inverse of [`public_id`](Attachment::public_id), among the members of `config`.
-    pub(super) fn member_id(&self, config: &raft::Membership, public: NodeId) -> Option<NodeId> {
-        let members = config
-            .voters
-            .iter()
-            .chain(&config.outgoing)
-            .chain(config.learners.keys());
-        members.copied().find(|id| self.public_id(*id) == public)
-    }
-
-    /// A configuration as the application sees it.
-    pub(super) fn membership(&self, config: &raft::Membership) -> Membership {
-        if self.seat().is_none() {
-            return Membership::of(config);
-        }
-        let host = |id: &NodeId| Some(Replica::described(*id, config.about.get(id)?)?.host);
-        let learners = config.learners.iter();
-        Membership {
-            voters: config.voters.iter().filter_map(host).collect(),
-            outgoing: config.outgoing.iter().filter_map(host).collect(),
-            learners: learners
-                .filter_map(|(id, promote)| Some((host(id)?, *promote)))
-                .collect(),
-            // A group may return to a host that it has left.
-            removed: Default::default(),
-            members: config
-                .members()
-                .iter()
-                .filter_map(host)
-                .map(|id| (id, Member::default()))
-                .collect(),
-            level: config.level,
         }
     }
 }
@@ -207,7 +152,17 @@ impl<S: StateMachine> Driver<S> {
         let Some(seat) = self.attachment.seat_mut().filter(|_| !self.again) else {
             return;
         };
+        seat.hosted.set_job(self.machine.job_began);
         self.again = seat.hosted.end_turn(now, &mut self.node);
+        if let Some(joined) = seat.on_joined.take_if(|_| seat.hosted.has_joined(&self.node)) {
+            joined();
+        }
+        let hosting = self.shared.hosting.as_ref().expect("a replica has a host");
+        let recovery = seat.hosted.superseded_by(&self.node);
+        if let Some(own) = recovery.filter(|recovery| recovery.source.id == self.node.raft().id()) {
+            hosting.recovery.get_or_init(|| own);
+            self.stop = Stop::Done;
+        }
         for (host, envelope) in seat.hosted.take_notices() {
             // Raft's timers make up for a lost notice.
             let _ = seat.router.send(host, envelope);
@@ -223,9 +178,21 @@ impl<S: StateMachine> Driver<S> {
             is_awake: activity == Activity::Awake,
             is_asleep: activity == Activity::Asleep,
             is_leaderless: !raft.leader().is_some_and(|leader| seat.hosted.is_present(leader)),
+            is_blocked: seat.hosted.is_blocked(),
+            is_repairing: self.node.repair().is_some(),
+            lacks_quorum: seat.hosted.lacks_quorum(),
+            is_superseded: recovery.is_some(),
         };
         let census = &seat.router.census;
         if standing != seat.standing {
+            hosting
+                .share
+                .set_stuck(standing.is_blocked || standing.lacks_quorum);
+            hosting.is_blocked.store(standing.is_blocked, Relaxed);
+            hosting.is_superseded.store(standing.is_superseded, Relaxed);
+            if standing.is_blocked && !seat.standing.is_blocked {
+                seat.router.events.announce(GroupEvent::Blocked(seat.group));
+            }
             if standing.is_asleep {
                 seat.commits.clear();
                 self.replies.shrink();

@@ -153,7 +153,9 @@ impl<S: StateMachine> Driver<S> {
     /// If this member's state cannot be that of a majority, repairs it, or fails if there is no majority either.
     pub(super) fn check_agreement(&mut self) -> Result<(), Fatal> {
         let Some(differing) = self.hashes.outvoted_by(self.node.raft().config()) else {
-            self.repairing.outvoted_at = None;
+            if self.repairing.outvoted_at.take().is_some() {
+                self.update_refusal();
+            }
             return Ok(());
         };
         let describe = |(id, index): (&NodeId, &Index)| {
@@ -171,12 +173,13 @@ impl<S: StateMachine> Driver<S> {
         );
         let raft = self.node.raft();
         if !self.hashes.may_have_majority(raft.config(), raft.id()) {
-            return Err(Fatal::Machine(why));
+            return Err(self.beyond_repair(Damage::new(DamageKind::Diverged, why), ""));
         }
         // If all states differ, all members must stop: a repair could never finish. The next hashes will show it.
         let outvoted_at = *self.repairing.outvoted_at.get_or_insert_with(Instant::now);
         let is_undecided = !self.hashes.has_majority(raft.config()) && outvoted_at.elapsed() < MAX_UNDECIDED;
         if is_undecided && self.node.can_repair() {
+            self.update_refusal();
             return Ok(());
         }
         self.again = true;

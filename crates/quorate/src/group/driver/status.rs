@@ -80,7 +80,7 @@ impl<S: StateMachine> Driver<S> {
         id != self.local.id && self.members.membership.voters.contains(&id) && self.is_connected(id)
     }
 
-    fn is_connected(&self, id: NodeId) -> bool {
+    pub(super) fn is_connected(&self, id: NodeId) -> bool {
         let Some(seat) = self.attachment.seat() else {
             return self.local.connected.get(&id).copied().unwrap_or(false);
         };

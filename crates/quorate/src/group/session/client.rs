@@ -2,10 +2,13 @@
 //! The replicated session table recognises a repeated number.
 
 use std::fmt;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::StateMachine;
+use quorate_node::groups::RESHAPE_LEVEL;
 use quorate_node::session::{Answer, SessionCommand, SessionId};
 use thiserror::Error;
 
@@ -24,7 +27,7 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(640);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum SessionError {
     /// The session was closed, or was evicted because there were too many and all others were used more
-    /// recently.
+    /// recently. Or it belongs to another of [many groups](crate::Groups).
     #[error("the session has expired{}", if *.maybe_done { "; whether the command was executed is unknown" } else { "" })]
     Expired {
         /// An earlier attempt at this command may have been executed. If false, it was not executed and never
@@ -97,11 +100,19 @@ impl<S: StateMachine<Output = Answer>> Session<S> {
     /// # Errors
     /// As [`open`](Session::open).
     pub async fn open_within(handle: Handle<S>, limit: u32) -> Result<Session<S>, SessionError> {
+        let level = handle
+            .shared()
+            .hosting
+            .as_ref()
+            .map(|hosting| hosting.level.load(Ordering::Acquire));
+        let open = if level >= Some(RESHAPE_LEVEL) {
+            SessionCommand::salted_open(limit, RandomState::new().hash_one(()))
+        } else {
+            SessionCommand::Open { limit }.encode()
+        };
         // A repeated attempt may open a second session. The first one then stays unused until it is evicted.
         let mut maybe_done = false;
-        match propose_until_answered(&handle, SessionCommand::Open { limit }.encode(), &mut maybe_done)
-            .await?
-        {
+        match propose_until_answered(&handle, open, &mut maybe_done).await? {
             Answer::Opened(id) => Ok(Session::resume(handle, id, 0)),
             _ => Err(SessionError::NotUnderstood),
         }

@@ -1,13 +1,13 @@
 //! A state with sessions. Every command passes through the session table, and both are saved together.
 
-use std::io;
+use std::io::{self, Read};
 use std::ops::Deref;
 
 use bytes::Bytes;
 use quorate_base::LogId;
 use quorate_node::session::{Answer, SessionTable};
 
-use crate::checkpoint::{Frozen, State};
+use crate::checkpoint::{Body, Finish, Frozen, State};
 
 /// Adds exactly-once sessions to a [`State`]. Its commands are [`SessionCommand`](crate::SessionCommand)s,
 /// usually proposed through a [`Session`](super::Session). The state gets the application's commands inside
@@ -66,12 +66,6 @@ impl<S: State<Output = Bytes>> State for Sessions<S> {
     }
 
     fn load(&mut self, saved: &[u8]) -> io::Result<()> {
-        let short = || {
-            io::Error::new(
-                io::ErrorKind::InvalidData,
-                "the saved state has no valid session data",
-            )
-        };
         let (len, rest) = saved.split_first_chunk::<8>().ok_or_else(short)?;
         let len = usize::try_from(u64::from_le_bytes(*len)).map_err(|_| short())?;
         let (table, state) = rest.split_at_checked(len).ok_or_else(short)?;
@@ -82,6 +76,24 @@ impl<S: State<Output = Bytes>> State for Sessions<S> {
     fn freeze(&self) -> Frozen {
         let (table, state) = (self.table.save(), self.state.freeze());
         Box::new(move || join(&table, &state()))
+    }
+
+    fn freeze_into(&self, body: &mut Body) -> Finish {
+        body.push(join(&self.table.save(), &[]));
+        self.state.freeze_into(body)
+    }
+
+    fn load_from(&mut self, body: &Body, offset: u64) -> io::Result<()> {
+        let rest = (body.len() - offset).checked_sub(8).ok_or_else(short)?;
+        let (mut reader, mut len) = (body.reader(offset), [0; 8]);
+        reader.read_exact(&mut len)?;
+        let len = Some(u64::from_le_bytes(len))
+            .filter(|len| *len <= rest)
+            .ok_or_else(short)?;
+        let mut table = vec![0; len as usize];
+        reader.read_exact(&mut table)?;
+        self.table = SessionTable::load(&table)?;
+        self.state.load_from(body, offset + 8 + len)
     }
 
     fn failure(&mut self) -> Option<io::Error> {
@@ -99,6 +111,13 @@ impl<S: State<Output = Bytes>> State for Sessions<S> {
     fn batch_applied(&mut self) {
         self.state.batch_applied();
     }
+}
+
+fn short() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        "the saved state has no valid session data",
+    )
 }
 
 fn join(table: &[u8], state: &[u8]) -> Vec<u8> {

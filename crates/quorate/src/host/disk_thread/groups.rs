@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_base::GroupId;
+use quorate_node::Boot;
 use quorate_node::event::{Event, LogOp, StageOp};
 use quorate_wal::GroupOp;
 use tokio::sync::oneshot;
@@ -63,7 +64,8 @@ pub(super) struct Gathered {
     pub ops: Vec<GroupOp>,
     bytes: usize,
     reports: Vec<(Reports, Report)>,
-    removals: Vec<oneshot::Sender<()>>,
+    changes: Vec<oneshot::Sender<()>>,
+    pub loads: Vec<(GroupId, oneshot::Sender<Box<Boot>>)>,
     /// Those that follow the write.
     later: Vec<(Arc<Client>, GroupWork)>,
 }
@@ -109,9 +111,26 @@ impl HostLog {
         if let Some(replica) = replica {
             replica.client.is_removed.store(true, Relaxed);
         }
+        self.change(vec![GroupOp::Remove { group }]).await
+    }
+
+    /// Changes the log of a group that has no driver. Returns whether that is durable.
+    pub(crate) async fn change(&self, ops: Vec<GroupOp>) -> bool {
         let (done, durable) = oneshot::channel();
-        self.queue.put([DiskOp::Remove(group, done)]);
+        self.queue.put([DiskOp::Change(ops, done)]);
         durable.await.is_ok()
+    }
+
+    /// Reads a group's log, after the operations queued before. `None` if the log has failed.
+    pub(crate) async fn load(&self, group: GroupId) -> Option<Box<Boot>> {
+        let (reply, answer) = oneshot::channel();
+        self.queue.put([DiskOp::Load(group, reply)]);
+        answer.await.ok()
+    }
+
+    /// The bytes of all segments.
+    pub(crate) fn size(&self) -> u64 {
+        self.log.size.load(Relaxed)
     }
 
     /// Asks again for the compactions that the log needs. Replicas miss requests while they start.
@@ -193,9 +212,9 @@ impl Gathered {
         }
     }
 
-    pub(super) fn remove(&mut self, group: GroupId, done: oneshot::Sender<()>) {
-        self.ops.push(GroupOp::Remove { group });
-        self.removals.push(done);
+    pub(super) fn change(&mut self, ops: Vec<GroupOp>, done: oneshot::Sender<()>) {
+        self.ops.extend(ops);
+        self.changes.push(done);
     }
 }
 
@@ -212,14 +231,20 @@ impl Worker {
             shared.group_writes.fetch_add(1, Relaxed);
             (self.reports)(Report::Batch(gathered.reports));
         }
-        for removal in gathered.removals {
-            let _ = removal.send(());
+        for change in gathered.changes {
+            let _ = change.send(());
         }
         for (client, work) in gathered.later {
             match work {
                 GroupWork::Stage(op) => client.lane.clone().put(move || client.stage(op)),
                 read => self.backlog.reads.push_back((client, read)),
             }
+        }
+        for (group, reply) in gathered.loads {
+            let mut boot = Box::<Boot>::default();
+            let visited = self.wal.visit_group(group, &mut |record| boot.record(record));
+            visited.map_err(|error| Fatal::Log(error.to_string()))?;
+            let _ = reply.send(boot);
         }
         if self.backlog.has_reads() {
             self.read_for_groups()?;

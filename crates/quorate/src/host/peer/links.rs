@@ -27,6 +27,7 @@ use super::outbox::Item;
 use super::own_addresses::OwnAddresses;
 use super::requests::{PeerRequests, RequestQueue, RequestQueues};
 use super::{Lane, Runtimes};
+use crate::data_dir::kind::Kind;
 use crate::host::transport::Transport;
 use crate::host::work::Reports;
 use crate::metrics::Metrics;
@@ -44,6 +45,7 @@ const SLOWEST: u64 = PROGRESS.1 as u64;
 /// This node's part of every greeting.
 #[derive(Clone, Debug)]
 pub(crate) struct Myself {
+    pub kind: Kind,
     pub id: NodeId,
     pub cluster: u64,
     /// The features that it claims to support.
@@ -58,7 +60,7 @@ impl Myself {
     /// The greeting for a connection to `to`.
     pub(crate) fn greet(&self, to: NodeId, lane: Lane) -> Hello {
         Hello {
-            features: self.features,
+            features: self.kind.mark(self.features),
             cluster: self.cluster,
             from: self.id,
             to,
@@ -642,6 +644,7 @@ mod tests {
 
     fn myself() -> Myself {
         Myself {
+            kind: Kind::OneGroup,
             id: NodeId(1),
             cluster: 7,
             features: 2,
@@ -748,6 +751,7 @@ mod tests {
             |texts: &[&str]| -> Vec<String> { texts.iter().map(|text| (*text).to_owned()).collect() };
         links.set_own_addresses(addresses(&["new:1"]));
         let myself = Myself {
+            kind: Kind::OneGroup,
             id: NodeId(1),
             cluster: 7,
             features: 2,

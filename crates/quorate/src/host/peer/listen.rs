@@ -28,6 +28,7 @@ use super::known_peers::KnownPeersFile;
 use super::links::{Links, Myself};
 use super::requests::PeerRequests;
 use super::{Lane, MAX_FRAME};
+use crate::data_dir::kind::Kind;
 use crate::host::pending_connections::{PendingConnections, Place, host_of};
 #[cfg(feature = "tls")]
 pub(crate) use crate::host::tls::{certificate_of, is_stranger};
@@ -53,6 +54,10 @@ pub(super) const PROGRESS: (Duration, usize) = (Duration::from_secs(5), 8 << 10)
 /// Why a dialler with a certificate from one of the system's CAs is refused.
 const STRANGER: &str = "the certificate is not valid for the member's peer address, which is required when the system's CAs are \
                         trusted: add the member first and use a certificate for its host, or configure a CA file or allowed names";
+
+/// Why a dialler of another [`Kind`] is refused.
+const OTHER_KIND: &str = "one of the two members was started with `start_groups` and the other with `start`: start all \
+     members the same way, after emptying the data directory of the wrong one";
 
 /// Frames of one peer, for the driver.
 pub(crate) struct Inbound {
@@ -220,12 +225,16 @@ impl Listener {
     /// Reads the greeting and answers it. An error is the reason of a refusal, which the dialler has as well.
     async fn greet(&self, stream: &mut Box<dyn Stream>, mut place: Place) -> Result<Greeted, String> {
         let gone = |error| why_gone(&error, "it closed the connection during the handshake");
-        let hello = tokio::select! {
+        let mut hello = tokio::select! {
             biased;
             read = read_greeting(stream) => read.map_err(gone)?,
             () = place.lost() => return Err("too many connections are waiting for a handshake".to_owned()),
         };
         drop(place);
+        let kind = hello
+            .as_mut()
+            .ok()
+            .and_then(|hello| Kind::unmark(&mut hello.features).filter(|_| !hello.is_inquiry()));
         let certificate = certificate_of(&**stream);
         // This comes first, so that a member learns of its removal when its address is no longer listed.
         let hello = hello.and_then(|hello| {
@@ -234,6 +243,11 @@ impl Listener {
             }
             Ok(hello)
         });
+        if hello.is_ok() && kind.is_some_and(|kind| kind != self.myself.kind) {
+            let (verdict, why) = (Verdict::Retry, OTHER_KIND.to_owned());
+            let _ = write_answer(stream, &Answer::Refused { verdict, why }).await;
+            return Err(OTHER_KIND.to_owned());
+        }
         if let Ok(hello) = &hello
             && is_stranger(&**stream, || self.links.addresses_for(hello.from, &self.myself))
         {

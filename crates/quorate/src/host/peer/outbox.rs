@@ -1,7 +1,7 @@
 //! The frames that wait to be written to one peer on one connection. The queue is bounded. What does not fit
 //! goes back to the sender: Raft can do without a message, but has to know that it was not sent.
 //!
-//! Group 0 has limits of its own, so the other groups cannot crowd it out. Among those, only frames with a payload
+//! Group 0 has limits of its own, and its messages go first. Among the other groups, only frames with a payload
 //! are limited by their bytes, so a busy group cannot crowd out another's votes and heartbeats.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -161,6 +161,13 @@ impl Outbox {
     /// Takes the items that wait, perhaps none.
     pub(crate) fn take(&self) -> Vec<Item> {
         let mut state = self.lock();
+        if state.root.items > 0 && state.groups.items > 0 {
+            let first: Vec<Item> = state
+                .items
+                .extract_if(.., |item| matches!(item, Item::Message(_)))
+                .collect();
+            state.items.splice(..0, first);
+        }
         state.taken +=
             (std::mem::take(&mut state.root).bytes + std::mem::take(&mut state.groups).bytes) as u64;
         state.asleep = false;

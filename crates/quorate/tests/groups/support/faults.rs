@@ -18,6 +18,8 @@ pub enum Fault {
     Blocks,
     IsSlow,
     Diverges,
+    /// Saving takes a second, and gives 25 MiB.
+    IsLarge,
     /// The disk refuses to write this group's files.
     CannotSave,
 }

@@ -79,6 +79,7 @@ fn bench(address: String) -> Bench {
         shared: Arc::new(Dialing {
             links: Links::new(me),
             myself: Arc::new(Myself {
+                kind: crate::data_dir::kind::Kind::OneGroup,
                 id: me,
                 cluster: 7,
                 features: 2,

@@ -1,0 +1,163 @@
+//! What a host tells another host about one of its replicas.
+
+use std::fmt;
+
+use quorate_base::{Index, LogId, NodeId};
+
+use super::placement::{put_hosts, read_hosts};
+use crate::codec::{DecodeError, Put, Reader, length};
+
+/// The longest cause of a failure that is sent.
+const MAX_CAUSE: usize = 2048;
+
+/// What a replica is doing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ReplicaState {
+    /// Its host is up, but did not answer in time or runs version 0.1.2.
+    #[default]
+    Unknown,
+    /// Its host is down.
+    Unreachable,
+    /// Its host has not created it yet.
+    Absent,
+    /// Its state machine is being opened.
+    Opening,
+    /// It is new, and does not have the group's state yet.
+    Joining,
+    /// It serves requests.
+    Running,
+    /// It is restoring a snapshot.
+    Restoring,
+    /// Its state is damaged, and is being rebuilt.
+    Repairing,
+    /// Its state machine makes no progress.
+    Blocked,
+    /// Its host's disk is full.
+    OutOfSpace,
+    /// It was shut down, or its group has removed it.
+    Stopped,
+    /// It has stopped after this error.
+    Failed(String),
+}
+
+/// The code of a state is its position here.
+const STATES: [ReplicaState; 12] = {
+    use ReplicaState::*;
+    [
+        Unknown,
+        Unreachable,
+        Absent,
+        Opening,
+        Joining,
+        Running,
+        Restoring,
+        Repairing,
+        Blocked,
+        OutOfSpace,
+        Stopped,
+        Failed(String::new()),
+    ]
+};
+
+impl ReplicaState {
+    /// Whether the replica is known not to take part in Raft.
+    pub fn is_down(&self) -> bool {
+        matches!(
+            self,
+            ReplicaState::Unreachable | ReplicaState::Stopped | ReplicaState::Failed(_)
+        )
+    }
+}
+
+/// The predicate of a sentence about the replica.
+impl fmt::Display for ReplicaState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            ReplicaState::Unknown => "did not answer",
+            ReplicaState::Unreachable => "is unreachable",
+            ReplicaState::Absent => "has not been created",
+            ReplicaState::Opening => "is still opening its state machine",
+            ReplicaState::Joining => "is still receiving the state",
+            ReplicaState::Running => "is running",
+            ReplicaState::Restoring => "is still restoring a snapshot",
+            ReplicaState::Repairing => "is damaged",
+            ReplicaState::Blocked => "has a blocked state machine",
+            ReplicaState::OutOfSpace => "has a full disk",
+            ReplicaState::Stopped => "has stopped",
+            ReplicaState::Failed(cause) => return write!(f, "has failed ({cause})"),
+        })
+    }
+}
+
+/// One replica at one moment. Unless it takes part in Raft, only its state is known.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReplicaReport {
+    /// What it is doing.
+    pub state: ReplicaState,
+    /// The end of its log.
+    pub last_log: LogId,
+    /// The last entry that it knows to be committed.
+    pub commit: Index,
+    /// The last entry that it has applied.
+    pub applied: Index,
+    /// The hosts of the voters, according to its log.
+    pub voters: Vec<NodeId>,
+    /// Those of the old voters, while the voters change.
+    pub outgoing: Vec<NodeId>,
+}
+
+impl From<ReplicaState> for ReplicaReport {
+    fn from(state: ReplicaState) -> ReplicaReport {
+        ReplicaReport {
+            state,
+            ..ReplicaReport::default()
+        }
+    }
+}
+
+impl ReplicaReport {
+    pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
+        let is_own = |state| std::mem::discriminant(&state) == std::mem::discriminant(&self.state);
+        bytes.put_u8(
+            STATES
+                .into_iter()
+                .position(is_own)
+                .expect("each state has a code") as u8,
+        );
+        let cause = match &self.state {
+            ReplicaState::Failed(cause) => &cause.as_bytes()[..cause.len().min(MAX_CAUSE)],
+            _ => &[],
+        };
+        bytes.put_u32(length(cause.len()));
+        bytes.extend_from_slice(cause);
+        for number in [
+            self.last_log.term.0,
+            self.last_log.index.0,
+            self.commit.0,
+            self.applied.0,
+        ] {
+            bytes.put_u64(number);
+        }
+        put_hosts(bytes, &self.voters);
+        put_hosts(bytes, &self.outgoing);
+    }
+
+    pub(super) fn decode(reader: &mut Reader) -> Result<ReplicaReport, DecodeError> {
+        let (code, len) = (reader.u8()?, reader.count(1)?);
+        let cause = reader.bytes(len)?;
+        let state = match STATES.into_iter().nth(code.into()).unwrap_or_default() {
+            ReplicaState::Failed(_) => ReplicaState::Failed(String::from_utf8_lossy(&cause).into_owned()),
+            state => state,
+        };
+        Ok(ReplicaReport {
+            state,
+            last_log: LogId::new(reader.u64()?, reader.u64()?),
+            commit: reader.index()?,
+            applied: reader.index()?,
+            voters: read_hosts(reader)?,
+            outgoing: read_hosts(reader)?,
+        })
+    }
+}

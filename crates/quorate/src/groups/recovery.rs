@@ -1,0 +1,351 @@
+//! Brings back a group that has lost its majority, from a surviving replica or from a snapshot. The catalog decides a
+//! [`Recovery`], its source becomes the only voter, and an ordinary change then adds the other replicas.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io::{self, Read};
+use std::sync::{Arc, Mutex};
+
+use quorate_base::{GroupId, Index, LogId, NodeId, StateMachine, Term};
+use quorate_node::Boot;
+use quorate_node::groups::{
+    CatalogError, Command, HOST, Label, Placement, Recovery, ReplicaReport, ReplicaSet, ReplicaState,
+};
+use quorate_wal::GroupOp;
+use tokio::time::Instant;
+
+use super::Groups;
+use super::catalog::SharedCatalog;
+use super::error::GroupError;
+use super::files::ReplicaDisk;
+use super::inspect::{Reports, has_quorum, log_order};
+use super::moves::Outages;
+use super::replica::Host;
+use super::router::lock;
+use crate::error::Fatal;
+use crate::host::pool::Lane;
+use crate::host::work::{blocking, catch_panic};
+
+/// The result of [`Groups::recover`] or [`Groups::restore`]. `Display` says what may have been lost.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RecoveredGroup {
+    /// The group.
+    pub group: GroupId,
+    /// The host from whose replica or snapshot it continues.
+    pub source: NodeId,
+    /// The last entry that was kept. Commands after it are lost, even if they were acknowledged.
+    pub last_log: LogId,
+    /// The kept entries after this one may never have been acknowledged.
+    pub commit: Index,
+    /// The hosts whose discarded replicas may have had later entries.
+    pub lost: Vec<NodeId>,
+}
+
+impl fmt::Display for RecoveredGroup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (group, last, source) = (self.group, self.last_log.index, self.source.0);
+        write!(
+            f,
+            "group {group} continues after entry {last} from host {source:#x}; any later commands are lost, even acknowledged ones"
+        )?;
+        if self.commit < last {
+            write!(
+                f,
+                ", and the kept ones after entry {} may never have been acknowledged",
+                self.commit
+            )?;
+        }
+        Ok(())
+    }
+}
+
+/// The files of a restored snapshot, under a temporary replica ID. They are deleted with this, or at the next start.
+pub(super) struct Restored {
+    group: GroupId,
+    at: LogId,
+    disk: Arc<ReplicaDisk>,
+    lane: Lane,
+}
+
+impl Drop for Restored {
+    fn drop(&mut self) {
+        let disk = self.disk.clone();
+        self.lane.put(move || drop(disk.clear()));
+    }
+}
+
+/// The restored snapshots that wait for their replicas, each with its fence. One outlives a caller that has given up,
+/// because its command may still be committed.
+#[derive(Default)]
+pub(super) struct Restores(Mutex<BTreeMap<GroupId, (u64, Arc<Restored>)>>);
+
+impl Restores {
+    fn offer(
+        &self,
+        version: u64,
+        restored: &Arc<Restored>,
+        catalog: &SharedCatalog,
+    ) -> Result<(), CatalogError> {
+        let (catalog, mut all, group) = (catalog.lock(), lock(&self.0), restored.group);
+        if catalog.version(group) != version
+            || all
+                .get(&group)
+                .is_some_and(|(_, other)| Arc::strong_count(other) > 1)
+        {
+            return Err(CatalogError::Changed(group));
+        }
+        all.insert(group, (version, restored.clone()));
+        Ok(())
+    }
+
+    /// The snapshot from which this replica starts, if any.
+    pub(super) fn take(
+        &self,
+        group: GroupId,
+        id: NodeId,
+        catalog: &SharedCatalog,
+    ) -> Option<(Recovery, Arc<Restored>)> {
+        let recovery = catalog.lock().placement(group).ok()?.recovery();
+        let recovery = recovery.filter(|recovery| recovery.is_restore() && recovery.source.id == id)?;
+        let is_own = |_: &GroupId, offer: &mut (u64, _)| offer.0 == recovery.fence.0;
+        let (_, (_, restored)) = lock(&self.0).extract_if(group..=group, is_own).next()?;
+        Some((recovery, restored))
+    }
+}
+
+impl<S: StateMachine> Groups<S> {
+    /// Continues a group that has **permanently** lost its majority from the surviving replica with the newest log, and
+    /// returns when it has these replicas. Commands that only the lost replicas had are lost, even if they were
+    /// acknowledged. [`inspect`](Groups::inspect) shows what is left.
+    ///
+    /// Make sure that the lost hosts are not running: cut off from the catalog, they would continue their own history.
+    ///
+    /// # Errors
+    /// [`GroupError::HasQuorum`] if a majority is running, also after an earlier call. [`GroupError::NoReplica`] if there is
+    /// no survivor. [`GroupError::Unfinished`] if the recovery has been decided, but a replica cannot be added.
+    pub async fn recover(&self, group: GroupId, hosts: ReplicaSet) -> Result<RecoveredGroup, GroupError> {
+        let (version, placement, reports) = self.check_loss(group, &hosts).await?;
+        let placement = placement?;
+        // The terms of different histories cannot be compared.
+        let order = |host: NodeId| (!placement.is_abandoned(host), log_order(&reports[&host]));
+        let is_usable = |state: &ReplicaState| {
+            matches!(
+                state,
+                ReplicaState::Running | ReplicaState::Joining | ReplicaState::OutOfSpace
+            )
+        };
+        let usable = reports
+            .iter()
+            .filter(|(_, report)| is_usable(&report.state) && report.last_log != LogId::ZERO);
+        let (&source, best) = usable
+            .max_by_key(|(host, _)| order(**host))
+            .ok_or(GroupError::NoReplica(group))?;
+        let lost = reports
+            .iter()
+            .filter(|(host, report)| report.state.is_down() || order(**host) > order(source));
+        let result = RecoveredGroup {
+            group,
+            source,
+            last_log: best.last_log,
+            commit: best.commit,
+            lost: lost.map(|(host, _)| *host).collect(),
+        };
+        self.finish_recovery(result, version, false, hosts).await
+    }
+
+    /// Gives a group the state of a [snapshot](crate::Handle::snapshot) of the entry `at`, and returns when it has these
+    /// replicas. The group may have lost its majority, have been removed, or be unknown to this cluster. **All of its
+    /// replicas are discarded**, after the snapshot has been loaded on this host.
+    ///
+    /// If this host stops meanwhile, the group may be left without a state. Repeat the call then.
+    ///
+    /// # Errors
+    /// [`GroupError::Snapshot`] if the snapshot cannot be loaded. Otherwise as [`recover`](Groups::recover).
+    pub async fn restore(
+        &self,
+        group: GroupId,
+        hosts: ReplicaSet,
+        at: LogId,
+        snapshot: impl Read + Send + 'static,
+    ) -> Result<RecoveredGroup, GroupError> {
+        self.check_loss(group, &hosts).await.map(drop)?;
+        let host = self.host.upgrade().ok_or(GroupError::Stopped)?;
+        let restored = blocking(move || host.load_snapshot(group, at, snapshot)).await;
+        let restored = Arc::new(restored.map_err(|error| GroupError::Snapshot(group, error.to_string()))?);
+        // Loading may have taken long.
+        let (version, _, reports) = self.check_loss(group, &hosts).await?;
+        self.host
+            .upgrade()
+            .ok_or(GroupError::Stopped)?
+            .restores
+            .offer(version, &restored, &self.catalog)?;
+        let result = RecoveredGroup {
+            group,
+            source: self.id(),
+            last_log: at,
+            commit: at.index,
+            lost: reports.into_keys().collect(),
+        };
+        let result = self.finish_recovery(result, version, true, hosts).await;
+        if let (Err(GroupError::Refused(_)), Some(host)) = (&result, self.host.upgrade()) {
+            lock(&host.restores.0).retain(|_, (_, other)| !Arc::ptr_eq(other, &restored));
+        }
+        result
+    }
+
+    /// Checks that a group has no majority, or no undamaged voter. Returns its version, its placement, and what is left of it.
+    async fn check_loss(
+        &self,
+        group: GroupId,
+        hosts: &ReplicaSet,
+    ) -> Result<(u64, Result<Placement, CatalogError>, Reports), GroupError> {
+        if group == GroupId::ZERO || group == HOST {
+            return Err(CatalogError::Reserved(group).into());
+        }
+        self.check_finalized().await?;
+        self.check_hosts(&Vec::from_iter(hosts.hosts())).await?;
+        let began = Instant::now();
+        while let Some(host) = hosts.hosts().find(|host| !self.router.is_up(*host)) {
+            if began.elapsed() >= self.config.timeout {
+                return Err(GroupError::HostDown(host));
+            }
+            tokio::time::sleep(self.config.heartbeat).await;
+        }
+        let version = self.catalog.lock().version(group);
+        let (placement, mut reports) = (self.placement(group), Reports::new());
+        if let Ok(placement) = &placement {
+            reports = self.confirmed_reports(group, placement).await?;
+            let voters = placement.settled().voters;
+            let is_intact = |(host, report): (&NodeId, &ReplicaReport)| {
+                voters.contains(host) && !report.state.is_down() && report.state != ReplicaState::Repairing
+            };
+            let is_beyond_repair = !placement.is_moving() && !reports.iter().any(is_intact);
+            if has_quorum(placement, &reports) && !is_beyond_repair {
+                return Err(GroupError::HasQuorum(group));
+            }
+            // A replica that is only busy may have the newest log, and must not be discarded unseen.
+            let is_unseen = |state: &ReplicaState| {
+                matches!(
+                    state,
+                    ReplicaState::Unknown
+                        | ReplicaState::Opening
+                        | ReplicaState::Restoring
+                        | ReplicaState::Blocked
+                )
+            };
+            if let Some((&host, report)) = reports.iter().find(|(_, report)| is_unseen(&report.state)) {
+                return Err(GroupError::Undecided {
+                    group,
+                    host,
+                    state: report.state.clone(),
+                });
+            }
+        }
+        Ok((version, placement, reports))
+    }
+
+    async fn finish_recovery(
+        &self,
+        result: RecoveredGroup,
+        version: u64,
+        is_restore: bool,
+        hosts: ReplicaSet,
+    ) -> Result<RecoveredGroup, GroupError> {
+        let RecoveredGroup { group, source, .. } = result;
+        self.submit(Command::Recover {
+            group,
+            version,
+            source,
+            is_restore,
+            hosts: hosts.clone(),
+        })
+        .await?;
+        tracing::warn!("{result}");
+        match self
+            .settled(group, Outages::Report, |wanted| *wanted == hosts)
+            .await
+        {
+            Ok(()) => Ok(result),
+            Err(error) => Err(GroupError::Unfinished(Box::new(result), Box::new(error))),
+        }
+    }
+}
+
+impl<S: StateMachine> Host<S> {
+    fn load_snapshot(&self, group: GroupId, at: LogId, mut snapshot: impl Read) -> io::Result<Restored> {
+        if at.index == Index::ZERO || at.term == Term::ZERO || at.index.0.max(at.term.0) > u64::MAX / 2 {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                format!("{at} is not the position of a snapshot"),
+            ));
+        }
+        let disk = self.files.of(group, NodeId(crate::opened::random()? | 1 << 63));
+        let restored = Restored {
+            group,
+            at,
+            disk,
+            lane: self.pool.lane(),
+        };
+        let mut load = || {
+            let mut machine = (self.open)(group, restored.disk.clone())?;
+            machine.restore(at, &mut snapshot)
+        };
+        catch_panic(|| Ok(load())).map_err(io::Error::other)??;
+        Ok(restored)
+    }
+
+    /// Creates the source of a restore. Its files come first, since a start removes files that have no log.
+    pub(super) async fn install(
+        &self,
+        (recovery, restored): (Recovery, Arc<Restored>),
+        label: &Label,
+        disk: Arc<ReplicaDisk>,
+    ) -> Result<Box<Boot>, Fatal> {
+        let (group, records) = (restored.group, recovery.begin_log(restored.at));
+        let moved = restored
+            .lane
+            .clone()
+            .run(move || restored.disk.move_to(&disk))
+            .await;
+        or_stopping(moved)
+            .await
+            .map_err(|error| Fatal::Stage(error.to_string()))?;
+        let label = label.encode();
+        Ok(self
+            .change_log(
+                group,
+                vec![
+                    GroupOp::Create { group, label },
+                    GroupOp::Write { group, records },
+                ],
+            )
+            .await)
+    }
+
+    /// Makes the stopped source of a recovery the only member of its group.
+    pub(super) async fn continue_alone(
+        &self,
+        group: GroupId,
+        recovery: Recovery,
+    ) -> Result<Box<Boot>, Fatal> {
+        let log = or_stopping(self.log.load(group).await).await.survey();
+        let records = recovery.continue_log(&log.map_err(|error| Fatal::Node(error.to_string()))?);
+        Ok(self
+            .change_log(group, vec![GroupOp::Write { group, records }])
+            .await)
+    }
+
+    async fn change_log(&self, group: GroupId, ops: Vec<GroupOp>) -> Box<Boot> {
+        or_stopping(self.log.change(ops).await.then_some(())).await;
+        or_stopping(self.log.load(group).await).await
+    }
+}
+
+/// Without a result the host is stopping, which ends the caller's task.
+async fn or_stopping<T>(result: Option<T>) -> T {
+    match result {
+        Some(result) => result,
+        None => std::future::pending().await,
+    }
+}

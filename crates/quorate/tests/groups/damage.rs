@@ -1,0 +1,86 @@
+//! A damaged replica is rebuilt on its own host.
+
+use super::support::*;
+
+async fn repair_of(hosts: &Hosts, host: NodeId, group: GroupId) -> Repair {
+    let replica = hosts.replica(host, group).await;
+    found(|| replica.repair_status().last).await
+}
+
+#[tokio::test]
+async fn a_diverged_replica_is_rebuilt() {
+    let hosts = Hosts::start(&THREE).await;
+    hosts.faults(A).set(HASHED, Fault::Diverges);
+    done(|| hosts.on(A).create(HASHED, THREE)).await.unwrap();
+    hosts.write(B, HASHED, 1).await;
+    let repair = repair_of(&hosts, A, HASHED).await;
+    assert!(
+        repair.damage.kind() == DamageKind::Diverged && matches!(repair.source, Some(B | C)),
+        "{repair:?}"
+    );
+    assert_eq!(hosts.read(A, HASHED).await, [1]);
+    hosts.rest(&[1, 0, 0]).await;
+}
+
+#[tokio::test]
+async fn a_corrupt_checkpoint_is_rebuilt() {
+    let mut hosts = Hosts::start(&THREE).await;
+    hosts.create(1, &THREE).await;
+    hosts.write(B, G1, 1).await;
+    within(hosts.replica(B, G1).await.checkpoint()).await.unwrap();
+    hosts.stop(B).await;
+    let file = hosts.sites[&B].disk.open(&hosts.files(B, G1)[0], false).unwrap();
+    file.write_at(40, b"junk").unwrap();
+    hosts.restart(B).await;
+    assert_eq!(repair_of(&hosts, B, G1).await.damage.kind(), DamageKind::Corrupt);
+    assert_eq!(hosts.read(B, G1).await, [1]);
+}
+
+#[tokio::test]
+async fn diverged_replicas_without_a_majority_serve_nothing_after_a_restart() {
+    let mut hosts = Hosts::start(&[A, B]).await;
+    hosts.faults(B).set(HASHED, Fault::Diverges);
+    done(|| hosts.on(A).create(HASHED, [A, B])).await.unwrap();
+    let replica = hosts.replica(A, HASHED).await;
+    let _ = repeat(
+        || replica.propose(insert(1)),
+        |error| error.reason() != Reason::Stopped,
+    )
+    .await;
+    let host = found(|| {
+        [B, A]
+            .into_iter()
+            .find(|host| hosts.on(*host).failure(HASHED).is_some())
+    })
+    .await;
+    hosts.stop(host).await;
+    hosts.restart(host).await;
+    let replica = hosts.replica(host, HASHED).await;
+    assert_eq!(within(replica.local(|_| ())).await, Err(ReadError(Reason::Busy)));
+    assert_eq!(within(replica.read(|_| ())).await, Err(ReadError(Reason::Busy)));
+    until(|| hosts.on(host).stats().repairing == 1).await;
+}
+
+#[tokio::test]
+async fn a_group_whose_replicas_are_all_damaged_is_restored() {
+    let hosts = Hosts::start(&[A, B]).await;
+    hosts.create(1, &[A, B]).await;
+    hosts.write(A, G1, 1).await;
+    let replica = hosts.replica(A, G1).await;
+    let snapshot = repeat(|| replica.snapshot(), |_| true).await.unwrap();
+    for host in [A, B] {
+        hosts
+            .replica(host, G1)
+            .await
+            .report_damage(Damage::new(DamageKind::Corrupt, "injected"));
+        until(|| hosts.on(host).stats().repairing == 1).await;
+    }
+    within(
+        hosts
+            .on(A)
+            .restore(G1, ReplicaSet::new([A, B]), snapshot.at(), snapshot),
+    )
+    .await
+    .unwrap();
+    assert_eq!(hosts.read(B, G1).await, [1]);
+}
