@@ -1,10 +1,11 @@
 //! Why a run or a step failed, and how errors and panics of the code under test become such a failure.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use quorate_base::{Index, NodeId};
+use quorate_base::{GroupId, Index, NodeId};
 
 use crate::parts::disk::SimDisk;
 
@@ -71,6 +72,16 @@ impl Failure {
             message: message.into(),
             scripted: false,
         }
+    }
+
+    /// Names the group, and translates its replicas to their hosts.
+    pub(crate) fn in_group(mut self, group: GroupId, hosts: &BTreeMap<NodeId, NodeId>) -> Failure {
+        self.message = format!("group {group}: {}", self.message);
+        for member in &mut self.members {
+            self.message += &format!("\nmember {member} is on host {}", hosts[member]);
+            *member = hosts[member];
+        }
+        self
     }
 
     pub(crate) fn at(self, index: Index, command: Option<Bytes>) -> Failure {

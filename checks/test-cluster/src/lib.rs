@@ -13,10 +13,12 @@
 //! | simulated time, and the members | `world` |
 //! | one member's node and links; its disk; its state machine | `process`, `storage`, `machine` |
 //! | comparing states and outputs | `history` |
+//! | many groups, their moves and routing | `hosts` |
 //! | results | `failure`, `report` |
 
 mod failure;
 mod history;
+mod hosts;
 mod machine;
 #[doc(hidden)]
 pub mod parts;
@@ -30,6 +32,7 @@ mod storage;
 mod world;
 
 pub use failure::{Failure, FailureKind};
+pub use hosts::{TestHosts, TestRoute};
 pub use parts::rng::Rng;
 pub use report::Report;
 pub use script::Cluster;

@@ -3,13 +3,13 @@
 
 use std::collections::VecDeque;
 use std::mem;
+use std::sync::Arc;
 
 use quorate_base::{Index, NodeId, StateMachine};
 use quorate_node::event::StreamId;
+use quorate_node::groups::{Content, Envelope, Hosted, Placement, View};
 use quorate_node::handshake::FEATURE_LEVEL;
-use quorate_node::{
-    Boot, Event, LogOp, MachineOp, Node, NodeConfig, PeerMessage, SnapshotOp, StageOp, Staging,
-};
+use quorate_node::{Boot, Event, LogOp, MachineOp, Node, NodeConfig, SnapshotOp, StageOp, Staging};
 use quorate_raft::{Membership, RoleKind};
 use quorate_wal::{ReadError, Wal};
 
@@ -30,8 +30,10 @@ pub(crate) enum Task {
     Receive {
         from: NodeId,
         connection: u64,
-        message: PeerMessage,
+        content: Content,
     },
+    /// What a replica of one of many groups learns from its host.
+    Host(Arc<View>, Box<Placement>),
     CheckLinks,
     Disk,
     Machine,
@@ -53,6 +55,8 @@ pub(crate) struct Process<S> {
     id: NodeId,
     disk: SimDisk,
     pub node: Node,
+    /// `None` in a single group.
+    pub hosted: Option<Hosted>,
     pub machine: Machine<S>,
     /// The node's next deadline.
     pub wake_at: Option<Nanos>,
@@ -83,7 +87,7 @@ impl<S: StateMachine> Process<S> {
         // The log drops entries as soon as they are durable, so a member that lags needs a snapshot.
         let config = NodeConfig {
             keep_entries: 0,
-            lag_bytes: 0,
+            lag_bytes: if cx.hosts.is_empty() { 0 } else { 1 << 20 },
             ..NodeConfig::new(id, cx.rng.word(), cx.rng.word())
         };
         let booted = boot.finish(config, founding, machine.applied, machine.durable);
@@ -110,7 +114,12 @@ impl<S: StateMachine> Process<S> {
         ] {
             cx.after(0..MS, id, task);
         }
+        let hosted = cx
+            .hosts
+            .get(&id)
+            .map(|host| Hosted::new(cx.group, *host, &mut node, Arc::default()));
         Ok(Process {
+            hosted,
             id,
             disk: disk.clone(),
             node,
@@ -131,11 +140,16 @@ impl<S: StateMachine> Process<S> {
             Task::Receive {
                 from,
                 connection,
-                message,
+                content,
             } => {
                 if cx.net.delivers((from, self.id), connection) {
-                    self.node.step(cx.now, Event::Peer { from, message });
+                    self.receive(from, content, cx);
                 }
+            }
+            Task::Host(view, placement) => {
+                let hosted = self.hosted.as_mut().expect("only replicas have a host");
+                hosted.observe(cx.now, &mut self.node, &view);
+                hosted.set_placement(*placement);
             }
             Task::CheckLinks => self.check_links(cx),
             Task::Disk => self.use_disk(cx)?,
@@ -160,7 +174,42 @@ impl<S: StateMachine> Process<S> {
         for event in self.machine.events.drain(..) {
             self.node.step(cx.now, event);
         }
-        self.carry_out_effects(cx)
+        self.carry_out_effects(cx)?;
+        while self
+            .hosted
+            .as_mut()
+            .is_some_and(|hosted| hosted.end_turn(cx.now, &mut self.node))
+        {
+            self.carry_out_effects(cx)?;
+        }
+        if let Some(hosted) = &mut self.hosted {
+            let deadline = hosted
+                .next_deadline()
+                .into_iter()
+                .chain(self.node.next_deadline())
+                .min();
+            self.wake_at = deadline.map(|at| at.max(cx.now + 1));
+            cx.commands.extend(hosted.take_command());
+            for (_, envelope) in hosted.take_notices() {
+                self.send(envelope.to, envelope.content, cx);
+            }
+        }
+        Ok(())
+    }
+
+    fn receive(&mut self, from: NodeId, content: Content, cx: &Context<S>) {
+        let received = match &mut self.hosted {
+            Some(hosted) => hosted.receive(
+                cx.now,
+                &mut self.node,
+                cx.hosts[&from],
+                Envelope::new(cx.group, from, self.id, content),
+            ),
+            None => Some((from, content)),
+        };
+        if let Some((from, Content::Message(message))) = received {
+            self.node.step(cx.now, Event::Peer { from, message });
+        }
     }
 
     fn carry_out_effects(&mut self, cx: &mut Context<S>) -> Result<(), Stop> {
@@ -193,10 +242,19 @@ impl<S: StateMachine> Process<S> {
             cx.replies.insert(token, Reply::Failed(failure));
         }
         for (token, result) in effects.changed {
-            cx.replies.insert(token, Reply::Changed(result.ok()));
+            match &mut self.hosted {
+                Some(hosted) => hosted.change_ended(cx.now, result.is_ok()),
+                None => drop(cx.replies.insert(token, Reply::Changed(result.ok()))),
+            }
         }
         for (to, message) in effects.send {
-            self.send(to, message, cx);
+            let content = match &mut self.hosted {
+                Some(hosted) => hosted
+                    .address(&self.node, to, message)
+                    .map_or_else(Content::Message, |sent| sent.1.content),
+                None => Content::Message(message),
+            };
+            self.send(to, content, cx);
         }
 
         let has_disk_work = !self.disk_queue.is_empty() || self.wal.needs_maintenance();
@@ -216,7 +274,7 @@ impl<S: StateMachine> Process<S> {
         Ok(())
     }
 
-    fn send(&self, to: NodeId, message: PeerMessage, cx: &mut Context<S>) {
+    fn send(&self, to: NodeId, content: Content, cx: &mut Context<S>) {
         let (from, pair) = (self.id, (self.id, to));
         let Some(connection) = cx
             .net
@@ -224,13 +282,16 @@ impl<S: StateMachine> Process<S> {
             .filter(|link| link.up)
             .map(|link| link.connection)
         else {
-            return cx.at(cx.now, from, Task::Step(Event::Dropped { to, message }));
+            if let Content::Message(message) = content {
+                cx.at(cx.now, from, Task::Step(Event::Dropped { to, message }));
+            }
+            return;
         };
         if let Some(&at) = cx.net.send(cx.now, pair, None).arrivals.first() {
             let task = Task::Receive {
                 from,
                 connection,
-                message,
+                content,
             };
             cx.at(at, to, task);
         }

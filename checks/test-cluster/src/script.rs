@@ -193,7 +193,7 @@ impl<S: StateMachine> fmt::Debug for Cluster<S> {
     }
 }
 
-fn rejected<S: StateMachine>(id: NodeId, reply: &Reply<S>) -> Failure {
+pub(crate) fn rejected<S: StateMachine>(id: NodeId, reply: &Reply<S>) -> Failure {
     let (kind, what, why) = match reply {
         Reply::Failed(quorate_node::Failure::NotDone(why)) => (FailureKind::NotExecuted, "not executed", why),
         Reply::Failed(quorate_node::Failure::Unknown(why)) => {

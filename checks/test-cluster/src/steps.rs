@@ -14,13 +14,13 @@ use crate::setup::Open;
 use crate::world::{Reply, World};
 
 /// A step that takes longer has stalled.
-const LIMIT: Nanos = 60_000 * MS;
+pub(crate) const LIMIT: Nanos = 60_000 * MS;
 /// A log that is not compacted this long after a checkpoint is held back by the state machine.
 const COMPACTION_LIMIT: Nanos = 10_000 * MS;
 /// How often a membership change is tried. A change of leader can make it fail.
 const ATTEMPTS: usize = 10;
 
-fn stalled(what: &str) -> Failure {
+pub(crate) fn stalled(what: &str) -> Failure {
     Failure::new(FailureKind::Stalled, &[], format!("timed out waiting for {what}"))
 }
 

@@ -6,9 +6,10 @@ use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
-use quorate_base::{Index, NodeId, StateMachine, Term};
+use quorate_base::{GroupId, Index, NodeId, StateMachine, Term};
 use quorate_node::Event;
 use quorate_node::event::Token;
+use quorate_node::groups::Command;
 use quorate_raft::{Membership, RoleKind};
 
 use crate::failure::{Failure, FailureKind, Stop};
@@ -40,6 +41,10 @@ pub(crate) struct Context<S: StateMachine> {
     pub rng: Rng,
     pub net: Network,
     pub running: BTreeSet<NodeId>,
+    /// For one of many groups: its ID, the host of each replica that it has had, and its commands for the catalog.
+    pub group: GroupId,
+    pub hosts: BTreeMap<NodeId, NodeId>,
+    pub commands: Vec<Command>,
     pub history: History,
     pub report: Report,
     pub replies: BTreeMap<Token, Reply<S>>,
@@ -109,6 +114,9 @@ impl<S: StateMachine> World<S> {
             net: Network::new(&[], params, rng.fork()),
             rng,
             running: BTreeSet::new(),
+            group: GroupId::ZERO,
+            hosts: BTreeMap::new(),
+            commands: Vec::new(),
             history: History::default(),
             report: Report {
                 seeds: 1,
@@ -141,6 +149,11 @@ impl<S: StateMachine> World<S> {
     /// Adds a member with an empty disk, not started yet.
     pub(crate) fn add(&mut self, open: Rc<Open<S>>, founding: Option<Membership>) -> NodeId {
         let id = self.next_id();
+        self.insert(id, open, founding);
+        id
+    }
+
+    pub(crate) fn insert(&mut self, id: NodeId, open: Rc<Open<S>>, founding: Option<Membership>) {
         let member = Member {
             disk: SimDisk::new(self.cx.rng.fork()),
             open,
@@ -150,7 +163,6 @@ impl<S: StateMachine> World<S> {
         };
         self.members.insert(id, member);
         self.cx.net.add(id);
-        id
     }
 
     pub(crate) fn member(&mut self, id: NodeId) -> Result<&mut Member<S>, Failure> {

@@ -2,6 +2,7 @@
 
 mod broken;
 mod correct;
+mod hosts;
 mod journal;
 mod scripts;
 mod store;
