@@ -17,12 +17,13 @@ export class Cluster {
   token = null;
 
   async start() {
-    const base = await freeBasePort([0, 1, 2, 3, 4, 5]);
+    const base = await freeBasePort([0, 1, 2, 3, 4, 5, 6, 7, 8]);
     const url = (offset) => `http://127.0.0.1:${base + offset}`;
     this.members = [0, 1, 2].map((k) => ({
       name: `n${k + 1}`,
       url: url(2 * k),
       peerUrl: url(2 * k + 1),
+      consulUrl: url(6 + k),
       running: null,
     }));
     await this.restartAll();
@@ -42,6 +43,7 @@ export class Cluster {
         `--listen-client-urls=${member.url}`,
         `--advertise-client-urls=${member.url}`,
         `--listen-peer-urls=${member.peerUrl}`,
+        `--listen-consul-urls=${member.consulUrl}`,
         `--initial-cluster=${initial}`,
         `--backup-to=${join(this.processes.directory, "backup")}`,
         "--bcrypt-cost=4",

@@ -26,7 +26,8 @@ test("a restricted user sees only permitted keys and pages", async ({ page, clus
   await cluster.addUser("alice", { "/team/own/": "READWRITE", "/team/shared/": "READ" });
   await cluster.put(["/team/own/a", "1"], ["/team/shared/b", "2"], ["/team/secret/c", "3"]);
   await open(page, cluster.members[1], "keys?prefix=/team/", "alice");
-  await expect(page.getByRole("navigation", { name: "Pages" }).getByRole("link")).toHaveText(["Keys", "Activity"]);
+  const pages = page.getByRole("navigation", { name: "Pages" }).getByRole("link");
+  await expect(pages).toHaveText(["Keys", "Services", "Activity"]);
   await expect(region(page, "Keys").getByRole("link")).toHaveText(["own/", "shared/"]);
   await expect(region(page, "Folder")).toContainText("Keys2");
   await expect(region(page, "History")).toContainText("/team/own/a");
@@ -94,7 +95,7 @@ test("the keyboard reaches every page, and a dialog keeps the focus", async ({ p
   await page.keyboard.press("Tab");
   await expect(button(page, "Skip to content")).toBeFocused();
   await page.setViewportSize({ width: 390, height: 800 });
-  const pages = { o: "Overview", r: "Raft", a: "Activity", b: "Backups", u: "Users and roles", k: "Keys" };
+  const pages = { o: "Overview", r: "Raft", s: "Services", a: "Activity", b: "Backups", u: "Users and roles", k: "Keys" };
   for (const [key, title] of Object.entries(pages)) {
     await page.keyboard.type(`g${key}`);
     await expect(page.getByRole("heading", { level: 1 })).toHaveText(title);

@@ -27,6 +27,7 @@ export interface Calls {
   history: [{ key: Base64; prefix: boolean; before_revision: number | null; limit: number }, History];
   "revert/preview": [{ prefix: Base64; to_revision?: number; to_time?: Millis }, Preview];
   "revert/apply": [{ prefix: Base64; to_revision: number; preview_revision: number; atomic: boolean }, Reverted];
+  services: [{ name?: string | null; limit?: number }, Services];
   top: [{ limit?: number }, Top];
   leases: [{ from: Id | null; limit?: number }, Leases];
   locks: [{ prefix: Base64; limit?: number }, Locks];
@@ -457,6 +458,34 @@ export interface Gap {
   from_time: Millis | null;
   to_time: Millis | null;
   description: string;
+}
+
+// services.rs
+
+export type CheckStatus = "passing" | "warning" | "critical";
+export interface Services {
+  services: Service[];
+  instances: Instance[];
+  truncated: boolean;
+  stale: boolean;
+}
+export interface Service extends Record<CheckStatus, number> {
+  name: string;
+}
+export interface Instance {
+  service: string;
+  id: string;
+  node: string;
+  address: string;
+  tags: string[];
+  status: CheckStatus;
+  checks: Check[];
+}
+export interface Check {
+  id: string;
+  kind: string;
+  status: CheckStatus;
+  output: string;
 }
 
 // doctor.rs

@@ -11,6 +11,7 @@ import { backupsPage } from "./pages/backups.js";
 import { keysPage } from "./pages/keys.js";
 import { overviewPage } from "./pages/overview.js";
 import { raftPage } from "./pages/raft.js";
+import { servicesPage } from "./pages/services.js";
 import { usersPage } from "./pages/users.js";
 import { loginAgain, loginPage } from "./ui/login.js";
 import { shell, splash } from "./ui/shell.js";
@@ -23,6 +24,7 @@ const SECTIONS = [
   { name: "overview", title: "Overview", shortcut: "o", needsRoot: true, open: overviewPage },
   { name: "raft", title: "Raft", shortcut: "r", needsRoot: true, open: raftPage },
   { name: "keys", title: "Keys", shortcut: "k", needsRoot: false, open: keysPage },
+  { name: "services", title: "Services", shortcut: "s", needsRoot: false, open: servicesPage },
   { name: "activity", title: "Activity", shortcut: "a", needsRoot: false, open: activityPage },
   { name: "backups", title: "Backups", shortcut: "b", needsRoot: true, open: backupsPage },
   { name: "users", title: "Users and roles", shortcut: "u", needsRoot: true, open: usersPage },

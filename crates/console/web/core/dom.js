@@ -124,7 +124,11 @@ function reconcile(parent, fresh) {
   for (const node of fresh) {
     const key = keyOf(node);
     while (old && keyOf(old) !== null && !wanted.has(keyOf(old))) old = dropOld();
-    while (old && key !== null && unclaimed.has(key) && keyOf(old) !== key) old = dropOld();
+    while (old && key !== null && unclaimed.has(key) && keyOf(old) !== key) {
+      // A row that moves ahead of the focused one is created again, so that the focused one stays.
+      if (keyOf(old) !== null && wanted.has(keyOf(old)) && old.contains(document.activeElement)) break;
+      old = dropOld();
+    }
     if (old && keyOf(old) === key && old.nodeName === node.nodeName) {
       update(old, node);
       old = old.nextSibling;

@@ -54,6 +54,13 @@ export function poll(signal, work) {
 }
 
 /**
+ * The interval for repeating a scan, which should keep the server busy for a tenth of the time at most.
+ * @param {unknown} _
+ * @param {number} tookMs
+ */
+export const scanInterval = (_, tookMs) => Math.max(2000, 10 * tookMs);
+
+/**
  * Returns a function that ends the previous scope and begins a new one. All scopes end with `signal`.
  * @param {AbortSignal} signal
  */

@@ -6,7 +6,7 @@ import { openDialog } from "./dialog.js";
 /** @import { Section } from "./shell.js" */
 
 const SHORTCUTS = [
-  ["/", "Search keys"],
+  ["/", "Search keys or services"],
   ["j", "Next row"],
   ["k", "Previous row"],
   ["u", "Up one folder"],

@@ -5,6 +5,7 @@ import { decode, encode, parseEscaped, toEscaped } from "../../core/bytes.js";
 import { h } from "../../core/dom.js";
 import { count, counted, duration } from "../../core/format.js";
 import { keyspaceOf } from "../../core/keyspaces.js";
+import { scanInterval } from "../../core/poll.js";
 import { href } from "../../core/route.js";
 import { session } from "../../core/session.js";
 import { openDialog, toast } from "../../ui/dialog.js";
@@ -24,13 +25,6 @@ const MAX_TTL = 9e9;
  * @param {Lease} lease
  */
 const expires = (lease) => !lease.is_session || lease.granted_ttl < MAX_TTL;
-
-/**
- * Listing leases or locks is a scan, which should keep the server busy for a tenth of the time at most.
- * @param {unknown} _
- * @param {number} tookMs
- */
-const scanInterval = (_, tookMs) => Math.max(2000, 10 * tookMs);
 
 /** @param {number | null} seconds */
 const remaining = (seconds) => (seconds === null ? unknown() : duration(seconds));
