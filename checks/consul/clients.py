@@ -1,33 +1,35 @@
 """Runs third-party Consul clients, each against a new cluster of three members whose leader is killed or isolated during the work.
 
-  cli              the consul command: kv, export and import in both directions, lock, and refusal of service discovery
+  cli              the consul command: kv, export and import in both directions, lock, services, catalog and maint
   auth             the consul command with a token, over TLS
   go               the Go client's Lock and Semaphore under contention; requires Go
   ttl              sessions last twice their TTL, and lock-delays are honoured
   partitions       never two lock holders while a member is isolated; requires root, ip and nft
   opentofu         the consul backend, with locking and a state over 512 KiB
   consul-template  templates follow changes and deletions; requires Go
-  patroni          a PostgreSQL failover; requires Debian's postgresql package
-  vault            two Vault servers with high availability
+  prometheus       consul_sd_configs follows registrations and health
+  discovery        so do Traefik's catalog provider, consul-template and Spring Cloud Consul; requires Go and Maven
+  patroni          DNS follows a PostgreSQL failover, and a critical instance is deregistered; requires dig and Debian's postgresql package
+  vault            two Vault servers with high availability and service registration; requires dig
+
+The last four also restart every member in turn. With --consul, service discovery is omitted: there, an instance depends on its agent.
 """
 
 import argparse
-import os
 from collections.abc import Callable
 from pathlib import Path
 
+import clients_discovery as discovery
 from clients_cli import auth, cli
 from clients_opentofu import opentofu
 from clients_partitions import partitions
 from clients_patroni import patroni
-from clients_support import Part, follower, request
+from clients_support import GO_ENVIRONMENT, Part, consul_template_binary, follower, request
 from clients_ttl import ttl
 from clients_vault import vault
 from servers import CACHE
 from zookeeper import harness
 
-CONSUL_TEMPLATE = "github.com/hashicorp/consul-template@v0.41.1"
-GO_ENVIRONMENT = {**os.environ, "GOTOOLCHAIN": "local", "CGO_ENABLED": "0"}
 TEMPLATE = """\
 key {{ key "app/name" }}
 default {{ keyOrDefault "app/optional" "none" }}
@@ -44,10 +46,7 @@ def go(part: Part) -> None:
 
 
 def consul_template(part: Part) -> None:
-    def install(path: Path) -> None:
-        harness.run_tool(["go", "install", CONSUL_TEMPLATE], env={**GO_ENVIRONMENT, "GOBIN": str(path)})
-
-    program = harness.installed("consul-template", CONSUL_TEMPLATE, install) / "consul-template"
+    program = consul_template_binary()
     (part.directory / "template").write_text(TEMPLATE)
     outputs = [part.directory / name for name in ("leader.out", "follower.out")]
     keys: dict[str, str] = {}
@@ -110,17 +109,19 @@ PARTS: dict[str, Callable[[Part], None]] = {
     "partitions": partitions,
     "opentofu": opentofu,
     "consul-template": consul_template,
+    "prometheus": lambda part: discovery.follow(part, discovery.prometheus),
+    "discovery": lambda part: discovery.follow(part, discovery.traefik, discovery.consul_template, discovery.spring),
     "patroni": patroni,
     "vault": vault,
 }
-QUORATE_ONLY = ("auth", "partitions")
+QUORATE_ONLY = ("auth", "partitions", "prometheus", "discovery")
 
 
 def main(argv: list[str]) -> int:
     options = argparse.ArgumentParser("checks/consul clients", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     server = options.add_mutually_exclusive_group(required=True)
     server.add_argument("quorate", nargs="?", type=Path, help="the Quorate binary")
-    server.add_argument("--consul", action="store_true", help="run against Consul, to validate the check (omits auth and partitions)")
+    server.add_argument("--consul", action="store_true", help=f"run against Consul, to validate the check (omits {', '.join(QUORATE_ONLY)})")
     options.add_argument("--only", nargs="+", choices=PARTS, metavar="PART", help="the parts to run (default: all)")
     options.add_argument("--verbose", action="store_true", help="also print the checks that pass")
     arguments = options.parse_args(argv)

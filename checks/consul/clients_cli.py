@@ -1,13 +1,14 @@
-"""The consul command against a cluster: keys, export and import, `consul lock`, refused features, and tokens over TLS."""
+"""The consul command against a cluster: keys, export and import, `consul lock`, services, and tokens over TLS."""
 
 import base64
+import itertools
 import json
 import subprocess
 from pathlib import Path
 
 from api import Client
 from certificates import Authority
-from clients_support import STABLE_LEADER, TIMEOUT, Part, follower, gated, holder
+from clients_support import STABLE_LEADER, TIMEOUT, Part, follower, gated, holder, request
 from ports import free_ports
 from servers import HOST, Consul, Quorate, Servers, consul_binary
 from zookeeper.harness import replace_leader
@@ -39,9 +40,9 @@ def cli(part: Part) -> None:
         keys(part, servers)
         lock(part, servers)
         if part.quorate:
-            for words in (["catalog", "services"], ["services", "register", "-name=web"]):
-                result = part.run([consul_binary(), *words], variables=at(servers.addresses[0]))
-                part.refused(f"{' '.join(words[:2])} is refused", result, "501", "service discovery")
+            services(part, servers)
+            result = part.run([consul_binary(), "event", "-name=deploy"], variables=at(servers.addresses[0]))
+            part.refused("event is refused", result, "501")
 
 
 def export_and_import(part: Part, servers: Servers) -> None:
@@ -113,6 +114,36 @@ def lock(part: Part, servers: Servers) -> None:
             part.eventually("a second command waits", lambda: "Attempting lock" in (part.directory / "second.log").read_text())
             (part.directory / "first.finish").touch()
             part.equal("both commands succeed, one after the other", [first.wait(TIMEOUT), second.wait(TIMEOUT)], [0, 0])
+
+
+def services(part: Part, servers: Servers) -> None:
+    addresses = itertools.cycle(servers.addresses)
+
+    def consul(line: str) -> list[str]:
+        """The words that a command prints. Each command goes to the next member."""
+        return part.output([consul_binary(), *line.split()], variables=at(next(addresses))).decode().split()
+
+    def passing() -> list[str]:
+        return [name for name in ("db", "web") if request(servers, 0, "GET", f"/v1/health/service/{name}?passing").json()]
+
+    (part.directory / "db.json").write_text(json.dumps({"service": {"name": "db", "port": 5432, "check": {"ttl": "1h", "status": "passing"}}}))
+    consul("services register -name=web -id=web-1 -port=8080 -tag=blue -meta=version=1")
+    consul("services register db.json")
+    part.equal("catalog services -tags", consul("catalog services -tags"), ["db", "web", "blue"])
+    part.equal("catalog services -node", consul(f"catalog services -node={HOST}"), ["db", "web"])
+    part.equal("catalog datacenters", consul("catalog datacenters"), ["dc1"])
+    nodes = consul("catalog nodes -service=web")
+    part.equal("catalog nodes -service", nodes[4:5] + nodes[-2:], [HOST, HOST, "dc1"])
+    for scope, flag, remaining in (("an instance", "-service=web-1", ["db"]), ("a node", "", [])):
+        consul(f"maint -enable -reason=upgrade {flag}")
+        part.equal(f"maint -enable for {scope}", passing(), remaining)
+        part.equal(f"maint lists {scope}", consul("maint")[-2:], ["Reason:", "upgrade"])
+        consul(f"maint -disable {flag}")
+        part.equal(f"maint -disable for {scope}", (passing(), consul("maint")), (["db", "web"], []))
+    consul("services deregister -id=web-1")
+    part.equal("services deregister -id", consul("catalog services"), ["db"])
+    consul("services deregister db.json")
+    part.equal("services deregister with a file", consul("catalog services"), [])
 
 
 class SecureQuorate(Quorate):

@@ -1,4 +1,4 @@
-"""Two Patroni nodes: no failover when the store's leader dies, and a failover without two primaries when the primary dies."""
+"""Two Patroni nodes: no failover when the store's members restart. When the primary dies, DNS follows a failover without two primaries."""
 
 import json
 import os
@@ -6,15 +6,14 @@ import pwd
 import shutil
 import signal
 import sys
-import threading
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from clients_support import Part, follower, holder, request, wait_until
+from clients_catalog import Catalog, abandoned_instance, disrupt
+from clients_support import Part, follower, holder, request, sampled, wait_until
 from ports import free_ports
 from servers import HOST
 from zookeeper import harness
@@ -46,7 +45,7 @@ class Node:
         configuration = {
             "scope": "check",
             "name": name,
-            "consul": {"host": consul, "register_service": False},
+            "consul": {"host": consul, "register_service": bool(part.quorate)},
             "restapi": {"listen": api, "connect_address": api},
             "watchdog": {"mode": "off"},
             "bootstrap": {"dcs": {**TIMING, "postgresql": {"use_pg_rewind": True}}, "initdb": ["no-sync", {"locale": "C"}]},
@@ -90,25 +89,6 @@ class Node:
         return self.query("SELECT pg_is_in_recovery()") == "f"
 
 
-@contextmanager
-def observed(first: Node, second: Node) -> Iterator[list[set[str]]]:
-    """Samples the names of the primaries for the duration of the block."""
-    samples: list[set[str]] = []
-    stopped = threading.Event()
-
-    def observe() -> None:
-        while not stopped.wait(0.25):
-            samples.append({node.name for node in (first, second) if node.is_primary()})
-
-    with ThreadPoolExecutor(1) as pool:
-        observer = pool.submit(observe)
-        try:
-            yield samples
-        finally:
-            stopped.set()
-            observer.result()
-
-
 def patroni(part: Part) -> None:
     pip = [sys.executable, "-m", "pip", "--python", PYTHON, "install", "--quiet", "--disable-pip-version-check", "-r", str(REQUIREMENTS)]
     version = part.output([PYTHON, "--version"]).decode() + REQUIREMENTS.read_text()
@@ -117,7 +97,8 @@ def patroni(part: Part) -> None:
     if ACCOUNT:
         os.chown(part.directory, ACCOUNT.pw_uid, ACCOUNT.pw_gid)
 
-    with part.cluster() as servers, ExitStack() as first_running, ExitStack() as second_running:
+    catalog = Catalog(part.quorate) if part.quorate else None
+    with part.cluster(catalog) as servers, ExitStack() as first_running, ExitStack() as second_running:
         member = follower(servers)
         # The primary's own member is the one that is killed first.
         first, second = Node(part, "first", servers.addresses[servers.leader()]), Node(part, "second", servers.addresses[member])
@@ -125,9 +106,15 @@ def patroni(part: Part) -> None:
         def leader_name() -> str:
             return request(servers, member, "GET", f"/v1/kv/{LEADER_KEY}?raw").text
 
+        def primaries() -> set[str]:
+            return {node.name for node in (first, second) if node.is_primary()}
+
         def replicate(name: str, primary: Node, replica: Node, row: int) -> None:
             part.equal(f"{name}: the primary accepts a write", primary.query(f"INSERT INTO rows VALUES ({row})"), "")
             part.eventually(f"{name}: the replica has every row", lambda: replica.query("SELECT count(*) FROM rows") == str(row))
+            if catalog:
+                catalog.resolves(part, f"the primary {name}", "primary.check", primary.port)
+                catalog.resolves(part, f"the replica {name}", "replica.check", replica.port)
 
         first_running.enter_context(first.running())
         part.eventually("the first node becomes the primary", lambda: leader_name() == "first" and first.is_primary())
@@ -136,20 +123,27 @@ def patroni(part: Part) -> None:
         replicate("at the start", first, second, 1)
 
         session = holder(servers, member, LEADER_KEY)
-        with observed(first, second) as samples:
-            harness.replace_leader(servers)
+        with sampled(primaries) as samples, ExitStack() as waiting:
+            if catalog:
+                disrupt(part, servers)
+                waiting.enter_context(abandoned_instance(part, servers))
+            else:
+                harness.replace_leader(servers)
             # The session outlasts this period only if the new leader accepts its renewals.
             end = time.monotonic() + TIMING["ttl"] + 2 * TIMING["loop_wait"]
             wait_until("a whole TTL has passed", lambda: time.monotonic() > end)
-        part.equal("the primary is undisturbed by the kill", {tuple(sample) for sample in samples}, {("first",)})
+        part.equal("the primary is undisturbed by the restarts", {tuple(sample) for sample in samples}, {("first",)})
         part.equal("its session still holds the lock", holder(servers, member, LEADER_KEY), session)
-        replicate("after the kill", first, second, 2)
+        replicate("after the restarts", first, second, 2)
 
-        with observed(first, second) as samples:
+        with sampled(primaries) as samples:
             first_running.close()
             harness.replace_leader(servers)
             part.eventually("the replica is promoted", second.is_primary)
             part.equal("it holds the lock", leader_name(), "second")
+            if catalog:
+                # The dead primary is still registered with its tag. Only its check excludes it.
+                catalog.resolves(part, "only the new primary", "primary.check", second.port)
             # Its data directory is still that of a primary.
             first_running.enter_context(first.running())
             replicate("after the failover", second, first, 3)

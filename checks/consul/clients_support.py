@@ -3,8 +3,10 @@
 import os
 import signal
 import subprocess
+import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,6 +22,8 @@ TIMEOUT = 180
 FOREIGN_PREFIXES = ("CONSUL", "VAULT", "NOMAD", "TF_", "PATRONI", "PG", "ETCD", "QUORATE")
 # For clients that do not retry: a stall on a busy machine must not cause an election. A killed leader is still replaced at once.
 STABLE_LEADER = ("--election-timeout=5000",)
+CONSUL_TEMPLATE = "github.com/hashicorp/consul-template@v0.41.1"
+GO_ENVIRONMENT = {**os.environ, "GOTOOLCHAIN": "local", "CGO_ENABLED": "0"}
 
 T = TypeVar("T")
 Command = Sequence[str | Path]
@@ -102,6 +106,32 @@ def wait_until(what: str, poll: Callable[[], T | None]) -> T:
             raise RuntimeError(f"timed out: {what}")
         time.sleep(0.1)
     return result
+
+
+@contextmanager
+def sampled(poll: Callable[[], T]) -> Iterator[list[T]]:
+    """Collects the results of `poll` for the duration of the block."""
+    samples: list[T] = []
+    stopped = threading.Event()
+
+    def observe() -> None:
+        while not stopped.wait(0.25):
+            samples.append(poll())
+
+    with ThreadPoolExecutor(1) as pool:
+        observer = pool.submit(observe)
+        try:
+            yield samples
+        finally:
+            stopped.set()
+            observer.result()
+
+
+def consul_template_binary() -> Path:
+    def install(path: Path) -> None:
+        harness.run_tool(["go", "install", CONSUL_TEMPLATE], env={**GO_ENVIRONMENT, "GOBIN": str(path)})
+
+    return harness.installed("consul-template", CONSUL_TEMPLATE, install) / "consul-template"
 
 
 def follower(servers: Servers) -> int:

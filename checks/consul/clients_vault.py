@@ -1,11 +1,12 @@
-"""Two Vault servers with Consul storage: the active one survives the loss of the store's leader, and the standby takes over after it."""
+"""Two Vault servers with Consul storage and registration: the active one survives the loss of the store's leader, and DNS follows a failover."""
 
 import json
 from contextlib import ExitStack
 from typing import Any
 
 from api import Client
-from clients_support import STABLE_LEADER, Part, follower
+from clients_catalog import Catalog, disrupt
+from clients_support import Part, follower
 from servers import conda
 from zookeeper.harness import replace_leader
 from zookeeper.servers import free_ports
@@ -29,9 +30,15 @@ def vault(part: Part) -> None:
     def is_active(address: str) -> bool:
         return bool(call(address, "GET", "sys/leader").get("is_self"))
 
-    with part.cluster(flags=STABLE_LEADER) as servers, ExitStack() as stack:
-        storage = {"address": servers.addresses[follower(servers)], "disable_registration": "true", "session_ttl": "10s"}
-        processes = []
+    catalog = Catalog(part.quorate) if part.quorate else None
+
+    def resolves(name: str, service: str, address: str) -> None:
+        if catalog:
+            catalog.resolves(part, name, service, int(address.rpartition(":")[2]))
+
+    with part.cluster(catalog) as servers, ExitStack() as stack:
+        storage = {"address": servers.addresses[follower(servers)], "disable_registration": "false" if catalog else "true", "session_ttl": "10s"}
+        processes = {}
         for name, address, cluster in zip(("first", "second"), ports[:2], ports[2:]):
             settings = {
                 "storage": {"consul": storage},
@@ -42,18 +49,32 @@ def vault(part: Part) -> None:
             }
             (part.directory / f"{name}.json").write_text(json.dumps(settings))
             variables = {"OPTOUT_LICENSE_REPORTING": "true", "AWS_EC2_METADATA_DISABLED": "true", "SNOWFLAKE_DISABLE_PLATFORM_DETECTION": "true"}
-            processes.append(stack.enter_context(part.background(name, [program, "server", f"-config={name}.json"], variables)))
+            processes[address] = stack.enter_context(part.background(name, [program, "server", f"-config={name}.json"], variables))
             part.eventually(f"the {name} server starts", lambda: call(address, "GET", "sys/init"))
         secrets = call(first, "PUT", "sys/init", {"secret_shares": 1, "secret_threshold": 1})
         token, key = secrets["root_token"], {"key": secrets["keys"][0]}
         call(first, "PUT", "sys/unseal", key)
         part.eventually("the first is active", lambda: is_active(first))
+        resolves("only the unsealed server", "vault", first)
         call(second, "PUT", "sys/unseal", key)
         call(first, "PUT", "sys/mounts/secret", {"type": "kv"}, token)
+        resolves("the active server", "active.vault", first)
+        resolves("the standby", "standby.vault", second)
 
-        replace_leader(servers)
-        call(first, "PUT", "secret/app", {"password": "kept"}, token)
-        part.equal("it stays active when the store's leader dies", (is_active(first), is_active(second)), (True, False))
-        processes[0].kill()
-        part.eventually("the standby takes over", lambda: is_active(second))
-        part.equal("it has the secret", call(second, "GET", "secret/app", token=token).get("data"), {"password": "kept"})
+        def after_kill() -> None:
+            call(first, "PUT", "secret/app", {"password": "kept"}, token)
+            part.equal("it stays active when the store's leader dies", (is_active(first), is_active(second)), (True, False))
+
+        if catalog:
+            disrupt(part, servers, after_kill)
+        else:
+            replace_leader(servers)
+            after_kill()
+        # Vault gives up its lock when its own member restarts, so either server may be active now.
+        active = part.eventually("one server is active", lambda: next(filter(is_active, processes), None))
+        standby = second if active == first else first
+        resolves("the active server after the restarts", "active.vault", active)
+        processes[active].kill()
+        part.eventually("the standby takes over", lambda: is_active(standby))
+        resolves("only the new active server", "active.vault", standby)
+        part.equal("it has the secret", call(standby, "GET", "secret/app", token=token).get("data"), {"password": "kept"})
