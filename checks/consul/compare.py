@@ -1,6 +1,6 @@
 """Sends the same requests to Consul 1.7.3 and to Quorate, and compares status codes, headers, bodies and blocking queries.
 
-Directed cases are followed by generated rounds. Each has its own keys and sessions, and stops at its first difference.
+Directed cases are followed by generated rounds, for keys and for the catalog. Each has its own data, and stops at its first difference.
 The intended differences are listed in compare_differences.py.
 """
 
@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 
 from compare_cases import CASES
+from compare_catalog import CatalogGenerator
 from compare_differences import known_differences
 from compare_generator import Generator
 from compare_sides import Difference, Pair
@@ -23,6 +24,10 @@ Case = Callable[[Pair], None]
 
 def generated(seed: int, pair: Pair) -> None:
     Generator(pair, seed).run(STEPS_PER_ROUND)
+
+
+def catalog(seed: int, pair: Pair) -> None:
+    CatalogGenerator(pair, seed).run(STEPS_PER_ROUND)
 
 
 def clean_up(servers: Servers, root: str) -> None:
@@ -54,6 +59,9 @@ def run(reference: Servers, subject: Servers, options: argparse.Namespace) -> in
             goal = counts.total() + options.requests
             for seed in itertools.takewhile(lambda _: counts.total() < goal, itertools.count(options.seed)):
                 yield f"seed-{seed}", functools.partial(generated, seed)
+        if options.only in (None, "catalog"):
+            for seed in range(options.seed, options.seed + options.catalog_rounds):
+                yield f"catalog-seed-{seed}", functools.partial(catalog, seed)
 
     passed = failed = 0
     for name, case in cases():
@@ -65,7 +73,7 @@ def run(reference: Servers, subject: Servers, options: argparse.Namespace) -> in
             break
     if options.verbose:
         for name, group in itertools.groupby(sorted(counts.items()), lambda item: item[0][0]):
-            print(f"{name:>24}", *(f"{status}: {count}" for (_, status), count in group), sep="  ")
+            print(f"{name:>26}", *(f"{status}: {count}" for (_, status), count in group), sep="  ")
     print(f"{counts.total()} equal responses, not counting the reads that compare the state after each write")
     print(f"{passed} passed, {failed} failed")
     return int(failed > 0 or passed == 0)
@@ -76,8 +84,9 @@ def main(argv: list[str]) -> int:
     parser.add_argument("quorate", help="the binary, or the word `consul` to test the comparison itself with a second Consul server")
     parser.add_argument("--members", type=int, choices=[1, 3], default=1, help="Quorate's members take requests in turn")
     parser.add_argument("--requests", type=int, default=3000, help="generate rounds until this many requests have been compared")
+    parser.add_argument("--catalog-rounds", type=int, default=3, help=f"rounds of {STEPS_PER_ROUND} catalog requests")
     parser.add_argument("--seed", type=int, default=1, help="the seed of the first round")
-    parser.add_argument("--only", choices=["generated", "known_differences", *(case.__name__ for case in CASES)])
+    parser.add_argument("--only", choices=["generated", "catalog", "known_differences", *(case.__name__ for case in CASES)])
     parser.add_argument("--verbose", action="store_true", help="count the responses by route and status code")
     options = parser.parse_args(argv)
     with Consul() as reference, Consul() if options.quorate == "consul" else Quorate(options.quorate, options.members) as subject:

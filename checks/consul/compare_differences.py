@@ -8,6 +8,18 @@ Each entry of DIFFERENCES has a probe and the result on both servers, so it fail
 - The Content-Type of a raw value is not guessed.
 - A session ID in upper case names the same lock holder. Consul finds the session, but compares holders as text.
 - agent/self, catalog/nodes, status/leader and status/peers describe other servers, so the client checks cover them instead.
+
+In the catalog:
+
+- The node of agent registrations has no ID, metadata or tagged addresses, and exists only while something is registered on it.
+- CreateIndex and ModifyIndex are not compared. X-Consul-Index is checked by rules: see `CatalogGenerator.check_index`.
+- Empty maps are {} instead of null, Proxy and Definition are always {}, and there is no ContentHash.
+- The tags in catalog/services are sorted, and catalog/node-services has [] instead of null for a node without instances.
+- A check has the current name and tags of its instance. Consul keeps those from the check's last registration.
+- `passing` keeps the order of the instances, and enabling maintenance again replaces its reason.
+- A node's ID need not be a UUID. A missing service name or ID is always 400, and an invalid initial status has only one message.
+- An agent call for an ID that only another node has is 404, with a message that names the parameter `node`.
+- The output of a TTL check is stored only with a change of status.
 """
 
 from collections.abc import Callable
@@ -54,14 +66,30 @@ def index_rises_with_deleted_parent(client: Client) -> bool:
     return client.get(f"/v1/kv/{KEY}/a/?recurse").index > before
 
 
+def status(method: str, path: str, body: object = None) -> Callable[[Client], int]:
+    return lambda client: client.request(method, f"/v1/{path}", body).status
+
+
+def nodes_after_change_of_address(client: Client) -> list[str]:
+    for address in ("127.0.0.2", "127.0.0.3"):
+        client.put("/v1/agent/service/register", {"Name": "moved", "Address": address})
+    nodes = [instance["Node"] for instance in client.get("/v1/catalog/service/moved").json()]
+    for node in nodes:
+        client.put(f"/v1/agent/service/deregister/moved?node={node}")
+    return nodes
+
+
 DIFFERENCES = (
     KnownDifference("Later versions of Consul allow 128 operations", txn_status("delete", 128), 413, 200),
     KnownDifference("Neither allows more", txn_status("delete", 129), 413, 413),
     KnownDifference("Later versions of Consul have get-or-empty", txn_status("get-or-empty"), 409, 200),
     KnownDifference("Consul reports a ModifyIndex that it does not store if a write changes nothing", reports_stored_index, False, True),
     KnownDifference("Consul's blocking queries can miss the deletion of a shorter prefix", index_rises_with_deleted_parent, False, True),
-    KnownDifference("Service discovery is out of scope", lambda client: client.get("/v1/catalog/services").status, 200, 501),
-    KnownDifference("So are service checks", node_checks({"ServiceChecks": [{"ID": "other"}]}), 500, 501),
+    KnownDifference("Without agents, an address names the node", nodes_after_change_of_address, ["n0"], ["127.0.0.2", "127.0.0.3"]),
+    KnownDifference("Members are not a service", lambda client: list(client.get("/v1/catalog/services").json()), ["consul"], []),
+    KnownDifference("There is no serfHealth check", lambda client: len(client.get("/v1/health/node/n0").json()), 1, 0),
+    KnownDifference("An unsupported parameter is an error", status("GET", "health/service/web?filter=Service.Port==1"), 200, 400),
+    KnownDifference("Sessions cannot depend on service checks", node_checks({"ServiceChecks": [{"ID": "other"}]}), 500, 501),
     KnownDifference("An unknown API may be one of a later version", lambda client: client.get("/v1/other").status, 404, 501),
     KnownDifference("A null field is always the same as an absent one", node_checks({"Checks": None}), [], ["serfHealth"]),
 )
