@@ -4,6 +4,7 @@
 //	fill                       creates the keys that write and read use
 //	write, read                send one kind of request for a fixed time
 //	keys, missing, prefixes    hold one blocking query per key, and count those that return
+//	health                     answers HTTP checks, and times the blocking queries that their failures wake
 package main
 
 import (
@@ -24,8 +25,10 @@ var (
 	keys        = flag.Int("keys", 1, "keys that fill creates, or has created; also the number of blocking queries")
 	connections = flag.Int("connections", 1, "connections that send requests at the same time")
 	rate        = flag.Int("rate", 0, "write, read: requests per second in total; 0 is unlimited")
-	duration    = flag.Duration("duration", time.Second, "write, read: length of the load")
-	changes     = flag.Int("changes", 1, "keys, missing, prefixes: queries whose key is written")
+	duration    = flag.Duration("duration", time.Second, "write, read, health: length of the load")
+	changes     = flag.Int("changes", 1, "keys, missing, prefixes: queries whose key is written; health: instances that fail")
+	services    = flag.Int("services", 1, "health: services, each with a blocking query")
+	instances   = flag.Int("instances", 1, "health: instances of each service")
 
 	input = bufio.NewReader(os.Stdin)
 )
@@ -33,8 +36,8 @@ var (
 func main() {
 	log.SetFlags(0)
 	flag.Parse()
-	if *servers == "" || flag.NArg() != 1 || min(*keys, *connections, *changes) < 1 || *changes > *keys || *rate < 0 {
-		log.Fatal("usage: consul-load -servers HOST:PORT,... [OPTIONS] fill|write|read|keys|missing|prefixes")
+	if *servers == "" || flag.NArg() != 1 || min(*keys, *connections, *changes, *services, *instances) < 1 || *changes > max(*keys, *services) || *rate < 0 {
+		log.Fatal("usage: consul-load -servers HOST:PORT,... [OPTIONS] fill|write|read|keys|missing|prefixes|health")
 	}
 	// More threads would spin for work on the cores that the servers need.
 	runtime.GOMAXPROCS(1)
@@ -47,6 +50,8 @@ func main() {
 		steady(workload, addresses)
 	case "keys", "missing", "prefixes":
 		blocked(workload, addresses)
+	case "health":
+		health(addresses)
 	default:
 		log.Fatalf("unknown workload %q", workload)
 	}
