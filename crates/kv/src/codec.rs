@@ -39,6 +39,8 @@ pub(crate) const CONSUL: u8 = 13;
 pub(crate) const LEASE_CHECKPOINT: u8 = 14;
 /// A [`keyspace::Command`](crate::keyspace::Command), which has its own encoding.
 pub(crate) const KEYSPACE: u8 = 15;
+/// A [`consul::catalog::Proposal`], which has its own encoding.
+pub(crate) const CATALOG: u8 = 16;
 /// The maximum depth of nested transactions. [`check`](crate::check) allows one level for each operation of
 /// its default budget of 128, and an empty leaf.
 const MAX_DEPTH: u32 = 130;

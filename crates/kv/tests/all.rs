@@ -5,6 +5,7 @@ mod auth;
 mod bounded;
 mod checkpoints;
 mod consul;
+mod consul_catalog;
 mod consul_codec;
 mod counts;
 mod crash;

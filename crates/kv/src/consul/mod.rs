@@ -9,11 +9,13 @@
 //! | `entry`, `session` | The rows of keys and of sessions |
 //! | `command`, `codec` | Commands, their outcomes, and their encoding |
 //! | `apply`, `transaction` | The rules for sessions, and for keys |
+//! | [`catalog`] | Services and their checks |
 //! | `marks` | What remains of compacted deletions |
 //! | `limits` | The most work that one entry may cause |
 //! | `state`, `permission` | Reads, and what a user's roles allow |
 
 mod apply;
+pub mod catalog;
 mod codec;
 mod command;
 mod entry;

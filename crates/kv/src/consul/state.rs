@@ -244,7 +244,7 @@ impl State<'_> {
     }
 
     /// A row if it exists, and its index in any case. Without the reservation, such keys belong to etcd clients.
-    fn indexed_row(&self, key: &Bytes) -> Result<(i64, Option<Version>), Error> {
+    pub(super) fn indexed_row(&self, key: &Bytes) -> Result<(i64, Option<Version>), Error> {
         let latest = self.reader.layers.get::<Keys>(key)?;
         Ok(match latest.filter(|_| self.auth.has_reserved_keys()) {
             Some(latest) if !latest.is_tombstone() => (latest.at.0, Some(self.reader.version(latest.at)?)),
@@ -256,7 +256,7 @@ impl State<'_> {
     }
 
     /// Visits the existing rows of a table whose names begin with `prefix`, and returns the index of that prefix.
-    fn scan(
+    pub(super) fn scan(
         &self,
         table: &[u8],
         prefix: &[u8],

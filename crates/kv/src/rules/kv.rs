@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_base::{Digest, Disk, Index, Job, LogId, SnapshotReader, StateMachine};
 
 use crate::command::{Applied, Command};
-use crate::consul::{Outcome, Proposal};
+use crate::consul::{Outcome, Proposal, catalog};
 use crate::error::Error;
 use crate::keyspace::{self, Horizons, Restored};
 use crate::lease::CheckpointCommand;
@@ -61,6 +61,8 @@ pub struct Kv {
     pub(crate) effects: Vec<Effect>,
     /// What the last entry did, if it was one of Consul's, with the ID of its proposal.
     pub(crate) consul_outcome: Option<(u64, Outcome)>,
+    /// Why the last command of the catalog changed nothing.
+    pub(crate) catalog_rejection: Option<catalog::Rejection>,
     /// See [`Kv::written_bytes`].
     pub(crate) written: [u64; 2],
     /// See [`Kv::take_restored`].
@@ -117,6 +119,7 @@ impl Kv {
             writers: Writers::new(),
             effects: Vec::new(),
             consul_outcome: None,
+            catalog_rejection: None,
             written: [0; 2],
             restored: Vec::new(),
             repairable: None,
@@ -430,6 +433,7 @@ impl Kv {
                     Ok((who, command)) => kv.apply_command(at, who.as_ref(), &command, held, check, output),
                     Err(_) if CheckpointCommand::is_encoded_in(command) => kv.apply_checkpoints(at, command),
                     Err(_) if keyspace::Command::is_encoded_in(command) => kv.apply_keyspace(command),
+                    Err(_) if catalog::Proposal::is_encoded_in(command) => kv.apply_catalog(at, command),
                     Err(error) => Err(error),
                 }
             }

@@ -1,0 +1,32 @@
+//! Consul's catalog: nodes, instances of services, and their checks. `docs/internals/catalog.md` has the formats.
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | `record` | A node or an instance, with its checks |
+//! | `rows` | The keys of records, and the links and counters that are derived from them |
+//! | `command`, `apply`, `draft` | The commands, their rules, and their writes |
+//! | `query`, `resolve` | Reads, and the search for an instance or check by its ID |
+
+mod apply;
+mod command;
+mod draft;
+mod query;
+mod record;
+mod resolve;
+mod rows;
+
+pub use command::{Command, Deregister, Proposal, Register, Rejection, Report, Update};
+pub use query::{Instance, Listing, Query};
+pub use record::{Check, Definition, Endpoint, Header, Host, Kind, Probe, Record, Service, Status};
+pub use resolve::{Agent, Id, Resolved};
+pub use rows::RECORD_PREFIX;
+
+/// The feature level from which all members apply these commands.
+pub const FEATURE_LEVEL: u32 = 5;
+/// The longest output of a check. Its proposer truncates a longer one.
+pub const MAX_OUTPUT_BYTES: usize = 1024;
+
+/// Cuts a text to [`MAX_OUTPUT_BYTES`].
+pub fn truncated(output: &str) -> String {
+    output[..output.floor_char_boundary(MAX_OUTPUT_BYTES)].to_owned()
+}

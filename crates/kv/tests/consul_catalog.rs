@@ -1,0 +1,182 @@
+//! The catalog on the store: its derived rows, its indexes, and the fences on a leader's reports.
+
+use proptest::prelude::*;
+use quorate_base::{LogId, StateMachine};
+use quorate_kv::consul::catalog::*;
+use quorate_kv::keyspace::{self, Keyspace};
+use quorate_kv::reserved::Limit;
+use quorate_kv::{Kv, Options, RangeRequest};
+use quorate_testkit::disk::MemDisk;
+
+const TERM: u64 = 2;
+const NAMES: [&str; 3] = ["a", "ab", "A"];
+
+fn open() -> Kv {
+    Kv::open(MemDisk::default().shared(), Options::default()).unwrap()
+}
+
+fn next(kv: &Kv) -> LogId {
+    LogId::new(TERM, kv.applied().index.next().get())
+}
+
+fn entry(command: Command) -> bytes::Bytes {
+    Proposal {
+        id: 1,
+        command: Some(command),
+    }
+    .to_entry(None)
+}
+
+fn run(kv: &mut Kv, command: Command) -> Option<Rejection> {
+    kv.apply(next(kv), &entry(command)).unwrap();
+    kv.take_catalog_rejection()
+}
+
+fn read(kv: &Kv, query: &Query) -> Listing {
+    kv.consul(None).catalog(query, 0, &mut { Limit::NONE }).unwrap()
+}
+
+fn registration([node, id, name, tag, check]: [&str; 5]) -> Box<Register> {
+    let definition = Definition {
+        kind: Kind::Ttl.into(),
+        interval_ms: 1,
+        ..Definition::default()
+    };
+    Box::new(Register {
+        node: node.into(),
+        origin: tag.into(),
+        host: Host {
+            is_implicit: true,
+            ..Host::default()
+        },
+        service: Some(Service {
+            id: id.into(),
+            name: name.into(),
+            tags: vec![tag.into()],
+            ..Service::default()
+        }),
+        checks: vec![Check {
+            id: check.into(),
+            service_id: id.into(),
+            definition,
+            ..Check::default()
+        }],
+        max_monitored_bytes: 1 << 20,
+        ..Register::default()
+    })
+}
+
+fn removal(node: &str, service_id: &str, check_id: &str) -> Command {
+    Command::Deregister(Deregister {
+        node: node.into(),
+        service_id: service_id.into(),
+        check_id: check_id.into(),
+    })
+}
+
+fn report(term: u64, record: &Record, status: Status, deregister: bool) -> Command {
+    let update = |check: &Check| Update {
+        row: record.row(),
+        check_id: check.id.clone(),
+        epoch: check.epoch,
+        status: status.into(),
+        output: String::new(),
+        deregister,
+    };
+    Command::Report(Report {
+        term,
+        updates: record.checks.iter().map(update).collect(),
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn indexes_follow_results_and_nothing_is_left(steps in prop::collection::vec((0..11u8, [0..3usize, 0..3, 0..3, 0..3, 0..3]), 0..60)) {
+        let kv = &mut open();
+        kv.apply(next(kv), &keyspace::Command::Separate.encode(None)).unwrap();
+        let queries = [Query::Service("a".into()), Query::Node("a".into()), Query::All, Query::Tags, Query::Nodes];
+        for (kind, picks) in steps {
+            let names @ [node, id, ..] = picks.map(|at| NAMES[at]);
+            let (before, mut register) = (queries.each_ref().map(|query| read(kv, query)), registration(names));
+            let some = before[2].instances.get(picks[0]).cloned().unwrap_or_default();
+            register.replace_checks = kind == 0;
+            if kind == 1 {
+                (register.service, register.checks[0].service_id) = (None, String::new());
+            }
+            let entry = match kind {
+                0..5 => entry(Command::Register(register)),
+                5 => entry(removal(node, id, "")),
+                6 => entry(removal(node, "", id)),
+                7 => entry(removal(node, "", "")),
+                8 | 9 => entry(report(TERM, &some, Status::ALL[picks[1]], kind == 9)),
+                _ => keyspace::Command::Compact(Keyspace::Consul, kv.revision()).encode(None),
+            };
+            kv.apply(next(kv), &entry).unwrap();
+            for (query, mut old) in queries.iter().zip(before) {
+                let mut new = read(kv, query);
+                let rise = new.index - std::mem::replace(&mut old.index, new.index);
+                // Clients see no epochs or origins, and no checks in the list of nodes.
+                for record in [&mut old, &mut new].into_iter().flat_map(|listing| listing.nodes.values_mut().chain(&mut listing.instances)) {
+                    record.origin.clear();
+                    record.checks.retain(|_| *query != Query::Nodes);
+                    record.checks.iter_mut().for_each(|check| check.epoch = 0);
+                }
+                prop_assert!(rise >= i64::from(old != new), "{query:?}");
+                prop_assert!(rise == 0 || old != new || new.instances.is_empty(), "{query:?}");
+            }
+            let all = read(kv, &Query::All);
+            prop_assert_eq!(all.joined().count(), all.instances.len());
+            prop_assert!(all.nodes.values().all(|node| !node.checks.is_empty() || all.instances.iter().any(|it| it.node == node.node)));
+        }
+        NAMES.iter().for_each(|node| drop(run(kv, removal(node, "", ""))));
+        let rows = RangeRequest { key: "__quorate/consul/catalog/".into(), range_end: "__quorate/consul/catalog0".into(), ..RangeRequest::default() };
+        prop_assert_eq!(kv.read_view().page(&rows, 1 << 20).unwrap().kvs, []);
+    }
+}
+
+#[test]
+fn a_report_is_void_after_an_election_a_heartbeat_or_a_registration() {
+    let (kv, register) = (&mut open(), Command::Register(registration(["a"; 5])));
+    run(kv, register.clone());
+    let current = |kv: &Kv| read(kv, &Query::All).instances.remove(0);
+    run(kv, report(TERM - 1, &current(kv), Status::Critical, true));
+    for overtaking in [register, report(0, &current(kv), Status::Critical, false)] {
+        let late = report(TERM, &current(kv), Status::Critical, true);
+        run(kv, overtaking);
+        run(kv, late);
+    }
+    run(kv, report(TERM, &current(kv), Status::Critical, true));
+    assert_eq!(read(kv, &Query::All).instances, []);
+}
+
+#[test]
+fn the_memory_limit_refuses_only_more_checks() {
+    let kv = &mut open();
+    let register = |name, max_monitored_bytes| {
+        Command::Register(Box::new(Register {
+            max_monitored_bytes,
+            ..*registration([name; 5])
+        }))
+    };
+    assert_eq!(run(kv, register("a", 2000)), None);
+    assert_eq!(run(kv, register("a", 0)), None);
+    let revision = kv.revision();
+    assert_eq!(
+        (run(kv, register("b", 2000)), kv.revision()),
+        (Some(Rejection::NoMemory), revision)
+    );
+}
+
+#[test]
+fn damaged_entries_do_not_panic() {
+    let (kv, valid) = (&mut open(), entry(Command::Register(registration(["a"; 5]))));
+    let mut refused = 0;
+    for bit in 16..8 * valid.len() {
+        let mut damaged = valid.to_vec();
+        damaged[bit / 8] ^= 1 << (bit % 8);
+        refused += usize::from(kv.apply(next(kv), &damaged.into()).is_err());
+    }
+    assert!(refused > 0 && read(kv, &Query::All).joined().count() > 0);
+}
