@@ -51,6 +51,7 @@ pub mod keys;
 pub mod keyspaces;
 pub mod repair;
 mod scalars;
+pub mod services;
 pub mod session;
 pub mod upgrade;
 pub mod wire;

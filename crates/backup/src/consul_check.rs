@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_kv::auth::ROOT;
+use quorate_kv::consul::catalog::RECORD_PREFIX;
 use quorate_kv::consul::{DELAY_PREFIX, Items, KEY_PREFIX, Query, SESSION_PREFIX, SessionId, State};
 use quorate_kv::reserved::Limit;
 use quorate_kv::{KeyValue, Kv, RangeRequest, Requester};
@@ -14,7 +15,7 @@ use super::tree_check::TreeDamage;
 /// The size of the keys that are listed at a time.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// Reads every session, key and delay of a store whose keys are reserved.
+/// Reads every session, key, record and delay of a store whose keys are reserved.
 pub(super) fn check(kv: &Kv) -> Result<(), TreeDamage> {
     // While authentication is enabled, this user exists and may read everything.
     let root = Requester {
@@ -36,6 +37,8 @@ pub(super) fn check(kv: &Kv) -> Result<(), TreeDamage> {
         }),
         _ => false,
     })?;
+    let records = state.records(RECORD_PREFIX, &mut { Limit::NONE }, |_, _| Ok(()));
+    records.map_err(|_| TreeDamage::ConsulRow(Bytes::from_static(RECORD_PREFIX)))?;
     let delays = state.delays().map(drop);
     delays.map_err(|_| TreeDamage::ConsulRow(Bytes::from_static(DELAY_PREFIX)))
 }

@@ -9,6 +9,7 @@ mod keyspace;
 pub mod locks;
 pub mod revert;
 pub mod scrub;
+pub mod services;
 pub mod top;
 pub mod upgrade;
 
@@ -71,7 +72,7 @@ pub async fn call<C: Call>(cluster: &Cluster, request: &C) -> Result<C::Response
 /// The error for a call that a server does not know. It names the version that added the call.
 pub fn unsupported(call: &str) -> String {
     let version = match call {
-        "repairs" | "scrub" | "upgrade" | "upgrade/finalize" => "0.1.3",
+        "repairs" | "scrub" | "services" | "upgrade" | "upgrade/finalize" => "0.1.3",
         "keyspaces/end-session" | "revert/objects" | "revert/restore" => "0.1.3",
         _ => "0.1.2",
     };

@@ -154,6 +154,8 @@ Examples:
     Elect(leases::ElectArgs),
     /// Show who holds each lock and who waits for it
     Locks(admin::locks::Args),
+    /// List Consul services, their instances and checks
+    Services(admin::services::Args),
     /// Show the role, term, lag and size of members
     #[command(after_help = crate::client::endpoints::STATUS_HELP)]
     Status(cluster::EndpointArgs),

@@ -147,6 +147,8 @@ pub fn describe_encoded(command: &bytes::Bytes) -> String {
         zookeeper::describe(command).map_err(malformed)
     } else if quorate_kv::consul::Proposal::is_encoded_in(command) {
         consul::describe(command).map_err(malformed)
+    } else if quorate_kv::consul::catalog::Proposal::is_encoded_in(command) {
+        consul::describe_catalog(command).map_err(malformed)
     } else if keyspace::Command::is_encoded_in(command) {
         keyspace::Command::decode(command)
             .map(|(_, command)| describe_keyspace(&command))

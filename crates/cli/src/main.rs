@@ -119,6 +119,7 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Du(args) => block_on(admin::du::run(args)),
         Command::History(args) => block_on(admin::history::run(args)),
         Command::Revert(args) => block_on(admin::revert::run(args)),
+        Command::Services(args) => block_on(admin::services::run(args)),
         Command::Locks(args) => block_on(admin::locks::run(args)),
         Command::Ui(args) => block_on(ui::run(args)),
         Command::Endpoint { command } => block_on(client::endpoints::endpoint(command)),

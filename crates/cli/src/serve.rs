@@ -153,6 +153,7 @@ fn unavailable_addresses(settings: &Settings) -> impl Iterator<Item = Failure> {
         .cloned()
         .chain(zookeeper)
         .chain(consul)
+        .chain(settings.dns_ports.iter().copied().map(Address::Tcp))
         .filter_map(|address| bind(&[address]).err())
 }
 
@@ -390,6 +391,7 @@ impl Process<'_> {
         options.zookeeper = settings.zookeeper.clone();
         options.consul_ports = settings.consul_ports.clone();
         options.consul = settings.consul.clone();
+        options.dns_ports = settings.dns_ports.clone();
         options
     }
 
@@ -595,6 +597,7 @@ fn announce(settings: &Settings) {
     let url = |port: &ZooKeeperPort| format!("{}://{}", if port.tls { "tls" } else { "tcp" }, port.address);
     let zookeeper: Vec<String> = settings.zookeeper_ports.iter().map(url).collect();
     let url = |port: &ConsulPort| shown(&port.address, port.tls);
+    let dns = Vec::from_iter(settings.dns_ports.iter().map(ToString::to_string));
     let consul: Vec<String> = settings.consul_ports.iter().map(url).collect();
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
@@ -604,6 +607,7 @@ fn announce(settings: &Settings) {
         peers = peers.join(","),
         zookeeper = (!zookeeper.is_empty()).then(|| zookeeper.join(",")),
         consul = (!consul.is_empty()).then(|| consul.join(",")),
+        dns = (!dns.is_empty()).then(|| dns.join(",")),
         "starting"
     );
 }

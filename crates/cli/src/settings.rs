@@ -67,6 +67,8 @@ pub struct Settings {
     pub consul_ports: Vec<ConsulPort>,
     /// The settings of their front end.
     pub consul: ConsulOptions,
+    /// Addresses to bind for DNS.
+    pub dns_ports: Vec<std::net::SocketAddr>,
     /// How much history is kept.
     pub auto_compaction: Option<Retention>,
     /// How many bytes the store may take.
@@ -201,6 +203,7 @@ impl Settings {
         let zookeeper_ports = errors.or_nothing(zookeeper::ports(values, &mut taken));
         let zookeeper = zookeeper::options(values, &mut errors);
         let consul_ports = errors.or_nothing(consul::ports(values, &mut taken));
+        let dns_ports = errors.or_nothing(consul::dns_ports(values, &mut taken));
         let consul = errors.or_nothing(consul::options(values));
         let data_dir = errors.or_nothing(data_dir(values));
         let (heartbeat, election) = errors.or_nothing(timing(values));
@@ -246,6 +249,7 @@ impl Settings {
             zookeeper_ports,
             zookeeper,
             consul_ports,
+            dns_ports,
             consul,
             auto_compaction,
             backup,

@@ -66,6 +66,7 @@ calls! {
     admin::keyspaces::EndSessionRequest => keyspaces::end_session,
     admin::keyspaces::ObjectsRequest => keyspaces::objects,
     admin::keyspaces::RestoreRequest => keyspaces::restore,
+    admin::services::ServicesRequest => keyspaces::services,
     admin::activity::ActivityRequest => activity::top,
     admin::activity::LeasesRequest => leases::leases,
     admin::activity::LocksRequest => leases::locks,

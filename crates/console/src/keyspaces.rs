@@ -1,4 +1,4 @@
-//! The calls for ZooKeeper's nodes and Consul's keys.
+//! The calls for ZooKeeper's nodes and Consul's keys and services.
 
 use quorate_admin::Done;
 use quorate_admin::keys::Swapped;
@@ -6,6 +6,7 @@ use quorate_admin::keyspaces::{
     EndSessionRequest, GetObjectRequest, GotObject, Objects, ObjectsRequest, PutObjectRequest,
     RestoreRequest, RestoreResult,
 };
+use quorate_admin::services::{Services, ServicesRequest};
 
 use crate::{Context, Error};
 
@@ -27,4 +28,8 @@ pub(crate) async fn objects(ctx: &Context, request: ObjectsRequest) -> Result<Ob
 
 pub(crate) async fn restore(ctx: &Context, request: RestoreRequest) -> Result<RestoreResult, Error> {
     Ok(ctx.replica().restore_objects(&ctx.caller, request).await?)
+}
+
+pub(crate) async fn services(ctx: &Context, request: ServicesRequest) -> Result<Services, Error> {
+    Ok(ctx.replica().list_services(&ctx.caller, request).await?)
 }

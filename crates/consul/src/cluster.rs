@@ -4,11 +4,15 @@ use std::time::Duration;
 
 use axum::response::Response;
 use quorate_kv::consul::SessionId;
-use quorate_replica::MemberInfo;
+use quorate_kv::consul::catalog::{Host, Query, Record};
+use quorate_replica::{MemberInfo, QueryOptions};
 use serde_json::json;
 use tokio::time::Instant;
 
+use crate::catalog::json::NodeJson;
+use crate::catalog::reads::Filter;
 use crate::error::{Error, invalid};
+use crate::json::Array;
 use crate::request::Request;
 
 /// The version whose behaviour `checks/consul` compares with ours.
@@ -22,7 +26,7 @@ fn address(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, address)| address)
 }
 
-fn host_and_port(member: &MemberInfo) -> (&str, u16) {
+pub(crate) fn host_and_port(member: &MemberInfo) -> (&str, u16) {
     let address = member.peer_urls.first().map_or("", |url| address(url));
     let (host, port) = address.rsplit_once(':').unwrap_or_default();
     (host.trim_matches(['[', ']']), port.parse().unwrap_or(0))
@@ -33,7 +37,7 @@ fn node_id(member: &MemberInfo) -> String {
     SessionId(u128::from(member.id.0) << 64).to_string()
 }
 
-async fn own_member(request: &Request) -> Result<MemberInfo, Error> {
+pub(crate) async fn own_member(request: &Request) -> Result<MemberInfo, Error> {
     let (_, members) = request.replica().consul_nodes(&request.caller).await?;
     let own = members
         .into_iter()
@@ -117,7 +121,7 @@ pub(crate) async fn agent(request: &Request) -> Result<Response, Error> {
 pub(crate) async fn nodes(request: &Request) -> Result<Response, Error> {
     let (options, replica) = (request.query_options()?, request.replica());
     request.check_scope()?;
-    if request.has("filter") || request.has("node-meta") {
+    if request.text("filter").is_some() {
         return Err(Error::OutOfScope);
     }
     let (deadline, read) = (Instant::now() + options.wait, || {
@@ -133,24 +137,57 @@ pub(crate) async fn nodes(request: &Request) -> Result<Response, Error> {
     if !options.stale {
         replica.sync().await?;
     }
-    let (index, members) = read().await?;
-    let node = |member: &MemberInfo| {
-        let (host, _) = host_and_port(member);
-        json!({
-            "ID": node_id(member),
-            "Node": member.name,
-            "Address": host,
-            "Datacenter": request.frontend.options.datacenter,
-            "TaggedAddresses": { "lan": host, "wan": host },
-            "Meta": {},
-            "CreateIndex": 1,
-            "ModifyIndex": 1,
-        })
+    // The index is read first, so that it does not cover a change that the result lacks.
+    let (index, members) = member_nodes(request).await?;
+    let local = QueryOptions {
+        stale: true,
+        ..QueryOptions::default()
     };
-    let nodes: Vec<_> = members
-        .iter()
-        .filter(|member| !member.name.is_empty())
-        .map(node)
-        .collect();
-    Ok(request.with_query_headers(request.json(&nodes), Some(index.max(1).cast_signed())))
+    let mut found = replica
+        .catalog_query(&request.caller, Query::Nodes, local)
+        .await?;
+    for (name, member) in members {
+        found.value.nodes.entry(name).or_insert(member);
+    }
+    let (filter, settings) = (Filter::of(request)?, request.frontend.options.clone());
+    let json = request.charged_json(found, move |encoder, listing| {
+        let nodes = listing.nodes.values().filter(|node| filter.admits_node(node));
+        encoder.encode(&Array(
+            nodes.map(|node| NodeJson::new(node, &settings.datacenter)),
+        ))
+    });
+    Ok(request.with_query_headers(json.await?, Some(index.max(1).cast_signed())))
+}
+
+/// The index of the last applied entry, and the members as nodes of the catalog, with their names.
+pub(crate) async fn member_nodes(request: &Request) -> Result<(u64, Vec<(String, Record)>), Error> {
+    let (index, members) = request.replica().consul_nodes(&request.caller).await?;
+    let node = |member: MemberInfo| {
+        let address = host_and_port(&member).0.to_owned();
+        let tagged_addresses = ["lan", "wan"].map(|tag| (tag.to_owned(), address.clone())).into();
+        let host = Some(Host {
+            id: node_id(&member),
+            address,
+            tagged_addresses,
+            ..Host::default()
+        });
+        (
+            member.name.clone(),
+            Record {
+                node: member.name,
+                host,
+                create_index: 1,
+                modify_index: 1,
+                ..Record::default()
+            },
+        )
+    };
+    Ok((
+        index,
+        members
+            .into_iter()
+            .filter(|member| !member.name.is_empty())
+            .map(node)
+            .collect(),
+    ))
 }

@@ -4,6 +4,7 @@ use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate::Reason;
 use quorate_kv::AuthError;
+use quorate_kv::consul::catalog::Rejection;
 use quorate_replica::budget::MemoryError;
 use quorate_replica::{Code, Error as ReplicaError, LoginError};
 
@@ -18,18 +19,28 @@ pub(crate) enum Error {
     Invalid(String),
     #[error("{0}")]
     NotFound(String),
+    #[error("{0}")]
+    Conflict(String),
     /// OpenTofu splits a state only if the text contains `too large`.
     #[error("{0}")]
     TooLarge(String),
     #[error("method {method} not allowed")]
     Method { method: Method, allowed: &'static str },
-    #[error(
-        "Quorate serves Consul's KV and locks only. It has no service discovery, health checks, ACL API, events or \
-         service mesh."
-    )]
+    #[error("Quorate serves Consul's KV, locks and service discovery, but not this part of its API.")]
     OutOfScope,
     #[error(transparent)]
     Replica(#[from] ReplicaError),
+}
+
+impl From<Rejection> for Error {
+    fn from(rejection: Rejection) -> Error {
+        let text = rejection.to_string();
+        match rejection {
+            Rejection::InvalidName(_) => Error::BadRequest(text),
+            Rejection::TooLarge(..) => Error::TooLarge(text),
+            _ => Error::Invalid(text),
+        }
+    }
 }
 
 pub(crate) fn bad_request(text: impl Into<String>) -> Error {
@@ -77,6 +88,7 @@ impl IntoResponse for Error {
             Error::BadRequest(_) => StatusCode::BAD_REQUEST,
             Error::Invalid(_) => StatusCode::INTERNAL_SERVER_ERROR,
             Error::NotFound(_) => StatusCode::NOT_FOUND,
+            Error::Conflict(_) => StatusCode::CONFLICT,
             Error::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
             Error::Method { .. } => StatusCode::METHOD_NOT_ALLOWED,
             Error::OutOfScope => StatusCode::NOT_IMPLEMENTED,

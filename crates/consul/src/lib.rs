@@ -1,22 +1,27 @@
-//! Consul's KV and locks over HTTP, as a front end of a [`Replica`]. `docs/operations/consul.md` lists what is
+//! Consul's KV, locks and service discovery, as a front end of a [`Replica`]. `docs/operations/consul.md` lists what is
 //! served. Status codes and the beginnings of error texts are Consul's, since clients act on them.
 //!
 //! | Modules | Job |
 //! | --- | --- |
 //! | `routes` | Finds the handler of a request, and refuses what is out of scope |
-//! | `kv`, `txn`, `session`, `cluster` | The handlers |
+//! | `kv`, `txn`, `session`, `cluster`, `catalog` | The handlers |
+//! | `probe` | The connections of HTTP and TCP checks |
+//! | `dns` | Answers DNS queries for services |
 //! | `request`, `body`, `object`, `duration`, `text` | Decoding: the URL, the body, and Go's conventions for JSON, time and text |
 //! | `response`, `json`, `error` | Encoding |
 //! | `failures` | Reports failed requests for `quorate top` |
 
 mod body;
+mod catalog;
 mod cluster;
+mod dns;
 mod duration;
 mod error;
 mod failures;
 mod json;
 mod kv;
 mod object;
+mod probe;
 mod request;
 mod response;
 mod routes;
@@ -26,6 +31,7 @@ mod txn;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::http;
@@ -34,6 +40,8 @@ use futures_util::future::BoxFuture;
 use quorate_replica::Replica;
 use quorate_replica::budget::Link;
 
+pub use dns::Transport as DnsTransport;
+pub use probe::{InvalidNetwork, NetworkProber, Networks};
 use request::Request;
 
 /// The settings of the front end.
@@ -42,12 +50,18 @@ use request::Request;
 pub struct Options {
     /// The name of the datacenter. Requests for another one are refused.
     pub datacenter: String,
+    /// Where HTTP and TCP checks may connect.
+    pub check_networks: Networks,
+    /// For how long a member without a leader answers DNS queries. `None`: indefinitely.
+    pub dns_max_stale: Option<Duration>,
 }
 
 impl Default for Options {
     fn default() -> Options {
         Options {
             datacenter: "dc1".to_owned(),
+            check_networks: Networks::default(),
+            dns_max_stale: Some(Duration::from_secs(30)),
         }
     }
 }
@@ -66,13 +80,18 @@ pub struct Peer {
 pub struct Frontend {
     replica: Arc<Replica>,
     options: Arc<Options>,
+    dns_cache: Arc<dns::Cache>,
 }
 
 impl Frontend {
     /// A front end for this replica.
     pub fn new(replica: Arc<Replica>, options: Options) -> Frontend {
         let options = Arc::new(options);
-        Frontend { replica, options }
+        Frontend {
+            replica,
+            options,
+            dns_cache: Arc::default(),
+        }
     }
 
     /// Serves a request. The caller must have checked its origin.

@@ -1,6 +1,7 @@
 //! [`Request`]: the decoded URL, token and body, and the options that all reads share.
 
 use std::hash::{BuildHasher, RandomState};
+use std::net::IpAddr;
 use std::num::IntErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +21,21 @@ use crate::{Frontend, Peer, duration};
 const DEFAULT_WAIT: Duration = Duration::from_secs(300);
 const MAX_WAIT: Duration = Duration::from_secs(600);
 const MAX_PARAMETERS: usize = 64;
+/// The parameters that clients may add to any request.
+const COMMON: [&str; 12] = [
+    "dc",
+    "ns",
+    "partition",
+    "token",
+    "pretty",
+    "index",
+    "wait",
+    "stale",
+    "max_stale",
+    "consistent",
+    "leader",
+    "cached",
+];
 
 /// What Go escapes in a query.
 const QUERY: &AsciiSet = &NON_ALPHANUMERIC
@@ -33,6 +49,8 @@ pub(crate) struct Request {
     pub frontend: Frontend,
     pub link: Arc<Link>,
     pub caller: Caller,
+    /// The client behind a load balancer. It only tells instances apart, and grants nothing.
+    pub forwarded_for: Option<IpAddr>,
     pub method: Method,
     pub path: Bytes,
     parameters: Vec<(Bytes, Bytes)>,
@@ -73,6 +91,18 @@ fn header_token(headers: &HeaderMap) -> Option<&[u8]> {
     })
 }
 
+fn forwarded_for(headers: &HeaderMap) -> Option<IpAddr> {
+    headers
+        .get("x-forwarded-for")?
+        .to_str()
+        .ok()?
+        .split(',')
+        .next()?
+        .trim()
+        .parse()
+        .ok()
+}
+
 impl Request {
     /// The body is read first, so that the connection stays usable after any error.
     pub async fn receive(
@@ -108,6 +138,7 @@ impl Request {
             frontend,
             link: peer.link,
             caller: Caller::default(),
+            forwarded_for: forwarded_for(&parts.headers),
             method: parts.method,
             path,
             parameters: parameters.ok_or_else(|| invalid("Invalid escape in the query"))?,
@@ -144,6 +175,31 @@ impl Request {
 
     fn nonempty(&self, name: &str) -> Option<&Bytes> {
         self.get(name).filter(|value| !value.is_empty())
+    }
+
+    /// All values of a parameter.
+    pub fn texts(&self, name: &str) -> impl Iterator<Item = String> {
+        let named = self.parameters.iter().filter(move |(other, _)| other == name);
+        named.map(|(_, value)| String::from_utf8_lossy(value).into_owned())
+    }
+
+    /// The first value of a parameter that is not empty.
+    pub fn text(&self, name: &str) -> Option<String> {
+        self.texts(name).find(|text| !text.is_empty())
+    }
+
+    /// Checks the scope, and refuses all but the common and the `supported` parameters.
+    pub fn check_parameters(&self, supported: &[&str]) -> Result<(), Error> {
+        for (name, value) in &self.parameters {
+            let asks_nothing = value.is_empty() && (name == "filter" || name == "near");
+            if !asks_nothing && !COMMON.iter().chain(supported).any(|known| name == known) {
+                return Err(bad_request(format!(
+                    "Quorate does not support the parameter {} in this request",
+                    Quoted(name)
+                )));
+            }
+        }
+        self.check_scope()
     }
 
     /// A parameter that must be an unsigned number.

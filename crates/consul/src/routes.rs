@@ -3,7 +3,11 @@
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
+use quorate_kv::consul::catalog::Id;
+use quorate_kv::consul::catalog::Status::{self, Critical, Passing, Warning};
 
+use crate::catalog::reads::{self, View};
+use crate::catalog::{agent, external};
 use crate::error::Error;
 use crate::request::Request;
 use crate::{cluster, kv, response, session, txn};
@@ -23,13 +27,26 @@ enum Route {
     Agent,
     Datacenters,
     Nodes,
+    Catalog(View),
+    Register,
+    Deregister,
+    AddService,
+    AddCheck,
+    Remove(fn(String) -> Id),
+    Heartbeat(Option<Status>),
+    Maintain,
+    MaintainNode,
+    AgentService,
+    AgentServices,
+    AgentChecks,
 }
 
 const GET: &str = "OPTIONS,GET";
 const PUT: &str = "OPTIONS,PUT";
 
 /// Each path with its methods. One that ends with a slash is followed by an argument.
-const ROUTES: [(&str, &str, Route); 13] = [
+#[rustfmt::skip]
+const ROUTES: [(&str, &str, Route); 36] = [
     ("/v1/kv/", "OPTIONS,GET,PUT,DELETE", Route::Kv),
     ("/v1/txn", PUT, Route::Txn),
     ("/v1/session/create", PUT, Route::Create),
@@ -43,6 +60,29 @@ const ROUTES: [(&str, &str, Route); 13] = [
     ("/v1/agent/self", GET, Route::Agent),
     ("/v1/catalog/datacenters", GET, Route::Datacenters),
     ("/v1/catalog/nodes", GET, Route::Nodes),
+    ("/v1/catalog/services", GET, Route::Catalog(View::Services)),
+    ("/v1/catalog/service/", GET, Route::Catalog(View::Service)),
+    ("/v1/catalog/node/", GET, Route::Catalog(View::Node)),
+    ("/v1/catalog/node-services/", GET, Route::Catalog(View::NodeServices)),
+    ("/v1/health/service/", GET, Route::Catalog(View::ServiceHealth)),
+    ("/v1/health/checks/", GET, Route::Catalog(View::ServiceChecks)),
+    ("/v1/health/node/", GET, Route::Catalog(View::NodeChecks)),
+    ("/v1/health/state/", GET, Route::Catalog(View::State)),
+    ("/v1/catalog/register", PUT, Route::Register),
+    ("/v1/catalog/deregister", PUT, Route::Deregister),
+    ("/v1/agent/service/register", PUT, Route::AddService),
+    ("/v1/agent/service/deregister/", PUT, Route::Remove(Id::Service)),
+    ("/v1/agent/service/maintenance/", PUT, Route::Maintain),
+    ("/v1/agent/service/", GET, Route::AgentService),
+    ("/v1/agent/services", GET, Route::AgentServices),
+    ("/v1/agent/maintenance", PUT, Route::MaintainNode),
+    ("/v1/agent/check/register", PUT, Route::AddCheck),
+    ("/v1/agent/check/deregister/", PUT, Route::Remove(Id::Check)),
+    ("/v1/agent/check/pass/", PUT, Route::Heartbeat(Some(Passing))),
+    ("/v1/agent/check/warn/", PUT, Route::Heartbeat(Some(Warning))),
+    ("/v1/agent/check/fail/", PUT, Route::Heartbeat(Some(Critical))),
+    ("/v1/agent/check/update/", PUT, Route::Heartbeat(None)),
+    ("/v1/agent/checks", GET, Route::AgentChecks),
 ];
 
 /// The parts of Consul's API that are served completely. In them, an unknown path is a mistake of the client.
@@ -53,7 +93,7 @@ pub(crate) async fn serve(request: &Request) -> Result<Response, Error> {
     if let Some(clean) = cleaned(path) {
         return Ok(redirect(request, &clean));
     }
-    for (pattern, allowed, route) in ROUTES {
+    for &(pattern, allowed, route) in &ROUTES {
         match path.strip_prefix(pattern.as_bytes()) {
             Some(rest) if rest.is_empty() || pattern.ends_with('/') => {
                 return call(request, route, allowed, path.slice_ref(rest)).await;
@@ -108,6 +148,18 @@ async fn call(
         Route::Agent => Box::pin(cluster::agent(request)).await,
         Route::Datacenters => Ok(request.json(&[&request.frontend.options.datacenter])),
         Route::Nodes => Box::pin(cluster::nodes(request)).await,
+        Route::Catalog(view) => Box::pin(reads::get(request, view, &argument)).await,
+        Route::Register => Box::pin(external::register(request)).await,
+        Route::Deregister => Box::pin(external::deregister(request)).await,
+        Route::AddService => Box::pin(agent::register_service(request)).await,
+        Route::AddCheck => Box::pin(agent::register_check(request)).await,
+        Route::Remove(kind) => Box::pin(agent::deregister(request, kind, &argument)).await,
+        Route::Heartbeat(status) => Box::pin(agent::heartbeat(request, status, &argument)).await,
+        Route::Maintain => Box::pin(agent::maintenance(request, Some(&argument))).await,
+        Route::MaintainNode => Box::pin(agent::maintenance(request, None)).await,
+        Route::AgentService => Box::pin(agent::service(request, &argument)).await,
+        Route::AgentServices => Box::pin(agent::services(request)).await,
+        Route::AgentChecks => Box::pin(agent::checks(request)).await,
     }
 }
 

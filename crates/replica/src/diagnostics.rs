@@ -12,6 +12,7 @@ pub(crate) mod operator;
 pub(crate) mod raft_state;
 pub mod revert;
 pub(crate) mod scan;
+mod services;
 pub(crate) mod usage;
 
 #[derive(Default)]

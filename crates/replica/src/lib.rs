@@ -76,6 +76,7 @@ pub use gate::budget;
 pub use gate::caller::{Caller, Credentials, Root};
 pub use gate::lifecycle::Lifecycle;
 pub use gate::views::{Latest, PinnedView};
+pub use keyspaces::consul::checks::{Prober, Verdict};
 pub use keyspaces::consul::{Charged, QueryOptions};
 pub use keyspaces::etcd::keys::{Answer, Chunks, Download, Encoder, Page};
 pub use keyspaces::etcd::leases::{LeaseRenewer, Renewed};

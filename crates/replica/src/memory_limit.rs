@@ -40,7 +40,7 @@ impl MemoryLimit {
 
     /// The default, and where it comes from: three quarters of the control group's limit, which also covers the
     /// kernel's page cache and socket buffers, or else a quarter of the machine's memory.
-    pub(crate) fn detect() -> (MemoryLimit, &'static str) {
+    pub fn detect() -> (MemoryLimit, &'static str) {
         let read = |path: &Path| std::fs::read_to_string(path).ok();
         let machine = machine_memory();
         let group = cgroup_limit(read).filter(|group| machine.is_none_or(|machine| *group < machine));

@@ -89,6 +89,7 @@ impl Observer for Observers {
 
     fn keys_changed(&mut self, mut events: Arc<EventBatch>) {
         self.consul.waiters.notify(&events);
+        self.consul.monitor.notify(&events);
         if !self.budget.admits_new_events() {
             events = Arc::new(events.as_gap());
         }

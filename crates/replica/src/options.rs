@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle as Runtime;
 
-use crate::{Archiver, AuthOptions, ConsistencyChecks, MemoryLimit, RepairOptions, Retention};
+use crate::{Archiver, AuthOptions, ConsistencyChecks, MemoryLimit, Prober, RepairOptions, Retention};
 
 /// How to run a [`Replica`](crate::Replica). Start from the default, which follows etcd, and set fields.
 #[derive(Clone, Debug)]
@@ -39,6 +39,8 @@ pub struct Options {
     pub progress_interval: Duration,
     /// Observes applied entries for a continuous backup.
     pub archiver: Option<Arc<dyn Archiver>>,
+    /// Makes the connections of Consul's HTTP and TCP checks. `None`: this member makes none.
+    pub prober: Option<Arc<dyn Prober>>,
     /// The runtime that delivers watch events. `None`: the current one.
     pub watch_runtime: Option<Runtime>,
     /// How much memory the member may use. `None`: derived from the control group's limit or the machine.
@@ -66,6 +68,7 @@ impl Default for Options {
             max_txn_ops: quorate_kv::check::MAX_TXN_OPS,
             progress_interval: Duration::from_secs(600),
             archiver: None,
+            prober: None,
             watch_runtime: None,
             memory_limit: None,
             stall_timeout: Duration::from_secs(30),

@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 
 use crate::cluster::{consistency, members, repair};
 use crate::gate::auth;
+use crate::keyspaces::consul::checks;
 use crate::keyspaces::lag;
 use crate::replica::Replica;
 use crate::store::leases;
@@ -60,6 +61,7 @@ pub(crate) async fn serve(replica: Arc<Replica>, mut requests: mpsc::Receiver<Pe
                 Request::Repair(message) => {
                     encode_response(Ok(repair::peers::answer(&replica, received.from, message).await))
                 }
+                Request::Checks(question) => encode_response(checks::answer(&replica, &question).await),
                 Request::Event(event) => {
                     replica.records.events.receive(&event);
                     encode_response(Ok(Bytes::new()))

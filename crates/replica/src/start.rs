@@ -16,7 +16,7 @@ use crate::cluster::{Cluster, auto_compaction, checkpoints, consistency, space};
 use crate::gate::auth::Authentication;
 use crate::gate::budget::{Budget, MemoryLimit};
 use crate::gate::{Gate, flow_control};
-use crate::keyspaces::consul::Consul;
+use crate::keyspaces::consul::{Consul, checks};
 use crate::keyspaces::etcd::{Etcd, hub};
 use crate::keyspaces::zookeeper::ZooKeeper;
 use crate::observers::Observers;
@@ -220,6 +220,10 @@ impl Replica {
             crate::keyspaces::consul::delays::run,
         ));
         tasks.spawn(crate::keyspaces::consul::waiters::interrupt(replica.clone()));
+        tasks.spawn_on(
+            optional(&replica, "Consul service checks", checks::run),
+            &checks::runtime(&replica),
+        );
         tasks.spawn_on(quorate::when_woken(hub_task.run()), &watch_runtime);
         let running = Running {
             handle,

@@ -19,6 +19,7 @@ const PEER_THREAD_FROM: usize = 4;
 pub(crate) struct Runtimes {
     for_clients: Vec<Running>,
     for_peers: Option<Running>,
+    for_discovery: Vec<Running>,
 }
 
 type Running = (Runtime, oneshot::Sender<()>);
@@ -37,7 +38,16 @@ impl Runtimes {
             for_peers: (count >= PEER_THREAD_FROM)
                 .then(|| start("quorate-peers"))
                 .transpose()?,
+            for_discovery: Vec::new(),
         })
+    }
+
+    /// Starts a thread for service checks or for DNS.
+    pub fn add(&mut self, name: &str) -> io::Result<Runtime> {
+        let running = start(name)?;
+        let runtime = running.0.clone();
+        self.for_discovery.push(running);
+        Ok(runtime)
     }
 
     pub fn for_clients(&self) -> impl Iterator<Item = Runtime> {

@@ -179,6 +179,8 @@ pub struct ServerOptions {
     pub consul_ports: Vec<ConsulPort>,
     /// The settings of their front end.
     pub consul: ConsulOptions,
+    /// Where to answer DNS queries for services, over UDP and TCP.
+    pub dns_ports: Vec<SocketAddr>,
     /// How long all members must have run this version before the upgrade is finalized. `None`: only on request.
     pub finalize_after: Option<Duration>,
     /// For how long the history of ZooKeeper's nodes is kept, as far as the quota allows.
@@ -204,6 +206,7 @@ impl Default for ServerOptions {
             zookeeper_ports: Vec::new(),
             zookeeper: ZooKeeperOptions::default(),
             consul_ports: Vec::new(),
+            dns_ports: Vec::new(),
             consul: ConsulOptions::default(),
         }
     }

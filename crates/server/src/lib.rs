@@ -7,12 +7,13 @@
 //! | `sockets`, `listener`, `tls` | Accept client connections and pass them to a protocol's handler |
 //! | `client_threads`, `open_files` | The threads that serve connections, and the connection limit |
 //! | `http` | The handler for HTTP: gRPC, the JSON gateway, Consul's API, health checks and metrics |
-//! | `zookeeper` | The handler for ZooKeeper's protocol |
+//! | `zookeeper`, `dns` | The handlers for ZooKeeper's protocol and for DNS |
 //!
 //! [`backup`], [`ids`], [`machine`] and [`recover`] are re-exports from the other crates.
 
 mod client_threads;
 pub mod config;
+mod dns;
 mod http;
 mod listener;
 mod open_files;

@@ -114,6 +114,7 @@ struct Schemes {
 pub(crate) enum Protocol {
     Http,
     ZooKeeper,
+    Dns,
 }
 
 impl Listener {
@@ -308,7 +309,7 @@ impl Accepted {
                 let name = certificates
                     .and_then(<[_]>::first)
                     .and_then(|certificate| match protocol {
-                        Protocol::Http => common_name(certificate),
+                        Protocol::Http | Protocol::Dns => common_name(certificate),
                         Protocol::ZooKeeper => subject(certificate),
                     });
                 (Box::new(stream), name.map(Arc::from))
@@ -318,6 +319,7 @@ impl Accepted {
                 self.failed_handshakes.fetch_add(1, Relaxed);
                 return match protocol {
                     Protocol::Http => refuse_scheme(stream, !is_tls).await,
+                    Protocol::Dns => (),
                     Protocol::ZooKeeper => self.schemes.mismatches.refuse(stream, address, !is_tls).await,
                 };
             }

@@ -2,6 +2,8 @@
 
 use tokio::sync::Semaphore;
 
+use crate::{MemoryLimit, ServerOptions};
+
 /// Open files that are not for clients: log, store, peers, and some to spare. A member that could not open
 /// the next segment of its log would have to end, and its clients would go on to the next one.
 const RESERVED_FILES: u64 = 150;
@@ -13,6 +15,15 @@ pub(crate) fn max_connections(limit: Option<u64>) -> usize {
         let left = limit.saturating_sub(RESERVED_FILES.min(limit / 2));
         usize::try_from(left).map_or(most, |left| left.min(most))
     })
+}
+
+/// How many of these connections may be those of service checks instead. Each also needs up to 64 KiB.
+pub(crate) fn max_probes(connections: usize, options: &ServerOptions) -> usize {
+    if options.consul.check_networks.is_empty() {
+        return 0;
+    }
+    let memory = options.memory_limit.unwrap_or_else(|| MemoryLimit::detect().0);
+    (connections / 4).min(memory.bytes() >> 21).clamp(1, 4096)
 }
 
 /// Raises the soft limit of open files to the hard one, since every client connection is one, and returns it;

@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use quorate::{Executor, Fatal, Handle, StartError};
 use quorate_backup::NodeConfigSource;
 use quorate_backup::archive::Backup;
+use quorate_consul::NetworkProber;
 use quorate_etcd::Frontend;
 use quorate_replica::supervise::{first_panic, supervise};
 use quorate_replica::{KvMachine, Replica, Running};
@@ -20,10 +21,11 @@ use tokio::task::JoinSet;
 
 use crate::client_threads::Runtimes;
 use crate::config::{Address, Port, ServerConfig, ServerOptions, Serves};
+use crate::dns::{self, DnsHandler};
 use crate::http::metrics::round_trips;
 use crate::http::{Context, HttpHandler, recent};
 use crate::listener::{self, ConnectionHandler, Connections, Listener, Protocol, Worker};
-use crate::open_files::{max_connections, raise_descriptor_limit};
+use crate::open_files::{max_connections, max_probes, raise_descriptor_limit};
 use crate::sockets::Socket;
 use crate::tls::ClientTls;
 use crate::zookeeper::{self, ZooKeeperHandler};
@@ -66,6 +68,7 @@ pub struct Server {
     addresses: Vec<SocketAddr>,
     zookeeper_addresses: Vec<SocketAddr>,
     consul_addresses: Vec<SocketAddr>,
+    dns_addresses: Vec<SocketAddr>,
     stop: watch::Sender<bool>,
     /// Accept connections.
     tasks: JoinSet<()>,
@@ -135,10 +138,11 @@ async fn on_executor(
 async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, ServeError> {
     let ports = config.ports();
     let tls = config.client_tls.clone().map(ClientTls::new);
-    let runtimes = Runtimes::start(config.client_threads).map_err(|source| StartError::Io {
+    let no_threads = |source| StartError::Io {
         what: "start threads for clients".into(),
         source,
-    })?;
+    };
+    let mut runtimes = Runtimes::start(config.client_threads).map_err(no_threads)?;
     // The first thread for clients also accepts their connections and tells watchers what changes.
     let clients_on = runtimes.for_clients().next().unwrap_or_else(Runtime::current);
     // This comes before anything is started: a port in use is found first, and leaves nothing running.
@@ -161,7 +165,19 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
             .filter_map(|(_, address)| *address)
             .collect::<Vec<_>>()
     });
+    let (mut dns_sockets, mut dns_addresses) = (Vec::new(), Vec::new());
+    for &address in &extra.dns_ports {
+        let runtime = runtimes.add("quorate-dns").map_err(no_threads)?;
+        let _entered = runtime.enter();
+        let (tcp, udp, bound) = dns::bind(address).map_err(|source| ServeError::Listen {
+            address: Address::Tcp(address),
+            source,
+        })?;
+        dns_sockets.push((tcp, udp, runtime.clone()));
+        dns_addresses.push(bound);
+    }
     let max_connections = max_connections(raise_descriptor_limit());
+    let max_probes = max_probes(max_connections, &extra);
 
     let backup = config.backup.clone().map(Backup::new);
     let backup = backup.map(|backup| backup.with_bootstrap_cluster(config.cluster));
@@ -177,6 +193,14 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
     options.consul_retention = extra.consul_retention;
     options.lease_checkpoints = extra.lease_checkpoints;
     options.repair = extra.repair;
+    if max_probes > 0 {
+        let runtime = runtimes.add("quorate-checks").map_err(no_threads)?;
+        options.prober = Some(Arc::new(NetworkProber::new(
+            extra.consul.check_networks.clone(),
+            max_probes,
+            runtime,
+        )));
+    }
     options.archiver = backup.as_ref().map(Backup::archiver);
     options.watch_runtime = Some(clients_on.clone());
     let (replica, mut running) = Replica::start(node, options).await?;
@@ -221,7 +245,11 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
     let threads = client_threads(&runtimes, &ctx);
     let (stop, stopped) = watch::channel(false);
     let failed_handshakes = ctx.recent.failed_handshakes.clone();
-    let (open, connections) = Connections::new(max_connections, ctx.connections.clone(), failed_handshakes);
+    let (open, connections) = Connections::new(
+        max_connections - max_probes,
+        ctx.connections.clone(),
+        failed_handshakes,
+    );
     let mut tasks = JoinSet::new();
     let mut accept = |listener, handler: &dyn Fn(&Arc<Context>) -> Arc<dyn ConnectionHandler>| {
         let workers = threads.iter().map(|thread| Worker {
@@ -251,12 +279,27 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
         let listener = Listener::with_one_scheme(socket, tls.clone().filter(|_| port.tls), Protocol::Http);
         accept(listener, &|ctx| Arc::new(HttpHandler::for_consul(ctx.clone())));
     }
+    for (tcp, udp, runtime) in dns_sockets {
+        let frontend = quorate_consul::Frontend::new(ctx.replica.clone(), ctx.options.consul.clone());
+        tasks.spawn_on(dns::serve_udp(udp, frontend.clone(), stopped.clone()), &runtime);
+        let worker = Worker {
+            runtime: runtime.clone(),
+            handler: Arc::new(DnsHandler(frontend)),
+            load: Arc::default(),
+        };
+        let listener = Listener::with_one_scheme(tcp, None, Protocol::Dns);
+        tasks.spawn_on(
+            listener::accept(listener, vec![worker], open.clone(), stopped.clone()),
+            &runtime,
+        );
+    }
     Ok(Server {
         handle: ctx.replica.node().clone(),
         running,
         addresses,
         zookeeper_addresses,
         consul_addresses,
+        dns_addresses,
         stop,
         tasks,
         connections,
@@ -302,6 +345,11 @@ impl Server {
     /// The bound ports for Consul clients, in the order of [`ServerOptions::consul_ports`].
     pub fn consul_addresses(&self) -> &[SocketAddr] {
         &self.consul_addresses
+    }
+
+    /// The bound ports for DNS, in the order of [`ServerOptions::dns_ports`].
+    pub fn dns_addresses(&self) -> &[SocketAddr] {
+        &self.dns_addresses
     }
 
     /// The node.

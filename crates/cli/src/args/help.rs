@@ -17,7 +17,7 @@ const MAX_WIDTH: usize = 80;
 pub const GROUPS: [(&str, &[&str]); 9] = [
     ("Servers", &["serve", "demo"]),
     ("Keys", &["put", "get", "del", "watch", "txn"]),
-    ("Coordination", &["lease", "lock", "locks", "elect"]),
+    ("Coordination", &["lease", "lock", "locks", "elect", "services"]),
     (
         "Diagnostics",
         &["status", "doctor", "top", "events", "du", "history", "ui"],

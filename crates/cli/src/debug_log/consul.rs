@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_kv::codec::DecodeError;
-use quorate_kv::consul::{Command, Op, Proposal, Verb};
+use quorate_kv::consul::{Command, Op, Proposal, Verb, catalog};
 
 use crate::output::{counted, readable};
 
@@ -35,6 +35,31 @@ pub fn describe(entry: &Bytes) -> Result<String, DecodeError> {
             )
         }
     })
+}
+
+pub fn describe_catalog(entry: &Bytes) -> Result<String, DecodeError> {
+    let text = match catalog::Proposal::from_entry(entry)?.1 {
+        catalog::Command::Register(register) => {
+            let service = register
+                .service
+                .map(|service| format!("service {} and ", service.id));
+            format!(
+                "register {}{} on {}",
+                service.unwrap_or_default(),
+                counted(register.checks.len(), "check", "checks"),
+                register.node
+            )
+        }
+        catalog::Command::Deregister(gone) => match (&gone.service_id[..], &gone.check_id[..]) {
+            ("", "") => format!("deregister node {}", gone.node),
+            ("", id) => format!("deregister check {id} on {}", gone.node),
+            (id, _) => format!("deregister service {id} on {}", gone.node),
+        },
+        catalog::Command::Report(report) => {
+            format!("update {}", counted(report.updates.len(), "check", "checks"))
+        }
+    };
+    Ok(format!("Consul: {}", readable(text.as_bytes())))
 }
 
 fn describe_op(op: &Op) -> String {

@@ -1,4 +1,6 @@
-//! The flags of the Consul port: its URLs and the name of the datacenter.
+//! The flags of the Consul port, its checks and DNS.
+
+use std::net::SocketAddr;
 
 use quorate_server::{Address, ConsulOptions, ConsulPort};
 
@@ -8,6 +10,8 @@ use crate::flags::Values;
 use crate::urls::Url;
 
 pub(super) const URLS: &str = "listen-consul-urls";
+const DNS: &str = "listen-consul-dns";
+const NETWORKS: &str = "consul-check-networks";
 const DATACENTER: &str = "consul-datacenter";
 
 const MAX_DATACENTER_BYTES: usize = 64;
@@ -33,6 +37,18 @@ pub(super) fn ports(values: &Values, taken: &mut TakenAddresses) -> Result<Vec<C
     Ok(ports)
 }
 
+/// The ports for DNS.
+pub(super) fn dns_ports(values: &Values, taken: &mut TakenAddresses) -> Result<Vec<SocketAddr>> {
+    let parse = |text: &str| match text.trim().parse() {
+        Ok(address) => taken.claim(values, DNS, address).map(|()| address),
+        Err(_) => wrong(format!(
+            "{}: {text:?}: expected IP:PORT, such as 127.0.0.1:8600",
+            values.called(DNS)
+        )),
+    };
+    values.get(DNS).split_terminator(',').map(parse).collect()
+}
+
 /// The settings of the front end.
 pub(super) fn options(values: &Values) -> Result<ConsulOptions> {
     let name = values.get(DATACENTER);
@@ -46,6 +62,11 @@ pub(super) fn options(values: &Values) -> Result<ConsulOptions> {
     let mut options = ConsulOptions::default();
     // Consul's datacenter names are lower case, however they were configured.
     options.datacenter = name.to_ascii_lowercase();
+    options.check_networks = values
+        .get(NETWORKS)
+        .parse()
+        .or_else(|error| wrong(format!("{}: {error}", values.called(NETWORKS))))?;
+    options.dns_max_stale = Some(values.duration("consul-dns-max-stale")).filter(|max| !max.is_zero());
     Ok(options)
 }
 

@@ -6,13 +6,17 @@
 //! | `reads` | Identifies the user, and reads within the memory budget |
 //! | `results` | Reserves memory for the results of a write |
 //! | `waiters` | The blocked queries, by the keys that they wait for |
+//! | `catalog` | The requests for service discovery |
+//! | `checks` | Runs the checks of services, on the leader |
 //! | `delays` | Ends lock-delays, on the leader |
 //! | `node_checks` | Ends the sessions that depend on a lost member, on the leader |
 
 mod activity;
+mod catalog;
+pub(crate) mod checks;
 pub(crate) mod delays;
 pub(crate) mod node_checks;
-mod reads;
+pub(crate) mod reads;
 mod results;
 pub(crate) mod waiters;
 
@@ -20,19 +24,20 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_base::{NodeId, StateMachine};
 use quorate_kv::consul::{
     Command, Entry, FEATURE_LEVEL, Failure, Found, MAX_HELD_BYTES, MAX_OVERLAPPING_TREES,
     MAX_WRITE_TXN_READ_BYTES, Op, Outcome, Proposal, Query, Session, SessionId, State, TxnResult, Verb,
 };
 use quorate_kv::reserved::Limit;
-use quorate_kv::{Applied, Kv, Requester};
+use quorate_kv::{Applied, Kv, ListError, Requester};
 use ring::rand::{SystemRandom, generate};
 use tokio::time::Instant;
 
 use crate::gate::budget::Reservation;
 use crate::gate::permit::Permit;
-use crate::records::activity::{Client, Kind};
+use crate::records::activity::{Client, ForeignClient, Kind};
 use crate::{Caller, Code, Error, MemberInfo, Replica};
 use activity::client;
 use reads::{as_user, read_consul};
@@ -49,6 +54,7 @@ const RESPONSE_COPIES: usize = 3;
 #[derive(Debug, Default)]
 pub(crate) struct Consul {
     pub waiters: Waiters,
+    pub monitor: checks::Monitor,
     /// Since when this member has known no leader.
     pub leader_lost: tokio::sync::watch::Sender<Option<Instant>>,
 }
@@ -85,26 +91,41 @@ impl Replica {
         query: Query,
         options: QueryOptions,
     ) -> Result<Charged<Found>, Error> {
+        let (rows, query) = (query.rows(), Arc::new(query));
+        let shared = query.clone();
+        let read = move |state: State<'_>, _, limit: &mut Limit| state.query(&shared, limit);
+        let record = |client: ForeignClient<'_>, found: &Found| self.record_query(client, &query, found);
+        self.read_blocking(caller, rows, options, read, |found| found.index, record)
+            .await
+    }
+
+    /// Repeats `read` when `rows` change, until its index passes the client's. It is given the index up to which its
+    /// result would be discarded.
+    async fn read_blocking<R: Send + 'static>(
+        &self,
+        caller: &Caller,
+        rows: (Bytes, bool),
+        options: QueryOptions,
+        read: impl Fn(State<'_>, u64, &mut Limit) -> Result<R, ListError> + Clone + Send + Sync + 'static,
+        index_of: fn(&R) -> i64,
+        record: impl FnOnce(ForeignClient<'_>, &R),
+    ) -> Result<Charged<R>, Error> {
         let permit = self.gate.admit_read(caller, options.stale).await?;
         let deadline = Instant::now() + options.wait;
         // It is registered before the read, so no change is missed.
-        let mut waiter = (options.index > 0).then(|| {
-            self.consul
-                .waiters
-                .register(query.rows())
-                .of_client(caller.address)
-        });
-        let (query, mut is_local) = (Arc::new(query), options.stale);
+        let mut waiter =
+            (options.index > 0).then(|| self.consul.waiters.register(rows).of_client(caller.address));
+        let mut is_local = options.stale;
         loop {
-            let (begun, shared) = (std::time::Instant::now(), query.clone());
-            let read = move |state: State<'_>, limit: &mut Limit| state.query(&shared, limit);
+            let (begun, read) = (Instant::now(), read.clone());
+            let known = if begun < deadline { options.index } else { 0 };
+            let read = move |state: State<'_>, limit: &mut Limit| read(state, known, limit);
             let (found, who) = read_consul(permit, is_local, RESPONSE_COPIES, read).await?;
-            let is_unchanged = found.value.index.cast_unsigned() <= options.index;
             let Some(waiter) = waiter
                 .as_mut()
-                .filter(|_| is_unchanged && Instant::now() < deadline)
+                .filter(|_| index_of(&found.value).cast_unsigned() <= known)
             else {
-                self.record_query(client(caller, who.as_ref(), begun), &query, &found.value);
+                record(client(caller, who.as_ref(), begun.into_std()), &found.value);
                 return Ok(found);
             };
             drop(found);

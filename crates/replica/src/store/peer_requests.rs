@@ -44,6 +44,8 @@ pub(crate) enum Request {
     CheckRoot(Option<String>),
     /// The state of the sender's disk. The receiver responds with its own. Earlier releases refuse this request.
     Space(Bytes),
+    /// A question about the checks of Consul's catalog. Earlier releases refuse this request.
+    Checks(Bytes),
 }
 
 const RENEW: u8 = 1;
@@ -59,6 +61,7 @@ const EVENT: u8 = 10;
 const REPAIR: u8 = 21;
 const CHECK_ROOT: u8 = 11;
 const SPACE: u8 = 20;
+const CHECKS: u8 = 22;
 
 const OK: u8 = 0;
 const FAILED: u8 = 1;
@@ -79,6 +82,7 @@ impl Request {
             Request::Behind(lag) => tagged_numbers(BEHIND, [lag.as_millis() as i64].into_iter()),
             Request::Question(question) => [&[QUESTION][..], question].concat().into(),
             Request::Event(event) => [&[EVENT][..], event].concat().into(),
+            Request::Checks(question) => [&[CHECKS][..], question].concat().into(),
             Request::Space(report) => [&[SPACE][..], report].concat().into(),
             // A user's name is never empty.
             Request::CheckRoot(user) => [&[CHECK_ROOT], user.as_deref().unwrap_or("").as_bytes()]
@@ -115,6 +119,7 @@ impl Request {
             REPAIR => RepairQuery::decode(*bytes.first()?).map(Request::Repair),
             QUESTION => Some(Request::Question(bytes)),
             EVENT => Some(Request::Event(bytes)),
+            CHECKS => Some(Request::Checks(bytes)),
             SPACE => Some(Request::Space(bytes)),
             CHECK_ROOT => {
                 let user = String::from_utf8(bytes.into()).ok()?;

@@ -132,7 +132,7 @@ fn operation(command: &Bytes, response: Option<&Response>) -> &'static str {
     if zookeeper::Command::is_encoded_in(command) {
         return "ZooKeeper";
     }
-    if consul::Proposal::is_encoded_in(command) {
+    if consul::Proposal::is_encoded_in(command) || consul::catalog::Proposal::is_encoded_in(command) {
         return "Consul";
     }
     if quorate_kv::keyspace::Command::is_encoded_in(command) {

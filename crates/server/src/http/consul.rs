@@ -136,11 +136,12 @@ impl ResponseCounts {
     }
 }
 
-/// Adds the series about Consul clients, if there is a port for them.
+/// Adds the series about Consul clients, if this member serves them or runs their checks.
 pub(super) fn render_metrics(ctx: &Context, page: &mut MetricsText) {
-    if ctx.options.consul_ports.is_empty() {
+    if ctx.options.consul_ports.is_empty() && ctx.options.consul.check_networks.is_empty() {
         return;
     }
+    ctx.replica.render_check_metrics(page);
     let name = "quorate_consul_requests_total";
     let help = "Answered Consul requests. The class is that of the HTTP status: 2xx, 3xx, 4xx or 5xx.";
     page.family(name, "counter", help);

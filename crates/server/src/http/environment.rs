@@ -11,7 +11,7 @@ use quorate_replica::Retention;
 use rustix::process::{Resource, getrlimit};
 
 use super::{Context, recent};
-use crate::open_files::max_connections;
+use crate::open_files::{max_connections, max_probes};
 
 impl Environment for Context {
     fn started(&self) -> SystemTime {
@@ -85,6 +85,10 @@ impl Environment for Context {
             ("strict-reconfig-check", config.strict_reconfig_check.to_string()),
             ("zookeeper-retention", duration(self.options.zookeeper_retention)),
             ("consul-retention", duration(self.options.consul_retention)),
+            (
+                "consul-check-networks",
+                self.options.consul.check_networks.to_string(),
+            ),
         ];
         if !self.options.zookeeper_ports.is_empty() {
             settings.push((
@@ -110,7 +114,8 @@ impl Environment for Context {
         files.open = std::fs::read_dir("/proc/self/fd").ok()?.count() as u64;
         files.limit = limit.unwrap_or(u64::MAX);
         files.connections = self.connections() as u64;
-        files.max_connections = max_connections(limit) as u64;
+        let all = max_connections(limit);
+        files.max_connections = (all - max_probes(all, &self.options)) as u64;
         Some(files)
     }
 }

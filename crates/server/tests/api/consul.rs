@@ -2,8 +2,11 @@
 
 mod auth;
 mod blocking;
+mod catalog;
+mod checks;
 pub mod client;
 mod cluster;
+mod dns;
 mod keys;
 mod limits;
 mod ports;

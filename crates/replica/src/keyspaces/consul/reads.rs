@@ -37,17 +37,25 @@ pub(super) async fn read_consul<R: Send + 'static>(
     copies: usize,
     read: impl Fn(State<'_>, &mut Limit) -> Result<R, ListError> + Clone + Send + Sync + 'static,
 ) -> Result<(Charged<R>, Option<Requester>), Error> {
-    let attempt = |who: Option<Requester>| async {
-        let (quick_read, quick_who) = (read.clone(), who.clone());
-        let quick = permit.read_quick(is_local, move |kv, limit| {
-            quick_read(kv.consul(quick_who.as_ref()), limit)
-        });
-        match quick.await? {
-            Some((value, memory)) => Ok(Charged { value, memory }),
-            None => Box::pin(read_consul_view(permit, who, copies, read.clone())).await,
-        }
-    };
-    as_user(permit, attempt).await
+    as_user(permit, |who| read_as(permit, who, is_local, copies, &read)).await
+}
+
+/// The same for a user who is identified already.
+pub(crate) async fn read_as<R: Send + 'static>(
+    permit: Permit<'_>,
+    who: Option<Requester>,
+    is_local: bool,
+    copies: usize,
+    read: &(impl Fn(State<'_>, &mut Limit) -> Result<R, ListError> + Clone + Send + Sync + 'static),
+) -> Result<Charged<R>, Error> {
+    let (quick_read, quick_who) = (read.clone(), who.clone());
+    let quick = permit.read_quick(is_local, move |kv, limit| {
+        quick_read(kv.consul(quick_who.as_ref()), limit)
+    });
+    match quick.await? {
+        Some((value, memory)) => Ok(Charged { value, memory }),
+        None => Box::pin(read_consul_view(permit, who, copies, read.clone())).await,
+    }
 }
 
 async fn read_consul_view<R: Send + 'static>(

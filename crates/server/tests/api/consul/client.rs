@@ -108,6 +108,27 @@ impl Client {
             .expect("a boolean")
     }
 
+    /// A call under `agent/` that must succeed.
+    pub async fn agent(&self, path: &str, body: Value) {
+        let reply = self.call("PUT", &format!("agent/{path}"), body.to_string()).await;
+        assert_eq!(reply.status, 200, "{path}: {}", reply.text());
+    }
+
+    pub async fn register(&self, service: Value) {
+        self.agent("service/register", service).await;
+    }
+
+    /// The nodes of the instances that a health query returns.
+    pub async fn nodes(&self, query: &str) -> Vec<Value> {
+        let found = self.get(&format!("health/service/{query}")).await.json();
+        found
+            .as_array()
+            .expect("a list")
+            .iter()
+            .map(|entry| entry["Node"]["Node"].clone())
+            .collect()
+    }
+
     /// The entry of a key that must exist.
     pub async fn entry(&self, key: &str) -> Value {
         self.get(&format!("kv/{key}")).await.json()[0].take()

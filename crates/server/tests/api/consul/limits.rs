@@ -181,7 +181,22 @@ async fn a_full_store_still_deletes_keys_and_ends_sessions() {
         member_id: 9,
         alarm: pb::AlarmType::Nospace.into(),
     };
+    consul
+        .register(json!({"Name": "web", "Check": {"TTL": "1h"}}))
+        .await;
     ok(one.maintenance().alarm(alarm)).await;
+
+    consul
+        .call("PUT", "agent/service/register", r#"{"Name":"db"}"#)
+        .await
+        .assert_refused(500, "space");
+    for path in [
+        "check/pass/service:web",
+        "service/maintenance/web?enable=true",
+        "service/deregister/web",
+    ] {
+        consul.agent(path, json!({})).await;
+    }
 
     consul.call("PUT", "kv/a", "1").await.assert_refused(500, "space");
     consul

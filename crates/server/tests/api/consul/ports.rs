@@ -73,10 +73,10 @@ async fn discovery_is_refused_and_responses_are_counted_by_class() {
     };
     let before = counts().await;
     for (method, path) in [
-        ("PUT", "agent/service/register"),
-        ("PUT", "agent/check/pass/web"),
-        ("GET", "catalog/services"),
-        ("GET", "health/service/web"),
+        ("PUT", "event/fire/web"),
+        ("POST", "query"),
+        ("GET", "catalog/connect/web"),
+        ("GET", "health/connect/web"),
         ("PUT", "acl/bootstrap"),
         ("GET", "connect/intentions"),
     ] {

@@ -249,7 +249,7 @@ fn grpc_extras() -> Vec<Route> {
 }
 
 #[rustfmt::skip]
-const ADMIN: [(&str, Access, &str); 33] = [
+const ADMIN: [(&str, Access, &str); 34] = [
     ("session", Anybody, NONE),
     ("login", Anybody, r#"{"user":"ann","password":"ann's password"}"#),
     ("users", Restricted, NONE),
@@ -273,6 +273,7 @@ const ADMIN: [(&str, Access, &str); 33] = [
     ("top", Restricted, NONE),
     ("leases", Restricted, NONE),
     ("locks", AnyUser, NONE),
+    ("services", AnyUser, NONE),
     ("member", Restricted, NONE),
     ("cluster", Restricted, NONE),
     ("events", Restricted, NONE),
@@ -325,6 +326,16 @@ fn consul_routes() -> Vec<Route> {
         route(name, Protocol::Consul, access, method, &path, body.as_bytes())
     };
     let txn = |verb| format!(r#"[{{"KV":{{"Verb":"{verb}","Key":"secret"}}}}]"#);
+    let failing = |error, route| Route {
+        expected_error: Some(error),
+        ..route
+    };
+    let heartbeat = |path| {
+        failing(
+            "associated TTL",
+            call("PUT", path, "none", AnyUser, r#"{"Status":"passing"}"#),
+        )
+    };
     vec![
         call("GET", "/v1/kv/", "secret", Restricted, ""),
         call("GET", "/v1/kv/", "secret?stale", Restricted, ""),
@@ -358,6 +369,59 @@ fn consul_routes() -> Vec<Route> {
         call("GET", "/v1/agent/self", "", AnyUser, ""),
         call("GET", "/v1/catalog/datacenters", "", Always, ""),
         call("GET", "/v1/catalog/nodes", "?stale", AnyUser, ""),
+        call("GET", "/v1/catalog/services", "?stale", AnyUser, ""),
+        call("GET", "/v1/catalog/service/", "web?stale", Restricted, ""),
+        call("GET", "/v1/catalog/node/", "n1?stale", AnyUser, ""),
+        call("GET", "/v1/catalog/node-services/", "n1?stale", AnyUser, ""),
+        call("GET", "/v1/health/service/", "web?stale", Restricted, ""),
+        call("GET", "/v1/health/checks/", "web?stale", Restricted, ""),
+        call("GET", "/v1/health/node/", "n1?stale", AnyUser, ""),
+        call("GET", "/v1/health/state/", "any?stale", AnyUser, ""),
+        call("GET", "/v1/agent/services", "", AnyUser, ""),
+        call("GET", "/v1/agent/checks", "", AnyUser, ""),
+        call(
+            "PUT",
+            "/v1/catalog/register",
+            "",
+            Restricted,
+            r#"{"Node":"x","Address":"::1"}"#,
+        ),
+        call("PUT", "/v1/catalog/deregister", "", AnyUser, r#"{"Node":"none"}"#),
+        call(
+            "PUT",
+            "/v1/agent/service/register",
+            "",
+            Restricted,
+            r#"{"Name":"web"}"#,
+        ),
+        call("PUT", "/v1/agent/service/deregister/", "none", AnyUser, ""),
+        failing(
+            "No service",
+            call(
+                "PUT",
+                "/v1/agent/service/maintenance/",
+                "none?enable=1",
+                AnyUser,
+                "",
+            ),
+        ),
+        failing(
+            "unknown service",
+            call("GET", "/v1/agent/service/", "none", AnyUser, ""),
+        ),
+        call("PUT", "/v1/agent/maintenance", "?enable=1", Restricted, ""),
+        call(
+            "PUT",
+            "/v1/agent/check/register",
+            "",
+            Restricted,
+            r#"{"Name":"c","TTL":"1h"}"#,
+        ),
+        call("PUT", "/v1/agent/check/deregister/", "none", AnyUser, ""),
+        heartbeat("/v1/agent/check/pass/"),
+        heartbeat("/v1/agent/check/warn/"),
+        heartbeat("/v1/agent/check/fail/"),
+        heartbeat("/v1/agent/check/update/"),
     ]
 }
 

@@ -1,0 +1,112 @@
+//! The resource records of services. As in Consul, none may be cached.
+
+use std::collections::HashSet;
+use std::hash::{BuildHasher, RandomState};
+use std::net::IpAddr;
+
+use simple_dns::rdata::{RData, SOA, SRV};
+use simple_dns::{CLASS, Name, QTYPE, Question, RCODE, ResourceRecord, TYPE};
+
+use super::name;
+use super::targets::Target;
+
+type Record = ResourceRecord<'static>;
+
+/// An answer, and the additional record that belongs to it.
+pub(super) type Answer = (Record, Option<Record>);
+
+fn record(name: &Name<'_>, data: RData<'static>) -> Record {
+    ResourceRecord::new(name.clone().into_owned(), CLASS::IN, 0, data)
+}
+
+pub(super) fn authority() -> Record {
+    let zone = Name::new_unchecked("consul");
+    let soa = SOA {
+        mname: zone.clone(),
+        rname: Name::new_unchecked("hostmaster.consul"),
+        serial: 1,
+        refresh: 3600,
+        retry: 600,
+        expire: 86400,
+        minimum: 0,
+    };
+    record(&zone, RData::SOA(soa))
+}
+
+pub(super) fn address(name: &Name<'_>, ip: IpAddr) -> Record {
+    match ip {
+        IpAddr::V4(ip) => record(name, RData::A(ip.into())),
+        IpAddr::V6(ip) => record(name, RData::AAAA(ip.into())),
+    }
+}
+
+fn ip_of(instance: &&Target) -> Option<IpAddr> {
+    instance.address.trim_matches(['[', ']']).parse().ok()
+}
+
+fn host_name(instance: &&Target) -> Option<Name<'static>> {
+    Name::new(&instance.address)
+        .ok()
+        .filter(|name| !name.get_labels().is_empty())
+        .map(Name::into_owned)
+}
+
+/// At most `max` answers, in random order.
+pub(super) fn of_service(
+    question: &Question<'_>,
+    targets: &[Target],
+    tag: Option<&str>,
+    datacenter: &str,
+    max: usize,
+) -> Result<Vec<Answer>, RCODE> {
+    let is_usable = |instance: &&Target| {
+        tag.is_none_or(|tag| instance.tags.iter().any(|own| own.eq_ignore_ascii_case(tag)))
+    };
+    let (mut instances, random) = (
+        Vec::from_iter(targets.iter().filter(is_usable)),
+        RandomState::new(),
+    );
+    if instances.is_empty() {
+        return Err(RCODE::NameError);
+    }
+    instances.sort_by_cached_key(|instance| random.hash_one((&instance.address, instance.port)));
+    instances.dedup_by_key(|instance| (&instance.address, instance.port));
+    let (owner, mut seen) = (&question.qname, HashSet::new());
+    if question.qtype == QTYPE::TYPE(TYPE::SRV) {
+        let answer = |instance: &&Target| {
+            let ip = ip_of(instance);
+            let target = ip
+                .map(|ip| name::of_address(ip, datacenter))
+                .or_else(|| host_name(instance))?;
+            let extra = ip.filter(|ip| seen.insert(*ip)).map(|ip| address(&target, ip));
+
+            Some((
+                record(
+                    owner,
+                    RData::SRV(SRV {
+                        priority: 1,
+                        weight: instance.weight,
+                        port: instance.port,
+                        target,
+                    }),
+                ),
+                extra,
+            ))
+        };
+        return Ok(instances.iter().filter_map(answer).take(max).collect());
+    }
+    let mut ips = instances.iter().filter_map(ip_of).peekable();
+    if ips.peek().is_none() {
+        // A name with a CNAME record can have no other.
+        let alias = instances.iter().find_map(host_name);
+        return Ok(Vec::from_iter(
+            alias.map(|alias| (record(owner, RData::CNAME(alias.into())), None)),
+        ));
+    }
+    let records = ips.filter(|ip| seen.insert(*ip)).map(|ip| address(owner, ip));
+    Ok(records
+        .filter(|record| record.match_qtype(question.qtype))
+        .take(max)
+        .map(|record| (record, None))
+        .collect())
+}

@@ -1,0 +1,180 @@
+//! DNS for services, over UDP and TCP.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use quorate_server::ServerOptions;
+use serde_json::json;
+use simple_dns::rdata::RData;
+use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpStream, UdpSocket};
+
+use super::{eventually, ready, start_with, three_configs};
+use crate::support::{Scratch, in_time};
+
+fn options() -> ServerOptions {
+    let mut options = super::options();
+    options.dns_ports = vec![([127, 0, 0, 1], 0).into()];
+    options.consul.dns_max_stale = Some(Duration::from_millis(100));
+    options
+}
+
+fn query(name: &str, kind: TYPE) -> Vec<u8> {
+    let mut packet = Packet::new_query(7);
+    packet.questions.push(Question::new(
+        Name::new_unchecked(name),
+        kind.into(),
+        CLASS::IN.into(),
+        false,
+    ));
+    packet.build_bytes_vec().unwrap()
+}
+
+async fn udp(server: SocketAddr, query: &[u8]) -> Vec<u8> {
+    let (socket, mut response) = (
+        UdpSocket::bind("127.0.0.1:0").await.unwrap(),
+        Vec::with_capacity(4096),
+    );
+    socket.send_to(query, server).await.unwrap();
+    in_time(socket.recv_buf(&mut response)).await.unwrap();
+    response
+}
+
+async fn tcp(server: SocketAddr, query: &[u8]) -> Vec<u8> {
+    let mut stream = TcpStream::connect(server).await.unwrap();
+    stream
+        .write_all(&[&(query.len() as u16).to_be_bytes(), query].concat())
+        .await
+        .unwrap();
+    let mut response = vec![0; in_time(stream.read_u16()).await.unwrap().into()];
+    stream.read_exact(&mut response).await.unwrap();
+    response
+}
+
+/// The error, or the sorted answers and additional records.
+fn summary(response: &[u8]) -> String {
+    let packet = Packet::parse(response).unwrap();
+    if packet.rcode() != RCODE::NoError {
+        return format!("{:?}", packet.rcode());
+    }
+    let mut records = Vec::from_iter(
+        packet
+            .answers
+            .iter()
+            .chain(&packet.additional_records)
+            .map(|record| match &record.rdata {
+                RData::A(a) => Ipv4Addr::from(a.address).to_string(),
+                RData::AAAA(a) => Ipv6Addr::from(a.address).to_string(),
+                RData::SRV(srv) => format!("{}:{}", srv.target, srv.port),
+                RData::CNAME(name) => name.0.to_string(),
+                other => panic!("{other:?}"),
+            }),
+    );
+    records.sort();
+    records.join(" ")
+}
+
+#[tokio::test]
+async fn names_resolve_to_the_instances_that_are_not_critical() {
+    let (one, consul) = start_with(options(), |config| config.auth.bcrypt_cost = 4).await;
+    for (address, tag, status) in [
+        ("127.0.0.2", "v1.2", "passing"),
+        ("127.0.0.3", "b", "warning"),
+        ("127.0.0.4", "c", "critical"),
+        ("::1", "d", "passing"),
+    ] {
+        consul.register(json!({"Name": "Web", "Address": address, "Port": 80, "Tags": [tag], "Check": {"TTL": "1h", "Status": status}})).await;
+    }
+    consul
+        .register(json!({"Name": "named", "Address": "localhost"}))
+        .await;
+    crate::auth::set_up(&one.channel).await;
+    let server = one.server.dns_addresses()[0];
+    for (name, kind, expected) in [
+        ("wEB.service.Consul", TYPE::A, "127.0.0.2 127.0.0.3"),
+        ("web.service.dc1.consul", TYPE::AAAA, "::1"),
+        (
+            "v1.2.web.service.consul",
+            TYPE::SRV,
+            "127.0.0.2 7f000002.addr.dc1.consul:80",
+        ),
+        (
+            "_web._b.service.consul",
+            TYPE::SRV,
+            "127.0.0.3 7f000003.addr.dc1.consul:80",
+        ),
+        ("7f000003.addr.dc1.consul", TYPE::A, "127.0.0.3"),
+        ("named.service.consul", TYPE::A, "localhost"),
+        ("b.web.service.consul", TYPE::AAAA, ""),
+        ("service.consul", TYPE::A, ""),
+        ("c.web.service.consul", TYPE::A, "NameError"),
+        ("web.service.dc2.consul", TYPE::A, "ServerFailure"),
+        ("localhost", TYPE::A, "Refused"),
+    ] {
+        let query = query(name, kind);
+        assert_eq!(
+            [
+                summary(&udp(server, &query).await),
+                summary(&tcp(server, &query).await)
+            ],
+            [expected; 2],
+            "{name}"
+        );
+    }
+    let valid = query("web.service.consul", TYPE::SRV);
+    for at in 12..valid.len() {
+        assert_eq!(summary(&udp(server, &valid[..at]).await), "FormatError");
+        for byte in [0, 0x3f, 0xc0, 0xff] {
+            assert_eq!(
+                udp(server, &[&valid[..at], &[byte], &valid[at + 1..]].concat()).await[..2],
+                [0, 7]
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_truncated_answer_is_complete_over_tcp() {
+    let (one, consul) = start_with(options(), |_| {}).await;
+    for n in 0..400 {
+        consul
+            .register(json!({"Name": "web", "Address": Ipv4Addr::from(0x7f00_0002 + n)}))
+            .await;
+    }
+    let (server, query) = (
+        one.server.dns_addresses()[0],
+        query("web.service.consul", TYPE::SRV),
+    );
+    let (short, long) = (udp(server, &query).await, tcp(server, &query).await);
+    assert!(short.len() <= 512);
+    let (short, long) = (Packet::parse(&short).unwrap(), Packet::parse(&long).unwrap());
+    assert!(short.has_flags(PacketFlag::TRUNCATION) && !short.answers.is_empty());
+    assert_eq!((long.answers.len(), long.additional_records.len()), (400, 400));
+    consul
+        .agent("service/deregister/web?node=127.0.0.2", json!({}))
+        .await;
+    assert_eq!(
+        Packet::parse(&tcp(server, &query).await).unwrap().answers.len(),
+        399
+    );
+}
+
+#[tokio::test]
+async fn a_member_that_cannot_know_does_not_deny_a_service() {
+    let scratch = Scratch::new();
+    let mut configs = three_configs(&scratch);
+    let first = quorate_server::start_with(configs.remove(0), options())
+        .await
+        .unwrap();
+    let answer =
+        async || summary(&udp(first.dns_addresses()[0], &query("web.service.consul", TYPE::A)).await);
+    assert_eq!(answer().await, "ServerFailure");
+    let others = super::start_all(configs).await;
+    ready(&first).await;
+    eventually(async || answer().await == "NameError").await;
+    for server in others {
+        server.shutdown().await.unwrap();
+    }
+    eventually(async || answer().await == "ServerFailure").await;
+}
