@@ -4,6 +4,7 @@
   auth             the consul command with a token, over TLS
   go               the Go client's Lock and Semaphore under contention; requires Go
   ttl              sessions last twice their TTL, and lock-delays are honoured
+  https            HTTPS checks of a service with a self-signed certificate
   partitions       never two lock holders while a member is isolated; requires root, ip and nft
   opentofu         the consul backend, with locking and a state over 512 KiB
   consul-template  templates follow changes and deletions; requires Go
@@ -20,6 +21,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import clients_discovery as discovery
+from clients_catalog import https
 from clients_cli import auth, cli
 from clients_opentofu import opentofu
 from clients_partitions import partitions
@@ -106,6 +108,7 @@ PARTS: dict[str, Callable[[Part], None]] = {
     "auth": auth,
     "go": go,
     "ttl": ttl,
+    "https": https,
     "partitions": partitions,
     "opentofu": opentofu,
     "consul-template": consul_template,
@@ -114,7 +117,7 @@ PARTS: dict[str, Callable[[Part], None]] = {
     "patroni": patroni,
     "vault": vault,
 }
-QUORATE_ONLY = ("auth", "partitions", "prometheus", "discovery")
+QUORATE_ONLY = ("auth", "https", "partitions", "prometheus", "discovery")
 
 
 def main(argv: list[str]) -> int:

@@ -1,7 +1,7 @@
 """What the parts that use service discovery share: a cluster with checks and DNS, and restarts that must change no status."""
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -88,3 +88,25 @@ def abandoned_instance(part: Part, servers: Servers) -> Iterator[None]:
     wait_until("the critical instance is deregistered", lambda: not is_registered())
     elapsed = time.monotonic() - start
     part.check("it is deregistered after at least a minute", elapsed >= 60, elapsed)
+
+
+def https(part: Part) -> None:
+    (port,), certificate = free_ports(1), part.directory / "self-signed.pem"
+    request_line = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key.pem -subj /CN=web -addext subjectAltName=DNS:web"
+    part.output(["openssl", *request_line.split(), "-out", certificate])
+    named, unverified = {"TLSServerName": "web"}, {"TLSSkipVerify": True}
+    cases: list[tuple[Path | None, Mapping[str, object], str]] = [
+        (certificate, named, "200 OK"),
+        (certificate, {}, "not valid for name"),
+        (None, named, "invalid peer certificate"),
+        (None, unverified, "200 OK"),
+        (part.directory / "missing", named, "cannot read SSL_CERT_FILE"),
+    ]
+    with part.background("web", ["openssl", "s_server", "-www", "-accept", f"{HOST}:{port}", "-cert", certificate, "-key", "key.pem"]):
+        for trusted, options, output in cases:
+            servers = Quorate(part.binary(), 1, [CHECK_NETWORKS])
+            if trusted:
+                servers.environment["SSL_CERT_FILE"] = str(trusted)
+            with part.cluster(servers):
+                agent(servers, "service/register", {"Name": "web", "Check": {"HTTP": f"https://{HOST}:{port}/", "Interval": "1s", **options}})
+                part.eventually(f"{options}: {output}", lambda: output in request(servers, 0, "GET", "/v1/agent/checks").text)

@@ -16,7 +16,7 @@ use records::Answer;
 pub(crate) use targets::Cache;
 
 /// A member that cannot answer says so before the resolver gives up.
-const TIMEOUT: Duration = Duration::from_secs(4);
+const TIMEOUT: Duration = Duration::from_millis(1500);
 const MIN_UDP_BYTES: u16 = 512;
 /// A larger datagram may be fragmented.
 const MAX_UDP_BYTES: u16 = 1232;

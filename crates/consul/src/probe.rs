@@ -43,6 +43,8 @@ pub(crate) enum Failure {
     Disabled,
     #[error("{0} is not in --consul-check-networks")]
     Forbidden(IpAddr),
+    #[error("cannot connect to {0}: {1}")]
+    Connect(SocketAddr, io::Error),
     #[error("{0}")]
     Invalid(&'static str),
     #[error("invalid target: {0}")]
@@ -148,8 +150,8 @@ impl NetworkProber {
             let share = (*deadline - Instant::now()) / (addresses.len() - tried) as u32;
             failure = match timeout(share, TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => return Ok(stream),
-                Ok(Err(error)) => error.into(),
-                Err(elapsed) => elapsed.into(),
+                Ok(Err(error)) => Failure::Connect(*address, error),
+                Err(elapsed) => Failure::Connect(*address, elapsed.into()),
             };
         }
         Err(failure)

@@ -79,6 +79,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
             .any(|row| row.prefix[..] == *quorate_kv::reserved::PREFIX)
         {
             output::print(b"To look inside __quorate/, add --keyspace zookeeper or --keyspace consul.\n");
+            output::print(b"For services, run 'quorate du __quorate/consul/catalog/'.\n");
         }
     }
     Ok(())

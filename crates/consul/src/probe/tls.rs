@@ -5,8 +5,9 @@ use std::sync::{Arc, OnceLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -40,11 +41,14 @@ fn default_provider() -> CryptoProvider {
 
 fn configure(skip_verify: bool) -> Result<Arc<ClientConfig>, Error> {
     let provider = Arc::new(default_provider());
-    let verifier: Arc<dyn ServerCertVerifier> = if skip_verify {
-        Arc::new(AnyCertificate)
+    let verifier = Arc::new(if skip_verify {
+        Verifier::default()
     } else {
-        Arc::new(rustls_platform_verifier::Verifier::new(provider.clone())?)
-    };
+        Verifier {
+            listed: listed_certificates()?,
+            system: Some(rustls_platform_verifier::Verifier::new(provider.clone())?),
+        }
+    });
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let mut config = builder
         .dangerous()
@@ -55,38 +59,69 @@ fn configure(skip_verify: bool) -> Result<Arc<ClientConfig>, Error> {
     Ok(Arc::new(config))
 }
 
-/// For `TLSSkipVerify`.
-#[derive(Debug)]
-struct AnyCertificate;
+fn listed_certificates() -> Result<Vec<CertificateDer<'static>>, Error> {
+    let Some(file) = std::env::var_os("SSL_CERT_FILE") else {
+        return Ok(Vec::new());
+    };
+    let listed = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
+    listed.map_err(|error| Error::General(format!("cannot read SSL_CERT_FILE: {error}")))
+}
 
-impl ServerCertVerifier for AnyCertificate {
+#[derive(Debug, Default)]
+struct Verifier {
+    /// `None` accepts any certificate.
+    system: Option<rustls_platform_verifier::Verifier>,
+    listed: Vec<CertificateDer<'static>>,
+}
+
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
+        own: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        match self
+            .system
+            .as_ref()
+            .map(|system| system.verify_server_cert(own, chain, name, ocsp, now))
+        {
+            // OpenSSL marks a self-signed certificate as a CA, which webpki refuses once it has checked the dates.
+            Some(Err(Error::InvalidCertificate(CertificateError::Other(_)))) if self.listed.contains(own) => {
+                rustls::client::verify_server_name(&own.try_into()?, name)?;
+            }
+            Some(Err(error)) => return Err(error),
+            Some(Ok(_)) | None => {}
+        }
         Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
         &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(HandshakeSignatureValid::assertion())
+        self.system
+            .as_ref()
+            .map_or(Ok(HandshakeSignatureValid::assertion()), |system| {
+                system.verify_tls12_signature(message, own, signed)
+            })
     }
 
     fn verify_tls13_signature(
         &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(HandshakeSignatureValid::assertion())
+        self.system
+            .as_ref()
+            .map_or(Ok(HandshakeSignatureValid::assertion()), |system| {
+                system.verify_tls13_signature(message, own, signed)
+            })
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

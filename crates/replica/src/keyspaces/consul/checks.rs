@@ -287,12 +287,19 @@ async fn write_updates(replica: &Replica, permit: Permit<'_>, term: Term) -> ! {
             && report.updates.len() < COMMAND_UPDATES
             && let Some(update) = monitor.with(term, Schedule::take_update).flatten()
         {
+            let instance = String::from_utf8_lossy(&update.row[RECORD_PREFIX.len()..]).replace('\0', " ");
             if update.deregister {
-                let instance = String::from_utf8_lossy(&update.row[RECORD_PREFIX.len()..]).replace('\0', " ");
                 tracing::warn!(
                     instance = instance.trim_end(),
                     check = update.check_id,
                     "deregistering an instance that has stayed critical"
+                );
+            } else if !is_failing {
+                tracing::info!(
+                    instance = instance.trim_end(),
+                    check = update.check_id,
+                    status = update.status().name(),
+                    "recording the status of a check"
                 );
             }
             bytes += update.encoded_len();

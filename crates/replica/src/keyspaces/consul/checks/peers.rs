@@ -202,7 +202,14 @@ async fn second_opinion(replica: &Replica, probe: &Probe, mut own: Verdict) -> O
         match answer.ok().and_then(|answer| Verdict::decode(&answer)) {
             None => continue,
             Some(verdict @ Verdict::Responded(..)) => {
-                replica.consul.monitor.delegated.fetch_add(1, Relaxed);
+                let count = replica.consul.monitor.delegated.fetch_add(1, Relaxed) + 1;
+                if count.is_power_of_two() {
+                    tracing::warn!(
+                        host = probe.local_host,
+                        count,
+                        "the leader cannot reach a service that another member reaches"
+                    );
+                }
                 return Some(verdict);
             }
             Some(verdict)
