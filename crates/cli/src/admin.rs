@@ -72,8 +72,8 @@ pub async fn call<C: Call>(cluster: &Cluster, request: &C) -> Result<C::Response
 /// The error for a call that a server does not know. It names the version that added the call.
 pub fn unsupported(call: &str) -> String {
     let version = match call {
-        "repairs" | "scrub" | "services" | "upgrade" | "upgrade/finalize" => "0.1.3",
-        "keyspaces/end-session" | "revert/objects" | "revert/restore" => "0.1.3",
+        "repairs" | "scrub" | "services" | "upgrade" | "upgrade/finalize" => "0.2.0",
+        "keyspaces/end-session" | "revert/objects" | "revert/restore" => "0.2.0",
         _ => "0.1.2",
     };
     format!("this server does not support the request; it needs Quorate {version} or later")

@@ -299,7 +299,7 @@ const CONDITIONS: &[Condition] = &[
         },
     ),
     (&["`not capable`"], "versions", Warning, |it| {
-        leader(it).version = "0.1.3".into()
+        leader(it).version = "0.2.0".into()
     }),
 ];
 

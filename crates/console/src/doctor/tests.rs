@@ -485,7 +485,7 @@ fn certificates_expire() {
 
 #[test]
 fn a_rolling_upgrade_is_only_a_version_skew() {
-    expect("versions", &[("0.1.2", Ok), ("0.1.3", Warning)], |it, version| {
+    expect("versions", &[("0.1.2", Ok), ("0.2.0", Warning)], |it, version| {
         it.version = version.into()
     });
     let mut members = healthy(3);
@@ -629,7 +629,7 @@ fn a_changed_default_is_not_a_difference() {
         ("1h", "24h", Warning),
     ] {
         let mut members = healthy(2);
-        for (id, version, value) in [(1, "0.1.2", old), (2, "0.1.3", new)] {
+        for (id, version, value) in [(1, "0.1.2", old), (2, "0.2.0", new)] {
             let report = report(&mut members, id);
             report.version = version.into();
             report.settings.insert("corrupt-check-time".into(), value.into());

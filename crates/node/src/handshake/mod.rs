@@ -29,7 +29,7 @@ pub use refusal::{Local, Older, Refusal};
 pub const PROTOCOL: u32 = 2;
 
 /// The feature level of this program. Level 2 brought membership changes, level 3 users and roles, level 4
-/// ZooKeeper's sessions and nodes, and level 5 the formats and commands of version 0.1.3.
+/// ZooKeeper's sessions and nodes, and level 5 the formats and commands of version 0.2.0.
 pub const FEATURE_LEVEL: u32 = 5;
 
 /// The highest feature level that a cluster reaches without finalizing its upgrade.

@@ -78,10 +78,10 @@
 {{- if include "quorate.isOldImage" . }}
 {{- /* New pods of such a version would bootstrap a second cluster behind the same Service. */}}
 {{- if and $deployed (gt $replicas (len (splitList "," $deployed.members))) }}
-{{- fail "adding members needs version 0.1.3 or later: upgrade the image first" }}
+{{- fail "adding members needs version 0.2.0 or later: upgrade the image first" }}
 {{- end }}
 {{- if and $restore .Release.IsInstall }}
-{{- fail "a restore needs version 0.1.3 or later" }}
+{{- fail "a restore needs version 0.2.0 or later" }}
 {{- end }}
 {{- end }}
 
