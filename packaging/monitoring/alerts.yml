@@ -1,4 +1,4 @@
-# What should wake somebody, or be looked at soon. A cluster is a job of Prometheus, or one value of a label
+# Alert rules for Quorate. A cluster is a Prometheus job, or one value of a label
 # `cluster` within a job. The job's name must contain "quorate", so that the rules leave other servers alone.
 # `alerts_test.yml` has examples: `promtool test rules alerts_test.yml`.
 groups:
@@ -70,7 +70,7 @@ groups:
         expr: increase(quorate_impostors_refused_total{job=~".*quorate.*"}[10m]) > 0
         labels: {severity: critical}
         annotations:
-          summary: A member came back with other data.
+          summary: A member returned with lost or outdated data.
           description: >-
             {{ $labels.instance }} has refused a member whose data is not what it was. Its log names it:
             replace that member.
@@ -79,8 +79,8 @@ groups:
         expr: max by (job, cluster) (quorate_alarms{job=~".*quorate.*"}) > 0
         labels: {severity: critical}
         annotations:
-          summary: An alarm is on, and requests are refused.
-          description: "`etcdctl alarm list` says which one {{ $labels.job }} has: NOSPACE, or CORRUPT."
+          summary: An alarm is active, and writes are rejected.
+          description: "`quorate alarm list` says which one {{ $labels.job }} has: NOSPACE, or CORRUPT."
 
       - alert: QuorateStoreDamaged
         expr: quorate_store_damaged{job=~".*quorate.*"} > 0
@@ -154,7 +154,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Writes of the log are slow.
-          description: "One of a hundred takes {{ $value | humanizeDuration }} at {{ $labels.instance }}."
+          description: "The 99th percentile is {{ $value | humanizeDuration }} at {{ $labels.instance }}."
 
       - alert: QuorateSlowWrites
         expr: >
@@ -163,8 +163,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Clients wait long for their writes.
-          description: "One of a hundred takes {{ $value | humanizeDuration }} at {{ $labels.instance }}."
+          summary: Writes are slow.
+          description: "The 99th percentile is {{ $value | humanizeDuration }} at {{ $labels.instance }}."
 
       - alert: QuorateSlowNetwork
         expr: >
@@ -176,7 +176,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Messages between two members take long.
+          summary: The network between two members is slow.
           description: >-
             {{ $labels.instance }} waits {{ $value | humanizeDuration }} for an answer of member
             {{ $labels.member_name }} ({{ $labels.To }}).
@@ -198,7 +198,7 @@ groups:
         annotations:
           summary: A certificate expires within a week.
           description: >-
-            That of {{ $labels.instance }} (to: {{ $labels.to }}) has {{ $value | humanizeDuration }} left.
+            The certificate of {{ $labels.instance }} (to: {{ $labels.to }}) has {{ $value | humanizeDuration }} left.
             New files are read without a restart.
 
       - alert: QuorateOpenFiles
@@ -206,7 +206,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: A member has nearly as many open files as it may have.
+          summary: A member is near its open file limit.
           description: >-
             {{ $labels.instance }}: {{ $value | humanizePercentage }}. Clients beyond that have to wait:
             raise LimitNOFILE.
@@ -266,3 +266,57 @@ groups:
         annotations:
           summary: The cluster started empty, but its backup has earlier data.
           description: "{{ $labels.job }} may have lost its volumes. `quorate doctor` says how to restore the data."
+
+      # Clients reconnect after a failover, so only disconnections that continue are reported.
+      - alert: QuorateZooKeeperDisconnects
+        expr: >
+          sum by (job, cluster, instance, reason) (rate(quorate_zookeeper_disconnects_total{job=~".*quorate.*",
+          reason=~"memory|unavailable|future_zxid|occupied"}[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: A member keeps disconnecting ZooKeeper clients.
+          description: "The log of {{ $labels.instance }} names the clients. Reason: {{ $labels.reason }}."
+
+      # 4xx is not a failure: a read of a missing key returns 404.
+      - alert: QuorateConsulFailedRequests
+        expr: >
+          sum by (job, cluster, instance) (rate(quorate_consul_requests_total{job=~".*quorate.*", class="5xx"}[5m]))
+          / sum by (job, cluster, instance) (rate(quorate_consul_requests_total{job=~".*quorate.*"}[5m])) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Many Consul requests fail.
+          description: "{{ $value | humanizePercentage }} of the requests to {{ $labels.instance }} fail."
+
+      # Only the leader counts checks, and the others report 0. Looking back two minutes keeps an election from
+      # resetting the alert. With fewer than ten checks, one failed service could trigger it.
+      - alert: QuorateServiceChecksCritical
+        expr: >
+          max_over_time((max by (job, cluster) (
+          sum by (job, cluster, instance) (quorate_consul_checks{job=~".*quorate.*", status="critical"})
+          / (sum by (job, cluster, instance) (quorate_consul_checks{job=~".*quorate.*"}) >= 10)
+          ))[2m:30s]) >= 0.9
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Nearly all service checks are critical.
+          description: "{{ $labels.job }} may be cut off from its services. Run `quorate services`."
+
+      - alert: QuorateServiceChecksDelayed
+        expr: >
+          max by (job, cluster) (quorate_consul_check_delay_seconds{job=~".*quorate.*"}) > 10
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Service checks run late.
+          description: "Checks in {{ $labels.job }} wait {{ $value | humanizeDuration }}, so failures are noticed late."
+
+      - alert: QuorateServiceChecksDelegated
+        expr: >
+          rate(quorate_consul_checks_delegated_total{job=~".*quorate.*"}[5m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The leader cannot reach services that another member reaches.
+          description: "Check the routes and the firewall of {{ $labels.instance }}."

@@ -119,7 +119,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: quorate, instance: n1}
             exp_annotations:
-              summary: A member came back with other data.
+              summary: A member returned with lost or outdated data.
               description: >-
                 n1 has refused a member whose data is not what it was. Its log names it: replace that member.
       - alertname: QuorateDiskStalls
@@ -152,7 +152,7 @@ tests:
             exp_annotations:
               summary: A certificate expires within a week.
               description: >-
-                That of n1 (to: peer) has 1d 0h 0m 0s left. New files are read without a restart.
+                The certificate of n1 (to: peer) has 1d 0h 0m 0s left. New files are read without a restart.
 
   - interval: 1m
     name: one member has lost another, which also answers slowly
@@ -181,7 +181,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: quorate-etcd, instance: n1, To: 1a, member_name: n2}
             exp_annotations:
-              summary: Messages between two members take long.
+              summary: The network between two members is slow.
               description: n1 waits 398ms for an answer of member n2 (1a).
 
   - interval: 30s
@@ -261,9 +261,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: quorate}
             exp_annotations:
-              summary: An alarm is on, and requests are refused.
+              summary: An alarm is active, and writes are rejected.
               description: >-
-                `etcdctl alarm list` says which one quorate has: NOSPACE, or CORRUPT.
+                `quorate alarm list` says which one quorate has: NOSPACE, or CORRUPT.
 
   - interval: 1m
     name: a damaged store is reported for its member
@@ -369,14 +369,14 @@ tests:
           - exp_labels: {severity: warning, job: quorate, instance: n1}
             exp_annotations:
               summary: Writes of the log are slow.
-              description: One of a hundred takes 1.019s at n1.
+              description: The 99th percentile is 1.019s at n1.
       - alertname: QuorateSlowWrites
         eval_time: 20m
         exp_alerts:
           - exp_labels: {severity: warning, job: quorate, instance: n1}
             exp_annotations:
-              summary: Clients wait long for their writes.
-              description: One of a hundred takes 2.038s at n1.
+              summary: Writes are slow.
+              description: The 99th percentile is 2.038s at n1.
 
   - interval: 1m
     name: a member runs out of file descriptors, and calls fail
@@ -393,7 +393,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: quorate, instance: n1}
             exp_annotations:
-              summary: A member has nearly as many open files as it may have.
+              summary: A member is near its open file limit.
               description: >-
                 n1: 90%. Clients beyond that have to wait: raise LimitNOFILE.
       - alertname: QuorateFailedCalls
@@ -503,3 +503,109 @@ tests:
               description: quorate may have lost its volumes. `quorate doctor` says how to restore the data.
       - {alertname: QuorateEmptyStart, eval_time: 20m, exp_alerts: *empty_start}
       - {alertname: QuorateEmptyStart, eval_time: 21m}
+
+  - interval: 1m
+    name: ZooKeeper disconnections count unless they are routine or brief
+    input_series:
+      - series: 'quorate_zookeeper_disconnects_total{job="quorate", instance="n1", reason="memory"}'
+        values: "0+1x20 20x10"
+      - series: 'quorate_zookeeper_disconnects_total{job="quorate", instance="n1", reason="client"}'
+        values: "0+100x30"
+      - series: 'quorate_zookeeper_disconnects_total{job="quorate", instance="n2", reason="unavailable"}'
+        values: "0x9 500x20"
+    alert_rule_test:
+      - {alertname: QuorateZooKeeperDisconnects, eval_time: 9m}
+      - alertname: QuorateZooKeeperDisconnects
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: n1, reason: memory}
+            exp_annotations:
+              summary: A member keeps disconnecting ZooKeeper clients.
+              description: "The log of n1 names the clients. Reason: memory."
+      - {alertname: QuorateZooKeeperDisconnects, eval_time: 30m}
+
+  - interval: 1m
+    name: Consul requests fail on one member, and find no key on another
+    input_series:
+      - series: 'quorate_consul_requests_total{job="quorate", instance="n1", class="5xx"}'
+        values: "0+10x20 200x10"
+      - series: 'quorate_consul_requests_total{job="quorate", instance="n1", class="2xx"}'
+        values: "0+90x30"
+      - series: 'quorate_consul_requests_total{job="quorate", instance="n2", class="4xx"}'
+        values: "0+96x30"
+      - series: 'quorate_consul_requests_total{job="quorate", instance="n2", class="5xx"}'
+        values: "0+4x30"
+    alert_rule_test:
+      - {alertname: QuorateConsulFailedRequests, eval_time: 9m}
+      - alertname: QuorateConsulFailedRequests
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: n1}
+            exp_annotations:
+              summary: Many Consul requests fail.
+              description: "10% of the requests to n1 fail."
+      - {alertname: QuorateConsulFailedRequests, eval_time: 30m}
+
+  - interval: 1m
+    name: nearly all checks are critical across an election, unlike in a small or partly failing catalog
+    input_series:
+      - series: 'quorate_consul_checks{job="quorate", cluster="a", instance="n1", status="critical"}'
+        values: "18x2 0x27"
+      - series: 'quorate_consul_checks{job="quorate", cluster="a", instance="n1", status="passing"}'
+        values: "2x2 0x27"
+      - series: 'quorate_consul_checks{job="quorate", cluster="a", instance="n2", status="critical"}'
+        values: "0x3 18x16 0x9"
+      - series: 'quorate_consul_checks{job="quorate", cluster="a", instance="n2", status="passing"}'
+        values: "0x3 2x16 20x9"
+      - series: 'quorate_consul_checks{job="quorate", cluster="small", instance="m1", status="critical"}'
+        values: "9x30"
+      - series: 'quorate_consul_checks{job="quorate", cluster="partly", instance="p1", status="critical"}'
+        values: "17x30"
+      - series: 'quorate_consul_checks{job="quorate", cluster="partly", instance="p1", status="warning"}'
+        values: "3x30"
+    alert_rule_test:
+      - {alertname: QuorateServiceChecksCritical, eval_time: 4m}
+      - alertname: QuorateServiceChecksCritical
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate, cluster: a}
+            exp_annotations:
+              summary: Nearly all service checks are critical.
+              description: "quorate may be cut off from its services. Run `quorate services`."
+      - {alertname: QuorateServiceChecksCritical, eval_time: 30m}
+
+  - interval: 1m
+    name: checks are late under two successive leaders
+    input_series:
+      - series: 'quorate_consul_check_delay_seconds{job="quorate", instance="n1"}'
+        values: "30x5 0x24"
+      - series: 'quorate_consul_check_delay_seconds{job="quorate", instance="n2"}'
+        values: "0x5 30x14 2x9"
+    alert_rule_test:
+      - {alertname: QuorateServiceChecksDelayed, eval_time: 9m}
+      - alertname: QuorateServiceChecksDelayed
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate}
+            exp_annotations:
+              summary: Service checks run late.
+              description: "Checks in quorate wait 30s, so failures are noticed late."
+      - {alertname: QuorateServiceChecksDelayed, eval_time: 30m}
+
+  - interval: 1m
+    name: one member keeps delegating checks, and another did so once
+    input_series:
+      - series: 'quorate_consul_checks_delegated_total{job="quorate", instance="n1"}'
+        values: "0+6x20 120x10"
+      - series: 'quorate_consul_checks_delegated_total{job="quorate", instance="n2"}'
+        values: "0x15 1x14"
+    alert_rule_test:
+      - {alertname: QuorateServiceChecksDelegated, eval_time: 14m}
+      - alertname: QuorateServiceChecksDelegated
+        eval_time: 18m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: n1}
+            exp_annotations:
+              summary: The leader cannot reach services that another member reaches.
+              description: "Check the routes and the firewall of n1."
+      - {alertname: QuorateServiceChecksDelegated, eval_time: 30m}
