@@ -1,6 +1,7 @@
 // What every test gets: the shared cluster, and a page on which any script error or CSP violation fails the test.
 
 import { writeFileSync } from "node:fs";
+import { fileURLToPath } from "node:url";
 
 import { test as base, expect } from "@playwright/test";
 
@@ -11,6 +12,11 @@ export { expect };
 
 function saveLogs(processes, testInfo) {
   if (testInfo.status !== testInfo.expectedStatus) writeFileSync(testInfo.outputPath("quorate.log"), processes.logs());
+}
+
+function serveFromDisk(route) {
+  const name = /\/ui\/(.+)/.exec(route.request().url())[1];
+  return route.fulfill({ path: fileURLToPath(new URL(`../../../crates/console/web/${name}`, import.meta.url)) });
 }
 
 export const test = base.extend({
@@ -53,6 +59,7 @@ export const test = base.extend({
         message.text().startsWith("Failed to load resource") && message.location().url.includes("/v1/");
       if (message.type() === "error" && !isFailedCall) problems.push(message.text());
     });
+    if (process.env.WEB_FROM_DISK) await context.route(/\/ui\/.+\.(js|css)$/, serveFromDisk);
     await use(context);
     expect(problems).toEqual([]);
   },

@@ -18,6 +18,8 @@ export interface Calls {
   "keys/search": [{ prefix: Base64; contains: Base64; from: Base64 | null; limit: number }, Listing];
   "keys/get": [{ key: Base64; revision?: number }, Got];
   "keys/put": [{ key: Base64; value: Base64; mod_revision: number }, Swapped];
+  "keys/create": [{ key: Base64; value: Base64; ttl: number }, Swapped];
+  "keys/decode": [{ key: Base64; revision?: number }, { text: string | null }];
   "keyspaces/get": [{ key: Base64; revision?: number }, Got];
   "keyspaces/put": [{ key: Base64; value: Base64; mod_revision: number }, Swapped];
   "keyspaces/end-session": [{ lease: string }, object];
@@ -27,11 +29,13 @@ export interface Calls {
   history: [{ key: Base64; prefix: boolean; before_revision: number | null; limit: number }, History];
   "revert/preview": [{ prefix: Base64; to_revision?: number; to_time?: Millis }, Preview];
   "revert/apply": [{ prefix: Base64; to_revision: number; preview_revision: number; atomic: boolean }, Reverted];
+  "revert/keys": [{ prefix: Base64; start?: Base64; preview_revision?: number }, StoredKeys];
   services: [{ name?: string | null; limit?: number }, Services];
   top: [{ limit?: number }, Top];
   leases: [{ from: Id | null; limit?: number }, Leases];
   locks: [{ prefix: Base64; limit?: number }, Locks];
   cluster: [Empty, Cluster];
+  "cluster/name": [Empty, { name: string | null }];
   events: [{ since?: Millis; limit?: number }, Events];
   "leader/transfer": [{ to: Id }, Empty];
   backups: [Empty, Backups];
@@ -208,6 +212,11 @@ export interface Difference {
   restored: Base64 | null;
   truncated: boolean;
   lease: Id | null;
+}
+export interface StoredKeys {
+  preview_revision: number;
+  keys: { key: Base64; value: Base64; mod_revision: number; lease: Id | null }[];
+  next: Base64 | null;
 }
 export interface Skipped {
   count: number;

@@ -5,7 +5,8 @@ import { h } from "./core/dom.js";
 import { startMonitor } from "./core/monitor.js";
 import { sleep } from "./core/poll.js";
 import { currentRoute } from "./core/route.js";
-import { loadSession, redeemLink, session } from "./core/session.js";
+import { loadSession, logOutTab, redeemLink, session } from "./core/session.js";
+import { askForLogin, joinTabs, onSharedLogin } from "./core/tabs.js";
 import { activityPage } from "./pages/activity.js";
 import { backupsPage } from "./pages/backups.js";
 import { keysPage } from "./pages/keys.js";
@@ -47,6 +48,7 @@ async function connect() {
   app.replaceChildren(splash(loading()));
   await redeemLink();
   hooks.lockOut = lockOut;
+  joinTabs(session, logOutTab);
   while (!running.signal.aborted) {
     const loaded = await attempt(loadSession());
     if (running.signal.aborted) return;
@@ -54,7 +56,11 @@ async function connect() {
       app.replaceChildren(splash(failure(loaded)));
       await sleep(RETRY_MS, running.signal);
     } else if (loaded.auth_enabled && loaded.user === null) {
-      await new Promise((resolve) => app.replaceChildren(splash(loginPage(() => resolve(null)))));
+      const login = new AbortController();
+      app.replaceChildren(splash(loginPage(() => login.abort())));
+      onSharedLogin(login.signal, () => login.abort());
+      askForLogin();
+      await sleep(Infinity, login.signal);
     } else {
       return;
     }

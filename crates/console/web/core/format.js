@@ -55,12 +55,23 @@ export function clock(millis) {
 }
 
 /**
- * The local date and time.
+ * The offset of the local time zone at a time, such as `+01:00`.
+ * @param {number} millis
+ */
+export function utcOffset(millis) {
+  const east = -new Date(millis).getTimezoneOffset();
+  const minutes = Math.abs(east);
+  return `${east < 0 ? "-" : "+"}${twoDigits(Math.floor(minutes / 60))}:${twoDigits(minutes % 60)}`;
+}
+
+/**
+ * The local date and time with its offset, in a form that the command line accepts.
  * @param {number} millis
  */
 export function dateTime(millis) {
   const date = new Date(millis);
-  return `${date.getFullYear()}-${twoDigits(date.getMonth() + 1)}-${twoDigits(date.getDate())} ${clock(millis)}`;
+  const day = `${date.getFullYear()}-${twoDigits(date.getMonth() + 1)}-${twoDigits(date.getDate())}`;
+  return `${day} ${clock(millis)} ${utcOffset(millis)}`;
 }
 
 /** @param {string} text */

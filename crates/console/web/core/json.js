@@ -45,3 +45,24 @@ export function formatJson(bytes) {
     },
   );
 }
+
+/**
+ * Why the bytes are not JSON, or null if they are.
+ * @param {Bytes} bytes
+ */
+export function jsonError(bytes) {
+  const text = toText(bytes);
+  if (text === null) return "It is not UTF-8";
+  try {
+    JSON.parse(text);
+    return null;
+  } catch (error) {
+    return /** @type {Error} */ (error).message;
+  }
+}
+
+/**
+ * Whether the bytes begin like a JSON object or array, and not like a `{{template}}` or an INI `[section]`.
+ * @param {Bytes} bytes
+ */
+export const resemblesJson = (bytes) => /^\s*(?:\{(?![{%])|\[[\s[]*[{"\]\d-])/.test(bytes);

@@ -6,7 +6,7 @@ import { poll } from "./poll.js";
 import { currentRoute } from "./route.js";
 import { addSample } from "./samples.js";
 import { session } from "./session.js";
-/** @import { Cluster, Demo, Id, Member, MemberReport } from "../api.js" */
+/** @import { Cluster, Demo, Id, Member, MemberRepairs, MemberReport, Repairs } from "../api.js" */
 
 /** The data is marked as stale when a poll takes this long. */
 const LATE_MS = 4000;
@@ -14,6 +14,13 @@ const LATE_MS = 4000;
 export const monitor = {
   /** @type {Cluster | null} */
   cluster: null,
+  /** The cluster's name, or empty while it is unknown. */
+  name: "",
+  /**
+   * The members that are damaged or being repaired.
+   * @type {MemberRepairs[]}
+   */
+  unhealthy: [],
   /** @type {Demo | null} */
   demo: null,
   /**
@@ -52,7 +59,23 @@ export function refreshMonitor() {
 /** @param {AbortSignal} signal */
 export function startMonitor(signal) {
   refreshers.push(poll(signal, pollCluster));
+  poll(signal, loadName);
   if (session.gateway === "demo" && session.is_root) refreshers.push(poll(signal, pollDemo));
+}
+
+/** @param {Repairs} repairs */
+export function recordRepairs({ members }) {
+  monitor.unhealthy = members.filter(({ state }) => state !== "healthy");
+  notify();
+}
+
+/** @param {AbortSignal} signal */
+async function loadName(signal) {
+  const result = await attempt(call("cluster/name", {}, { signal }));
+  if (result instanceof ApiError) return result.unanswered ? 3000 : 60_000;
+  monitor.name = result.name ?? "";
+  notify();
+  return Infinity;
 }
 
 const interval = () => (currentRoute().page === "raft" ? 500 : 1000);
@@ -64,7 +87,10 @@ async function pollCluster(signal) {
     monitor.error ??= new ApiError(Code.NO_CONNECTION, "The server is not responding.");
     notify();
   }, LATE_MS);
-  const result = await attempt(call(session.is_root ? "cluster" : "session", {}, { signal }));
+  const [result, repairs] = await Promise.all([
+    attempt(call(session.is_root ? "cluster" : "session", {}, { signal })),
+    session.is_root ? attempt(call("repairs", {}, { signal })) : null,
+  ]);
   clearTimeout(late);
   if (signal.aborted) return 0;
   if (result instanceof ApiError) {
@@ -79,7 +105,8 @@ async function pollCluster(signal) {
     const hasQuorum = "members" in result ? result.has_quorum : result.has_leader;
     monitor.quorumLost = hasQuorum ? null : (monitor.quorumLost ?? monitor.updated);
   }
-  notify();
+  if (repairs && !(repairs instanceof ApiError)) recordRepairs(repairs);
+  else notify();
   return session.is_root ? interval() : 3000;
 }
 

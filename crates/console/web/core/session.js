@@ -1,12 +1,15 @@
 // Who is using the console, and how they prove it: a password, or the one-time link of `quorate ui`.
 
 import { ApiError, attempt, call, Code, GATEWAY_SESSION, TOKEN } from "./api.js";
+import { announceLogin, announceLogout, forgetToken, storeToken } from "./tabs.js";
 /** @import { Session } from "../api.js" */
 
 /** @type {Session} */
 export const session = { member: "", version: "", auth_enabled: false, user: null, is_root: false, has_leader: true };
 
+/** @returns {Promise<Session>} */
 export async function loadSession() {
+  const token = sessionStorage.getItem(TOKEN);
   const loaded = await attempt(call("session", {}));
   if (loaded instanceof ApiError) {
     // If all members of the demo are paused, only its controls can bring them back.
@@ -15,8 +18,10 @@ export async function loadSession() {
     if (!isDemo) throw loaded;
     return Object.assign(session, { gateway: "demo", is_root: true });
   }
+  // Another tab has supplied a token meanwhile.
+  if (sessionStorage.getItem(TOKEN) !== token) return loadSession();
   Object.assign(session, loaded);
-  if (session.user === null) sessionStorage.removeItem(TOKEN);
+  if (session.user === null) forgetToken();
   return session;
 }
 
@@ -36,16 +41,23 @@ export async function redeemLink() {
  */
 export async function logIn(user, password) {
   const { token } = await call("login", { user, password });
-  sessionStorage.setItem(TOKEN, token);
+  storeToken(token);
+  announceLogin(user);
 }
 
 export function canLogOut() {
   return session.user !== null && sessionStorage.getItem(TOKEN) !== null;
 }
 
-/** Forgets the token. Reloading also drops everything that the user has seen. */
+/** Logs out all tabs. */
 export function logOut() {
-  sessionStorage.removeItem(TOKEN);
+  announceLogout();
+  logOutTab();
+}
+
+/** Forgets the token. Reloading also drops everything that the user has seen. */
+export function logOutTab() {
+  forgetToken();
   history.replaceState(null, "", location.pathname);
   location.reload();
 }

@@ -9,6 +9,7 @@ import { poll, scopes } from "../core/poll.js";
 import { href } from "../core/route.js";
 import { session } from "../core/session.js";
 import { icon } from "../ui/icons.js";
+import { revealPanel, showInPanel } from "../ui/split.js";
 import { keyText } from "../ui/text.js";
 import { button, pageHeader } from "../ui/widgets.js";
 import { keyPanel } from "./keys/detail.js";
@@ -27,9 +28,15 @@ const THROTTLE_MS = 1000;
 export function keysPage(route, signal) {
   const [crumbs, side] = [h("nav", { class: "crumbs", "aria-label": "Folder" }), h("div", "side")];
   const [folderScope, keyScope] = [scopes(signal), scopes(signal)];
-  const browser = h("section", { class: "card browser", "aria-label": "Keys" });
+  const browser = h("section", { class: "card browser", "aria-label": "Keys", tabindex: -1, onclick: savePosition });
   const creation = h("div");
   const tabs = h("nav", { class: "tabs", "aria-label": "Keyspace" });
+  /**
+   * Where the user left each folder: the row that was opened, and the scroll position.
+   * @type {Map<Bytes, { row: string, top: number }>}
+   */
+  const positions = new Map();
+  let needsRestore = false;
   let place = placeOf(route);
   let folder = openFolder();
   let selected = openKey();
@@ -43,6 +50,8 @@ export function keysPage(route, signal) {
     // Sizes and changes wait for the listing, which is what the user is waiting for.
     const list = listing(place, scope, panel.usage, (revision) => {
       panel.measure();
+      // The rows are drawn after this callback.
+      if (needsRestore) queueMicrotask(restorePosition);
       if (isWatching || revision === null) return;
       isWatching = true;
       watch(prefix, revision, scope, (changedAt) => {
@@ -66,9 +75,26 @@ export function keysPage(route, signal) {
   function openKey() {
     const scope = keyScope();
     const panel = place.key === "" ? null : keyPanel(place.key, hrefOf({ ...place, key: "" }), scope, onWrite);
-    mount(side, panel?.element ?? folder.panel.element);
+    showInPanel(side, panel?.element ?? folder.panel.element);
     side.classList.toggle("selected", panel !== null);
     return panel;
+  }
+
+  /** @param {MouseEvent} event */
+  function savePosition({ target }) {
+    const row = target instanceof Element && target.closest("[data-row]")?.getAttribute("href");
+    if (row) positions.set(place.prefix, { row, top: scrollY });
+  }
+
+  /** Returns to the row from which the user left this folder, or else to its first row. */
+  function restorePosition() {
+    needsRestore = false;
+    const saved = positions.get(place.prefix);
+    const rows = Array.from(browser.querySelectorAll("a"));
+    const row = rows.find((link) => link.getAttribute("href") === saved?.row);
+    if (saved && row && place.key === "") scrollTo(0, saved.top);
+    const isFocusFree = document.activeElement === document.body || crumbs.contains(document.activeElement);
+    if (isFocusFree) (row ?? rows[0] ?? browser).focus({ preventScroll: true });
   }
 
   /** The user has changed something. */
@@ -81,11 +107,18 @@ export function keysPage(route, signal) {
   function navigate(next) {
     const was = place;
     place = placeOf(next);
-    if (place.prefix !== was.prefix) folder = openFolder();
-    else folder.list.navigate(place);
-    if (place.prefix !== was.prefix || place.key !== was.key) selected = openKey();
-    // In one column, the key is above the listing.
-    if (place.key !== was.key && side.getBoundingClientRect().top < 0) side.scrollIntoView();
+    if (place.prefix !== was.prefix) {
+      scrollTo(0, 0);
+      needsRestore = true;
+      folder = openFolder();
+      selected = openKey();
+      return;
+    }
+    folder.list.navigate(place);
+    if (place.key === was.key) return;
+    selected = openKey();
+    if (selected) revealPanel(side);
+    else restorePosition();
   }
 
   const header = pageHeader("Keys", "Browse, edit and restore the keys that you may read.", creation);

@@ -12,7 +12,7 @@ import { card, pageHeader, stats, toneIcon, withCode } from "../ui/widgets.js";
 import { demoPanel } from "./cluster/demo.js";
 import { eventFeed } from "./cluster/events.js";
 import { membersTable } from "./cluster/members.js";
-import { repairsCard } from "./cluster/repairs.js";
+import { repairsCard, repairSummary } from "./cluster/repairs.js";
 /** @import { Cluster, Diagnosis, Finding, Severity } from "../api.js" */
 /** @import { Section } from "../ui/shell.js" */
 /** @import { Tone } from "../ui/widgets.js" */
@@ -87,8 +87,13 @@ export function overviewPage(_, signal) {
 function healthSummary(cluster) {
   const report = newestReport(cluster);
   const isDegraded = cluster.members.some(({ contact }) => contact === "none") || report?.store.alarms.length;
-  const tone = monitor.error ? "neutral" : !cluster.has_quorum ? "critical" : isDegraded ? "warning" : "ok";
-  const headline = h("div", `health ${tone}`, toneIcon(tone), h("p", null, cluster.summary));
+  const repairs = monitor.unhealthy.map(repairSummary);
+  const needsAttention = isDegraded || repairs.length > 0;
+  const tone = monitor.error ? "neutral" : !cluster.has_quorum ? "critical" : needsAttention ? "warning" : "ok";
+  // The server's summary does not consider repairs, and would call the cluster healthy.
+  const isOnlyRepairing = repairs.length > 0 && cluster.has_quorum && !isDegraded;
+  const sentences = isOnlyRepairing ? [...repairs, "The cluster has a quorum."] : [cluster.summary, ...repairs];
+  const headline = h("div", `health ${tone}`, toneIcon(tone), h("p", null, sentences.join(" ")));
   if (!report) return headline;
   const { store, raft } = report;
   const reports = cluster.members.flatMap((member) => member.report ?? []);

@@ -2,12 +2,13 @@
 
 import { call } from "../core/api.js";
 import { fromText, toText } from "../core/bytes.js";
-import { h, mount } from "../core/dom.js";
+import { h } from "../core/dom.js";
 import { capitalized, count } from "../core/format.js";
 import { scanInterval, scopes } from "../core/poll.js";
 import { href } from "../core/route.js";
 import { session } from "../core/session.js";
 import { icon } from "../ui/icons.js";
+import { revealPanel, showInPanel } from "../ui/split.js";
 import { live, staleNotice, state } from "../ui/states.js";
 import { visible } from "../ui/text.js";
 import { badge, card, notice, pageHeader, table, textInput } from "../ui/widgets.js";
@@ -21,7 +22,7 @@ const TONES = { passing: "ok", warning: "warning", critical: "critical" };
 
 /** @type {Section["open"]} */
 export function servicesPage(route, signal) {
-  const [list, side, nextScope] = [h("div", "service-list"), h("div"), scopes(signal)];
+  const [list, side, nextScope] = [h("div", "service-list"), h("div", "side"), scopes(signal)];
   /** @type {string | null} */
   let selected = null;
   const filter = textInput({
@@ -47,8 +48,8 @@ export function servicesPage(route, signal) {
       render: (result) => [staleNotice(result.stale), instanceList(result, name)],
     });
     const all = name && h("a", { class: "button small", href: href("services") }, "All services");
-    mount(side, card(name ? `Instances of ${name}` : "Instances", body, all));
-    scrollTo(0, 0);
+    showInPanel(side, card(name ? `Instances of ${name}` : "Instances", body, all));
+    revealPanel(side);
     selected = name;
     draw();
   }

@@ -1,10 +1,11 @@
 // The login form: a page at first, and a dialog when the token has expired, so that unsaved work stays in place.
 
-import { ApiError, attempt, call, Code } from "../core/api.js";
+import { ApiError, attempt, call, Code, TOKEN } from "../core/api.js";
 import { h, patch } from "../core/dom.js";
 import { sentence } from "../core/format.js";
 import { sleep } from "../core/poll.js";
 import { logIn, logOut, session } from "../core/session.js";
+import { onSharedLogin } from "../core/tabs.js";
 import { openDialog } from "./dialog.js";
 import { button, field, notice, textInput } from "./widgets.js";
 
@@ -51,9 +52,12 @@ export function loginPage(onLogin) {
 
 /** Resolves when the user has logged in again. */
 export async function loginAgain() {
+  const token = sessionStorage.getItem(TOKEN);
   // If authentication was enabled or disabled while the page was open, the pages on offer may change.
   const now = await attempt(call("session", {}));
   if (!(now instanceof ApiError) && !now.auth_enabled) logOut();
+  // The user has just logged in again in another tab.
+  if (sessionStorage.getItem(TOKEN) !== token) return;
   // A login without a leader gives a token that only reads. Another one would be no better.
   const isReadOnly = !(now instanceof ApiError) && now.user !== null;
   if (isReadOnly && !now.has_leader) {
@@ -72,5 +76,6 @@ export async function loginAgain() {
     onSubmit: submit,
     mayDismiss: null,
   });
+  onSharedLogin(dialog.signal, dialog.close);
   await sleep(Infinity, dialog.signal);
 }

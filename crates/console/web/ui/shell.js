@@ -1,7 +1,7 @@
 // The frame around the pages: navigation, the cluster's status, the user and the theme.
 
 import { h, patch } from "../core/dom.js";
-import { counted } from "../core/format.js";
+import { counted, utcOffset } from "../core/format.js";
 import { monitor, subscribe } from "../core/monitor.js";
 import { href } from "../core/route.js";
 import { canLogOut, logOut, session } from "../core/session.js";
@@ -53,7 +53,13 @@ export function shell(sections, signal) {
     canLogOut() && iconButton("logout", "Log out", logOut),
   );
 
+  const clusterName = h("p", { class: "cluster-name", title: "Cluster" });
+  let pageTitle = "";
+  const setTitle = () => (document.title = [pageTitle, monitor.name, "Quorate"].filter(Boolean).join(" · "));
+
   subscribe(signal, () => {
+    patch(clusterName, monitor.name);
+    setTitle();
     patch(alerts, banner());
     patch(status, connection());
     content.classList.toggle("stale", monitor.error !== null);
@@ -70,12 +76,14 @@ export function shell(sections, signal) {
       return h("a", attributes, icon(name), h("span", null, title));
     });
     patch(nav, links);
-    document.title = `${current?.title ?? "No such page"} · Quorate`;
+    pageTitle = current?.title ?? "No such page";
+    setTitle();
     content.replaceChildren(page);
     scrollTo(0, 0);
     if (moveFocus) main.focus({ preventScroll: true });
   }
-  return { element: h("div", "shell", skip, h("header", "sidebar", brand(), nav, status, tools), main), show };
+  const sidebar = h("header", "sidebar", h("div", null, brand(), clusterName), nav, status, tools);
+  return { element: h("div", "shell", skip, sidebar, main), show };
 }
 
 function connection() {
@@ -85,13 +93,15 @@ function connection() {
   if (error) [tone, text] = ["critical", "Disconnected"];
   else if (monitor.quorumLost !== null) [tone, text] = ["critical", "No quorum"];
   else if (cluster) {
-    tone = responding === cluster.members.length ? "ok" : "warning";
+    tone = responding === cluster.members.length && monitor.unhealthy.length === 0 ? "ok" : "warning";
     text = `${responding} of ${counted(cluster.members.length, "member")} up`;
   }
   const server = session.gateway ? `quorate ${session.gateway}` : session.member;
   return [
     h("p", null, h("i", `dot ${tone}`), text),
+    monitor.unhealthy.length > 0 && h("small", null, `${counted(monitor.unhealthy.length, "member")} in repair`),
     h("small", null, server, session.version && ` · v${session.version}`),
+    h("small", { title: Intl.DateTimeFormat().resolvedOptions().timeZone }, `Times in UTC${utcOffset(Date.now())}`),
   ];
 }
 

@@ -10,13 +10,22 @@ import { href } from "../core/route.js";
 
 /** A longer key is cut in lists. */
 const MAX_KEY_BYTES = 256;
+/** The lookbehind keeps the search linear in a long run of spaces. */
+const [TRAILING, BEFORE_NEWLINE] = [/(?<![ \t])([ \t]+)(?=\n|\/?$)/, /(?<![ \t])([ \t]+)(?=\n)/];
 
 /**
  * @param {Bytes} bytes
  * @param {string} [kept] control characters that stay as they are
+ * @returns {Node[]}
  */
 export function visible(bytes, kept) {
-  return segments(bytes, kept).map(({ text, escaped }) => (escaped ? h("span", "escape", text) : new Text(text)));
+  return segments(bytes, kept).flatMap(({ text, escaped }, index, all) => {
+    if (escaped) return h("span", "escape", text);
+    const endsLine = index === all.length - 1 || all[index + 1].text.startsWith("\\r");
+    return text
+      .split(endsLine ? TRAILING : BEFORE_NEWLINE)
+      .map((part, position) => (position % 2 === 1 ? h("span", "trailing", new Text(part)) : new Text(part)));
+  });
 }
 
 /** @param {Bytes} key */
@@ -50,15 +59,15 @@ export function rangeText(range) {
 }
 
 /**
- * A local time, with its date unless that is today.
+ * A local time, with its date and offset unless that is today.
  * @param {number | null} millis
  */
-export function time(millis) {
+export function time(millis, alwaysFull = false) {
   if (millis === null) return unknown();
   const date = new Date(millis);
   const isToday = date.toDateString() === new Date().toDateString();
-  const utc = date.toJSON();
-  return h("time", { datetime: utc, title: utc }, isToday ? clock(millis) : dateTime(millis));
+  const full = dateTime(millis);
+  return h("time", { datetime: date.toJSON(), title: full }, isToday && !alwaysFull ? clock(millis) : full);
 }
 
 export const unknown = () => h("span", "muted", "–");

@@ -3,6 +3,7 @@
 import { ApiError, attempt, call } from "../../core/api.js";
 import { h, patch } from "../../core/dom.js";
 import { capitalized, counted, duration, latency, sentence, size } from "../../core/format.js";
+import { recordRepairs } from "../../core/monitor.js";
 import { session } from "../../core/session.js";
 import { live } from "../../ui/states.js";
 import { time, unknown } from "../../ui/text.js";
@@ -29,6 +30,7 @@ export function repairsCard(signal) {
   const scrubButton = button("Scrub now", scrub, { class: "small" });
   const view = live(body, signal, {
     load: (options) => call("repairs", {}, options),
+    onLoad: recordRepairs,
     render: (repairs) => [memberTable(repairs), repairList(repairs.members)],
     interval: ({ members }) => (session.gateway === "demo" || members.some(isBusy) ? 500 : 3000),
   });
@@ -43,6 +45,13 @@ export function repairsCard(signal) {
     view.refresh();
   }
   return card("Repairs", [result, body], scrubButton);
+}
+
+/** @param {MemberRepairs} member one that is not healthy */
+export function repairSummary({ name, state }) {
+  if (state === "damaged") return `${name} is damaged.`;
+  if (state === "blocked") return `The repair of ${name} is blocked.`;
+  return state === "waiting" ? `${name} is waiting to be repaired.` : `${name} is being repaired.`;
 }
 
 /** @param {MemberRepairs} member */

@@ -10,8 +10,10 @@ import { icon } from "../../ui/icons.js";
 import { live, staleNotice, state } from "../../ui/states.js";
 import { keyText, time } from "../../ui/text.js";
 import { badge, button, card, notice, segmented } from "../../ui/widgets.js";
+import { decodedDifference, decodeVersion } from "./decoded.js";
 import { difference } from "./difference.js";
 import { editKey } from "./editor.js";
+import { saveFile } from "./export.js";
 import { historyList } from "./history.js";
 import { deleteKeys } from "./remove.js";
 import { formatsOf, valueView } from "./value.js";
@@ -41,7 +43,11 @@ export function keyPanel(key, closeHref, signal, onWrite) {
     }),
   );
   const view = live(body, signal, {
-    load: (options) => getKey(key, options),
+    async load(options) {
+      const got = await getKey(key, options);
+      const { decoded } = await decodeVersion(key, got.found && decode(got.found.value), got.revision, options);
+      return { ...got, decoded };
+    },
     interval: ({ stale }) => (stale ? 3000 : Infinity),
     onLoad(got) {
       if (latest && latest.found?.mod_revision !== got.found?.mod_revision) history.refresh();
@@ -58,11 +64,11 @@ export function keyPanel(key, closeHref, signal, onWrite) {
 
   /**
    * @param {KeyValue} found
-   * @param {Got} got
+   * @param {Got & { decoded: Bytes | null }} got
    */
-  function present(found, { writable, details }) {
+  function present(found, { writable, details, decoded }) {
     const value = decode(found.value);
-    const formats = formatsOf(value);
+    const formats = formatsOf(value, decoded !== null);
     const format = preferred && formats.all.includes(preferred) ? preferred : formats.best;
     const chooser = segmented("Format", formats.all, format, (choice) => {
       preferred = choice;
@@ -85,7 +91,8 @@ export function keyPanel(key, closeHref, signal, onWrite) {
     );
     const download = button("Download", () => save(key, value), { class: "small" });
     const toolbar = h("div", "toolbar", chooser, h("div", "actions", download, actions));
-    return [toolbar, h("div", "padded", valueView(value, format)), h("dl", "facts", facts)];
+    const shown = format === "Decoded" ? (decoded ?? value) : value;
+    return [toolbar, h("div", "padded", valueView(shown, format)), h("dl", "facts", facts)];
   }
 
   const close = h("a", { class: "button quiet square", href: closeHref, "aria-label": "Close the key" }, icon("close"));
@@ -99,10 +106,7 @@ export function keyPanel(key, closeHref, signal, onWrite) {
  * @param {Bytes} value
  */
 function save(key, value) {
-  const url = URL.createObjectURL(new Blob([toArray(value)], { type: "application/octet-stream" }));
-  const name = key.slice(key.lastIndexOf("/") + 1).replace(/[^\w-]/g, "_");
-  h("a", { href: url, download: `${name.slice(0, 64) || "value"}.bin` }).click();
-  setTimeout(() => URL.revokeObjectURL(url), 60_000);
+  saveFile(key.slice(key.lastIndexOf("/") + 1) || "value", ".bin", toArray(value));
 }
 
 /**
@@ -136,21 +140,21 @@ function showChange(key, { revision }, current, onWrite) {
       /** @param {number} at */
       const read = async (at) => {
         const { found } = await getKey(key, options, at);
-        return found && decode(found.value);
+        return decodeVersion(key, found && decode(found.value), at, options);
       };
       const [after, before] = [await read(revision), await attempt(read(revision - 1))];
       if (before instanceof ApiError && before.code !== Code.OUT_OF_RANGE) throw before;
       return before instanceof ApiError
-        ? { before: null, after, isCompacted: true }
+        ? { before: { value: null, decoded: null }, after, isCompacted: true }
         : { before, after, isCompacted: false };
     },
-    onLoad({ before, after }) {
+    onLoad({ before: { value: before }, after: { value: after } }) {
       const close = button("Close", dialog.close, { class: "primary" });
       patch(actions, restorer("Restore the value before…", before), restorer("Restore the value after…", after), close);
     },
     render: ({ before, after, isCompacted }) => [
       isCompacted && notice("info", "The value before this revision has been compacted."),
-      difference(before, after),
+      decodedDifference(before, after) ?? difference(before.value, after.value),
     ],
   });
 }

@@ -4,6 +4,7 @@ import { ApiError, attempt, call } from "../../core/api.js";
 import { decode, encode, parseEscaped, toEscaped } from "../../core/bytes.js";
 import { h, patch } from "../../core/dom.js";
 import { count } from "../../core/format.js";
+import { jsonError, resemblesJson } from "../../core/json.js";
 import { keyspaceOf } from "../../core/keyspaces.js";
 import { href } from "../../core/route.js";
 import { openDialog, toast } from "../../ui/dialog.js";
@@ -16,6 +17,11 @@ import { BAD_HEX, valueField } from "./field.js";
 /** @import { Bytes } from "../../core/bytes.js" */
 /** @import { ValueField } from "./field.js" */
 
+/** The longest lease that etcd grants, in seconds. */
+const MAX_TTL = 9_000_000_000;
+/** A larger value is compared only when the user pauses typing. */
+const [INSTANT_REVIEW_BYTES, REVIEW_DELAY_MS] = [16 * 1024, 300];
+
 /**
  * @param {Bytes} prefix
  * @param {() => void} onWrite
@@ -23,7 +29,11 @@ import { BAD_HEX, valueField } from "./field.js";
 export function createKey(prefix, onWrite) {
   const input = textInput({ class: "bytes", required: true, autofocus: true });
   input.value = toEscaped(prefix);
-  const heading = [field("Key", input), h("small", null, "Write any byte as \\xNN, and a backslash as \\\\.")];
+  const ttl = h("input", { type: "number", min: 1, max: MAX_TTL, step: 1, placeholder: "None" });
+  const heading = [
+    h("div", "new-key", field("Key", input), field("TTL in seconds", ttl)),
+    h("small", null, "Write any byte as \\xNN, and a backslash as \\\\. A key is deleted when its TTL expires."),
+  ];
   openEditor(
     "New key",
     heading,
@@ -34,6 +44,7 @@ export function createKey(prefix, onWrite) {
       onWrite();
       location.hash = href("keys", { key });
     },
+    () => (ttl.value === "" ? null : ttl.valueAsNumber),
   );
   input.setSelectionRange(input.value.length, input.value.length);
 }
@@ -56,39 +67,77 @@ export function editKey(key, base, value, onWrite) {
  * @param {KeyValue | null} base
  * @param {ValueField} editor
  * @param {(key: Bytes) => void} onSaved
+ * @param {() => number | null} [readTtl]
  */
-function openEditor(title, heading, readKey, base, editor, onSaved) {
+function openEditor(title, heading, readKey, base, editor, onSaved, readTtl = () => null) {
   const [problem, submit] = [h("div", "stack"), h("button", "button primary", "Save")];
   const initial = editor.read();
   const isDirty = () => editor.read() !== initial;
   /** The state that the user agrees to replace. */
-  let expected = { key: readKey(), revision: base?.mod_revision ?? 0 };
+  let expected = { key: readKey(), revision: base?.mod_revision ?? 0, value: base && decode(base.value) };
+  const changes = h("div", "stack");
+  let action = "Save";
+  let reviewTimer = 0;
+
+  /** Shows what saving would change, and warns if that breaks JSON. */
+  function review() {
+    const [before, value] = [expected.value, editor.read()];
+    const wasJson = before !== null && /^\s*[{[]/.test(before) && jsonError(before) === null;
+    const error = value !== null && (wasJson || resemblesJson(value)) && jsonError(value);
+    submit.textContent = error ? `${action} anyway` : action;
+    patch(
+      changes,
+      error && notice("warning", h("strong", null, "The value is not valid JSON. "), `${error}.`),
+      value !== null && value !== before && (before !== null || base !== null) && difference(before, value),
+    );
+  }
+
+  function onInput() {
+    clearTimeout(reviewTimer);
+    if (editor.area.value.length <= INSTANT_REVIEW_BYTES) review();
+    else reviewTimer = setTimeout(review, REVIEW_DELAY_MS);
+  }
+
+  /** A conflict no longer applies once the user has chosen another key. */
+  function onRename() {
+    if (readKey() === expected.key) return;
+    [expected, action] = [{ key: readKey(), revision: 0, value: null }, "Save"];
+    patch(problem);
+    review();
+  }
 
   async function save() {
-    const [key, value] = [readKey(), editor.read()];
+    const [key, value, ttl] = [readKey(), editor.read(), readTtl()];
     if (value === null) return patch(problem, notice("critical", BAD_HEX));
     const revision = key === expected.key ? expected.revision : 0;
     submit.disabled = editor.area.readOnly = true;
     const name = keyspaceOf(key) ? "keyspaces/put" : "keys/put";
-    const result = await attempt(call(name, { key: encode(key), value: encode(value), mod_revision: revision }));
+    const pair = { key: encode(key), value: encode(value) };
+    const result = await attempt(
+      ttl === null ? call(name, { ...pair, mod_revision: revision }) : call("keys/create", { ...pair, ttl }),
+    );
     submit.disabled = editor.area.readOnly = false;
     if (result instanceof ApiError) {
       return showWriteFailure(problem, result, "Saving again is safe: it cannot overwrite a newer value.");
     }
     const { succeeded, current } = result;
+    if (!succeeded && ttl !== null) {
+      return patch(problem, notice("critical", "This key already exists. A TTL can be set only on a new key."));
+    }
     const theirs = current && decode(current.value);
     if (succeeded || theirs === value) {
       dialog.close();
       toast(succeeded ? `Saved as revision ${count(result.revision)}.` : "The key already has this value.");
       return onSaved(key);
     }
-    expected = { key, revision: current?.mod_revision ?? 0 };
+    expected = { key, revision: current?.mod_revision ?? 0, value: theirs };
     const what = current
       ? `Somebody else wrote this key at revision ${count(current.mod_revision)}.`
       : "This key has been deleted.";
     const warning = notice("warning", h("strong", null, "Not saved. "), what, " Saving now makes this change:");
-    submit.textContent = current ? "Overwrite" : "Create again";
-    patch(problem, warning, difference(theirs, value));
+    action = current ? "Overwrite" : "Create again";
+    patch(problem, warning);
+    review();
     problem.scrollIntoView({ block: "nearest" });
   }
 
@@ -103,12 +152,15 @@ function openEditor(title, heading, readKey, base, editor, onSaved) {
   const footer = [unsaved, button("Cancel", () => dialog.dismiss()), submit];
   const dialog = openDialog({
     title,
-    body: [heading, editor.element, problem],
+    body: [heading, editor.element, problem, changes],
     footer,
     wide: true,
     onSubmit: save,
     mayDismiss,
   });
+  review();
+  editor.area.addEventListener("input", onInput);
+  heading.forEach((element) => element.addEventListener("input", onRename));
   addEventListener("beforeunload", (event) => isDirty() && event.preventDefault(), { signal: dialog.signal });
   editor.area.addEventListener("keydown", (event) => {
     if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) submit.click();

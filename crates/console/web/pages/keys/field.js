@@ -64,6 +64,7 @@ export function valueField(initial, autofocus) {
     oversized = text.length > MAX_CHARACTERS || text.split("\n").length > MAX_LINES ? value : null;
     area.hidden = oversized !== null;
     area.value = area.hidden ? "" : text;
+    area.dispatchEvent(new Event("input"));
     patch(formats, segmented("Format", ["Text", "Hex"], lineEnd === null ? "Hex" : "Text", show));
     if (area.hidden)
       return patch(

@@ -11,7 +11,9 @@ import { icon } from "../../ui/icons.js";
 import { live, loading } from "../../ui/states.js";
 import { keyText } from "../../ui/text.js";
 import { badge, bar, button, card, stats, table } from "../../ui/widgets.js";
+import { exportPrefix } from "./export.js";
 import { historyList } from "./history.js";
+import { importKeys } from "./import.js";
 import { deleteKeys } from "./remove.js";
 import { revertPrefix } from "./revert.js";
 /** @import { Change, Usage, UsageRow } from "../../api.js" */
@@ -39,7 +41,12 @@ export function folderPanel(prefix, signal, onUsage, onWrite, onAccess) {
   function offerWrites(writable) {
     const remove = button("Delete…", () => deleteKeys(prefix, true, onWrite), { class: "small danger" });
     const revert = button([icon("undo"), "Revert to…"], () => revertPrefix(prefix, null, onWrite), { class: "small" });
-    patch(removal, writable ? prefix !== "" && remove : !keyspaceOf(prefix) && badge("neutral", "Read-only"));
+    const transfers = !hasReservedPrefix(prefix) && [
+      button("Export…", () => exportPrefix(prefix), { class: "small" }),
+      button("Import…", () => importKeys(prefix, onWrite), { class: "small" }),
+    ];
+    const actions = [transfers, prefix !== "" && remove];
+    patch(removal, writable ? actions : !keyspaceOf(prefix) && badge("neutral", "Read-only"));
     patch(reversion, (writable || keyspaceOf(prefix) !== undefined) && revert);
     onAccess(writable);
   }

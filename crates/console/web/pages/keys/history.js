@@ -83,7 +83,7 @@ export function historyList(body, key, isPrefix, signal, action) {
     const label = `Revision ${count(revision)}`;
     const details = [
       isPrefix && label,
-      change.time !== null && time(change.time),
+      change.time !== null && time(change.time, true),
       user,
       deleted ? cause : size(change.value_bytes),
     ];

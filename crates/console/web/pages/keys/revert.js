@@ -9,9 +9,12 @@ import { openDialog, toast } from "../../ui/dialog.js";
 import { loading, state, showWriteFailure } from "../../ui/states.js";
 import { keyText } from "../../ui/text.js";
 import { badge, button, field, notice, stats, textInput } from "../../ui/widgets.js";
+import { decodedDifference, decodeVersion } from "./decoded.js";
 import { difference } from "./difference.js";
 /** @import { Calls, Difference, Preview, Progress, Reverted, Skipped } from "../../api.js" */
 /** @import { Bytes } from "../../core/bytes.js" */
+/** @import { Version } from "./decoded.js" */
+/** @typedef {Difference & { before: Version, after: Version }} DecodedDifference */
 
 const ACTIONS = /** @type {const} */ ({
   create: ["ok", "Create"],
@@ -66,6 +69,8 @@ export function revertPrefix(prefix, revision, onWrite) {
     );
     if (signal.aborted) return;
     if (result instanceof ApiError) return patch(body, notice("critical", sentence(result.message)));
+    const sample = await decodeSample(result, signal);
+    if (signal.aborted) return;
     const total = result.creates + result.updates + result.deletes;
     plan = {
       prefix: request.prefix,
@@ -75,7 +80,7 @@ export function revertPrefix(prefix, revision, onWrite) {
     };
     applyButton.disabled = total === 0;
     if (total > 0) applyButton.textContent = `Revert ${counted(total, "key")}`;
-    patch(body, previewView(result, total));
+    patch(body, previewView(result, sample, total));
   }
 
   async function apply() {
@@ -126,7 +131,8 @@ export function revertPrefix(prefix, revision, onWrite) {
 /** @param {string} text */
 function parseTarget(text) {
   if (/^\d[\d,]{0,18}$/.test(text)) return { to_revision: Number(text.replaceAll(",", "")) };
-  const time = /^\d{4}-\d\d-\d\d[ T]\d\d:\d\d/.test(text) ? Date.parse(text.replace(" ", "T")) : NaN;
+  const isTime = /^\d{4}-\d\d-\d\d[ T]\d\d:\d\d/.test(text);
+  const time = isTime ? Date.parse(text.replace(" ", "T").replace(" ", "")) : NaN;
   return time >= 0 ? { to_time: time } : null;
 }
 
@@ -144,7 +150,7 @@ export function keyList({ count: total, keys }) {
  * @param {Skipped} skipped
  * @param {string} reason
  */
-function skippedKeys(skipped, reason) {
+export function skippedKeys(skipped, reason) {
   return skipped.count > 0 && [notice("warning", `${reason}: ${counted(skipped.count, "key")}.`), keyList(skipped)];
 }
 
@@ -162,9 +168,28 @@ function leftAlone(result) {
 
 /**
  * @param {Preview} preview
+ * @param {AbortSignal} signal
+ * @returns {Promise<DecodedDifference[]>}
+ */
+async function decodeSample(preview, signal) {
+  const sample = [];
+  for (const item of preview.sample) {
+    const [current, restored] = [item.current, item.restored].map((value) => (value === null ? null : decode(value)));
+    const [before, after] = await Promise.all([
+      decodeVersion(decode(item.key), current, preview.preview_revision, { signal }),
+      decodeVersion(decode(item.key), restored, preview.to_revision, { signal }),
+    ]);
+    sample.push({ ...item, before, after });
+  }
+  return sample;
+}
+
+/**
+ * @param {Preview} preview
+ * @param {DecodedDifference[]} sample
  * @param {number} total
  */
-function previewView(preview, total) {
+function previewView(preview, sample, total) {
   const when = preview.to_time === null ? "" : ` (${dateTime(preview.to_time)})`;
   const target = `revision ${count(preview.to_revision)}${when}`;
   const skipped = leftAlone(preview);
@@ -180,24 +205,24 @@ function previewView(preview, total) {
     ]),
     notice(preview.atomic ? "info" : "warning", atomicity, " A change made after this preview is never overwritten."),
     skipped,
-    h("div", "differences", preview.sample.map(differenceItem)),
+    h("div", "differences", sample.map(differenceItem)),
     total > preview.sample.length && h("p", "muted", `And ${counted(total - preview.sample.length, "more key")}.`),
   ];
 }
 
 /**
- * @param {Difference} item
+ * @param {DecodedDifference} item
  * @param {number} position
  */
-function differenceItem({ key, action, current, restored, truncated }, position) {
+function differenceItem({ key, action, before, after, truncated }, position) {
   const [tone, label] = ACTIONS[action];
-  const [before, after] = [current, restored].map((value) => (value === null ? null : decode(value)));
+  const decoded = decodedDifference(before, after);
   return h(
     "details",
     { open: position === 0 },
     h("summary", null, badge(tone, label), keyText(decode(key))),
-    difference(before, after),
-    truncated && h("small", null, "Only the first 4 KiB of the values are compared here."),
+    decoded ?? difference(before.value, after.value),
+    truncated && !decoded && h("small", null, "Only the first 4 KiB of the values are compared here."),
   );
 }
 

@@ -6,7 +6,7 @@ import { size } from "../../core/format.js";
 import { formatJson } from "../../core/json.js";
 import { visible } from "../../ui/text.js";
 /** @import { Bytes } from "../../core/bytes.js" */
-/** @typedef {"Text" | "JSON" | "Hex"} Format */
+/** @typedef {"Decoded" | "Text" | "JSON" | "Hex"} Format */
 
 /** Only the start of a larger value is shown, so that live updates stay cheap. */
 const MAX_TEXT_BYTES = 64 * 1024;
@@ -14,9 +14,11 @@ const MAX_BINARY_BYTES = 8 * 1024;
 
 /**
  * @param {Bytes} value
+ * @param {boolean} isDecoded
  * @returns {{ all: Format[], best: Format }}
  */
-export function formatsOf(value) {
+export function formatsOf(value, isDecoded) {
+  if (isDecoded) return { all: ["Decoded", "Text", "Hex"], best: "Decoded" };
   if (value.length <= MAX_TEXT_BYTES && formatJson(value)) return { all: ["Text", "JSON", "Hex"], best: "JSON" };
   return { all: ["Text", "Hex"], best: isText(value) ? "Text" : "Hex" };
 }
@@ -28,7 +30,7 @@ export function formatsOf(value) {
 export function valueView(value, format) {
   if (value === "") return h("p", "value muted", "The value is empty.");
   const shown = value.slice(0, format !== "Hex" && isText(value) ? MAX_TEXT_BYTES : MAX_BINARY_BYTES);
-  const tokens = format === "JSON" ? formatJson(value) : null;
+  const tokens = format === "JSON" || (format === "Decoded" && shown === value) ? formatJson(value) : null;
   const content =
     tokens?.map(({ kind, bytes }) =>
       kind === "layout" ? new Text(bytes) : h("span", `json-${kind}`, visible(bytes)),
