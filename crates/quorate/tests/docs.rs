@@ -25,6 +25,8 @@ fn all_pages_with_rust_code_are_doctests() {
     for page in ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"] {
         all.push(root.join(page));
     }
+    // Its examples need a server and a third-party client, so `checks/manual` compiles and runs them.
+    all.retain(|page| !page.ends_with("docs/using-the-store.md"));
     let mut with_rust = 0;
     for page in all {
         let text = std::fs::read_to_string(&page).expect("a page");
