@@ -37,7 +37,9 @@ pub fn run(options: &Options) -> Result<()> {
     println!("{}", goals::table(&results, peer).text());
     println!("{}", costs(&results, "").text());
     println!("{}", costs(&results, TLS).text());
-    println!("{}", gaps(&results).text());
+    for (name, table) in details(&results, peer) {
+        println!("{name}:\n{}", table.text());
+    }
     if options.print {
         return Ok(());
     }
@@ -112,13 +114,9 @@ fn updated_readme(results: &Results, peer: &str, root: &Path) -> Result<String> 
     replaced(&text, "headlines", &headlines::table(results, peer).markdown())
 }
 
-/// The generated parts and their names.
-fn parts(results: &Results, peer: &str, plots: &[Plot]) -> Vec<(&'static str, String)> {
-    let plots: String = plots
-        .iter()
-        .map(|plot| format!("![{}](performance/{})\n\n", plot.caption, plot.file))
-        .collect();
-    let tables = [
+/// The full tables of all measurements, which are printed but not part of the manual.
+fn details(results: &Results, peer: &str) -> Vec<(&'static str, Table)> {
+    let mut tables = vec![
         ("rates", rates::table(results, peer)),
         ("workloads", workloads(results, peer, "")),
         ("tls", workloads(results, peer, TLS)),
@@ -132,6 +130,19 @@ fn parts(results: &Results, peer: &str, plots: &[Plot]) -> Vec<(&'static str, St
         ("many", many::table(results)),
         ("space", space::table(results)),
         ("threads", threads::table(results)),
+    ];
+    tables.retain(|(_, table)| !table.is_empty());
+    tables
+}
+
+/// The generated parts and their names.
+fn parts(results: &Results, peer: &str, plots: &[Plot]) -> Vec<(&'static str, String)> {
+    let plots: String = plots
+        .iter()
+        .map(|plot| format!("- [{}](performance/{})\n", plot.caption, plot.file))
+        .collect();
+    let tables = [
+        ("etcd", headlines::detailed_table(results, peer)),
         ("core", core(results)),
     ];
     let mut parts = vec![
@@ -153,7 +164,7 @@ fn parts(results: &Results, peer: &str, plots: &[Plot]) -> Vec<(&'static str, St
 
 /// When and on which machine the results were measured.
 fn measured(results: &Results) -> String {
-    let versions: Vec<String> = results
+    let versions: BTreeSet<String> = results
         .systems
         .iter()
         .filter(|(name, _)| *name != FLOOR)
@@ -163,7 +174,7 @@ fn measured(results: &Results) -> String {
         "- Date: {}\n- Machine: {}\n- Reported versions: {}\n",
         results.taken,
         results.machine.line(),
-        versions.join(", ")
+        Vec::from_iter(versions).join(", ")
     )
 }
 
@@ -471,17 +482,25 @@ mod tests {
         }
         write(&tls_results(), "etcd-9.9", &dir).expect("written");
         let text = fs::read_to_string(dir.join("docs/performance.md")).expect("the page");
-        assert!(
-            text.contains("| put, 100 clients | 50.0 / 200 | 0.25 | - |"),
-            "{text}"
-        );
-        assert!(!text.contains("| etcd-3."), "{text}");
+        assert!(text.contains("`etcd-9.9 1`"), "{text}");
+        assert!(!text.contains("| etcd 3."), "{text}");
         assert!(!dir.join("docs/performance/cpu.svg").exists());
         assert_eq!(
             Results::read(&dir.join("docs/performance/results.json")).expect("read"),
             tls_results()
         );
         fs::remove_dir_all(dir).expect("removed");
+    }
+
+    #[test]
+    fn measurements_outside_the_manual_are_printed() {
+        let tables = details(&tls_results(), "etcd-9.9");
+        let (_, tls) = tables.iter().find(|(name, _)| *name == "tls").expect("a table");
+        let text = tls.markdown();
+        assert!(
+            text.contains("| put, 100 clients | 50.0 / 200 | 0.25 | - |"),
+            "{text}"
+        );
     }
 
     #[test]
