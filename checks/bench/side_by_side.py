@@ -12,16 +12,13 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Protocol, Self
+from typing import Self
+
+from checks.harness.servers import Servers
 
 # Members are idle when they use less than this many cores for two intervals.
 IDLE_CORES, IDLE_INTERVAL, IDLE_LIMIT = 0.1, 0.25, 120
 MIB = 1 << 20
-
-
-class Cluster(Protocol):
-    name: str
-    processes: dict[int, subprocess.Popen[bytes]]
 
 
 def prepare(generator: Path) -> None:
@@ -104,11 +101,11 @@ class Load:
         return self.read()
 
 
-def pids(cluster: Cluster) -> list[int]:
+def pids(cluster: Servers) -> list[int]:
     return [process.pid for process in cluster.processes.values()]
 
 
-def cpu_seconds(cluster: Cluster) -> float:
+def cpu_seconds(cluster: Servers) -> float:
     """From the processes' CPU clocks, which include threads that have exited and are not rounded to ticks as /proc/PID/stat is."""
     total, clock = 0.0, ctypes.c_int()
     for pid in pids(cluster):
@@ -118,7 +115,7 @@ def cpu_seconds(cluster: Cluster) -> float:
     return total
 
 
-def wait_until_idle(cluster: Cluster) -> float:
+def wait_until_idle(cluster: Servers) -> float:
     """Returns the cores that the idle members use."""
     recent: list[float] = []
     deadline = time.monotonic() + IDLE_LIMIT
@@ -142,7 +139,7 @@ class Cost:
     per_second: float
 
 
-def measure(cluster: Cluster, load: Load) -> Cost:
+def measure(cluster: Servers, load: Load) -> Cost:
     """As in the comparison with etcd, work that the members finish after the load counts, less what they use when idle."""
     load.read()
     idle = wait_until_idle(cluster)

@@ -10,12 +10,8 @@ import functools
 import sys
 from pathlib import Path
 
-sys.path += [str(Path(__file__).resolve().parents[1] / name) for name in ("interop", "zookeeper")]
-
-import releases  # noqa: E402
-import stored  # noqa: E402
-import upgrade  # noqa: E402
-from api import Api, Promise, breaking_changes  # noqa: E402
+from checks.compat import releases, stored, upgrade
+from checks.compat.api import Api, Promise, breaking_changes
 
 ACCEPTED = Path(__file__).with_name("accepted.txt")
 FIXTURES = Path(__file__).resolve().with_name("fixtures")
@@ -65,7 +61,7 @@ def prebuilt(argument: str) -> tuple[str, Path]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python3 checks/compat", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m checks.compat", description=__doc__)
     parser.add_argument("--only", action="append", choices=["api", "data", "upgrade"], help="run this check only")
     parser.add_argument("--record", action="store_true", help="write the fixtures of the releases instead")
     parser.add_argument("--release", action="append", choices=list(releases.RELEASES), help="check against this version only")

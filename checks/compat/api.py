@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from signatures import Formatter, Json, variant
+from checks.compat.signatures import Formatter, Json, variant
 
 # Where an item is defined: its kind, and its path including private modules. Unlike an id, it is the same in every crate.
 Definition = tuple[str, ...]

@@ -6,7 +6,6 @@
 
 import contextlib
 import json
-import os
 import subprocess
 import tarfile
 import tempfile
@@ -15,11 +14,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from backups import b64, wait_for
-from ports import free_ports
-from wire import Connection, Op, Reply, Request
+from checks import harness
+from checks.harness import Place, environment, free_ports, member_flags
+from checks.interop.backups import b64, wait_for
+from checks.zookeeper.wire import Connection, Op, Reply, Request
 
-ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD", "QUORATE"))}
 EVERYTHING = {"key": b64("app/"), "range_end": b64("app0")}
 YEAR = 365 * 24 * 3600
 OPEN_ACL = [(31, "world", "anyone")]
@@ -39,7 +38,7 @@ class Member:
         return ["--name=n1", f"--data-dir={data}", f"--initial-cluster=n1={peer}", f"--initial-advertise-peer-urls={peer}"]
 
     def run(self, *arguments: str) -> str:
-        done = subprocess.run([self.binary, *arguments], cwd=self.home, env=ENVIRONMENT, capture_output=True, text=True, timeout=300)
+        done = subprocess.run([self.binary, *arguments], cwd=self.home, env=environment(), capture_output=True, text=True, timeout=300)
         if done.returncode != 0:
             raise RuntimeError(f"quorate {' '.join(arguments)}: {done.stderr}")
         return done.stdout
@@ -50,20 +49,12 @@ class Member:
     @contextlib.contextmanager
     def serving(self, data: str, *flags: str) -> Iterator[None]:
         """The process is killed at the end of the block."""
-        ports = [f"--listen-client-urls=http://{self.client}", f"--listen-peer-urls=http://{self.peer}"]
-        ports += [f"--listen-zookeeper-urls=tcp://{self.zookeeper}", f"--listen-consul-urls=http://{self.consul}"]
-        command = [str(self.binary), "serve", *self.identity(data), *ports, "--bcrypt-cost=4", *flags]
-        with tempfile.TemporaryFile("w+") as log:
-            process = subprocess.Popen(command, cwd=self.home, env=ENVIRONMENT, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-            try:
-                wait_for(f"a member on {data}", lambda: process.poll() is not None or self.http("GET", f"{self.client}/health"))
-                if process.poll() is not None:
-                    log.seek(0)
-                    raise RuntimeError(f"no member starts on {data}: {log.read()[-2000:]}")
-                yield
-            finally:
-                process.kill()
-                process.wait()
+        place = Place(f"http://{self.client}", f"http://{self.peer}", data)
+        ports = [f"--listen-zookeeper-urls=tcp://{self.zookeeper}", f"--listen-consul-urls=http://{self.consul}"]
+        command = [str(self.binary), "serve", *member_flags("n1", place), *ports, "--bcrypt-cost=4", *flags]
+        with tempfile.NamedTemporaryFile() as log, harness.Member("n1", place, command, log.name, cwd=self.home) as server:
+            server.wait_until(f"the start on {data}", lambda: self.http("GET", f"{self.client}/health"), 120)
+            yield
 
     def http(self, method: str, url: str, body: Any = None) -> Any:
         headers = {"Authorization": self.token, "X-Consul-Token": "root:secret"} if self.token else {}

@@ -9,8 +9,8 @@ import time
 from pathlib import Path
 from typing import Any
 
-from backups import UNAVAILABLE, Client, b64, wait_for
-from targets import PATIENCE, Cluster
+from checks.harness import Cluster
+from checks.interop.backups import UNAVAILABLE, Client, b64, wait_for
 
 MEMBERS = range(3)
 WRITERS_PER_MEMBER = 2
@@ -60,11 +60,11 @@ class Load:
 
 
 def replace_binary(cluster: Cluster, member: int, binary: Path) -> None:
-    process = cluster.processes[member]
-    process.terminate()
-    if process.wait(PATIENCE) != 0:
-        raise RuntimeError(f"n{member + 1} did not shut down cleanly: {cluster.log_tail(member)}")
-    cluster.processes[member] = cluster.run(f"n{member + 1}", [str(binary), *process.args[1:]])
+    server = cluster.members[member]
+    if server.shut_down() != 0:
+        raise RuntimeError(f"{server.name} did not shut down cleanly: {server.log_tail()}")
+    server.command[0] = str(binary)
+    server.start()
     cluster.wait_until_healthy(cluster.endpoints[member])
 
 

@@ -1,4 +1,4 @@
-"""Checks Quorate's Consul port. Usage: python3 checks/consul SUBCOMMAND QUORATE [OPTIONS]
+"""Checks Quorate's Consul port. Usage: python3 -m checks.consul SUBCOMMAND QUORATE [OPTIONS]
 
   compare   sends generated requests to a real Consul server and to Quorate, and compares the responses
   clients   runs third-party clients
@@ -10,15 +10,12 @@ micromamba is required. Downloads are kept in target/consul.
 import importlib
 import signal
 import sys
-from pathlib import Path
 
 SUBCOMMANDS = ("compare", "clients")
 
 if __name__ == "__main__":
     if len(sys.argv) < 2 or sys.argv[1] not in SUBCOMMANDS:
         sys.exit(__doc__)
-    checks = Path(__file__).resolve().parents[1]
-    sys.path += [str(checks / "interop"), str(checks)]
     # Unwind on SIGTERM too, so that no server outlives the check.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
-    sys.exit(importlib.import_module(sys.argv[1]).main(sys.argv[2:]))
+    sys.exit(importlib.import_module(f"{__package__}.{sys.argv[1]}").main(sys.argv[2:]))

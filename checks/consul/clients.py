@@ -20,17 +20,17 @@ import argparse
 from collections.abc import Callable
 from pathlib import Path
 
-import clients_discovery as discovery
-from clients_catalog import https
-from clients_cli import auth, cli
-from clients_opentofu import opentofu
-from clients_partitions import partitions
-from clients_patroni import patroni
-from clients_support import GO_ENVIRONMENT, Part, consul_template_binary, follower, request
-from clients_ttl import ttl
-from clients_vault import vault
-from servers import CACHE
-from zookeeper import harness
+from checks.consul import clients_discovery as discovery
+from checks.consul.clients_catalog import https
+from checks.consul.clients_cli import auth, cli
+from checks.consul.clients_opentofu import opentofu
+from checks.consul.clients_partitions import partitions
+from checks.consul.clients_patroni import patroni
+from checks.consul.clients_support import GO_ENVIRONMENT, Part, consul_template_binary, follower, request
+from checks.consul.clients_ttl import ttl
+from checks.consul.clients_vault import vault
+from checks.consul.servers import CACHE
+from checks.zookeeper import harness
 
 TEMPLATE = """\
 key {{ key "app/name" }}
@@ -121,7 +121,7 @@ QUORATE_ONLY = ("auth", "https", "partitions", "prometheus", "discovery")
 
 
 def main(argv: list[str]) -> int:
-    options = argparse.ArgumentParser("checks/consul clients", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    options = argparse.ArgumentParser("python3 -m checks.consul clients", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     server = options.add_mutually_exclusive_group(required=True)
     server.add_argument("quorate", nargs="?", type=Path, help="the Quorate binary")
     server.add_argument("--consul", action="store_true", help=f"run against Consul, to validate the check (omits {', '.join(QUORATE_ONLY)})")

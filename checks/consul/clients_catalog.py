@@ -5,10 +5,11 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
-from clients_support import STABLE_LEADER, TIMEOUT, Part, request, wait_until
-from ports import free_ports
-from servers import HOST, Quorate, Servers
-from zookeeper.harness import replace_leader
+from checks.consul.clients_support import STABLE_LEADER, TIMEOUT, Part, request, wait_until
+from checks.consul.servers import Quorate, Servers
+from checks.harness import free_ports
+from checks.harness.servers import HOST
+from checks.zookeeper.harness import replace_leader
 
 CHECK_NETWORKS = "--consul-check-networks=127.0.0.0/8"
 # Longer than the interval or TTL of any client's check.
@@ -47,11 +48,9 @@ def statuses(servers: Servers) -> dict[str, tuple[str, int]]:
 
 
 def rolling_restart(servers: Servers) -> None:
-    for i in range(servers.members):
-        servers.processes[i].terminate()
-        if code := servers.processes[i].wait(TIMEOUT):
+    for i in range(servers.size):
+        if code := servers.members[i].shut_down(TIMEOUT):
             raise RuntimeError(f"member {i} exited with code {code} after SIGTERM:\n{servers.log_tail(i)}")
-        del servers.processes[i]
         servers.start(i)
 
 
@@ -106,7 +105,7 @@ def https(part: Part) -> None:
         for trusted, options, output in cases:
             servers = Quorate(part.binary(), 1, [CHECK_NETWORKS])
             if trusted:
-                servers.environment["SSL_CERT_FILE"] = str(trusted)
+                servers.env["SSL_CERT_FILE"] = str(trusted)
             with part.cluster(servers):
                 agent(servers, "service/register", {"Name": "web", "Check": {"HTTP": f"https://{HOST}:{port}/", "Interval": "1s", **options}})
                 part.eventually(f"{options}: {output}", lambda: output in request(servers, 0, "GET", "/v1/agent/checks").text)

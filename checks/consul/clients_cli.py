@@ -6,12 +6,13 @@ import json
 import subprocess
 from pathlib import Path
 
-from api import Client
-from certificates import Authority
-from clients_support import STABLE_LEADER, TIMEOUT, Part, follower, gated, holder, request
-from ports import free_ports
-from servers import HOST, Consul, Quorate, Servers, consul_binary
-from zookeeper.harness import replace_leader
+from checks.consul.api import Client
+from checks.consul.clients_support import STABLE_LEADER, TIMEOUT, Part, follower, gated, holder, request
+from checks.consul.servers import Consul, Quorate, Servers, consul_binary
+from checks.harness import free_ports
+from checks.harness.certificates import Authority
+from checks.harness.servers import HOST
+from checks.zookeeper.harness import replace_leader
 
 ROOT = "root:secret"
 # A password may contain the token's separator.
@@ -59,7 +60,7 @@ def export_and_import(part: Part, servers: Servers) -> None:
         kv(servers.addresses[follower(servers)], "import", "-", stdin=exported)
         replace_leader(servers)
         copies = [kv(address, "export") for address in servers.addresses]
-        part.equal("every member exports what was imported, byte for byte", copies, [exported] * servers.members)
+        part.equal("every member exports what was imported, byte for byte", copies, [exported] * servers.size)
 
         kv(consul, "delete", "-recurse", "")
         part.equal("Consul is empty again", json.loads(kv(consul, "export")), [])

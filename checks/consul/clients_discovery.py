@@ -9,13 +9,14 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-from api import Client
-from clients_catalog import Catalog, agent, disrupt, statuses
-from clients_support import Part, consul_template_binary, request, sampled
-from ports import free_port
-from servers import HOST, Servers, conda
-from zookeeper import harness
-from zookeeper.servers import classpath
+from checks.consul.api import Client
+from checks.consul.clients_catalog import Catalog, agent, disrupt, statuses
+from checks.consul.clients_support import Part, consul_template_binary, request, sampled
+from checks.consul.servers import CACHE, Servers, conda
+from checks.harness import free_port
+from checks.harness.servers import HOST
+from checks.zookeeper import harness
+from checks.zookeeper.servers import classpath
 
 SPRING = (
     "org.springframework.boot:spring-boot-starter-web:3.5.16",
@@ -131,7 +132,7 @@ def spring(part: Part, servers: Servers, consul: str) -> Iterator[View]:
     address = f"{HOST}:{port}"
     source = Path(__file__).resolve().parent / "programs/spring/Application.java"
     classes = harness.installed(
-        "spring", jars + source.read_text(), lambda path: harness.run_tool(["javac", "-proc:none", "-cp", jars, "-d", path, source])
+        CACHE / "spring", jars + source.read_text(), lambda path: harness.run_tool(["javac", "-proc:none", "-cp", jars, "-d", path, source])
     )
     discovery = {"prefer-ip-address": True, "ip-address": HOST, "query-passing": True, "health-check-interval": "1s"}
     settings = {

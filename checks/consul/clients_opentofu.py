@@ -3,9 +3,9 @@
 import json
 import random
 
-from clients_support import STABLE_LEADER, TIMEOUT, Part, follower, gated, request
-from servers import conda
-from zookeeper.harness import replace_leader
+from checks.consul.clients_support import STABLE_LEADER, TIMEOUT, Part, follower, gated, request
+from checks.consul.servers import conda
+from checks.zookeeper.harness import replace_leader
 
 MAX_VALUE_BYTES = 512 * 1024
 # terraform_data is built in, so no provider is downloaded. The state has the payload twice, as input and as output.

@@ -8,7 +8,6 @@ reach their member, so an isolated leader that acknowledges a renewal or an acqu
 import ctypes
 import itertools
 import os
-import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -17,13 +16,10 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from api import Client, Response
-from clients_support import Part, follower, wait_until
-from servers import Quorate
-
-sys.path.append(str(Path(__file__).resolve().parents[1] / "interop" / "faults"))
-
-import network  # type: ignore[import-not-found]  # noqa: E402
+from checks.consul.api import Client, Response
+from checks.consul.clients_support import Part, follower, wait_until
+from checks.consul.servers import Quorate
+from checks.harness import network
 
 TTL = 10
 CONTENDERS_PER_MEMBER = 2

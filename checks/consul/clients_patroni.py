@@ -12,11 +12,12 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from clients_catalog import Catalog, abandoned_instance, disrupt
-from clients_support import Part, follower, holder, request, sampled, wait_until
-from ports import free_ports
-from servers import HOST
-from zookeeper import harness
+from checks.consul.clients_catalog import Catalog, abandoned_instance, disrupt
+from checks.consul.clients_support import Part, follower, holder, request, sampled, wait_until
+from checks.consul.servers import CACHE
+from checks.harness import free_ports
+from checks.harness.servers import HOST
+from checks.zookeeper import harness
 
 REQUIREMENTS = Path(__file__).resolve().parent / "programs/patroni/requirements.txt"
 # Patroni requires loop_wait + 2 * retry_timeout <= ttl, and asks for a session with half of this TTL.
@@ -92,7 +93,7 @@ class Node:
 def patroni(part: Part) -> None:
     pip = [sys.executable, "-m", "pip", "--python", PYTHON, "install", "--quiet", "--disable-pip-version-check", "-r", str(REQUIREMENTS)]
     version = part.output([PYTHON, "--version"]).decode() + REQUIREMENTS.read_text()
-    packages = harness.installed("patroni", version, lambda path: harness.run_tool([*pip, "--target", path]))
+    packages = harness.installed(CACHE / "patroni", version, lambda path: harness.run_tool([*pip, "--target", path]))
     shutil.copytree(packages, part.directory / "packages")
     if ACCOUNT:
         os.chown(part.directory, ACCOUNT.pw_uid, ACCOUNT.pw_gid)

@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
-from api import Response
-from servers import Consul, Quorate, Servers
-from zookeeper import harness
+from checks.consul.api import Response
+from checks.consul.servers import CACHE, Consul, Quorate, Servers
+from checks.zookeeper import harness
 
 # Seconds after which something is taken never to happen. No check depends on anything being faster than this.
 TIMEOUT = 180
@@ -131,11 +131,11 @@ def consul_template_binary() -> Path:
     def install(path: Path) -> None:
         harness.run_tool(["go", "install", CONSUL_TEMPLATE], env={**GO_ENVIRONMENT, "GOBIN": str(path)})
 
-    return harness.installed("consul-template", CONSUL_TEMPLATE, install) / "consul-template"
+    return harness.installed(CACHE / "consul-template", CONSUL_TEMPLATE, install) / "consul-template"
 
 
 def follower(servers: Servers) -> int:
-    return (servers.leader() + 1) % servers.members
+    return (servers.leader() + 1) % servers.size
 
 
 def request(servers: Servers, member: int, method: str, target: str, body: object = None) -> Response:

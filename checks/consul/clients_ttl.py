@@ -7,9 +7,9 @@ therefore only lengthen it.
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from clients_support import Part, follower, holder, request, wait_until
-from servers import Servers
-from zookeeper.harness import replace_leader
+from checks.consul.clients_support import Part, follower, holder, request, wait_until
+from checks.consul.servers import Servers
+from checks.zookeeper.harness import replace_leader
 
 TTL = 10
 

@@ -4,12 +4,12 @@ import json
 from contextlib import ExitStack
 from typing import Any
 
-from api import Client
-from clients_catalog import Catalog, disrupt
-from clients_support import Part, follower
-from servers import conda
-from zookeeper.harness import replace_leader
-from zookeeper.servers import free_ports
+from checks.consul.api import Client
+from checks.consul.clients_catalog import Catalog, disrupt
+from checks.consul.clients_support import Part, follower
+from checks.consul.servers import conda
+from checks.harness import free_ports
+from checks.zookeeper.harness import replace_leader
 
 
 def call(address: str, method: str, path: str, body: object = None, token: str = "") -> dict[str, Any]:

@@ -10,12 +10,12 @@ import itertools
 from collections import Counter
 from collections.abc import Callable, Iterator
 
-from compare_cases import CASES
-from compare_catalog import CatalogGenerator
-from compare_differences import known_differences
-from compare_generator import Generator
-from compare_sides import Difference, Pair
-from servers import Consul, Quorate, Servers
+from checks.consul.compare_cases import CASES
+from checks.consul.compare_catalog import CatalogGenerator
+from checks.consul.compare_differences import known_differences
+from checks.consul.compare_generator import Generator
+from checks.consul.compare_sides import Difference, Pair
+from checks.consul.servers import Consul, Quorate, Servers
 
 STEPS_PER_ROUND = 200
 MAX_FAILURES = 10
@@ -34,7 +34,7 @@ def clean_up(servers: Servers, root: str) -> None:
     with servers.client() as client:
         responses = [client.put(f"/v1/session/destroy/{session['ID']}") for session in client.get("/v1/session/list").json()]
         if any(response.status != 200 for response in (*responses, client.delete(f"/v1/kv/{root}?recurse"))):
-            raise RuntimeError(f"{servers.name} is unusable:\n" + "\n".join(map(servers.log_tail, range(servers.members))))
+            raise RuntimeError(f"{servers.name} is unusable:\n" + "\n".join(map(servers.log_tail, range(servers.size))))
 
 
 def run_case(name: str, case: Case, pair: Pair) -> bool:
@@ -80,7 +80,7 @@ def run(reference: Servers, subject: Servers, options: argparse.Namespace) -> in
 
 
 def main(argv: list[str]) -> int:
-    parser = argparse.ArgumentParser(prog="python3 checks/consul compare", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m checks.consul compare", description=__doc__)
     parser.add_argument("quorate", help="the binary, or the word `consul` to test the comparison itself with a second Consul server")
     parser.add_argument("--members", type=int, choices=[1, 3], default=1, help="Quorate's members take requests in turn")
     parser.add_argument("--requests", type=int, default=3000, help="generate rounds until this many requests have been compared")

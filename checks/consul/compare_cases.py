@@ -3,8 +3,8 @@
 import base64
 import time
 
-from compare_generator import MAX_BYTES
-from compare_sides import Difference, Pair, Side
+from checks.consul.compare_generator import MAX_BYTES
+from checks.consul.compare_sides import Difference, Pair, Side
 
 
 def whole_key_space(pair: Pair) -> None:

@@ -10,8 +10,8 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from api import Response
-from compare_sides import HEADERS, Answer, Difference, Pair, Side
+from checks.consul.api import Response
+from checks.consul.compare_sides import HEADERS, Answer, Difference, Pair, Side
 
 # Stands for the node of agent registrations. Both of its names sort before NODES.
 AGENT = "@agent@"
@@ -187,7 +187,7 @@ class CatalogGenerator:
     def write(self, path: str, body: object = None) -> None:
         """Also blocks a query on Quorate, which must return if the write changes its result."""
         query, servers = self.random.choice(self.watched), self.subject.servers
-        with servers.client(servers.members - 1) as blocked:
+        with servers.client(servers.size - 1) as blocked:
             if before := self.seen.get(query):
                 target = query.replace(AGENT, AGENT_NODES["quorate"])
                 blocked.send("GET", f"/v1/{target}{'&' if '?' in target else '?'}index={before[0].index}")

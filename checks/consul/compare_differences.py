@@ -25,8 +25,8 @@ In the catalog:
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from api import Client
-from compare_sides import Difference, Pair
+from checks.consul.api import Client
+from checks.consul.compare_sides import Difference, Pair
 
 KEY = "known_differences/key"
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any, TypeVar
 from urllib.parse import quote
 
-from compare_sides import Pair
+from checks.consul.compare_sides import Pair
 
 T = TypeVar("T")
 MAX_BYTES = 512 * 1024
@@ -188,7 +188,7 @@ class Generator:
         if "Checks" in fields:
             fields.pop("NodeChecks", None)
         # The default is the member that takes the request.
-        if fields.get("Node") is None and self.pair.sides[1].servers.members > 1:
+        if fields.get("Node") is None and self.pair.sides[1].servers.size > 1:
             fields["Node"] = "n0"
         if self.chance(20):
             fields = {name.lower(): value for name, value in fields.items()}

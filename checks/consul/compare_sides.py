@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 from urllib.parse import parse_qs, unquote, urlsplit
 
-from api import Client, Response
-from servers import Servers
+from checks.consul.api import Client, Response
+from checks.consul.servers import Servers
 
 UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 HEADERS = ("allow", "location", "content-type", "x-consul-knownleader", "x-consul-index", "x-consul-lastcontact")
@@ -46,7 +46,7 @@ class Side:
 
     def __init__(self, servers: Servers) -> None:
         self.servers = servers
-        self.clients = [servers.client(i) for i in range(servers.members)]
+        self.clients = [servers.client(i) for i in range(servers.size)]
         self.values: dict[str, str] = {}
         self.names: dict[str, str] = {}
         self.newest = 0
@@ -245,7 +245,7 @@ class Pair:
         query = self.observe(f"/v1/{path}")
         self.blocked.append(query)
         for side, index in zip(self.sides, query.indexes):
-            query.clients.append(side.servers.client(self.turn % side.servers.members))
+            query.clients.append(side.servers.client(self.turn % side.servers.size))
             side.send(query.clients[-1], "GET", query.waiting(index))
 
     def check_blocked(self, deleted_tree: bool) -> None:

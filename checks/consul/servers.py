@@ -1,24 +1,18 @@
-"""Servers to check, on free loopback ports: real Consul servers and a Quorate cluster behind one interface, and programs from conda-forge.
-
-Starting, killing and finding the leader (`start`, `kill`, `leader`, `pids`, `wait_for`) are inherited from the ZooKeeper checks.
-"""
+"""Servers to check, on free loopback ports: real Consul servers and a Quorate cluster behind one interface, and programs from conda-forge."""
 
 import fcntl
 import json
 import shutil
 import subprocess
-import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1]))
-
-from api import Client
-from zookeeper import servers as base
+from checks.consul.api import Client
+from checks.harness import servers as base
+from checks.harness.servers import HOST
+from checks.zookeeper.servers import download
 
 CACHE = Path(__file__).resolve().parents[2] / "target" / "consul"
-HOST = base.HOST
-QUICK_JVM = base.QUICK_JVM  # zookeeper.harness imports this module in place of its own, and so caches in target/consul.
 CONSUL = "consul=1.7.3"
 
 
@@ -38,7 +32,7 @@ def conda(directory: str, *packages: str) -> Path:
     with open(CACHE / f"{directory}.lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not installed.exists() or installed.read_text() != wanted:
-            base.download(install)
+            download(install)
             installed.write_text(wanted)
     return environment / "bin"
 
@@ -49,11 +43,6 @@ def consul_binary() -> Path:
 
 class Servers(base.Servers):
     """Members named n0, n1, ... that serve Consul's HTTP API at `addresses` ("host:port") for the duration of a `with` block."""
-
-    def __init__(self, members: int) -> None:
-        super().__init__(members)
-        self.environment = {name: value for name, value in self.environment.items() if not name.startswith("CONSUL")}
-        self.environment["CHECKPOINT_DISABLE"] = "1"
 
     @property
     def urls(self) -> list[str]:
@@ -79,7 +68,7 @@ class Consul(Servers):
             "server": True,
             "node_name": f"n{i}",
             "data_dir": str(self.data_directories[i]),
-            "bootstrap_expect": self.members,
+            "bootstrap_expect": self.size,
             "bind_addr": HOST,
             "client_addr": HOST,
             "advertise_addr": HOST,
@@ -112,14 +101,10 @@ class Quorate(Servers):
 
     def __init__(self, binary: str | Path, members: int = 1, flags: Sequence[str] = ()) -> None:
         super().__init__(members)
-        self.binary, self.flags = Path(binary).resolve(), flags
-
-    @property
-    def endpoints(self) -> list[str]:
-        return [f"http://{address}" for address in self.other_addresses]
+        self.binary, self.flags = Path(binary).resolve(), list(flags)
 
     def command(self, i: int) -> list[str]:
-        return [*base.serve_command(self.binary, self, i), f"--listen-consul-urls={self.urls[i]}", *self.flags]
+        return [*self.serve_command(self.binary, i), f"--listen-consul-urls={self.urls[i]}", *self.flags]
 
     def role(self, i: int) -> str | None:
         with self.client(i, timeout=5) as client:

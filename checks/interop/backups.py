@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """A recovery drill on real processes, with TLS, users and an object store.
 
-Usage: backups.py QUORATE WEED. Clients write while the leader is killed, one member falls behind and the other two are lost. The
+Usage: python3 -m checks.interop.backups QUORATE WEED. Clients write while the leader is killed, one member falls behind and the other two are lost. The
 survivor is recovered and takes more writes, until it is lost too. Then points on both timelines are restored into new clusters, and
 compared with what the clients recorded. The exit code is 1 if anything differs.
 """
@@ -24,8 +23,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from seaweed import ObjectStore
-from targets import PATIENCE, Cluster
+from checks.harness import Cluster, Member, Timeout
+from checks.interop.seaweed import ObjectStore
 
 URL = "s3://backups/quorate"
 Keys = list[dict[str, str]]
@@ -38,7 +37,7 @@ def b64(text: str) -> str:
 
 
 def wait_for(what: str, is_met: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 2 * PATIENCE
+    deadline = time.monotonic() + 2 * Timeout.seconds
     while time.monotonic() < deadline:
         with contextlib.suppress(*UNAVAILABLE):
             if is_met():
@@ -130,12 +129,11 @@ class Restored(Cluster):
         super().__init__("restored", [quorate, "serve"], tls=True)
         self.restore = [quorate, "restore", f"--from={URL}", *point]
 
-    def start(self, name: str, client: str, peer: str, members: str, state: str) -> Any:
-        flags = [f"--name={name}", f"--data-dir={self.dir}/{name}", f"--initial-cluster={members}", "--initial-cluster-token=interop"]
+    def prepare(self, member: Member) -> None:
+        flags = [flag for flag in member.identity() if not flag.startswith("--initial-advertise-peer-urls")]
         restored = subprocess.run([*self.restore, *flags], capture_output=True, text=True, env=self.env)
         if restored.returncode != 0 or "matches the hash" not in restored.stderr:
             raise RuntimeError(f"{self.restore}: {restored.stderr}")
-        return super().start(name, client, peer, members, state)
 
 
 def timelines(quorate: str) -> list[dict[str, Any]]:
@@ -163,11 +161,6 @@ def add_users(cluster: Cluster) -> None:
     admin.post("auth/enable", {})
 
 
-def kill(cluster: Cluster, member: int) -> None:
-    cluster.processes[member].kill()
-    cluster.processes[member].wait()
-
-
 def recover(quorate: str, cluster: Cluster, member: int) -> None:
     command = [quorate, "recover", f"--data-dir={cluster.dir}/n{member + 1}"]
     found = subprocess.run([*command, "--dry-run"], check=True, capture_output=True, text=True).stdout
@@ -188,7 +181,7 @@ def disaster(quorate: str) -> list[tuple[str, list[str], History, int]]:
             cluster.restart(leader)
             old.await_writes()
             common = old.record(Client(cluster, survivor))
-            kill(cluster, survivor)
+            cluster.members[survivor].kill()
             old.await_writes()
         lost = old.record(client)
         lost_at = datetime.datetime.now(datetime.UTC).isoformat(timespec="milliseconds")
@@ -196,7 +189,7 @@ def disaster(quorate: str) -> list[tuple[str, list[str], History, int]]:
             old.await_writes()
             await_saved(quorate, 1, max(old.writes))
             for member in {0, 1, 2} - {survivor}:
-                kill(cluster, member)
+                cluster.members[member].kill()
 
         recover(quorate, cluster, survivor)
         client = Client(cluster, survivor)
@@ -208,7 +201,7 @@ def disaster(quorate: str) -> list[tuple[str, list[str], History, int]]:
             wait_for("the new timeline to overtake the old one", lambda: max(new.writes) > max(old.writes) + 20)
         last = new.record(client)
         await_saved(quorate, 2, last)
-        kill(cluster, survivor)
+        cluster.members[survivor].kill()
         for member in range(3):
             shutil.rmtree(f"{cluster.dir}/n{member + 1}")
 

@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Generates the certificates of `certificate_forms.json` with OpenSSL 3.0, and says which are to be accepted.
 
-Usage: certificate_cases.py > crates/quorate/tests/fixtures/certificate_forms.json
+Usage: python3 -m checks.interop.certificate_cases > crates/quorate/tests/fixtures/certificate_forms.json
 Then run certificate_forms.py, which checks every expectation against a real etcd.
 """
 

@@ -1,27 +1,22 @@
-#!/usr/bin/env python3
 """Presents each client certificate of `certificate_forms.json` to Quorate and to a real etcd.
 
-Usage: certificate_forms.py QUORATE ETCD
+Usage: python3 -m checks.interop.certificate_forms QUORATE ETCD
 ETCD must be 3.7 or later: older releases of Go accept more. Ends with exit code 1 if a verdict is unexpected.
 """
 
 import base64
 import http.client
 import json
-import os
 import ssl
-import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from certificate_cases import Case
-from certificates import Authority
-from ports import free_ports
-from targets import PATIENCE
+from checks.harness import Member, Place, Timeout, free_port
+from checks.harness.certificates import Authority
+from checks.interop.certificate_cases import Case
 
 FIXTURE = Path(__file__).parents[2] / "crates/quorate/tests/fixtures/certificate_forms.json"
 
@@ -43,35 +38,20 @@ def serve(command: list[str], case: Case, files: dict[str, str]) -> Iterator[int
         dir = Path(temporary)
         cert, key = Authority(temporary).issue("server", "127.0.0.1")
         (dir / "trusted").write_text("".join(files[name] for name in case.trusted))
-        plain, secure, peer = free_ports(3)
-        flags = [
-            f"--data-dir={dir}/data",
-            f"--listen-client-urls=http://127.0.0.1:{plain},https://127.0.0.1:{secure}",
-            f"--advertise-client-urls=http://127.0.0.1:{plain}",
-            f"--listen-peer-urls=http://127.0.0.1:{peer}",
-            f"--initial-advertise-peer-urls=http://127.0.0.1:{peer}",
-            f"--initial-cluster=default=http://127.0.0.1:{peer}",
-            f"--cert-file={cert}",
-            f"--key-file={key}",
-            f"--trusted-ca-file={dir}/trusted",
-        ]
+        place, secure = Place.local(f"{dir}/data"), free_port()
+        flags = [f"--cert-file={cert}", f"--key-file={key}", f"--trusted-ca-file={dir}/trusted"]
         if case.crl:
             # etcd reads only DER.
             (dir / "crl").write_bytes(base64.b64decode(files[case.crl].split("-----")[2]))
             flags.append(f"--client-crl-file={dir}/crl")
         if case.host:
             flags.append(f"--client-cert-allowed-hostname={case.host}")
-        env = {name: value for name, value in os.environ.items() if not name.startswith("ETCD")}
-        with open(dir / "log", "w") as log, subprocess.Popen(command + flags, env=env, stderr=log) as server:
-            try:
-                deadline = time.monotonic() + PATIENCE
-                while not answers(http.client.HTTPConnection("127.0.0.1", plain, timeout=PATIENCE)):
-                    if server.poll() is not None or time.monotonic() > deadline:
-                        sys.exit(f"{case.name}: {command[0]} does not start:\n{(dir / 'log').read_text()}")
-                    time.sleep(0.05)
-                yield secure
-            finally:
-                server.kill()
+        server = Member.alone(command, place, *flags)
+        server.set_flag("--listen-client-urls", f"{place.client_url},https://127.0.0.1:{secure}")
+        plain = place.client_url.removeprefix("http://")
+        with server:
+            server.wait_until(f"the start for {case.name}", lambda: answers(http.client.HTTPConnection(plain, timeout=Timeout.seconds)))
+            yield secure
 
 
 def is_accepted(port: int, case: Case, files: dict[str, str]) -> bool:
@@ -83,7 +63,7 @@ def is_accepted(port: int, case: Case, files: dict[str, str]) -> bool:
         identity.write("".join(files[name] for name in [*case.chain, case.key]))
         identity.flush()
         context.load_cert_chain(identity.name)
-    return answers(http.client.HTTPSConnection("127.0.0.1", port, timeout=PATIENCE, context=context))
+    return answers(http.client.HTTPSConnection("127.0.0.1", port, timeout=Timeout.seconds, context=context))
 
 
 def main() -> None:

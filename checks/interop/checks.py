@@ -13,8 +13,8 @@ import time
 import urllib.error
 import urllib.request
 
-from arguments import odd_arguments
-from ports import free_ports
+from checks.harness import Place, free_ports
+from checks.interop.arguments import odd_arguments
 
 TIMEOUT = 20
 
@@ -317,7 +317,10 @@ def membership(s):
     s.ctl("member update 5 --peer-urls={unused}", "Error: etcdserver: member not found\nexit 1")
     s.ctl("member update {n1} --peer-urls={n1-peer}", lambda text: re.match(r"Member {n1} updated in cluster +{cluster}$", text))
 
-    process = s.cluster.start("n4", client, peer, s.fill(listed), "existing")
+    learner = s.cluster.newcomer(Place(client, peer, f"{s.cluster.dir}/n4"))
+    learner.set_flag("--initial-cluster", s.fill(listed))
+    s.cluster.members.append(learner)
+    learner.start()
     text = until(lambda: s.run_ctl(["member", "promote", s.names["n4"]]), lambda text: "in sync with leader" not in text)
     s.step("etcdctl member promote", re.sub(" +", " ", s.normal(text)), "Member {n4} promoted in cluster {cluster}")
     lines = until(lambda: sorted(s.normal(s.run_ctl(["member", "list"])).splitlines()),
@@ -331,8 +334,8 @@ def membership(s):
         lambda: s.run_ctl(["member", "remove", s.names["n4"]]), lambda text: "unhealthy cluster" not in text))),
         "Member {n4} removed from cluster {cluster}")
     s.ctl("member remove {n4}", "Error: etcdserver: member not found\nexit 1")
-    process.wait(TIMEOUT)
-    s.step("the removed member ends", process.returncode is not None, True)
+    learner.process.wait(TIMEOUT)
+    s.step("the removed member ends", learner.process.returncode is not None, True)
 
 
 def until(ask, good):

@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Runs the same commands with `quorate` and with `etcdctl` against a real etcd, and compares what they print.
 
-Usage: commands.py QUORATE; environment ETCD and ETCDCTL name other programs than those on the path. Both must be 3.6.
+Usage: python3 -m checks.interop.commands QUORATE; environment ETCD and ETCDCTL name other programs than those on the path. Both must be 3.6.
 With `--write-out` the output must be the same to the byte, but for times, sizes and indexes that move on by themselves,
 and both must succeed or fail. Through a link named `etcdctl` the exit codes must be the same, too, also for mistakes.
 Ends with exit code 1 if something differs.
@@ -13,8 +12,8 @@ import subprocess
 import sys
 import tempfile
 
-from run import program, version
-from targets import Cluster
+from checks.harness import Cluster
+from checks.interop.run import program, version
 
 FORMS = ["simple", "json", "fields", "table"]
 

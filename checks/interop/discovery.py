@@ -1,8 +1,7 @@
-#!/usr/bin/env python3
 """Members and clients that find their cluster by DNS, as `--discovery-srv` says. Needs root: the name server and the file that
 names it are those of a namespace of its own.
 
-usage: discovery.py [--required] QUORATE [ETCD]
+Usage: python3 -m checks.interop.discovery [--required] QUORATE [ETCD]
 
 With a real etcd the same set-up runs on that, too. --required: without root this fails instead of being skipped."""
 
@@ -16,6 +15,8 @@ import sys
 import tempfile
 import threading
 import time
+
+from checks.harness import Member, Place, member_flags
 
 DOMAIN = "example.org"
 HOSTS = {f"n{k}.{DOMAIN}": f"127.0.1.{k}" for k in (1, 2, 3)}
@@ -74,11 +75,12 @@ def check(kind: str, server: list[str], client: list[str], directory: pathlib.Pa
     """Founds a cluster whose members know each other's addresses only from DNS, and asks it in the same way."""
     members = []
     for k, (host, address) in enumerate(HOSTS.items(), 1):
-        flags = [f"--name=m{k}", f"--data-dir={directory}/{kind}-{k}", f"--discovery-srv={DOMAIN}"]
-        flags += [f"--listen-client-urls=http://{address}:2379", f"--advertise-client-urls=http://{host}:2379"]
-        flags += [f"--listen-peer-urls=http://{address}:2380", f"--initial-advertise-peer-urls=http://{host}:2380"]
-        log = open(directory / f"{kind}-{k}.log", "w", encoding="utf-8")
-        members.append(subprocess.Popen([*server, *flags], stdout=log, stderr=log))
+        place = Place(f"http://{host}:2379", f"http://{host}:2380", f"{directory}/{kind}-{k}", listens=f"http://{address}:2380")
+        member = Member(f"m{k}", place, [*server, *member_flags(f"m{k}", place), f"--discovery-srv={DOMAIN}"], f"{place.data_dir}.log")
+        member.set_flag("--initial-cluster", None)
+        member.set_flag("--listen-client-urls", f"http://{address}:2379")
+        member.start()
+        members.append(member)
     try:
         said([*client, "put", "found", "by name", f"--discovery-srv={DOMAIN}"])
         got = said([*client, "get", "found", f"--discovery-srv={DOMAIN}"])
@@ -96,7 +98,6 @@ def check(kind: str, server: list[str], client: list[str], directory: pathlib.Pa
     finally:
         for member in members:
             member.kill()
-            member.wait()
     print(f"ok: three members of {kind} find each other, and clients find them")
     return 1
 
@@ -104,14 +105,14 @@ def check(kind: str, server: list[str], client: list[str], directory: pathlib.Pa
 def gateway(etcd: pathlib.Path, quorate: str, directory: pathlib.Path) -> int:
     """`etcd gateway` passes clients on to the members that DNS names."""
     address = HOSTS[f"n2.{DOMAIN}"]
-    urls = [f"--listen-client-urls=http://{address}:2379", f"--advertise-client-urls=http://{address}:2379"]
-    member = subprocess.Popen([quorate, "serve", f"--data-dir={directory}/alone", *urls], stderr=subprocess.DEVNULL)
+    member = Member.alone([quorate, "serve"], Place(f"http://{address}:2379", f"http://{address}:2380", f"{directory}/alone"))
+    member.start()
     flags = [f"--discovery-srv={DOMAIN}", "--insecure-discovery", "--listen-addr=127.0.0.1:23790"]
     passing = subprocess.Popen([etcd, "gateway", "start", *flags], stderr=subprocess.DEVNULL)
     try:
         said([quorate, "put", "a", "b", "--endpoints=127.0.0.1:23790"])
     finally:
-        for process in (member, passing):
+        for process in (member.process, passing):
             process.kill()
             process.wait()
     print("ok: a gateway finds the members")
@@ -126,7 +127,7 @@ def main() -> None:
             sys.exit("root is needed" if "--required" in sys.argv else print("skipped: this needs root"))
         command = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
         os.environ[INSIDE] = "1"
-        os.execvp("unshare", [*command, sys.executable, *sys.argv])
+        os.execvp("unshare", [*command, sys.executable, *sys.orig_argv[1:]])
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     quorate = os.path.abspath(arguments[0])
     with tempfile.TemporaryDirectory() as name:

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Proves from the outside that no put is acknowledged before it is durable on a majority.
 
 Three servers run under `strace`, which slows their syncs, while clients put (gRPC through the crate `etcd-client`, and JSON). The
@@ -8,7 +7,7 @@ entry was written had ended on each member, and when the answer began to leave. 
 A checker that never objects proves nothing, so it is then given traces that were tampered with, and servers whose syncs `strace`
 has turned into nothing, and must object to each.
 
-Usage: durability.py [--required] QUORATE ETCD-CLIENT-PROGRAM. Without `strace` it says so and passes, unless it is required, as it
+Usage: python3 -m checks.interop.durability [--required] QUORATE ETCD-CLIENT-PROGRAM. Without `strace` it says so and passes, unless it is required, as it
 is with `CI` set.
 """
 
@@ -22,11 +21,11 @@ import tempfile
 import threading
 from base64 import b64encode
 
-import strace
-from doctored import DOCTORED, NotApplicable
-from evidence import Log, answers
-from strace import Trace, Unclear
-from targets import Cluster
+from checks.harness import Cluster
+from checks.interop import strace
+from checks.interop.doctored import DOCTORED, NotApplicable
+from checks.interop.evidence import Log, answers
+from checks.interop.strace import Trace, Unclear
 
 MAJORITY = 2
 KEY = re.compile(rb"(?:put|json)-\d+-\d+;")
@@ -40,19 +39,15 @@ class TracedCluster(Cluster):
     """Three servers, each under a `strace` of its own. `traces` are complete after the `with` block."""
 
     def __init__(self, program, dir, extra):
-        super().__init__("quorate", [])
-        self.program, self.into, self.extra = program, dir, extra
-        self.traces = {}
-
-    def start(self, name, *rest):
-        self.traces[name] = os.path.join(self.into, f"{name}.trace")
-        self.command = strace.command(self.traces[name], self.program, self.extra)
-        return super().start(name, *rest)
+        super().__init__("quorate", program)
+        self.traces = {member.name: os.path.join(dir, f"{member.name}.trace") for member in self.members}
+        for member in self.members:
+            member.command = strace.command(self.traces[member.name], member.command, extra)
 
     def __exit__(self, *outcome):
         super().__exit__(*outcome)
-        for process, trace in zip(self.processes, self.traces.values()):
-            strace.wait_for_end(trace, process.pid)
+        for member, trace in zip(self.members, self.traces.values()):
+            strace.wait_for_end(trace, member.process.pid)
 
     def lines(self):
         """The traces by member."""

@@ -10,7 +10,7 @@ import struct
 from bisect import bisect_right
 from itertools import accumulate
 
-from strace import Unclear
+from checks.interop.strace import Unclear
 
 SECTOR = 512
 FRAME_HEADER, RECORD_HEADER = 40, 20

@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Runs etcd's own `grpc-proxy` in front of three members of Quorate, and uses it with etcdctl.
 
-Usage: grpc_proxy.py QUORATE ETCD...; ETCDCTL names another program than the one on the path.
+Usage: python3 -m checks.interop.grpc_proxy QUORATE ETCD...; ETCDCTL names another program than the one on the path.
 Each ETCD gives a proxy. With --reference the members are that etcd instead, which shows that the expectations
 are those of etcd.
 """
@@ -14,10 +13,9 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any
 
-from histories import ENVIRONMENT, PATIENCE, wait_until
-from ports import free_port
-from run import program
-from targets import Cluster
+from checks.harness import Cluster, free_port
+from checks.interop.histories import ENVIRONMENT, PATIENCE, wait_until
+from checks.interop.run import program
 
 
 class Client:
@@ -62,7 +60,8 @@ def start_proxy(stack: ExitStack, cluster: Cluster, etcd: str, *flags: str) -> C
     address = f"127.0.0.1:{free_port()}"
     command = [etcd, "grpc-proxy", "start", f"--endpoints={','.join(cluster.endpoints)}", f"--listen-addr={address}"]
     command += [f"--advertise-client-url={address}", f"--data-dir={cluster.dir}/proxy", *flags]
-    end_with(stack, cluster.run("proxy", command))
+    with open(f"{cluster.dir}/proxy.log", "a") as log:
+        end_with(stack, subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=cluster.env))
     client = Client(stack, cluster, address)
     client("get", "ready")
     return client

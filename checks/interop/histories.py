@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Moves an etcd with a generated past to Quorate by every route, and back.
 
-Usage: histories.py QUORATE OLD_ETCD OLD_ETCDCTL ETCD ETCDUTL [--seed N] [--rounds N] [--steps N]
+Usage: python3 -m checks.interop.histories QUORATE OLD_ETCD OLD_ETCDCTL ETCD ETCDUTL [--seed N] [--rounds N] [--steps N]
 
 OLD_ETCD and OLD_ETCDCTL are release 3.4; ETCD and ETCDUTL are a current release. A round makes three
 histories: on the old release, on the current one, and with an upgrade in the middle. Each has random writes
@@ -25,15 +24,15 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any
 
-from ports import free_ports
-from snapshots import b64
+from checks.harness import Member, Place, environment
+from checks.interop.snapshots import b64
 
 PATIENCE = 120
 PASSWORD = "secret"
 USERS = ["ann", "bob"]
 KEYS = [b64(f"{prefix}{n}".encode()) for prefix in "abc" for n in range(4)]
 EVERYTHING = {"key": b64(b"\0"), "range_end": b64(b"\0")}
-ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("ETCD")} | {"ETCDCTL_API": "3"}
+ENVIRONMENT = environment() | {"ETCDCTL_API": "3"}
 Json = dict[str, Any]
 
 
@@ -71,18 +70,15 @@ class Server:
     def __init__(self, stack: ExitStack, product: Product) -> None:
         self.product = product
         self.dir = stack.enter_context(tempfile.TemporaryDirectory(prefix="interop-histories-"))
-        self.data, self.log = f"{self.dir}/data", f"{self.dir}/log"
-        self.url, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
-        self.founder = [f"--data-dir={self.data}", f"--initial-cluster=default={peer}", f"--initial-advertise-peer-urls={peer}"]
-        self.flags = [*self.founder, f"--listen-peer-urls={peer}", f"--listen-client-urls={self.url}"]
-        self.flags += [f"--advertise-client-urls={self.url}", "--bcrypt-cost=4"]
-        self.process: subprocess.Popen[bytes] | None = None
+        self.member = Member.alone([], Place.local(f"{self.dir}/data"), "--bcrypt-cost=4")
+        self.data, self.url = self.member.place.data_dir, self.member.place.client_url
+        self.founder, self.flags = self.member.identity(), self.member.command
         self.tokens: dict[str, str] = {}
         stack.callback(self.kill)
 
     def spawn(self, *command: str) -> None:
-        with open(self.log, "a") as log:
-            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=ENVIRONMENT)
+        self.member.command = list(command)
+        self.member.start()
 
     def start(self, *flags: str) -> "Server":
         # A single member has nobody to lose an election to, so short timeouts are safe on a busy machine.
@@ -91,9 +87,8 @@ class Server:
         return self
 
     def output(self) -> str:
-        with open(self.log) as log:
-            output = log.read()
-        if self.process and self.process.poll() is not None:
+        output = self.member.log_text()
+        if not self.member.running():
             raise RuntimeError(f"{self.product.name} has ended: {output[-2000:]}")
         return output
 
@@ -109,9 +104,7 @@ class Server:
         wait_until(f"{self.product.name} to serve", is_serving)
 
     def kill(self) -> None:
-        if self.process:
-            self.process.kill()
-            self.process.wait()
+        self.member.kill()
 
     def open(self, path: str, body: Json, user: str) -> Any:
         token = self.token(user) if user else ""
@@ -374,8 +367,7 @@ class History:
         wait_until("the watch", lambda: is_synced(source))
         source.call("kv/compaction", {"revision": revision, "physical": True})
         expected = source.state()
-        assert copy.process
-        copy.process.send_signal(signal.SIGUSR1)
+        copy.member.signal(signal.SIGUSR1)
         wait_until("the switch", lambda: "Switched over" in copy.output())
         copy.wait_until_serving()
         yield "migrate", expected, copy.state()

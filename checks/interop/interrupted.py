@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Kills what makes a data directory, and fills its disk, at each call by which it writes.
 
-Usage: interrupted.py [--required] QUORATE [ETCD] [--points N]
+Usage: python3 -m checks.interop.interrupted [--required] QUORATE [ETCD] [--points N]
 A snapshot and a backup are restored, a data directory of ETCD is imported, and a live ETCD is copied and replaced. Each command is killed at
 one call after another, or finds the disk full from there on. No server may start on what it leaves, unless that is complete. Then the same
 command runs again, and must make what it makes undisturbed, or say that it was done already.
@@ -21,10 +20,9 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-import strace
-from ports import free_ports
-from snapshots import b64, everything, fill, post
-from targets import Cluster
+from checks.harness import Cluster, Member, Place
+from checks.interop import strace
+from checks.interop.snapshots import b64, everything, fill, post
 
 CALLS = "mkdir,mkdirat,write,pwrite64,pwritev,fsync,fdatasync,ftruncate,fallocate,rename,renameat,renameat2,unlink,unlinkat"
 # Those that need room.
@@ -38,26 +36,13 @@ PATIENCE = 120
 @contextmanager
 def member(command: list[str], dir: str, *flags: str) -> Iterator[str]:
     """A cluster of one member on `dir`: its endpoint."""
-    client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
-    words = [f"--data-dir={dir}", f"--listen-client-urls={client}", f"--advertise-client-urls={client}", f"--listen-peer-urls={peer}"]
-    words += ["--initial-advertise-peer-urls=http://localhost:2380", "--initial-cluster=default=http://localhost:2380"]
-    with open(f"{dir}.log", "w+") as log:
-        process = subprocess.Popen([*command, *words, *flags], stdout=log, stderr=log)
-        try:
-            deadline = time.monotonic() + 60
-            while True:
-                try:
-                    post(client, "kv/range", {"key": b64(b"a")})
-                    break
-                except OSError:
-                    log.seek(0)
-                    if process.poll() is not None or time.monotonic() > deadline:
-                        raise RuntimeError(f"it does not serve: {log.read()[-1000:]}") from None
-                    time.sleep(0.02)
-            yield client
-        finally:
-            process.terminate()
-            process.wait(PATIENCE)
+    place = Place.local(dir)
+    # A directory that was restored without flags has the default peer URL.
+    place.listens, place.peer_url = place.peer_url, "http://localhost:2380"
+    with Member.alone(command, place, *flags) as server:
+        server.wait_until("the first read", lambda: post(place.client_url, "kv/range", {"key": b64(b"a")}))
+        yield place.client_url
+        server.shut_down(PATIENCE)
 
 
 def calls(trace: str, kinds: str) -> int:
@@ -152,10 +137,8 @@ class Moves:
         self.every, self.old, self.expected = every, old, expected
         self.dir, self.trace = f"{every.scratch}/moved", f"{every.scratch}/trace"
         self.cluster = self.id(old)
-        self.client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
-        flags = [f"--data-dir={self.dir}", f"--listen-client-urls={self.client}", f"--advertise-client-urls={self.client}"]
-        flags += [f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}", f"--initial-cluster=default={peer}"]
-        self.command = [every.quorate, "migrate", "--from", old, "--switch", "--", *flags]
+        self.member = Member.alone([every.quorate, "migrate", "--from", old, "--switch", "--"], Place.local(self.dir))
+        self.client = self.member.place.client_url
 
     def id(self, endpoint: str) -> str:
         return str(post(endpoint, "kv/range", {"key": b64(b"a")})["header"]["cluster_id"])
@@ -163,13 +146,12 @@ class Moves:
     def start(self, *injected: str) -> str:
         """Runs the command until the new member serves or the process has ended. Returns what it has printed if it has ended, and the new
         contents if they are wrong."""
-        traced = ["strace", "-D", "-f", *injected, "-e", "signal=none", "-o", self.trace, "--"] if injected else []
-        log = f"{self.dir}.log"
-        with open(log, "w") as output:
-            process = subprocess.Popen([*traced, *self.command], stdout=output, stderr=output)
+        server = self.member
+        server.place.prefix = ["strace", "-D", "-f", *injected, "-e", "signal=none", "-o", self.trace, "--"] if injected else []
+        server.start()
         deadline = time.monotonic() + PATIENCE
         try:
-            while process.poll() is None:
+            while server.running():
                 try:
                     # Until the switch, clients are passed on to the old cluster.
                     if self.id(self.client) != self.cluster:
@@ -177,12 +159,11 @@ class Moves:
                 except OSError:
                     pass
                 if time.monotonic() > deadline:
-                    return f"it neither serves nor ends: {open(log).read()[-1000:]}"
+                    return f"it neither serves nor ends: {server.log_text(server.began_at)[-1000:]}"
                 time.sleep(0.02)
-            return f"it has ended with {process.returncode}: {open(log).read()[-1000:]}"
+            return f"it has ended with {server.process.returncode}: {server.log_text(server.began_at)[-1000:]}"
         finally:
-            process.terminate()
-            process.wait(PATIENCE)
+            server.shut_down(PATIENCE)
 
     def begin(self) -> None:
         """As if nobody had moved yet."""
@@ -234,9 +215,8 @@ def main() -> None:
                 fill(cluster.endpoints[0], random.Random(2), 300)
                 expected = everything(cluster.endpoints[0])
                 Moves(every, cluster.endpoints[0], expected).run()
-                for process in cluster.processes:
-                    process.kill()
-                    process.wait()
+                for server in cluster.members:
+                    server.kill()
                 every.run("import", ["import", "--from-etcd", f"{cluster.dir}/n1"], expected, FAULTS)
     print("\n".join(every.failures))
     print(f"{every.passed} passed, {len(every.failures)} failed")

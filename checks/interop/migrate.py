@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Moves from a live etcd to Quorate with `quorate migrate`, while clients write, and compares both revision by revision.
 
-Usage: migrate.py QUORATE ETCD [--keys N] [--seconds N] [--members 1|3] [--seed N]
+Usage: python3 -m checks.interop.migrate QUORATE ETCD [--keys N] [--seconds N] [--members 1|3] [--seed N]
 All clients use the new members' addresses from the beginning, and so must find every write there that was acknowledged, before the switch
 or after it. A watch that is resumed at its last revision must see every change exactly once. Then a second cluster moves to a single member,
 with a process that ends while writes are paused, a frozen member, and a way back. Ends with exit code 1 if anything is wrong.
@@ -27,11 +26,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from histories import put_and_delete
-from ports import free_ports
-from run import program
-from snapshots import b64, compare, fill, keys_at, post
-from targets import Cluster
+from checks.harness import Cluster, Member, Place, free_port, member_flags
+from checks.interop.histories import put_and_delete
+from checks.interop.run import program
+from checks.interop.snapshots import b64, compare, fill, keys_at, post
 
 PATIENCE = 120
 Event = dict[str, Any]
@@ -170,50 +168,42 @@ class New:
     """The new members, each of which follows the old cluster."""
 
     def __init__(self, quorate: str, old: Cluster, count: int, scratch: str) -> None:
-        ports = free_ports(2 * count)
         self.quorate, self.old, self.scratch = quorate, old, scratch
-        self.endpoints = [f"{old.scheme}://127.0.0.1:{port}" for port in ports[:count]]
-        peers = [f"{old.scheme}://127.0.0.1:{port}" for port in ports[count:]]
+        self.peers = [(f"m{k}", Place.local(f"{scratch}/m{k}")) for k in range(count)]
+        if old.tls:
+            for _, place in self.peers:
+                place.use_tls()
+        self.endpoints = [place.client_url for _, place in self.peers]
         # How the old cluster is asked.
         self.options: list[str] = []
         # Seconds for a copy.
         self.patience = PATIENCE
-        members = ",".join(f"m{k}={url}" for k, url in enumerate(peers))
         self.logs = [f"{scratch}/m{k}.log" for k in range(count)]
-        self.processes: list[subprocess.Popen[bytes]] = []
+        self.members: list[Member] = []
         self.terminals: list[int] = []
-        self.flags = []
-        for k in range(count):
-            flags = [f"--name=m{k}", f"--data-dir={scratch}/m{k}", f"--initial-cluster={members}"]
-            flags += [f"--listen-client-urls={self.endpoints[k]}", f"--advertise-client-urls={self.endpoints[k]}"]
-            flags += [f"--listen-peer-urls={peers[k]}", f"--initial-advertise-peer-urls={peers[k]}"]
-            self.flags.append(flags + old.tls_flags())
 
     def start(self, source: str | None = None, count: int | None = None) -> None:
         """Starts members until `count` or all run, each with a terminal of its own. `source` is used in place of the old cluster's addresses."""
-        for flags, path in list(zip(self.flags, self.logs))[len(self.processes) : count]:
+        for (name, place), log in list(zip(self.peers, self.logs))[len(self.members) : count]:
+            flags = member_flags(name, place, self.peers) + (self.old.tls_flags(name, place) if self.old.tls else [])
             terminal, stdin = pty.openpty()
             self.terminals.append(terminal)
             command = [self.quorate, "migrate", "--from", source or ",".join(self.old.endpoints), *self.options, "--", *flags]
-            with open(path, "w") as log:
-                options = {"stdin": stdin, "stdout": log, "stderr": log, "env": self.old.env, "start_new_session": True}
-                self.processes.append(subprocess.Popen(command, preexec_fn=take_terminal, **options))
+            # The checks must not find the messages of an earlier run.
+            Path(log).unlink(missing_ok=True)
+            self.members.append(Member(name, place, command, log, stdin=stdin, start_new_session=True, preexec_fn=take_terminal))
+            self.members[-1].start()
             os.close(stdin)
 
     def wait_for(self, text: str) -> None:
-        deadline = time.monotonic() + self.patience
-        for log, process in zip(self.logs, self.processes):
-            while text not in open(log).read():
-                if process.poll() is not None or time.monotonic() > deadline:
-                    raise RuntimeError(f"a new member does not say {text!r}: {open(log).read()[-2000:]}")
-                time.sleep(0.05)
+        for member in self.members:
+            member.wait_until(f"the message {text!r}", lambda: text in member.log_text(), self.patience)
 
     def end(self) -> None:
-        for process, terminal in zip(self.processes, self.terminals):
-            process.kill()
-            process.wait()
+        for member, terminal in zip(self.members, self.terminals):
+            member.kill()
             os.close(terminal)
-        self.processes, self.terminals = [], []
+        self.members, self.terminals = [], []
 
 
 def take_terminal() -> None:
@@ -225,7 +215,7 @@ class Gate:
 
     def __init__(self, target: str) -> None:
         self.target = target
-        self.listener = socket.create_server(("127.0.0.1", 0))
+        self.listener = socket.create_server(("127.0.0.1", free_port()))
         self.endpoint = f"http://127.0.0.1:{self.listener.getsockname()[1]}"
         self.held, self.opened = threading.Event(), threading.Event()
         threading.Thread(target=self.accept, daemon=True).start()
@@ -322,7 +312,8 @@ def change_many(endpoint: str) -> None:
     known, ttl = max(leases(endpoint).items(), key=lambda lease: int(lease[1]))
     post(endpoint, "lease/revoke", {"ID": known})
     post(endpoint, "lease/grant", {"ID": known, "TTL": int(ttl) + 1})
-    lease = post(endpoint, "lease/grant", {"TTL": 2})["ID"]
+    # It must outlast the six transactions on a busy machine.
+    lease = post(endpoint, "lease/grant", {"TTL": 10})["ID"]
     for name, more in [("deleted", {}), ("leased", {"lease": lease})]:
         for part in range(3):
             keys = [b64(f"many/{name}/{part}/{n}".encode()) for n in range(100)]
@@ -355,7 +346,7 @@ def move(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
     new.wait_for("Ready")
     change_many(old.endpoints[0])
     time.sleep(args.seconds)
-    new.processes[0].send_signal(signal.SIGUSR1)
+    new.members[0].signal(signal.SIGUSR1)
     new.wait_for("Switched over")
     time.sleep(args.seconds)
     load.stop()
@@ -374,10 +365,10 @@ def move(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
 
 def alone(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
     """Asks for a switch where the other new members are missing."""
-    new.flags, new.logs = new.flags[:1], new.logs[:1]
+    new.logs = new.logs[:1]
     new.start()
     new.wait_for("To switch over")
-    new.processes[0].send_signal(signal.SIGUSR1)
+    new.members[0].signal(signal.SIGUSR1)
     new.wait_for("Not switched over. New members ready: 1 of 3; a switchover requires 2")
     return [] if takes_writes(old.endpoints[0]) else ["alone: the old cluster takes no writes"]
 
@@ -394,7 +385,7 @@ def late_founder(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
     post(old.endpoints[0], "kv/compaction", {"revision": compacted, "physical": True})
     new.start()
     new.wait_for("To switch over")
-    new.processes[0].send_signal(signal.SIGUSR1)
+    new.members[0].signal(signal.SIGUSR1)
     new.wait_for("Switched over")
     for endpoint in new.endpoints:
         old.wait_until_healthy(endpoint)
@@ -407,7 +398,7 @@ def late_compaction(args: argparse.Namespace, old: Cluster, new: New) -> list[st
     gate = CompactingGate(old.endpoints[0])
     new.start(gate.endpoint)
     new.wait_for("To switch over")
-    new.processes[0].send_signal(signal.SIGUSR1)
+    new.members[0].signal(signal.SIGUSR1)
     new.wait_for("Switched over")
     if "after a new compaction is copied.\nThe source cluster accepts writes again" not in Path(new.logs[0]).read_text():
         return [f"a late compaction: writes were not resumed (compacted: {gate.held.is_set()})"]
@@ -423,12 +414,12 @@ def go_back(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
         gate = Gate(old.endpoints[0])
         new.start(gate.endpoint)
         new.wait_for("Ready")
-        new.processes[0].send_signal(signal.SIGUSR1)
+        new.members[0].signal(signal.SIGUSR1)
         if not gate.held.wait(PATIENCE):
             raise RuntimeError("writes are not paused")
-        new.processes[0].send_signal(number)
+        new.members[0].signal(number)
         gate.opened.set()
-        new.processes[0].wait(PATIENCE)
+        new.members[0].wait_for_end(PATIENCE)
         if takes_writes(old.endpoints[1]) != (number == signal.SIGTERM):
             failures.append(f"end: after {number.name} the old cluster is not as it should be")
         new.end()
@@ -440,11 +431,11 @@ def go_back(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
     change_many(old.endpoints[1])
     if "Switched over" in open(new.logs[0]).read() or not takes_writes(old.endpoints[1]):
         failures.append("enter: it counts before the copy is ready")
-    old.processes[0].send_signal(signal.SIGSTOP)
+    old.members[0].signal(signal.SIGSTOP)
     os.write(new.terminals[0], b"\n")
     new.wait_for("Switched over")
     print(open(new.logs[0]).read().split("Switched over")[1].splitlines()[0])
-    old.processes[0].send_signal(signal.SIGCONT)
+    old.members[0].signal(signal.SIGCONT)
     old.wait_until_healthy(new.endpoints[0])
     last = int(post(old.endpoints[1], "kv/range", {"key": b64(b"a")})["header"]["revision"])
     failures += compare("a frozen member", {"keys": keys_at(old.endpoints[1], last)}, {"keys": keys_at(new.endpoints[0], last)})
@@ -454,7 +445,7 @@ def go_back(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
     if not takes_writes(old.endpoints[1]):
         failures.append("way back: the old cluster takes no writes")
     new.start()
-    code = new.processes[0].wait(PATIENCE)
+    code = new.members[0].wait_for_end(PATIENCE)
     if code != 1 or "earlier switch" not in open(new.logs[0]).read():
         failures.append(f"second run: it has used the old copy, or ended with code {code}")
     new.end()
@@ -484,7 +475,7 @@ def secured(args: argparse.Namespace) -> list[str]:
             new.start()
             new.wait_for("Ready")
             ask(old.endpoints[1], "put", "late", "1", "--user", "root:secret")
-            new.processes[0].send_signal(signal.SIGUSR1)
+            new.members[0].signal(signal.SIGUSR1)
             new.wait_for("Switched over")
             everything = ["get", "--prefix", "", "-o", "json", "--user", "root:secret"]
             keys = [json.loads(ask(endpoint, *everything))["kvs"] for endpoint in (old.endpoints[0], new.endpoints[0])]

@@ -1,8 +1,7 @@
-#!/usr/bin/env python3
 """Checks Quorate with clients that know nothing of it: `etcdctl`, plain HTTP, and the Rust crate `etcd-client`.
 
 The same checks run against a real etcd, which shows that the checks themselves are right, and the answers of both are
-compared. Usage: run.py QUORATE [ETCD-CLIENT-PROGRAM]; environment ETCD and ETCDCTL name other programs than those on the path.
+compared. Usage: python3 -m checks.interop.run QUORATE [ETCD-CLIENT-PROGRAM]; environment ETCD and ETCDCTL name other programs than those on the path.
 Ends with exit code 1 if a check fails.
 """
 
@@ -11,8 +10,8 @@ import shutil
 import subprocess
 import sys
 
-import checks
-from targets import Cluster
+from checks.harness import Cluster
+from checks.interop import checks
 
 
 def program(variable, name):

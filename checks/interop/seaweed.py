@@ -6,8 +6,7 @@ import subprocess
 import tempfile
 import time
 
-from ports import free_ports
-from targets import PATIENCE
+from checks.harness import Timeout, free_ports
 
 
 class ObjectStore:
@@ -28,7 +27,7 @@ class ObjectStore:
         command += ["-master.telemetry=false", "-s3.port.iceberg=0"]
         with open(f"{self.scratch.name}/log", "w") as log:
             self.process = subprocess.Popen([*command, f"-s3.config={self.scratch.name}/s3.json", *ports], stdout=log, stderr=log)
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + Timeout.seconds
         shell = [self.weed, "shell", f"-master=127.0.0.1:{master}"]
         while "backups" not in subprocess.run(shell, input="s3.bucket.list\n", capture_output=True, text=True).stdout:
             if time.monotonic() > deadline:

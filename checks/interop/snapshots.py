@@ -1,8 +1,7 @@
-#!/usr/bin/env python3
 """Moves a store from etcd to Quorate and back, by snapshots: each saves the other's state, and restores it with its own tool. And it takes
 over the data directory of an etcd that was killed.
 
-Usage: snapshots.py QUORATE ETCD ETCDUTL [--keys N] [--seed N]; ETCDCTL names another program than the one on the path.
+Usage: python3 -m checks.interop.snapshots QUORATE ETCD ETCDUTL [--keys N] [--seed N]; ETCDCTL names another program than the one on the path.
 A store of random keys, values, deletions, leases, users and compactions goes etcd -> quorate -> etcd, and after each step all
 that clients can ask for must be the same. Ends with exit code 1 if it is not.
 """
@@ -18,8 +17,8 @@ import time
 import urllib.error
 import urllib.request
 
-from run import program
-from targets import Cluster
+from checks.harness import Cluster, Member
+from checks.interop.run import program
 
 LONGEST = 1_400_000
 OPERATIONS = 100
@@ -32,11 +31,8 @@ class Restored(Cluster):
         super().__init__(kind, command)
         self.restore = restore
 
-    def start(self, name: str, client: str, peer: str, members: str, state: str) -> subprocess.Popen[bytes]:
-        flags = [f"--name={name}", f"--data-dir={self.dir}/{name}", f"--initial-cluster={members}"]
-        flags += ["--initial-cluster-token=interop", f"--initial-advertise-peer-urls={peer}"]
-        subprocess.run([*self.restore, *flags], check=True, capture_output=True, env=self.env)
-        return super().start(name, client, peer, members, state)
+    def prepare(self, member: Member) -> None:
+        subprocess.run([*self.restore, *member.identity()], check=True, capture_output=True, env=self.env)
 
 
 def post(endpoint: str, path: str, body: dict[str, object]) -> dict:
@@ -157,15 +153,13 @@ def main() -> None:
             before = everything(endpoint)
             subprocess.run([*quorate, "snapshot", "save", first, "--endpoints", endpoint], check=True, capture_output=True)
             # The first member stops before the others, and is behind.
-            cluster.processes[0].kill()
-            cluster.processes[0].wait()
+            cluster.members[0].kill()
             endpoint = cluster.endpoints[1]
             # What was written last is in the log only.
             post_when_led(endpoint, "kv/put", {"key": b64(b"last"), "value": b64(b"1")})
             at_the_end = everything(endpoint)
-            for process in cluster.processes:
-                process.kill()
-                process.wait()
+            for server in cluster.members:
+                server.kill()
             takeover = [*quorate, "import", *(f"--from-etcd={cluster.dir}/n{n}" for n in (1, 2, 3))]
             with Restored("quorate", serve, takeover) as heir:
                 failures += compare("etcd's data directory", at_the_end, everything(heir.endpoints[2]))

@@ -15,19 +15,16 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "interop"))
-
-import control_plane  # noqa: E402
-import network  # noqa: E402
-from nodes import Nodes  # noqa: E402
-from release import Release  # noqa: E402
-from scenarios import CURRENT, OLD, SCENARIOS  # noqa: E402
+from checks.kubernetes import control_plane, network
+from checks.kubernetes.nodes import Nodes
+from checks.kubernetes.release import Release
+from checks.kubernetes.scenarios import CURRENT, OLD, SCENARIOS
 
 PROGRAMS = ("helm", "kubectl", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "ip", "openssl", "nsenter", "setpriv")
 
 
 def arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="checks/kubernetes", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m checks.kubernetes", description=__doc__)
     parser.add_argument("quorate", type=Path)
     parser.add_argument("--old", type=Path, help="the binary of version 0.1.2; without it, upgrades change only the image's tag")
     parser.add_argument("--tools", type=Path, help="a directory to search before PATH")
@@ -46,7 +43,7 @@ def isolate(args: argparse.Namespace) -> int:
         sys.exit("the namespaces need root")
     directory = tempfile.mkdtemp(prefix="quorate-kubernetes-")
     unshare = ["setpriv", "--pdeathsig=KILL", "unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-    command = [*unshare, sys.executable, *sys.argv, "--inside", directory]
+    command = [*unshare, sys.executable, *sys.orig_argv[1:], "--inside", directory]
     code = subprocess.run(command, env={"PATH": path, "HOME": directory}).returncode
     for name in ("images", "volumes", "pods") if code else ("",):
         shutil.rmtree(Path(directory, name), ignore_errors=True)

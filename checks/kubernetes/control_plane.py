@@ -10,8 +10,9 @@ import threading
 from pathlib import Path
 from typing import Any
 
-from network import GATEWAY
-from support import Failed, Json, run, wait_for
+from checks.harness import Member, Place
+from checks.kubernetes.network import GATEWAY
+from checks.kubernetes.support import Failed, Json, run, wait_for
 
 PORT = 6443
 CONTROLLERS = "statefulset,job,garbagecollector,endpointslice,serviceaccount,disruption,persistentvolume-binder,pvc-protection"
@@ -81,7 +82,7 @@ def start(quorate: Path, directory: Path) -> Api:
     token, ca, config = secrets.token_hex(16), directory / "apiserver.crt", directory / "kubeconfig"
     (directory / "tokens.csv").write_text(f"{token},admin,admin,system:masters\n")
     run("openssl", "ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", directory / "accounts.key")
-    spawn(quorate, "serve", "--data-dir=store")
+    Member.alone([str(quorate), "serve"], Place("http://127.0.0.1:2379", "http://127.0.0.1:2380", f"{directory}/store")).start()
     spawn(
         "kube-apiserver",
         "--etcd-servers=http://127.0.0.1:2379",

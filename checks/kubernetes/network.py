@@ -9,7 +9,7 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
-from support import Json, run
+from checks.kubernetes.support import Json, run
 
 GATEWAY = "10.214.0.1"
 DOMAIN = ".svc.cluster.local"

@@ -4,10 +4,10 @@ import threading
 import time
 from pathlib import Path
 
-from control_plane import Api, Cache
-from network import Dns
-from pod import TICK, Pod
-from support import Json
+from checks.kubernetes.control_plane import Api, Cache
+from checks.kubernetes.network import Dns
+from checks.kubernetes.pod import TICK, Pod
+from checks.kubernetes.support import Json
 
 ZONES = {f"node-{zone}{number}": zone for zone in "abc" for number in (1, 2)}
 

@@ -14,9 +14,9 @@ import threading
 import time
 from pathlib import Path
 
-from control_plane import Api, Cache
-from network import Sandbox, resolv_conf
-from support import REPOSITORY, Failed, Json
+from checks.kubernetes.control_plane import Api, Cache
+from checks.kubernetes.network import Sandbox, resolv_conf
+from checks.kubernetes.support import REPOSITORY, Failed, Json
 
 TICK = 0.2
 IMAGE_ENV = dict(re.findall(r"^ENV (\w+)=(.*)", (REPOSITORY / "packaging/container/Dockerfile").read_text(), re.M))

@@ -7,8 +7,8 @@ import threading
 import time
 from pathlib import Path
 
-from nodes import Nodes
-from support import CHART, DEADLINE, Json, attempt, output_of, require, run, wait_for
+from checks.kubernetes.nodes import Nodes
+from checks.kubernetes.support import CHART, DEADLINE, Json, attempt, output_of, require, run, wait_for
 
 Done = subprocess.CompletedProcess[str]
 # A rolling update is a series of events, each of which may be slow.

@@ -9,11 +9,11 @@ import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 
-from certificates import Authority
-from nodes import ZONES
-from release import WAIT, Release, is_ready
-from support import CHART, REPOSITORY, Json, refused, require, run, wait_for
-from values import values
+from checks.harness.certificates import Authority
+from checks.kubernetes.nodes import ZONES
+from checks.kubernetes.release import WAIT, Release, is_ready
+from checks.kubernetes.support import CHART, REPOSITORY, Json, refused, require, run, wait_for
+from checks.kubernetes.values import values
 
 OLD = "0.1.2"
 CURRENT = (CHART / "Chart.yaml").read_text().partition("appVersion: ")[2].split()[0]

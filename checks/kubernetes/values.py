@@ -2,8 +2,8 @@
 
 import json
 
-from release import Release
-from support import CHART, REPOSITORY, attempt, refused, require, run
+from checks.kubernetes.release import Release
+from checks.kubernetes.support import CHART, REPOSITORY, attempt, refused, require, run
 
 MISTAKES = {
     "replicas=2": "replicas",

@@ -11,41 +11,40 @@ import contextlib
 import json
 import os
 import resource
-import socket
 import subprocess
 import sys
-import tempfile
-import time
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from loads import Load, all_loads, data
-from wire import Request
+from checks.harness import Cluster, free_port
+from checks.limits.loads import Load, all_loads, data
+from checks.limits.wire import Request
 
 PROMPT, STALLING, VANISHING = range(3)
 
 
-class Member:
-    def __init__(self, binary: str, directory: Path, limit_mib: int) -> None:
-        with contextlib.ExitStack() as sockets:
-            names = ("client", "peer", "metrics", "consul", "zookeeper")
-            self.ports = {name: sockets.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for name in names}
+class Member(Cluster):
+    """A cluster of one, with every port."""
+
+    grace_seconds = 0
+
+    def __init__(self, binary: str, limit_mib: int) -> None:
+        self.ports = {name: free_port() for name in ("metrics", "consul", "zookeeper")}
         urls = [f"--listen-{name}-urls={'tcp' if name == 'zookeeper' else 'http'}://127.0.0.1:{port}" for name, port in self.ports.items()]
-        self.binary, self.endpoint = binary, f"--endpoints=127.0.0.1:{self.ports['client']}"
-        flags = [f"--data-dir={directory}/data", f"--memory-limit={limit_mib}MiB", "--bcrypt-cost=4", "--log-level=error"]
-        self.process = subprocess.Popen([binary, "serve", *urls, *flags, f"--advertise-client-urls=http://127.0.0.1:{self.ports['client']}"])
+        flags = [*urls, f"--memory-limit={limit_mib}MiB", "--bcrypt-cost=4", "--log-level=error"]
+        super().__init__("limits", [binary, "serve"], flags=flags, size=1)
+        for name, url in (("client", self.places[0].client_url), ("peer", self.places[0].peer_url)):
+            self.ports[name] = int(url.rpartition(":")[2])
+        self.binary, self.endpoint = binary, f"--endpoints={self.endpoints[0]}"
 
     def wait_until_ready(self) -> None:
-        for _ in range(300):
-            if subprocess.run([self.binary, "put", "x", "1", self.endpoint], capture_output=True).returncode == 0:
-                return
-            time.sleep(0.1)
-        sys.exit("the member did not start")
+        put = [self.binary, "put", "x", "1", self.endpoint]
+        self.members[0].wait_until("the first write", lambda: subprocess.run(put, capture_output=True).returncode == 0)
 
     def take_peak_mib(self) -> int:
         """The peak resident memory since the last call."""
-        process = Path(f"/proc/{self.process.pid}")
+        process = Path(f"/proc/{self.members[0].process.pid}")
         peak = int((process / "status").read_text().split("VmHWM:")[1].split()[0]) >> 10
         (process / "clear_refs").write_text("5")
         return peak
@@ -112,7 +111,7 @@ def measure(member: Member, load: Load, arguments: argparse.Namespace) -> bool:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="checks/limits", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m checks.limits", description=__doc__)
     parser.add_argument("quorate")
     parser.add_argument("--limit-mib", type=int, default=256)
     parser.add_argument("--seconds", type=int, default=5, help="the duration of each load")
@@ -120,17 +119,15 @@ def main() -> None:
     arguments = parser.parse_args()
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     loads = [load for load in all_loads() if any(part in load.name for part in arguments.only)]
-    with tempfile.TemporaryDirectory(prefix="quorate-limits-") as directory:
-        member = Member(arguments.quorate, Path(directory), arguments.limit_mib)
+    with Member(arguments.quorate, arguments.limit_mib) as member:
         try:
-            member.wait_until_ready()
             print(f"{'Load':38}{'peak MiB':>9}{'put p99 ms':>12}{'read p99 ms':>13}")
             results = [measure(member, load, arguments) for load in [Load("none", [], 0, 0, setup=list(data())), *loads]]
         finally:
-            member.process.kill()
-            member.process.wait()
+            sys.stderr.write(member.members[0].log_text())
     print(f"{sum(results)} passed, {results.count(False)} failed")
     sys.exit(not all(results))
 
 
-main()
+if __name__ == "__main__":
+    main()

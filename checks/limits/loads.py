@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from wire import Grpc, Http, Request, ZooKeeper, b64, field, jute, znodes
+from checks.limits.wire import Grpc, Http, Request, ZooKeeper, b64, field, jute, znodes
 
 CRATES = Path(__file__).resolve().parents[2] / "crates"
 VALUE = random.Random(1).randbytes(1_000_000)

@@ -1,20 +1,14 @@
-"""Runs the soak test; see `campaign.py`. Usage: python3 checks/soak QUORATE [--scenario NAME] [--minutes 30] [--seed S] [--released PATH]"""
+"""Runs the soak test; see `campaign.py`. Usage: python3 -m checks.soak QUORATE [--scenario NAME] [--minutes 30] [--seed S] [--released PATH]"""
 
-import importlib
 import signal
 import sys
-from pathlib import Path
+
+from checks.soak.campaign import Campaign, main
+from checks.soak.drill import Drill
+from checks.soak.repair_times import RepairTimes
+from checks.soak.rollback import Rollback
 
 if __name__ == "__main__":
-    checks = Path(__file__).resolve().parents[1]
-    sys.path += [str(checks / directory) for directory in ("interop/faults", "interop", "compat", "zookeeper")]
     # Unwind on SIGTERM too, so that no server or network namespace outlives the check.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
-    campaign = importlib.import_module("campaign")
-    scenarios = {
-        "soak": campaign.Campaign,
-        "rollback": importlib.import_module("rollback").Rollback,
-        "drill": importlib.import_module("drill").Drill,
-        "repair-times": importlib.import_module("repair_times").RepairTimes,
-    }
-    sys.exit(campaign.main(scenarios))
+    sys.exit(main({"soak": Campaign, "rollback": Rollback, "drill": Drill, "repair-times": RepairTimes}))

@@ -5,11 +5,11 @@ from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import replace
 
-from ledger import Key, Outcome, Read, Write, count_in
-from observers import Change, EtcdWatcher
-from recovery import State
-from store_etcd import Etcd
-from workloads import COUNTER, LOCK
+from checks.soak.ledger import Key, Outcome, Read, Write, count_in
+from checks.soak.observers import Change, EtcdWatcher
+from checks.soak.recovery import State
+from checks.soak.store_etcd import Etcd
+from checks.soak.workloads import COUNTER, LOCK
 
 
 def final_state(history: list[Change]) -> State:

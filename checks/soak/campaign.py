@@ -1,14 +1,16 @@
 """A soak test that combines the features on real processes, and then checks the backup against every write.
 
 Three members of an earlier release start with TLS, users, backups, automatic compaction and a quota. They are upgraded under load,
-and gain a memory limit and the ZooKeeper and Consul ports. Clients of all three protocols then work through kills, pauses, partitions, a
-member replacement and a full quota. The seed fixes the order and length of the faults and the clients' choices, but not their timing.
+and gain a memory limit and the ZooKeeper and Consul ports. Clients of all three protocols then work through kills, pauses and partitions.
+Once the upgrade is finalized, the cluster also checks services, and the faults include repairs, a member replacement and a full quota.
+The seed fixes the order and length of the faults and the clients' choices, but not their timing.
 
 Needs root, ip, nft and openssl. The last line is "N passed, M failed". After a failure, the logs and data directories are kept.
 """
 
 import argparse
 import ctypes
+import json
 import os
 import random
 import shutil
@@ -18,21 +20,21 @@ import traceback
 from collections.abc import Iterable
 from pathlib import Path
 
-import audit
-import certificates
-from cluster import Failed, Patience, Place
-from deployment import Deployment, retry
-from disruptions import QUOTA_BYTES, Disruptions
-from network import Network, missing
-from observers import ConsulWatcher, EtcdWatcher, ZooKeeperWatcher
-from recovery import STORES, Archive, State, read_state
-from releases import released_binary
-from resources import Resources, disk_mib
-from store import Store
-from store_consul import Consul
-from store_etcd import ALL_ROWS, Etcd, decode
-from store_zookeeper import ZooKeeper
-from workloads import COUNTER, REGISTERS, Holders, Load, Locker, Writer
+from checks.compat.releases import released_binary
+from checks.harness import Failed, Place, Timeout, certificates
+from checks.harness.network import Network, missing
+from checks.soak import audit
+from checks.soak.deployment import REPAIR_FLAGS, Deployment, retry, run
+from checks.soak.disruptions import QUOTA_BYTES, Disruptions
+from checks.soak.observers import ConsulWatcher, EtcdWatcher, ZooKeeperWatcher
+from checks.soak.recovery import STORES, Archive, State, read_state
+from checks.soak.resources import Resources, disk_mib
+from checks.soak.services import CHECK_NETWORKS, Services
+from checks.soak.store import Store
+from checks.soak.store_consul import Consul
+from checks.soak.store_etcd import ALL_ROWS, Etcd, decode
+from checks.soak.store_zookeeper import ZooKeeper
+from checks.soak.workloads import COUNTER, REGISTERS, Holders, Load, Locker, Writer
 
 # In a shorter run, a period is too short to span the cycles of the log and of compaction.
 LEVELLING_MINUTES = 20
@@ -117,8 +119,20 @@ class Campaign:
         self.load.start("watch", self.watcher.store, self.watcher.step, pause=0.1)
         self.disruptions.await_recovery()
         self.disruptions.rng.seed(self.load.seed)
+        self.cluster.flags += [*REPAIR_FLAGS, "--scrub-interval=10s", f"--consul-check-networks={CHECK_NETWORKS}"]
         self.disruptions.upgrade(self.binary)
         self.verdicts.add(True, f"rolling upgrade from {self.release} under load")
+
+    def upgrade_command(self, *words: str) -> list[str]:
+        self.cluster.programs.server[0] = str(self.binary)
+        return self.cluster.cli("upgrade", *words, "-o", "json")
+
+    def expect_state(self, state: str) -> None:
+        def has_state() -> bool:
+            upgrade = json.loads(run(*self.upgrade_command("status")))
+            return bool(upgrade["state"] == state and not upgrade["stale"] and not upgrade["unreachable"])
+
+        self.disruptions.wait(f"the upgrade to be {state}", has_state)
 
     def soak(self) -> None:
         script, seconds = self.disruptions, 60 * self.minutes
@@ -129,13 +143,22 @@ class Campaign:
             self.start_watchers()
             script.await_recovery()
             faults = [*script.faults(), lambda: script.kill("all")]
+            count = script.play("reversible", faults, [], 0)
+            script.say("finalize the upgrade, and register services")
+            run(*self.upgrade_command("finalize"))
+            self.expect_state("finalized")
+            services = Services(self.cluster, self.load)
+            services.start()
+            faults += [lambda: script.repair("store"), lambda: script.repair("identity")]
             procedures = [script.replace, lambda: script.exhaust_quota({kind.protocol for kind in STORES})]
-            count = script.play("first", faults + procedures, faults, script.began + (1 - STEADY) * seconds - time.monotonic())
+            count += script.play("first", faults + procedures, faults, script.began + (1 - STEADY) * seconds - time.monotonic())
             survivor = script.survivor = script.rng.choice(self.cluster.members)
             script.say(f"{survivor.name} is not restarted from now on")
             start = time.monotonic()
             count += script.play("steady", [], script.faults(), STEADY * seconds)
             end = time.monotonic()
+        self.verdicts.add(*services.verdict())
+        self.verdicts.add(script.repairs >= 2, f"{script.repairs} damaged members repaired themselves")
         self.load.stopped.set()
         script.wait("the clients to stop", lambda: not any(thread.is_alive() for thread in self.load.threads))
         self.load.check()
@@ -212,7 +235,7 @@ def enter(namespace: str) -> None:
 
 
 def main(scenarios: dict[str, type[Campaign]]) -> int:
-    parser = argparse.ArgumentParser(prog="checks/soak", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(prog="python3 -m checks.soak", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("quorate", type=Path, help="the binary to test")
     parser.add_argument("--scenario", choices=list(scenarios), default="soak", help="each other scenario is described in its module")
     parser.add_argument("--minutes", type=float, default=30, help="duration of the load; extended until every kind of fault has occurred")
@@ -228,7 +251,7 @@ def main(scenarios: dict[str, type[Campaign]]) -> int:
         arguments.released = released_binary(scenario.release)
     for name in [name for name in os.environ if name.startswith(("ETCD", "QUORATE_ENDPOINTS"))]:
         del os.environ[name]
-    Patience.seconds = 180
+    Timeout.seconds = 180
     # A member logs an error if its certificate expires within days.
     certificates.MAKE += ["-days", "365"]
     directory, verdicts = Path(tempfile.mkdtemp(prefix="quorate-soak-")), Verdicts()

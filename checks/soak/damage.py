@@ -6,7 +6,7 @@ import random
 import shutil
 from pathlib import Path
 
-from cluster import Failed
+from checks.harness import Failed
 
 SECTOR, BLOCK = 512, 4096
 FRAME_MAGIC = b"QwFr"

@@ -1,5 +1,6 @@
 """A cluster with TLS and users in network namespaces, and the operator's commands for it."""
 
+import json
 import random
 import ssl
 import subprocess
@@ -8,17 +9,29 @@ from pathlib import Path
 from typing import TypeVar
 from urllib.parse import urlsplit
 
-import store_consul
-import store_zookeeper
-from cluster import REMOVED, Cluster, Failed, Member, Place, Programs, wait_for
-from store import Target, Unavailable
-from store_etcd import PASSWORD, Etcd, Json, prefix_range
+from checks.harness import Failed, Member, Place, wait_for
+from checks.harness.member import REMOVED, UNWELCOME
+from checks.interop.faults.cluster import Cluster, Programs
+from checks.soak import store_consul, store_zookeeper
+from checks.soak.store import Target, Unavailable, Unknown
+from checks.soak.store_etcd import PASSWORD, Etcd, Json, prefix_range
 
 MEMORY_LIMIT_MIB = 192
 # Seconds. A restore on a busy machine needs far more than a request.
 COMMAND_TIMEOUT = 600
 QUOTA_REACHED = "the store has reached --quota-backend-bytes: raising the NOSPACE alarm"
+# The defaults would take this many repairs for failing hardware.
+REPAIR_FLAGS = ["--auto-rejoin", "--auto-rejoin-limit=1000000", "--store-repair-limit=1000000"]
+# More exits after one fault are a crash loop.
+MAX_EXITS = 2
+UNAVAILABLE, UNAUTHENTICATED = 14, 16
+# Where a member keeps damaged data until its repair is verified.
+COPIES = ("store.corrupt", "quorate-replaced")
 T = TypeVar("T")
+
+
+def directory_of(member: Member) -> Path:
+    return Path(member.place.data_dir)
 
 
 def host_of(member: Member) -> str:
@@ -63,6 +76,12 @@ class Deployment(Cluster):
         context.load_cert_chain(certificates / "client.crt", certificates / "client.key")
         self.target = Target(lambda: [host_of(member) for member in self.members], context)
         self.removed: list[Member] = []
+        # The damaged member, and its exit codes since then. No other member may exit.
+        self.victim: Member | None = None
+        self.exits: list[int] = []
+        # For each member, how much of its log has been checked.
+        self.checked: dict[str, int] = {}
+        self.observer = self.admin()
 
     def member(self, name: str, place: Place, others: list[tuple[str, Place]], state: str) -> Member:
         member: Member = super().member(name, place, others, state)
@@ -136,27 +155,82 @@ class Deployment(Cluster):
         self.await_members()
 
     def shut_down(self, member: Member) -> None:
-        member.killed = True
-        member.process.terminate()
-        if code := member.wait_for_end():
+        if code := member.shut_down():
             raise Failed(f"{member.name} ended with {code} after SIGTERM: {member.log_tail()}")
 
     def upgrade(self, member: Member, binary: Path) -> None:
+        """The member also gets the `flags` that were added since its start."""
         self.shut_down(member)
+        member.command += [flag for flag in self.flags if flag not in member.command]
         self.programs.server[0] = member.command[0] = str(binary)
         self.current = True
         self.add_current_flags(member)
         member.start()
 
+    def admin_call(self, name: str) -> Json:
+        """A call of the admin API at any member that serves it."""
+        observer = self.observer
+        observer.user = self.administrator
+
+        def attempt() -> Json:
+            self.check_processes()
+            observer.log_in()
+            with observer.https.request("POST", f"/admin/v1/{name}", b"{}", observer.headers) as response:
+                reply: Json = json.loads(response.read().splitlines()[-1])
+            if error := reply.get("error"):
+                observer.disconnect()
+                raise (Unknown if error["code"] in (UNAVAILABLE, UNAUTHENTICATED) else Failed)(f"{name}: {error['message']}")
+            return dict(reply.get("result", reply))
+
+        return retry(name, attempt)
+
+    def reports(self) -> dict[str, Json]:
+        """The repairs and the scrub of each member that answers."""
+        return {report["name"]: report for report in self.admin_call("repairs")["members"]}
+
+    def voters(self) -> dict[str, str] | None:
+        """Each member's ID, or None unless the membership consists of exactly these members as voters."""
+        listed = self.call("cluster/member/list", {"linearizable": True})["members"]
+        voters = {member.get("name"): member["ID"] for member in listed if not member.get("isLearner")}
+        return voters if len(listed) == len(voters) and voters.keys() == {member.name for member in self.members} else None
+
+    def probe(self, member: Member, path: str) -> str | None:
+        """The page, or None unless the status is 200."""
+        https = self.admin(member).https
+        try:
+            with https.request("GET", path, b"", {}) as response:
+                return response.read().decode() if response.status == 200 else None
+        except Unavailable:
+            return None
+        finally:
+            https.close()
+
+    def finished_repair(self, member: Member, since: float) -> Json | None:
+        """The last repair after this wall-clock time, once the member is a ready voter and has deleted the damaged data."""
+        report = self.reports().get(member.name)
+        repairs = [repair for repair in report["repairs"] if repair["started"] >= int(1000 * since)] if report else []
+        if not report or report["state"] != "healthy" or not repairs or not all(repair["finished"] for repair in repairs):
+            return None
+        has_copy = any((directory_of(member) / name).exists() for name in COPIES)
+        return repairs[-1] if not has_copy and self.voters() and self.probe(member, "/readyz") is not None else None
+
     def check_processes(self) -> None:
+        """The supervisor. Like our systemd unit, it does not restart a process that exits with code 5."""
+        victim = self.victim
+        if victim and not victim.running():
+            if not victim.killed:
+                self.exits.append(victim.process.returncode)
+                if self.exits[-1] == UNWELCOME or len(self.exits) > MAX_EXITS:
+                    raise Failed(f"{victim.name} needs an operator after the exit codes {self.exits}: {victim.log_tail()}")
+            victim.start()
         for member in self.members:
-            if not member.running():
+            if member is not victim and not member.running():
                 member.check()
 
     def check_logs(self) -> None:
         for member in [*self.members, *self.removed]:
             member.check()
-            for line in member.log_text().splitlines():
+            for line in member.log_text(self.checked.get(member.name, 0)).splitlines():
                 is_expected = QUOTA_REACHED in line or (member.leaves and REMOVED in line)
                 if line.startswith('{"level":"error"') and not is_expected:
                     raise Failed(f"{member.name} logged {line}")

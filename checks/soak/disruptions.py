@@ -7,16 +7,20 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from typing import TypeVar
 
-from cluster import Failed, Member, Patience, go_on, stop, wait_for
-from deployment import Deployment, host_of, run
-from network import Network
-from store import NoSpace, Unavailable
-from store_etcd import Etcd
-from workloads import Load
+from checks.harness import Failed, Member, Timeout, wait_for
+from checks.harness.network import Network
+from checks.interop.faults.cluster import go_on, stop
+from checks.soak import damage
+from checks.soak.deployment import Deployment, directory_of, host_of, run
+from checks.soak.store import NoSpace, Unavailable
+from checks.soak.store_etcd import Etcd
+from checks.soak.workloads import Load
 
 QUOTA_BYTES = 48 << 20
 FILLER_BYTES = 256 << 10
+T = TypeVar("T")
 
 
 class Disruptions:
@@ -27,19 +31,20 @@ class Disruptions:
         self.rng = random.Random()
         # The member whose process must stay alive, so that a restart cannot hide a leak.
         self.survivor: Member | None = None
+        self.repairs = 0
         self.began = time.monotonic()
 
     def say(self, text: str) -> None:
         minutes, seconds = divmod(int(time.monotonic() - self.began), 60)
         print(f"{minutes:3}:{seconds:02} {text}", flush=True)
 
-    def wait(self, what: str, is_met: Callable[[], object]) -> None:
-        def check() -> object:
+    def wait(self, what: str, is_met: Callable[[], T | None]) -> T:
+        def check() -> T | None:
             self.load.check()
             self.cluster.check_processes()
             return is_met()
 
-        wait_for(what, check)
+        return wait_for(what, check)
 
     def linger(self) -> None:
         # Mostly short, but sometimes longer than any session.
@@ -75,7 +80,7 @@ class Disruptions:
     def kill(self, role: str) -> None:
         victims = self.cluster.members if role == "all" else [self.choose(role)]
         if victims == [self.survivor]:
-            role, victims = "follower", [self.cluster.others(self.survivor)[0]]
+            role, victims = "follower", [self.cluster.others(*victims)[0]]
         self.say(f"kill {role}: {', '.join(member.name for member in victims)}")
         for member in victims:
             member.killed = True
@@ -134,13 +139,32 @@ class Disruptions:
         cluster.removed.append(old)
         cluster.members = cluster.others(old)
 
+    def repair(self, kind: str) -> None:
+        """Deletes a running member's store, or a killed member's files. The cluster must report a repair of the store or the identity."""
+        cluster, role = self.cluster, self.rng.choice(("leader", "follower"))
+        member = self.choose(role)
+        self.say(f"destroy the {kind} of the {role}: {member.name}")
+        cluster.check_logs()
+        cluster.victim, cluster.exits, since = member, [], time.time()
+        if kind == "store":
+            damage.delete_store(directory_of(member), self.rng)
+        else:
+            member.kill()
+            damage.wipe(directory_of(member), self.rng)
+        repair = self.wait(f"the repair of {member.name}", lambda: cluster.finished_repair(member, since))
+        if repair["kind"] != kind or (kind == "store" and cluster.exits):
+            raise Failed(f"expected a repair of the {kind}, but {member.name} reports {repair}, after the exit codes {cluster.exits}")
+        # The member has logged its damage as errors.
+        cluster.victim, cluster.checked[member.name] = None, Path(member.log).stat().st_size
+        self.repairs += 1
+
     def exhaust_quota(self, protocols: set[str]) -> None:
         """Fills the store until every protocol is refused, and then follows "The disk or the quota is full" in the manual."""
         self.say("fill the quota")
         cluster, ledger = self.cluster, self.load.ledger
         refused = self.load.out_of_space = set()
         store, names = Etcd(cluster.target, random.Random(self.load.seed)), list[str]()
-        deadline = time.monotonic() + 3 * Patience.seconds
+        deadline = time.monotonic() + 3 * Timeout.seconds
         with suppress(NoSpace):
             while len(names) < 4 * QUOTA_BYTES // FILLER_BYTES and time.monotonic() < deadline:
                 name, value = f"filler-{next(ledger.serials)}", ledger.value(FILLER_BYTES)

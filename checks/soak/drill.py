@@ -17,15 +17,16 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-import damage
-from campaign import Campaign
-from cluster import Failed, Member, Place, go_on, stop
-from deployment import host_of, retry
-from disks import SmallDisk
-from recovery import STORES
-from store import Conflict, Unavailable
-from store_etcd import Etcd, Json
-from unattended import Unattended, directory_of
+from checks.harness import Failed, Member, Place
+from checks.interop.faults.cluster import go_on, stop
+from checks.interop.faults.disks import SmallDisk
+from checks.soak import damage
+from checks.soak.campaign import Campaign
+from checks.soak.deployment import directory_of, host_of, retry
+from checks.soak.recovery import STORES
+from checks.soak.store import Conflict, Unavailable
+from checks.soak.store_etcd import Etcd, Json
+from checks.soak.unattended import Unattended
 
 DISK_MIB = 512
 # Seconds. Damage that nothing else reads is found within this time.

@@ -7,8 +7,8 @@ import zlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from cluster import Failed
-from store import Rejected, Store
+from checks.harness import Failed
+from checks.soak.store import Rejected, Store
 
 # A protocol and a name.
 Key = tuple[str, str]

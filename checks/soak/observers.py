@@ -4,14 +4,14 @@ import time
 from contextlib import closing
 from typing import NamedTuple
 
-from cluster import Failed
-from ledger import Key, count_in, fingerprint
-from store import Unknown
-from store_consul import Consul
-from store_etcd import Etcd, Json, decode, prefix_range
-from store_zookeeper import ROOT, ZooKeeper
-from wire import Connection, Op
-from workloads import COUNTER, Load
+from checks.harness import Failed
+from checks.soak.ledger import Key, count_in, fingerprint
+from checks.soak.store import Unknown
+from checks.soak.store_consul import Consul
+from checks.soak.store_etcd import Etcd, Json, decode, prefix_range
+from checks.soak.store_zookeeper import ROOT, ZooKeeper
+from checks.soak.workloads import COUNTER, Load
+from checks.zookeeper.wire import Connection, Op
 
 # A stream is resumed on another member after this many seconds.
 STREAM_SECONDS = 20

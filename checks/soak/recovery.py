@@ -10,16 +10,16 @@ import subprocess
 from contextlib import closing
 from pathlib import Path
 
-from cluster import Failed, wait_for
-from deployment import COMMAND_TIMEOUT, Deployment, host_of, retry, run
-from ledger import Key, fingerprint
-from network import Network
-from observers import Change
-from store import Store
-from store_consul import Consul, split_row
-from store_etcd import ALL_ROWS, Etcd, Json, decode
-from store_zookeeper import ZooKeeper
-from workloads import LOCK
+from checks.harness import Failed, wait_for
+from checks.harness.network import Network
+from checks.soak.deployment import COMMAND_TIMEOUT, Deployment, host_of, retry, run
+from checks.soak.ledger import Key, fingerprint
+from checks.soak.observers import Change
+from checks.soak.store import Store
+from checks.soak.store_consul import Consul, split_row
+from checks.soak.store_etcd import ALL_ROWS, Etcd, Json, decode
+from checks.soak.store_zookeeper import ZooKeeper
+from checks.soak.workloads import LOCK
 
 STORES: tuple[type[Store], ...] = (Etcd, ZooKeeper, Consul)
 State = dict[Key, str]

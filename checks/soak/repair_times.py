@@ -13,11 +13,11 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-import damage
-from campaign import Campaign
-from cluster import Failed, Member, Patience, Place
-from deployment import COMMAND_TIMEOUT
-from unattended import Unattended, directory_of
+from checks.harness import Failed, Member, Place, Timeout
+from checks.soak import damage
+from checks.soak.campaign import Campaign
+from checks.soak.deployment import COMMAND_TIMEOUT, directory_of
+from checks.soak.unattended import Unattended
 
 VALUE_BYTES = 1024
 PUTS_PER_SECOND = 1000
@@ -39,7 +39,7 @@ class RepairTimes(Campaign):
         return [*self.cluster.client_prefix, str(self.binary), "bench", "put", f"--endpoints={endpoints}", "-o", "json", *options]
 
     def run(self) -> None:
-        Patience.seconds = COMMAND_TIMEOUT
+        Timeout.seconds = COMMAND_TIMEOUT
         with self.cluster as cluster:
             cluster.await_members()
             size = [f"--total={self.keys}", f"--key-space={self.keys}", f"--value-size={VALUE_BYTES}", "--key-size=16", "--sequential"]

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from deployment import MEMORY_LIMIT_MIB, Deployment
+from checks.soak.deployment import MEMORY_LIMIT_MIB, Deployment
 
 SAMPLE_SECONDS = 2
 PERIODS = 10

@@ -1,17 +1,18 @@
 """Upgrades a cluster from the last release and rolls it back, by rolling restarts under load. Then upgrades and finalizes it.
 
 Clients of all three protocols work throughout, and leaders are killed in between. The history that the older
-version reads from the backup must have every acknowledged write.
+version reads from the backup must have every acknowledged write. Services can be registered only after finalization.
 """
 
-import json
 import subprocess
 from pathlib import Path
 
-import audit
-from campaign import Campaign
-from deployment import COMMAND_TIMEOUT, run
-from recovery import STORES
+from checks.harness import Member
+from checks.soak import audit
+from checks.soak.campaign import Campaign
+from checks.soak.deployment import COMMAND_TIMEOUT, run
+from checks.soak.recovery import STORES
+from checks.soak.services import CHECK_NETWORKS, Services
 
 
 class Rollback(Campaign):
@@ -25,11 +26,18 @@ class Rollback(Campaign):
                 self.begin_load()
                 self.roll(self.binary, "upgrade")
                 self.expect_state("reversible")
+                services = Services(cluster, self.load)
+                self.verdicts.add(services.is_registration_refused(), "registering a service is refused before finalization")
                 self.roll(released, "roll back")
                 self.verdicts.add(True, f"from {self.release} to this version and back, with progress of all clients at every step")
                 self.check_released_backup(released)
                 self.roll(self.binary, "upgrade")
                 self.finalize(released)
+                services.start()
+                self.verdicts.add(True, "registering a service works after finalization")
+                script.kill("leader")
+                script.await_recovery()
+                self.verdicts.add(*services.verdict())
             finally:
                 self.load.stopped.set()
             script.wait("the clients to stop", lambda: not any(thread.is_alive() for thread in self.load.threads))
@@ -38,6 +46,10 @@ class Rollback(Campaign):
                 print(f"{kind.protocol} writes: {self.load.ledger.summary(kind.protocol)}")
             revision, live = self.settle()
         self.check_backup(revision, live)
+
+    def install(self, member: Member, binary: Path) -> None:
+        member.command[0] = str(binary)
+        member.set_flag("--consul-check-networks", CHECK_NETWORKS if binary == self.binary else None)
 
     def roll(self, binary: Path, verb: str) -> None:
         """Restarts each member with `binary`. The leader is killed after the first and after the last."""
@@ -49,23 +61,12 @@ class Rollback(Campaign):
                 member.kill()
             else:
                 cluster.shut_down(member)
-            member.command[0] = str(binary)
+            self.install(member, binary)
             member.start()
             script.await_recovery()
             if step != 1:
                 script.kill("leader")
                 script.await_recovery()
-
-    def command(self, *words: str) -> list[str]:
-        self.cluster.programs.server[0] = str(self.binary)
-        return self.cluster.cli("upgrade", *words, "-o", "json")
-
-    def expect_state(self, state: str) -> None:
-        def has_state() -> bool:
-            upgrade = json.loads(run(*self.command("status")))
-            return bool(upgrade["state"] == state and not upgrade["stale"] and not upgrade["unreachable"])
-
-        self.disruptions.wait(f"the upgrade to be {state}", has_state)
 
     def check_released_backup(self, released: Path) -> None:
         """The older version must be able to restore what the newer one has archived."""
@@ -83,18 +84,20 @@ class Rollback(Campaign):
         cluster, script = self.cluster, self.disruptions
         member = script.choose("follower")
         cluster.shut_down(member)
-        refused = subprocess.run(self.command("finalize"), capture_output=True, text=True, timeout=COMMAND_TIMEOUT)
+        refused = subprocess.run(self.upgrade_command("finalize"), capture_output=True, text=True, timeout=COMMAND_TIMEOUT)
         self.verdicts.add(refused.returncode == 1 and member.name in refused.stderr, "finalization is refused while a member is down")
         member.start()
         script.await_recovery()
         self.expect_state("reversible")
-        run(*self.command("finalize"))
+        run(*self.upgrade_command("finalize"))
         self.expect_state("finalized")
         script.await_recovery()
         cluster.shut_down(member)
-        older = subprocess.run([*member.place.prefix, str(released), *member.command[1:]], capture_output=True, text=True, timeout=COMMAND_TIMEOUT)
+        self.install(member, released)
+        older = subprocess.run([*member.place.prefix, *member.command], capture_output=True, text=True, timeout=COMMAND_TIMEOUT)
         # The log may have a record in a new format before the configuration is read.
         is_refused = any(reason in older.stderr for reason in ("feature level", "unsupported format version"))
         self.verdicts.add(older.returncode != 0 and is_refused, f"{self.release} refuses a finalized directory")
+        self.install(member, self.binary)
         member.start()
         script.await_recovery()

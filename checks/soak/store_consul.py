@@ -7,9 +7,9 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from cluster import Failed
-from store import Conflict, Expired, Https, NoSpace, Rejected, Store, Target, Unavailable, Unknown
-from store_etcd import PASSWORD, b64
+from checks.harness import Failed
+from checks.soak.store import Conflict, Expired, Https, NoSpace, Rejected, Store, Target, Unavailable, Unknown
+from checks.soak.store_etcd import PASSWORD, b64
 
 PORT = 8500
 PREFIX = "consul/"
@@ -58,7 +58,8 @@ class Consul(Store):
             text = response.read().decode()
         self.index = int(response.headers.get("X-Consul-Index", 0))
         if response.status == 200:
-            return json.loads(text)
+            # Only the agent's calls have no response body.
+            return None if path.startswith("agent/") else json.loads(text)
         if response.status == 404 and may_be_missing:
             return []
         self.disconnect()

@@ -6,8 +6,8 @@ import random
 from collections.abc import Generator, Sequence
 from typing import Any
 
-from cluster import Failed
-from store import Conflict, Expired, Https, NoSpace, Rejected, Store, Target, Unavailable, Unknown
+from checks.harness import Failed
+from checks.soak.store import Conflict, Expired, Https, NoSpace, Rejected, Store, Target, Unavailable, Unknown
 
 PORT = 2379
 PASSWORD = "soak-password"

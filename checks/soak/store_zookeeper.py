@@ -6,9 +6,9 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any
 
-from cluster import Failed
-from store import REQUESTS_PER_CONNECTION, TIMEOUT, Conflict, Expired, NoSpace, Rejected, Store, Target, Unavailable, Unknown
-from wire import Connection, Notification, Op, Reply
+from checks.harness import Failed
+from checks.soak.store import REQUESTS_PER_CONNECTION, TIMEOUT, Conflict, Expired, NoSpace, Rejected, Store, Target, Unavailable, Unknown
+from checks.zookeeper.wire import Connection, Notification, Op, Reply
 
 PORT = 2181
 ROOT = "/soak"

@@ -8,9 +8,9 @@ from collections import Counter, deque
 from collections.abc import Callable
 from contextlib import suppress
 
-from cluster import Failed
-from ledger import Ledger, count_in, fingerprint
-from store import Conflict, Expired, NoSpace, Store, Unavailable
+from checks.harness import Failed
+from checks.soak.ledger import Ledger, count_in, fingerprint
+from checks.soak.store import Conflict, Expired, NoSpace, Store, Unavailable
 
 COUNTER, LOCK = "counter", "lock"
 REGISTERS = [f"register-{number}" for number in range(12)]

@@ -1,4 +1,4 @@
-"""Checks Quorate's ZooKeeper port. Usage: python3 checks/zookeeper SUBCOMMAND QUORATE [OPTIONS]
+"""Checks Quorate's ZooKeeper port. Usage: python3 -m checks.zookeeper SUBCOMMAND QUORATE [OPTIONS]
 
   compare   sends generated requests to a real ZooKeeper and to Quorate, and compares the replies
   clients   runs third-party client libraries and their tests
@@ -14,14 +14,12 @@ Java and Maven are required. Downloads are kept in target/zookeeper.
 import importlib
 import signal
 import sys
-from pathlib import Path
 
 SUBCOMMANDS = ("compare", "clients", "kafka", "solr", "migration", "undo")
 
 if __name__ == "__main__":
     if len(sys.argv) < 2 or sys.argv[1] not in SUBCOMMANDS:
         sys.exit(__doc__)
-    sys.path.append(str(Path(__file__).resolve().parents[1] / "interop"))
     # Unwind on SIGTERM too, so that no server outlives the check.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
-    sys.exit(importlib.import_module(sys.argv[1]).main(sys.argv[2:]))
+    sys.exit(importlib.import_module(f"{__package__}.{sys.argv[1]}").main(sys.argv[2:]))

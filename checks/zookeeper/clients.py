@@ -18,11 +18,12 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 
-from certificates import Authority
-from harness import PROGRAMS, Report, installed, java, java_program, parser, run_program, run_tool, running, server_actions
-from secure import Credentials, SecureQuorate, SecureZooKeeper
-from servers import CACHE, ZOOKEEPER, Quorate, Servers, ZooKeeper, classpath
-from shells import C_STEPS, run_shell, zkcli_steps
+from checks.harness.certificates import Authority
+from checks.harness.servers import Servers
+from checks.zookeeper.harness import PROGRAMS, Report, installed, java, java_program, parser, run_program, run_tool, running, server_actions
+from checks.zookeeper.secure import Credentials, SecureQuorate, SecureZooKeeper
+from checks.zookeeper.servers import CACHE, ZOOKEEPER, Quorate, ZooKeeper, classpath
+from checks.zookeeper.shells import C_STEPS, run_shell, zkcli_steps
 
 LOGGER = "org.slf4j:slf4j-simple:2.0.13"
 # Subjects in OpenSSL's notation. Java prints them in reverse order, with escapes, and with unknown attributes in hexadecimal.
@@ -59,7 +60,7 @@ class Part:
 def kazoo(part: Part) -> None:
     requirements = PROGRAMS / "kazoo" / "requirements.txt"
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--requirement", str(requirements)]
-    packages = installed("kazoo", sys.version + requirements.read_text(), lambda path: run_tool([*pip, "--target", path]))
+    packages = installed(CACHE / "kazoo", sys.version + requirements.read_text(), lambda path: run_tool([*pip, "--target", path]))
     credentials = Credentials(part.directory)
     credentials.client("client", "/CN=kazoo")
     # Without the site's packages: kazoo's tests would use gevent or eventlet if they were installed.
@@ -115,7 +116,7 @@ def c(part: Part) -> None:
         for package in path.glob("*.deb"):
             run_tool(["dpkg-deb", "--extract", package, path])
 
-    root = installed("c", " ".join(packages), unpack)
+    root = installed(CACHE / "c", " ".join(packages), unpack)
     library = next(root.glob("usr/lib/*/libzookeeper_mt.so.2")).parent
     with part.cluster() as servers:
         command = ["env", f"LD_LIBRARY_PATH={library}", str(root / "usr/lib/zookeeper/bin/cli_mt"), "--host", servers.connect_string]

@@ -13,13 +13,14 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-import compare_values as values
-from compare_cases import CASES
-from compare_differences import known_differences
-from compare_generator import Generator
-from compare_sides import Difference, Pair, Side
-from servers import QUICK_JVM, Quorate, Servers, ZooKeeper
-from wire import Op, ProtocolError, Reply
+from checks.harness.servers import Servers
+from checks.zookeeper import compare_values as values
+from checks.zookeeper.compare_cases import CASES
+from checks.zookeeper.compare_differences import known_differences
+from checks.zookeeper.compare_generator import Generator
+from checks.zookeeper.compare_sides import Difference, Pair, Side
+from checks.zookeeper.servers import QUICK_JVM, Quorate, ZooKeeper
+from checks.zookeeper.wire import Op, ProtocolError, Reply
 
 STEPS_PER_ROUND = 250
 MAX_FAILURES = 10
@@ -90,7 +91,7 @@ def run_case(name: str, case: Case, pair: Pair) -> bool:
         try:
             clean_up(side, root)
         except Exception as error:
-            logs = "\n".join(map(side.servers.log_tail, range(side.servers.members)))
+            logs = "\n".join(map(side.servers.log_tail, range(side.servers.size)))
             raise RuntimeError(f"{side.servers.name} is unusable after {name}:\n{logs}") from error
     return passed
 
@@ -127,7 +128,7 @@ def run(reference: Servers, subject: Servers, options: argparse.Namespace) -> in
 
 
 def main(argv: list[str]) -> int:
-    parser = argparse.ArgumentParser(prog="python3 checks/zookeeper compare", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m checks.zookeeper compare", description=__doc__)
     parser.add_argument("quorate", help="the binary, or the word `zookeeper` to test the comparison itself with a second ZooKeeper")
     parser.add_argument("--members", type=int, choices=[1, 3], default=1, help="sessions are spread over the members")
     parser.add_argument("--operations", type=int, default=10_000, help="generate rounds until this many requests have been compared")

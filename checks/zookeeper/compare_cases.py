@@ -4,10 +4,10 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-import compare_values as values
-from compare_sides import CLOSED, Pair, Side
-from compare_values import ALL, CONTAINER, DAY, EPHEMERAL, EPHEMERAL_SEQUENTIAL, OPEN, READ, SEQUENTIAL, TTL, create, login
-from wire import MAX_FRAME, TIMEOUT, Connection, Notification, Op, ProtocolError, Request, encode, encode_body
+from checks.zookeeper import compare_values as values
+from checks.zookeeper.compare_sides import CLOSED, Pair, Side
+from checks.zookeeper.compare_values import ALL, CONTAINER, DAY, EPHEMERAL, EPHEMERAL_SEQUENTIAL, OPEN, READ, SEQUENTIAL, TTL, create, login
+from checks.zookeeper.wire import MAX_FRAME, TIMEOUT, Connection, Notification, Op, ProtocolError, Request, encode, encode_body
 
 READS = (Op.EXISTS, Op.GET_DATA, Op.GET_CHILDREN, Op.GET_CHILDREN2)
 

@@ -16,9 +16,9 @@ Each entry of DIFFERENCES has a probe and the result on both servers, so it fail
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from compare_sides import CLOSED, Pair, Side
-from compare_values import ALL, EPHEMERAL, create, login
-from wire import Op, Request
+from checks.zookeeper.compare_sides import CLOSED, Pair, Side
+from checks.zookeeper.compare_values import ALL, EPHEMERAL, create, login
+from checks.zookeeper.wire import Op, Request
 
 Probe = Callable[[Side], Any]
 ROOT = "/known_differences"

@@ -8,10 +8,10 @@ import random
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-import compare_values as values
-from compare_sides import Pair
-from compare_values import ALL, CONTAINER, DAY, MAX_TTL, OPEN, TTL, TTL_SEQUENTIAL, create, login
-from wire import CREATES, Op, Reply, Request
+from checks.zookeeper import compare_values as values
+from checks.zookeeper.compare_sides import Pair
+from checks.zookeeper.compare_values import ALL, CONTAINER, DAY, MAX_TTL, OPEN, TTL, TTL_SEQUENTIAL, create, login
+from checks.zookeeper.wire import CREATES, Op, Reply, Request
 
 SESSIONS = 4
 T = TypeVar("T")

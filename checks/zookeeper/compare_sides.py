@@ -15,8 +15,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from servers import Servers
-from wire import CREATES, MULTIS, TIMEOUT, Connection, Notification, Op, ProtocolError, Reply, Request, Stat
+from checks.harness.servers import Servers
+from checks.zookeeper.wire import CREATES, MULTIS, TIMEOUT, Connection, Notification, Op, ProtocolError, Reply, Request, Stat
 
 CLOSED = "connection closed"
 MARSHALLING_ERROR = -5
@@ -73,7 +73,7 @@ class Side:
                 break
             connection.close()
             # A member refuses a client that is ahead of it.
-            if self.servers.members == 1 or time.monotonic() > deadline:
+            if self.servers.size == 1 or time.monotonic() > deadline:
                 return [CLOSED]
             time.sleep(0.01)
         if reply.timeout == 0:
@@ -88,7 +88,7 @@ class Side:
     def send(self, name: str, requests: Sequence[Request]) -> None:
         session = self.sessions[name]
         self.sent_at = time.time()
-        self.hidden_replies = int(self.servers.members > 1 and session.synced < len(self.writes) and requests[0][0] in QUEUED)
+        self.hidden_replies = int(self.servers.size > 1 and session.synced < len(self.writes) and requests[0][0] in QUEUED)
         session.connection.send([(Op.SYNC, "/")] * self.hidden_replies + [self.localize(request) for request in requests])
 
     def localize(self, request: Request) -> Request:

@@ -4,7 +4,7 @@ import base64
 import hashlib
 from typing import Any
 
-from wire import Op, Request
+from checks.zookeeper.wire import Op, Request
 
 READ, WRITE, CREATE, DELETE, ADMIN, ALL = 1, 2, 4, 8, 16, 31
 PERSISTENT, EPHEMERAL, SEQUENTIAL, EPHEMERAL_SEQUENTIAL, CONTAINER, TTL, TTL_SEQUENTIAL = range(7)

@@ -18,7 +18,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from servers import CACHE, HOST, QUICK_JVM, Servers
+from checks.harness.servers import HOST, Servers
+from checks.zookeeper.servers import CACHE, QUICK_JVM
 
 PROGRAMS = Path(__file__).resolve().parent / "programs"
 # Ends a program that hangs. Each wait within a program has a shorter limit.
@@ -30,7 +31,7 @@ Actions = Mapping[str, Callable[..., object]]
 def parser(subcommand: str, description: str | None) -> argparse.ArgumentParser:
     """The common options. `quorate` is None if the check is to run against ZooKeeper."""
     options = argparse.ArgumentParser(
-        prog=f"checks/zookeeper {subcommand}", description=description, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog=f"python3 -m checks.zookeeper {subcommand}", description=description, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     server = options.add_mutually_exclusive_group(required=True)
     server.add_argument("quorate", nargs="?", type=Path, help="the Quorate binary")
@@ -145,9 +146,9 @@ def run_tool(command: Sequence[str | Path], **options: Any) -> None:
         raise RuntimeError(f"{command[0]} exited with code {result.returncode}:\n{result.stdout[-2000:]}{result.stderr[-2000:]}")
 
 
-def installed(name: str, version: str, install: Callable[[Path], None]) -> Path:
+def installed(cache: Path, version: str, install: Callable[[Path], None]) -> Path:
     """A cached directory that `install` fills once for each `version`. An interrupted installation is never used."""
-    path = CACHE / name / hashlib.sha256(version.encode()).hexdigest()[:16]
+    path = cache / hashlib.sha256(version.encode()).hexdigest()[:16]
     if not path.exists():
         path.parent.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=path.parent) as scratch:
@@ -175,5 +176,5 @@ def java_program(directory: Path, name: str, jars: str, *options: str) -> list[s
     def build(classes: Path) -> None:
         run_tool(["javac", *(f"-J{option}" for option in QUICK_JVM), "-proc:none", "-cp", jars, "-d", classes, *sources])
 
-    classes = installed("classes", jars + "".join(source.read_text() for source in sources), build)
+    classes = installed(CACHE / "classes", jars + "".join(source.read_text() for source in sources), build)
     return [*java(directory, f"{classes}{os.pathsep}{jars}", *options), name]

@@ -11,9 +11,10 @@ import subprocess
 from contextlib import ExitStack
 from pathlib import Path
 
-from harness import Report, java, java_program, parser, replace_leader, run_program, run_tool, running
-from ports import free_ports
-from servers import HOST, Quorate, Servers, ZooKeeper, classpath
+from checks.harness import free_ports
+from checks.harness.servers import HOST, Servers
+from checks.zookeeper.harness import Report, java, java_program, parser, replace_leader, run_program, run_tool, running
+from checks.zookeeper.servers import Quorate, ZooKeeper, classpath
 
 KAFKA = ("org.apache.kafka:kafka_2.13:3.9.1", "org.slf4j:slf4j-simple:1.7.36")
 LOGGING = ("-Dorg.slf4j.simpleLogger.showDateTime=true", "-Dorg.slf4j.simpleLogger.dateTimeFormat=HH:mm:ss.SSS")
@@ -64,7 +65,7 @@ class Imported(Quorate):
     """A cluster that takes over the data and the addresses of a stopped ZooKeeper ensemble."""
 
     def __init__(self, binary: Path, source: Servers) -> None:
-        super().__init__(binary, source.members)
+        super().__init__(binary, source.size)
         self.source = source
 
     def command(self, i: int) -> list[str]:
@@ -73,7 +74,7 @@ class Imported(Quorate):
         if not self.data_directories[i].exists():
             identity = [flag for flag in command if flag.startswith(("--name=", "--data-dir=", "--initial-"))]
             sources = [f"--from-zookeeper={path}" for path in self.source.data_directories]
-            run_tool([self.binary, "import", *sources, *identity], env=self.environment)
+            run_tool([self.binary, "import", *sources, *identity], env=self.env)
         return command
 
 

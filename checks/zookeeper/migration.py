@@ -14,10 +14,10 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from harness import Report, running
-from migration_support import LATEST, OPEN, SESSION_TIMEOUT_MS, SUPER_DIGEST, Node, Release, Session, as_imported, dump
-from servers import Quorate, four_letter_word
-from wire import Op, ProtocolError, Request
+from checks.zookeeper.harness import Report, running
+from checks.zookeeper.migration_support import LATEST, OPEN, SESSION_TIMEOUT_MS, SUPER_DIGEST, Node, Release, Session, as_imported, dump
+from checks.zookeeper.servers import Quorate, four_letter_word
+from checks.zookeeper.wire import Op, ProtocolError, Request
 
 CLIENTS = 4
 DIRECTORIES = 30
@@ -147,8 +147,8 @@ class Exported(Release):
     """An ensemble whose servers each start on an export of `snapshot`."""
 
     def __init__(self, binary: Path, snapshot: Path) -> None:
-        super().__init__(LATEST, {}, {})
-        self.members, self.export = 3, [str(binary), "export", str(snapshot)]
+        super().__init__(LATEST, {}, {}, size=3)
+        self.export = [str(binary), "export", str(snapshot)]
 
     def command(self, i: int) -> list[str]:
         subprocess.run([*self.export, f"--to-zookeeper={self.data_directories[i]}"], check=True, stdout=subprocess.DEVNULL)
@@ -201,7 +201,7 @@ def migrate(report: Report, directory: Path, binary: Path, rounds: int, generato
 
 
 def main(arguments: Sequence[str]) -> int:
-    parser = argparse.ArgumentParser(prog="checks/zookeeper migration", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m checks.zookeeper migration", description=__doc__)
     parser.add_argument("quorate", type=Path, help="the Quorate binary")
     parser.add_argument("--rounds", type=int, default=2, help="how often ZooKeeper is killed and imported (default: 2)")
     parser.add_argument("--seed", type=int, default=1, help="the seed of the generated requests; their interleaving still varies")

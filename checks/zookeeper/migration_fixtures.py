@@ -1,4 +1,4 @@
-"""Has real ZooKeepers write the importer's fixtures. Usage: python3 checks/zookeeper/migration_fixtures.py [NAME...]
+"""Has real ZooKeepers write the importer's fixtures. Usage: python3 -m checks.zookeeper.migration_fixtures [NAME...]
 
 Each fixture has the same history twice, with a snapshot in between, so that both formats contain every kind of node. The file
 `expected` has the tree that the restarted server reports, and the open sessions with the passwords that it issued.
@@ -8,8 +8,8 @@ import shutil
 import sys
 from pathlib import Path
 
-from migration_support import LATEST, OPEN, QUOTA, Node, Release, Session, as_imported, dump
-from wire import Op
+from checks.zookeeper.migration_support import LATEST, OPEN, QUOTA, Node, Release, Session, as_imported, dump
+from checks.zookeeper.wire import Op
 
 FIXTURES = Path(__file__).resolve().parents[2] / "crates/backup/tests/fixtures/zookeeper"
 COMPRESSION = "zookeeper.snapshot.compression.method"

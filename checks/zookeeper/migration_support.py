@@ -6,8 +6,8 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from servers import QUICK_JVM, ZOOKEEPER, ZooKeeper, classpath
-from wire import TIMEOUT, Connection, Op, Reply, Request, Stat
+from checks.zookeeper.servers import QUICK_JVM, ZOOKEEPER, ZooKeeper, classpath
+from checks.zookeeper.wire import TIMEOUT, Connection, Op, Reply, Request, Stat
 
 LATEST = ZOOKEEPER[0].rpartition(":")[2]
 OPEN = [(31, "world", "anyone")]
@@ -19,13 +19,13 @@ QUOTA, CONFIG = "/zookeeper/quota", "/zookeeper/config"
 
 
 class Release(ZooKeeper):
-    """One server of the given release, with a superuser. `properties` are Java system properties."""
+    """Servers of the given release, with a superuser. `properties` are Java system properties."""
 
-    def __init__(self, version: str, settings: Mapping[str, str], properties: Mapping[str, str]) -> None:
+    def __init__(self, version: str, settings: Mapping[str, str], properties: Mapping[str, str], size: int = 1) -> None:
         properties = {"zookeeper.DigestAuthenticationProvider.superDigest": SUPER_DIGEST, "file.encoding": "UTF-8", **properties}
         options = [*QUICK_JVM, *(f"-D{name}={value}" for name, value in properties.items())]
         settings = {"maxSessionTimeout": str(SESSION_TIMEOUT_MS), "preAllocSize": "1024", **settings}
-        super().__init__(jvm_options=options, force_sync=False, settings=settings)
+        super().__init__(size, jvm_options=options, force_sync=False, settings=settings)
         self.version = version
 
     def command(self, i: int) -> list[str]:

@@ -2,9 +2,10 @@
 
 from pathlib import Path
 
-from certificates import Authority
-from ports import free_ports
-from servers import HOST, Quorate, ZooKeeper
+from checks.harness import free_ports
+from checks.harness.certificates import Authority
+from checks.harness.servers import HOST
+from checks.zookeeper.servers import Quorate, ZooKeeper
 
 # kazoo's tests expect this account.
 JAAS = 'Server {\n  org.apache.zookeeper.server.auth.DigestLoginModule required\n  user_jaasuser="jaas_password";\n};\n'

@@ -4,25 +4,18 @@ import fcntl
 import hashlib
 import json
 import os
-import shutil
 import socket
 import subprocess
 import sys
-import tempfile
 import time
 import urllib.request
-from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Self, TypeVar
+from typing import TypeVar
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "interop"))
-
-from ports import free_ports  # noqa: E402
+from checks.harness.servers import HOST, Servers
 
 CACHE = Path(__file__).resolve().parents[2] / "target" / "zookeeper"
-HOST = "127.0.0.1"
-TIMEOUT = 120
 # The server needs the last four at run time, but its POM does not pull them in.
 ZOOKEEPER = (
     "org.apache.zookeeper:zookeeper:3.9.6",
@@ -92,100 +85,6 @@ def four_letter_word(address: str, word: str) -> str:
         return connection.makefile("rb").read().decode()
 
 
-class Servers(ABC):
-    """Members that serve ZooKeeper's protocol for the duration of a `with` block. Members are numbered from 0.
-
-    `addresses` ("host:port"), `data_directories` and `logs` have one entry for each member, and do not change on a restart.
-    """
-
-    name: str
-
-    def __init__(self, members: int) -> None:
-        self.members = members
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
-        self.environment = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD", "QUORATE"))}
-
-    @abstractmethod
-    def command(self, i: int) -> list[str]:
-        """Writes the member's configuration, if it has any, and returns its command line."""
-
-    @abstractmethod
-    def role(self, i: int) -> str | None:
-        """Either "leader" or "follower", or None while the member does not serve. May raise OSError instead."""
-
-    def __enter__(self) -> Self:
-        self.directory = Path(tempfile.mkdtemp(prefix=f"check-{self.name}-"))
-        ports = [f"{HOST}:{port}" for port in free_ports(3 * self.members)]
-        self.addresses, self.peer_addresses, self.other_addresses = ports[0::3], ports[1::3], ports[2::3]
-        self.data_directories = [self.directory / f"n{i}" for i in range(self.members)]
-        self.logs = [self.directory / f"n{i}.log" for i in range(self.members)]
-        try:
-            for i in range(self.members):
-                self.start(i, wait=False)
-            for i in range(self.members):
-                self.wait_until_serving(i)
-        except BaseException:
-            self.__exit__()
-            raise
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        for i in list(self.processes):
-            self.kill(i)
-        shutil.rmtree(self.directory, ignore_errors=True)
-
-    @property
-    def connect_string(self) -> str:
-        return ",".join(self.addresses)
-
-    @property
-    def pids(self) -> list[int | None]:
-        """The process ID of each member, or None if it has been killed."""
-        return [self.processes[i].pid if i in self.processes else None for i in range(self.members)]
-
-    def start(self, i: int, wait: bool = True) -> None:
-        """Starts a member with the data that it has. Waiting until it serves requires a quorum."""
-        assert i not in self.processes, f"member {i} is already running"
-        with open(self.logs[i], "a") as log:
-            self.processes[i] = subprocess.Popen(self.command(i), stdout=log, stderr=log, stdin=subprocess.DEVNULL, env=self.environment)
-        if wait:
-            self.wait_until_serving(i)
-
-    def kill(self, i: int) -> None:
-        """Sends SIGKILL, and waits for the process to exit."""
-        process = self.processes.pop(i)
-        process.kill()
-        process.wait()
-
-    def leader(self) -> int:
-        """Waits until a running member is the leader. A single member counts as one."""
-        return self.wait_for("a leader", lambda: next((i for i in self.processes if self.current_role(i) == "leader"), None))
-
-    def wait_until_serving(self, i: int) -> None:
-        self.wait_for(f"member {i} to serve", lambda: self.current_role(i))
-
-    def current_role(self, i: int) -> str | None:
-        try:
-            return self.role(i)
-        except OSError:
-            return None
-
-    def wait_for(self, what: str, poll: Callable[[], T | None]) -> T:
-        """Polls until the result is not None. Fails early if a member exits by itself."""
-        deadline = time.monotonic() + TIMEOUT
-        while (result := poll()) is None:
-            for i, process in self.processes.items():
-                if process.poll() is not None:
-                    raise RuntimeError(f"{self.name} member {i} exited with code {process.returncode}:\n{self.log_tail(i)}")
-            if time.monotonic() > deadline:
-                raise RuntimeError(f"{self.name}: timed out waiting for {what}:\n" + "\n".join(map(self.log_tail, self.processes)))
-            time.sleep(0.05)
-        return result
-
-    def log_tail(self, i: int) -> str:
-        return self.logs[i].read_text(errors="replace")[-2000:]
-
-
 class ZooKeeper(Servers):
     """Apache ZooKeeper 3.9.6: standalone, or an ensemble.
 
@@ -221,7 +120,7 @@ class ZooKeeper(Servers):
             "extendedTypesEnabled": "true",
             "forceSync": "yes" if self.force_sync else "no",
         }
-        if self.members > 1:
+        if self.size > 1:
             (data / "myid").write_text(f"{i + 1}\n")
             for k, (peer, election) in enumerate(zip(self.peer_addresses, self.other_addresses)):
                 settings[f"server.{k + 1}"] = f"{peer}:{election.rpartition(':')[2]}"
@@ -240,22 +139,6 @@ class ZooKeeper(Servers):
         return "leader" if mode == "standalone" else mode
 
 
-def serve_command(binary: Path, servers: Servers, i: int) -> list[str]:
-    """`quorate serve` for a member, with etcd's API on its address in `other_addresses`."""
-    client, peers = f"http://{servers.other_addresses[i]}", [f"http://{address}" for address in servers.peer_addresses]
-    return [
-        str(binary),
-        "serve",
-        f"--name=n{i}",
-        f"--data-dir={servers.data_directories[i]}",
-        f"--listen-client-urls={client}",
-        f"--advertise-client-urls={client}",
-        f"--listen-peer-urls={peers[i]}",
-        f"--initial-advertise-peer-urls={peers[i]}",
-        f"--initial-cluster={','.join(f'n{k}={url}' for k, url in enumerate(peers))}",
-    ]
-
-
 class Quorate(Servers):
     """`quorate serve` with the ZooKeeper port. `endpoints` are the members' etcd URLs, which also serve /metrics."""
 
@@ -263,14 +146,10 @@ class Quorate(Servers):
 
     def __init__(self, binary: str | Path, members: int = 1, flags: Sequence[str] = ()) -> None:
         super().__init__(members)
-        self.binary, self.flags = Path(binary).resolve(), flags
-
-    @property
-    def endpoints(self) -> list[str]:
-        return [f"http://{address}" for address in self.other_addresses]
+        self.binary, self.flags = Path(binary).resolve(), list(flags)
 
     def command(self, i: int) -> list[str]:
-        return [*serve_command(self.binary, self, i), f"--listen-zookeeper-urls=tcp://{self.addresses[i]}", *self.flags]
+        return [*self.serve_command(self.binary, i), f"--listen-zookeeper-urls=tcp://{self.addresses[i]}", *self.flags]
 
     def role(self, i: int) -> str | None:
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))

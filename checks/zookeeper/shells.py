@@ -4,8 +4,8 @@ import re
 import subprocess
 from collections.abc import Sequence
 
-from harness import Report, child
-from servers import TIMEOUT
+from checks.harness.servers import TIMEOUT
+from checks.zookeeper.harness import Report, child
 
 # A command, and a regular expression that must match all of its output.
 Step = tuple[str, str]

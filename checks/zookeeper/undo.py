@@ -5,11 +5,11 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from harness import Report, running
-from migration import check
-from migration_support import OPEN, SUPER_DIGEST, Session, dump
-from servers import Quorate
-from wire import Op
+from checks.zookeeper.harness import Report, running
+from checks.zookeeper.migration import check
+from checks.zookeeper.migration_support import OPEN, SUPER_DIGEST, Session, dump
+from checks.zookeeper.servers import Quorate
+from checks.zookeeper.wire import Op
 
 SEQUENTIAL = 2
 
@@ -52,7 +52,7 @@ def undo(report: Report, directory: Path, binary: Path) -> None:
 
 
 def main(arguments: Sequence[str]) -> int:
-    parser = argparse.ArgumentParser(prog="checks/zookeeper undo", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m checks.zookeeper undo", description=__doc__)
     parser.add_argument("quorate", type=Path, help="the Quorate binary")
     binary, report = parser.parse_args(arguments).quorate, Report(False)
     with report.part("undo") as directory:

@@ -1,11 +1,10 @@
-#!/usr/bin/env python3
 """Lets clients that we did not write work with certificates, users and roles, on a real etcd and on Quorate.
 
 All work at the same time, each on keys of its own: `etcdctl`, Go's clientv3, Rust's etcd-client and Python's
 etcd3. They log in, write, are refused, renew a lease and watch. Meanwhile the password is set anew, which
 revokes their tokens, and members are killed and come back. A check that is wrong fails against etcd, too.
 
-Usage: python3 checks/interop/clients QUORATE CLIENT-PROGRAM
+Usage: python3 -m checks.interop.clients QUORATE CLIENT-PROGRAM
 The environment may name other programs than those on the path: ETCD, ETCDCTL.
 
 Each client's program is called with the directory of the certificates and the endpoints. It prints
@@ -20,14 +19,11 @@ import subprocess
 import sys
 import threading
 
-HERE = os.path.dirname(os.path.abspath(__file__))
-sys.path.insert(1, os.path.dirname(HERE))
-
-import programs  # noqa: E402
-from certificates import Authority  # noqa: E402
-from programs import Client, Missing  # noqa: E402
-from run import program  # noqa: E402
-from targets import Cluster  # noqa: E402
+from checks.harness import Cluster
+from checks.harness.certificates import Authority
+from checks.interop.clients import programs
+from checks.interop.clients.programs import Client, Missing
+from checks.interop.run import program
 
 # What each program checks.
 CHECKS = 10
@@ -171,12 +167,12 @@ def main() -> None:
     quorate, rust = map(os.path.abspath, sys.argv[1:])
     etcdctl = program("ETCDCTL", "etcdctl")
     clients = [
-        Client("etcdctl", [sys.executable, f"{HERE}/with_etcdctl.py"], {"ETCDCTL": etcdctl}),
+        Client("etcdctl", [sys.executable, "-m", f"{__package__}.with_etcdctl"], {"ETCDCTL": etcdctl}),
         Client("etcd-client (Rust)", [rust, "secured"]),
     ]
     missing = []
     if importlib.util.find_spec("etcd3"):
-        clients.append(Client("etcd3 (Python)", [sys.executable, f"{HERE}/with_etcd3.py"]))
+        clients.append(Client("etcd3 (Python)", [sys.executable, "-m", f"{__package__}.with_etcd3"]))
     else:
         missing.append("etcd3: install what clients/requirements.txt names")
     try:

@@ -9,7 +9,8 @@ import sys
 from urllib.parse import urlsplit
 
 import etcd3
-from said import PATIENCE, Wrong, check, expect, refusal, saw, until_done
+
+from checks.interop.clients.said import PATIENCE, Wrong, check, expect, refusal, saw, until_done
 
 Client = etcd3.Etcd3Client
 

@@ -8,7 +8,8 @@ import threading
 from urllib.parse import urlsplit
 
 from etcd3gw.client import Etcd3Client as Client
-from said import PATIENCE, Wrong, check, expect, refusal, saw
+
+from checks.interop.clients.said import PATIENCE, Wrong, check, expect, refusal, saw
 
 
 def text(word: str) -> str:

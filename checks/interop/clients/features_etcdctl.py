@@ -6,7 +6,7 @@ import subprocess
 import sys
 import tempfile
 
-from said import PATIENCE, Wrong, check, expect, saw
+from checks.interop.clients.said import PATIENCE, Wrong, check, expect, saw
 
 USERS = """
 role add jobs

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Lets clients that others wrote use all that they offer, and prints a table: client by feature.
 
 Each program works on a fresh cluster of a real etcd and on one of Quorate. A feature is `ok` if the program
@@ -22,13 +21,10 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
-HERE = os.path.dirname(os.path.abspath(__file__))
-sys.path.insert(1, os.path.dirname(HERE))
-
-import programs  # noqa: E402
-from programs import Client, Missing  # noqa: E402
-from run import program, version  # noqa: E402
-from targets import Cluster  # noqa: E402
+from checks.harness import Cluster
+from checks.interop.clients import programs
+from checks.interop.clients.programs import Client, Missing
+from checks.interop.run import program, version
 
 # Seconds for one program. Each of its checks has a limit of its own.
 PATIENCE = 900
@@ -149,19 +145,19 @@ def etcdctls(etcd: str, packages: str) -> dict[str, str]:
 def clients(etcd: str, rust: str, dir: str) -> dict[str, Callable[[], Client]]:
     """How each client's program is made."""
     packages = programs.python_packages(dir)
-    python = lambda name, file: Client(
-        name, [sys.executable, os.path.join(HERE, file)], {"PYTHONPATH": packages}
+    python = lambda name, module: Client(
+        name, [sys.executable, "-m", f"{__package__}.{module}"], {"PYTHONPATH": packages}
     )
     made: dict[str, Callable[[], Client]] = {
         "clientv3 (Go)": lambda: Client("clientv3 (Go)", programs.go(dir, "./features")),
         "jetcd (Java)": lambda: Client("jetcd (Java)", programs.java(dir)),
         "etcd3 (Node)": lambda: Client("etcd3 (Node)", programs.node(dir)),
-        "etcd3 (Python)": lambda: python("etcd3 (Python)", "features_etcd3.py"),
-        "etcd3gw (Python)": lambda: python("etcd3gw (Python)", "features_etcd3gw.py"),
+        "etcd3 (Python)": lambda: python("etcd3 (Python)", "features_etcd3"),
+        "etcd3gw (Python)": lambda: python("etcd3gw (Python)", "features_etcd3gw"),
         "etcd-client (Rust)": lambda: Client("etcd-client (Rust)", [rust, "features"]),
     }
     for name, path in etcdctls(etcd, packages).items():
-        command = [sys.executable, os.path.join(HERE, "features_etcdctl.py")]
+        command = [sys.executable, "-m", f"{__package__}.features_etcdctl"]
         made[name] = lambda name=name, path=path: Client(name, command, {"ETCDCTL": path})
     return made
 

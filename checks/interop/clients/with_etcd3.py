@@ -12,7 +12,8 @@ from urllib.parse import urlsplit
 
 import etcd3
 import grpc
-from said import PATIENCE, Wrong, check_secured, expect, until_done
+
+from checks.interop.clients.said import PATIENCE, Wrong, check_secured, expect, until_done
 
 OWN = "/jobs/python/"
 GONE = (etcd3.exceptions.ConnectionFailedError, etcd3.exceptions.ConnectionTimeoutError)

@@ -5,7 +5,7 @@ import subprocess
 import sys
 from collections.abc import Callable
 
-from said import PATIENCE, Wrong, check_secured, expect, until_done
+from checks.interop.clients.said import PATIENCE, Wrong, check_secured, expect, until_done
 
 OWN = "/jobs/etcdctl/"
 DENIED = "etcdserver: permission denied"

@@ -1,10 +1,9 @@
-#!/usr/bin/env python3
 """Breaks real clusters of real processes while clients work, and checks what the clients saw.
 
 Each scenario starts servers, lets a dozen clients write, read, compare, delete and lease through all of it, brings faults, takes them
 away, demands that work goes on, and then that all members hold the same and that it explains every answer anybody got.
 
-Usage: python3 checks/interop/faults [options] QUORATE CLIENT-PROGRAM
+Usage: python3 -m checks.interop.faults [options] QUORATE CLIENT-PROGRAM
   --required      a scenario that this machine cannot play is a failure (as it is with CI set), and not skipped with a reason
   --only A,B      these scenarios only
   --rounds N      plays everything N times, with another seed each time
@@ -23,21 +22,21 @@ import tempfile
 import time
 import traceback
 
-sys.path.insert(1, os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-
-import disks
-import injection
-import network
-import on_certificates
-import on_disks
-import on_everything
-import on_links
-import on_members
-import on_network
-import on_processes
-import proof
-from cluster import Failed, Patience, Programs
-from stage import Stage
+from checks.harness import Failed, Timeout, network
+from checks.interop.faults import (
+    disks,
+    injection,
+    on_certificates,
+    on_disks,
+    on_everything,
+    on_links,
+    on_members,
+    on_network,
+    on_processes,
+    proof,
+)
+from checks.interop.faults.cluster import Programs
+from checks.interop.faults.stage import Stage
 
 
 def scenarios(client):
@@ -79,7 +78,7 @@ def play(name, scenario, programs, seed, keep):
         if not isinstance(failure, Failed):
             traceback.print_exception(failure)
         print(f"FAILED {name}: {failure}\n  logs and history: {dir}")
-        print(f"  again: python3 checks/interop/faults --only {name} --seed {seed} {programs.server[0]} {programs.client}", flush=True)
+        print(f"  again: python3 -m checks.interop.faults --only {name} --seed {seed} {programs.server[0]} {programs.client}", flush=True)
         return False
     except BaseException:
         shutil.rmtree(dir, ignore_errors=True)
@@ -108,7 +107,7 @@ def main():
     # Ends the `with` blocks, which take mounts, namespaces and processes away.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     client = os.path.abspath(options.client)
-    Patience.seconds = options.patience
+    Timeout.seconds = options.patience
     server = [os.path.abspath(options.quorate), "serve"]
     wanted = set(options.only.split(",")) - {""}
     known = scenarios(client)

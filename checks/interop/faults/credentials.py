@@ -3,7 +3,7 @@
 import os
 from urllib.parse import urlsplit
 
-from certificates import Authority
+from checks.harness.certificates import Authority
 
 
 class Credentials:

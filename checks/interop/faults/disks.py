@@ -5,7 +5,7 @@ import shutil
 import subprocess
 import tempfile
 
-from cluster import Failed
+from checks.harness import Failed
 
 
 def mount(*words):

@@ -6,8 +6,8 @@ import subprocess
 import tempfile
 from types import SimpleNamespace
 
-import strace
-from cluster import Failed, wait_for
+from checks.harness import Failed, wait_for
+from checks.interop import strace
 
 # All by which bytes come to a file or become durable.
 CALLS = "pwritev,pwrite64,pwritev2,write,fdatasync,fsync,ftruncate"

@@ -2,7 +2,7 @@
 
 import subprocess
 
-from cluster import Failed, Patience, wait_for
+from checks.harness import Failed, Timeout, wait_for
 
 # What is counted: calls that were answered, refused and left open, and acknowledged writes.
 ANSWERED, REFUSED, OPEN, WRITES = range(4)
@@ -23,7 +23,7 @@ class Load:
 
     def __init__(self, cluster, history, seed, value_bytes=0, more=()):
         self.cluster, self.history = cluster, history
-        options = ["--seed", str(seed), "--value-bytes", str(value_bytes), "--patience", str(Patience.seconds), *more]
+        options = ["--seed", str(seed), "--value-bytes", str(value_bytes), "--patience", str(Timeout.seconds), *more]
         self.command = self.program("load") + options + cluster.endpoints
 
     def program(self, what):
@@ -62,15 +62,15 @@ class Load:
     def stop(self):
         """Ends the clients, and waits until the watchers have seen all. What was under way stays open in the history."""
         self.ask("stop")
-        if self.process.wait(Patience.seconds):
+        if self.process.wait(Timeout.seconds):
             raise Failed(f"the load ended badly: {self.process.stderr.read()}")
 
     def verify(self, doctor=False, learners=False, member=None):
         """What the check says, in lines; an exception with what it objects to if it does. It asks all members, or only this one."""
-        options = ["--patience", str(Patience.seconds)] + ["--doctor"] * doctor + ["--learners"] * learners
+        options = ["--patience", str(Timeout.seconds)] + ["--doctor"] * doctor + ["--learners"] * learners
         endpoints = [member.place.client_url] if member else self.cluster.endpoints
         command = self.program("verify") + options + endpoints
-        run = subprocess.run(command, capture_output=True, text=True, timeout=600 + 10 * Patience.seconds)
+        run = subprocess.run(command, capture_output=True, text=True, timeout=600 + 10 * Timeout.seconds)
         if run.returncode:
             # What it has to say first stands in the last lines.
             raise (Wrong if run.returncode == WRONG else Failed)(f"{run.stdout[-2000:]}{run.stderr[-3000:]}")

@@ -2,13 +2,12 @@
 
 import os
 
-from cluster import NO_KEY, Cluster, Member, wait_for
-from credentials import Credentials
-from network import Network
-from stage import Stage
-
-from certificates import Authority
-from ports import free_ports
+from checks.harness import Member, free_ports, wait_for
+from checks.harness.certificates import Authority
+from checks.harness.network import Network
+from checks.interop.faults.cluster import NO_KEY, Cluster
+from checks.interop.faults.credentials import Credentials
+from checks.interop.faults.stage import Stage
 
 
 def renewals(stage: Stage) -> None:

@@ -8,10 +8,11 @@ import urllib.request
 from base64 import b64encode
 from contextlib import ExitStack
 
-from cluster import Cluster, Failed, on_loopback, wait_for
-from disks import ForgetfulDisk, SmallDisk
-from injection import Injection
-from load import ANSWERED, LARGE, REFUSED
+from checks.harness import Failed, on_loopback, wait_for
+from checks.interop.faults.cluster import Cluster
+from checks.interop.faults.disks import ForgetfulDisk, SmallDisk
+from checks.interop.faults.injection import Injection
+from checks.interop.faults.load import ANSWERED, LARGE, REFUSED
 
 # By name, the files that are meant.
 FILES = {"log": [f"wal-{number:016x}" for number in range(1, 50)], "store": ["store"], "directory": [""]}

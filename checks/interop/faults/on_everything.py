@@ -2,9 +2,9 @@
 
 from contextlib import ExitStack
 
-from network import Network
-from on_disks import cut_power, forgetful
-from trouble import Trouble
+from checks.harness.network import Network
+from checks.interop.faults.on_disks import cut_power, forgetful
+from checks.interop.faults.trouble import Trouble
 
 STEPS = 25
 

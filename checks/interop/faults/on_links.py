@@ -3,9 +3,8 @@
 from contextlib import ExitStack
 from urllib.parse import urlsplit
 
-from cluster import on_loopback, wait_for
-from ports import free_port
-from relay import MISHAPS, Relay
+from checks.harness import free_port, on_loopback, wait_for
+from checks.interop.faults.relay import MISHAPS, Relay
 
 
 def lies(stage):

@@ -5,11 +5,10 @@ import shutil
 import signal
 import subprocess
 
-from cluster import Failed, wait_for
-from load import LARGE
-from network import Network
-from ports import free_port
-from trouble import Trouble
+from checks.harness import Failed, free_port, wait_for
+from checks.harness.network import Network
+from checks.interop.faults.load import LARGE
+from checks.interop.faults.trouble import Trouble
 
 STEPS = 12
 # How `member replace` may end before its time: killed, told that a step is not possible now, or nobody answers.

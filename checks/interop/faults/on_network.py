@@ -2,7 +2,7 @@
 
 import time
 
-from network import Network
+from checks.harness.network import Network
 
 
 def cuts(stage):

@@ -1,6 +1,6 @@
 """Processes that are killed, and processes that are stopped and go on later as if no time had passed."""
 
-from cluster import go_on, stop
+from checks.interop.faults.cluster import go_on, stop
 
 
 def kills(stage):

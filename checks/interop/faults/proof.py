@@ -3,10 +3,11 @@
 import os
 from contextlib import ExitStack
 
-from cluster import Cluster, Failed, go_on, on_loopback, stop
-from injection import Injection
-from load import Load, Wrong
-from on_disks import forgetful
+from checks.harness import Failed, on_loopback
+from checks.interop.faults.cluster import Cluster, go_on, stop
+from checks.interop.faults.injection import Injection
+from checks.interop.faults.load import Load, Wrong
+from checks.interop.faults.on_disks import forgetful
 
 CALLS = 300
 

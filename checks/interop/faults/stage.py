@@ -5,8 +5,9 @@ import random
 import time
 from contextlib import ExitStack, contextmanager
 
-from cluster import Cluster, on_loopback
-from load import Load
+from checks.harness import on_loopback
+from checks.interop.faults.cluster import Cluster
+from checks.interop.faults.load import Load
 
 
 class Stage:

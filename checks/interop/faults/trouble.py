@@ -1,6 +1,6 @@
 """Links and processes that come and go by chance."""
 
-from cluster import go_on, stop
+from checks.interop.faults.cluster import go_on, stop
 
 
 class Trouble:

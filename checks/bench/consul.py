@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Three Quorate members and three Consul servers, one cluster after the other, on loopback, with fsync. Needs Go and micromamba.
 
 parts:
@@ -26,11 +25,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "consul"))
-
-from api import Client  # noqa: E402
-from servers import CACHE, Consul, Quorate, Servers  # noqa: E402
-from side_by_side import Cost, Load, Results, cpu_seconds, measure, memory_mib, pids, prepare, wait_until_idle  # noqa: E402
+from checks.bench.side_by_side import Cost, Load, Results, cpu_seconds, measure, memory_mib, pids, prepare, wait_until_idle
+from checks.consul.api import Client
+from checks.consul.servers import CACHE, Consul, Quorate, Servers
 
 GENERATOR = CACHE / "consul-load"
 MEMBERS = 3

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Quorate and a real ZooKeeper side by side: three members each, on loopback, with fsync. Needs Go, a JDK and Maven.
 
 parts:
@@ -24,11 +23,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-HERE = Path(__file__).resolve().parent
-sys.path.append(str(HERE.parent / "zookeeper"))
-
-from servers import CACHE, Quorate, Servers, ZooKeeper  # noqa: E402
-from side_by_side import MIB, Load, Results, cpu_seconds, measure, memory_mib, number, pids, prepare, wait_until_idle  # noqa: E402
+from checks.bench.side_by_side import MIB, Load, Results, cpu_seconds, measure, memory_mib, number, pids, prepare, wait_until_idle
+from checks.harness.servers import Servers
+from checks.zookeeper.servers import CACHE, Quorate, ZooKeeper
 
 GENERATOR = CACHE / "zookeeper-load"
 PARTS = ("cpu", "pipeline", "failover", "memory", "listing")

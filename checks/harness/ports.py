@@ -8,13 +8,13 @@ import fcntl
 import itertools
 import os
 import socket
-import tempfile
 
 # The 10,000 ports above these stay unclaimed, for servers that derive a second port from the first.
 PORTS = range(12_000, 22_000)
 
 _candidates = itertools.cycle(PORTS)
-_claims = os.open(f"{tempfile.gettempdir()}/quorate-ports-{os.getuid()}", os.O_CREAT | os.O_WRONLY | os.O_NOFOLLOW, 0o600)
+# Not in TMPDIR, which may differ between processes that share the ports.
+_claims = os.open(f"/tmp/quorate-ports-{os.getuid()}", os.O_CREAT | os.O_WRONLY | os.O_NOFOLLOW, 0o600)
 
 
 def free_port() -> int:

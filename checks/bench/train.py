@@ -1,5 +1,4 @@
-#!/usr/bin/env python3
-"""The training run for profile-guided optimization. Usage: packaging/train INSTRUMENTED_BINARY
+"""The training run for profile-guided optimization. Usage: python3 -m checks.bench.train INSTRUMENTED_BINARY
 
 Three members on loopback serve a mix of all protocols, first in plain text and then with TLS and client threads. Code that never runs
 here is optimized for size, so the mix includes maintenance. Most loads have few clients, because most clusters run far below saturation.
@@ -10,15 +9,17 @@ import http.client
 import json
 import os
 import socket
+import ssl
 import struct
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
+
+from checks.harness import Cluster, free_ports
 
 KEYS = "--key-size=40 --key-space=30000"
 # Arguments of `quorate bench`, each with its number of operations. The loads of one line run together.
@@ -77,57 +78,44 @@ def together(work: list[Callable[[], object]]) -> None:
         list(pool.map(lambda each: each(), work))
 
 
-class Cluster:
-    def __init__(self, binary: Path, directory: str, secure: bool) -> None:
-        self.binary, self.directory, self.secure = binary, directory, secure
-        with contextlib.ExitStack() as sockets:
-            self.ports = {
-                kind: [sockets.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(3)]
-                for kind in ("client", "peer", "consul", "zookeeper")
-            }
+class Training(Cluster):
+    grace_seconds = 120
 
-    def url(self, kind: str, member: int) -> str:
-        scheme = {"zookeeper": "tcp", "consul": "http"}.get(kind, "https" if self.secure else "http")
-        return f"{scheme}://127.0.0.1:{self.ports[kind][member]}"
+    def __init__(self, binary: Path, directory: str, secure: bool) -> None:
+        self.binary = binary
+        flags = ["--log-level=error", f"--client-threads={4 if secure else 1}"]
+        super().__init__("training", [str(binary), "serve"], secure, flags, dir=directory)
+        self.ports = {"client": [int(url.rpartition(":")[2]) for url in self.endpoints], "consul": free_ports(3), "zookeeper": free_ports(3)}
+        if not secure:
+            for member, consul, zookeeper in zip(self.members, self.ports["consul"], self.ports["zookeeper"]):
+                member.set_flag("--listen-consul-urls", f"http://127.0.0.1:{consul}")
+                member.set_flag("--listen-zookeeper-urls", f"tcp://127.0.0.1:{zookeeper}")
+
+    def make_certificates(self) -> None:
+        """The build does not require openssl."""
+        self.run("cert create . --member node=127.0.0.1 --client load")
+        self.context = ssl.create_default_context(cafile=f"{self.dir}/ca.crt")
+        self.context.load_cert_chain(f"{self.dir}/load.crt", f"{self.dir}/load.key")
 
     def run(self, arguments: str) -> bytes:
-        return subprocess.run([self.binary, *arguments.split()], cwd=self.directory, stdout=subprocess.PIPE, check=True, timeout=600).stdout
+        return subprocess.run([self.binary, *arguments.split()], cwd=self.dir, stdout=subprocess.PIPE, check=True, timeout=600).stdout
 
     def client(self, arguments: str, members: int = 3) -> bytes:
-        tls = "--cacert=tls/ca.crt --cert=tls/load.crt --key=tls/load.key" if self.secure else ""
-        return self.run(f"{arguments} {tls} --dial-timeout=30s --endpoints={','.join(self.url('client', n) for n in range(members))}")
-
-    def flags(self, member: int) -> list[str]:
-        flags = [f"--name={member}", f"--data-dir={member}", "--log-level=error", f"--client-threads={4 if self.secure else 1}"]
-        flags += [f"--listen-{kind}-urls={self.url(kind, member)}" for kind in self.ports if not self.secure or kind in ("client", "peer")]
-        flags += [f"--advertise-client-urls={self.url('client', member)}", f"--initial-advertise-peer-urls={self.url('peer', member)}"]
-        flags += ["--initial-cluster=" + ",".join(f"{n}={self.url('peer', n)}" for n in range(3))]
-        if self.secure:
-            files = ("cert-file=tls/member.crt", "key-file=tls/member.key", "trusted-ca-file=tls/ca.crt")
-            flags += [f"--{side}{file}" for side in ("", "peer-") for file in files]
-        return flags
+        tls = "--cacert=ca.crt --cert=load.crt --key=load.key" if self.tls else ""
+        return self.run(f"{arguments} {tls} --dial-timeout=30s --endpoints={','.join(self.endpoints[:members])}")
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
-        members = [subprocess.Popen([self.binary, "serve", *self.flags(n)], cwd=self.directory) for n in range(3)]
-        try:
-            time.sleep(2)
+        with self:
             self.client("endpoint health --command-timeout=60s")
             yield
-        finally:
-            for member in members:
-                member.terminate()
-            try:
-                statuses = [member.wait(timeout=120) for member in members]
-            finally:
-                for member in members:
-                    member.kill()
         # A process writes its profile when it exits.
-        if any(statuses):
-            raise RuntimeError(f"the members exited with {statuses}")
+        for member in self.members:
+            if member.process.returncode:
+                raise RuntimeError(f"{member.name} exited with {member.process.returncode}: {member.log_tail()}")
 
     def bench(self, load: str, total: int) -> None:
-        report = json.loads(self.client(f"bench {load} {KEYS} --total={total // (3 if self.secure else 1)} --timeout=60s -o json"))
+        report = json.loads(self.client(f"bench {load} {KEYS} --total={total // (3 if self.tls else 1)} --timeout=60s -o json"))
         if report["errors"]:
             raise RuntimeError(f"bench {load} failed: {report['errors']}")
 
@@ -154,8 +142,7 @@ def main() -> None:
         del os.environ[name]
     for secure in (False, True):
         with tempfile.TemporaryDirectory() as directory:
-            cluster = Cluster(Path(sys.argv[1]).resolve(), directory, secure)
-            cluster.run("cert create tls --member member=127.0.0.1 --client load")
+            cluster = Training(Path(sys.argv[1]).resolve(), directory, secure)
             with cluster.running():
                 for phase in PHASES:
                     together([partial(cluster.bench, load, total) for load, total in phase.items()])

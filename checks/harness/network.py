@@ -6,7 +6,7 @@ import os
 import shutil
 import subprocess
 
-from cluster import Failed, Place
+from checks.harness import Failed, Place
 
 RULES = """
 table inet faults {

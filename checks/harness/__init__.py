@@ -1,0 +1,17 @@
+"""The cluster launcher and the port allocator of all checks.
+
+    with Cluster("quorate", [binary, "serve"]) as cluster:
+        print(cluster.endpoints)
+        cluster.restart(0)
+
+A check that needs a single server, or starts its servers in an unusual way, uses `Member` directly.
+"""
+
+from checks.harness.cluster import Cluster
+from checks.harness.member import Member, Place, environment, member_flags, on_loopback
+from checks.harness.ports import free_port, free_ports
+from checks.harness.waiting import Failed, Timeout, wait_for
+
+__all__ = [
+    "Cluster", "Failed", "Member", "Place", "Timeout", "environment", "free_port", "free_ports", "member_flags", "on_loopback", "wait_for",
+]

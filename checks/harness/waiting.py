@@ -1,0 +1,28 @@
+"""Waiting for a condition with a deadline."""
+
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+T = TypeVar("T")
+
+
+class Timeout:
+    """The default limit of every wait. A check with a heavy load raises it."""
+
+    seconds = 60
+
+
+class Failed(RuntimeError):
+    """An expectation of a check does not hold."""
+
+
+def wait_for(what: str, poll: Callable[[], T | None], seconds: float | None = None) -> T:
+    """Returns the first true result of `poll`."""
+    seconds = seconds or Timeout.seconds
+    deadline = time.monotonic() + seconds
+    while not (result := poll()):
+        if time.monotonic() > deadline:
+            raise Failed(f"waited {seconds} s for {what}")
+        time.sleep(0.05)
+    return result

@@ -1,0 +1,1 @@
+"""Checks against etcd and its clients."""

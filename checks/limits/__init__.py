@@ -1,0 +1,1 @@
+"""The memory limit under heavy loads."""
