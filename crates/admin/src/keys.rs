@@ -39,6 +39,24 @@ requests! {
         pub revision: Option<i64>,
     }
 
+    /// Describes the value of a key, if it is a Kubernetes object or a gzip stream.
+    "keys/decode" Read: DecodeRequest -> Decoded {
+        /// The key.
+        pub key: Blob,
+        /// A past revision to read at.
+        pub revision: Option<i64>,
+    }
+
+    /// Creates a key with a new lease, unless it exists.
+    "keys/create" Write: CreateRequest -> Swapped {
+        /// The key.
+        pub key: Blob,
+        /// The value.
+        pub value: Blob,
+        /// The TTL of the lease in seconds.
+        pub ttl: i64,
+    }
+
     /// Writes a key if nobody else has changed it. An existing key keeps its lease.
     "keys/put" Write: PutRequest -> Swapped {
         /// The key.
@@ -119,6 +137,12 @@ records! {
         pub found: Option<KeyValue>,
         /// Whether the caller may write the key.
         pub writable: bool,
+    }
+
+    /// The description of a value.
+    Decoded {
+        /// At most about 2 MiB. `None` if the key does not exist, or its value has another format.
+        pub text: Option<String>,
     }
 
     /// A key with its value.

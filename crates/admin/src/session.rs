@@ -3,6 +3,9 @@
 use crate::Blob;
 
 requests! {
+    /// Names the cluster. Any user may ask.
+    "cluster/name" Read: NameRequest -> Name {}
+
     /// Describes the caller. It needs no credentials and no leader. An invalid token counts as none.
     "session" Read: SessionRequest -> Session {}
 
@@ -20,6 +23,12 @@ requests! {
 }
 
 records! {
+    /// The name of a cluster.
+    Name {
+        /// The member's `--initial-cluster-token`, or if that is the default, the cluster's ID.
+        pub name: String,
+    }
+
     /// The caller, and the member that responds.
     Session {
         /// The member's name.

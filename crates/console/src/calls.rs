@@ -48,10 +48,13 @@ macro_rules! calls {
 calls! {
     admin::session::SessionRequest => session::session,
     admin::session::LoginRequest => session::login,
+    admin::session::NameRequest => session::name,
     admin::session::UsersRequest => session::users,
     admin::keys::ListRequest => keys::list,
     admin::keys::SearchRequest => keys::search,
     admin::keys::GetRequest => keys::get,
+    admin::keys::DecodeRequest => keys::decode,
+    admin::keys::CreateRequest => keys::create,
     admin::keys::PutRequest => keys::put,
     admin::keys::DeleteRequest => keys::delete,
     admin::keys::WaitRequest => keys::wait,

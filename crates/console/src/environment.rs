@@ -33,6 +33,11 @@ pub trait Environment: Send + Sync {
     /// The settings that should be equal on all members, by flag name. They contain no secrets.
     fn settings(&self) -> Vec<(&'static str, String)>;
 
+    /// The value of `--initial-cluster-token`.
+    fn cluster_token(&self) -> Option<&str> {
+        None
+    }
+
     /// The counts of the last five minutes, if the process keeps them.
     fn recent_counts(&self) -> Option<Counts> {
         None

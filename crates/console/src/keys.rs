@@ -1,10 +1,13 @@
 //! The calls that browse, edit and measure keys.
 
 use quorate_admin::keys::{
-    DeleteRequest, Deleted, GetRequest, Got, ListRequest, Listing, PutRequest, SearchRequest, Swapped, Usage,
-    UsageRequest, WaitRequest, Waited,
+    CreateRequest, DecodeRequest, Decoded, DeleteRequest, Deleted, GetRequest, Got, ListRequest, Listing,
+    PutRequest, SearchRequest, Swapped, Usage, UsageRequest, WaitRequest, Waited,
 };
+use quorate_admin::keyspaces::GetObjectRequest;
+use quorate_kv::keyspace::Keyspace;
 
+use crate::decode::{MEMORY_BYTES, describe};
 use crate::{Context, Error};
 
 pub(crate) async fn list(ctx: &Context, request: ListRequest) -> Result<Listing, Error> {
@@ -20,6 +23,28 @@ pub(crate) async fn search(ctx: &Context, request: SearchRequest) -> Result<List
 
 pub(crate) async fn get(ctx: &Context, request: GetRequest) -> Result<Got, Error> {
     Ok(ctx.replica().get_key(&ctx.caller, request).await?)
+}
+
+pub(crate) async fn decode(
+    ctx: &Context,
+    DecodeRequest { key, revision }: DecodeRequest,
+) -> Result<Decoded, Error> {
+    let got = if Keyspace::split(&key).is_some() {
+        ctx.replica()
+            .get_object(&ctx.caller, GetObjectRequest { key, revision })
+            .await?
+            .got
+    } else {
+        get(ctx, GetRequest { key, revision }).await?
+    };
+    let memory = ctx.replica().budget().reserve_result(MEMORY_BYTES).await;
+    let _memory = memory.map_err(quorate_replica::Error::from)?;
+    let text = ctx.replica().convert(move || describe(&got.found?.value)).await?;
+    Ok(Decoded { text })
+}
+
+pub(crate) async fn create(ctx: &Context, request: CreateRequest) -> Result<Swapped, Error> {
+    Ok(ctx.replica().create_key(&ctx.caller, request).await?)
 }
 
 pub(crate) async fn put(ctx: &Context, request: PutRequest) -> Result<Swapped, Error> {

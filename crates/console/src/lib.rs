@@ -6,6 +6,7 @@
 //! | `calls`, `error` | Runs a call by its name, with progress reports |
 //! | [`http`], `grpc`, `transfer` | The two transports, and their share of the memory budget |
 //! | [`pages`] | The web console's files, which are in `web/` |
+//! | [`decode`] | Describes Kubernetes objects and compressed values |
 //! | `peers` | Questions to the other members |
 //! | `session`, `keys`, `history`, `activity`, `leases`, `cluster`, `events`, `backups`, `repairs`, `upgrade`, `doctor` | The calls |
 //! | [`Environment`] | What only the server process knows |
@@ -14,6 +15,7 @@ mod activity;
 mod backups;
 mod calls;
 mod cluster;
+pub mod decode;
 mod doctor;
 mod environment;
 mod error;

@@ -1,6 +1,8 @@
 //! The calls about the caller, and about users and roles.
 
-use quorate_admin::session::{Login, LoginRequest, Session, SessionRequest, Users, UsersRequest};
+use quorate_admin::session::{
+    Login, LoginRequest, Name, NameRequest, Session, SessionRequest, Users, UsersRequest,
+};
 
 use crate::{Context, Error};
 
@@ -24,4 +26,18 @@ pub(crate) async fn login(ctx: &Context, request: LoginRequest) -> Result<Login,
 
 pub(crate) async fn users(ctx: &Context, _: UsersRequest) -> Result<Users, Error> {
     Ok(ctx.replica().users_and_roles(&ctx.root().await?))
+}
+
+pub(crate) async fn name(ctx: &Context, _: NameRequest) -> Result<Name, Error> {
+    let identity = ctx.replica().identify(&ctx.caller).await?;
+    if identity.auth_enabled && identity.user.is_none() {
+        return Err(quorate_replica::Error::from(quorate_kv::AuthError::UserEmpty).into());
+    }
+    let token = ctx
+        .console
+        .environment
+        .cluster_token()
+        .filter(|token| !["", "etcd-cluster"].contains(token));
+    let name = token.map_or_else(|| format!("{:x}", ctx.replica().cluster_id()), str::to_owned);
+    Ok(Name { name })
 }

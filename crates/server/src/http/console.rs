@@ -6,7 +6,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::response::{Redirect, Response};
+use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{any, get};
 use hyper::body::Incoming;
 use quorate_admin::wire::{Failure, HTTP_PREFIX};
@@ -28,6 +28,7 @@ pub(super) fn routes(ctx: &Arc<Context>) -> Router {
     let mut router = Router::new().route(&format!("{HTTP_PREFIX}{{*call}}"), any(call));
     if ctx.options.console {
         router = router
+            .route("/", any(home))
             .route("/ui", get(async || Redirect::temporary("ui/")))
             .route("/ui/", page(file))
             .route("/ui/{*file}", page(file));
@@ -62,6 +63,19 @@ pub(super) fn refuse_page(request: &Parts, origin: &str) -> Option<Response> {
              address."
         ),
     }))
+}
+
+/// Leads a browser to the console. Other clients get etcd's response.
+async fn home(request: Request) -> Response {
+    let accepted = request
+        .headers()
+        .get("accept")
+        .and_then(|types| types.to_str().ok());
+    if accepted.is_some_and(|types| types.contains("text/html")) {
+        Redirect::temporary("ui/").into_response()
+    } else {
+        not_found()
+    }
 }
 
 async fn file(request: Request) -> Response {

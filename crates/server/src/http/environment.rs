@@ -104,6 +104,10 @@ impl Environment for Context {
         settings
     }
 
+    fn cluster_token(&self) -> Option<&str> {
+        self.config.token.as_deref()
+    }
+
     fn recent_counts(&self) -> Option<Counts> {
         Some(recent::counts(self))
     }

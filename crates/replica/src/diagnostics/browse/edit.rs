@@ -47,6 +47,50 @@ impl Replica {
     /// # Errors
     /// As for [`txn`](Replica::txn). The caller must be allowed to read and to write the key.
     pub async fn swap_key(&self, caller: &Caller, request: keys::PutRequest) -> Result<Swapped, Error> {
+        self.swap_with_lease(caller, request, 0).await
+    }
+
+    /// Creates a key with a new lease, unless the key exists.
+    ///
+    /// # Errors
+    /// As for [`swap_key`](Replica::swap_key).
+    pub async fn create_key(&self, caller: &Caller, request: keys::CreateRequest) -> Result<Swapped, Error> {
+        let keys::CreateRequest {
+            key,
+            value,
+            ttl: ttl @ 1..,
+        } = request
+        else {
+            return Err(invalid("ttl must be positive"));
+        };
+        let (lease, _) = self.grant_lease(caller, 0, ttl).await?.value;
+        let result = self
+            .swap_with_lease(
+                caller,
+                keys::PutRequest {
+                    key,
+                    value,
+                    mod_revision: 0,
+                },
+                lease,
+            )
+            .await;
+        if matches!(
+            result,
+            Ok(Swapped { succeeded: false, .. }) | Err(Error::Store(_) | Error::Refused { .. })
+        ) {
+            // If this fails, the empty lease expires.
+            let _ = self.revoke_lease(caller, lease).await;
+        }
+        result
+    }
+
+    async fn swap_with_lease(
+        &self,
+        caller: &Caller,
+        request: keys::PutRequest,
+        lease: i64,
+    ) -> Result<Swapped, Error> {
         if request.mod_revision < 0 {
             return Err(invalid("mod_revision must not be negative"));
         }
@@ -64,6 +108,7 @@ impl Replica {
             success: vec![RequestOp::Put(PutRequest {
                 key: key.clone(),
                 value: request.value.0,
+                lease,
                 ignore_lease: request.mod_revision > 0,
                 ..PutRequest::default()
             })],

@@ -106,6 +106,9 @@ impl Port {
         if route.protocol == Protocol::Grpc {
             request = request.header("content-type", "application/grpc");
         }
+        if route.path == "/" {
+            request = request.header("accept", "text/html");
+        }
         if let User::Ann(token) = user {
             request = request.header("authorization", token);
             request = request.header("x-consul-token", "ann:ann's password");

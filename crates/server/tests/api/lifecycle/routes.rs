@@ -249,14 +249,14 @@ fn grpc_extras() -> Vec<Route> {
 }
 
 #[rustfmt::skip]
-const ADMIN: [(&str, Access, &str); 34] = [
+const ADMIN: [(&str, Access, &str); 37] = [
     ("session", Anybody, NONE),
     ("login", Anybody, r#"{"user":"ann","password":"ann's password"}"#),
     ("users", Restricted, NONE),
     ("keys/list", AnyUser, NONE),
     ("keys/search", AnyUser, r#"{"contains":"c2VjcmV0"}"#),
     ("keys/get", Restricted, KEY),
-    ("keys/put", Restricted, KEY),
+    ("keys/put", Restricted, KEY),("keys/decode", Restricted, KEY),("keys/create", Restricted, r#"{"key":"c2VjcmV0","ttl":60}"#),("cluster/name", AnyUser, NONE),
     ("keys/delete", Restricted, r#"{"key":"c2VjcmV0","dry_run":true}"#),
     ("keys/wait", AnyUser, r#"{"timeout_ms":1}"#),
     ("du", AnyUser, NONE),
@@ -303,7 +303,7 @@ fn admin_routes() -> Vec<Route> {
 
 /// The router's patterns, each with a path.
 #[rustfmt::skip]
-const PAGES: [(&str, &str, Protocol, Access); 13] = [
+const PAGES: [(&str, &str, Protocol, Access); 14] = [
     ("/version", "/version", Protocol::Monitoring, Always),
     ("/metrics", "/metrics", Protocol::Monitoring, Always),
     ("/livez", "/livez", Protocol::Monitoring, Always),
@@ -314,7 +314,7 @@ const PAGES: [(&str, &str, Protocol, Access); 13] = [
     ("/readyz/{*check}", "/readyz/serializable_read", Protocol::Monitoring, Anybody),
     ("/debug/vars", "/debug/vars", Protocol::Http, Always),
     ("/v3", "/v3", Protocol::Http, Always),
-    ("/ui", "/ui", Protocol::Http, Always),
+    ("/", "/", Protocol::Http, Always),("/ui", "/ui", Protocol::Http, Always),
     ("/ui/", "/ui/", Protocol::Http, Always),
     ("/ui/{*file}", "/ui/main.js", Protocol::Http, Always),
 ];
