@@ -201,7 +201,7 @@ async fn membership_changes_and_snapshots_name_the_member() {
     second.start_and_serve().await;
     wait_for_one(first, &format!("n2 was added at 127.0.0.1:{}", second.peer_port)).await;
     wait_for_one(first, "n2 became a voter").await;
-    wait_for_event(first, " MB to n2").await;
+    wait_for_event(first, " MiB to n2").await;
     wait_for_event(first, "n2 installed a snapshot").await;
 
     quorate_until_ok(&["get", "large", "--keys-only", "--endpoints", &second.url()]).await;

@@ -1,6 +1,6 @@
 //! The checks of `quorate doctor`. Each is a pure function of the [`Evidence`], and adds what it finds to a
-//! [`Check`]. `docs/operations/monitoring.md` lists the thresholds. Every alert rule and every condition on the
-//! troubleshooting page needs a check, which the tests in `conditions` enforce.
+//! [`Check`]. `docs/reference/diagnostics.md` lists the thresholds. Every alert rule and every condition on the
+//! troubleshooting page needs a check or a listed exemption, which the tests in `conditions` enforce.
 
 mod clients;
 #[cfg(test)]
@@ -220,10 +220,10 @@ pub(crate) fn duration(millis: u64) -> String {
     }
 }
 
-/// A size in the decimal units that the command line uses.
+/// A size in the binary units that the command line uses.
 fn size(bytes: u64) -> String {
-    let units = [(1e12, "TB"), (1e9, "GB"), (1e6, "MB")];
-    let unit = units.into_iter().find(|(unit, _)| bytes as f64 >= *unit);
-    let (unit, name) = unit.unwrap_or((1e3, "kB"));
-    format!("{:.1} {name}", bytes as f64 / unit)
+    let units = [(1_u64 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB")];
+    let unit = units.into_iter().find(|(unit, _)| bytes >= *unit);
+    let (unit, name) = unit.unwrap_or((1 << 10, "KiB"));
+    format!("{:.1} {name}", bytes as f64 / unit as f64)
 }

@@ -205,8 +205,8 @@ async fn a_few_large_revisions_are_reported_until_they_are_compacted() {
     for _ in 0..5 {
         put(&server, "k", vec![b'v'; 1_000_000]).await;
     }
-    let message = until_found(&server, "history", "warning", "History takes 4.0 MB").await;
-    says(&message, &["the current keys 1.0 MB", "33% of the quota"]);
+    let message = until_found(&server, "history", "warning", "History takes 3.8 MiB").await;
+    says(&message, &["the current keys 976.6 KiB", "33% of the quota"]);
     compact("7").await;
     until_found(&server, "history", "ok", "").await;
 }

@@ -167,7 +167,7 @@ impl Replica {
             ),
             (RepairPhase::Fetching, _) => {
                 let source = repair.source.map(|id| self.member_name(id)).unwrap_or_default();
-                let detail = format!("received {} MB from {source}", repair.bytes / 1_000_000);
+                let detail = format!("received {} MiB from {source}", repair.bytes >> 20);
                 return (RepairState::Rebuilding, detail);
             }
             (RepairPhase::Rebuilding, _) => (RepairState::Rebuilding, "writing the new store"),

@@ -93,8 +93,11 @@ impl Describer<'_> {
             EventKind::MemberRemoved(id) => format!("{} was removed from the cluster", self.name(id)),
             EventKind::MemberMoved(id) => format!("{} moved to {}", self.name(id), self.addresses(id)),
             EventKind::SnapshotSent { to, bytes } => {
-                let megabytes = bytes as f64 / 1e6;
-                format!("{this} sent a snapshot of {megabytes:.1} MB to {}", self.name(to))
+                let mebibytes = bytes as f64 / 1_048_576.0;
+                format!(
+                    "{this} sent a snapshot of {mebibytes:.1} MiB to {}",
+                    self.name(to)
+                )
             }
             EventKind::SnapshotFailed(to) => format!("{this} failed to send a snapshot to {}", self.name(to)),
             EventKind::SnapshotInstalled(last) => {
@@ -110,9 +113,9 @@ impl Describer<'_> {
                 )
             }
             EventKind::RepairFinished { source, bytes, took } => {
-                let (source, megabytes, seconds) =
-                    (self.name(source), bytes as f64 / 1e6, took.as_secs_f64());
-                format!("{this} rebuilt its state from {source}: {megabytes:.1} MB in {seconds:.1} s")
+                let (source, mebibytes, seconds) =
+                    (self.name(source), bytes as f64 / 1_048_576.0, took.as_secs_f64());
+                format!("{this} rebuilt its state from {source}: {mebibytes:.1} MiB in {seconds:.1} s")
             }
             EventKind::Diverged { member, index } => {
                 format!(
