@@ -13,6 +13,7 @@ pub mod parse;
 pub mod rewrite;
 mod suggest;
 pub mod users;
+pub mod values;
 
 use clap::{Parser, Subcommand};
 

@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 use quorate_server::backup::archive::{Archive, Moment, Proof, Recovery};
 use quorate_server::backup::{Bump, Restored};
 
-use crate::args::Output;
+use crate::args::{Output, values};
 use crate::client::Failure;
 use crate::data_dir::{DataDirError, check_restore};
 use crate::scratch::Scratch;
@@ -129,17 +129,14 @@ fn refused(error: impl std::error::Error) -> Failure {
     Failure::refused(error.to_string())
 }
 
-/// Parses a revision or an RFC 3339 time.
-pub fn moment(text: &str) -> Result<Moment, String> {
-    if let Ok(revision) = text.parse() {
+/// Parses a revision or a time. A duration is not accepted, since it would restore another state on each member.
+fn moment(text: &str) -> Result<Moment, &'static str> {
+    if let Ok(revision) = values::revision(text) {
         return Ok(Moment::Revision(revision));
     }
-    let time = chrono::DateTime::parse_from_rfc3339(text);
-    let time = time.map_err(
-        |_| "expected a revision, or an RFC 3339 time with a time zone such as 2026-12-24T18:00:00Z",
-    )?;
-    let millis = u64::try_from(time.timestamp_millis()).map_err(|_| "the time is before 1970")?;
-    Ok(Moment::Time(millis))
+    values::time(text)
+        .map(Moment::Time)
+        .ok_or("expected a revision, or a time with a time zone such as 2026-12-24T18:00:00Z")
 }
 
 fn shown(millis: u64) -> String {

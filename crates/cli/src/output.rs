@@ -41,6 +41,12 @@ pub fn print_data(bytes: &[u8]) {
     }
 }
 
+/// A value for `--decode`, with `indent` before each line. A value of an unknown format is only escaped.
+pub fn decoded(value: &[u8], indent: &str) -> String {
+    let text = quorate_console::decode::describe(value).unwrap_or_else(|| readable_lines(value));
+    text.lines().flat_map(|line| [indent, line, "\n"]).collect()
+}
+
 /// Prints an error or a warning to standard error, after the program's name. It is wrapped only on a terminal, so
 /// that a log has it on one line.
 pub fn report(text: &str) {
@@ -201,20 +207,20 @@ pub fn counted(count: impl std::fmt::Display, singular: &str, plural: &str) -> S
     format!("{count} {noun}")
 }
 
-/// Formats a number of bytes in B, kB, MB and so on.
+/// Formats a number of bytes in B, KiB, MiB and so on, in at most 9 columns.
 pub fn size(bytes: i64) -> String {
     let mut value = bytes.max(0) as f64;
-    for unit in ["B", "kB", "MB", "GB"] {
-        if value < 1000.0 {
+    for unit in ["B", "KiB", "MiB", "GiB"] {
+        if value < 999.95 {
             return if unit == "B" {
                 format!("{value} B")
             } else {
                 format!("{value:.1} {unit}")
             };
         }
-        value /= 1000.0;
+        value /= 1024.0;
     }
-    format!("{value:.1} TB")
+    format!("{value:.1} TiB")
 }
 
 #[cfg(test)]
@@ -276,7 +282,8 @@ mod tests {
     fn sizes_have_units() {
         assert_eq!(
             (size(17), size(24_576)),
-            ("17 B".to_owned(), "24.6 kB".to_owned())
+            ("17 B".to_owned(), "24.0 KiB".to_owned())
         );
+        assert_eq!([size(1_048_575), size(2 << 30)], ["1.0 MiB", "2.0 GiB"]);
     }
 }

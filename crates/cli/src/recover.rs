@@ -196,7 +196,7 @@ fn ask(cluster: u64) -> Result<u64, Failure> {
     let _ = out.write_all(prompt.as_bytes()).and_then(|()| out.flush());
     let mut line = String::new();
     let read = io::stdin().lock().read_line(&mut line);
-    let typed = read.ok().and_then(|_| u64::from_str_radix(line.trim(), 16).ok());
+    let typed = read.ok().and_then(|_| crate::args::values::id(line.trim()));
     typed
         .filter(|typed| *typed == cluster)
         .ok_or_else(|| Failure::refused("recover: not confirmed; nothing was changed"))
@@ -216,12 +216,12 @@ fn done(recovered: &Recovered, raised_to: Option<i64>, keeps_members: bool) -> S
     };
     let name = output::shell_word(&recovered.before.name);
     format!(
-        "Done: member {:x} now forms cluster {:x}.\n\
+        "Done: member {name} now forms cluster {:x}.\n\
          Its log starts at index {}.\n\
          {revision}\n\n\
          Next steps:\n  \
          1. Start it with its usual flags: quorate serve --name {name} ...\n  \
          2. {others}\n",
-        recovered.id.0, recovered.cluster, recovered.first.index,
+        recovered.cluster, recovered.first.index,
     )
 }

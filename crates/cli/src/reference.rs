@@ -8,7 +8,7 @@ use clap::{Arg, Command, CommandFactory};
 use generated::{check_page, prose, table};
 
 use crate::args::Cli;
-use crate::args::help::{GROUPS, is_global};
+use crate::args::help::{GROUPS, is_among, is_global, partial_global_options};
 use crate::flags::table::{Flag, Section, sections};
 use crate::flags::variables;
 
@@ -29,8 +29,13 @@ fn the_page_of_commands_is_current() {
     });
     page += &table(&["Task", "Commands"], overview);
     page += &notes(&cli);
-    page += "## Global options\n\nCommands that connect to a cluster accept these options, before or after \
-             the command name.\n\n";
+    page += VALUES;
+    let others = without_global_options(&cli).join(", ");
+    page += &format!(
+        "## Global options\n\nThese options can come before or after the command name. `quorate options` lists \
+         them. All commands accept them, except for the following, which accept only what their own sections \
+         list: {others}.\n\n"
+    );
     page += &arguments(find("get").get_arguments().filter(|arg| is_global(arg)));
     for (title, names) in GROUPS {
         page += &format!("## {title}\n\n");
@@ -39,6 +44,37 @@ fn the_page_of_commands_is_current() {
         }
     }
     check_page("commands.md", &page);
+}
+
+const VALUES: &str = "\
+## IDs, revisions and times
+
+| Value | Accepted forms |
+| --- | --- |
+| Lease, member or cluster ID | Hexadecimal, or decimal as in JSON output. Up to 16 digits are always read as \
+hexadecimal; convert a shorter decimal ID with `printf %x`. A member can also be given by name. |
+| Revision | `1041` or `1,041` |
+| Time | `2026-12-24T18:00:00Z`, `'2026-12-24 19:00:00 +01:00'` or `'2026-12-24 18:00:00 UTC'`. The last two forms \
+can omit the date (today) and the zone (local time). |
+| Duration | `300ms`, `5s`, `1h30m` or `7d` |
+
+Sizes are shown in binary units (KiB, MiB), except in etcdctl's output formats.
+
+";
+
+/// The names of the commands, or whole groups of commands, that do not have the global options.
+fn without_global_options(command: &Command) -> Vec<String> {
+    fn has_any(command: &Command) -> bool {
+        command.get_arguments().any(is_global) || command.get_subcommands().any(has_any)
+    }
+    if has_any(command) {
+        return command
+            .get_subcommands()
+            .flat_map(without_global_options)
+            .collect();
+    }
+    let name = command.get_bin_name().expect("a built command");
+    vec![format!("`{}`", name.trim_start_matches("quorate "))]
 }
 
 /// The section of a command, with those of its subcommands.
@@ -52,12 +88,17 @@ fn section(command: &Command, level: usize) -> String {
     if command.get_name() == "serve" {
         return text + " See [Server flags](flags.md).\n\n";
     }
-    if command.get_arguments().any(is_global) {
-        text += " Accepts the [global options](#global-options).";
+    let partial = partial_global_options(command);
+    if !partial.is_empty() {
+        text += &format!(" Also accepts `{}`.", partial.join("`, `"));
     }
     let usage = command.clone().render_usage().to_string();
     text += &format!("\n\n```text\n{usage}\n```\n\n");
-    text += &arguments(command.get_arguments().filter(|arg| !is_global(arg)));
+    text += &arguments(
+        command
+            .get_arguments()
+            .filter(|arg| !is_global(arg) && !is_among(arg, &partial)),
+    );
     text += &notes(command);
     for child in command.get_subcommands() {
         text += &section(child, level + 1);
@@ -114,9 +155,9 @@ fn notes(command: &Command) -> String {
     let lines: Vec<&str> = help.lines().collect();
     let is_verbatim = |line: &str| line.is_empty() || line.starts_with("  ");
     let mut text = String::new();
-    for run in lines.chunk_by(|a, b| is_verbatim(a) && is_verbatim(b)) {
+    for run in lines.chunk_by(|a, b| is_verbatim(a) == is_verbatim(b)) {
         if !is_verbatim(run[0]) {
-            text += &format!("{}\n\n", prose(run[0]));
+            text += &format!("{}\n\n", prose(&run.join(" ")));
         } else if run != [""] {
             let code: Vec<&str> = run.iter().map(|line| line.get(2..).unwrap_or_default()).collect();
             text += &format!("```text\n{}\n```\n\n", code.join("\n").trim_matches('\n'));
@@ -134,7 +175,7 @@ const FLAGS_INTRODUCTION: &str = "\
 - A flag overrides its environment variable. An empty variable counts as unset.
 - With `--config-file`, all other flags and variables are ignored.
 - An unknown flag is an error. An unknown `ETCD_*` variable causes a warning.
-- Durations use Go's syntax, such as `300ms`, `5s` or `1h30m`. Lists are separated by commas.
+- Durations use Go's syntax, such as `300ms`, `5s` or `1h30m`, and also accept days: `7d`. Lists are separated by commas.
 
 ";
 

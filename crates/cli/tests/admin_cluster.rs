@@ -94,7 +94,7 @@ async fn reports_and_findings_follow_a_cluster_until_it_has_no_quorum() {
     until_says(
         n1,
         "status --cluster",
-        &[" n1 ", " n2 ", " n3 ", "500.0 MB", "Backup: not configured"],
+        &[" n1 ", " n2 ", " n3 ", "476.8 MiB", "Backup: not configured"],
     )
     .await;
 

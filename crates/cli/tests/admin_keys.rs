@@ -221,7 +221,7 @@ async fn du_counts_history_until_it_is_compacted() {
     let table = run(&server, "du --depth 3");
     says(
         &table,
-        &["100.0 kB   100%  /gone/", "      /app/a/1\n", "/\\u{1b}[2J"],
+        &["97.7 KiB   100%  /gone/", "      /app/a/1\n", "/\\u{1b}[2J"],
     );
     assert!(table.lines().all(|line| line.chars().count() <= 80), "{table}");
     says(&run(&server, "du --limit 1"), &["(other)", "--limit"]);

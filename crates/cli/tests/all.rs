@@ -13,6 +13,7 @@ mod bad_input;
 mod bench;
 mod commands;
 mod common;
+mod consistency;
 mod demo;
 mod etcdctl;
 mod faults;

@@ -119,7 +119,7 @@ async fn members_are_added_updated_and_removed() {
     let added = run(&["member", "add", "n2", "--peer-urls", first, "--learner"]);
     let id = added.split(' ').nth(1).expect("an id").to_owned();
     assert!(
-        added.starts_with(&format!("Member {id} added as learner to cluster ")),
+        added.starts_with(&format!("Member {id} (n2) added as learner to cluster ")),
         "{added}"
     );
     assert!(

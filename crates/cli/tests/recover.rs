@@ -250,5 +250,5 @@ async fn ending_sessions_keeps_the_survivors_alarm_and_a_bump_of_zero_warns() {
     common::says(&said, &["will reuse the revisions", "was not raised"]);
     server.start_and_serve().await;
     let alarms = quorate_until_ok(&["alarm", "list", "--endpoints", &server.url()]).await;
-    common::says(&alarms, &["CORRUPT"]);
+    common::says(&alarms, &["CORRUPT", "\nn1 "]);
 }

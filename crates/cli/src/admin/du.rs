@@ -27,6 +27,9 @@ overhead. Only keys that you may read are counted; the other keyspaces need the 
 pub struct Args {
     /// Prefix to measure [default: all keys]
     prefix: Option<OsString>,
+    /// Treat PREFIX as a prefix, as in 'get' (implied)
+    #[arg(long = "prefix", requires = "prefix")]
+    is_prefix: bool,
     /// Whose data to show [default: the first that has any; with -o json, etcd]
     #[arg(long, value_enum)]
     keyspace: Option<Choice>,
@@ -191,12 +194,12 @@ mod tests {
         };
         let expected = [
             " KEYS       LIVE    HISTORY  SHARE  PREFIX",
-            "12000     6.0 kB        0 B    60%  /a/",
-            " 2000     3.5 kB        0 B    35%    /a/b/",
-            "10000     2.5 kB        0 B    25%    (other)",
-            "    1      950 B     3.0 kB    40%  /k\\u{1b}xxx…xxxxxxxxxxxz",
+            "12000    5.9 KiB        0 B    60%  /a/",
+            " 2000    3.4 KiB        0 B    35%    /a/b/",
+            "10000    2.4 KiB        0 B    25%    (other)",
+            "    1      950 B    2.9 KiB    40%  /k\\u{1b}xxx…xxxxxxxxxxxz",
             "  344       50 B        0 B    <1%  (other)",
-            "12345     7.0 kB     3.0 kB   100%  (total)",
+            "12345    6.8 KiB    2.9 KiB   100%  (total)",
             "",
             "At revision 90; the history begins at revision 7.",
             "Smaller rows are left out; raise --limit to see more.",

@@ -1,11 +1,9 @@
 //! `quorate events`: prints what has happened to the cluster, oldest first.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
 use quorate_admin::Millis;
 use quorate_admin::cluster::{Event, EventKind, EventsRequest};
 
-use crate::args::{ClientArgs, duration};
+use crate::args::{ClientArgs, values};
 use crate::client::{Cluster, Failure};
 use crate::{admin, output};
 
@@ -23,9 +21,9 @@ Examples:
 Times are in UTC, by the clock of the member that recorded the event. The
 command works without a leader. With authentication, it needs the root role.")]
 pub struct Args {
-    /// Show only events of this recent period, such as 30m or 24h
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    since: Option<Duration>,
+    /// Show only events since this time, or of a recent period such as 30m or 2d
+    #[arg(long, value_name = "TIME", value_parser = since)]
+    since: Option<Millis>,
     /// Show at most the latest N events, up to 1000
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
@@ -33,14 +31,15 @@ pub struct Args {
     client: ClientArgs,
 }
 
+fn since(text: &str) -> Result<Millis, &'static str> {
+    values::time_or_age(text).ok_or("expected a duration such as 30m, or a time such as 2026-12-24T18:00:00Z")
+}
+
 /// Runs the command.
 pub async fn run(args: Args) -> Result<(), Failure> {
     let json = admin::wants_json(&args.client)?;
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let request = EventsRequest {
-        since: args
-            .since
-            .map(|since| now.saturating_sub(since).as_millis() as Millis),
+        since: args.since,
         limit: Some(args.limit),
     };
     let response = admin::call(&Cluster::new(&args.client)?, &request).await?;

@@ -1,6 +1,7 @@
 //! `quorate history`: the changes of a key or prefix, from the live store or from a backup.
 
 mod backup;
+mod decode;
 pub(super) mod text;
 
 use std::ffi::OsString;
@@ -13,8 +14,9 @@ use quorate_kv::keyspace::Keyspace;
 
 use super::keyspace::{self, Choice};
 use super::revert::CommandLine;
-use crate::args::ClientArgs;
+use crate::args::{ClientArgs, values};
 use crate::backup::shown_exactly;
+use crate::client::keys::DECODE_NEEDS_TEXT;
 use crate::client::{Cluster, Failure};
 use crate::output::{self, counted, readable};
 
@@ -48,8 +50,11 @@ pub struct Args {
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
     /// Show only changes before this revision
-    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(2..))]
+    #[arg(long, value_name = "REVISION", value_parser = values::revision_from(2))]
     before: Option<i64>,
+    /// Show the values, with Kubernetes objects and gzip as text
+    #[arg(long)]
+    decode: bool,
     #[command(flatten)]
     source: Source,
     #[command(flatten)]
@@ -70,6 +75,9 @@ pub struct Source {
 /// Runs the command.
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let json = super::wants_json(&args.client)?;
+    if args.decode && json {
+        return Err(Failure::usage(DECODE_NEEDS_TEXT));
+    }
     let request = |key| HistoryRequest {
         key,
         prefix: args.prefix,
@@ -105,6 +113,11 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         }
     };
     args.keyspace = Some(keyspace);
+    let values = if args.decode {
+        decode::values(&page.history.changes, &args).await?
+    } else {
+        Vec::new()
+    };
     page.history
         .changes
         .iter_mut()
@@ -114,13 +127,15 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         super::print_json(&page);
     } else {
         output::print(
-            (table(&page, &args) + &subtree_hint(&page, &args) + &footer(&page.history, &args)).as_bytes(),
+            (table(&page, &values, &args) + &subtree_hint(&page, &args) + &footer(&page.history, &args))
+                .as_bytes(),
         );
     }
     Ok(())
 }
 
-fn table(page: &DetailedHistory, args: &Args) -> String {
+/// `values` has the lines to print below each change, or is empty.
+fn table(page: &DetailedHistory, values: &[String], args: &Args) -> String {
     let history = &page.history;
     if history.changes.is_empty() {
         let advice = if args.prefix {
@@ -159,13 +174,14 @@ fn table(page: &DetailedHistory, args: &Args) -> String {
         padded.collect::<String>()
     };
     let mut out = start(&rows[0]) + "CHANGE\n";
-    let mut rows = rows[1..].iter();
+    let (mut rows, mut values) = (rows[1..].iter(), values.iter());
     for group in history
         .changes
         .chunk_by(|a, b| (a.revision, a.deleted) == (b.revision, b.deleted))
     {
         for (change, row) in group.iter().zip(&mut rows) {
             out += &text::hanging(&start(row), &describe(change));
+            out.extend(values.next().map(String::as_str));
         }
         if !group[0].deleted {
             continue;

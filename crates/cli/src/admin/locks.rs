@@ -11,7 +11,7 @@ use quorate_kv::consul::SessionId;
 use quorate_kv::zookeeper::lease_id;
 
 use super::top::table;
-use crate::args::ClientArgs;
+use crate::args::{ClientArgs, values};
 use crate::client::{Cluster, Failure};
 use crate::output;
 
@@ -29,6 +29,9 @@ revoke', or for ZooKeeper and Consul, to --end-session.")]
 pub struct Args {
     /// List only locks whose names begin with this
     prefix: Option<OsString>,
+    /// Treat PREFIX as a prefix, as in 'get' (implied)
+    #[arg(long = "prefix", requires = "prefix")]
+    is_prefix: bool,
     /// Maximum number of locks
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = value_parser!(u32).range(1..=1000))]
     limit: u32,
@@ -43,11 +46,10 @@ fn session_lease(text: &str) -> Result<i64, &'static str> {
     if let Some(session) = SessionId::parse(text.as_bytes()) {
         return Ok(session.lease());
     }
-    let number = |digits| u64::from_str_radix(digits, 16).map(u64::cast_signed);
-    let lease = text
-        .strip_prefix("0x")
-        .map_or_else(|| number(text), |digits| number(digits).map(lease_id));
-    lease.map_err(|_| "expected a lease, a ZooKeeper session (0x...) or a Consul session (a UUID)")
+    let lease = values::id(text)
+        .map(u64::cast_signed)
+        .map(|id| if text.starts_with("0x") { lease_id(id) } else { id });
+    lease.ok_or("expected a lease, a ZooKeeper session (0x...) or a Consul session (a UUID)")
 }
 
 /// Runs the command.

@@ -16,7 +16,7 @@ use quorate_server::backup::archive::Moment;
 
 use super::history::Source;
 use super::keyspace::Choice;
-use crate::args::ClientArgs;
+use crate::args::{ClientArgs, values};
 use crate::client::{Cluster, Failure, signals};
 use crate::output::{self, counted};
 use crate::scratch::Scratch;
@@ -41,8 +41,11 @@ changes after the preview is never overwritten; the exit code is then 1.
 Keys that have or had a lease, such as locks, are listed and left alone.")]
 pub struct Args {
     /// Prefix of the keys to revert ('' selects every key)
-    #[arg(long)]
-    prefix: OsString,
+    #[arg(long, required = true)]
+    prefix: Option<Option<OsString>>,
+    /// The prefix if it does not follow the option, as in `get /app/ --prefix`.
+    #[arg(hide = true)]
+    key: Option<OsString>,
     /// Whose data to revert; for zookeeper, the prefix is a node with its descendants
     #[arg(long, value_enum, default_value = "etcd")]
     keyspace: Choice,
@@ -58,18 +61,15 @@ pub struct Args {
     #[arg(long)]
     yes: bool,
     /// Continue a revert that was previewed at this revision; keys changed since then are left alone
-    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
+    #[arg(long, value_name = "REVISION", value_parser = values::revision_from(1))]
     resume: Option<i64>,
     #[command(flatten)]
     client: ClientArgs,
 }
 
 fn target(text: &str) -> Result<Moment, &'static str> {
-    let ago = || {
-        let millis = u64::try_from(crate::flags::value::parse_duration(text)?.as_millis()).ok()?;
-        Some(Moment::Time(quorate_replica::now_millis().checked_sub(millis)?))
-    };
-    match crate::backup::moment(text).ok().or_else(ago) {
+    let revision = values::revision(text).ok().map(Moment::Revision);
+    match revision.or_else(|| values::time_or_age(text).map(Moment::Time)) {
         Some(Moment::Revision(..=0)) => Err("a revision is positive"),
         Some(moment) => Ok(moment),
         None => Err("expected a revision, a time such as 2026-12-24T18:00:00Z, or a duration such as 10m"),
@@ -80,7 +80,12 @@ fn target(text: &str) -> Result<Moment, &'static str> {
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let json = super::wants_json(&args.client)?;
     let cluster = Cluster::new(&args.client)?;
-    let prefix = args.keyspace.row(args.prefix.as_bytes())?;
+    let Some(prefix) = args.prefix.take().flatten().xor(args.key.take()) else {
+        return Err(Failure::usage(
+            "revert needs exactly one prefix, as in --prefix /app/",
+        ));
+    };
+    let prefix = args.keyspace.row(prefix.as_bytes())?;
     let scratch = args
         .source
         .from

@@ -200,6 +200,7 @@ pub struct LiveArgs {
 pub struct HashArgs {
     /// Revision to hash at (0: each endpoint's latest revision)
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
+    #[arg(value_parser = super::values::revision)]
     pub rev: i64,
     #[command(flatten)]
     pub of: EndpointArgs,
@@ -210,7 +211,8 @@ pub struct HashArgs {
 pub enum AlarmCommand {
     /// List active alarms
     #[command(after_help = "\
-While NOSPACE is active, writes are rejected. While CORRUPT is active, almost all requests are rejected.")]
+While NOSPACE is active, puts and new leases are rejected. While CORRUPT is active, all changes to keys, lease \
+grants and revocations, and compactions are rejected. Reads and changes to users and roles still work.")]
     List(ClientArgs),
     /// Clear all alarms
     #[command(after_help = "\

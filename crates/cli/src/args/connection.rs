@@ -65,6 +65,14 @@ impl ClientArgs {
     pub fn form(&self) -> Form {
         self.form.form()
     }
+
+    /// Whether the output is text, and not a format for programs.
+    pub fn prints_text(&self) -> bool {
+        matches!(
+            self.form(),
+            Form::People | Form::Etcdctl(WriteOut::Simple | WriteOut::Table)
+        )
+    }
 }
 
 /// In which form an answer is printed.

@@ -1,5 +1,5 @@
 //! The layout of `--help`. The top level groups the commands by task. A client command shows its own options
-//! and its examples before the global options. The texts are the doc comments of the parser's types.
+//! and its examples, and refers to the global options. The texts are the doc comments of the parser's types.
 
 use std::fmt::Write as _;
 
@@ -54,7 +54,7 @@ pub const GROUPS: [(&str, &[&str]); 9] = [
 pub fn command() -> Command {
     let mut cli = Cli::command().max_term_width(MAX_WIDTH);
     cli.build();
-    let cli = with_global_options_last(cli, &global_options());
+    let cli = with_global_options_last(cli);
     let template = format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{}Options:\n{{options}}{{after-help}}",
         grouped_commands(&cli)
@@ -99,24 +99,60 @@ fn grouped_commands(cli: &Command) -> String {
     text
 }
 
-/// clap prints all options before the examples. So the global ones are hidden there, and their help is
-/// appended to the examples.
-fn with_global_options_last(command: Command, global_help: &str) -> Command {
-    let mut command = command.mut_subcommands(|command| with_global_options_last(command, global_help));
-    if !command.get_arguments().any(is_global) {
-        return command;
-    }
-    let after_help = match command.get_after_help() {
-        Some(examples) => format!("{examples}\n\n{global_help}"),
-        None => global_help.to_owned(),
+/// The global options of a command that has only some of them, such as `bench put`.
+pub fn partial_global_options(command: &Command) -> Vec<String> {
+    let global = ClientArgs::augment_args(Command::new("options"));
+    let is_shared = |arg: &Arg| {
+        global
+            .get_arguments()
+            .any(|other| other.get_id() == arg.get_id() && other.get_help() == arg.get_help())
     };
+    // The output formats differ between commands.
+    let is_format = |arg: &Arg| matches!(arg.get_id().as_str(), "output" | "write_out");
+    let shared = command
+        .get_arguments()
+        .filter(|arg| !is_global(arg) && !arg.is_hide_set() && !is_format(arg) && is_shared(arg));
+    shared
+        .filter_map(Arg::get_long)
+        .map(|long| format!("--{long}"))
+        .collect()
+}
+
+/// Replaces the global options, which would fill two screens, with a reference to `quorate options`.
+fn with_global_options_last(command: Command) -> Command {
+    let mut command = command.mut_subcommands(with_global_options_last);
+    let partial = partial_global_options(&command);
+    let names = if command.get_arguments().any(is_global) {
+        "--endpoints, --user, -o json and more".to_owned()
+    } else if partial.is_empty() {
+        return command;
+    } else {
+        partial.join(", ")
+    };
+    let examples = command
+        .get_after_help()
+        .map_or_else(String::new, |examples| format!("{examples}\n\n"));
     // The usage line must keep `[OPTIONS]` even if all options are hidden.
     let usage = command.render_usage().to_string().replacen("Usage: ", "", 1);
-    let hide_global = |arg: Arg| if is_global(&arg) { arg.hide(true) } else { arg };
+    let hide_global = |arg: Arg| {
+        if is_global(&arg) || is_among(&arg, &partial) {
+            arg.hide(true)
+        } else {
+            arg
+        }
+    };
     command
         .mut_args(hide_global)
         .override_usage(usage)
-        .after_help(after_help)
+        .after_help(format!(
+            "{examples}{GLOBAL_OPTIONS}: {names}; see 'quorate options'."
+        ))
+}
+
+/// Whether an argument is one of these long options.
+pub fn is_among(arg: &Arg, options: &[String]) -> bool {
+    arg.get_long()
+        .is_some_and(|long| options.contains(&format!("--{long}")))
 }
 
 #[cfg(test)]
@@ -152,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn all_help_fits_80_columns_and_describes_every_argument() {
+    fn all_help_fits_a_screen_and_describes_every_argument() {
         let cli = Cli::command();
         let shared = ClientArgs::augment_args(Command::new("options"));
         let mut pending = vec![("quorate".to_owned(), &cli)];
@@ -163,6 +199,11 @@ mod tests {
                 None,
                 "{path}"
             );
+            let options = help
+                .split("\n\n")
+                .find(|part| part.starts_with("Options:"))
+                .expect("options");
+            assert!(options.lines().count() <= 24, "{help}");
             for arg in command.get_arguments().filter(|arg| !arg.is_hide_set()) {
                 assert!(arg.get_help().is_some(), "{path}: {}", arg.get_id());
                 let is_shared = shared.get_arguments().any(|other| other.get_id() == arg.get_id());
@@ -173,7 +214,7 @@ mod tests {
                 );
                 let long = arg.get_long().map(|long| format!("--{long}"));
                 assert!(
-                    long.is_none_or(|long| help.contains(&long)),
+                    is_global(arg) || long.is_none_or(|long| help.contains(&long)),
                     "{path}: {}",
                     arg.get_id()
                 );

@@ -16,7 +16,7 @@ pub struct KeyArgs {
     /// End of the range (exclusive)
     #[arg(conflicts_with_all = ["prefix", "from_key"])]
     pub range_end: Option<OsString>,
-    /// Select all keys with the prefix KEY ('' selects every key)
+    /// Select all keys with the prefix KEY ('' for all)
     #[arg(long, conflicts_with = "from_key")]
     pub prefix: bool,
     /// Select all keys greater than or equal to KEY
@@ -32,7 +32,7 @@ pub struct Write {
     /// Value to write [default: read from standard input]
     #[arg(allow_hyphen_values = true, conflicts_with = "ignore_value")]
     pub value: Option<OsString>,
-    /// Hexadecimal ID of the lease to attach
+    /// ID of the lease to attach
     #[arg(long, value_parser = super::leases::lease_id, default_value = "0")]
     pub lease: i64,
     /// Print the previous key-value pair
@@ -68,11 +68,12 @@ pub fn mistyped_option(write: &Write, words: &[OsString]) -> Option<String> {
 pub struct Read {
     #[command(flatten)]
     pub keys: KeyArgs,
-    /// Maximum number of keys to return (0: no limit)
+    /// Maximum number of keys (0: no limit)
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     pub limit: i64,
     /// Revision to read at (0: latest)
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
+    #[arg(value_parser = super::values::revision)]
     pub rev: i64,
     /// Field to sort by
     #[arg(long, value_enum, ignore_case = true)]
@@ -91,27 +92,31 @@ pub struct Read {
     pub count_only: bool,
     #[command(flatten)]
     pub consistency: ConsistencyArgs,
-    /// Return only keys created at or after this revision
+    /// Only keys created at or after this revision
     #[arg(long, value_name = "REV", default_value_t = 0, hide_default_value = true)]
+    #[arg(value_parser = super::values::revision)]
     pub min_create_rev: i64,
-    /// Return only keys created at or before this revision
+    /// Only keys created at or before this revision
     #[arg(long, value_name = "REV", default_value_t = 0, hide_default_value = true)]
+    #[arg(value_parser = super::values::revision)]
     pub max_create_rev: i64,
-    /// Return only keys last modified at or after this revision
+    /// Only keys last modified at or after this revision
     #[arg(long, value_name = "REV", default_value_t = 0, hide_default_value = true)]
+    #[arg(value_parser = super::values::revision)]
     pub min_mod_rev: i64,
-    /// Return only keys last modified at or before this revision
+    /// Only keys last modified at or before this revision
     #[arg(long, value_name = "REV", default_value_t = 0, hide_default_value = true)]
+    #[arg(value_parser = super::values::revision)]
     pub max_mod_rev: i64,
 }
 
 /// Whether an answer may be stale.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct ConsistencyArgs {
-    /// Read the endpoint's local state, which may be stale
+    /// Read the endpoint's local, possibly stale state
     #[arg(long)]
     pub serializable: bool,
-    /// Read consistency: l for linearizable (default), s for serializable
+    /// l for linearizable (default), s for serializable
     #[arg(long, value_enum, value_name = "l|s", default_value = "l")]
     #[arg(hide_default_value = true, hide_possible_values = true)]
     pub consistency: Consistency,
@@ -181,7 +186,10 @@ pub struct GetArgs {
     /// Print only the raw values
     #[arg(long, conflicts_with_all = ["keys_only", "count_only"])]
     pub print_value_only: bool,
-    /// Stream the response in chunks to reduce server memory use
+    /// Show Kubernetes objects and gzip values as text
+    #[arg(long, conflicts_with_all = ["keys_only", "count_only"])]
+    pub decode: bool,
+    /// Stream the response to reduce server memory use
     #[arg(long)]
     pub stream: bool,
     #[command(flatten)]
@@ -207,6 +215,7 @@ pub struct Watch {
     pub keys: KeyArgs,
     /// Revision to start at (0: new changes only)
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
+    #[arg(value_parser = super::values::revision)]
     pub rev: i64,
     /// Include the previous value in each event
     #[arg(long)]
@@ -295,6 +304,7 @@ pub enum TxnRequestLine {
 pub struct CompactionArgs {
     /// Oldest revision to keep
     #[arg(allow_negative_numbers = true)]
+    #[arg(value_parser = super::values::revision)]
     pub revision: i64,
     /// Wait until the compacted revisions have been removed from storage
     #[arg(long)]

@@ -50,7 +50,7 @@ pub struct GrantArgs {
 /// `quorate lease revoke`
 #[derive(Debug, Args)]
 pub struct LeaseArgs {
-    /// Hexadecimal lease ID
+    /// Lease ID: hexadecimal, or decimal if it has more than 16 digits
     #[arg(value_name = "ID", value_parser = lease_id)]
     pub lease: i64,
     #[command(flatten)]
@@ -117,11 +117,15 @@ pub struct ElectArgs {
     pub client: ClientArgs,
 }
 
-/// A lease ID in hexadecimal. etcdctl prints a negative one with a sign, and this program in two's complement.
+/// A lease ID. etcdctl prints a negative one with a sign, and this program in two's complement.
 pub fn lease_id(text: &str) -> Result<i64, String> {
     i64::from_str_radix(text, 16)
-        .or_else(|_| u64::from_str_radix(text, 16).map(u64::cast_signed))
-        .map_err(|_| "expected a hexadecimal lease ID such as 2f1c".to_owned())
+        .ok()
+        .or_else(|| super::values::id(text).map(u64::cast_signed))
+        .or_else(|| text.parse().ok())
+        .ok_or_else(|| {
+            "expected a hexadecimal lease ID such as 2f1c, or a decimal one from JSON output".to_owned()
+        })
 }
 
 #[cfg(test)]
@@ -134,6 +138,9 @@ mod tests {
             assert_eq!(lease_id(&format!("{id:016x}")), Ok(id));
         }
         assert_eq!(lease_id("-1f"), Ok(-31));
-        assert!(lease_id("10000000000000000").is_err());
+        for id in [i64::MAX, i64::MIN] {
+            assert_eq!(lease_id(&id.to_string()), Ok(id));
+        }
+        assert!(lease_id("f0000000000000000").is_err());
     }
 }

@@ -151,6 +151,6 @@ impl DemoArgs {
 
 /// Parses a cluster's id.
 pub fn cluster_id(text: &str) -> Result<u64, String> {
-    u64::from_str_radix(text, 16)
-        .map_err(|_| "expected a hexadecimal cluster ID such as 19645c079e331021".to_owned())
+    super::values::id(text)
+        .ok_or_else(|| "expected a hexadecimal cluster ID such as 19645c079e331021".to_owned())
 }

@@ -25,6 +25,7 @@ pub struct MirrorArgs {
     pub no_dest_prefix: bool,
     /// Mirror only changes from this revision on (0: copy existing keys first)
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
+    #[arg(value_parser = super::values::revision)]
     pub rev: i64,
     /// Maximum number of operations per transaction
     #[arg(long, value_name = "N", default_value_t = 128, value_parser = at_least_one)]

@@ -3,6 +3,7 @@
 //! variables in place of arguments.
 
 use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
 
 use clap::error::ErrorKind;
 use clap::{Arg, Args, Command, Error};
@@ -99,6 +100,9 @@ pub fn rewrite(
     if asks_no_cluster(&path) {
         given = without_options_of(&common, command, given);
     }
+    if !as_etcdctl && matches!(path[..], ["get" | "history" | "du" | "locks"]) {
+        split_prefix(&mut given);
+    }
     let (mut own, positionals) = without_values_of_switches(command, given.into_iter());
     if command.get_name() == "watch" {
         if positionals == 0 {
@@ -110,6 +114,19 @@ pub fn rewrite(
     }
     names.extend(own);
     Ok(names)
+}
+
+/// Turns `--prefix=/app/`, which `revert` accepts, into the switch and an argument.
+fn split_prefix(words: &mut Vec<OsString>) {
+    let mut options = words.iter().take_while(|word| *word != "--").enumerate();
+    let found = options.find_map(|(at, word)| {
+        let prefix = word.as_bytes().strip_prefix(b"--prefix=")?;
+        let is_key = switch_value(word).is_none() && !prefix.starts_with(b"-");
+        is_key.then(|| (at, OsStr::from_bytes(prefix).to_owned()))
+    });
+    if let Some((at, prefix)) = found {
+        words.splice(at..=at, ["--prefix".into(), prefix]);
+    }
 }
 
 /// Commands that etcdctl does not have. They must not make one of its abbreviations ambiguous.

@@ -88,19 +88,19 @@ The request rate depends on --nodes, and latency is measured from each request's
 #[derive(Clone, Debug, Args)]
 pub struct KubernetesArgs {
     /// Number of Kubernetes nodes
-    #[arg(long, default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    #[arg(long, value_name = "N", default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub nodes: u32,
     /// Initial number of pods per node
-    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(0..=500))]
+    #[arg(long, value_name = "N", default_value_t = 30, value_parser = clap::value_parser!(u32).range(0..=500))]
     pub pods_per_node: u32,
     /// Number of API servers, each with one watch stream
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(0..=1000))]
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(0..=1000))]
     pub api_servers: u32,
     /// Reuse the objects of an earlier run with the same --nodes
     #[arg(long)]
     pub filled: bool,
     /// Duration of the run
-    #[arg(long, default_value = "60s", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration)]
     pub duration: Duration,
     #[command(flatten)]
     pub generator: GeneratorArgs,
@@ -110,7 +110,7 @@ pub struct KubernetesArgs {
 #[derive(Clone, Debug, Args)]
 pub struct WatchArgs {
     /// Number of streams that watch all keys; they share the writers' connections
-    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub watchers: u32,
     #[command(flatten)]
     pub load: LoadArgs,
@@ -120,7 +120,7 @@ pub struct WatchArgs {
 #[derive(Clone, Debug, Args)]
 pub struct LeaseArgs {
     /// Number of renewals per lease before it is revoked
-    #[arg(long, default_value_t = 10)]
+    #[arg(long, value_name = "N", default_value_t = 10)]
     pub renewals: u32,
     #[command(flatten)]
     pub load: LoadArgs,
@@ -145,24 +145,30 @@ pub struct GeneratorArgs {
     #[command(flatten)]
     pub servers: ServerArgs,
     /// Number of concurrent operations (for watch: writers)
-    #[arg(long, visible_alias = "writers", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    #[arg(long, value_name = "N", visible_alias = "writers", default_value_t = 100)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    #[arg(help_heading = "Load generator options")]
     pub clients: u32,
     /// Number of connections, shared by the clients and spread across the endpoints
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    #[arg(help_heading = "Load generator options")]
     pub connections: u32,
     /// Number of load generator threads
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
+    #[arg(help_heading = "Load generator options")]
     pub threads: u32,
     /// Request timeout
-    #[arg(long, default_value = "5s", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration)]
+    #[arg(help_heading = "Load generator options")]
     pub timeout: Duration,
     /// Random seed; the same seed selects the same keys
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    #[arg(help_heading = "Load generator options")]
     pub seed: u64,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     pub output: Output,
-    #[command(flatten, next_help_heading = "TLS and authentication options")]
+    #[command(flatten)]
     pub tls: TlsArgs,
 }
 
@@ -170,28 +176,29 @@ pub struct GeneratorArgs {
 #[derive(Clone, Debug, Args)]
 pub struct LoadArgs {
     /// Key size in bytes
-    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=4096))]
+    #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub key_size: u32,
     /// Value size in bytes
-    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=64 << 20))]
+    #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=64 << 20))]
     pub value_size: u32,
     /// Number of distinct keys
-    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "N", default_value_t = 100_000)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     pub key_space: u64,
     /// Use keys in sequential instead of random order
     #[arg(long)]
     pub sequential: bool,
     /// Stop after this many operations [default: 10000 unless --duration is set]
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub total: Option<u64>,
     /// Stop after this duration
-    #[arg(long, value_parser = duration)]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
     pub duration: Option<Duration>,
     /// Operations per second, sent on a fixed schedule
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     pub rate: Option<u64>,
     /// Number of warm-up operations to exclude from the results
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, value_name = "N", default_value_t = 0)]
     pub warm_up: u64,
     #[command(flatten)]
     pub generator: GeneratorArgs,

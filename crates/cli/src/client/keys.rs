@@ -1,5 +1,6 @@
 //! `put`, `get`, `del` and `compaction`, and the requests that transactions share with them.
 
+use std::io::IsTerminal;
 use std::os::unix::ffi::OsStringExt;
 
 use quorate_kv::prefix_end;
@@ -19,6 +20,9 @@ use crate::output;
 use crate::program_name::runs_as_etcdctl;
 
 type Bytes = Vec<u8>;
+
+/// The error for `--decode` with a format for programs.
+pub const DECODE_NEEDS_TEXT: &str = "--decode prints text, so it cannot be combined with this output format";
 
 /// How many keys `del --dry-run` shows.
 const PREVIEW_KEYS: i64 = 20;
@@ -119,7 +123,7 @@ pub async fn put(args: PutArgs) -> Result<(), Failure> {
 }
 
 fn read_stdin() -> Result<Bytes, Failure> {
-    use std::io::{IsTerminal, Read};
+    use std::io::Read;
     let mut stdin = std::io::stdin();
     if stdin.is_terminal() && !runs_as_etcdctl() {
         return Err(Failure::usage(
@@ -207,6 +211,9 @@ async fn streamed_range(cluster: &Cluster, request: RangeRequest) -> Result<Rang
 
 /// `quorate get`
 pub async fn get(args: GetArgs) -> Result<(), Failure> {
+    if args.decode && !args.client.prints_text() {
+        return Err(Failure::usage(DECODE_NEEDS_TEXT));
+    }
     let request = range_request(&args.read)?;
     let single = request.range_end.is_empty();
     let cluster = Cluster::new(&args.client)?;
@@ -215,7 +222,16 @@ pub async fn get(args: GetArgs) -> Result<(), Failure> {
         false => range(&cluster, request).await?,
     };
     let (count_only, form) = (args.read.count_only, args.client.form());
-    if args.print_value_only {
+    if args.decode {
+        for pair in &answer.kvs {
+            let text = if args.print_value_only {
+                output::decoded(&pair.value, "")
+            } else {
+                output::readable(&pair.key) + "\n" + &output::decoded(&pair.value, "  ")
+            };
+            output::print(text.as_bytes());
+        }
+    } else if args.print_value_only {
         for pair in &answer.kvs {
             output::print_data(&pair.value);
             if matches!(form, Form::Etcdctl(_)) {
@@ -232,6 +248,9 @@ pub async fn get(args: GetArgs) -> Result<(), Failure> {
         });
     }
     if single && !count_only && answer.kvs.is_empty() {
+        if form == Form::People && std::io::stdout().is_terminal() {
+            suggest_prefix(&cluster, range_request(&args.read)?).await;
+        }
         return Err(Failure::no_such_key());
     }
     if answer.more && form == Form::People {
@@ -239,6 +258,15 @@ pub async fn get(args: GetArgs) -> Result<(), Failure> {
         eprintln!("{} of {keys} shown", answer.kvs.len());
     }
     Ok(())
+}
+
+/// Suggests `--prefix` after a read of a missing key, if that looks like a folder or other keys begin with it.
+async fn suggest_prefix(cluster: &Cluster, mut request: RangeRequest) {
+    request.range_end = prefix_end(&request.key).to_vec().into();
+    request.count_only = true;
+    if request.key.ends_with(b"/") || range(cluster, request).await.is_ok_and(|found| found.count > 0) {
+        output::report("no such key; to read the keys that begin with it, add --prefix");
+    }
 }
 
 fn target(by: SortBy) -> SortTarget {

@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{
-    AlarmRequest, AlarmResponse, DefragmentRequest, DowngradeRequest, MoveLeaderRequest,
+    AlarmRequest, AlarmResponse, DefragmentRequest, DowngradeRequest, Member, MoveLeaderRequest,
 };
 use serde_json::json;
 use tonic::{Response, Status};
@@ -21,8 +21,8 @@ use crate::output;
 pub async fn alarm(command: AlarmCommand) -> Result<(), Failure> {
     match command {
         AlarmCommand::List(args) => {
-            let answer = alarms(&Cluster::new(&args)?).await?;
-            etcdctl::print(&args, &answer, || for_people(&answer, "No active alarms"));
+            let cluster = Cluster::new(&args)?;
+            print_alarms(&cluster, &args, &alarms(&cluster).await?, "No active alarms").await;
             Ok(())
         }
         AlarmCommand::Disarm(args) => disarm(args).await,
@@ -44,17 +44,27 @@ async fn disarm(args: ClientArgs) -> Result<(), Failure> {
             .await?;
         ended.alarms.extend(answer.alarms);
     }
-    etcdctl::print(&args, &ended, || for_people(&ended, "No alarms to clear"));
+    print_alarms(&cluster, &args, &ended, "No alarms to clear").await;
     Ok(())
 }
 
-fn for_people(answer: &AlarmResponse, none: &str) -> String {
+async fn print_alarms(cluster: &Cluster, args: &ClientArgs, answer: &AlarmResponse, none: &str) {
+    let members = if args.form() == Form::People && !answer.alarms.is_empty() {
+        // Without the list, the alarms are still shown, with IDs.
+        members::locally_listed(cluster).await.unwrap_or_default().members
+    } else {
+        Vec::new()
+    };
+    etcdctl::print(args, answer, || for_people(answer, &members, none));
+}
+
+fn for_people(answer: &AlarmResponse, members: &[Member], none: &str) -> String {
     if answer.alarms.is_empty() {
         return format!("{none}\n");
     }
     let row = |alarm: &quorate_proto::etcdserverpb::AlarmMember| {
         vec![
-            format!("{:x}", alarm.member_id),
+            membership::label(members, alarm.member_id, Form::People),
             alarm.alarm().as_str_name().to_owned(),
         ]
     };
@@ -149,7 +159,8 @@ pub async fn move_leader(args: MemberArgs) -> Result<(), Failure> {
     };
     let answer = cluster.call_at(&endpoint, Call::Write, call).await;
     let answer = answer.map_err(|fault| fault.failure(Call::Write, &endpoint))?;
-    let text = format!("Leadership transferred from {leader:x} to {target:x}");
+    let [from, to] = [leader, target].map(|id| membership::label(&listed, id, args.client.form()));
+    let text = format!("Leadership transferred from {from} to {to}");
     etcdctl::print_done(&args.client, &answer, &text);
     Ok(())
 }

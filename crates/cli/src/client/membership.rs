@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb::{
 
 use super::etcdctl::print;
 use super::{Call, Cluster, Failure, members};
-use crate::args::{AddArgs, MemberArgs, UpdateArgs};
+use crate::args::{AddArgs, Form, MemberArgs, UpdateArgs, values};
 use crate::output;
 use crate::urls::Url;
 
@@ -23,8 +23,13 @@ pub async fn add(args: AddArgs) -> Result<(), Failure> {
     let id = answer.member.as_ref().map_or(0, |member| member.id);
     let text = || {
         let kind = if args.learner { "added as learner" } else { "added" };
+        // The ID comes first: until the member starts, other commands do not know its name.
+        let name = match args.client.form() {
+            Form::People => format!(" ({})", output::readable(args.name.as_bytes())),
+            _ => String::new(),
+        };
         format!(
-            "Member {id:x} {kind} to cluster {:x}\n\n{}",
+            "Member {id:x}{name} {kind} to cluster {:x}\n\n{}",
             cluster_id(&answer.header),
             environment(&args.name, id, &answer.members)
         )
@@ -39,11 +44,11 @@ pub async fn add(args: AddArgs) -> Result<(), Failure> {
 /// `quorate member remove`
 pub async fn remove(args: MemberArgs) -> Result<(), Failure> {
     let cluster = Cluster::new(&args.client)?;
-    let id = find(&cluster, &args.member).await?;
+    let (id, name) = find(&cluster, &args.member, args.client.form()).await?;
     let answer = call_remove(&cluster, id).await?;
     let text = || {
         let cluster = cluster_id(&answer.header);
-        format!("Member {id:x} removed from cluster {cluster:x}\n")
+        format!("Member {name} removed from cluster {cluster:x}\n")
     };
     print(&args.client, &answer, text);
     Ok(())
@@ -52,11 +57,11 @@ pub async fn remove(args: MemberArgs) -> Result<(), Failure> {
 /// `quorate member promote`
 pub async fn promote(args: MemberArgs) -> Result<(), Failure> {
     let cluster = Cluster::new(&args.client)?;
-    let id = find(&cluster, &args.member).await?;
+    let (id, name) = find(&cluster, &args.member, args.client.form()).await?;
     let answer = call_promote(&cluster, id).await?;
     let text = || {
         let cluster = cluster_id(&answer.header);
-        format!("Member {id:x} promoted in cluster {cluster:x}\n")
+        format!("Member {name} promoted in cluster {cluster:x}\n")
     };
     print(&args.client, &answer, text);
     Ok(())
@@ -66,7 +71,7 @@ pub async fn promote(args: MemberArgs) -> Result<(), Failure> {
 pub async fn update(args: UpdateArgs) -> Result<(), Failure> {
     let cluster = Cluster::new(&args.client)?;
     let urls = peer_urls(&args.peer_urls)?;
-    let id = find(&cluster, &args.member).await?;
+    let (id, name) = find(&cluster, &args.member, args.client.form()).await?;
     let call = |channel| {
         let request = MemberUpdateRequest {
             id,
@@ -80,7 +85,7 @@ pub async fn update(args: UpdateArgs) -> Result<(), Failure> {
     let answer = cluster.call(Call::Write, call).await?;
     let text = || {
         let cluster = cluster_id(&answer.header);
-        format!("Member {id:x} updated in cluster {cluster:x}\n")
+        format!("Member {name} updated in cluster {cluster:x}\n")
     };
     print(&args.client, &answer, text);
     Ok(())
@@ -134,16 +139,27 @@ pub fn peer_urls(given: &[String]) -> Result<Vec<String>, Failure> {
     parsed.map_err(|error| Failure::usage(format!("--peer-urls: {error}")).or_in_etcdctl(1))
 }
 
-/// The id of the member with this name or id.
-async fn find(cluster: &Cluster, called: &str) -> Result<u64, Failure> {
+/// What a message calls a member: its name, or its ID in etcdctl's formats and if it has no unique name.
+pub fn label(members: &[Member], id: u64, form: Form) -> String {
+    let is_unique = |name: &str| !name.is_empty() && namesake(name, id, members).is_none();
+    match members.iter().find(|member| member.id == id) {
+        Some(member) if form == Form::People && is_unique(&member.name) => {
+            output::readable(member.name.as_bytes())
+        }
+        _ => format!("{id:x}"),
+    }
+}
+
+/// The id and the [`label`] of the member with this name or id.
+async fn find(cluster: &Cluster, called: &str, form: Form) -> Result<(u64, String), Failure> {
     let listed = members::listed(cluster).await?.members;
     match pick(&listed, called)? {
-        Some(member) => Ok(member.id),
+        Some(member) => Ok((member.id, label(&listed, member.id, form))),
         None => Err(no_such_member(&listed, called)),
     }
 }
 
-/// The member with this name or, if there is none, with this id in hexadecimal.
+/// The member with this name or, if there is none, with this id.
 pub fn pick<'a>(members: &'a [Member], called: &str) -> Result<Option<&'a Member>, Failure> {
     let mut named = members.iter().filter(|member| member.name == called);
     if let Some(member) = named.next().filter(|_| !called.is_empty()) {
@@ -155,7 +171,7 @@ pub fn pick<'a>(members: &'a [Member], called: &str) -> Result<Option<&'a Member
             ))),
         };
     }
-    let id = u64::from_str_radix(called, 16).ok();
+    let id = values::id(called);
     Ok(members.iter().find(|member| Some(member.id) == id))
 }
 
@@ -294,6 +310,8 @@ mod tests {
         ];
         let found = |called| pick(&all, called).map(|found| found.map(|member| member.id));
         assert_eq!(found("a"), Ok(Some(0xb)), "a name comes before an id");
+        assert_eq!(label(&all[..3], 0xa, Form::People), "n1");
+        assert_eq!([0xc, 0xd].map(|id| label(&all, id, Form::People)), ["c", "d"]);
         assert_eq!(found("c"), Ok(Some(0xc)));
         assert_eq!(
             (found(""), found("n9"), found("9")),

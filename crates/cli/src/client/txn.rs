@@ -14,6 +14,8 @@ use quorate_proto::etcdserverpb::{Compare, RequestOp, TxnRequest, TxnResponse};
 use super::{Call, Cluster, Failure, etcdctl, keys};
 use crate::args::explain_number;
 use crate::args::keys::{TxnArgs, TxnRequestLine, mistyped_option};
+use crate::args::leases::lease_id;
+use crate::args::values;
 use crate::program_name::runs_as_etcdctl;
 
 /// `quorate txn`
@@ -149,16 +151,13 @@ fn condition(line: &str) -> Result<Compare, String> {
         ">" => CompareResult::Greater,
         _ => return Err(format!("unknown operator {operator}; expected =, !=, < or >")),
     };
-    let number = |radix| {
-        let text = std::str::from_utf8(&value).map_err(|_| "the value is not a number".to_owned())?;
-        let kind = if radix == 16 { "hexadecimal" } else { "whole" };
-        i64::from_str_radix(text, radix).map_err(|_| format!("{text:?} is not a {kind} number"))
-    };
+    let text = String::from_utf8_lossy(&value).into_owned();
+    let number = || values::revision(&text).map_err(|_| format!("{text:?} is not a whole number"));
     let (target, union) = match target.trim() {
-        "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number(10)?)),
-        "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number(10)?)),
-        "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number(10)?)),
-        "lease" => (CompareTarget::Lease, TargetUnion::Lease(number(16)?)),
+        "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number()?)),
+        "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number()?)),
+        "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number()?)),
+        "lease" => (CompareTarget::Lease, TargetUnion::Lease(lease_id(&text)?)),
         "val" | "value" => (CompareTarget::Value, TargetUnion::Value(value.into())),
         other => {
             return Err(format!(

@@ -2,6 +2,7 @@
 //! Elsewhere it prints a line when something has changed.
 
 use std::io::{self, IsTerminal};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_proto::etcdserverpb::StatusResponse;
@@ -29,7 +30,11 @@ pub struct View {
 impl View {
     /// Prints the introduction.
     pub fn new(args: &DemoArgs, plans: &[Plan], console: &str) -> View {
-        output::print(introduction(args, plans, console).as_bytes());
+        let mut text = introduction(args, plans, console);
+        if let Some(width) = output::width(&io::stdout()) {
+            text = text.lines().map(|line| fold(line, width)).collect();
+        }
+        output::print(text.as_bytes());
         View {
             terminal: io::stdout().is_terminal(),
             styled: output::styled(),
@@ -154,7 +159,15 @@ fn fitting_lines(mut rows: Vec<Vec<String>>, remark: String, width: usize, heigh
         rows.iter_mut().for_each(|row| drop(row.remove(5)));
     }
     let table = output::table(&headings, &rows, false);
-    let cut = |line: &str| line.chars().take(width).collect();
+    let cut = |line: &str| {
+        // A remark in parentheses is dropped as a whole.
+        let split = line.split_once(" (").filter(|_| line.chars().count() > width);
+        split
+            .map_or(line, |(start, _)| start)
+            .chars()
+            .take(width)
+            .collect()
+    };
     // The cursor takes the last row.
     table
         .lines()
@@ -173,6 +186,47 @@ fn is_leader(node: &Node) -> bool {
     node.pid().is_some() && node.status().is_some_and(|status| role(status) == "leader")
 }
 
+/// Breaks a line of the introduction after commas, or else slashes. A command, which is indented, can still be
+/// pasted into a shell.
+fn fold(line: &str, width: usize) -> String {
+    // A backslash does not continue a line within single quotes.
+    if line.chars().count() <= width || line.contains('\'') {
+        return format!("{line}\n");
+    }
+    let (end, indent) = if line.starts_with(' ') {
+        ("\\", 0)
+    } else {
+        ("", "Endpoints: ".len())
+    };
+    let (mut text, mut column) = (String::new(), 0);
+    for piece in line.split_inclusive(if line.contains(',') { ',' } else { '/' }) {
+        let length = piece.chars().count();
+        if column > 0 && column + length + end.len() > width {
+            text += &format!("{end}\n{:indent$}", "");
+            column = indent;
+        }
+        text += piece;
+        column += length;
+    }
+    text + "\n"
+}
+
+/// The line that adds this program to `PATH`, unless it was found there, and the program's name.
+fn invocation() -> (String, String) {
+    let called = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    if called.components().count() == 1 {
+        return (String::new(), output::shell_word(&called));
+    }
+    let program = std::env::current_exe().unwrap_or(called);
+    match program.parent().zip(program.file_name()) {
+        Some((dir, name)) => (
+            format!("  export PATH={}:\"$PATH\"\n", output::shell_word(dir)),
+            output::shell_word(name),
+        ),
+        None => (String::new(), "quorate".to_owned()),
+    }
+}
+
 fn introduction(args: &DemoArgs, plans: &[Plan], console: &str) -> String {
     let endpoints: Vec<&str> = plans
         .iter()
@@ -188,15 +242,16 @@ fn introduction(args: &DemoArgs, plans: &[Plan], console: &str) -> String {
         .iter()
         .map(|(name, file)| format!(" \\\n    --{name} {file}"))
         .collect();
-    let program = std::env::current_exe().map_or("quorate".to_owned(), |path| output::shell_word(&path));
+    let (path, program) = invocation();
     let (zookeeper, zookeeper_example) = zookeeper_lines(plans, args.tls);
     let (consul, consul_example) = consul_lines(plans, &options);
     format!(
-        "Running a cluster of {}. Data and logs: {}\n\
+        "Running a cluster of {}.\n\
+         Directory: {}\n\
          Endpoints: {endpoints}\n{zookeeper}{consul}\
          Console:   {console}\n\n\
          Try in another terminal:\n  \
-           export ETCDCTL_ENDPOINTS={endpoints}\n{exports}  \
+           export ETCDCTL_ENDPOINTS={endpoints}\n{exports}{path}  \
            {program} put greeting hello\n  \
            {program} get greeting\n  \
            {program} member replace n1 --dry-run \\\n    --name new --peer-urls {}://127.0.0.1:{}\n  \
@@ -266,6 +321,16 @@ fn client_files(tls: &TlsArgs) -> Vec<(&'static str, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_folded_command_fits_and_means_the_same() {
+        for value in [["https://127.0.0.1:12379"; 9].join(","), "/directory".repeat(20)] {
+            let line = format!("  export VARIABLE={value}");
+            let folded = fold(&line, 80);
+            assert!(folded.lines().all(|line| line.len() <= 80), "{folded}");
+            assert_eq!(folded.replace("\\\n", ""), line + "\n");
+        }
+    }
 
     #[test]
     fn the_lines_fit_any_terminal() {

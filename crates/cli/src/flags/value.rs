@@ -102,7 +102,7 @@ pub fn parse_uint(value: &str) -> Option<u64> {
     }
 }
 
-/// Go's `time.ParseDuration`, without signs: numbers with units, or a bare `0`.
+/// Go's `time.ParseDuration`, without signs and with days of 24 hours: numbers with units, or a bare `0`.
 pub fn parse_duration(value: &str) -> Option<Duration> {
     if value == "0" {
         return Some(Duration::ZERO);
@@ -126,6 +126,7 @@ pub fn parse_duration(value: &str) -> Option<Duration> {
             "s" => 1.0,
             "m" => 60.0,
             "h" => 3600.0,
+            "d" => 86_400.0,
             _ => return None,
         };
         total = total.checked_add(Duration::try_from_secs_f64(number * seconds).ok()?)?;
@@ -156,6 +157,7 @@ mod tests {
             ("5s", 5_000),
             ("2h0m0s", 7_200_000),
             ("1m0s", 60_000),
+            ("1d12h", 129_600_000),
             ("1h1.5s", 3_601_500),
         ] {
             assert_eq!(

@@ -123,12 +123,15 @@ pub struct FounderArgs {
         value_name = "NAME=URL,...",
         default_value = "default=http://localhost:2380"
     )]
+    #[arg(help_heading = "Cluster options")]
     pub initial_cluster: String,
     /// Token that distinguishes clusters with the same members
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
+    #[arg(help_heading = "Cluster options")]
     pub initial_cluster_token: String,
     /// Peer URLs of this member [default: from --initial-cluster]
     #[arg(long, value_name = "URLS")]
+    #[arg(help_heading = "Cluster options")]
     pub initial_advertise_peer_urls: Option<String>,
 }
 
