@@ -1,4 +1,4 @@
-// The load generator of checks/bench/consul, the same for Quorate and Consul. It prints its results as lines of JSON
+// The load generator of checks/bench/consul.py, the same for Quorate and Consul. It prints its results as lines of JSON
 // and exits with an error at the first failed request.
 //
 //	fill                       creates the keys that write and read use

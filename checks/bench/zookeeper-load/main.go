@@ -1,4 +1,4 @@
-// The load generator of checks/bench/zookeeper, the same for Quorate and ZooKeeper. It prints its results as lines
+// The load generator of checks/bench/zookeeper.py, the same for Quorate and ZooKeeper. It prints its results as lines
 // of JSON and exits with an error at the first failed request.
 //
 //	fill                 creates the nodes that the other workloads use

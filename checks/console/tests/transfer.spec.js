@@ -79,6 +79,8 @@ test("an import names the fault in a bad file, and reads Windows encodings", asy
     ["", "The file is empty"],
     [Buffer.from(`\ufeff${good}`, "utf16le"), "Import 1 key"],
     [good.slice(0, -3), "not valid JSON"],
+    [good.replace("{", '{"more":true,'), "written with --limit"],
+    ['{"kvs":[{"key":"YQ=="}]}', "written with --keys-only"],
     ["null", 'no "kvs" list'],
     ['{"kvs":[null]}', 'Entry 1 has no "key"'],
     [good.replace("MQ==", "yes"), 'Entry 1: "value" must be a base64 string'],

@@ -129,12 +129,12 @@ fn refused(error: impl std::error::Error) -> Failure {
     Failure::refused(error.to_string())
 }
 
-/// Parses a revision or a time. A duration is not accepted, since it would restore another state on each member.
+/// Parses a revision or a time. A relative time is not accepted, since it could restore another state on each member.
 fn moment(text: &str) -> Result<Moment, &'static str> {
     if let Ok(revision) = values::revision(text) {
         return Ok(Moment::Revision(revision));
     }
-    values::time(text)
+    values::absolute_time(text)
         .map(Moment::Time)
         .ok_or("expected a revision, or a time with a time zone such as 2026-12-24T18:00:00Z")
 }

@@ -121,7 +121,7 @@ fn split_prefix(words: &mut Vec<OsString>) {
     let mut options = words.iter().take_while(|word| *word != "--").enumerate();
     let found = options.find_map(|(at, word)| {
         let prefix = word.as_bytes().strip_prefix(b"--prefix=")?;
-        let is_key = switch_value(word).is_none() && !prefix.starts_with(b"-");
+        let is_key = switch_value(word).is_none() && !prefix.is_empty() && !prefix.starts_with(b"-");
         is_key.then(|| (at, OsStr::from_bytes(prefix).to_owned()))
     });
     if let Some((at, prefix)) = found {

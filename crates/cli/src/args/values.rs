@@ -54,6 +54,13 @@ pub fn time(text: &str) -> Option<Millis> {
     Some(millis)
 }
 
+/// A [`time`] with a date and a zone, which means the same on every host.
+pub fn absolute_time(text: &str) -> Option<Millis> {
+    let is_complete = DateTime::parse_from_rfc3339(text).is_ok()
+        || split_zone(text).is_some_and(|(clock, _)| clock.contains('-'));
+    is_complete.then(|| time(text))?
+}
+
 fn split_zone(text: &str) -> Option<(&str, FixedOffset)> {
     let (clock, zone) = text.rsplit_once(' ')?;
     let offset = if zone == "UTC" { "+00:00" } else { zone };
@@ -127,8 +134,12 @@ mod tests {
             "2026-12-29 01:02:03 +01:00",
             "2026-12-28 20:32:03 -03:30",
         ] {
-            assert_eq!(time(text), expected, "{text}");
+            assert_eq!(absolute_time(text), expected, "{text}");
         }
+        assert_eq!(
+            ["18:00:00", "18:00:00 UTC", "2026-12-24 18:00:00"].map(absolute_time),
+            [None; 3]
+        );
         let now = DateTime::parse_from_rfc3339("2026-12-28T23:00:00-05:00").unwrap();
         assert_eq!(wall_clock("19:02:03", &now), expected);
         assert_eq!(wall_clock("2026-12-28 19:02:03", &now), expected);

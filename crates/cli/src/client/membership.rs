@@ -171,8 +171,8 @@ pub fn pick<'a>(members: &'a [Member], called: &str) -> Result<Option<&'a Member
             ))),
         };
     }
-    let id = values::id(called);
-    Ok(members.iter().find(|member| Some(member.id) == id))
+    let mut ids = values::id(called).into_iter().chain(called.parse().ok());
+    Ok(ids.find_map(|id| members.iter().find(|member| member.id == id)))
 }
 
 /// An error that lists the members there are.

@@ -306,6 +306,18 @@ const CONDITIONS: &[Condition] = &[
 /// Rows about the arguments of a command that runs without a cluster. No cluster is in such a state.
 const NOT_ABOUT_A_CLUSTER: [&str; 2] = ["asks for `--backup`", "`restore` rejects a time"];
 
+/// Conditions that `doctor` does not detect. The monitoring page says so.
+const WITHOUT_A_CHECK: [&str; 8] = [
+    "QuorateZooKeeperDisconnects",
+    "QuorateConsulFailedRequests",
+    "QuorateServiceChecksCritical",
+    "QuorateServiceChecksDelayed",
+    "QuorateServiceChecksDelegated",
+    "## ZooKeeper clients fail",
+    "## Consul requests fail",
+    "## Services are critical or missing",
+];
+
 fn leader(scene: &mut Scene) -> &mut MemberReport {
     report(&mut scene.members, 1)
 }
@@ -359,6 +371,7 @@ fn every_alert_and_every_documented_condition_has_a_check() {
             .iter()
             .flat_map(|(names, ..)| *names)
             .chain(&NOT_ABOUT_A_CLUSTER)
+            .chain(&WITHOUT_A_CHECK)
     };
     let covers = |name: &str, (title, cell): (&str, &str)| name == title || cell.contains(name);
 
@@ -397,7 +410,7 @@ fn failed_calls_are_those_of_the_alert() {
 
 #[test]
 fn the_manual_lists_every_check() {
-    let manual = read("docs/operations/monitoring.md");
+    let manual = read("docs/reference/diagnostics.md");
     for (name, _) in super::CHECKS {
         assert!(manual.contains(&format!("\n| `{name}` | ")), "{name}");
     }

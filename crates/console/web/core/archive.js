@@ -38,7 +38,7 @@ export function formatArchive(revision, pairs) {
  * @throws {ArchiveError}
  */
 export function parseArchive(content) {
-  const kvs = parseJson(content)?.kvs;
+  const { kvs, more } = parseJson(content) ?? {};
   if (!Array.isArray(kvs)) throw new ArchiveError('The file is not an export: it has no "kvs" list.');
   const pairs = kvs.map((entry, index) => parseEntry(entry, `Entry ${index + 1}`));
   if (exceedsLimits(pairs)) throw new ArchiveError(`An import is limited to ${LIMITS}.`);
@@ -46,6 +46,10 @@ export function parseArchive(content) {
   for (const [index, { key }] of pairs.entries()) {
     if (positions.has(key)) throw new ArchiveError(`Entries ${positions.get(key)} and ${index + 1} have the same key.`);
     positions.set(key, index + 1);
+  }
+  if (more) throw new ArchiveError("The file is incomplete: it was written with --limit.");
+  if (kvs.length > 0 && !kvs.some((entry) => "value" in entry)) {
+    throw new ArchiveError("The file has no values. It may have been written with --keys-only.");
   }
   return pairs;
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_server::backup::archive::{BackupOptions, Place};
+use quorate_server::{ConsulPort, ServerOptions, ZooKeeperPort};
 
 use crate::cluster::Three;
 use crate::gateway::{metric, metric_if_there};
@@ -293,7 +294,10 @@ fn series(text: &str) -> BTreeSet<&str> {
 #[tokio::test]
 async fn our_dashboard_and_alerts_name_series_that_exist() {
     let backups = Scratch::new();
-    let one = One::start_with(|config| {
+    let mut options = ServerOptions::default();
+    options.zookeeper_ports = vec![ZooKeeperPort::new(([127, 0, 0, 1], 0).into(), false)];
+    options.consul_ports = vec![ConsulPort::new(([127, 0, 0, 1], 0).into(), false)];
+    let one = One::start_with_options(options, |config| {
         config.extensive_metrics = true;
         config.backup = Some(BackupOptions {
             place: Place::new(backups.0.to_str().expect("text")).expect("a directory"),

@@ -122,7 +122,8 @@ function openEditor(title, heading, readKey, base, editor, onSaved, readTtl = ()
     }
     const { succeeded, current } = result;
     if (!succeeded && ttl !== null) {
-      return patch(problem, notice("critical", "This key already exists. A TTL can be set only on a new key."));
+      const exists = current?.lease ? "This key already exists and has a TTL." : "This key already exists.";
+      return patch(problem, notice("critical", `${exists} A TTL can be set only on a new key.`));
     }
     const theirs = current && decode(current.value);
     if (succeeded || theirs === value) {

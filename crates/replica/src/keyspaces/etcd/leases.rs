@@ -256,11 +256,11 @@ fn min_ttl(election: Duration) -> i64 {
     i64::try_from(millis.div_ceil(1000)).unwrap_or(i64::MAX).max(1)
 }
 
-/// A positive 63-bit number that is almost certainly unused.
+/// A positive 63-bit number that is almost certainly unused. In decimal it is too long to be mistaken for hexadecimal.
 fn random_id() -> Result<i64, Error> {
     let random = generate::<[u8; 8]>(&SystemRandom::new())
         .map_err(|_| Error::Internal("the system's random number generator failed".into()))?;
-    Ok((i64::from_le_bytes(random.expose()) & i64::MAX).max(1))
+    Ok((i64::from_le_bytes(random.expose()) & i64::MAX) | (1 << 60))
 }
 
 #[cfg(test)]
