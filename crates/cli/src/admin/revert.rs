@@ -69,7 +69,11 @@ pub struct Args {
 
 fn target(text: &str) -> Result<Moment, &'static str> {
     let revision = values::revision(text).ok().map(Moment::Revision);
-    match revision.or_else(|| values::time_or_age(text).map(Moment::Time)) {
+    match revision.or_else(|| {
+        values::time_or_age(text)
+            .filter(|millis| *millis > 0)
+            .map(Moment::Time)
+    }) {
         Some(Moment::Revision(..=0)) => Err("a revision is positive"),
         Some(moment) => Ok(moment),
         None => Err("expected a revision, a time such as 2026-12-24T18:00:00Z, or a duration such as 10m"),

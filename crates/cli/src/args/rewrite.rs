@@ -130,7 +130,7 @@ fn split_prefix(words: &mut Vec<OsString>) {
 }
 
 /// Commands that etcdctl does not have. They must not make one of its abbreviations ambiguous.
-const NOT_IN_ETCDCTL: [&str; 24] = [
+const NOT_IN_ETCDCTL: [&str; 25] = [
     "backup",
     "bench",
     "cert",
@@ -149,6 +149,7 @@ const NOT_IN_ETCDCTL: [&str; 24] = [
     "salvage",
     "scrub",
     "serve",
+    "services",
     "status",
     "top",
     "ui",

@@ -61,5 +61,10 @@ pub(super) fn of_address(ip: IpAddr, datacenter: &str) -> Name<'static> {
     };
     // A datacenter's name may be one byte too long for a label.
     let datacenter = if datacenter.len() < 64 { datacenter } else { "" };
-    Name::new_unchecked(&format!("{hex}.addr.{datacenter}.consul")).into_owned()
+    valid(&format!("{hex}.addr.{datacenter}.consul"))
+}
+
+/// A name whose labels are known to be short enough.
+pub(super) fn valid(text: &str) -> Name<'static> {
+    Name::new(text).expect("the name is valid").into_owned()
 }

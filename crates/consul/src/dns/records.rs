@@ -20,10 +20,10 @@ fn record(name: &Name<'_>, data: RData<'static>) -> Record {
 }
 
 pub(super) fn authority() -> Record {
-    let zone = Name::new_unchecked("consul");
+    let zone = name::valid("consul");
     let soa = SOA {
         mname: zone.clone(),
-        rname: Name::new_unchecked("hostmaster.consul"),
+        rname: name::valid("hostmaster.consul"),
         serial: 1,
         refresh: 3600,
         retry: 600,
