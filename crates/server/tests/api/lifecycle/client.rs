@@ -93,6 +93,8 @@ impl Port {
         use PortKind::*;
         match route.protocol {
             Protocol::Grpc => matches!(self.kind, Everything | Grpc),
+            // The Consul port has a page of its own there.
+            Protocol::Http if route.path == "/" => matches!(self.kind, Everything | Http | Consul),
             Protocol::Http => matches!(self.kind, Everything | Http),
             Protocol::Monitoring => matches!(self.kind, Everything | Http | Metrics),
             Protocol::Consul => matches!(self.kind, Consul),
