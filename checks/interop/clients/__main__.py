@@ -127,7 +127,7 @@ def check(kind: str, command: list[str], etcdctl: str, clients: list[Client]) ->
             authority.issue(name)
 
         def operate(line: str, typed: str = "", at: str = ",".join(cluster.endpoints)) -> str:
-            said = [etcdctl, "--command-timeout=60s", "--endpoints", at, *line.split()]
+            said = [etcdctl, "--dial-timeout=60s", "--command-timeout=60s", "--endpoints", at, *line.split()]
             env = {"ETCDCTL_API": "3", **cluster.client_env}
             return subprocess.check_output(said, input=typed, text=True, timeout=90, env=env)
 
