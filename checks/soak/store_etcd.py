@@ -18,6 +18,7 @@ ERRORS: dict[str, type[Unavailable]] = {
     "etcdserver: member has not caught up with the cluster yet": Rejected,
     "etcdserver: member's disk is full": Rejected,
     "etcdserver: invalid auth token": Rejected,
+    "etcdserver: revision of auth store is old": Rejected,  # A role changes when the service checks begin.
     "etcdserver: mvcc: database space exceeded": NoSpace,
     "etcdserver: requested lease not found": Expired,
     "etcdserver: leader changed": Unknown,
