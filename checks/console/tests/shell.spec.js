@@ -98,3 +98,27 @@ test("the health is not green during a repair", async ({ page, cluster }) => {
   await expect(page.locator(".health.ok")).toBeVisible();
   await page.unrouteAll({ behavior: "ignoreErrors" });
 });
+
+test("a slow repair report does not delay the cluster status", async ({ page, cluster }) => {
+  const pending = [];
+  await page.route("**/v1/repairs", (route) => pending.push(route));
+  const nextRequest = () => expect.poll(() => pending.length).toBe(1);
+  const status = page.locator(".connection");
+  await page.clock.install();
+  await open(page, cluster.members[0], "keys");
+  await expect(status).toContainText(/members? up/);
+  await page.waitForResponse("**/v1/cluster");
+  expect(pending).toHaveLength(1);
+
+  const json = { members: [{ name: "n1", state: "rebuilding" }] };
+  await pending.pop().fulfill({ json });
+  await expect(status).toContainText("1 member in repair");
+  await nextRequest();
+  await page.clock.fastForward(4000);
+  await expect(status).toContainText("Repair status unknown");
+  await expect(status).not.toContainText("in repair");
+  await expect(status.locator(".dot")).toHaveClass(/neutral/);
+
+  await pending.pop().fulfill({ json });
+  await expect(status).toContainText("1 member in repair");
+});

@@ -17,8 +17,8 @@ export const monitor = {
   /** The cluster's name, or empty while it is unknown. */
   name: "",
   /**
-   * The members that are damaged or being repaired.
-   * @type {MemberRepairs[]}
+   * The members that are damaged or being repaired, or null if the last poll for them failed or is late.
+   * @type {MemberRepairs[] | null}
    */
   unhealthy: [],
   /** @type {Demo | null} */
@@ -60,6 +60,7 @@ export function refreshMonitor() {
 export function startMonitor(signal) {
   refreshers.push(poll(signal, pollCluster));
   poll(signal, loadName);
+  if (session.is_root) refreshers.push(poll(signal, pollRepairs));
   if (session.gateway === "demo" && session.is_root) refreshers.push(poll(signal, pollDemo));
 }
 
@@ -87,10 +88,7 @@ async function pollCluster(signal) {
     monitor.error ??= new ApiError(Code.NO_CONNECTION, "The server is not responding.");
     notify();
   }, LATE_MS);
-  const [result, repairs] = await Promise.all([
-    attempt(call(session.is_root ? "cluster" : "session", {}, { signal })),
-    session.is_root ? attempt(call("repairs", {}, { signal })) : null,
-  ]);
+  const result = await attempt(call(session.is_root ? "cluster" : "session", {}, { signal }));
   clearTimeout(late);
   if (signal.aborted) return 0;
   if (result instanceof ApiError) {
@@ -105,9 +103,23 @@ async function pollCluster(signal) {
     const hasQuorum = "members" in result ? result.has_quorum : result.has_leader;
     monitor.quorumLost = hasQuorum ? null : (monitor.quorumLost ?? monitor.updated);
   }
-  if (repairs && !(repairs instanceof ApiError)) recordRepairs(repairs);
-  else notify();
+  notify();
   return session.is_root ? interval() : 3000;
+}
+
+/** @param {AbortSignal} signal */
+async function pollRepairs(signal) {
+  const markUnknown = () => {
+    monitor.unhealthy = null;
+    notify();
+  };
+  const late = setTimeout(markUnknown, LATE_MS);
+  const result = await attempt(call("repairs", {}, { signal }));
+  clearTimeout(late);
+  if (signal.aborted) return 0;
+  if (result instanceof ApiError) markUnknown();
+  else recordRepairs(result);
+  return interval();
 }
 
 /** @param {AbortSignal} signal */

@@ -87,12 +87,12 @@ export function overviewPage(_, signal) {
 function healthSummary(cluster) {
   const report = newestReport(cluster);
   const isDegraded = cluster.members.some(({ contact }) => contact === "none") || report?.store.alarms.length;
-  const repairs = monitor.unhealthy.map(repairSummary);
-  const needsAttention = isDegraded || repairs.length > 0;
-  const tone = monitor.error ? "neutral" : !cluster.has_quorum ? "critical" : needsAttention ? "warning" : "ok";
+  const repairs = monitor.unhealthy?.map(repairSummary) ?? ["The repair status is unknown."];
+  const quorumTone = isDegraded || monitor.unhealthy?.length ? "warning" : monitor.unhealthy ? "ok" : "neutral";
+  const tone = monitor.error ? "neutral" : cluster.has_quorum ? quorumTone : "critical";
   // The server's summary does not consider repairs, and would call the cluster healthy.
-  const isOnlyRepairing = repairs.length > 0 && cluster.has_quorum && !isDegraded;
-  const sentences = isOnlyRepairing ? [...repairs, "The cluster has a quorum."] : [cluster.summary, ...repairs];
+  const isOtherwiseHealthy = repairs.length > 0 && cluster.has_quorum && !isDegraded;
+  const sentences = isOtherwiseHealthy ? [...repairs, "The cluster has a quorum."] : [cluster.summary, ...repairs];
   const headline = h("div", `health ${tone}`, toneIcon(tone), h("p", null, sentences.join(" ")));
   if (!report) return headline;
   const { store, raft } = report;

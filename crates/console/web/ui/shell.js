@@ -87,19 +87,21 @@ export function shell(sections, signal) {
 }
 
 function connection() {
-  const { cluster, error } = monitor;
+  const { cluster, error, unhealthy } = monitor;
   const responding = cluster?.members.filter(({ contact }) => contact !== "none").length;
   let [tone, text] = ["ok", "Connected"];
   if (error) [tone, text] = ["critical", "Disconnected"];
   else if (monitor.quorumLost !== null) [tone, text] = ["critical", "No quorum"];
   else if (cluster) {
-    tone = responding === cluster.members.length && monitor.unhealthy.length === 0 ? "ok" : "warning";
+    if (responding !== cluster.members.length || unhealthy?.length) tone = "warning";
+    else if (!unhealthy) tone = "neutral";
     text = `${responding} of ${counted(cluster.members.length, "member")} up`;
   }
   const server = session.gateway ? `quorate ${session.gateway}` : session.member;
   return [
     h("p", null, h("i", `dot ${tone}`), text),
-    monitor.unhealthy.length > 0 && h("small", null, `${counted(monitor.unhealthy.length, "member")} in repair`),
+    !unhealthy && !error && h("small", null, "Repair status unknown"),
+    unhealthy && unhealthy.length > 0 && h("small", null, `${counted(unhealthy.length, "member")} in repair`),
     h("small", null, server, session.version && ` · v${session.version}`),
     h("small", { title: Intl.DateTimeFormat().resolvedOptions().timeZone }, `Times in UTC${utcOffset(Date.now())}`),
   ];
