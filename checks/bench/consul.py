@@ -25,7 +25,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from checks.bench.side_by_side import Cost, Load, Results, cpu_seconds, measure, memory_mib, pids, prepare, wait_until_idle
+from checks.bench.side_by_side import Cost, Load, Results, argument_parser, cpu_seconds, measure, memory_mib, pids, prepare, wait_until_idle
 from checks.consul.api import Client
 from checks.consul.servers import CACHE, Consul, Quorate, Servers
 
@@ -183,17 +183,12 @@ class Benchmark:
 
 
 def arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("binary", type=Path, metavar="QUORATE_BINARY", help="a release build")
-    parser.add_argument("--only", default=",".join(PARTS), metavar="PART,...", help="the parts to run (default: all)")
+    parser = argument_parser(__doc__, PARTS)
     parser.add_argument("--seconds", type=float, default=1.5, metavar="S", help="length of each load (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds of writes, reads and checks (default: %(default)s)")
     parser.add_argument("--services", type=int, default=1000, metavar="N", help="health: services of 10 instances (default: %(default)s)")
     parser.add_argument("--without-consul", action="store_true", help="measure only Quorate")
     args = parser.parse_args()
-    args.only = args.only.split(",")
-    if unknown := [part for part in args.only if part not in PARTS]:
-        parser.error(f"unknown part {unknown[0]!r}; the parts are {', '.join(PARTS)}")
     if not 0.1 <= args.seconds <= 300:
         parser.error("--seconds must be between 0.1 and 300")
     if min(args.rounds, args.services) < 1:

@@ -1,5 +1,6 @@
 """What the ZooKeeper and Consul benchmarks share: running a load generator, measuring the servers and printing a table of ratios."""
 
+import argparse
 import ctypes
 import json
 import os
@@ -19,6 +20,21 @@ from checks.harness.servers import Servers
 # Members are idle when they use less than this many cores for two intervals.
 IDLE_CORES, IDLE_INTERVAL, IDLE_LIMIT = 0.1, 0.25, 120
 MIB = 1 << 20
+
+
+def argument_parser(description: str | None, parts: Sequence[str]) -> argparse.ArgumentParser:
+    """A parser with the arguments that both benchmarks take."""
+
+    def part_list(text: str) -> list[str]:
+        selected = text.split(",")
+        if unknown := [part for part in selected if part not in parts]:
+            raise argparse.ArgumentTypeError(f"unknown part {unknown[0]!r}; the parts are {', '.join(parts)}")
+        return selected
+
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("binary", type=Path, metavar="QUORATE_BINARY", help="a release build")
+    parser.add_argument("--only", type=part_list, default=list(parts), metavar="PART,...", help="the parts to run (default: all)")
+    return parser
 
 
 def prepare(generator: Path) -> None:

@@ -23,7 +23,19 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from checks.bench.side_by_side import MIB, Load, Results, cpu_seconds, measure, memory_mib, number, pids, prepare, wait_until_idle
+from checks.bench.side_by_side import (
+    MIB,
+    Load,
+    Results,
+    argument_parser,
+    cpu_seconds,
+    measure,
+    memory_mib,
+    number,
+    pids,
+    prepare,
+    wait_until_idle,
+)
 from checks.harness.servers import Servers
 from checks.zookeeper.servers import CACHE, Quorate, ZooKeeper
 
@@ -204,16 +216,11 @@ def turns(clusters: Sequence[Servers], rounds: int) -> Iterator[Servers]:
 
 
 def arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("binary", type=Path, metavar="QUORATE_BINARY", help="a release build")
-    parser.add_argument("--only", default=",".join(PARTS), metavar="PART,...", help="the parts to run (default: all)")
+    parser = argument_parser(__doc__, PARTS)
     parser.add_argument("--rounds", type=int, metavar="N", help=f"rounds of cpu and pipeline (default: {Sizes.rounds})")
     parser.add_argument("--system", choices=("quorate", "zookeeper"), help="measure only this system")
     parser.add_argument("--quick", action="store_true", help="shrink all counts, to test the benchmark itself")
     args = parser.parse_args()
-    args.only = args.only.split(",")
-    if unknown := [part for part in args.only if part not in PARTS]:
-        parser.error(f"unknown part {unknown[0]!r}; the parts are {', '.join(PARTS)}")
     if args.rounds is not None and args.rounds < 1:
         parser.error("--rounds must be at least 1")
     if args.system == "zookeeper" and args.only == ["listing"]:

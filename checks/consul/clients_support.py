@@ -4,7 +4,6 @@ import os
 import signal
 import subprocess
 import threading
-import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, suppress
@@ -14,6 +13,7 @@ from typing import Any, TypeVar, cast
 
 from checks.consul.api import Response
 from checks.consul.servers import CACHE, Consul, Quorate, Servers
+from checks.harness import wait_for
 from checks.zookeeper import harness
 
 # Seconds after which something is taken never to happen. No check depends on anything being faster than this.
@@ -100,12 +100,7 @@ class Part:
 
 
 def wait_until(what: str, poll: Callable[[], T | None]) -> T:
-    deadline = time.monotonic() + TIMEOUT
-    while not (result := poll()):
-        if time.monotonic() > deadline:
-            raise RuntimeError(f"timed out: {what}")
-        time.sleep(0.1)
-    return result
+    return wait_for(what, poll, TIMEOUT, interval=0.1)
 
 
 @contextmanager
