@@ -14,6 +14,7 @@ import json
 import os
 import random
 import shutil
+import subprocess
 import tempfile
 import time
 import traceback
@@ -59,6 +60,10 @@ class Verdicts:
             print(f"         {line}")
 
 
+def version_of(binary: Path) -> str:
+    return subprocess.check_output([binary.resolve(), "--version"], text=True).strip().removeprefix("quorate ")
+
+
 class Campaign:
     # The earlier version with which the cluster starts, if any, and whether it has the ZooKeeper and Consul ports.
     release: str | None = "0.1.1"
@@ -66,6 +71,9 @@ class Campaign:
 
     def __init__(self, arguments: argparse.Namespace, directory: Path, network: Network, verdicts: Verdicts) -> None:
         self.binary, self.minutes, self.verdicts = arguments.quorate.resolve(), arguments.minutes, verdicts
+        if self.release:
+            # --released may be a different version than the scenario's default.
+            self.release = version_of(arguments.released)
         self.archive = Archive(self.binary, directory, network)
         self.cluster = self.deploy(arguments, directory, network.places(str(directory)))
         self.load = Load(arguments.seed)
