@@ -1,5 +1,5 @@
 # Sourced by model-table and sim-table: makes a copy of the last commit in $tree. With $check set it sees whether each
-# of $patches applies to it and whether $package compiles then, and exits. $name is the folder of the copy.
+# of $patches applies to it and whether the crates that it changes compile, and exits. $name is the folder of the copy.
 
 export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=1
 target=${CARGO_TARGET_DIR:-$PWD/target}
@@ -18,21 +18,22 @@ trap 'git worktree remove --force "$tree"; rm -f "$output"' EXIT
 
 # Not merged: what is in the sources must be what the patch was made against.
 apply() { git -C "$tree" apply "${@/#/$PWD/}" 2>"$output"; }
-compiles() { (cd "$tree" && cargo check --quiet --locked -p "$package" 2>"$output"); }
+packages() { sed -nE 's|^\+\+\+ b/crates/([^/]+)/.*|--package=quorate-\1|p' "$@" | sed 's/quorate-quorate$/quorate/' | sort -u; }
+compiles() { packages "$@" | (cd "$tree" && xargs cargo check --quiet --locked --all-features 2>"$output"); }
 try_together() { # try_together PATCH…: whether they apply and compile
     local status=0
-    apply "$@" && compiles || status=$?
+    apply "$@" && compiles "$@" || status=$?
     git -C "$tree" reset --quiet --hard
     return "$status"
 }
 if [[ $check ]]; then
     bad=0 rest=("${patches[@]}")
     while ((${#rest[@]})); do
-        # Patches of different files are checked together, since compiling takes the time.
+        # Compiling takes the time, so patches of different files of the same packages are checked together.
         together=() later=() touched=
         for patch in "${rest[@]}"; do
             files=$(sed -n 's/^+++ b\///p' "$patch")
-            if grep -qxFf <(echo "$files") <<<"$touched"; then
+            if [[ $(packages "$patch") != "$(packages "${rest[0]}")" ]] || grep -qxFf <(echo "$files") <<<"$touched"; then
                 later+=("$patch")
             else
                 together+=("$patch") touched+=$files$'\n'
