@@ -20,6 +20,10 @@ use quorate_sim::fault_matrix::{Matrix, State, impossible};
 use quorate_sim::params::SEC;
 use quorate_testkit::campaign::{is_full, short_or_full};
 
+/// With the system's allocator, allocation takes about a seventh of this campaign's time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// The environment variable with the one seed to run and search for linearizations.
 const SEED: &str = "QUORATE_SEED";
 
