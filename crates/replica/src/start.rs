@@ -236,14 +236,15 @@ impl Replica {
     }
 }
 
-/// A task that the member can serve without. It is restarted after a panic.
-fn optional<F: Future<Output = ()>>(
+/// A task that the member can serve without. It is restarted after a panic. Boxing lets all of them share
+/// one copy of Tokio's task code.
+fn optional<F: Future<Output = ()> + Send + 'static>(
     replica: &Arc<Replica>,
     name: &'static str,
     task: fn(Arc<Replica>) -> F,
-) -> impl Future<Output = ()> + use<F> {
+) -> BoxFuture<'static, ()> {
     let replica = replica.clone();
-    supervise(name, move || task(replica.clone()))
+    Box::pin(supervise(name, move || task(replica.clone())))
 }
 
 /// Owns the node and the background tasks of a [`Replica`]. Dropping it cancels the tasks.

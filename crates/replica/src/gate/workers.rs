@@ -1,11 +1,13 @@
 //! The threads for clients' long work. They are few, because the allocator keeps memory for each, and have a low
 //! priority, so that small requests come first. Work that still waits for its turn ends with its request.
 
+use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinHandle;
 
 use crate::Error;
 
@@ -72,15 +74,25 @@ impl Workers {
     }
 }
 
+type AnyResult = Box<dyn Any + Send>;
+
 impl Turn<'_> {
     /// The turn lasts until the result is taken, so results that nobody has accounted for yet cannot pile up.
     pub async fn run<R: Send + 'static>(self, work: impl FnOnce() -> R + Send + 'static) -> Result<R, Error> {
-        match self.runtime.spawn_blocking(move || (work(), self.permit)).await {
-            Ok((result, _permit)) => Ok(result),
+        match self.spawn(Box::new(move || Box::new(work()))).await {
+            Ok((result, _permit)) => Ok(*result.downcast().expect("the work returns this type")),
             Err(error) => Err(Error::Internal(format!(
                 "etcdserver: the request failed: {error}"
             ))),
         }
+    }
+
+    /// Not generic, because Tokio's task code would be compiled for each of about a hundred closures.
+    fn spawn(
+        self,
+        work: Box<dyn FnOnce() -> AnyResult + Send>,
+    ) -> JoinHandle<(AnyResult, OwnedSemaphorePermit)> {
+        self.runtime.spawn_blocking(move || (work(), self.permit))
     }
 }
 
