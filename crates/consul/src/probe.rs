@@ -59,7 +59,7 @@ pub(crate) enum Failure {
     Timeout(#[from] tokio::time::error::Elapsed),
 }
 
-/// Whether a host means the machine of whoever uses it.
+/// Whether a host name or address refers to the local machine.
 pub(crate) fn is_local(host: &str) -> bool {
     let is_own = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified();
     host.trim_end_matches('.').eq_ignore_ascii_case("localhost")

@@ -1,5 +1,6 @@
 //! The replica as a front end uses it: no protocol, only its Rust API.
 
+mod consul_checks;
 mod consul_operator;
 mod zookeeper;
 

@@ -24,10 +24,10 @@ impl Replica {
         let query = request.name.map_or(Query::All, Query::Service);
         let read =
             move |state: State<'_>, limit: &mut Limit| Ok(summarize(state.catalog(&query, 0, limit)?, max));
-        let found = read_as(permit, permit.requester().await?, true, 2, &read).await?;
+        let mut found = read_as(permit, permit.requester().await?, true, 2, &read).await?;
         let (mut services, mut listing) = found.value;
         if !stale {
-            refresh_outputs(self, permit, &mut listing).await?;
+            refresh_outputs(self, permit, &mut listing, &mut found.memory).await?;
         }
         (services.instances, services.stale) = (listing.joined().map(describe).collect(), stale);
         Ok(services)

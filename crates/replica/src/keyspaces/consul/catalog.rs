@@ -46,7 +46,8 @@ impl Replica {
         let mut found = self
             .catalog_query(caller, Query::Agent(agent), QueryOptions::default())
             .await?;
-        checks::refresh_outputs(self, self.gate.admit(caller).await?, &mut found.value).await?;
+        let permit = self.gate.admit(caller).await?;
+        checks::refresh_outputs(self, permit, &mut found.value, &mut found.memory).await?;
         Ok(found)
     }
 

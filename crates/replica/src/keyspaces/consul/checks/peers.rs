@@ -11,8 +11,10 @@ use prost::{Message, Oneof};
 use quorate_kv::consul::catalog::{Listing, Probe, Report, Status, Update};
 
 use super::{Verdict, leading_term};
+use crate::gate::budget::Reservation;
 use crate::gate::caller::ANONYMOUS;
 use crate::gate::permit::Permit;
+use crate::keyspaces::consul::RESPONSE_COPIES;
 use crate::store::peer_requests::{Refusal, Request, invalid_response, on_leader, send};
 use crate::{Error, Replica};
 
@@ -118,11 +120,12 @@ pub(crate) async fn renew(replica: &Replica, permit: Permit<'_>, update: &Update
     Ok(ask_leader(replica, permit, Question::Renew(update.clone())).await?[..] == [1])
 }
 
-/// Replaces the stored outputs with those of the latest probes and heartbeats.
+/// Replaces the stored outputs with those of the latest probes and heartbeats, and adds their size to `memory`.
 pub(crate) async fn refresh_outputs(
     replica: &Replica,
     permit: Permit<'_>,
     listing: &mut Listing,
+    memory: &mut Option<Reservation>,
 ) -> Result<(), Error> {
     let mut checks = Vec::new();
     for record in listing.instances.iter_mut().chain(listing.nodes.values_mut()) {
@@ -141,6 +144,14 @@ pub(crate) async fn refresh_outputs(
             })
             .collect();
         let answer = ask_leader(replica, permit, Question::Outputs(Report { term: 0, updates })).await?;
+        let outputs = replica
+            .gate
+            .budget
+            .charge_response(answer.len() * RESPONSE_COPIES);
+        match memory {
+            Some(memory) => memory.merge(outputs),
+            None => *memory = Some(outputs),
+        }
         let answer = Report::decode(&answer[..]).map_err(|_| Error::mismatched_response())?;
         for ((_, check), latest) in batch.iter_mut().zip(answer.updates) {
             if latest.epoch == check.epoch {
