@@ -2,10 +2,12 @@
 //! is in `quorate-server`.
 
 mod empty_start;
+mod join;
+mod network;
 mod rejoin;
+mod shutdown;
 
 use std::fmt::Display;
-use std::io::{BufRead, Read};
 use std::net::TcpListener;
 use std::path::Path;
 use std::pin::{Pin, pin};
@@ -13,23 +15,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::rejoin::{Admission, Rejoin};
-use quorate::tls::{Tls, TlsOptions, TlsTransport};
-use quorate::{Fatal, Handle, JoinError, Joined, Owner, StartError, TcpTransport, Transport, UnixSocket};
+use quorate::{Fatal, Handle, Joined, Owner, StartError, TcpTransport, Transport};
 use quorate_server::backup::NodeConfigSource;
 use quorate_server::{
     API_VERSION, Address, ConsulPort, KvMachine, Member, Port, ServeError, ServerConfig, ServerOptions,
-    Serves, ZooKeeperPort, peer_address, peer_url,
+    Serves, ZooKeeperPort, peer_url,
 };
-use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::oneshot;
 
 use crate::client::Failure;
 use crate::data_dir::{DataDirError, Layout};
 use crate::demo::partition::Partition;
 use crate::flags::{self, Action, FlagErrors, Program, Values};
-use crate::settings::{self, Settings};
+use crate::settings::Settings;
 use crate::{data_dir, logging, notify, output, recover};
+use join::{announce_joining, join};
+pub use network::bind;
+use network::{Certificates, cannot_listen, certificates, dead_after, transport};
 use rejoin::{RecoverFrom, with_probes};
+use shutdown::{Signals, closed_stdin, shutdown_requested};
 
 /// What `quorate version` and `--version` print.
 pub fn version() -> String {
@@ -457,132 +460,6 @@ impl Process<'_> {
     }
 }
 
-/// Certificates, where there are any.
-type Certificates = Option<Arc<Tls>>;
-
-/// Reads the certificates for members and for clients. What is wrong with either is said at once.
-fn certificates(settings: &Settings) -> Result<(Certificates, Certificates), Failure> {
-    let read = |options: &Option<TlsOptions>| options.clone().map(Tls::new).transpose();
-    match (read(&settings.peer_tls), read(&settings.client_tls)) {
-        (Ok(peers), Ok(clients)) => Ok((peers.map(Arc::new), clients.map(Arc::new))),
-        (peers, clients) => {
-            let errors = [peers.err(), clients.err()].into_iter().flatten();
-            let mut errors: Vec<String> = errors.map(|error| error.to_string()).collect();
-            // Both may name the same file.
-            errors.dedup();
-            Err(Failure::usage(errors.join("\n")))
-        }
-    }
-}
-
-/// The connections between members, if they have certificates or sockets in the file system. They are plain
-/// TCP otherwise.
-fn transport(
-    settings: &Settings,
-    tls: &Certificates,
-    partition: Option<&Partition>,
-) -> Result<Option<Arc<dyn Transport>>, Failure> {
-    let listen = &settings.listen_peers;
-    if tls.is_none() && partition.is_none() && listen.plain.iter().all(|address| address.port().is_some()) {
-        return Ok(None);
-    }
-    let ((plain, sockets), (secure, secure_sockets)) = (bind(&listen.plain)?, bind(&listen.tls)?);
-    let dead_after = dead_after(settings);
-    let made = || -> std::io::Result<Arc<dyn Transport>> {
-        Ok(match tls {
-            Some(tls) => {
-                let transport = TlsTransport::new(secure, plain, tls.clone(), dead_after)?;
-                Arc::new(transport.with_sockets(secure_sockets, sockets)?)
-            }
-            None => Arc::new(TcpTransport::new(plain, dead_after)?.with_sockets(sockets)?),
-        })
-    };
-    let made = made().map_err(cannot_listen);
-    Ok(Some(match partition {
-        Some(partition) => partition.apply_to(made?),
-        None => made?,
-    }))
-}
-
-fn dead_after(settings: &Settings) -> Duration {
-    (settings.election * 3).max(Duration::from_secs(3))
-}
-
-fn cannot_listen(error: std::io::Error) -> Failure {
-    Failure::refused(format!("cannot listen for peers: {error}"))
-}
-
-/// Ports and sockets in the file system that listen.
-pub type Listening = (Vec<TcpListener>, Vec<UnixSocket>);
-
-/// Listens at these addresses.
-pub fn bind(addresses: &[Address]) -> Result<Listening, Failure> {
-    let (mut ports, mut sockets) = Listening::default();
-    for address in addresses {
-        let bound = match address {
-            Address::Tcp(at) => TcpListener::bind(at).map(|port| ports.push(port)),
-            Address::Unix(path) => UnixSocket::bind(path).map(|socket| sockets.push(socket)),
-        };
-        bound.map_err(|error| Failure::refused(format!("cannot listen on {address}: {error}")))?;
-    }
-    Ok((ports, sockets))
-}
-
-fn peer_addresses(member: &settings::Member) -> Vec<String> {
-    let urls = member.peer_urls.iter();
-    urls.map(|url| peer_address(&url.to_string())).collect()
-}
-
-/// Asks some members for this member's id and the cluster's members.
-async fn ask_members(
-    others: &[String],
-    own: &[String],
-    transport: Option<Arc<dyn Transport>>,
-) -> Result<Joined, JoinError> {
-    match transport {
-        Some(transport) => quorate::join_over(transport, others, own).await,
-        None => quorate::join(others, own).await,
-    }
-}
-
-fn own_addresses(settings: &Settings) -> Vec<String> {
-    let own = settings.members.get(&settings.id);
-    own.map(peer_addresses).unwrap_or_default()
-}
-
-/// Joins through the members named by the flags.
-async fn join(settings: &Settings, transport: Option<Arc<dyn Transport>>) -> Result<Joined, Failure> {
-    let own = own_addresses(settings);
-    let others: Vec<String> = settings.members.values().flat_map(peer_addresses).collect();
-    let joined = ask_members(&others, &own, transport).await;
-    let joined = joined.map_err(|error| {
-        let how = match error {
-            JoinError::NotMember { .. } => format!(
-                " (quorate member add {} --peer-urls {})",
-                output::shell_word(&settings.name),
-                output::shell_word(&own.iter().map(|at| peer_url(at)).collect::<Vec<_>>().join(","))
-            ),
-            _ => String::new(),
-        };
-        let failure = Failure::refused(format!("cannot join the cluster: {error}{how}"));
-        match error {
-            JoinError::Votes(_) => rejoin::with_remedy(failure),
-            _ => failure,
-        }
-    })?;
-    Ok(announce_joining(joined))
-}
-
-fn announce_joining(joined: Joined) -> Joined {
-    tracing::info!(
-        member = format!("{:x}", joined.id.get()),
-        cluster = format!("{:x}", joined.cluster),
-        members = joined.members.len(),
-        "joining"
-    );
-    joined
-}
-
 fn announce(settings: &Settings) {
     let shown = |address: &dyn Display, tls: bool| match tls {
         true => format!("https://{address}"),
@@ -680,64 +557,4 @@ pub fn server_config(settings: Settings, joined: Option<Joined>) -> ServerConfig
     config.extensive_metrics = settings.extensive_metrics;
     config.client_threads = settings.client_threads;
     config
-}
-
-/// The signals that end a server.
-struct Signals {
-    terminate: Signal,
-    interrupt: Signal,
-}
-
-impl Signals {
-    fn new() -> std::io::Result<Signals> {
-        Ok(Signals {
-            terminate: signal(SignalKind::terminate())?,
-            interrupt: signal(SignalKind::interrupt())?,
-        })
-    }
-
-    async fn next(&mut self) -> &'static str {
-        tokio::select! {
-            _ = self.terminate.recv() => "SIGTERM",
-            _ = self.interrupt.recv() => "SIGINT",
-        }
-    }
-}
-
-/// Completes when the server must shut down. A second signal then ends the process at once.
-async fn shutdown_requested(mut signals: Signals, parent: Option<oneshot::Receiver<()>>) {
-    let parent_gone = async {
-        match parent {
-            Some(closed) => {
-                let _ = closed.await;
-            }
-            None => std::future::pending().await,
-        }
-    };
-    tokio::select! {
-        name = signals.next() => tracing::info!(signal = name, "shutting down"),
-        () = parent_gone => tracing::info!("shutting down: standard input was closed"),
-    }
-    tokio::spawn(async move {
-        let name = signals.next().await;
-        tracing::warn!(signal = name, "exiting immediately");
-        std::process::exit(1);
-    });
-}
-
-/// Completes when standard input is closed. This needs a thread, since nothing else waits for the end of a
-/// pipe on every kind of standard input. The demo sends its partitions there.
-fn closed_stdin(partition: Option<Partition>) -> oneshot::Receiver<()> {
-    let (closed, when) = oneshot::channel();
-    std::thread::spawn(move || {
-        let mut stdin = std::io::stdin().lock();
-        if let Some(partition) = partition {
-            let lines = (&mut stdin).lines().map_while(Result::ok);
-            lines.for_each(|ports| partition.block(&ports));
-        }
-        let mut ignored = [0; 256];
-        while stdin.read(&mut ignored).is_ok_and(|read| read > 0) {}
-        let _ = closed.send(());
-    });
-    when
 }

@@ -12,7 +12,7 @@ use quorate::{JoinError, Transport};
 use quorate_server::backup::archive::{Archive, Place, redact, timelines_of_cluster};
 use tokio::task::JoinSet;
 
-use super::{ask_members, own_addresses, peer_addresses};
+use super::join::{ask_members, own_addresses, peer_addresses};
 use crate::client::Failure;
 use crate::flags::Values;
 use crate::output::shell_word;
