@@ -329,6 +329,8 @@ async fn a_rejoin_is_reported_and_its_former_data_is_deleted() {
     wait_for("its port", async || damaged.status().await).await;
     assert_eq!(until_repaired(damaged, 1).await["kind"], "identity");
     assert!(!damaged.data_dir.join(quorate::rejoin::REPLACED).exists());
-    says(&run("events", damaged).1, &["n3 has repaired its identity"]);
+    let events = run("events", damaged).1;
+    says(&events, &["n3 has repaired its identity", "was removed"]);
+    assert!(events.find("was removed") < events.find("was added"), "{events}");
     says(&metrics(damaged), &["quorate_repairs_total{kind=\"identity\"} 1"]);
 }

@@ -239,7 +239,9 @@ fn changes(before: &Membership, after: &Membership) -> Vec<EventKind> {
     if before.voters.is_empty() {
         return Vec::new();
     }
-    let mut changes = Vec::new();
+    // Removals come first, because a member that rejoins is replaced by one of the same name.
+    let removed = before.members.keys().filter(|id| !after.members.contains_key(id));
+    let mut changes = Vec::from_iter(removed.map(|id| EventKind::MemberRemoved(*id)));
     for (id, member) in &after.members {
         match before.members.get(id) {
             None => changes.push(EventKind::MemberAdded(*id)),
@@ -253,7 +255,5 @@ fn changes(before: &Membership, after: &Membership) -> Vec<EventKind> {
             changes.push(EventKind::MemberPromoted(*id));
         }
     }
-    let removed = before.members.keys().filter(|id| !after.members.contains_key(id));
-    changes.extend(removed.map(|id| EventKind::MemberRemoved(*id)));
     changes
 }
