@@ -101,7 +101,7 @@ pub fn rewrite(
         given = without_options_of(&common, command, given);
     }
     if !as_etcdctl && matches!(path[..], ["get" | "history" | "du" | "locks"]) {
-        split_prefix(&mut given);
+        split_prefix(&mut given, matches!(path[..], ["du" | "locks"]));
     }
     let (mut own, positionals) = without_values_of_switches(command, given.into_iter());
     if command.get_name() == "watch" {
@@ -116,12 +116,14 @@ pub fn rewrite(
     Ok(names)
 }
 
-/// Turns `--prefix=/app/`, which `revert` accepts, into the switch and an argument.
-fn split_prefix(words: &mut Vec<OsString>) {
+/// Turns `--prefix=/app/`, which `revert` accepts, into the switch and an argument. Where the switch is implied,
+/// even a value such as `0` or `t` is a key.
+fn split_prefix(words: &mut Vec<OsString>, is_implied: bool) {
     let mut options = words.iter().take_while(|word| *word != "--").enumerate();
     let found = options.find_map(|(at, word)| {
         let prefix = word.as_bytes().strip_prefix(b"--prefix=")?;
-        let is_key = switch_value(word).is_none() && !prefix.is_empty() && !prefix.starts_with(b"-");
+        let is_key =
+            (is_implied || switch_value(word).is_none()) && !prefix.is_empty() && !prefix.starts_with(b"-");
         is_key.then(|| (at, OsStr::from_bytes(prefix).to_owned()))
     });
     if let Some((at, prefix)) = found {
@@ -398,6 +400,8 @@ mod tests {
                 "quorate get --hex k",
             ),
             ("quorate get --prefix=false k --prefix", "quorate get k --prefix"),
+            ("quorate du --prefix=0", "quorate du --prefix 0"),
+            ("quorate locks --prefix=t", "quorate locks --prefix t"),
             (
                 "quorate get --rev 3 --limit=1 k",
                 "quorate get --rev 3 --limit=1 k",
