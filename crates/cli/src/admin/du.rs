@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStringExt;
 
 use clap::value_parser;
 use quorate_admin::keys::{Usage, UsageRequest, UsageRow};
+use quorate_kv::consul::catalog::RECORD_PREFIX;
 
 use super::keyspace::{self, Choice};
 use crate::args::ClientArgs;
@@ -82,7 +83,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
             .any(|row| row.prefix[..] == *quorate_kv::reserved::PREFIX)
         {
             output::print(b"To look inside __quorate/, add --keyspace zookeeper or --keyspace consul.\n");
-            output::print(b"For services, run 'quorate du __quorate/consul/catalog/'.\n");
+            output::print(b"For services, run 'quorate du __quorate/consul/catalog/record/service/'.\n");
         }
     }
     Ok(())
@@ -101,10 +102,13 @@ fn push_children(lines: &mut Vec<(UsageRow, String)>, rows: &[&UsageRow], parent
     for row in rows.iter().copied().filter(|row| row.level == parent.level + 1) {
         let is_folder = !row.is_key && matches!(row.prefix.last(), Some(b'/' | 0));
         let wildcard = if row.is_key || is_folder { "" } else { "*" };
-        lines.push((
-            row.clone(),
-            indent.clone() + &output::readable(&row.prefix) + wildcard,
-        ));
+        // A zero byte ends the name of a service, and cannot be given as an argument.
+        let name = row
+            .prefix
+            .strip_suffix(b"\0")
+            .filter(|name| is_folder && name.starts_with(RECORD_PREFIX))
+            .unwrap_or(&row.prefix);
+        lines.push((row.clone(), indent.clone() + &output::readable(name) + wildcard));
         if is_folder {
             push_children(lines, &rows, row);
         }
@@ -176,6 +180,18 @@ mod tests {
             live_bytes,
             history_bytes,
         }
+    }
+
+    #[test]
+    fn a_service_is_shown_without_its_separator() {
+        let mut lines = Vec::new();
+        let name = "__quorate/consul/catalog/record/service/web";
+        push_children(
+            &mut lines,
+            &[&row(&format!("{name}\0"), 1, 1, 1, 0)],
+            &row("", 0, 1, 1, 0),
+        );
+        assert_eq!(lines[0].1, name);
     }
 
     #[test]

@@ -34,7 +34,10 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     if json {
         super::print_json(&found);
     } else if found.services.is_empty() {
-        output::print(b"No readable services found.\n");
+        let wanted = request
+            .name
+            .map_or("services".to_owned(), |name| format!("service {name:?}"));
+        output::print(format!("No readable {wanted} found.\n").as_bytes());
     } else {
         found
             .instances

@@ -221,7 +221,7 @@ impl Replica {
         if !exists.await?? {
             return Err(Error::Refused {
                 code: Code::NotFound,
-                message: "there is no such ZooKeeper or Consul session".into(),
+                message: "there is no such ZooKeeper or Consul session; for an etcd lease, use 'quorate lease revoke'".into(),
             });
         }
         let expiry = Some(Expiry {

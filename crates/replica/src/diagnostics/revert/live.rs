@@ -106,7 +106,7 @@ fn check_revisions(scan: &Scan, revert: &RevertRequest) -> Result<(), Error> {
         return Err(refused(Code::OutOfRange, message));
     }
     if target > preview {
-        let message = format!("revision {target} is in the future; it is compared with revision {preview}");
+        let message = format!("revision {target} is in the future; the latest possible target is {preview}");
         return Err(refused(Code::OutOfRange, message));
     }
     Ok(())
