@@ -107,6 +107,7 @@ test("a slow repair report does not delay the cluster status", async ({ page, cl
   await page.clock.install();
   await open(page, cluster.members[0], "keys");
   await expect(status).toContainText(/members? up/);
+  expect(await status.locator(".dot").getAttribute("class")).toContain("neutral");
   await page.waitForResponse("**/v1/cluster");
   expect(pending).toHaveLength(1);
 

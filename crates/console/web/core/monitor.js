@@ -17,7 +17,7 @@ export const monitor = {
   /** The cluster's name, or empty while it is unknown. */
   name: "",
   /**
-   * The members that are damaged or being repaired, or null if the last poll for them failed or is late.
+   * The members that are damaged or being repaired, or null without a current report.
    * @type {MemberRepairs[] | null}
    */
   unhealthy: [],
@@ -58,6 +58,7 @@ export function refreshMonitor() {
 
 /** @param {AbortSignal} signal */
 export function startMonitor(signal) {
+  monitor.unhealthy = session.is_root ? null : [];
   refreshers.push(poll(signal, pollCluster));
   poll(signal, loadName);
   if (session.is_root) refreshers.push(poll(signal, pollRepairs));
