@@ -117,13 +117,13 @@ pub fn rewrite(
 }
 
 /// Turns `--prefix=/app/`, which `revert` accepts, into the switch and an argument. Where the switch is implied,
-/// even a value such as `0` or `t` is a key.
+/// every value but `true` is a key, even `0` or `t`.
 fn split_prefix(words: &mut Vec<OsString>, is_implied: bool) {
     let mut options = words.iter().take_while(|word| *word != "--").enumerate();
     let found = options.find_map(|(at, word)| {
         let prefix = word.as_bytes().strip_prefix(b"--prefix=")?;
-        let is_key =
-            (is_implied || switch_value(word).is_none()) && !prefix.is_empty() && !prefix.starts_with(b"-");
+        let is_switch = switch_value(word).is_some() && (!is_implied || prefix == b"true");
+        let is_key = !is_switch && !prefix.is_empty() && !prefix.starts_with(b"-");
         is_key.then(|| (at, OsStr::from_bytes(prefix).to_owned()))
     });
     if let Some((at, prefix)) = found {
@@ -401,6 +401,7 @@ mod tests {
             ),
             ("quorate get --prefix=false k --prefix", "quorate get k --prefix"),
             ("quorate du --prefix=0", "quorate du --prefix 0"),
+            ("quorate du k --prefix=true", "quorate du k --prefix"),
             ("quorate locks --prefix=t", "quorate locks --prefix t"),
             (
                 "quorate get --rev 3 --limit=1 k",
