@@ -175,7 +175,7 @@ mod tests {
         UsageRow {
             prefix: prefix.to_owned().into(),
             level,
-            is_key: level > 0 && !prefix.ends_with('/'),
+            is_key: level > 0 && !prefix.ends_with(['/', '\0']),
             keys,
             live_bytes,
             history_bytes,
