@@ -6,7 +6,7 @@ target=${CARGO_TARGET_DIR:-$PWD/target}
 scratch=$target/$name
 # What is built of a broken product must never pass for the real thing; what is only looked at shares what was compiled of other people's crates.
 [[ $check ]] && export CARGO_TARGET_DIR=$target || export CARGO_TARGET_DIR=$scratch
-# The copy is always in one place: to cargo, one somewhere else is another package, to be built anew.
+# The copy has a fixed path, so that its build can be reused.
 tree=$scratch/tree
 mkdir -p "$scratch"
 exec 9>"$scratch/lock"

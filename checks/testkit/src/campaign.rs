@@ -1,7 +1,8 @@
 //! The length of test campaigns: simulator seeds, model checking, crash points and property cases.
 //!
-//! `cargo test` runs a short version of each campaign. With `QUORATE_TEST_FULL=1`, which CI sets, the same
-//! test programs run them at full length. Checks that a campaign reached every rare event apply only then.
+//! `cargo test` runs a short version of each campaign. With `QUORATE_TEST_FULL=1`, which `.ci/run --full` sets,
+//! the same test programs run them at full length. Checks that a campaign reached every rare event apply
+//! only then.
 
 /// Whether campaigns run at full length.
 pub fn is_full() -> bool {
