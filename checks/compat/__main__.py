@@ -33,7 +33,7 @@ def check_api(version: str) -> tuple[str, list[str]]:
 
 def check_upgrade(version: str, released: Path | None, current: Path | None) -> tuple[str, list[str]]:
     try:
-        return upgrade.check(released or releases.released_binary(version), current or current_binary())
+        return upgrade.check(version, released or releases.released_binary(version), current or current_binary())
     except RuntimeError as error:
         return "aborted", [str(error)]
 

@@ -1,9 +1,11 @@
 """Upgrades a three-member cluster from a release to the current binary, one member at a time, while clients write.
 
-Afterwards every member must have every acknowledged write at its revision, and the members' hashes must agree.
+A first attempt stops before the last member and is rolled back. After the rollback and after the upgrade, every member must have
+every acknowledged write at its revision. At the end, the members' hashes must agree.
 """
 
 import itertools
+import shutil
 import threading
 import time
 from pathlib import Path
@@ -19,6 +21,8 @@ WRITES_PER_STEP = 100
 # The store has a separate format for large values.
 VALUE_BYTES = (10, 100, 1000, 100, 10, 100, 10, 6000)
 PREFIX, PREFIX_END = "load/", "load0"
+# Reversible upgrades start from 0.1.2. For earlier versions, the changelog prescribes a rebuild.
+ROLLED_BACK_BY_REBUILD = ("0.1.0", "0.1.1")
 
 
 class Load:
@@ -58,12 +62,35 @@ class Load:
             goal = len(writes) + WRITES_PER_STEP
             wait_for(f"writes through n{member + 1} {state}", lambda: len(writes) >= goal)
 
+    def writes(self) -> dict[str, tuple[str, str]]:
+        """A copy of what has been acknowledged so far."""
+        return {key: write for writes in self.acknowledged for key, write in writes.copy().items()}
+
 
 def replace_binary(cluster: Cluster, member: int, binary: Path) -> None:
     server = cluster.members[member]
     if server.shut_down() != 0:
         raise RuntimeError(f"{server.name} did not shut down cleanly: {server.log_tail()}")
     server.command[0] = str(binary)
+    server.start()
+    cluster.wait_until_healthy(cluster.endpoints[member])
+
+
+def rebuild(cluster: Cluster, peer: Client, member: int, binary: Path) -> None:
+    """Gives the member a new ID and an empty data directory."""
+    server = cluster.members[member]
+    urls = [server.place.peer_url]
+
+    def ids() -> list[str]:
+        return [listed["ID"] for listed in peer.post("cluster/member/list", {})["members"] if listed["peerURLs"] == urls]
+
+    [old_id] = ids()
+    server.shut_down()
+    wait_for(f"the removal of {server.name}", lambda: not ids() or peer.post("cluster/member/remove", {"ID": old_id}))
+    wait_for(f"the addition of {server.name}", lambda: ids() or peer.post("cluster/member/add", {"peerURLs": urls}))
+    shutil.rmtree(server.place.data_dir)
+    server.command[0] = str(binary)
+    server.set_flag("--initial-cluster-state", "existing")
     server.start()
     cluster.wait_until_healthy(cluster.endpoints[member])
 
@@ -91,25 +118,44 @@ def local_keys(client: Client) -> dict[str, tuple[str, str]]:
         request["key"] = page["kvs"][-1]["key"]
 
 
-def check(released: Path, current: Path) -> tuple[str, list[str]]:
+def lost_writes(clients: list[Client], writes: dict[str, tuple[str, str]], when: str) -> list[str]:
+    problems = []
+    for member, client in enumerate(clients):
+        keys = local_keys(client)
+        if lost := [revision for key, (value, revision) in writes.items() if keys.get(key) != (value, revision)]:
+            problems.append(f"{when}, n{member + 1} lacks {len(lost)} acknowledged writes, such as that of revision {lost[0]}")
+    return problems
+
+
+def check(version: str, released: Path, current: Path) -> tuple[str, list[str]]:
     """Returns a summary and the problems. Raises `RuntimeError` if a member fails or the cluster stops taking writes."""
+
+    def upgrade(members: range) -> None:
+        for member in members:
+            replace_binary(cluster, member, current)
+            # Each version replicates to the other. The last member is the leader when it is stopped.
+            for leader in (member, MEMBERS[-1]):
+                move_leader(clients, leader)
+                load.await_progress(f"with {member + 1} upgraded and n{leader + 1} as the leader")
+
     with Cluster("quorate", [str(released), "serve"]) as cluster:
         clients = [Client(cluster, member, user=None) for member in MEMBERS]
         with Load(clients) as load:
             load.await_progress("before the upgrade")
-            for member in MEMBERS:
-                replace_binary(cluster, member, current)
-                # Each version replicates to the other. The last member is the leader when it is stopped.
-                for leader in (member, MEMBERS[-1]):
-                    move_leader(clients, leader)
-                    load.await_progress(f"with {member + 1} upgraded and n{leader + 1} as the leader")
-        writes = [write for writes in load.acknowledged for write in writes.items()]
-        problems = []
-        for member, client in enumerate(clients):
-            keys = local_keys(client)
-            if lost := [revision for key, (value, revision) in writes if keys.get(key) != (value, revision)]:
-                problems.append(f"n{member + 1} lacks {len(lost)} acknowledged writes, such as that of revision {lost[0]}")
-        revision = max(int(revision) for _, (_, revision) in writes)
+            upgrade(MEMBERS[:-1])
+            for member in MEMBERS[:-1]:
+                # The first catches up from the current version, and the second from the release.
+                move_leader(clients, member + 1)
+                if version in ROLLED_BACK_BY_REBUILD:
+                    rebuild(cluster, clients[member + 1], member, released)
+                else:
+                    replace_binary(cluster, member, released)
+                load.await_progress(f"with n{member + 1} rolled back")
+            problems = lost_writes(clients, load.writes(), "after the rollback")
+            upgrade(MEMBERS)
+        writes = load.writes()
+        problems += lost_writes(clients, writes, "after the upgrade")
+        revision = max(int(revision) for _, revision in writes.values())
         hashes = [client.post("maintenance/hashkv", {"revision": revision})["hash"] for client in clients]
         if len(set(hashes)) > 1:
             problems.append(f"the members' hashes at revision {revision} differ: {hashes}")
