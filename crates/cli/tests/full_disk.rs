@@ -282,9 +282,10 @@ async fn a_member_with_a_full_disk_withdraws_and_resumes_from_a_snapshot() {
     second.start();
     put_all(first, 240..241).await;
 
-    // The snapshot fits now, but the store that is built from it does not.
+    // The snapshot (60 MiB) fits now, but the store that is built from it (120 MiB) does not. The old store,
+    // its reserve and the log take a varying part of the freed space first.
     let taken = ballast.metadata().expect("its size").len();
-    ballast.set_len(taken - (110 << 20)).expect("space is freed");
+    ballast.set_len(taken - (160 << 20)).expect("space is freed");
     wait_for("the restore to wait for space", async || {
         assert!(full.ended().is_none(), "{}", full.log_text());
         full.log_text()
