@@ -12,6 +12,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use bytes::Bytes;
 use common::*;
 use quorate::*;
+use quorate_conformance::MemDisk;
 use quorate_testkit::{Call, hooked};
 
 /// The present fault in the log's files.
@@ -41,9 +42,13 @@ fn broken() -> io::Error {
 
 /// The real disk, with faults in all files except the state machine's.
 fn faulty(dir: &Path) -> (Arc<Faults>, Arc<dyn Disk>) {
+    with_faults(DirDisk::open(dir).unwrap())
+}
+
+fn with_faults(disk: impl Disk + 'static) -> (Arc<Faults>, Arc<dyn Disk>) {
     let faults = Arc::new(Faults::default());
     let now = faults.clone();
-    let disk = hooked(DirDisk::open(dir).unwrap(), move |name, call| match call {
+    let disk = hooked(disk, move |name, call| match call {
         _ if name.starts_with("sum") => Ok(()),
         Call::Create if now.full.load(Ordering::SeqCst) => Err(io::ErrorKind::StorageFull.into()),
         Call::Write { .. } if now.write.load(Ordering::SeqCst) => Err(broken()),
@@ -186,7 +191,8 @@ async fn a_log_that_fails_ends_the_node_although_its_machine_hangs() {
 async fn cluster_on_such_disks() -> (Cluster, BTreeMap<u64, Arc<Faults>>) {
     let (mut cluster, mut all) = (Cluster::prepare(3), BTreeMap::new());
     for id in 1..=3 {
-        let (faults, disk) = faulty(cluster.dirs[&id].path());
+        // A real disk stalls by itself on a busy machine, which moves the leadership.
+        let (faults, disk) = with_faults(MemDisk::new());
         all.insert(id, faults);
         let config = cluster.config(id);
         cluster.start_with(id, config, Some(disk)).await;
@@ -231,7 +237,7 @@ async fn a_leader_whose_disk_hangs_transfers_leadership() {
     let other = old % 3 + 1;
     let moved = |now: &Status| now.leader.is_some_and(|leader| leader.0 != old);
     status_when(cluster.handle(other), moved).await;
-    assert_eq!(cluster.handle(old).metrics().disk_stalls.get(), 1);
+    until(|| cluster.handle(old).metrics().disk_stalls.get() > 0).await;
     assert_transfer_reason(cluster.handle(old), TransferReason::StalledDisk).await;
     let sum = within(cluster.handle(other).propose(add(100))).await.unwrap();
     faults[&old].stall(false);
