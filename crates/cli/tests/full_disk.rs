@@ -283,7 +283,7 @@ async fn a_member_with_a_full_disk_withdraws_and_resumes_from_a_snapshot() {
     put_all(first, 240..241).await;
 
     // The snapshot (60 MiB) fits now, but the store that is built from it (120 MiB) does not. The old store,
-    // its reserve and the log take a varying part of the freed space first.
+    // its reserve and the log may take part of the freed space first.
     let taken = ballast.metadata().expect("its size").len();
     ballast.set_len(taken - (160 << 20)).expect("space is freed");
     wait_for("the restore to wait for space", async || {
