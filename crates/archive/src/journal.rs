@@ -20,6 +20,7 @@ const MAX_LAG: Millis = 10_000;
 #[derive(Clone, Copy, Debug)]
 struct Record {
     index: u64,
+    /// Zero for the entries that a snapshot replaced, whose revisions are unknown.
     revision: i64,
     time: Millis,
     is_replayed: bool,
@@ -27,7 +28,10 @@ struct Record {
 
 impl Record {
     fn revision_at(&self, index: u64) -> i64 {
-        self.revision + (index - self.index) as i64
+        match self.revision {
+            0 => 0,
+            revision => revision + (index - self.index) as i64,
+        }
     }
 }
 
@@ -35,6 +39,7 @@ impl Record {
 #[derive(Debug, Default)]
 pub struct Journal {
     records: VecDeque<Record>,
+    last_index: u64,
     /// Entries that are applied from now on were committed after this time.
     current_at: Option<Millis>,
     clock: Clock,
@@ -65,10 +70,20 @@ impl Journal {
 
     /// Records an applied entry, or the last entry of an installed snapshot.
     pub fn record_at(&mut self, index: u64, revision: i64, now: Reading) {
+        let next = std::mem::replace(&mut self.last_index, index) + 1;
+        let is_snapshot = !self.records.is_empty() && index > next;
+        if is_snapshot {
+            self.records.push_back(Record {
+                index: next,
+                revision: 0,
+                time: now.latest,
+                is_replayed: true,
+            });
+        }
         let may_lag = self
             .current_at
             .is_none_or(|time| now.time.abs_diff(time) > MAX_LAG);
-        let is_replayed = may_lag || !now.is_settled;
+        let is_replayed = is_snapshot || may_lag || !now.is_settled;
         let last = self.records.back();
         // Only jitter is evened out. One wrong time must not be carried over to later entries.
         let previous = last.filter(|it| it.time.abs_diff(now.latest) <= TOLERANCE);
@@ -78,7 +93,7 @@ impl Journal {
         }) {
             return;
         }
-        if self.records.len() == MAX_RECORDS {
+        while self.records.len() >= MAX_RECORDS {
             self.records.pop_front();
         }
         self.records.push_back(Record {
@@ -146,5 +161,18 @@ mod tests {
         assert_eq!(known(&journal, 17), (11, 60_000, true), "it was cut off");
         journal.forget(15);
         assert_eq!((known(&journal, 13).0, known(&journal, 16).0), (0, 10));
+    }
+
+    #[test]
+    fn entries_in_a_snapshot_have_no_revision_and_only_a_latest_time() {
+        let mut journal = Journal::new(10, 5, 100);
+        journal.confirm_current(100);
+        journal.record(11, 6, 100);
+        journal.record(20, 8, 500);
+        journal.record(21, 9, 500);
+        assert_eq!(known(&journal, 11), (6, 100, false));
+        assert_eq!(known(&journal, 15), (0, 500, true));
+        assert_eq!(known(&journal, 20), (8, 500, true));
+        assert_eq!(known(&journal, 21), (9, 500, false));
     }
 }

@@ -436,6 +436,9 @@ async fn append(
         let mut pieces: Vec<(String, Bytes)> = Vec::new();
         while pieces.len() < UPLOADS && position.tip.index < goal {
             let entries = read_piece(member, position.tip.index + 1, goal, piece_bytes).await?;
+            if entries.is_empty() {
+                break;
+            }
             if let Some(last) = entries.iter().rfind(|entry| entry.has_command()) {
                 position.retain_after = last.index - 1;
             }
@@ -444,6 +447,10 @@ async fn append(
                 Piece::build(position.timeline, position.tip, durable, revision, now, entries);
             (position.tip, revision, time) = (piece.to, piece.revision, piece.time);
             pieces.push((piece.path(), content));
+        }
+        // The members' logs can have a hole between them. A takeover sees it only if the archive ends there.
+        if pieces.is_empty() {
+            return Err(Error::Compacted(durable + 1));
         }
         let uploads = pieces
             .iter()
@@ -458,6 +465,7 @@ async fn append(
     Ok(written)
 }
 
+/// Stops before an entry that is compacted.
 async fn read_piece(
     member: &impl Member,
     first: u64,
@@ -471,7 +479,7 @@ async fn read_piece(
             return Ok(piece);
         }
         let LogRead::Entries(entries) = member.read_log(next, last).await? else {
-            return Err(Error::Compacted(next));
+            return Ok(piece);
         };
         bytes += entries.iter().map(Entry::size).sum::<usize>();
         piece.extend(entries);
@@ -541,3 +549,6 @@ async fn save_hash<M: Member>(
     store.put(&check.path(), Bytes::new()).await?;
     Ok(Done::Hash { check, took })
 }
+
+#[cfg(test)]
+mod tests;

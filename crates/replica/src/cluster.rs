@@ -9,6 +9,7 @@ pub(crate) mod lifecycle;
 mod liveness;
 pub(crate) mod maintenance;
 pub(crate) mod members;
+pub(crate) mod peer_log;
 pub(crate) mod repair;
 pub(crate) mod retention;
 pub(crate) mod scrub;

@@ -61,6 +61,7 @@ pub use cluster::auto_compaction::Retention;
 pub use cluster::consistency::ConsistencyChecks;
 pub use cluster::maintenance::SnapshotView;
 pub use cluster::members::MemberInfo;
+pub use cluster::peer_log::{PeerEntry, PeerLog};
 pub use cluster::repair::RepairOptions;
 pub use cluster::scrub::ScrubError;
 pub use cluster::users::AuthStatus;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate::PeerRequest;
 use tokio::sync::mpsc;
 
-use crate::cluster::{consistency, members, repair};
+use crate::cluster::{consistency, members, peer_log, repair};
 use crate::gate::auth;
 use crate::keyspaces::consul::checks;
 use crate::keyspaces::lag;
@@ -43,6 +43,9 @@ pub(crate) async fn serve(replica: Arc<Replica>, mut requests: mpsc::Receiver<Pe
                     let archiver = replica.options.archiver.as_ref();
                     let position = archiver.map(|archiver| archiver.encoded_position());
                     encode_response(Ok(position.unwrap_or_default()))
+                }
+                Request::ReadLog { first, last } => {
+                    encode_response(peer_log::answer(&replica, first, last).await)
                 }
                 Request::AllowLag(allow) => {
                     let lasts = if allow { lag::PERMISSION } else { Duration::ZERO };

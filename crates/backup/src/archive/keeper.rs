@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::member::{Failures, Leader, PAUSE};
 use super::objects::{Archive, ArchiveError, Objects, Place};
+use super::peers::PeerLogs;
 use super::state::{BackupState, MAX_RETAINED_BYTES, SLOW, now};
 
 /// How long a stopped member tries to archive its last entries. The node closes its log a second later.
@@ -239,6 +240,7 @@ impl Keeper {
             replica: &self.replica,
             state: &self.state,
             log: &self.log,
+            peers: PeerLogs::default(),
             archive: &archive,
             failures,
             uploads,

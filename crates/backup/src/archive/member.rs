@@ -15,6 +15,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 use tokio::sync::mpsc;
 
 use super::objects::Archive;
+use super::peers::PeerLogs;
 use super::state::{BackupState, now};
 use super::status::redact;
 use crate::export;
@@ -79,6 +80,7 @@ pub(super) struct Leader<'a> {
     pub replica: &'a Replica,
     pub state: &'a BackupState,
     pub log: &'a LogReader,
+    pub peers: PeerLogs,
     pub archive: &'a Archive,
     pub failures: &'a Failures,
     /// Held by uploads until they are complete or aborted.
@@ -180,18 +182,25 @@ impl Member for Leader<'_> {
     }
 
     async fn read_log(&self, first: u64, last: u64) -> Result<LogRead, Error> {
-        let entries = match self.log.read(Index(first), Index(last), READ_BYTES).await {
-            Ok(entries) => entries,
-            Err(LogReadError::Compacted { first }) => return Ok(LogRead::Compacted { first: first.0 }),
+        let mut read = match self.log.read(Index(first), Index(last), READ_BYTES).await {
+            Ok(entries) => {
+                let entries = entries
+                    .into_iter()
+                    .map(|it| Entry::new(it.at, it.command.map(|command| (command, it.proposal))));
+                LogRead::Entries(entries.collect())
+            }
+            Err(LogReadError::Compacted { first: start }) => {
+                self.peers.read(self.replica, first, last, start.0).await
+            }
             Err(error) => return Err(Error::io(error)),
         };
-        let entries = entries.into_iter().map(|entry| {
-            let mut entry = Entry::new(entry.at, entry.command.map(|command| (command, entry.proposal)));
-            // Applying needs this lock too, so it is held for one entry at a time.
-            self.state.journal().annotate(&mut entry);
-            entry
-        });
-        Ok(LogRead::Entries(entries.collect()))
+        if let LogRead::Entries(entries) = &mut read {
+            for entry in entries {
+                // Applying needs this lock too, so it is held for one entry at a time.
+                self.state.journal().annotate(entry);
+            }
+        }
+        Ok(read)
     }
 
     async fn view(&self) -> Result<(Self::View, Applied), Error> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use quorate::{PeerRequestError, Reason};
-use quorate_base::NodeId;
+use quorate_base::{Index, NodeId};
 use quorate_kv::HashKv;
 use quorate_proto::etcdserverpb as pb;
 
@@ -46,6 +46,8 @@ pub(crate) enum Request {
     Space(Bytes),
     /// A question about the checks of Consul's catalog. Earlier releases refuse this request.
     Checks(Bytes),
+    /// Applied entries from the receiver's log. Earlier releases refuse this request.
+    ReadLog { first: Index, last: Index },
 }
 
 const RENEW: u8 = 1;
@@ -62,6 +64,7 @@ const REPAIR: u8 = 21;
 const CHECK_ROOT: u8 = 11;
 const SPACE: u8 = 20;
 const CHECKS: u8 = 22;
+const READ_LOG: u8 = 23;
 
 const OK: u8 = 0;
 const FAILED: u8 = 1;
@@ -89,6 +92,9 @@ impl Request {
                 .concat()
                 .into(),
             Request::RenewAll { ids } => tagged_numbers(RENEW_ALL, ids.iter().copied()),
+            Request::ReadLog { first, last } => {
+                tagged_numbers(READ_LOG, [first.0, last.0].map(u64::cast_signed).into_iter())
+            }
         }
     }
 
@@ -126,6 +132,11 @@ impl Request {
                 Some(Request::CheckRoot(Some(user).filter(|user| !user.is_empty())))
             }
             RENEW_ALL => decode_numbers(&bytes).map(|ids| Request::RenewAll { ids }),
+            READ_LOG => {
+                let range: [i64; 2] = decode_numbers(&bytes)?.try_into().ok()?;
+                let [first, last] = range.map(|index| Index(index.cast_unsigned()));
+                Some(Request::ReadLog { first, last })
+            }
             _ => None,
         }
     }
@@ -394,6 +405,10 @@ mod tests {
             },
             Request::TimeToLive { id: 7 },
             Request::Hash { revision: 9 },
+            Request::ReadLog {
+                first: Index(3),
+                last: Index(u64::MAX),
+            },
             Request::CheckRoot(None),
             Request::CheckRoot(Some("root".into())),
             Request::Repair(RepairQuery::Blocked),

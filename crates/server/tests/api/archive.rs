@@ -28,7 +28,7 @@ pub fn archived(dir: &Path) -> impl Fn(&mut ServerConfig) {
 }
 
 /// A new cluster with the state of a moment.
-async fn restored(dir: &Path, moment: Moment, bump: Bump) -> One {
+pub async fn restored(dir: &Path, moment: Moment, bump: Bump) -> One {
     let archive = Archive::open(dir.to_str().expect("text")).expect("a directory");
     let scratch = Scratch::new();
     let copy = scratch.0.join("copy.db");
@@ -86,7 +86,7 @@ pub fn now() -> u64 {
     now
 }
 
-async fn value(one: &One, key: &str) -> (i64, Option<String>) {
+pub async fn value(one: &One, key: &str) -> (i64, Option<String>) {
     let found = ok(one.kv().range(get(key))).await;
     let value = found
         .kvs

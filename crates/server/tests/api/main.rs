@@ -2,6 +2,7 @@
 //! `support` is shared.
 
 mod archive;
+mod archive_repair;
 mod auth;
 mod cluster;
 mod concurrency;
