@@ -16,7 +16,7 @@ const NAME: &str = "LOCK";
 /// Holds the lock until dropped.
 #[derive(Debug)]
 pub(crate) struct DirLock {
-    _file: File,
+    file: File,
 }
 
 impl DirLock {
@@ -41,7 +41,16 @@ impl DirLock {
         if let Err(error) = write_pid(&mut file) {
             tracing::warn!(%error, path = %path.display(), "cannot write the process ID to the lock file");
         }
-        Ok(DirLock { _file: file })
+        Ok(DirLock { file })
+    }
+}
+
+impl Drop for DirLock {
+    fn drop(&mut self) {
+        // Closing the file is not enough: a child process has a copy of the descriptor between fork and exec.
+        if let Err(error) = flock(&self.file, FlockOperation::Unlock) {
+            tracing::warn!(%error, "cannot unlock the data directory");
+        }
     }
 }
 
@@ -75,6 +84,15 @@ mod tests {
         let _lock = DirLock::take(dir.path()).unwrap();
         let second = DirLock::take(dir.path());
         assert!(matches!(second, Err(StartError::Locked { .. })), "{second:?}");
+    }
+
+    #[test]
+    fn a_copy_of_the_descriptor_does_not_keep_the_lock() {
+        let dir = TempDir::new();
+        let lock = DirLock::take(dir.path()).unwrap();
+        let _inherited = lock.file.try_clone().unwrap();
+        drop(lock);
+        DirLock::take(dir.path()).unwrap();
     }
 
     #[test]
