@@ -164,6 +164,9 @@ async fn an_error_says_whether_the_recovery_has_happened() {
     hosts.create(1, &[A, B]).await;
     hosts.write(A, G1, 1).await;
     hosts.crash(B).await;
+    // A crash that is noticed only during the call leaves the recovery unfinished instead.
+    eventually(|| async { hosts.on(A).inspect(G1).await.unwrap()[&B].state == ReplicaState::Unreachable })
+        .await;
     hosts.faults(C).set(G1, Fault::CannotOpen);
     let refused = repeat(|| hosts.on(A).recover(G1, ReplicaSet::new([A, B])), is_early).await;
     assert!(matches!(refused, Err(GroupError::HostDown(B))), "{refused:?}");
