@@ -7,25 +7,24 @@
 //! | `history` | The list of repairs and the position of the scrub, in the file `repair-history` |
 //! | `identity` | The end of a rejoin under a new ID |
 //! | `peers` | What members tell each other about damage, and the CORRUPT alarm for a blocked repair |
+//! | `report` | This member's answer to the admin API, and its metrics |
 
 mod history;
 mod identity;
 pub(crate) mod peers;
+mod report;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use quorate::{MetricsText, RepairObstacle, RepairPhase};
-use quorate_admin::Id;
-use quorate_admin::repair::{MemberRepairs, RepairKind, RepairState};
+use quorate_admin::repair::RepairKind;
 use quorate_base::Damage;
 
 use super::scrub::Scrubs;
-use crate::{Replica, Root, now_millis};
+use crate::{Replica, now_millis};
 use history::History;
 
-const KINDS: [RepairKind; 3] = [RepairKind::Store, RepairKind::Log, RepairKind::Identity];
 /// How often the node is asked about repairs of its log.
 const LOG_POLL: Duration = Duration::from_secs(1);
 /// The period of [`RepairOptions::store_limit`].
@@ -107,98 +106,6 @@ impl Replica {
             self.node().report_damage(damage);
         }
         true
-    }
-
-    /// This member's damage, repairs and scrubs. It does not wait for the store.
-    pub fn repair_report(&self, _root: &Root) -> MemberRepairs {
-        let (history, mut report) = (&self.repairs().history, MemberRepairs::default());
-        (report.id, report.name) = (Id(self.id().0), self.name().to_owned());
-        (report.state, report.detail) = self.repair_state();
-        (report.repairs, report.recent) = (history.repairs(), history.recent(now_millis()));
-        report.scrub = self.scrub_report();
-        report
-    }
-
-    /// Whether the repair of this member's store waits for disk space.
-    pub fn repair_needs_space(&self, _root: &Root) -> bool {
-        let repair = self.node().repair_status().current;
-        repair.is_some_and(|repair| repair.obstacle == Some(RepairObstacle::NoSpace))
-    }
-
-    fn repair_state(&self) -> (RepairState, Option<String>) {
-        let history = &self.repairs().history;
-        let (state, detail) = if let Some(repair) = self.node().repair_status().current {
-            self.describe_store_repair(&repair)
-        } else if history.is_open(RepairKind::Identity) {
-            (RepairState::Verifying, "catching up under its new ID".into())
-        } else if history.is_open(RepairKind::Store) {
-            (RepairState::Rebuilding, "replaying its log".into())
-        } else if history.is_open(RepairKind::Log) {
-            (RepairState::Rebuilding, "replacing a segment of its log".into())
-        } else if let Some(damage) = history.read(|saved| saved.damage.clone()) {
-            (RepairState::Damaged, damage)
-        } else if self.member.store_status.was_damaged() {
-            (
-                RepairState::Damaged,
-                "a read hit a corrupt block of its store".into(),
-            )
-        } else {
-            return (RepairState::Healthy, None);
-        };
-        (state, Some(detail))
-    }
-
-    fn describe_store_repair(&self, repair: &quorate::Repair) -> (RepairState, String) {
-        let (state, detail) = match (repair.phase, repair.obstacle) {
-            (_, Some(RepairObstacle::Disagreement)) => (
-                RepairState::Blocked,
-                "the other members' stores differ from each other",
-            ),
-            (_, Some(RepairObstacle::NoSpace)) => {
-                (RepairState::Waiting, "its disk is too full for a new store")
-            }
-            (_, Some(_)) if self.repairs().is_blocked.load(Relaxed) => (
-                RepairState::Blocked,
-                "no majority of the voters has an intact store",
-            ),
-            (_, Some(_)) => (
-                RepairState::Waiting,
-                "too few healthy voters respond to verify a copy",
-            ),
-            (RepairPhase::Fetching, _) => {
-                let source = repair.source.map(|id| self.member_name(id)).unwrap_or_default();
-                let detail = format!("received {} MiB from {source}", repair.bytes >> 20);
-                return (RepairState::Rebuilding, detail);
-            }
-            (RepairPhase::Rebuilding, _) => (RepairState::Rebuilding, "writing the new store"),
-            (RepairPhase::CatchingUp, _) => (RepairState::Verifying, "catching up with the log"),
-            (RepairPhase::Failed, _) => (RepairState::Blocked, "it has reached --store-repair-limit"),
-            _ => (RepairState::Waiting, "the other members are hashing their stores"),
-        };
-        (state, detail.to_owned())
-    }
-
-    /// Adds the series of damage, repairs and scrubs.
-    pub(crate) fn render_repairs(&self, page: &mut MetricsText) {
-        let history = &self.repairs().history;
-        let label = |kind: RepairKind| format!("kind=\"{}\"", kind.as_str());
-        let about = "Repairs that this member has begun, including those before a restart.";
-        page.family("quorate_repairs_total", "counter", about);
-        for kind in KINDS {
-            page.sample("quorate_repairs_total", &label(kind), history.total(kind));
-        }
-        let about = "1 while this member repairs its store, its log or its identity.";
-        page.family("quorate_repair_in_progress", "gauge", about);
-        for kind in KINDS {
-            let is_open = u8::from(history.is_open(kind));
-            page.sample("quorate_repair_in_progress", &label(kind), is_open);
-        }
-        let about = "Repairs that this member has begun in the last 24 hours.";
-        page.gauge("quorate_repairs_recent", about, history.recent(now_millis()));
-        let about = "1 if this member's store has a corrupt block, and no repair is possible.";
-        let is_damaged = self.repair_state().0 == RepairState::Damaged;
-        page.gauge("quorate_store_damaged", about, u8::from(is_damaged));
-        self.render_scrubs(page);
     }
 
     /// Brings the history up to date with the repairs of the log.
