@@ -33,6 +33,7 @@ mod reference;
 mod rejoin;
 mod repair;
 mod runbooks;
+mod restarts;
 mod setups;
 mod snapshots;
 mod starting;

@@ -61,6 +61,11 @@ impl pb::maintenance_server::Maintenance for Api {
         match lifecycle {
             Lifecycle::Joining => problems.push(Error::Joining.to_string()),
             Lifecycle::Repairing => problems.push(format!("{}: it is repairing its store", Error::Joining)),
+            // Its revision may be below one that it acknowledged before the restart. Without a leader, that is
+            // reported above.
+            Lifecycle::Replaying | Lifecycle::Stale if now.leader.is_some() => {
+                problems.push(format!("{}: it has restarted", Error::Joining));
+            }
             _ => {}
         }
         if self.replica().is_disk_full() {

@@ -145,4 +145,13 @@ impl ReadView {
     pub fn hash(&self) -> Result<u32, Error> {
         hash::hash(self.reader(), &self.meta)
     }
+
+    /// Like [`hash`](ReadView::hash), but without the applied entry, which every election changes.
+    pub fn content_hash(&self) -> Result<u32, Error> {
+        let meta = Meta {
+            applied: quorate_base::LogId::ZERO,
+            ..self.meta.clone()
+        };
+        hash::hash(self.reader(), &meta)
+    }
 }

@@ -84,14 +84,17 @@ impl Replica {
         self.defragment_once().await?.map_err(Error::Defragment)
     }
 
-    /// A hash of this member's whole store. Needs the `root` role.
+    /// A hash of this member's whole store. It does not depend on the log, so restarts and elections leave it
+    /// unchanged. Needs the `root` role.
     ///
     /// # Errors
     /// See [`Error`].
     pub async fn hash(&self, caller: &Caller) -> Result<u32, Error> {
         let permit = self.gate.admit_on_voter(caller).await?;
         permit.check_root().await?;
-        permit.read_view(Work::Hash, move |view| view.hash()).await
+        permit
+            .read_view(Work::Hash, move |view| view.content_hash())
+            .await
     }
 
     /// A hash of this member's keys up to a revision; 0 means the latest. Needs the `root` role.
