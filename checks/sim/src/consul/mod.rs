@@ -61,6 +61,11 @@ impl World {
             command: operator::choose(&mut self.rng, self.checker.machines.model().revision()).encode(None),
             deadline: self.hosts[&id].local(self.now) + TIMEOUT,
         };
+        // As a server does, the operator waits until the upgrade is finalized.
+        let process = self.process(id).expect("it is running");
+        if process.node.committed_level() < quorate_kv::keyspace::FEATURE_LEVEL {
+            return;
+        }
         let run = self.hosts[&id].run;
         self.after(0, Happening::Completion { id, run, event });
     }

@@ -144,9 +144,18 @@ pub(crate) fn current(
 /// The hash of the whole logical state: keys with history, leases, alarms, users and roles, revisions,
 /// applied entry.
 pub(crate) fn hash(reader: Reader<'_>, meta: &Meta) -> Result<u32, Error> {
+    // Members and backups compare this hash, so it depends on the rows and not on the feature level.
+    let meta = Meta {
+        own: meta.dormant.unwrap_or(meta.own),
+        ..meta.clone()
+    };
     let state = Flushed {
-        meta: meta.clone(),
+        meta,
         ..Flushed::default()
+    };
+    let reader = Reader {
+        meta: &state.meta,
+        ..reader
     };
     let mut hash = crc32c::crc32c(&state.encode(Format::Snapshot));
     hash = crc32c::crc32c_append(hash, &hash_kv(reader, 0)?.hash.to_be_bytes());

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use crate::auth::AuthError;
 use crate::command::Command;
 use crate::error::Error;
-use crate::keyspace::Keyspace;
 use crate::keyspace::horizons::Horizon;
+use crate::keyspace::{self, Keyspace};
 use crate::reserved::{self, END, LEASES, MARKER_VALUE, MARKER_VERSION, PREFIX};
 use crate::rules::apply::Writes;
 use crate::rules::kv::Kv;
@@ -42,6 +42,20 @@ impl Kv {
         }
         self.store.derived(&self.meta);
         Ok(())
+    }
+
+    /// Takes the cluster's feature level at the last applied entry; 0 means unknown.
+    ///
+    /// Version 0.1.2 restores the horizons of a later version's snapshot as ordinary rows, and ignores them. While
+    /// such members may apply the same entries, this store must ignore them too. They take effect again with the
+    /// entry that finalizes the upgrade.
+    pub fn set_feature_level(&mut self, level: u32) {
+        if level >= keyspace::FEATURE_LEVEL {
+            self.meta.own = self.meta.dormant.take().unwrap_or(self.meta.own);
+        } else if level > 0 && self.meta.own != [None; 2] {
+            self.meta.dormant = Some(std::mem::take(&mut self.meta.own));
+            self.store.derived(&self.meta);
+        }
     }
 
     /// Whether etcd clients use keys or lease IDs that would become reserved.

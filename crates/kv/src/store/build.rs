@@ -53,6 +53,7 @@ impl Contents {
                 alarms: self.alarms.iter().copied().collect(),
                 auth: Arc::new(Auth::from_proto(self.auth.clone())),
                 own: [None; 2],
+                dormant: None,
             },
             ..Flushed::default()
         }

@@ -47,6 +47,9 @@ pub(crate) struct Meta {
     pub(crate) auth: Arc<Auth>,
     /// The horizons of the other keyspaces. They are stored in rows, not in the state record.
     pub(crate) own: [Option<Horizon>; 2],
+    /// The horizons in those rows while the cluster's feature level keeps them from taking effect. `own` is then
+    /// empty. See [`Kv::set_feature_level`](crate::Kv::set_feature_level).
+    pub(crate) dormant: Option<[Option<Horizon>; 2]>,
 }
 
 impl Meta {
@@ -74,6 +77,7 @@ impl Default for Meta {
             alarms: BTreeSet::new(),
             auth: Arc::default(),
             own: [None; 2],
+            dormant: None,
         }
     }
 }
@@ -199,6 +203,7 @@ impl Flushed {
             alarms,
             auth: Arc::new(auth),
             own: [None; 2],
+            dormant: None,
         };
         Ok(Flushed {
             meta,

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use quorate_kv::consul::{self, Found, Items, Proposal, Query, Verb};
 use quorate_kv::keyspace::{self, Keyspace, Object, Restore, Restored};
 use quorate_kv::watch::{Hub, HubOptions, WatchRequest};
-use quorate_kv::{Error, RangeRequest, prefix_end};
+use quorate_kv::{Compare, CompareOp, CompareTarget, Error, RangeRequest, Response, TxnRequest, prefix_end};
 
 use super::*;
 use crate::support::{all_keys, apply, jobs, put, snapshot};
@@ -267,4 +267,55 @@ fn a_restore_never_breaks_the_tree_or_changes_an_owner() {
             "{path}"
         );
     }
+}
+
+/// Whether a comparison of all keys leaves out the reserved ones, which version 0.1.2 does not.
+fn comparisons_skip_reserved_keys(kv: &mut Kv) -> bool {
+    let compare = Compare {
+        key: text("\0"),
+        range_end: text("\0"),
+        op: CompareOp::Equal,
+        target: CompareTarget::Value(text("v")),
+    };
+    let txn = TxnRequest {
+        compare: vec![compare],
+        ..TxnRequest::default()
+    };
+    match apply(kv, &quorate_kv::Command::Txn(txn)).unwrap().response {
+        Response::Txn(response) => response.succeeded,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn horizons_that_an_earlier_release_has_restored_wait_for_finalization() {
+    let mut source = with_session();
+    own(&mut source, keyspace::Command::Separate);
+    apply(&mut source, &quorate_kv::Command::Put(put("key", "v"))).unwrap();
+    own(&mut source, keyspace::Command::Compact(Keyspace::ZooKeeper, 3));
+    let disk = MemDisk::default();
+    let mut kv = open(&disk);
+    kv.restore(source.applied(), &mut &snapshot(&source)[..]).unwrap();
+
+    // A member that has joined does not know the level until it reaches a configuration in the log.
+    kv.level(0);
+    assert_eq!((kv.horizons(), kv.hash()), (source.horizons(), source.hash()));
+    kv.level(keyspace::FEATURE_LEVEL - 1);
+    assert_eq!(kv.hash(), source.hash(), "the digest depends only on the rows");
+
+    for _ in 0..2 {
+        kv.level(keyspace::FEATURE_LEVEL - 1);
+        assert!(!comparisons_skip_reserved_keys(&mut kv));
+        assert_eq!(kv.horizons().of(Keyspace::ZooKeeper), kv.compacted_revision());
+        jobs(&mut kv, true);
+        drop(kv);
+        kv = open(&disk);
+    }
+    kv.level(keyspace::FEATURE_LEVEL - 1);
+    kv.level(keyspace::FEATURE_LEVEL);
+    assert!(comparisons_skip_reserved_keys(&mut kv));
+    assert_eq!(
+        (kv.horizons(), kv.revision()),
+        (source.horizons(), source.revision())
+    );
 }

@@ -74,6 +74,9 @@ pub(crate) async fn run(replica: Arc<Replica>) {
         options.quota,
         [options.zookeeper_retention, options.consul_retention],
     );
+    // The last compacted revision that the keyspaces shared. Horizons that version 0.1.2 has restored may be older
+    // when they take effect again, although that history is gone.
+    let mut shared = -1;
     loop {
         let state = replica.node().local(move |machine| {
             let kv = machine.kv();
@@ -84,6 +87,9 @@ pub(crate) async fn run(replica: Arc<Replica>) {
             tokio::time::sleep(IDLE_POLL).await;
             continue;
         };
+        if !horizons.are_separate() {
+            shared = horizons.of(Keyspace::Consul);
+        }
         let mut pause = if max_bytes == 0 { IDLE_POLL } else { BUSY_POLL };
         for (at, keyspace) in Keyspace::ALL.into_iter().enumerate() {
             let now = Sample {
@@ -91,7 +97,9 @@ pub(crate) async fn run(replica: Arc<Replica>) {
                 revision,
                 written: written[at],
             };
-            if let Some(revision) = schedules[at].due(now, horizons.of(keyspace), retentions[at], max_bytes)
+            let compacted = horizons.of(keyspace);
+            let due = schedules[at].due(now, compacted, retentions[at], max_bytes);
+            if let Some(revision) = due.max((shared > compacted).then_some(shared))
                 && replica.leader() == Some(replica.id())
                 && replica.gate.has_keyspace_level()
                 && let Err(error) = compact(&replica, keyspace, revision).await
