@@ -35,7 +35,7 @@ pub fn recover_and_bump(
     let mut is_too_large = false;
     // This runs before anything changes. The rest of the log cannot use up the room above the maximum.
     let open = |disk| {
-        let kv = Kv::open(disk, Options::default())?;
+        let kv = Kv::open_verified(disk, Options::default())?;
         is_too_large = kv.revision() >= MAX_REVISION - bump.revisions;
         if is_too_large {
             return Err(io::ErrorKind::InvalidInput.into());

@@ -87,7 +87,7 @@ pub enum DataDirError {
     #[error(
         "the data directory {} contains member data, but its 'identity' file is missing; restore \
          that file, or replace the member (quorate member replace) and start the new one with an \
-         empty --data-dir",
+         empty --data-dir. If it is the only member, run `quorate salvage`",
         .0.display()
     )]
     NoIdentity(PathBuf),

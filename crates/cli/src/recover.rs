@@ -17,7 +17,12 @@ use crate::output;
 /// Runs the command.
 pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
     let dir = &crate::data_dir::node_dir(&args.data_dir)?;
-    let (remains, revision) = quorate_server::recover::inspect(dir).map_err(|error| failed(dir, &error))?;
+    // The recovery verifies the store itself, but an operator should learn of damage before deciding.
+    let found = match args.confirm {
+        Some(_) => inspect(dir),
+        None => quorate_server::recover::verify(dir),
+    };
+    let (remains, revision) = found.map_err(|error| failed(dir, &error))?;
     output::print(shown(dir, &remains, revision, args.keep_members).as_bytes());
     let bump = Bump::from(args.bump);
     output::print(planned_bump(bump).as_bytes());
@@ -45,7 +50,7 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
 /// lost. A member that is alone stays as it is, so that the flag does no harm at the next start.
 pub fn force(dir: &Path) -> Result<(), Failure> {
     let refused = |error: RecoverError| Failure::refused(format!("--force-new-cluster: {error}"));
-    let (remains, _) = quorate_server::recover::inspect(dir).map_err(refused)?;
+    let (remains, _) = inspect(dir).map_err(refused)?;
     let members = &remains.membership.members;
     if members.len() == 1 && members.contains_key(&remains.id) {
         tracing::info!("--force-new-cluster has no effect: this is already the only member");
@@ -56,6 +61,7 @@ pub fn force(dir: &Path) -> Result<(), Failure> {
         .filter(|(id, _)| **id != remains.id)
         .map(|(id, member)| format!("{:x} ({})", id.0, member.name))
         .collect();
+    let recovered = quorate_server::recover::recover(dir, remains.cluster).map_err(refused)?;
     tracing::warn!(
         last_entry = %remains.last_log,
         never_known_as_committed = remains.uncommitted(),
@@ -63,7 +69,6 @@ pub fn force(dir: &Path) -> Result<(), Failure> {
          entry are lost. Never restart the other members with their old data: {}",
         others.join(", ")
     );
-    let recovered = quorate_server::recover::recover(dir, remains.cluster).map_err(refused)?;
     tracing::warn!(
         cluster = format!("{:x}", recovered.cluster),
         "created the new cluster; remove --force-new-cluster before adding members"
@@ -94,6 +99,11 @@ pub fn at_start(dir: &Path, cluster: u64) -> Result<(), Failure> {
          members rejoin by themselves"
     );
     Ok(())
+}
+
+/// Reads the whole store only after a failure, for an error that names the remedy if damage is the reason.
+fn inspect(dir: &Path) -> Result<(Remains, i64), RecoverError> {
+    quorate_server::recover::inspect(dir).or_else(|_| quorate_server::recover::verify(dir))
 }
 
 fn failed(dir: &Path, error: &RecoverError) -> Failure {

@@ -13,6 +13,8 @@ use quorate_kv::StoreLoss;
 
 use crate::args::cluster_id;
 use crate::client::Failure;
+use crate::data_dir::{DataDirError, Layout};
+use crate::flags::Program;
 use crate::{debug_log, output};
 use store::IntactPart;
 
@@ -46,7 +48,7 @@ pub struct SalvageArgs {
 
 /// Runs the command.
 pub fn run(args: &SalvageArgs) -> Result<(), Failure> {
-    let dir = &crate::data_dir::node_dir(&args.data_dir)?;
+    let dir = &node_dir(&args.data_dir)?;
     let failed = |error: SalvageError| Failure::refused(format!("salvage: {}: {error}", dir.display()));
     let mut part = IntactPart::default();
     let report = salvage::inspect_with(dir, store::open_verified, Some(&mut part)).map_err(failed)?;
@@ -75,6 +77,17 @@ pub fn run(args: &SalvageArgs) -> Result<(), Failure> {
     }
     output::print(done(&args.data_dir, cluster, &kept, &part.loss(&kept)).as_bytes());
     Ok(())
+}
+
+/// The directory with the member's files. Without an `identity` file, both layouts look empty.
+fn node_dir(dir: &Path) -> Result<PathBuf, DataDirError> {
+    let layout = Layout::of(dir)?;
+    let nested = layout.node_dir(dir, Program::Etcd)?;
+    if layout == Layout::Empty && nested.is_dir() {
+        Ok(nested)
+    } else {
+        layout.node_dir(dir, Program::Quorate)
+    }
 }
 
 fn shown(report: &Report, loss: &StoreLoss) -> String {

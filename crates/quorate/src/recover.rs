@@ -6,6 +6,8 @@
 //! entries *after* the end of this log, these are lost for good, and nobody can say whether there were any.
 //! If one of the other members comes back, the new cluster refuses it, since it has another id.
 //!
+//! The new cluster has no second copy to repair from, so a recovery first [verifies](verify) the state machine.
+//!
 //! ```no_run
 //! use quorate::recover;
 //! # use quorate::{Checkpointed, State};
@@ -23,6 +25,7 @@
 
 mod amend;
 mod catalog;
+mod intact;
 pub(crate) mod places;
 
 use std::fmt;
@@ -182,12 +185,24 @@ pub fn inspect_on<S: StateMachine>(
     examine(&disk, dir, open).map(|examined| examined.remains)
 }
 
+/// Like [`inspect`], and also checks the state machine as a recovery does: no unfinished repair may be recorded, and
+/// a whole [snapshot](StateMachine::snapshot) must be readable. `open` should verify whatever a snapshot does not read.
+///
+/// # Errors
+/// As [`inspect`]. [`StartError::Machine`] with a [`Damage`](quorate_base::Damage) if the state machine is damaged.
+pub fn verify<S: StateMachine>(
+    dir: &Path,
+    open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+) -> Result<Remains, RecoverError> {
+    inspect(dir, |disk| intact::open(disk, open))
+}
+
 /// Makes a member of `cluster` the only member of a new cluster, in its data directory. It touches neither
 /// the directory of a running node nor a damaged one. After a crash the directory belongs either to the old
 /// cluster or to the new one, and the next start completes the change.
 ///
 /// # Errors
-/// If the directory does not belong to that cluster, cannot be read, or has no data. After an error while
+/// As [`verify`], and if the directory does not belong to that cluster. After an error while
 /// writing ([`StartError::Io`]) it may belong to either cluster: [`inspect`] says which.
 pub fn recover<S: StateMachine>(
     dir: &Path,
@@ -309,7 +324,7 @@ impl Recovery {
         dir: &Path,
         open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
     ) -> Result<Recovered, RecoverError> {
-        let mut examined = examine(&disk, dir, open)?;
+        let mut examined = examine(&disk, dir, |disk| intact::open(disk, open))?;
         examined.confirm(self.cluster)?;
         let recovered = examined.replace_cluster(&*disk, dir, self)?;
         open_log(&mut examined.identity, &disk, dir)?;
@@ -326,7 +341,7 @@ impl Recovery {
         open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
         amend: impl FnOnce(S) -> io::Result<LogId>,
     ) -> Result<Recovered, RecoverError> {
-        let mut examined = examine(&disk, dir, open)?;
+        let mut examined = examine(&disk, dir, |disk| intact::open(disk, open))?;
         examined.confirm(self.cluster)?;
         let [MachineOp::Level(level)] = examined.first_ops[..] else {
             return Err(RecoverError::Open(StartError::Boot {

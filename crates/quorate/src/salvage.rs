@@ -1,4 +1,4 @@
-//! Saves what is intact in a data directory whose log or state machine is damaged, when no other member has a copy.
+//! Saves what is intact in a data directory with a damaged log, state machine or identity, if no other member has a copy.
 //! Nothing here happens by itself: an operator reads the result of [`inspect`] and decides.
 //!
 //! A salvage keeps the state machine and the intact entries that follow its last one. If the state machine is
@@ -21,6 +21,7 @@
 //! ```
 
 mod files;
+mod owner;
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -37,24 +38,26 @@ use quorate_wal::{Intact, Options, Record, Wal, is_repairable, read_intact};
 use thiserror::Error;
 
 use crate::data_dir::boots::Boots;
-use crate::data_dir::identity::Identity;
+use crate::data_dir::identity::{Identity, is_bad_sector};
 use crate::data_dir::kind::Kind;
 use crate::error::{Fatal, StartError};
 use crate::group::log_reader::{self, CommittedEntry};
 use crate::group::log_scrub::LogDamage;
-use crate::group::membership::{Member, Membership};
+use crate::group::membership::Membership;
 use crate::host::work::catch_panic;
 use crate::opened::{random, unusable};
 use crate::start::open_directory;
 pub use files::SET_ASIDE;
 pub(crate) use files::check_finished;
 use files::{Marker, SetAside};
+use owner::Owner;
 
 /// What a salvage keeps, and what is lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Report {
-    /// The cluster to which the directory belongs.
+    /// The cluster to which the directory belongs. If that was lost with the `identity` file, the ID of the log stands
+    /// in for it.
     pub cluster: u64,
     /// The member.
     pub id: NodeId,
@@ -294,10 +297,13 @@ fn examine<S: StateMachine>(
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
     partial: Option<&mut (dyn Partial + '_)>,
 ) -> Result<Examined, SalvageError> {
-    let identity = Identity::read_damaged(&**disk, dir)?.filter(|(identity, _)| identity.founded());
-    let (identity, identity_damage) = identity.ok_or(SalvageError::Nothing)?;
-    Kind::OneGroup.claim(&**disk, dir, false)?;
     let marker = Marker::read(&**disk, dir)?;
+    let damaged = Arc::new(SetAside {
+        disk: disk.clone(),
+        marker,
+    });
+    let (owner, identity_damage) = Owner::read(&**disk, &*damaged, dir)?;
+    Kind::OneGroup.claim(&**disk, dir, false)?;
     let ledger =
         Ledger::load(&**disk).map_err(StartError::io(format!("read {}", dir.join(LEDGER).display())))?;
     let machine = match (marker, ledger.damage()) {
@@ -313,21 +319,17 @@ fn examine<S: StateMachine>(
         .err()
         .map(|why| format!("the state machine is damaged: {why}"));
     let is_otherwise_intact = marker.is_none() && identity_damage.is_none() && machine_damage.is_none();
-    let mut damage: Vec<String> = identity_damage.iter().map(StartError::to_string).collect();
+    let mut damage: Vec<String> = identity_damage.into_iter().collect();
     damage.extend(machine_damage.clone());
 
-    let damaged = Arc::new(SetAside {
-        disk: disk.clone(),
-        marker,
-    });
     let read_log = |base: Option<LogId>| {
         let (mut salvage, mut damage) = (Salvage::new(base.unwrap_or(LogId::ZERO)), Vec::new());
         let visit = &mut |intact| match intact {
             Intact::Damage(found) => damage.push(LogDamage::of(found).to_string()),
             intact => salvage.take(intact),
         };
-        read_intact(&*damaged, identity.log(), visit).map_err(StartError::Log)?;
-        Ok::<_, StartError>((salvage.finish(alone(&identity)), damage))
+        read_intact(&*damaged, owner.log(), visit).map_err(StartError::Log)?;
+        Ok::<_, StartError>((salvage.finish(owner.alone()), damage))
     };
     let (mut log, mut log_damage) = read_log(applied)?;
     let is_replaced_by_log = log.kept > LogId::ZERO && log.kept.index == log.last && !log.may_continue;
@@ -363,6 +365,7 @@ fn examine<S: StateMachine>(
     let mut boot = Boot::new();
     log.records.iter().for_each(|record| boot.record(record.clone()));
     let survey = boot.survey().map_err(unusable(dir))?;
+    let identity = owner.into_identity(&**disk, dir, &survey.config)?;
     let report = Report {
         cluster: marker.map_or(identity.cluster(), |marker| marker.cluster),
         id: identity.member(),
@@ -391,25 +394,37 @@ fn verify_machine<S: StateMachine>(
     disk: &Arc<dyn Disk>,
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
 ) -> Result<Result<LogId, String>, StartError> {
+    match read_whole(disk.clone(), open) {
+        Ok(machine) => Ok(Ok(machine.applied())),
+        Err(error) if may_be_damage(&error) => Ok(Err(error.to_string())),
+        Err(error) => Err(StartError::Machine(error)),
+    }
+}
+
+/// Opens the state machine and reads a whole snapshot of it. A panic counts as invalid data.
+pub(crate) fn read_whole<S: StateMachine>(
+    disk: Arc<dyn Disk>,
+    open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+) -> io::Result<S> {
     let read = || {
-        let machine = open(disk.clone())?;
+        let machine = open(disk)?;
         let mut snapshot = machine.snapshot()?;
         while !snapshot.read_chunk(1 << 20)?.is_empty() {}
-        io::Result::Ok(machine.applied())
+        Ok(machine)
     };
-    match catch_panic(|| Ok(read())) {
-        Ok(Err(error)) if !may_be_damage(&error) => Err(StartError::Machine(error)),
-        Ok(read) => Ok(read.map_err(|error| error.to_string())),
-        Err(Fatal::Panic(why)) => Ok(Err(why)),
-        Err(other) => Ok(Err(other.to_string())),
-    }
+    let why = match catch_panic(|| Ok(read())) {
+        Ok(read) => return read,
+        Err(Fatal::Panic(why)) => why,
+        Err(other) => other.to_string(),
+    };
+    Err(io::Error::new(io::ErrorKind::InvalidData, why))
 }
 
 fn may_be_damage(error: &io::Error) -> bool {
     use io::ErrorKind::{OutOfMemory, PermissionDenied, ReadOnlyFilesystem, Unsupported};
     use rustix::io::Errno;
     match Errno::from_io_error(error) {
-        Some(errno) => errno == Errno::IO || errno == Errno::NOENT,
+        Some(errno) => is_bad_sector(error) || errno == Errno::NOENT,
         None => {
             let kind = error.kind();
             !is_full(error)
@@ -419,17 +434,4 @@ fn may_be_damage(error: &io::Error) -> bool {
                 )
         }
     }
-}
-
-/// The configuration of a member whose log has lost all of them.
-fn alone(identity: &Identity) -> quorate_raft::Membership {
-    let id = identity.member();
-    let member = Member {
-        name: identity.name().to_owned(),
-        addresses: identity.members().remove(&id).unwrap_or_default(),
-        ..Member::default()
-    };
-    let mut config = quorate_raft::Membership::of([id]);
-    config.about.insert(id, member.encode());
-    config
 }

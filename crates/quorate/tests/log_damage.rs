@@ -3,9 +3,10 @@
 use crate::common;
 
 use std::fs::{self, OpenOptions};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use common::*;
 use quorate::salvage::{self, SalvageError};
@@ -279,7 +280,7 @@ async fn a_salvage_replaces_a_state_machine_only_if_it_is_known_to_be_damaged() 
     let dir = TempDir::new();
     let dir = dir.path();
     behind(dir).await;
-    let denied = |_: Arc<dyn Disk>| Err::<Sum, _>(std::io::Error::from(std::io::ErrorKind::PermissionDenied));
+    let denied = |_: Arc<dyn Disk>| Err::<Sum, _>(io::Error::from(io::ErrorKind::PermissionDenied));
     let error = salvage::inspect(dir, denied).unwrap_err();
     assert!(
         matches!(error, SalvageError::Open(StartError::Machine(_))),
@@ -351,4 +352,94 @@ async fn an_interrupted_salvage_starts_no_node_and_can_be_repeated() {
         }
     }
     assert!(refused > 10, "{refused}");
+}
+
+/// A disk on which one file cannot be read until it is replaced.
+#[derive(Debug)]
+struct BadSector {
+    disk: DirDisk,
+    file: Mutex<&'static str>,
+}
+
+impl Disk for BadSector {
+    fn open(&self, name: &str, create: bool) -> io::Result<Arc<dyn DiskFile>> {
+        if name == *self.file.lock().unwrap() {
+            return Err(rustix::io::Errno::IO.into());
+        }
+        self.disk.open(name, create)
+    }
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        self.disk.list()
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        let mut file = self.file.lock().unwrap();
+        if to == *file {
+            *file = "";
+        }
+        self.disk.rename(from, to)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.disk.remove(name)
+    }
+
+    fn sync_dir(&self) -> io::Result<()> {
+        self.disk.sync_dir()
+    }
+}
+
+#[tokio::test]
+async fn a_salvage_does_without_the_identity_and_the_record_of_starts() {
+    for (name, fault) in [
+        ("identity", "zeroed"),
+        ("identity", "missing"),
+        ("identity", "unreadable"),
+        ("boots", "missing"),
+        ("boots", "unreadable"),
+    ] {
+        let dir = TempDir::new();
+        let (dir, path) = (dir.path(), dir.path().join(name));
+        behind(dir).await;
+        match fault {
+            "zeroed" => fs::write(&path, vec![0; fs::read(&path).unwrap().len()]).unwrap(),
+            "missing" => fs::remove_file(&path).unwrap(),
+            _ => {}
+        }
+        let disk: Arc<dyn Disk> = Arc::new(BadSector {
+            disk: DirDisk::open(dir).unwrap(),
+            file: Mutex::new(if fault == "unreadable" { name } else { "" }),
+        });
+        let report = salvage::inspect_on(disk.clone(), dir, Sum::open, None)
+            .unwrap_or_else(|error| panic!("{name} is {fault}: {error}"));
+        assert_eq!((report.id, report.lost()), (NodeId(1), None));
+        assert!(report.damage[0].contains(name), "{:?}", report.damage);
+        let salvaged = salvage::salvage_on(disk, dir, report.cluster, &["sum"], Sum::open, None);
+        let config = Config {
+            cluster: salvaged.unwrap().cluster,
+            // With a token, the start also compares the name.
+            token: Some("blue".to_owned()),
+            ..alone(dir)
+        };
+        let node = start(config, Sum::open).await.unwrap();
+        assert_eq!(sum(&node.0).await, Ok(TOTAL), "{name} is {fault}");
+        stop(node).await;
+    }
+}
+
+#[tokio::test]
+async fn a_salvage_without_the_identity_tells_the_member_from_its_peers() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.leader().await;
+    cluster.connected().await;
+    reach(cluster.handle(2), add(7), 7).await;
+    cluster.stop(2).await;
+    let dir = cluster.dirs[&2].path().to_owned();
+    fs::remove_file(dir.join("identity")).unwrap();
+    assert_eq!(salvage::inspect(&dir, Sum::open).unwrap().id, NodeId(2));
+    fs::remove_file(dir.join("peers")).unwrap();
+    let error = salvage::inspect(&dir, Sum::open).unwrap_err();
+    assert!(error.to_string().contains("which member"), "{error}");
+    cluster.stop_all().await;
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use quorate::recover::{RecoverError, Recovered, Recovery, Remains};
 use quorate_base::Disk;
-use quorate_kv::Options;
+use quorate_kv::{Kv, Options};
 
 use crate::store::machine::KvMachine;
 
@@ -26,12 +26,23 @@ pub fn inspect(dir: &Path) -> Result<(Remains, i64), RecoverError> {
     Ok((remains, revision))
 }
 
+/// Like [`inspect`], but reads the whole store, and fails if a recovery would refuse it as damaged.
+///
+/// # Errors
+/// See [`quorate::recover::verify`].
+pub fn verify(dir: &Path) -> Result<(Remains, i64), RecoverError> {
+    let mut revision = 0;
+    let open = |disk| open_verified(disk).inspect(|kv| revision = kv.revision());
+    let remains = quorate::recover::verify(dir, open)?;
+    Ok((remains, revision))
+}
+
 /// Turns the directory of a member of `cluster` into that of a new cluster's only member.
 ///
 /// # Errors
 /// See [`quorate::recover::recover`].
 pub fn recover(dir: &Path, cluster: u64) -> Result<Recovered, RecoverError> {
-    quorate::recover::recover(dir, cluster, open)
+    quorate::recover::recover(dir, cluster, open_verified)
 }
 
 /// Like [`recover`], with options.
@@ -39,10 +50,14 @@ pub fn recover(dir: &Path, cluster: u64) -> Result<Recovered, RecoverError> {
 /// # Errors
 /// See [`quorate::recover::recover`].
 pub fn recover_with(dir: &Path, recovery: Recovery) -> Result<Recovered, RecoverError> {
-    recovery.run(dir, open)
+    recovery.run(dir, open_verified)
 }
 
 /// The store without a server around it.
 fn open(disk: Arc<dyn Disk>) -> io::Result<KvMachine> {
     KvMachine::open(disk, Options::default(), Box::new(()))
+}
+
+fn open_verified(disk: Arc<dyn Disk>) -> io::Result<Kv> {
+    Kv::open_verified(disk, Options::default())
 }

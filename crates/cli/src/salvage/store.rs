@@ -6,11 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate::salvage::{Partial, Report};
 use quorate::{Disk, LogId};
-use quorate_kv::{Kv, Options, REPLACEMENT_TTL, ScrubPosition, StoreLoss, StoreSalvage};
+use quorate_kv::{Kv, Options, REPLACEMENT_TTL, StoreLoss, StoreSalvage};
 
 use crate::output;
 
-/// Opens the store if it exists and all of its blocks are intact. A snapshot alone would not read its index.
+/// Opens the store if it exists and is intact. A salvage thus accepts every store that a recovery refuses.
 pub(super) fn open_verified(disk: Arc<dyn Disk>) -> io::Result<Kv> {
     if !disk.list()?.iter().any(|name| name == "store") {
         return Err(io::Error::new(
@@ -18,9 +18,7 @@ pub(super) fn open_verified(disk: Arc<dyn Disk>) -> io::Result<Kv> {
             "the file `store` is missing",
         ));
     }
-    let kv = Kv::open(disk, Options::default())?;
-    kv.scrubber().step(&ScrubPosition::default(), |_| false)?;
-    Ok(kv)
+    Kv::open_verified(disk, Options::default())
 }
 
 /// The intact part of a damaged store, once it was inspected.

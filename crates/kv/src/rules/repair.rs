@@ -13,9 +13,12 @@ use crate::error::Error;
 use crate::options::Options;
 use crate::rules::kv::Kv;
 use crate::store::Store;
-use crate::store::rebuild::as_damage;
-use crate::store::scrub::Scrubber;
+use crate::store::rebuild::{as_damage, corrupt};
+use crate::store::scrub::{ScrubPosition, Scrubber};
 use crate::store::view::Unreadable;
+
+/// In this file, version 0.1.2 recorded that a CORRUPT alarm named its member.
+const SUSPECT_MARKER: &str = "store.suspect";
 
 /// What a repairable store needs besides its state.
 #[derive(Debug)]
@@ -61,6 +64,25 @@ impl Kv {
             options,
             failure: None,
         });
+        Ok(kv)
+    }
+
+    /// Like [`open`](Kv::open), for the store with which a new cluster begins. It reads every block in use, including
+    /// those of the index, which a snapshot does not read.
+    ///
+    /// # Errors
+    /// As [`open`](Kv::open). A [`Damage`] if a block is corrupt, or an earlier process has marked the store.
+    pub fn open_verified(disk: Arc<dyn Disk>, options: Options) -> io::Result<Kv> {
+        let is_suspect = disk.list()?.iter().any(|name| name == SUSPECT_MARKER);
+        let kv = Kv::open(disk, options).map_err(as_damage)?;
+        kv.scrubber().step(&ScrubPosition::default(), |_| false)?;
+        if kv.was_damaged() {
+            return Err(corrupt("an earlier read hit a corrupt block of `store`"));
+        }
+        if is_suspect {
+            let why = "the keys in `store` differed from those of the other members";
+            return Err(Damage::new(DamageKind::Diverged, why).into());
+        }
         Ok(kv)
     }
 

@@ -9,12 +9,14 @@
 //! see `quorate_node::known_peers`.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use quorate_base::disk::{is_full, replace_file};
 use quorate_base::{Disk, LogId, NodeId};
 use quorate_node::handshake::Founding;
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use crate::data_dir::boots::{self, Boots};
@@ -22,9 +24,10 @@ use crate::data_dir::checksum::{self, Checksum};
 use crate::data_dir::refused;
 use crate::error::StartError;
 
-const NAME: &str = "identity";
+pub(crate) const NAME: &str = "identity";
 const STAGING: &str = "identity.new";
 const FORMAT: u32 = 2;
+const REMEDY: &str = "replace this member, or run `quorate salvage` if it is the only one";
 
 /// Draws a random number.
 pub(crate) type Draw<'a> = &'a mut dyn FnMut() -> io::Result<u64>;
@@ -120,11 +123,8 @@ impl Identity {
         let found = Identity::decode(&bytes, dir)?;
         let file = dir.join(boots::NAME);
         let boots = Boots::load(disk, found.incarnation.0).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => StartError::Identity {
-                file,
-                why: error.to_string(),
-            },
-            _ => StartError::io(format!("read {}", file.display()))(error),
+            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => lost(file, error),
+            _ => cannot("read", file, error),
         })?;
         Ok(Some(Identity { boots, ..found }))
     }
@@ -144,10 +144,6 @@ impl Identity {
     }
 
     fn decode(bytes: &[u8], dir: &Path) -> Result<Identity, StartError> {
-        let unreadable = |why: String| StartError::Identity {
-            file: dir.join(NAME),
-            why,
-        };
         // The file of a later release is not corrupt, and its member must not be replaced.
         let unsupported = |why: String| {
             let error = io::Error::new(io::ErrorKind::Unsupported, why);
@@ -156,15 +152,19 @@ impl Identity {
         let checksum = checksum::verify(bytes);
         let found: Identity = serde_json::from_slice(bytes).map_err(|error| match checksum {
             Checksum::Matches => unsupported(format!("it was written by a later release: {error}")),
-            Checksum::Absent | Checksum::Differs => unreadable(error.to_string()),
+            Checksum::Absent | Checksum::Differs => lost(dir.join(NAME), error),
         })?;
         let lacks_checksum = match checksum {
             Checksum::Matches => false,
             Checksum::Absent => true,
             Checksum::Differs => {
-                let why = "checksum mismatch. If you edited the file, delete its last line, which looks blank. \
-                           Otherwise replace this member, or run `quorate salvage` if it is the only one";
-                return Err(unreadable(why.to_owned()));
+                return Err(StartError::Identity {
+                    file: dir.join(NAME),
+                    why: format!(
+                        "checksum mismatch. If you edited the file, delete its last line, which looks blank. \
+                         Otherwise {REMEDY}"
+                    ),
+                });
             }
         };
         if found.format != FORMAT {
@@ -205,6 +205,14 @@ impl Identity {
         })
     }
 
+    /// The identity that replaces a lost one, beside the existing log `log`.
+    pub(crate) fn for_log(claim: &Claim<'_>, log: u64, draw: Draw<'_>) -> io::Result<Identity> {
+        Ok(Identity {
+            log: Hex(log),
+            ..Identity::new(claim, draw)?
+        })
+    }
+
     /// Reads the identity from `disk` and compares it with the claim. Creates it if there is none.
     pub(crate) fn open_or_create(
         disk: &dyn Disk,
@@ -216,6 +224,10 @@ impl Identity {
         let mut after = match before.clone() {
             None => Identity::new(claim, draw).map_err(StartError::io("generate a random number"))?,
             Some(mut found) => {
+                if found.name.is_empty() && found.token.is_none() && found.recovered.is_some() {
+                    // A salvage has rebuilt the file from a log that does not name the members.
+                    claim.name.clone_into(&mut found.name);
+                }
                 found.check(dir, claim)?;
                 refused::check(disk, dir, found.incarnation.0)?;
                 found.token = found.token.or_else(|| claim.token.map(str::to_owned));
@@ -437,8 +449,28 @@ impl Identity {
     }
 }
 
+/// Whether the disk has lost the data that was to be read. File systems with checksums report every flipped bit this
+/// way: as EIO, or on ext4 and XFS as EBADMSG.
+pub(crate) fn is_bad_sector(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG))
+}
+
+/// The error for a file whose content is gone.
+fn lost(file: PathBuf, why: impl Display) -> StartError {
+    let why = format!("{why}; {REMEDY}");
+    StartError::Identity { file, why }
+}
+
+fn cannot(what: &str, file: PathBuf, error: io::Error) -> StartError {
+    if is_bad_sector(&error) {
+        lost(file, error)
+    } else {
+        StartError::io(format!("{what} {}", file.display()))(error)
+    }
+}
+
 fn read_file(disk: &dyn Disk, dir: &Path) -> Result<Option<Vec<u8>>, StartError> {
-    let failed = |what: &str| StartError::io(format!("{what} {}", dir.join(NAME).display()));
+    let failed = |what: &'static str| move |error| cannot(what, dir.join(NAME), error);
     let file = match disk.open(NAME, false) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
