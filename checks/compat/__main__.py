@@ -40,7 +40,7 @@ def check_upgrade(version: str, released: Path | None, current: Path | None) -> 
 
 def check_data(version: str, current: Path | None) -> tuple[str, list[str]]:
     try:
-        return stored.check(FIXTURES / f"data-{version}.tar.xz", current or current_binary())
+        return stored.check(version, FIXTURES / f"data-{version}.tar.xz", current or current_binary())
     except (RuntimeError, OSError) as error:
         return "aborted", [str(error)]
 
@@ -49,7 +49,7 @@ def record(name: str, version: str, released: Path | None) -> tuple[str, list[st
     if name == "api":
         Promise.of(Api(releases.released_documentation(version))).save(FIXTURES / f"api-{version}.json.xz")
     else:
-        stored.record(released or releases.released_binary(version), FIXTURES / f"data-{version}.tar.xz")
+        stored.record(version, released or releases.released_binary(version), FIXTURES / f"data-{version}.tar.xz")
     return "recorded", []
 
 

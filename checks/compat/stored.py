@@ -1,9 +1,11 @@
 """Checks that what a release stored opens whole: a data directory after a crash, its backup archive and a snapshot.
 
 `record` runs a released binary with data of all three protocols, and packs those files together with the responses that it gave.
-`check` starts the current binary on each of them and expects the same responses.
+`check` starts the current binary on each of them and expects the same responses. From 0.2.0 on, the fixtures also have repairs,
+lease checkpoints, the service catalog, and keyspaces with their own histories.
 """
 
+import base64
 import contextlib
 import json
 import subprocess
@@ -15,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from checks import harness
+from checks.compat import repaired
 from checks.harness import Place, environment, free_ports, member_flags
 from checks.interop.backups import b64, wait_for
 from checks.zookeeper.wire import Connection, Op, Reply, Request
@@ -23,19 +26,27 @@ EVERYTHING = {"key": b64("app/"), "range_end": b64("app0")}
 YEAR = 365 * 24 * 3600
 OPEN_ACL = [(31, "world", "anyone")]
 # Only the data directory has these, since they are not replicated.
-LOCAL = ("history", "events")
+LOCAL = ("history", "events", "repairs", "kept files")
+# A restore gives every lease its full TTL.
+CHECKPOINTED_LEASE, CHECKPOINTED_SECONDS = 8, 60
+CHECKPOINTS = "--feature-gates=LeaseCheckpoint=true"
 
 
 class Member:
     """A cluster of one. Its paths are relative, so that the fixture has none of this machine."""
 
-    def __init__(self, binary: Path, home: Path) -> None:
+    def __init__(self, binary: Path, home: Path, version: str) -> None:
         self.binary, self.home, self.token = binary, home, ""
+        # Whether the data has the formats that 0.2.0 added.
+        self.is_extended = not version.startswith("0.1.")
         self.client, self.peer, self.zookeeper, self.consul = (f"127.0.0.1:{port}" for port in free_ports(4))
 
     def identity(self, data: str) -> list[str]:
         peer = f"http://{self.peer}"
         return ["--name=n1", f"--data-dir={data}", f"--initial-cluster=n1={peer}", f"--initial-advertise-peer-urls={peer}"]
+
+    def place(self, data: str) -> Place:
+        return Place(f"http://{self.client}", f"http://{self.peer}", data)
 
     def run(self, *arguments: str) -> str:
         done = subprocess.run([self.binary, *arguments], cwd=self.home, env=environment(), capture_output=True, text=True, timeout=300)
@@ -49,9 +60,10 @@ class Member:
     @contextlib.contextmanager
     def serving(self, data: str, *flags: str) -> Iterator[None]:
         """The process is killed at the end of the block."""
-        place = Place(f"http://{self.client}", f"http://{self.peer}", data)
+        place = self.place(data)
         ports = [f"--listen-zookeeper-urls=tcp://{self.zookeeper}", f"--listen-consul-urls=http://{self.consul}"]
         command = [str(self.binary), "serve", *member_flags("n1", place), *ports, "--bcrypt-cost=4", *flags]
+        command += [CHECKPOINTS] if self.is_extended else []
         with tempfile.NamedTemporaryFile() as log, harness.Member("n1", place, command, log.name, cwd=self.home) as server:
             server.wait_until(f"the start on {data}", lambda: self.http("GET", f"{self.client}/health"), 120)
             yield
@@ -83,15 +95,16 @@ class Member:
         return list(json.loads(json.dumps(bodies, default=bytes.hex)))
 
 
-def write(member: Member) -> None:
-    def put(key: str, value: str, lease: int = 0) -> None:
-        member.etcd("kv/put", key=b64(f"app/{key}"), value=b64(value), lease=lease)
+def put(member: Member, key: str, value: str, lease: int = 0) -> None:
+    member.etcd("kv/put", key=b64(f"app/{key}"), value=b64(value), lease=lease)
 
+
+def write(member: Member) -> None:
     for serial in range(40):
-        put(f"k{serial % 15}", str(serial) * (3000 if serial % 7 == 0 else 3))
+        put(member, f"k{serial % 15}", str(serial) * (3000 if serial % 7 == 0 else 3))
     member.etcd("kv/compaction", revision=10, physical=True)
     member.etcd("lease/grant", ID=7, TTL=YEAR)
-    put("leased", "v", lease=7)
+    put(member, "leased", "v", lease=7)
     wait_for("the feature level", lambda: member.tree((Op.CREATE, "/a", b"one", OPEN_ACL, 0)))
     member.tree((Op.CREATE, "/a/s-", b"", OPEN_ACL, 2), (Op.CREATE, "/a/s-", b"x", [(1, "world", "anyone")], 2))
     session = member.http("PUT", f"{member.consul}/v1/session/create", {"Name": "holder"})["ID"]
@@ -101,10 +114,37 @@ def write(member: Member) -> None:
     for command in ["user grant-role ann r", "auth enable"]:
         member.run(*command.split(), f"--endpoints={member.client}")
     member.log_in()
+
+
+def seconds_used(member: Member) -> int:
+    lease = member.etcd("lease/timetolive", ID=CHECKPOINTED_LEASE)
+    return int(lease["grantedTTL"]) - int(lease["TTL"])
+
+
+def keyspace_rows(member: Member) -> dict[str, str]:
+    """The horizons of ZooKeeper's and Consul's histories, and the marks of Consul's compacted deletions."""
+    prefixes = ["__quorate/zk/compacted", "__quorate/consul/compacted", "__quorate/consul/deleted/"]
+    rows = (row for prefix in prefixes for row in member.etcd("kv/range", key=b64(prefix), range_end=b64(f"{prefix}~")).get("kvs", []))
+    return {base64.b64decode(row["key"]).decode(): base64.b64decode(row["value"]).decode() for row in rows}
+
+
+def write_extended(member: Member) -> None:
+    """The member must have a short retention for both keyspaces."""
+    member.etcd("lease/grant", ID=CHECKPOINTED_LEASE, TTL=3600)
+    check = {"CheckID": "alive", "Name": "alive", "Status": "passing", "ServiceID": "web-1"}
+    service = {"ID": "web-1", "Service": "web", "Tags": ["blue"], "Port": 8080, "Meta": {"version": "2"}}
+    member.http("PUT", f"{member.consul}/v1/catalog/register", {"Node": "host", "Address": "127.0.0.1", "Service": service, "Check": check})
+    for key in ("dir/kept", "dir/gone"):
+        member.http("PUT", f"{member.consul}/v1/kv/{key}", key)
+    member.http("DELETE", f"{member.consul}/v1/kv/dir/gone")
+    wait_for("the compaction of both keyspaces", lambda: len(keyspace_rows(member)) >= 3)
+
+
+def write_last(member: Member) -> None:
     # This flushes the store. What follows is only in the log.
     member.etcd("maintenance/defragment")
     member.etcd("kv/deleterange", key=b64("app/k3"))
-    put("k4", "last")
+    put(member, "k4", "last")
     member.http("PUT", f"{member.consul}/v1/kv/dir/late", "late")
     member.tree((Op.SET_DATA, "/a", b"two", -1))
 
@@ -112,7 +152,7 @@ def write(member: Member) -> None:
 def read(member: Member) -> dict[str, Any]:
     member.log_in()
     admin = f"{member.client}/admin/v1"
-    return {
+    responses = {
         "keys": member.etcd("kv/range", **EVERYTHING),
         "old keys": member.etcd("kv/range", **EVERYTHING, revision=10),
         "lease": member.etcd("lease/timetolive", ID=7, keys=True) | {"TTL": None},
@@ -124,14 +164,33 @@ def read(member: Member) -> dict[str, Any]:
         "history": member.http("POST", f"{admin}/history", {"key": b64("app/"), "prefix": True})["result"]["changes"],
         "events": member.http("POST", f"{admin}/events", {"limit": 1000})["events"],
     }
+    if member.is_extended:
+        responses |= {
+            "keyspaces": keyspace_rows(member),
+            "services": member.http("GET", f"{member.consul}/v1/health/service/web"),
+            "repairs": member.http("POST", f"{admin}/repairs", {})["members"][0]["repairs"],
+            "kept files": [name for name in repaired.KEPT if (member.home / "data" / name).exists()],
+        }
+    return responses
 
 
-def record(binary: Path, fixture: Path) -> None:
+def record(version: str, binary: Path, fixture: Path) -> None:
     with tempfile.TemporaryDirectory() as name:
         home = Path(name)
-        member = Member(binary, home)
+        member = Member(binary, home, version)
+        if member.is_extended:
+            repaired.make(binary, home, member.place("data"))
+            with member.serving("data", "--backup-to=archive", "--zookeeper-retention=1s", "--consul-retention=1s"):
+                write(member)
+                write_extended(member)
         with member.serving("data", "--backup-to=archive"):
-            write(member)
+            if member.is_extended:
+                # A new leader takes checkpoints in pauses of at most a fifth of its term.
+                member.log_in()
+                wait_for("a lease checkpoint", lambda: seconds_used(member) > 1.5 * CHECKPOINTED_SECONDS)
+            else:
+                write(member)
+            write_last(member)
             expected = read(member)
             revision = member.http("POST", f"{member.client}/v3/kv/range", EVERYTHING)["header"]["revision"]
             member.run_as_root("snapshot", "save", "snapshot.db")
@@ -159,25 +218,29 @@ def contains(found: Any, expected: Any) -> bool:
     return bool(found == expected)
 
 
-def check(fixture: Path, binary: Path) -> tuple[str, list[str]]:
+def check(version: str, fixture: Path, binary: Path) -> tuple[str, list[str]]:
     """Returns a summary and the problems. Raises `RuntimeError` if a command fails."""
     problems = []
     with tempfile.TemporaryDirectory() as name:
         home = Path(name)
         subprocess.run(["tar", "-xf", fixture, "--no-same-owner", "-C", home], check=True)
         expected = json.loads((home / "expected.json").read_text())
-        member = Member(binary, home)
+        member = Member(binary, home, version)
+        local = tuple(subject for subject in expected if subject in LOCAL)
         member.run("restore", "--from=archive", *member.identity("from-archive"))
         member.run("snapshot", "restore", "snapshot.db", *member.identity("from-snapshot"))
         for data in ["data", "from-archive", "from-snapshot"]:
             with member.serving(data):
                 if data == "data":
+                    member.log_in()
+                    if member.is_extended and (used := seconds_used(member)) < CHECKPOINTED_SECONDS:
+                        problems.append(f"data: the lease has lost its checkpoint, and has used only {used} s")
                     # The member loads its diagnostics in the background.
                     with contextlib.suppress(RuntimeError):
-                        wait_for("the diagnostics", lambda: not differences(read(member), expected, LOCAL))
+                        wait_for("the diagnostics", lambda: not differences(read(member), expected, local))
                 subjects = tuple(subject for subject in expected if data == "data" or subject not in LOCAL)
                 problems += [f"{data}: {difference}" for difference in differences(read(member), expected, subjects)]
-    return f"{len(expected)} responses from the data directory, {len(expected) - len(LOCAL)} from each backup", problems
+    return f"{len(expected)} responses from the data directory, {len(expected) - len(local)} from each backup", problems
 
 
 def differences(found: dict[str, Any], expected: dict[str, Any], subjects: tuple[str, ...]) -> list[str]:

@@ -1,17 +1,18 @@
 """Upgrades a three-member cluster from a release to the current binary, one member at a time, while clients write.
 
 A first attempt stops before the last member and is rolled back. After the rollback and after the upgrade, every member must have
-every acknowledged write at its revision. At the end, the members' hashes must agree.
+every acknowledged write at its revision. The second attempt is finalized under load, and the members' hashes must then agree.
 """
 
 import itertools
 import shutil
+import subprocess
 import threading
 import time
 from pathlib import Path
 from typing import Any
 
-from checks.harness import Cluster
+from checks.harness import Cluster, environment
 from checks.interop.backups import UNAVAILABLE, Client, b64, wait_for
 
 MEMBERS = range(3)
@@ -106,6 +107,12 @@ def move_leader(clients: list[Client], member: int) -> None:
     wait_for(f"n{member + 1} to become the leader", has_moved)
 
 
+def finalize(cluster: Cluster, binary: Path) -> None:
+    """The leader refuses until it has heard from every member since that member's restart."""
+    command = [str(binary), "upgrade", "finalize", f"--endpoints={','.join(cluster.endpoints)}"]
+    wait_for("the finalization", lambda: subprocess.run(command, env=environment(), capture_output=True, timeout=120).returncode == 0)
+
+
 def local_keys(client: Client) -> dict[str, tuple[str, str]]:
     """A member answers even a linearizable read from its own store, once that has caught up."""
     keys: dict[str, tuple[str, str]] = {}
@@ -153,6 +160,10 @@ def check(version: str, released: Path, current: Path) -> tuple[str, list[str]]:
                 load.await_progress(f"with n{member + 1} rolled back")
             problems = lost_writes(clients, load.writes(), "after the rollback")
             upgrade(MEMBERS)
+            finalize(cluster, current)
+            # A new leader writes the first entry of its term in the new formats.
+            move_leader(clients, MEMBERS[0])
+            load.await_progress("after the finalization")
         writes = load.writes()
         problems += lost_writes(clients, writes, "after the upgrade")
         revision = max(int(revision) for _, revision in writes.values())

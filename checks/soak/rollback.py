@@ -1,7 +1,8 @@
 """Upgrades a cluster from the last release and rolls it back, by rolling restarts under load. Then upgrades and finalizes it.
 
 Clients of all three protocols work throughout, and leaders are killed in between. The history that the older
-version reads from the backup must have every acknowledged write. Services can be registered only after finalization.
+version reads from the backup must have every acknowledged write. Services are checked from the first upgrade on; with version 0.1.2,
+which has no catalog, they can be registered only after finalization.
 """
 
 import subprocess
@@ -16,7 +17,12 @@ from checks.soak.services import CHECK_NETWORKS, Services
 
 
 class Rollback(Campaign):
-    release, has_all_ports = "0.1.2", True
+    release: str = "0.2.0"
+    has_all_ports = True
+
+    @property
+    def release_has_services(self) -> bool:
+        return not self.release.startswith("0.1.")
 
     def run(self) -> None:
         cluster, script = self.cluster, self.disruptions
@@ -27,14 +33,18 @@ class Rollback(Campaign):
                 self.roll(self.binary, "upgrade")
                 self.expect_state("reversible")
                 services = Services(cluster, self.load)
-                self.verdicts.add(services.is_registration_refused(), "registering a service is refused before finalization")
+                if self.release_has_services:
+                    services.start()
+                else:
+                    self.verdicts.add(services.is_registration_refused(), "registering a service is refused before finalization")
                 self.roll(released, "roll back")
                 self.verdicts.add(True, f"from {self.release} to this version and back, with progress of all clients at every step")
                 self.check_released_backup(released)
                 self.roll(self.binary, "upgrade")
                 self.finalize(released)
-                services.start()
-                self.verdicts.add(True, "registering a service works after finalization")
+                if not self.release_has_services:
+                    services.start()
+                    self.verdicts.add(True, "registering a service works after finalization")
                 script.kill("leader")
                 script.await_recovery()
                 self.verdicts.add(*services.verdict())
@@ -49,7 +59,7 @@ class Rollback(Campaign):
 
     def install(self, member: Member, binary: Path) -> None:
         member.command[0] = str(binary)
-        member.set_flag("--consul-check-networks", CHECK_NETWORKS if binary == self.binary else None)
+        member.set_flag("--consul-check-networks", CHECK_NETWORKS if binary == self.binary or self.release_has_services else None)
 
     def roll(self, binary: Path, verb: str) -> None:
         """Restarts each member with `binary`. The leader is killed after the first and after the last."""

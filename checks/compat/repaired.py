@@ -1,0 +1,81 @@
+"""Makes a data directory with the files of every repair that a release has from 0.2.0 on. Its member ends up alone, so that the
+fixture needs no peers at the recorded addresses.
+"""
+
+import contextlib
+import json
+import shutil
+import subprocess
+import tempfile
+import urllib.request
+from pathlib import Path
+from typing import Any
+
+from checks.harness import Member, Place, environment, member_flags
+from checks.interop.backups import wait_for
+
+# The data of a former cluster, which may have the only copy of a write.
+KEPT = ("quorate-replaced/store", "quorate-replaced/rejoin-keep")
+FILES = (*KEPT, "repairs", "repair-history", "recovered-from", "peers")
+
+
+def post(member: Member, path: str, **request: Any) -> Any:
+    with urllib.request.urlopen(f"{member.place.client_url}/{path}", json.dumps(request).encode(), timeout=60) as response:
+        return json.loads(response.read().splitlines()[-1])
+
+
+def members_of(member: Member) -> list[Any]:
+    return list(post(member, "v3/cluster/member/list", linearizable=True)["members"])
+
+
+def has_repaired(member: Member, kind: str) -> bool:
+    reports = post(member, "admin/v1/repairs")["members"]
+    return any(it["kind"] == kind and it["finished"] for report in reports if report["name"] == member.name for it in report["repairs"])
+
+
+def make(binary: Path, home: Path, own: Place) -> None:
+    """Member n1 at `own` rejoins a recovered cluster, rebuilds its store, and is the survivor of a second recovery."""
+    places = [("n1", own), ("n2", Place.local("n2")), ("n3", Place.local("n3"))]
+    with tempfile.TemporaryDirectory() as logs, contextlib.ExitStack() as running:
+        commands = {name: [str(binary), "serve", *member_flags(name, place, places), "--auto-rejoin"] for name, place in places}
+        members = [running.enter_context(Member(name, place, commands[name], f"{logs}/{name}", cwd=home)) for name, place in places]
+        first = members[0]
+
+        def has_all_voters() -> bool:
+            return all(sum(not it.get("isLearner") for it in members_of(member)) == len(members) for member in members)
+
+        def recover_from(survivor: Member) -> None:
+            wait_for("three voters", has_all_voters)
+            cluster = int(post(survivor, "v3/maintenance/status")["header"]["cluster_id"])
+            for member in members:
+                member.shut_down()
+            command = [str(binary), "recover", f"--data-dir={survivor.place.data_dir}", "--keep-members", f"--confirm={cluster:x}"]
+            subprocess.run(command, cwd=home, env=environment(), check=True, stdout=subprocess.DEVNULL, timeout=300)
+            survivor.start()
+
+        recover_from(members[1])
+        for member in (first, members[2]):
+            member.start()
+        wait_for("the rejoin", lambda: has_repaired(first, "identity") and has_all_voters())
+
+        first.shut_down()
+        (home / own.data_dir / "store").write_bytes(b"damaged" * 4096)
+        first.start()
+        wait_for("the repair of the store", lambda: has_repaired(first, "store"))
+        history = home / own.data_dir / "repair-history"
+        wait_for("the history of repairs", lambda: all(it["finished"] for it in json.loads(history.read_text())["repairs"]))
+
+        recover_from(first)
+
+        def is_alone() -> bool:
+            others = [it["ID"] for it in members_of(first) if it["peerURLs"] != [own.peer_url]]
+            for other in others:
+                post(first, "v3/cluster/member/remove", ID=other)
+            return not others
+
+        wait_for("the removal of the other members", is_alone)
+        first.shut_down()
+    for _, place in places[1:]:
+        shutil.rmtree(home / place.data_dir)
+    if missing := [name for name in FILES if not (home / own.data_dir / name).exists()]:
+        raise RuntimeError(f"the repairs left no {', '.join(missing)}")
