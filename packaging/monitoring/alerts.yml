@@ -112,6 +112,13 @@ groups:
           summary: A member needed three repairs in 24 hours.
           description: "The disk or memory of {{ $labels.instance }} is probably failing."
 
+      - alert: QuorateKeptData
+        expr: quorate_kept_data{job=~".*quorate.*"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A member keeps data that may have writes which the cluster lacks.
+          description: "`quorate doctor` shows where {{ $labels.instance }} keeps it. Inspect it with `quorate diff`."
+
       - alert: QuorateScrubOverdue
         expr: quorate_scrub_overdue{job=~".*quorate.*"} > 0
         for: 1h

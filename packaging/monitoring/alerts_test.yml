@@ -333,6 +333,23 @@ tests:
               description: "n2 has completed no scrub for twice its interval."
 
   - interval: 1m
+    name: kept data is reported until it is deleted
+    input_series:
+      - {series: 'quorate_kept_data{job="quorate", instance="n1"}', values: "0x10"}
+      - {series: 'quorate_kept_data{job="quorate", instance="n2"}', values: "0 2x3 0x5"}
+    alert_rule_test:
+      - alertname: QuorateKeptData
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: n2}
+            exp_annotations:
+              summary: A member keeps data that may have writes which the cluster lacks.
+              description: "`quorate doctor` shows where n2 keeps it. Inspect it with `quorate diff`."
+      - alertname: QuorateKeptData
+        eval_time: 6m
+        exp_alerts: []
+
+  - interval: 1m
     name: a full disk is reported for its member
     input_series:
       - {series: 'quorate_disk_full{job="quorate", instance="n1"}', values: "0x10"}

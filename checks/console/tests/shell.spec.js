@@ -99,6 +99,26 @@ test("the health is not green during a repair", async ({ page, cluster }) => {
   await page.unrouteAll({ behavior: "ignoreErrors" });
 });
 
+test("kept data and conflicting histories are shown", async ({ page, cluster }) => {
+  let extra = { kept: [{ path: "/data/quorate-kept-1", bytes: 1 << 20 }] };
+  await page.route("**/v1/repairs", async (route) => {
+    const response = await route.fetch();
+    const json = await response.json();
+    await route.fulfill({ response, json: { ...json, members: json.members.map((it) => ({ ...it, ...extra })) } });
+  });
+  await open(page, cluster.members[0], "keys");
+  await link(page, "Overview").click();
+  await expect(page.locator(".health.warning")).toContainText("displaced data in /data/quorate-kept-1");
+  await expect(page.getByText("quorate diff").first()).toBeVisible();
+  extra = { conflicts: [{ member: "7", name: "n7", kind: "forked" }] };
+  await expect(page.locator(".health.critical")).toContainText("n7 has committed entries that the cluster lacks");
+  extra = { suspended: true };
+  await expect(page.locator(".health.critical")).toContainText("n1 serves nothing");
+  extra = {};
+  await expect(page.locator(".health.ok")).toBeVisible();
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+});
+
 test("a slow repair report does not delay the cluster status", async ({ page, cluster }) => {
   const pending = [];
   await page.route("**/v1/repairs", (route) => pending.push(route));

@@ -46,6 +46,19 @@ choices! {
         #[serde(other)]
         Other,
     }
+
+    /// How another member's history conflicts with the reporting member's.
+    #[non_exhaustive]
+    ConflictKind {
+        /// They share a history, but their committed entries contradict each other.
+        Forked,
+        /// It belongs to another cluster with the same cluster ID.
+        Unrelated,
+        /// A kind that a later version has added.
+        #[default]
+        #[serde(other)]
+        Other,
+    }
 }
 
 impl RepairKind {
@@ -87,6 +100,34 @@ records! {
         pub recent: u64,
         /// Its scrubbing.
         pub scrub: Scrub,
+        /// The displaced data in its data directory, which only an operator deletes.
+        pub kept: Vec<KeptData>,
+        /// The random ID of its cluster's history. `None` until the upgrade is finalized.
+        pub history_id: Option<Id>,
+        /// The members that it refuses because of their histories.
+        pub conflicts: Vec<Conflict>,
+        /// Whether it serves nothing, because it bootstrapped alone and another cluster with its cluster ID dials it.
+        pub suspended: bool,
+    }
+
+    /// Data that a repair has displaced, and that may have writes which the cluster lacks.
+    #[non_exhaustive]
+    KeptData {
+        /// The absolute path of the directory or file on the member's host.
+        pub path: String,
+        /// The disk space that it takes.
+        pub bytes: u64,
+    }
+
+    /// A member with a conflicting history.
+    #[non_exhaustive]
+    Conflict {
+        /// Its ID.
+        pub member: Id,
+        /// Its name.
+        pub name: String,
+        /// How it conflicts.
+        pub kind: ConflictKind,
     }
 
     /// One repair.

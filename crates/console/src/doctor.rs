@@ -5,6 +5,7 @@
 mod clients;
 #[cfg(test)]
 mod conditions;
+mod conflicts;
 mod consensus;
 mod history;
 mod latency;
@@ -57,7 +58,10 @@ const CHECKS: &[(&str, Rule)] = &[
     ("connections", |it, check| {
         consensus::connections(&it.cluster, check)
     }),
-    ("peers", stability::peers),
+    ("peers", |it, check| {
+        conflicts::conflicts(it, check);
+        stability::peers(it, check)
+    }),
     ("replication", |it, check| {
         stability::joining(it, check);
         consensus::replication(it, check)

@@ -526,6 +526,20 @@ export interface MemberRepairs {
   repairs: Repair[];
   recent: number;
   scrub: Scrub;
+  // `quorate ui` passes on the responses of version 0.2.0, which lack the rest.
+  kept?: KeptData[];
+  history_id?: Id | null;
+  conflicts?: Conflict[];
+  suspended?: boolean;
+}
+export interface KeptData {
+  path: string;
+  bytes: number;
+}
+export interface Conflict {
+  member: Id;
+  name: string;
+  kind: "forked" | "unrelated" | "other";
 }
 export interface Repair {
   kind: "store" | "log" | "identity" | "other";

@@ -5,6 +5,7 @@ pub(crate) mod auto_compaction;
 pub(crate) mod changes;
 pub(crate) mod checkpoints;
 pub(crate) mod consistency;
+pub(crate) mod disk_usage;
 pub(crate) mod lifecycle;
 mod liveness;
 pub(crate) mod maintenance;
@@ -25,6 +26,7 @@ use tokio::sync::{Semaphore, mpsc};
 pub(crate) struct Cluster {
     pub attributes: members::MemberAttributes,
     pub repairs: Arc<repair::Repairs>,
+    pub disk_usage: disk_usage::Latest,
     pub hashing: consistency::Hashing,
     /// Stops the member with an error.
     pub fail: mpsc::Sender<Fatal>,

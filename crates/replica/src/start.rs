@@ -116,6 +116,7 @@ impl Replica {
         let cluster = Cluster {
             attributes: MemberAttributes::new(config.id, &config.name, options.client_urls.clone()),
             repairs,
+            disk_usage: Default::default(),
             hashing: Default::default(),
             fail,
             snapshots: Arc::new(Semaphore::new(SNAPSHOTS)),
@@ -207,6 +208,7 @@ impl Replica {
         ));
         tasks.spawn(optional(&replica, "consistency checks", consistency::run));
         tasks.spawn(optional(&replica, "repair reports", crate::cluster::repair::run));
+        tasks.spawn(optional(&replica, "disk usage", crate::cluster::disk_usage::run));
         tasks.spawn(optional(&replica, "scrubbing", crate::cluster::scrub::run));
         tasks.spawn(crate::keyspaces::end_waits_when_refusing(replica.clone()));
         tasks.spawn(optional(

@@ -142,6 +142,7 @@ const CONDITIONS: &[Condition] = &[
     (&["QuorateRepeatedRepairs"], "repairs", Warning, |it| {
         repairs::repair(it, RepairState::Healthy, 3)
     }),
+    (&["QuorateKeptData"], "repairs", Warning, repairs::keep),
     (&["QuorateScrubOverdue"], "scrub", Warning, |it| {
         repairs::report(it).scrub.overdue = true
     }),

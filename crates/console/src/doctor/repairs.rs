@@ -1,10 +1,10 @@
-//! The checks `repairs` and `scrub`: what the members have repaired, and whether they look for damage.
+//! The checks `repairs` and `scrub`: what the members have repaired and kept, and whether they look for damage.
 
 use quorate_admin::cluster::Member;
 use quorate_admin::doctor::Severity::{Critical, Info, Warning};
 use quorate_admin::repair::{Repair, RepairKind, RepairState};
 
-use super::{Check, Evidence, counted};
+use super::{Check, Evidence, counted, size};
 use crate::repairs::first_sentence;
 
 /// A member with this many repairs in a day probably has failing hardware.
@@ -23,7 +23,7 @@ pub(super) fn repairs(evidence: &Evidence, check: &mut Check) {
         let (name, detail) = (&member.name, report.detail.as_deref().unwrap_or("in progress"));
         for repair in report.repairs.iter().filter(|repair| repair.finished.is_none()) {
             let (kind, cause) = (repair.kind.as_str(), first_sentence(&repair.cause));
-            if needs_space == Some(true) && repair.kind == RepairKind::Store {
+            if needs_space == Some(true) && repair.kind != RepairKind::Log {
                 let message = format!("{name} cannot repair its {kind}: {detail}. Cause: {cause}.");
                 let fix = "Enlarge the file system of `--data-dir`, or free space on it: a repair needs twice the \
                            store's size. It then continues by itself.";
@@ -38,6 +38,17 @@ pub(super) fn repairs(evidence: &Evidence, check: &mut Check) {
                 let fix = "Wait, and keep the other members running and upgraded.";
                 check.add(Warning, message, fix);
             }
+        }
+        for kept in &report.kept {
+            let message = format!(
+                "{name} keeps {} of displaced data, which may have writes that the cluster lacks: {}",
+                size(kept.bytes),
+                kept.path
+            );
+            // The path is not put into the command, where it would need a shell's quoting.
+            let fix = "Run `quorate diff PATH` on that member's host. Put back what you need, and then delete the \
+                       data.";
+            check.add(Warning, message, fix);
         }
         let last = report.repairs.last().filter(|last| last.finished.is_some());
         if let Some(last) = last.filter(|_| report.recent > 0) {
@@ -80,7 +91,7 @@ pub(super) fn scrub(evidence: &Evidence, check: &mut Check) {
 #[cfg(test)]
 pub(super) mod tests {
     use quorate_admin::doctor::Severity;
-    use quorate_admin::repair::MemberRepairs;
+    use quorate_admin::repair::{KeptData, MemberRepairs};
 
     use super::super::tests::Scene;
     use super::*;
@@ -101,6 +112,31 @@ pub(super) mod tests {
         repair.kind = RepairKind::Store;
         repair.finished = (state == RepairState::Healthy).then_some(1);
         (report.state, report.recent, report.repairs) = (state, recent, vec![repair]);
+    }
+
+    pub fn keep(scene: &mut Scene) {
+        let mut kept = KeptData::default();
+        (kept.path, kept.bytes) = ("/data/quorate-kept-1".into(), 3 << 20);
+        report(scene).kept.push(kept);
+    }
+
+    #[test]
+    fn kept_data_is_a_warning_that_names_the_command() {
+        let mut scene = Scene::healthy();
+        keep(&mut scene);
+        let finding = scene.worst("repairs");
+        assert_eq!(finding.severity, Warning);
+        assert!(finding.message.starts_with("n1 keeps 3.0 MiB") && finding.message.ends_with("kept-1"));
+        assert!(finding.fix.unwrap().contains("quorate diff"));
+    }
+
+    #[test]
+    fn a_rejoin_that_needs_space_is_critical() {
+        let mut scene = Scene::healthy();
+        repair(&mut scene, RepairState::Waiting, 1);
+        report(&mut scene).repairs[0].kind = RepairKind::Identity;
+        scene.vitals.repair_needs_space = Some(true);
+        assert_eq!(scene.worst("repairs").severity, Critical);
     }
 
     #[test]

@@ -30,7 +30,7 @@ pub(crate) struct Vitals {
     /// Whether a CORRUPT alarm has named the member, and no comparison has cleared it since.
     pub suspect: Option<bool>,
     pub repairs: Option<MemberRepairs>,
-    /// Whether the repair of its store waits for disk space.
+    /// Whether the repair of its store, or its rejoin, waits for disk space.
     pub repair_needs_space: Option<bool>,
     /// Whether its disk is full, or it has not recovered from that yet.
     pub disk_full: Option<bool>,

@@ -21,6 +21,11 @@ export const monitor = {
    * @type {MemberRepairs[] | null}
    */
   unhealthy: [],
+  /**
+   * The last repair report of each member.
+   * @type {MemberRepairs[]}
+   */
+  repairs: [],
   /** @type {Demo | null} */
   demo: null,
   /**
@@ -59,6 +64,7 @@ export function refreshMonitor() {
 /** @param {AbortSignal} signal */
 export function startMonitor(signal) {
   monitor.unhealthy = session.is_root ? null : [];
+  monitor.repairs = [];
   refreshers.push(poll(signal, pollCluster));
   poll(signal, loadName);
   if (session.is_root) refreshers.push(poll(signal, pollRepairs));
@@ -67,6 +73,7 @@ export function startMonitor(signal) {
 
 /** @param {Repairs} repairs */
 export function recordRepairs({ members }) {
+  monitor.repairs = members;
   monitor.unhealthy = members.filter(({ state }) => state !== "healthy");
   notify();
 }

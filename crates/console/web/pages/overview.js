@@ -12,7 +12,7 @@ import { card, pageHeader, stats, toneIcon, withCode } from "../ui/widgets.js";
 import { demoPanel } from "./cluster/demo.js";
 import { eventFeed } from "./cluster/events.js";
 import { membersTable } from "./cluster/members.js";
-import { repairsCard, repairSummary } from "./cluster/repairs.js";
+import { historyProblems, repairsCard, repairSummary } from "./cluster/repairs.js";
 /** @import { Cluster, Diagnosis, Finding, Severity } from "../api.js" */
 /** @import { Section } from "../ui/shell.js" */
 /** @import { Tone } from "../ui/widgets.js" */
@@ -87,9 +87,13 @@ export function overviewPage(_, signal) {
 function healthSummary(cluster) {
   const report = newestReport(cluster);
   const isDegraded = cluster.members.some(({ contact }) => contact === "none") || report?.store.alarms.length;
+  const problems = historyProblems(monitor.repairs);
   const repairs = monitor.unhealthy?.map(repairSummary) ?? ["The repair status is unknown."];
-  const quorumTone = isDegraded || monitor.unhealthy?.length ? "warning" : monitor.unhealthy ? "ok" : "neutral";
-  const tone = monitor.error ? "neutral" : cluster.has_quorum ? quorumTone : "critical";
+  repairs.push(...problems.map(({ text }) => text));
+  const needsAttention = isDegraded || monitor.unhealthy?.length || problems.length > 0;
+  const quorumTone = needsAttention ? "warning" : monitor.unhealthy ? "ok" : "neutral";
+  const isCritical = !cluster.has_quorum || problems.some(({ tone }) => tone === "critical");
+  const tone = monitor.error ? "neutral" : isCritical ? "critical" : quorumTone;
   // The server's summary does not consider repairs, and would call the cluster healthy.
   const isOtherwiseHealthy = repairs.length > 0 && cluster.has_quorum && !isDegraded;
   const sentences = isOtherwiseHealthy ? [...repairs, "The cluster has a quorum."] : [cluster.summary, ...repairs];

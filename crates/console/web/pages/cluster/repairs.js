@@ -31,7 +31,11 @@ export function repairsCard(signal) {
   const view = live(body, signal, {
     load: (options) => call("repairs", {}, options),
     onLoad: recordRepairs,
-    render: (repairs) => [memberTable(repairs), repairList(repairs.members)],
+    render: (repairs) => [
+      historyProblems(repairs.members).map(({ tone, text, fix }) => notice(tone, text, " ", withCode(fix))),
+      memberTable(repairs),
+      repairList(repairs.members),
+    ],
     interval: ({ members }) => (session.gateway === "demo" || members.some(isBusy) ? 500 : 3000),
   });
 
@@ -52,6 +56,38 @@ export function repairSummary({ name, state }) {
   if (state === "damaged") return `${name} is damaged.`;
   if (state === "blocked") return `The repair of ${name} is blocked.`;
   return state === "waiting" ? `${name} is waiting to be repaired.` : `${name} is being repaired.`;
+}
+
+/**
+ * Conflicting histories, suspended members and kept data, each with its remedy.
+ * @param {MemberRepairs[]} members
+ * @returns {{ tone: Tone, text: string, fix: string }[]}
+ */
+export function historyProblems(members) {
+  /** @type {Map<string, { tone: Tone, text: string, fix: string }>} */
+  const problems = new Map();
+  /** @type {(tone: Tone, text: string, fix: string) => void} Several members report the same conflict. */
+  const add = (tone, text, fix) => void problems.set(text, { tone, text, fix });
+  for (const { member, name, kind } of members.flatMap(({ conflicts }) => conflicts ?? [])) {
+    const who = name || member;
+    if (kind === "unrelated") {
+      add("critical", `A process of another cluster answers at the address of ${who}.`, "Check DNS and its volume.");
+    } else {
+      const fix = "Inspect its data directory with `quorate diff`.";
+      add("critical", `${who} has committed entries that the cluster lacks.`, fix);
+    }
+  }
+  for (const { name, suspended, kept } of members) {
+    if (suspended) {
+      const fix = "It has probably lost its data directory. `quorate doctor` gives the remedy.";
+      add("critical", `${name} serves nothing, because another cluster lists it as a member.`, fix);
+    }
+    for (const { path, bytes } of kept ?? []) {
+      const fix = "It may have writes that the cluster lacks. Inspect it with `quorate diff` before you delete it.";
+      add("warning", `${name} keeps ${size(bytes)} of displaced data in ${path}.`, fix);
+    }
+  }
+  return [...problems.values()];
 }
 
 /** @param {MemberRepairs} member */

@@ -6,7 +6,7 @@ use quorate::{MetricsText, RepairObstacle, RepairPhase};
 use quorate_admin::Id;
 use quorate_admin::repair::{MemberRepairs, RepairKind, RepairState};
 
-use crate::{Replica, Root, now_millis};
+use crate::{Lifecycle, Replica, Root, now_millis};
 
 const KINDS: [RepairKind; 3] = [RepairKind::Store, RepairKind::Log, RepairKind::Identity];
 
@@ -18,19 +18,37 @@ impl Replica {
         (report.state, report.detail) = self.repair_state();
         (report.repairs, report.recent) = (history.repairs(), history.recent(now_millis()));
         report.scrub = self.scrub_report();
+        report.kept = self.cluster.disk_usage.get().kept;
         report
     }
 
-    /// Whether the repair of this member's store waits for disk space.
+    /// Whether the repair of this member's store, or its rejoin, waits for disk space.
     pub fn repair_needs_space(&self, _root: &Root) -> bool {
         let repair = self.node().repair_status().current;
         repair.is_some_and(|repair| repair.obstacle == Some(RepairObstacle::NoSpace))
+            || self.rejoin_shortage().is_some()
+    }
+
+    /// Whether this member has a new ID, and has not caught up yet.
+    pub(crate) fn is_rejoining(&self) -> bool {
+        self.repairs().history.is_open(RepairKind::Identity) && self.lifecycle() != Lifecycle::Ready
+    }
+
+    fn rejoin_shortage(&self) -> Option<String> {
+        self.cluster
+            .disk_usage
+            .get()
+            .shortage
+            .filter(|_| self.is_rejoining())
     }
 
     fn repair_state(&self) -> (RepairState, Option<String>) {
         let history = &self.repairs().history;
         let (state, detail) = if let Some(repair) = self.node().repair_status().current {
             self.describe_store_repair(&repair)
+        } else if let Some(shortage) = self.rejoin_shortage() {
+            let detail = format!("its disk is too full for the cluster's data: {shortage}");
+            (RepairState::Waiting, detail)
         } else if history.is_open(RepairKind::Identity) {
             (RepairState::Verifying, "catching up under its new ID".into())
         } else if history.is_open(RepairKind::Store) {
@@ -57,7 +75,10 @@ impl Replica {
                 "the other members' stores differ from each other",
             ),
             (_, Some(RepairObstacle::NoSpace)) => {
-                (RepairState::Waiting, "its disk is too full for a new store")
+                let shortage = self.cluster.disk_usage.get().shortage;
+                let figures = shortage.map(|it| format!(": {it}")).unwrap_or_default();
+                let detail = format!("its disk is too full for a new store{figures}");
+                return (RepairState::Waiting, detail);
             }
             (_, Some(_)) if self.repairs().is_blocked.load(Relaxed) => (
                 RepairState::Blocked,
@@ -100,6 +121,15 @@ impl Replica {
         let about = "1 if this member's store has a corrupt block, and no repair is possible.";
         let is_damaged = self.repair_state().0 == RepairState::Damaged;
         page.gauge("quorate_store_damaged", about, u8::from(is_damaged));
+        let kept = self.cluster.disk_usage.get().kept;
+        let about = "Directories and files with displaced data that this member keeps until an operator deletes them.";
+        page.gauge("quorate_kept_data", about, kept.len());
+        let bytes: u64 = kept.iter().map(|kept| kept.bytes).sum();
+        page.gauge(
+            "quorate_kept_data_bytes",
+            "Disk space that this kept data takes.",
+            bytes,
+        );
         self.render_scrubs(page);
     }
 }

@@ -1,12 +1,14 @@
-//! The lines of `quorate status` about damage and repairs.
+//! The lines of `quorate status` about damage, repairs, kept data and conflicting histories.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_admin::repair::{MemberRepairs, RepairState, RepairsRequest};
+use quorate_admin::repair::{ConflictKind, MemberRepairs, RepairState, RepairsRequest};
 
 use crate::admin::doctor::paragraph;
 use crate::admin::time;
 use crate::client::Cluster;
+use crate::output;
 
 /// How long the request may delay the status. A member waits a second for a hung peer.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -19,7 +21,48 @@ pub(super) async fn describe(cluster: &Cluster) -> String {
         return String::new();
     };
     let lines = repairs.members.iter().filter_map(sentence);
-    lines.map(|line| paragraph("Repair: ", &line)).collect()
+    let text: String = lines.map(|line| paragraph("Repair: ", &line)).collect();
+    text + &histories(&repairs.members)
+}
+
+/// A paragraph for each conflict, suspended member and piece of kept data.
+fn histories(members: &[MemberRepairs]) -> String {
+    // Several members report the same conflict.
+    let mut problems = BTreeSet::new();
+    for member in members {
+        for conflict in &member.conflicts {
+            let id = conflict.member.to_string();
+            let name = if conflict.name.is_empty() {
+                &id
+            } else {
+                &conflict.name
+            };
+            problems.insert(match conflict.kind {
+                ConflictKind::Forked => format!("{name} has committed entries that the cluster lacks"),
+                ConflictKind::Unrelated => format!("another cluster answers at the address of {name}"),
+                _ => format!("the history of {name} conflicts with the cluster's"),
+            });
+        }
+        if member.suspended {
+            let name = &member.name;
+            problems.insert(format!(
+                "{name} serves nothing, because another cluster lists it as a member"
+            ));
+        }
+    }
+    let problem = |it| paragraph("PROBLEM: ", &format!("{it}; run `quorate doctor`"));
+    let mut text: String = problems.iter().map(problem).collect();
+    for member in members {
+        for kept in &member.kept {
+            let size = output::size(kept.bytes.try_into().unwrap_or(i64::MAX));
+            let line = format!(
+                "{} keeps {size} in {}; inspect it with `quorate diff`",
+                member.name, kept.path
+            );
+            text += &paragraph("Kept: ", &line);
+        }
+    }
+    text
 }
 
 fn sentence(member: &MemberRepairs) -> Option<String> {
@@ -39,4 +82,30 @@ fn sentence(member: &MemberRepairs) -> Option<String> {
         RepairState::Blocked => format!("{name} CANNOT repair its {kind}: {detail}"),
         _ => format!("{name} is repairing its {kind}: {detail}"),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_conflict_is_stated_once() {
+        let forked = json!({ "member": "3", "name": "n3", "kind": "forked" });
+        let members = json!([
+            { "name": "n1", "conflicts": [forked], "kept": [{ "path": "/d/\u{1b}", "bytes": 5 }] },
+            { "name": "n2", "conflicts": [forked, { "member": "a4", "kind": "unrelated" }] },
+            { "name": "n5", "suspended": true },
+            { "name": "of an earlier version" },
+        ]);
+        assert_eq!(
+            histories(&serde_json::from_value::<Vec<_>>(members).unwrap()),
+            "PROBLEM: another cluster answers at the address of a4; run `quorate doctor`\n\
+             PROBLEM: n3 has committed entries that the cluster lacks; run `quorate doctor`\n\
+             PROBLEM: n5 serves nothing, because another cluster lists it as a member; run\n         \
+             `quorate doctor`\n\
+             Kept: n1 keeps 5 B in /d/\\u{1b}; inspect it with `quorate diff`\n"
+        );
+    }
 }
