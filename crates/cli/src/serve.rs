@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::rejoin::{Admission, Rejoin};
-use quorate::{Fatal, Handle, Joined, Owner, StartError, TcpTransport, Transport};
+use quorate::{Fatal, Handle, Joined, Membership, Owner, StartError, TcpTransport, Transport};
 use quorate_server::backup::NodeConfigSource;
 use quorate_server::{
     API_VERSION, Address, ConsulPort, KvMachine, Member, Port, ServeError, ServerConfig, ServerOptions,
@@ -428,6 +428,7 @@ impl Process<'_> {
             Err(error) => return Err(Failure::refused(error.to_string())),
         };
         let (node, mut had_leader) = (server.node().clone(), false);
+        warn_if_alone(&self.settings, &node.status().membership);
         let patience = tokio::time::sleep(notify::READY_WITHOUT_MAJORITY);
         let is_manual = !rejoin.is_automatic();
         let failure = |fatal: &Fatal| match fatal {
@@ -457,6 +458,21 @@ impl Process<'_> {
             None => server.shutdown().await,
         };
         ended.map(|()| Ended::Stopped).map_err(|fatal| failure(&fatal))
+    }
+}
+
+/// A host that once ran with the defaults has bootstrapped a cluster of its own, and later flags do not change that.
+fn warn_if_alone(settings: &Settings, membership: &Membership) {
+    let has_had_peers = membership.voters.len() != 1
+        || !(membership.outgoing.is_empty()
+            && membership.learners.is_empty()
+            && membership.removed.is_empty());
+    if settings.members.len() > 1 && !settings.joins && !has_had_peers {
+        tracing::warn!(
+            "--initial-cluster lists other members, but is ignored: the data directory belongs to a cluster that has \
+             only ever had this member, so it runs alone. To form one cluster, start all members with empty data \
+             directories, or keep this one and add the others with `quorate member add`"
+        );
     }
 }
 

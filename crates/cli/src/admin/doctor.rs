@@ -3,12 +3,14 @@
 
 mod bundle;
 
+use std::cmp::Reverse;
 use std::path::PathBuf;
 
 use quorate_admin::doctor::{Diagnosis, DoctorRequest, Finding, Severity};
 
 use super::{call, print_json, wants_json};
 use crate::args::ClientArgs;
+use crate::client::endpoints::{Comparison, compare};
 use crate::client::{Cluster, Failure};
 use crate::output;
 use bundle::Bundle;
@@ -23,7 +25,8 @@ Examples:
   quorate doctor --fail-on critical -o json
   quorate doctor --bundle support.json
 
-One endpoint is enough: it asks the other members. The command needs the root role, but no quorum.
+One endpoint is enough: it asks the other members. If you give several, the command also checks that they \
+belong to one cluster. It needs the root role, but no quorum.
 
 The exit code is 0 if no finding reaches --fail-on, 1 if one does or the request is refused, and 3 if no \
 endpoint responds. Findings marked 'info' or 'unknown' never cause a failure.
@@ -51,7 +54,10 @@ enum FailOn {
 pub async fn run(args: Args) -> Result<(), Failure> {
     let json = wants_json(&args.client)?;
     let cluster = Cluster::new(&args.client)?;
-    let diagnosis = call(&cluster, &DoctorRequest {}).await?;
+    let mut diagnosis = call(&cluster, &DoctorRequest {}).await?;
+    if cluster.endpoints().len() > 1 {
+        add_comparison(&mut diagnosis, compare(&cluster).await);
+    }
     if json {
         print_json(&diagnosis);
     } else {
@@ -70,6 +76,42 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         return Err(Failure::silent());
     }
     Ok(())
+}
+
+/// Adds the check `endpoints`, which only the client can make: a member knows nothing of other clusters.
+fn add_comparison(diagnosis: &mut Diagnosis, Comparison { differences, silent }: Comparison) {
+    let mut add = |severity, message, fix: Option<&str>| {
+        diagnosis.severity = diagnosis.severity.max(severity);
+        diagnosis.findings.push(Finding {
+            check: "endpoints".to_owned(),
+            severity,
+            message,
+            fix: fix.map(str::to_owned),
+        });
+    };
+    for difference in &differences {
+        let fix = "The other checks cover only the first endpoint that responded. If these should be one cluster, \
+                   choose the one to keep. Stop the members of the others, inspect their data with `quorate diff`, \
+                   move it away, and add them with `quorate member add`.";
+        add(Severity::Critical, format!("{difference}."), Some(fix));
+    }
+    if !silent.is_empty() {
+        let message = format!("Not compared with the other endpoints: {}.", silent.join(", "));
+        add(
+            Severity::Unknown,
+            message,
+            Some("Run the command again when they respond."),
+        );
+    } else if differences.is_empty() {
+        add(
+            Severity::Ok,
+            "The endpoints agree on their cluster.".to_owned(),
+            None,
+        );
+    }
+    diagnosis
+        .findings
+        .sort_by_key(|finding| Reverse(finding.severity));
 }
 
 fn describe(diagnosis: &Diagnosis) -> String {

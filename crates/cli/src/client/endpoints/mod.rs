@@ -1,6 +1,7 @@
 //! `quorate endpoint …`: asks each endpoint separately. If one does not answer, the command names it and
 //! fails. Each command has its own file; this one has what they share.
 
+mod compare;
 mod hashkv;
 mod health;
 mod live;
@@ -11,6 +12,7 @@ use super::{Cluster, Failure, Fault, members};
 use crate::args::cluster::EndpointArgs;
 use crate::args::{ClientArgs, EndpointCommand, Form, WriteOut};
 use crate::output;
+pub use compare::{Comparison, compare};
 pub use status::status;
 
 /// The text below the options in `quorate status --help`.
@@ -38,11 +40,15 @@ pub async fn endpoint(command: EndpointCommand) -> Result<(), Failure> {
 /// The cluster at the endpoints that are to be asked: those of the options, or with `--cluster` those that
 /// the members name.
 pub async fn cluster_to_ask(args: &EndpointArgs) -> Result<Cluster, Failure> {
-    let cluster = Cluster::new(&args.client)?;
+    expand(&Cluster::new(&args.client)?, args).await
+}
+
+/// Like [`cluster_to_ask`], with the cluster that the options name.
+async fn expand(cluster: &Cluster, args: &EndpointArgs) -> Result<Cluster, Failure> {
     if !args.cluster {
-        return Ok(cluster);
+        return Ok(cluster.clone());
     }
-    let members = members::listed(&cluster).await?.members;
+    let members = members::listed(cluster).await?.members;
     let urls: Vec<String> = members
         .into_iter()
         .flat_map(|member| member.client_ur_ls)

@@ -14,7 +14,8 @@ use quorate_admin::upgrade::Upgrade;
 use quorate_proto::etcdserverpb::StatusResponse;
 use serde_json::json;
 
-use super::{EndpointAnswer, ask_each, cluster_to_ask, print};
+use super::{EndpointAnswer, ask_each, compare, expand, print};
+use crate::admin::doctor::paragraph;
 use crate::args::Form;
 use crate::args::cluster::EndpointArgs;
 use crate::client::etcdctl::json::{encode, quoted};
@@ -41,9 +42,10 @@ struct Status {
 pub async fn status(args: EndpointArgs) -> Result<(), Failure> {
     let form = args.client.form();
     let is_etcdctls = matches!(form, Form::Etcdctl(_));
-    let cluster = match cluster_to_ask(&args).await {
+    let given = Cluster::new(&args.client)?;
+    let cluster = match expand(&given, &args).await {
         Err(failure) if failure.is_unreachable() && !is_etcdctls => {
-            locally_known(&args).await.ok_or(failure)?
+            locally_known(&given).await.ok_or(failure)?
         }
         cluster => cluster?,
     };
@@ -62,19 +64,32 @@ pub async fn status(args: EndpointArgs) -> Result<(), Failure> {
         let ask_again = async |endpoint: &str| members::local_status_at(&cluster, endpoint).await.ok();
         measure_lag(&mut answers, &ask_again).await;
     }
-    let mut repairs = String::new();
+    let (mut repairs, mut differences) = (String::new(), Vec::new());
     if !is_etcdctls && !answers.is_empty() {
         let responding: Vec<String> = answers.iter().map(|status| status.url.clone()).collect();
         let responding = cluster.at(&responding);
-        let (members, upgrade);
-        (members, upgrade, repairs) = tokio::join!(
+        let mut compared = responding.clone();
+        if args.cluster {
+            // The list of members came from only one of the given endpoints.
+            compared.add_endpoints(given.endpoints());
+        }
+        let (members, upgrade, comparison);
+        (members, upgrade, repairs, comparison) = tokio::join!(
             details::members(&responding),
             details::upgrade(&responding),
-            repairs::describe(&responding)
+            repairs::describe(&responding),
+            compare(&compared)
         );
+        differences = comparison.differences;
         let members: Arc<[Member]> = members.into();
         for status in &mut answers {
-            status.members = members.clone();
+            status.members = if differences.is_empty() {
+                members.clone()
+            } else {
+                details::members(&cluster.at(std::slice::from_ref(&status.url)))
+                    .await
+                    .into()
+            };
             status.upgrade.clone_from(&upgrade);
         }
     }
@@ -85,13 +100,19 @@ pub async fn status(args: EndpointArgs) -> Result<(), Failure> {
     if form == Form::People {
         output::print(repairs.as_bytes());
     }
+    for difference in differences {
+        if form == Form::People {
+            output::print(paragraph("PROBLEM: ", &difference).as_bytes());
+        } else {
+            output::report(&format!("warning: {difference}"));
+        }
+    }
     failed.result()
 }
 
 /// For `--cluster` without a quorum: the members as one endpoint knows them.
-async fn locally_known(args: &EndpointArgs) -> Option<Cluster> {
-    let cluster = Cluster::new(&args.client).ok()?;
-    let members = details::members(&cluster).await;
+async fn locally_known(cluster: &Cluster) -> Option<Cluster> {
+    let members = details::members(cluster).await;
     let urls: Vec<String> = members
         .into_iter()
         .flat_map(|member| member.client_urls)
