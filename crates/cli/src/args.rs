@@ -281,6 +281,8 @@ unchanged. Leases are not copied.")]
     Recover(RecoverArgs),
     /// Save what is intact in a single member's damaged data
     Salvage(crate::salvage::SalvageArgs),
+    /// Show what kept data has that the cluster lacks
+    Diff(crate::diff::Args),
     /// Benchmark a cluster that serves the etcd v3 API
     #[command(after_help = crate::bench::args::EXAMPLES)]
     Bench {

@@ -227,7 +227,7 @@ fn range(key: &[u8], end: &[u8]) -> String {
 
 /// A directory that can only be read.
 #[derive(Debug)]
-struct ReadOnly(PathBuf);
+pub struct ReadOnly(pub PathBuf);
 
 #[derive(Debug)]
 struct ReadOnlyFile(File);

@@ -11,6 +11,7 @@ mod client;
 mod data_dir;
 mod debug_log;
 mod demo;
+mod diff;
 mod discovery;
 mod etcd_dir;
 mod exit_code;
@@ -150,6 +151,7 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Export(args) => snapshot::export::run(&args),
         Command::Migrate(args) => migrate::run(&args),
         Command::Recover(args) => recover::run(&args),
+        Command::Diff(args) => block_on(diff::run(args)),
         Command::Salvage(args) => salvage::run(&args),
         Command::Bench { command } => block_on(bench::run(command)),
         Command::Debug {

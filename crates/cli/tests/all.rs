@@ -21,6 +21,7 @@ mod faults;
 mod full_disk;
 mod identity;
 mod import_zookeeper;
+mod kept_data;
 mod leadership;
 mod lease_checkpoints;
 mod membership;

@@ -38,7 +38,9 @@ pub const GROUPS: [(&str, &[&str]); 9] = [
     ("Security", &["auth", "user", "role", "cert"]),
     (
         "Backup and recovery",
-        &["revert", "snapshot", "backup", "restore", "recover", "salvage"],
+        &[
+            "revert", "snapshot", "backup", "restore", "recover", "salvage", "diff",
+        ],
     ),
     (
         "Migration",

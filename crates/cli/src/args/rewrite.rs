@@ -132,12 +132,13 @@ fn split_prefix(words: &mut Vec<OsString>, is_implied: bool) {
 }
 
 /// Commands that etcdctl does not have. They must not make one of its abbreviations ambiguous.
-const NOT_IN_ETCDCTL: [&str; 25] = [
+const NOT_IN_ETCDCTL: [&str; 26] = [
     "backup",
     "bench",
     "cert",
     "debug",
     "demo",
+    "diff",
     "doctor",
     "du",
     "events",
