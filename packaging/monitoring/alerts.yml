@@ -112,6 +112,13 @@ groups:
           summary: A member needed three repairs in 24 hours.
           description: "The disk or memory of {{ $labels.instance }} is probably failing."
 
+      - alert: QuorateHistoryConflict
+        expr: quorate_history_conflicts{job=~".*quorate.*"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: A member's history conflicts with the cluster's.
+          description: "{{ $labels.instance }} refuses a member of another history. Run `quorate doctor`."
+
       - alert: QuorateKeptData
         expr: quorate_kept_data{job=~".*quorate.*"} > 0
         labels: {severity: warning}

@@ -333,6 +333,20 @@ tests:
               description: "n2 has completed no scrub for twice its interval."
 
   - interval: 1m
+    name: a conflicting history is reported at once
+    input_series:
+      - {series: 'quorate_history_conflicts{job="quorate", instance="n1"}', values: "0x10"}
+      - {series: 'quorate_history_conflicts{job="quorate", instance="n2"}', values: "0 1x10"}
+    alert_rule_test:
+      - alertname: QuorateHistoryConflict
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate, instance: n2}
+            exp_annotations:
+              summary: A member's history conflicts with the cluster's.
+              description: "n2 refuses a member of another history. Run `quorate doctor`."
+
+  - interval: 1m
     name: kept data is reported until it is deleted
     input_series:
       - {series: 'quorate_kept_data{job="quorate", instance="n1"}', values: "0x10"}

@@ -8,9 +8,10 @@ use std::path::Path;
 use quorate_admin::Id;
 use quorate_admin::cluster::{BackupState, Certificate, Contact, MemberReport};
 use quorate_admin::doctor::Severity::{self, Critical, Info, Warning};
-use quorate_admin::repair::RepairState;
+use quorate_admin::repair::{ConflictKind, RepairState};
 
 use super::clients::FAILURE_CODES;
+use super::conflicts::tests::conflict;
 use super::history::History;
 use super::repairs::tests as repairs;
 use super::tests::{Scene, writing};
@@ -141,6 +142,9 @@ const CONDITIONS: &[Condition] = &[
     }),
     (&["QuorateRepeatedRepairs"], "repairs", Warning, |it| {
         repairs::repair(it, RepairState::Healthy, 3)
+    }),
+    (&["QuorateHistoryConflict"], "peers", Critical, |it| {
+        conflict(it, ConflictKind::Forked)
     }),
     (&["QuorateKeptData"], "repairs", Warning, repairs::keep),
     (&["QuorateScrubOverdue"], "scrub", Warning, |it| {
