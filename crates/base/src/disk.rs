@@ -30,6 +30,26 @@ pub fn replace_file(disk: &dyn Disk, name: &str, staging: &str, content: &[u8]) 
     disk.sync_dir()
 }
 
+/// What the name of an [outvoted](keep_outvoted) file has before its number.
+pub const OUTVOTED: &str = ".outvoted-";
+
+/// Durably renames the file `copy`, if it exists, to `NAME.outvoted-N` with the first unused number. This is for
+/// [`StateMachine::keep_damaged`](crate::StateMachine::keep_damaged): a node never moves or deletes such a file.
+pub fn keep_outvoted(disk: &dyn Disk, copy: &str, name: &str) -> io::Result<()> {
+    let files = disk.list()?;
+    if !files.iter().any(|file| file == copy) {
+        return Ok(());
+    }
+    let mut names = (1..).map(|number| format!("{name}{OUTVOTED}{number}"));
+    disk.rename(
+        copy,
+        &names
+            .find(|name| !files.contains(name))
+            .expect("some number is free"),
+    )?;
+    disk.sync_dir()
+}
+
 /// One flat directory. Names are plain file names without separators.
 ///
 /// All methods take `&self`, since the log, the store and the snapshot stager share a disk. Each has its own

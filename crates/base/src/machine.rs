@@ -188,6 +188,14 @@ pub trait StateMachine: Send + 'static {
         self.restore(at, source)
     }
 
+    /// Called before and after [`rebuild`](StateMachine::rebuild) if the damaged state is intact and was only outvoted,
+    /// so that it may be the only right copy. Rename any files that were moved aside, so that neither
+    /// [`repaired`](StateMachine::repaired) nor a later repair deletes them; [`keep_outvoted`](crate::disk::keep_outvoted)
+    /// does that for one file. An error ends the node, unless it says that the disk is full.
+    fn keep_damaged(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// The rebuilt state is verified and has caught up, so the damaged copy can be deleted. An error is only
     /// logged.
     fn repaired(&mut self) -> io::Result<()> {

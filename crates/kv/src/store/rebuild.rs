@@ -1,5 +1,5 @@
 //! Tells damage from other errors, and replaces a damaged file without reading it. The damaged file is kept as
-//! `store.corrupt` until its replacement has been verified.
+//! `store.corrupt` until its replacement has been verified. An outvoted one then becomes `store.outvoted-N`.
 
 use std::io;
 use std::sync::Arc;
@@ -73,6 +73,11 @@ impl Store {
         damage_marker::remove(&disk)?;
         *self = Store::open(disk.inner(), options)?;
         disk.check()
+    }
+
+    /// Renames the file that [`rebuild`](Store::rebuild) has kept on `disk`, so that it is never deleted.
+    pub(crate) fn keep_damaged_copy(disk: &dyn Disk) -> io::Result<()> {
+        quorate_base::disk::keep_outvoted(disk, COPY, FILE)
     }
 
     /// Deletes the damaged file that [`rebuild`](Store::rebuild) has kept.
