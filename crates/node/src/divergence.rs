@@ -6,8 +6,26 @@ use std::collections::{BTreeMap, VecDeque};
 use quorate_base::{Index, NodeId};
 use quorate_raft::{Membership, quorum};
 
+use crate::event::Nanos;
+
+/// How long an outvoted member waits to learn whether the others agree with each other.
+const MAX_UNDECIDED: Nanos = 10_000_000_000;
 /// How many hashes of each member wait for their counterpart.
 const MAX_SAMPLES: usize = 16;
+
+/// What the hashes mean for this member's state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Standing {
+    /// It may be that of a majority.
+    Plausible,
+    /// It is not, and the next hashes will show whether the others agree. It must not be read meanwhile.
+    InDoubt,
+    /// It has to be repaired. The repair decides whether independent copies outvote it.
+    Diverged,
+    /// No majority can have one state, so a repair could never finish. The member must stop.
+    NoMajority,
+}
 
 /// The recent hashes of this member and its peers.
 #[derive(Debug, Default)]
@@ -21,6 +39,8 @@ pub struct StateHashes {
     others: BTreeMap<NodeId, VecDeque<(Index, u64)>>,
     /// The last entry after which each peer had this member's hash.
     agreed: BTreeMap<NodeId, Index>,
+    /// Since when this member has been [in doubt](Standing::InDoubt).
+    doubted_since: Option<Nanos>,
 }
 
 impl StateHashes {
@@ -64,6 +84,40 @@ impl StateHashes {
     pub fn own(&self, index: Index) -> Option<u64> {
         let sample = self.own.iter().find(|sample| sample.0 == index);
         sample.map(|sample| sample.1)
+    }
+
+    /// Decides what `me` has to do. Only a member that `can_repair` its state waits for further hashes.
+    pub fn standing(
+        &mut self,
+        now: Nanos,
+        config: &Membership,
+        me: NodeId,
+        can_repair: impl FnOnce() -> bool,
+    ) -> Standing {
+        if self.outvoted_by(config).is_none() {
+            self.doubted_since = None;
+            return Standing::Plausible;
+        }
+        if !self.may_have_majority(config, me) {
+            return Standing::NoMajority;
+        }
+        let waits = now < *self.doubted_since.get_or_insert(now) + MAX_UNDECIDED;
+        if can_repair() && waits && !self.has_majority(config) {
+            Standing::InDoubt
+        } else {
+            Standing::Diverged
+        }
+    }
+
+    /// Who agrees with `me` (0) and who does not (1), in comparisons from the entry `since` on. `None` before the first.
+    pub(crate) fn opinions(&self, me: NodeId, since: Index) -> Option<BTreeMap<NodeId, u64>> {
+        let agreed = self.agreed.iter().filter(|(_, at)| **at >= since);
+        let mut opinions: BTreeMap<_, _> = agreed.map(|(id, _)| (*id, 0)).collect();
+        if opinions.is_empty() {
+            return None;
+        }
+        opinions.extend(self.differing.keys().map(|id| (*id, 1)).chain([(me, 0)]));
+        Some(opinions)
     }
 
     /// The peers that differ from this member, if the rest are no quorum. This member's state is then not the

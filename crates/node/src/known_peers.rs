@@ -196,6 +196,11 @@ impl KnownPeers {
         }
     }
 
+    /// Whether this greeting shows a start that is not on record, and that does not contradict the record.
+    pub fn is_new_start(&self, hello: &Hello) -> bool {
+        matches!(self.clone().admit(hello.from, hello), Ok(Changed::MustSave))
+    }
+
     /// Records that `term` is durable at a peer, and that it has acknowledged the committed entries up to
     /// `matched`. Returns whether that is new. Saving it can wait.
     pub fn note(&mut self, peer: NodeId, term: Term, matched: Index) -> bool {

@@ -22,8 +22,9 @@
 //! | what the peers have shown of their data directories, and which are refused | [`known_peers`] |
 //! | new IDs for members that have lost their data | [`rejoin`] |
 //! | client sessions, for the state machines of both drivers | [`session`] |
-//! | comparing the members' states | [`divergence`] |
-//! | rebuilding a damaged state machine from a peer | [`repair`] |
+//! | sampled hashes of the members' states | [`divergence`] |
+//! | comparing the members' states, and rebuilding a damaged one | [`repair`] |
+//! | which history the entries belong to; what may be deleted | [`history`]; [`displaced`] |
 //! | many groups on one host | [`groups`] |
 
 pub mod about;
@@ -33,6 +34,7 @@ mod changes;
 mod codec;
 mod config;
 mod conflicts;
+pub mod displaced;
 pub mod divergence;
 pub mod entry;
 pub mod event;
@@ -42,6 +44,7 @@ mod full_disk;
 pub mod groups;
 pub mod handshake;
 mod hanging;
+pub mod history;
 pub mod known_peers;
 mod lease;
 pub mod message;

@@ -1,6 +1,7 @@
 //! The step function: events in, effects out. It connects the parts of a node, each of which has its own
 //! file.
 
+mod history;
 mod levels;
 mod log_repair;
 mod repair;
@@ -23,6 +24,7 @@ use crate::event::{Effects, Event, Failure, Nanos, Reason, StageOp, Token};
 use crate::fill::Appends;
 use crate::full_disk::FullDisk;
 use crate::hanging::{Hanging, held_by_others};
+use crate::history::tracker::Tracker;
 use crate::lease::Lease;
 use crate::message::PeerMessage;
 use crate::outbox::Outbox;
@@ -64,6 +66,8 @@ pub struct Node {
     incoming: incoming::Incoming,
     outgoing: outgoing::Outgoing,
     repairs: Repairs,
+    /// `None` unless the driver has [enabled](Node::enable_history) it.
+    history: Option<Box<Tracker>>,
     /// See [`Event::AvoidLeading`].
     avoids_leading: bool,
     /// The state machine keeps everything up to here in a crash.
@@ -116,6 +120,7 @@ impl Node {
             incoming: incoming::Incoming::new(start.restore.is_some()),
             outgoing: outgoing::Outgoing::new(&config),
             repairs: Repairs::default(),
+            history: None,
             avoids_leading: false,
             machine_durable: start.durable,
             retention: None,
@@ -154,6 +159,7 @@ impl Node {
                 }
             }
             Event::LinkUp(peer) => {
+                self.note_connection(&event);
                 self.disconnected.remove(&peer);
                 self.changes.levels.set_connected(peer, true);
                 self.full_disk.link_up(peer);
@@ -162,6 +168,7 @@ impl Node {
                 self.raft.step(Input::Reachable(peer));
             }
             Event::LinkDown(peer) => {
+                self.note_connection(&event);
                 self.disconnected.insert(peer);
                 self.changes.levels.set_connected(peer, false);
                 self.full_disk.link_down(peer);
@@ -169,13 +176,16 @@ impl Node {
             }
             Event::Gone(peer) => self.on_gone(peer),
             Event::Met { peer, features } => {
+                self.note_connection(&event);
                 self.changes
                     .levels
                     .met(self.now, self.raft.config(), peer, features);
             }
             Event::Dropped { to, message } => self.on_dropped(to, message),
-            Event::Propose { token, .. } if self.repairs.is_repairing => self.out.answer(token, UNDER_REPAIR),
-            Event::Read { token, .. } if self.repairs.is_repairing => {
+            Event::Propose { token, .. } if self.repairs.refuses_requests => {
+                self.out.answer(token, UNDER_REPAIR)
+            }
+            Event::Read { token, .. } if self.repairs.refuses_requests => {
                 reached!("node.repair.refuses_read");
                 self.out.effects.reads.push((token, Err(UNDER_REPAIR)));
             }
@@ -271,7 +281,7 @@ impl Node {
     /// Like an [`Event::Read`] that is not forwarded, except that the answer waits only until the commands with
     /// one of these conflict keys, and those of earlier terms, are applied.
     pub fn confirm(&mut self, now: Nanos, token: Token, keys: Vec<u64>, deadline: Nanos) {
-        if !self.repairs.is_repairing {
+        if !self.repairs.refuses_requests {
             self.reads.restrict_next(keys);
         }
         let forward = false;
@@ -583,6 +593,12 @@ impl Node {
                 });
             }
             PeerMessage::SnapshotBegin { stream, term, meta } => {
+                if !self.may_follow((from, term), [meta.last]) {
+                    return;
+                }
+                if term >= self.raft.term() && meta.last.index > self.raft.commit() {
+                    self.note_copy(from, meta.last);
+                }
                 // The core checks first whether the sender leads, as with every message of a leader.
                 let body = Body::InstallSnapshot { last: meta.last };
                 self.raft.step(Input::Message {
@@ -642,6 +658,9 @@ impl Node {
                     return;
                 }
             }
+        }
+        if !self.may_follow((from, term), [prev].into_iter().chain(ids.iter().copied())) {
+            return;
         }
         if self.raft.role() == RoleKind::Leader {
             reached!("node.message.append_to_leader");

@@ -9,17 +9,20 @@
 //! | An ID that may have voted or acknowledged is replaced, by an ordinary membership change | [`judge`] |
 //! | Only a place that the cluster has for the address is given out | [`place_of`] |
 //! | The applicant is the process at that address, and the member is not running elsewhere | [`judge`] |
+//! | Data of another history is never displaced | [`Applicant::next_step`] |
 //! | Replacements are rate-limited | [`judge`], [`recent_replacements`] |
 //! | A cluster is bootstrapped only if every initial member is empty | [`Applicant::next_step`] |
 //! | The loss of a majority is reported, and never repaired | [`Outage`], [`should_recover`] |
 
 mod applicant;
+mod files;
 mod ids;
 mod leader;
 mod message;
 mod outage;
 
 pub use applicant::{Obstacle, Step};
+pub use files::Files;
 pub use ids::{LIMIT_PERIOD, is_replacement, is_successor, keep_places, recent_replacements};
 pub use leader::{Denial, Evidence, Grant, judge, place_of};
 pub use message::{Applicant, Data, Question, Reply, View};

@@ -2,15 +2,18 @@
 //! Raft continues. `docs/internals/repair.md` describes the protocol and its safety rules.
 //!
 //! `target` is the damaged member's side, and `source` that of its peers. [`Ledger`] is the durable record. The
-//! snapshot travels like one from a leader, in a transfer of term 0.
+//! snapshot travels like one from a leader, in a transfer of term 0. `audit` finds states that differ, with the same
+//! digests, and `sources` decides which of them is right.
 //!
 //! A driver enables repair with [`Boot::enable_repair`](crate::Boot::enable_repair), reports damage with
 //! [`Node::machine_damaged`](crate::Node::machine_damaged), and exchanges [`RepairOp`]s and [`RepairEvent`]s with
 //! the node.
 
+pub(crate) mod audit;
 mod ledger;
 mod message;
 pub(crate) mod source;
+mod sources;
 pub(crate) mod target;
 
 use quorate_base::{Damage, LogId, NodeId};
@@ -19,11 +22,16 @@ use quorate_raft::{Membership, Raft};
 use crate::apply::Applier;
 use crate::config::NodeConfig;
 use crate::event::{Nanos, StreamId};
+use crate::history::{History, HistoryStatus, Provenance, Relation};
 use crate::outbox::Outbox;
 use crate::snapshot::incoming::Incoming;
 use crate::snapshot::outgoing::Outgoing;
+use crate::upgrade::Levels;
+pub use audit::{Absence, Audit};
 pub use ledger::{LEDGER, Ledger};
 pub use message::{RepairMessage, Report};
+pub(crate) use sources::Sources;
+pub use sources::Verdict;
 
 /// A peer that is silent for this many election timeouts no longer takes part in a repair.
 const SILENCE: Nanos = 5;
@@ -110,12 +118,24 @@ impl RepairPhase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RepairObstacle {
-    /// The other voters that are reachable, healthy and upgraded are not a majority.
+    /// The other voters that are reachable, healthy and upgraded are not a majority, and others may be intact too.
     NoQuorum,
-    /// The other voters' states differ, and no majority has the same one.
+    /// The intact states differ, and no majority of independent copies has the same one.
     Disagreement,
     /// This member's disk is full.
     NoSpace,
+    /// All other voters have answered, and too few of them have an intact state.
+    NoIntactMajority,
+}
+
+impl RepairObstacle {
+    /// Whether only an operator can remove it, by deciding which state is right.
+    pub fn needs_decision(self) -> bool {
+        matches!(
+            self,
+            RepairObstacle::Disagreement | RepairObstacle::NoIntactMajority
+        )
+    }
 }
 
 /// The state of a repair.
@@ -159,6 +179,19 @@ pub enum RepairOp {
     DeleteCopy,
     /// The repair is over. If it has [failed](RepairPhase::Failed), stop the node.
     End(RepairProgress),
+    /// The [comparison](crate::Node::compare_states) has ended. `None` if this member had no leader or no digest.
+    Audited(Option<Audit>),
+    /// A comparison has found this damage. Report it with [`Node::machine_damaged`](crate::Node::machine_damaged).
+    Outvoted(Damage),
+    /// Send this in an envelope. It may be lost.
+    Announce(NodeId, Provenance),
+    /// [Save](crate::history::HistoryFile::save) this before any later restore or rebuild. Answer only a failure, with
+    /// [`RepairEvent::HistoryNotSaved`].
+    SaveHistory(Provenance),
+    /// Use this history in handshakes from now on, and show this status.
+    PublishHistory(History, HistoryStatus),
+    /// Stop the node for this reason, and keep it from starting again. Carry out the other operations first.
+    Contradicted(String),
 }
 
 /// What the driver tells the node.
@@ -175,6 +208,16 @@ pub enum RepairEvent {
     Rebuilt(Option<u64>),
     /// [`RepairOp::Rebuild`] found the disk full.
     NoSpace,
+    /// A peer has [announced](RepairOp::Announce) where its data comes from.
+    Announced(NodeId, Provenance),
+    /// [`RepairOp::SaveHistory`] has failed. The node repeats it.
+    HistoryNotSaved,
+    /// The process at this member's address has a conflicting history.
+    Conflict(NodeId, Relation),
+    /// A process of a forked history has tried to connect as this member, which is not connected otherwise.
+    ForkedCaller(NodeId),
+    /// This member of a cluster with the same ID has tried to connect, and its cluster has had a leader.
+    Claimed(NodeId),
 }
 
 /// The parts of a node that a repair works with.
@@ -182,6 +225,8 @@ pub(crate) struct Context<'a> {
     pub now: Nanos,
     pub config: &'a NodeConfig,
     pub raft: &'a Raft,
+    pub levels: &'a Levels,
+    pub sources: &'a Sources,
     pub applier: &'a mut Applier,
     pub incoming: &'a mut Incoming,
     pub outgoing: &'a mut Outgoing,

@@ -4,6 +4,7 @@
 mod common;
 mod full_disks;
 mod groups;
+mod histories;
 mod membership;
 mod patience;
 mod rejoin;

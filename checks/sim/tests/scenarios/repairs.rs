@@ -164,6 +164,19 @@ fn nothing_is_repaired_without_a_majority_that_agrees() -> Outcome {
 }
 
 #[test]
+fn unreadable_stores_are_rebuilt_from_the_only_intact_one() -> Outcome {
+    for nodes in [2, 3] {
+        let (mut cluster, _, followers) = cluster(nodes, 5, 3)?;
+        followers.iter().for_each(|id| cluster.taint(*id, 0));
+        followers
+            .iter()
+            .try_for_each(|id| await_repair(&mut cluster, *id))?;
+        cluster.finish()?;
+    }
+    Ok(())
+}
+
+#[test]
 fn a_wrong_peer_is_outvoted_and_two_members_are_repaired_at_once() -> Outcome {
     for seed in 0..4 {
         let (mut cluster, leader, followers) = cluster(5, seed, 3)?;

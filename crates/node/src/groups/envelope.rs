@@ -7,6 +7,7 @@ use quorate_base::{GroupId, Index, NodeId, Term};
 use super::presence::Beat;
 use super::report::ReplicaReport;
 use crate::codec::{DecodeError, Put, Reader};
+use crate::history::Provenance;
 use crate::message::PeerMessage;
 use crate::repair::RepairMessage;
 use crate::wire::{self, Frame};
@@ -29,6 +30,7 @@ const HEALTH: u8 = 11;
 const INQUIRY: u8 = 12;
 const REPORT: u8 = 13;
 const REPAIR: u8 = 32;
+const PROVENANCE: u8 = 33;
 
 /// A frame from one member of a group to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,6 +120,8 @@ pub enum Content {
     },
     /// The answer to the inquiry with this number.
     Report(u64, Box<ReplicaReport>),
+    /// Where the sender's data comes from.
+    Provenance(Provenance),
 }
 
 impl Envelope {
@@ -180,6 +184,10 @@ impl Envelope {
                 put(REPORT, &[*number]);
                 report.encode(&mut head);
             }
+            Content::Provenance(provenance) => {
+                put(PROVENANCE, &[]);
+                provenance.write(&mut head);
+            }
             Content::Unknown => put(0, &[]),
         }
         let head = head.into();
@@ -232,6 +240,7 @@ impl Envelope {
                 replica: NodeId(reader.u64()?),
             },
             REPORT => Content::Report(reader.u64()?, Box::new(ReplicaReport::decode(&mut reader)?)),
+            PROVENANCE => Content::Provenance(Provenance::read(&mut reader)?),
             _ => Content::Unknown,
         };
         Ok(Envelope::new(group, from, to, content))

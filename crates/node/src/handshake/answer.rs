@@ -9,6 +9,7 @@
 //! | 3 | refused for now |
 //! | 4 | the membership, to an inquiry: cluster (8), listener (8), configuration, CRC32C of these (4) |
 //! | 5 | refused for good: the dialler was removed from the cluster |
+//! | 7, 8 | refused for now: the dialler is a [`Stranger`](super::Stranger) |
 
 use bytes::Bytes;
 use quorate_base::NodeId;

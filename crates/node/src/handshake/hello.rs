@@ -15,7 +15,8 @@
 //!     49      4  length of the rest
 //!     53      …  incarnation (8), number of nonces (4), nonces (8 each), term (8), last index (8), lease
 //!                timeout in ms (4, 0 is off), number of addresses (4), addresses (length (4), UTF-8)
-//!             8  group; left out for group 0
+//!             8  group; left out for group 0, unless a history follows
+//!             …  the dialler's [`History`], once that has an ID, and so only in a cluster at feature level 6
 //!             4  CRC32C of everything before it
 //! ```
 //!
@@ -32,6 +33,7 @@ use quorate_marks::reached;
 
 use super::{Founding, PROTOCOL, Refusal, Served};
 use crate::codec::{DecodeError, Put, Reader, length};
+use crate::history::History;
 
 /// What every connection between members starts with.
 pub const MAGIC: [u8; 8] = *b"quorate\x01";
@@ -43,7 +45,7 @@ pub const HELLO_LEN: usize = 49;
 pub const MAX_NONCES: usize = 32;
 
 /// The longest rest of a greeting that is read.
-const MAX_INFO: usize = 8 << 10;
+const MAX_INFO: usize = 16 << 10;
 /// The most addresses of one node, and the longest.
 const MAX_ADDRESSES: (usize, usize) = (16, 300);
 /// Bytes of the field that tells the length of the rest.
@@ -121,6 +123,12 @@ impl Hello {
 
     /// The bytes to send.
     pub fn encode(&self) -> Bytes {
+        self.encode_with(&History::default())
+    }
+
+    /// The bytes to send, with the dialler's history if that has an ID. Earlier releases cannot read those, but they
+    /// are no members of a cluster with a history ID.
+    pub fn encode_with(&self, history: &History) -> Bytes {
         let mut bytes = MAGIC.to_vec();
         bytes.put_u32(PROTOCOL);
         assert!(self.features <= u32::from(u8::MAX), "feature levels are small");
@@ -129,7 +137,11 @@ impl Hello {
             bytes.put_u64(number);
         }
         bytes.put_u8(self.lane);
-        let rest = self.info.encode();
+        let mut rest = self.info.encode();
+        if history.id().is_some() {
+            rest.put_u64(GroupId::ZERO.0);
+            history.write(&mut rest);
+        }
         bytes.put_u32(length(rest.len() + LENGTH));
         bytes.extend_from_slice(&rest);
         bytes.put_u32(crc32c::crc32c(&bytes));
@@ -159,6 +171,11 @@ impl Hello {
 
     /// Reads a whole greeting, or refuses it: another protocol, or a group that this program does not have.
     pub fn decode(bytes: Bytes) -> Result<Hello, Refusal> {
+        Hello::decode_with_history(bytes).map(|(hello, _)| hello)
+    }
+
+    /// Like [`decode`](Hello::decode). The history is empty if the dialler has sent none.
+    pub fn decode_with_history(bytes: Bytes) -> Result<(Hello, History), Refusal> {
         if Hello::needs(&bytes)? != bytes.len() {
             return Err(Refusal::NotAPeer);
         }
@@ -168,15 +185,15 @@ impl Hello {
             return Err(Refusal::Protocol { theirs });
         }
         match Hello::read(bytes).map_err(|_| Refusal::NotAPeer)? {
-            (hello, GroupId::ZERO) => Ok(hello),
-            (_, group) => {
+            (hello, GroupId::ZERO, history) => Ok((hello, history)),
+            (_, group, _) => {
                 reached!("node.handshake.other_group");
                 Err(Refusal::Group(group))
             }
         }
     }
 
-    fn read(bytes: Bytes) -> Result<(Hello, GroupId), DecodeError> {
+    fn read(bytes: Bytes) -> Result<(Hello, GroupId, History), DecodeError> {
         let Some((covered, crc)) = bytes.split_last_chunk::<4>() else {
             return Err(DecodeError::Short);
         };
@@ -197,6 +214,11 @@ impl Hello {
             true => GroupId::ZERO,
             false => GroupId(reader.u64()?),
         };
+        let history = if reader.is_empty() {
+            History::default()
+        } else {
+            History::read(&mut reader)?
+        };
         reader.end()?;
         let hello = Hello {
             features,
@@ -207,7 +229,7 @@ impl Hello {
             lane,
             info,
         };
-        Ok((hello, group))
+        Ok((hello, group, history))
     }
 }
 

@@ -16,21 +16,25 @@ mod founding;
 mod gathering;
 mod hello;
 mod refusal;
+mod stranger;
 mod version1;
 
 pub use answer::{ANSWER_HEAD, Answer, Verdict, Welcome, answer_len};
 pub use certificate::Certificate;
+pub(crate) use founding::mix;
 pub use founding::{Founding, Served};
 pub use gathering::Gathering;
 pub use hello::{HELLO_LEN, Hello, MAGIC, MAX_NONCES, NodeInfo};
 pub use refusal::{Local, Older, Refusal};
+pub use stranger::Stranger;
 
 /// The protocol version that this program speaks.
 pub const PROTOCOL: u32 = 2;
 
 /// The feature level of this program. Level 2 brought membership changes, level 3 users and roles, level 4
-/// ZooKeeper's sessions and nodes, and level 5 the formats and commands of version 0.2.0.
-pub const FEATURE_LEVEL: u32 = 5;
+/// ZooKeeper's sessions and nodes, level 5 the formats and commands of version 0.2.0, and level 6
+/// [histories](crate::history).
+pub const FEATURE_LEVEL: u32 = 6;
 
 /// The highest feature level that a cluster reaches without finalizing its upgrade.
 pub const AUTOMATIC_LEVEL: u32 = 4;

@@ -1,16 +1,19 @@
 //! Connects [repairs](crate::repair) to the rest of a node: it stops and resumes the state machine, and routes
 //! the messages and events.
 
-use quorate_base::{Damage, Index, LogId, NodeId};
+use quorate_base::{Damage, DamageKind, Index, LogId, NodeId};
 use quorate_marks::reached;
 use quorate_raft::{Input, Priority, RoleKind};
 
 use super::Node;
+use crate::displaced::{Displaced, may_delete};
 use crate::event::{Failure, MachineOp, Nanos, Reason, SnapshotOp, StageOp, StreamId};
+use crate::history::HISTORY_LEVEL;
+use crate::repair::audit::{self, Round};
 use crate::repair::source::Offers;
 use crate::repair::target::{Target, announce};
 use crate::repair::{
-    Context, RepairEvent, RepairMessage, RepairOp, RepairProgress, RepairSetup, Report, other_voters,
+    Context, RepairEvent, RepairMessage, RepairOp, RepairProgress, RepairSetup, Report, Sources, other_voters,
 };
 use crate::snapshot::incoming::Identity;
 
@@ -23,7 +26,11 @@ pub(super) struct Repairs {
     /// `None` if the driver does not repair its state machine. It may still be a source for others.
     target: Option<Box<Target>>,
     offers: Offers,
-    ops: Vec<RepairOp>,
+    /// The comparison that this member has begun, and the number of all so far.
+    audit: Option<Round>,
+    audits: u64,
+    pub sources: Sources,
+    pub ops: Vec<RepairOp>,
     /// The log is being compacted although the state machine is stopped, and when that may happen next.
     pub is_trimming: bool,
     next_trim: Nanos,
@@ -31,6 +38,8 @@ pub(super) struct Repairs {
     committed: Index,
     // The rest follows from the fields above. It is cached, since every step asks for it.
     pub is_repairing: bool,
+    /// The node is under repair or suspended.
+    pub refuses_requests: bool,
     pub is_active: bool,
     pub deadline: Option<Nanos>,
 }
@@ -66,6 +75,40 @@ impl Node {
         self.applier.is_stopped()
     }
 
+    /// Whether the damaged state must be [kept](quorate_base::StateMachine::keep_damaged) once it is replaced.
+    pub fn keeps_damaged_state(&self) -> bool {
+        // A disputed state may be the only right one, even if it has become corrupt since.
+        let is_disputed = self.history.as_ref().is_some_and(|tracker| tracker.is_disputed());
+        let kind = |repair: &RepairProgress| {
+            if is_disputed {
+                DamageKind::Diverged
+            } else {
+                repair.damage.kind()
+            }
+        };
+        self.repair()
+            .is_some_and(|repair| !may_delete(Displaced::State(kind(repair))))
+    }
+
+    /// Begins to compare the states of all members. [`RepairOp::Audited`] has the result.
+    ///
+    /// # Panics
+    /// If the previous comparison has not ended.
+    pub fn compare_states(&mut self, now: Nanos) {
+        assert!(self.repairs.audit.is_none(), "one comparison runs at a time");
+        self.now = self.now.max(now);
+        // The rounds of repairs count up from the nonce.
+        self.repairs.audits += 1;
+        let number = self.config.nonce.wrapping_sub(self.repairs.audits);
+        if !self.repairs.is_repairing {
+            self.repairs.audit = self.with_repairs(|_, _, cx| Round::begin(cx, number));
+        }
+        if self.repairs.audit.is_none() {
+            self.repairs.ops.push(RepairOp::Audited(None));
+        }
+        self.update_repairs();
+    }
+
     /// The number of repairs within the limit's period, including those of earlier runs.
     pub fn recent_repairs(&self) -> u32 {
         self.repairs
@@ -85,6 +128,9 @@ impl Node {
         }
         self.now = self.now.max(now);
         self.drain_core();
+        if damage.kind() == DamageKind::Diverged {
+            self.dispute_state();
+        }
         self.repairs
             .target
             .as_mut()
@@ -95,6 +141,9 @@ impl Node {
         self.reads.expire(Nanos::MAX, &mut self.out);
         for (_, result) in &mut self.out.effects.reads {
             *result = Err(UNDER_REPAIR);
+        }
+        if let Some(audit) = self.repairs.audit.take() {
+            self.with_repairs(|_, _, cx| audit.abandon(cx));
         }
         self.with_repairs(|_, offers, cx| offers.withdraw_all(cx));
         self.update_repairs();
@@ -113,11 +162,23 @@ impl Node {
             RepairEvent::Digest(stream, digest) => {
                 self.with_repairs(|_, offers, cx| offers.digested(cx, stream, digest));
             }
+            RepairEvent::Announced(from, provenance) => self.on_announcement(from, provenance),
+            RepairEvent::Conflict(peer, relation) => self.on_conflict(peer, relation),
+            RepairEvent::ForkedCaller(peer) => self.history.iter_mut().for_each(|it| it.called(peer)),
+            RepairEvent::HistoryNotSaved => self.history.iter_mut().for_each(|it| it.save_failed()),
+            RepairEvent::Claimed(by) => {
+                if let Some(tracker) = &mut self.history {
+                    tracker.claimed(self.now, &self.raft, by);
+                }
+            }
             RepairEvent::NoSpace => self.with_target(|target, cx| target.rebuild_failed(cx)),
             RepairEvent::Rebuilt(digest) => {
                 if let Some(at) = self.with_target(|target, cx| target.rebuilt(cx, digest)) {
                     self.full_disk.snapshot_fitted();
                     self.resume_machine(at);
+                    if self.with_target(|target, _| target.is_independent()) {
+                        self.confirm_copy(at.index);
+                    }
                 }
             }
         }
@@ -142,6 +203,8 @@ impl Node {
             now: self.now,
             config: &self.config,
             raft: &self.raft,
+            levels: &self.changes.levels,
+            sources: &self.repairs.sources,
             applier: &mut self.applier,
             incoming: &mut self.incoming,
             outgoing: &mut self.outgoing,
@@ -160,7 +223,35 @@ impl Node {
     }
 
     fn on_repair_message(&mut self, from: NodeId, message: RepairMessage) {
+        match message {
+            RepairMessage::Report(round, report) => {
+                if let Some(audit) = &mut self.repairs.audit {
+                    audit.report(self.now, from, round, report);
+                }
+            }
+            // A result counts only for the state that was reported, whose view a repair would have closed.
+            RepairMessage::Confirmed(round) => {
+                if let Some(at) = self.repairs.offers.reported(from, round) {
+                    self.confirm_copy(at);
+                }
+            }
+            RepairMessage::Outvoted(round) | RepairMessage::Disputed(round) => {
+                let Some(at) = self.repairs.offers.reported(from, round) else {
+                    return;
+                };
+                self.dispute_state();
+                if message == RepairMessage::Outvoted(round) && self.can_repair() {
+                    let why = format!("its state after entry {at} differs from that of a majority");
+                    let damage = Damage::new(DamageKind::Diverged, why);
+                    self.repairs.ops.push(RepairOp::Outvoted(damage));
+                }
+            }
+            _ => {}
+        }
         let (is_healthy, me) = (!self.repairs.is_repairing, self.raft.id());
+        let is_unreadable = self
+            .repair()
+            .is_some_and(|it| it.damage.kind() != DamageKind::Diverged);
         self.with_repairs(|own, offers, cx| match message {
             RepairMessage::Report(round, report) => {
                 if let Some(own) = own.filter(|_| from != me) {
@@ -173,7 +264,14 @@ impl Node {
                     offers.inspect(cx, from, round, cx.raft.last().index);
                 }
             }
-            RepairMessage::Compare(_) => {}
+            RepairMessage::Audit(round) if cx.raft.role() == RoleKind::Leader => {
+                audit::announce(cx, from, round)
+            }
+            RepairMessage::Compare(_)
+            | RepairMessage::Audit(_)
+            | RepairMessage::Confirmed(_)
+            | RepairMessage::Outvoted(_)
+            | RepairMessage::Disputed(_) => {}
             RepairMessage::Poll(round) if is_healthy => offers.poll(cx, from, round),
             RepairMessage::Inspect { round, target, index } if is_healthy => {
                 offers.inspect(cx, target, round, index);
@@ -183,8 +281,13 @@ impl Node {
                     RepairMessage::Inspect { target, .. } => target,
                     _ => from,
                 };
-                let report = RepairMessage::Report(round, Report::Damaged);
-                cx.ops.push(RepairOp::Send(to, report));
+                let report = if is_unreadable && cx.levels.of(to) >= Some(HISTORY_LEVEL) {
+                    Report::Unreadable
+                } else {
+                    Report::Damaged
+                };
+                cx.ops
+                    .push(RepairOp::Send(to, RepairMessage::Report(round, report)));
             }
             RepairMessage::Fetch(round) => offers.fetch(cx, from, round),
             RepairMessage::Release(round) => offers.release(cx, from, round),
@@ -195,6 +298,9 @@ impl Node {
     pub(super) fn on_pull_begin(&mut self, transfer: Identity) {
         let target = self.repairs.target.as_ref();
         let is_expected = target.is_some_and(|target| target.expects(transfer.from, transfer.meta.last));
+        if is_expected {
+            self.note_copy(transfer.from, transfer.meta.last);
+        }
         self.incoming
             .begin_pull(&self.raft, transfer, is_expected, &mut self.out);
     }
@@ -220,21 +326,54 @@ impl Node {
             self.stop_machine();
             self.trim_log();
         }
-        self.with_repairs(|target, offers, cx| {
-            offers.update(cx);
-            target.into_iter().for_each(|target| target.update(cx));
-        });
+        loop {
+            let mut audit = self.repairs.audit.take();
+            self.with_repairs(|target, offers, cx| {
+                offers.update(cx);
+                target.into_iter().for_each(|target| target.update(cx));
+                audit.take_if(|audit| audit.update(cx));
+            });
+            self.repairs.audit = audit;
+            if !self.deliver_own_messages() {
+                break;
+            }
+        }
         self.note_repairs();
         self.step_inputs();
     }
 
+    /// A member takes part in its own comparisons like any other. Returns whether there were any messages.
+    fn deliver_own_messages(&mut self) -> bool {
+        let (me, mut own) = (self.raft.id(), Vec::new());
+        self.repairs.ops.retain(|op| match op {
+            RepairOp::Send(to, message) if *to == me => {
+                own.push(*message);
+                false
+            }
+            _ => true,
+        });
+        own.iter()
+            .for_each(|message| self.on_repair_message(me, *message));
+        !own.is_empty()
+    }
+
     fn note_repairs(&mut self) {
         let is_repairing = self.repair().is_some();
-        let Repairs { target, offers, .. } = &self.repairs;
+        let Repairs {
+            target,
+            offers,
+            audit,
+            ..
+        } = &self.repairs;
         let own = target.as_ref().and_then(|target| target.next_deadline());
-        let deadline = own.into_iter().chain(offers.next_deadline()).min();
-        self.repairs.is_active = is_repairing || !offers.is_empty();
-        self.repairs.deadline = deadline;
+        let deadlines = [
+            own,
+            offers.next_deadline(),
+            audit.as_ref().map(Round::next_deadline),
+        ];
+        self.repairs.is_active = is_repairing || !offers.is_empty() || audit.is_some();
+        self.repairs.deadline = deadlines.into_iter().flatten().min();
+        self.repairs.refuses_requests = is_repairing || self.is_suspended();
         if std::mem::replace(&mut self.repairs.is_repairing, is_repairing) != is_repairing {
             self.update_priority();
         }

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use quorate_base::NodeId;
 use quorate_marks::reached;
 
-use super::{Applicant, Data, Denial, Reply, View, is_successor, place_of};
+use super::ids::describe;
+use super::{Applicant, Data, Denial, Outage, Reply, View, is_successor, place_of};
+use crate::history::Relation;
 
 /// What an applicant does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +39,8 @@ pub enum Obstacle {
     Removed,
     /// The leader refuses, or would.
     Denied(Denial),
+    /// The members in reach have the applicant's cluster ID, but a history that conflicts with its data's.
+    OtherHistory(Relation),
 }
 
 /// The members that have had a leader, with the indexes of their replies. Members of a cluster that another one
@@ -56,7 +60,14 @@ impl Applicant {
         if self.data == Data::Intact && !self.is_superseded(replies) {
             return Step::Start;
         }
-        let views = established(replies);
+        let mut views = established(replies);
+        // A stranger must not cause this data to be displaced.
+        let conflict = views.iter().find_map(|(_, view)| self.conflict_with(view));
+        views.retain(|(_, view)| self.conflict_with(view).is_none());
+        if let Some(relation) = conflict.filter(|_| !views.iter().any(|(_, view)| view.leads)) {
+            reached!("node.rejoin.other_history");
+            return Step::Wait(Obstacle::OtherHistory(relation));
+        }
         if self.limit.is_none() {
             return self.without_replacement(&views);
         }
@@ -72,6 +83,27 @@ impl Applicant {
             return self.take_vacancy(&views).unwrap_or_else(Step::Wait);
         }
         Step::Wait(Obstacle::NoLeader)
+    }
+
+    /// Whether to try again after this obstacle. Otherwise the process ends, since it needs an operator or was not asked
+    /// to rejoin by itself.
+    pub fn waits_out(&self, obstacle: &Obstacle) -> bool {
+        self.limit.is_some() && !matches!(obstacle, Obstacle::Denied(Denial::Limit | Denial::Features))
+    }
+
+    /// Whether an applicant that could [start](Step::Start) must hold back, because an operator recovers `cluster` from
+    /// the member `name`. The request has lapsed if that member or a quorum is running there.
+    pub fn holds_back_for(&self, name: &str, cluster: u64, replies: &[Reply]) -> bool {
+        let is_named =
+            |view: &View| view.cluster == cluster && describe(&view.config, view.member).name == name;
+        let is_declined = replies.iter().filter_map(Reply::view).any(is_named);
+        self.cluster == cluster && !is_declined && Outage::of(replies).is_some()
+    }
+
+    /// A cluster with another ID has another history anyway, and only an operator connects the two.
+    fn conflict_with(&self, view: &View) -> Option<Relation> {
+        let relation = self.history.relation_to(&view.history);
+        (view.cluster == self.cluster && relation.is_conflict()).then_some(relation)
     }
 
     /// Whether an operator has recovered another cluster from the one in this applicant's data, or has added the

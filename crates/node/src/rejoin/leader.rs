@@ -121,6 +121,10 @@ pub fn judge(config: &Membership, place: NodeId, evidence: &Evidence) -> Result<
     }
     reached!("node.rejoin.replaces_learner", promote.is_some());
     let id = replacement(config, place, evidence.now);
+    assert!(
+        !config.is_member(id) && !config.removed.contains(&id),
+        "an ID is never used twice"
+    );
     let add = Change::AddLearner {
         id,
         promote: promote.unwrap_or(Promote::WhenCaughtUp),

@@ -14,6 +14,7 @@ use quorate_raft::Membership;
 use super::Denial;
 use crate::codec::{DecodeError, Put, Reader, length};
 use crate::handshake::{ANSWER_HEAD, FEATURE_LEVEL, Hello, Welcome};
+use crate::history::History;
 
 const TAG: u8 = 6;
 const MAX_LEN: usize = 4 << 20;
@@ -111,6 +112,8 @@ pub struct Applicant {
     pub limit: Option<u32>,
     /// It does not start on its data, although that is intact, because an operator has requested a recovery.
     pub awaits_recovery: bool,
+    /// The history of its data, which is empty if it has none. This is not sent.
+    pub history: History,
 }
 
 /// A running member.
@@ -133,6 +136,10 @@ pub struct View {
     pub knows_asker: bool,
     /// It runs a release that tells only its membership. This is not sent.
     pub is_legacy: bool,
+    /// The nonce of its start. Release 0.2.0 sends none.
+    pub nonce: Option<u64>,
+    /// Its history. Release 0.2.0 sends none.
+    pub history: History,
 }
 
 impl From<Welcome> for View {
@@ -234,10 +241,12 @@ impl View {
         bytes.put_config(&self.config);
         bytes.put_log_id(self.last);
         bytes.extend([self.has_served, self.leads, self.knows_asker].map(u8::from));
+        bytes.put_u64(self.nonce.unwrap_or(0));
+        self.history.write(bytes);
     }
 
     fn read(reader: &mut Reader) -> Result<View, DecodeError> {
-        Ok(View {
+        let mut view = View {
             cluster: reader.u64()?,
             member: NodeId(reader.u64()?),
             config: reader.config()?,
@@ -245,8 +254,13 @@ impl View {
             has_served: reader.bool()?,
             leads: reader.bool()?,
             knows_asker: reader.bool()?,
-            is_legacy: false,
-        })
+            ..View::default()
+        };
+        if !reader.is_empty() {
+            view.nonce = Some(reader.u64()?).filter(|nonce| *nonce != 0);
+            view.history = History::read(reader)?;
+        }
+        Ok(view)
     }
 }
 
@@ -294,6 +308,7 @@ impl Applicant {
                 .collect::<Result<_, _>>()?,
             limit: reader.bool()?.then_some(reader.u32()?),
             awaits_recovery: reader.bool()?,
+            history: History::default(),
         })
     }
 }

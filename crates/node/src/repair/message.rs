@@ -27,6 +27,14 @@ pub enum RepairMessage {
     Fetch(u64),
     /// The damaged member no longer needs the view.
     Release(u64),
+    /// A member asks the leader to choose the entry at which all members compare their states.
+    Audit(u64),
+    /// That comparison has confirmed the receiver's state.
+    Confirmed(u64),
+    /// In that comparison, a majority of independent copies has outvoted the receiver.
+    Outvoted(u64),
+    /// In that comparison the states differed, and nothing was decided.
+    Disputed(u64),
 }
 
 /// What a voter has for a round.
@@ -46,6 +54,8 @@ pub enum Report {
         /// The digest.
         digest: u64,
     },
+    /// It is under repair, and its state is corrupt or missing. So it has no opinion that could differ.
+    Unreadable,
 }
 
 impl RepairMessage {
@@ -61,6 +71,11 @@ impl RepairMessage {
             RepairMessage::Inspect { round, target, index } => put(3, &[round, target.0, index.0]),
             RepairMessage::Fetch(round) => put(4, &[round]),
             RepairMessage::Release(round) => put(5, &[round]),
+            RepairMessage::Audit(round) => put(11, &[round]),
+            RepairMessage::Confirmed(round) => put(12, &[round]),
+            RepairMessage::Outvoted(round) => put(13, &[round]),
+            RepairMessage::Disputed(round) => put(14, &[round]),
+            RepairMessage::Report(round, Report::Unreadable) => put(10, &[round]),
             RepairMessage::Report(round, Report::Damaged) => put(6, &[round]),
             RepairMessage::Report(round, Report::Idle) => put(7, &[round]),
             RepairMessage::Report(round, Report::Working) => put(8, &[round]),
@@ -90,6 +105,11 @@ impl RepairMessage {
                 let (at, digest) = (reader.log_id()?, reader.u64()?);
                 RepairMessage::Report(round, Report::Ready { at, digest })
             }
+            10 => RepairMessage::Report(round, Report::Unreadable),
+            11 => RepairMessage::Audit(round),
+            12 => RepairMessage::Confirmed(round),
+            13 => RepairMessage::Outvoted(round),
+            14 => RepairMessage::Disputed(round),
             _ => return Ok(None),
         }))
     }

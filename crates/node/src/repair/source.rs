@@ -165,6 +165,12 @@ impl Offers {
         }
     }
 
+    /// The entry at which this member has reported its digest in this round, if the view is still open.
+    pub(crate) fn reported(&mut self, target: NodeId, round: u64) -> Option<Index> {
+        let offer = self.get(target, round)?;
+        offer.digest.map(|_| offer.index)
+    }
+
     pub(crate) fn withdraw_all(&mut self, cx: &mut Context) {
         self.digesting.clear();
         while let Some(target) = self.offers.keys().next().copied() {

@@ -28,6 +28,12 @@ impl Default for LogDisk {
 }
 
 impl LogDisk {
+    pub fn copy(&self) -> LogDisk {
+        let disk = self.disk.copy();
+        let wal = open(&disk, &mut |_| {});
+        LogDisk { disk, wal }
+    }
+
     pub fn last(&self) -> Index {
         self.wal.last_index()
     }

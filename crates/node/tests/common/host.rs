@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use quorate_base::LogId;
 use quorate_node::event::StreamId;
+use quorate_node::history::Provenance;
+use quorate_node::repair::RepairSetup;
 use quorate_node::{Event, LogOp, Node, StageOp};
 use quorate_raft::Membership;
 
@@ -67,6 +69,9 @@ pub struct Host {
     pub restores: usize,
     /// It starts without a configuration.
     pub joins: bool,
+    /// Its next start enables histories or repairs with these.
+    pub provenance: Option<Provenance>,
+    pub repair: Option<RepairSetup>,
     /// The feature level that the machine knows.
     pub level: Option<u32>,
     /// The configuration that the driver knows.

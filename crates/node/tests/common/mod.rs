@@ -167,12 +167,20 @@ impl Cluster {
             .into_iter()
             .for_each(|record| boot.record(record));
         host.machine = host.saved.clone();
-        let (node, ops) = boot.finish(
+        host.repair
+            .take()
+            .into_iter()
+            .for_each(|setup| boot.enable_repair(setup));
+        let (mut node, ops) = boot.finish(
             config,
             (!host.joins).then_some(initial),
             host.machine.applied,
             host.machine.applied.index,
         )?;
+        host.provenance
+            .take()
+            .into_iter()
+            .for_each(|saved| node.enable_history(saved));
         host.node = Some(node);
         self.step(id, Event::Wake);
         self.machine_ops(id, ops);

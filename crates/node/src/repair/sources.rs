@@ -1,0 +1,179 @@
+//! Decides which state is right when members differ. Only independent copies outvote a member: a state that came from
+//! a snapshot is the same opinion as its source, until a comparison has confirmed it. A member whose digest is not
+//! known has no opinion.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_base::NodeId;
+use quorate_marks::reached;
+use quorate_raft::Membership;
+use quorate_raft::quorum::has_quorum;
+
+/// The result of a comparison.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Verdict {
+    /// All states that were compared are equal.
+    Consistent,
+    /// These members differ from a majority of independent copies.
+    Outliers(BTreeSet<NodeId>),
+    /// The states differ, and there is no such majority. Nothing may be repaired.
+    Undecided,
+}
+
+/// A [`Verdict`], and the members whose states count as independent from now on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Judgment {
+    pub verdict: Verdict,
+    pub confirmed: BTreeSet<NodeId>,
+}
+
+/// The members whose states are unconfirmed copies, each with the member that first had that state. The source 0
+/// means that it is not known.
+#[derive(Debug, Default)]
+pub(crate) struct Sources(BTreeMap<NodeId, NodeId>);
+
+impl Sources {
+    pub(crate) fn of(&self, id: NodeId) -> Option<NodeId> {
+        self.0.get(&id).copied()
+    }
+
+    pub(crate) fn set(&mut self, id: NodeId, source: Option<NodeId>) {
+        match source {
+            Some(source) => self.0.insert(id, source),
+            None => self.0.remove(&id),
+        };
+    }
+
+    /// `to` begins to fetch the state of `from`. If that fails, it keeps its old state. So if that is a copy of
+    /// another member's, it may end up with either.
+    pub(crate) fn copy(&mut self, from: NodeId, to: NodeId) {
+        let source = self.origin(from);
+        let is_ambiguous = self.of(to).is_some_and(|earlier| earlier != source);
+        self.set(to, Some(if is_ambiguous { NodeId::ZERO } else { source }));
+    }
+
+    /// Members with the same origin have one opinion.
+    fn origin(&self, id: NodeId) -> NodeId {
+        self.of(id).unwrap_or(id)
+    }
+
+    /// One voter for each known origin among those for which `agrees` holds.
+    fn representatives(&self, config: &Membership, agrees: impl Fn(NodeId) -> bool) -> BTreeSet<NodeId> {
+        let voters = config.voters.union(&config.outgoing).filter(|id| agrees(**id));
+        let mut by_origin: BTreeMap<_, _> = voters.map(|id| (self.origin(*id), *id)).collect();
+        by_origin.remove(&NodeId::ZERO);
+        by_origin.into_values().collect()
+    }
+
+    /// Whether the voters that agree are a quorum even if each origin counts once.
+    pub(crate) fn is_independent_quorum(&self, config: &Membership, agrees: impl Fn(NodeId) -> bool) -> bool {
+        let representatives = self.representatives(config, agrees);
+        has_quorum(config, |id| representatives.contains(&id))
+    }
+
+    /// Compares digests that members have computed after the same entry.
+    pub(crate) fn judge(&self, config: &Membership, digests: &BTreeMap<NodeId, u64>) -> Judgment {
+        let has = |digest: u64| move |id| digests.get(&id) == Some(&digest);
+        let distinct: BTreeSet<u64> = digests.values().copied().collect();
+        let is_unanimous = distinct.len() == 1;
+        let wins = |digest: &u64| is_unanimous || self.is_independent_quorum(config, has(*digest));
+        let Some(right) = distinct.into_iter().find(wins) else {
+            reached!("node.repair.undecided");
+            return Judgment {
+                verdict: Verdict::Undecided,
+                confirmed: BTreeSet::new(),
+            };
+        };
+        let (mut confirmed, outliers): (BTreeSet<_>, BTreeSet<_>) =
+            digests.keys().partition(|id| has(right)(**id));
+        // Copies that agree only with their source prove nothing, while a voter that may differ is missing.
+        let has_second_origin = self.representatives(config, has(right)).len() > 1;
+        let has_all_voters = config.voters.union(&config.outgoing).all(|id| has(right)(*id));
+        if !(has_all_voters || has_second_origin && has_quorum(config, has(right))) {
+            confirmed.clear();
+        }
+        assert!(
+            outliers.is_empty() || has_quorum(config, |id| confirmed.contains(&id)),
+            "only a confirmed quorum outvotes a member"
+        );
+        let verdict = if outliers.is_empty() {
+            Verdict::Consistent
+        } else {
+            Verdict::Outliers(outliers)
+        };
+        Judgment { verdict, confirmed }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ids<const N: usize>(ids: [u64; N]) -> BTreeSet<NodeId> {
+        ids.map(NodeId).into()
+    }
+
+    /// `digests` and `copies` are pairs of a member, and its digest or source.
+    fn judge(voters: u64, digests: &[(u64, u64)], copies: &[(u64, u64)]) -> (Verdict, BTreeSet<NodeId>) {
+        let mut sources = Sources::default();
+        for (to, from) in copies {
+            sources.copy(NodeId(*from), NodeId(*to));
+        }
+        let digests = digests
+            .iter()
+            .map(|(id, digest)| (NodeId(*id), *digest))
+            .collect();
+        let judgment = sources.judge(&Membership::of((1..=voters).map(NodeId)), &digests);
+        (judgment.verdict, judgment.confirmed)
+    }
+
+    #[test]
+    fn independent_copies_outvote_a_member() {
+        let digests = [(1, 7), (2, 8), (3, 8)];
+        assert_eq!(
+            judge(3, &digests, &[]),
+            (Verdict::Outliers(ids([1])), ids([2, 3]))
+        );
+        // A copy of the outlier that agrees with another member is a second opinion.
+        assert_eq!(judge(3, &digests, &[(3, 1)]).0, Verdict::Outliers(ids([1])));
+    }
+
+    #[test]
+    fn a_copy_is_no_second_opinion() {
+        let undecided = (Verdict::Undecided, ids([]));
+        assert_eq!(judge(3, &[(1, 7), (2, 8), (3, 8)], &[(3, 2)]), undecided);
+        // Neither is a copy of a copy, a copy of a member that has left, or one of unknown origin.
+        let five = [(1, 7), (2, 7), (3, 8), (4, 8), (5, 8)];
+        assert_eq!(judge(5, &five, &[(9, 3), (5, 9)]), undecided);
+        assert_eq!(judge(5, &five, &[(4, 9), (5, 9)]), undecided);
+        assert_eq!(judge(5, &five, &[(5, 1), (5, 3)]), undecided);
+    }
+
+    #[test]
+    fn missing_members_and_learners_have_no_vote() {
+        assert_eq!(judge(3, &[(1, 7), (2, 8)], &[]).0, Verdict::Undecided);
+        assert_eq!(
+            judge(3, &[(1, 7), (2, 8), (4, 8), (5, 8)], &[]).0,
+            Verdict::Undecided
+        );
+        assert_eq!(
+            judge(3, &[(1, 7), (2, 7), (4, 8)], &[]).0,
+            Verdict::Outliers(ids([4]))
+        );
+    }
+
+    #[test]
+    fn a_copy_is_confirmed_by_another_origin_or_by_all_voters() {
+        assert_eq!(
+            judge(3, &[(2, 8), (3, 8)], &[(3, 2)]),
+            (Verdict::Consistent, ids([]))
+        );
+        assert_eq!(judge(3, &[(1, 8), (3, 8)], &[(3, 2)]).1, ids([1, 3]));
+        assert_eq!(
+            judge(3, &[(1, 8), (2, 8), (3, 8)], &[(2, 1), (3, 1)]).1,
+            ids([1, 2, 3])
+        );
+        assert_eq!(judge(5, &[(1, 8), (2, 8)], &[]).1, ids([]));
+    }
+}
