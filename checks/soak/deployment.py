@@ -211,7 +211,9 @@ class Deployment(Cluster):
         repairs = [repair for repair in report["repairs"] if repair["started"] >= int(1000 * since)] if report else []
         if not report or report["state"] != "healthy" or not repairs or not all(repair["finished"] for repair in repairs):
             return None
-        has_copy = any((directory_of(member) / name).exists() for name in COPIES)
+        # A rejoin keeps the former data if it cannot prove that the cluster has all of it. That must be reported.
+        kept = {Path(item["path"]).name for item in report.get("kept", [])}
+        has_copy = any((directory_of(member) / name).exists() and name not in kept for name in COPIES)
         return repairs[-1] if not has_copy and self.voters() and self.probe(member, "/readyz") is not None else None
 
     def check_processes(self) -> None:

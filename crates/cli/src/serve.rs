@@ -218,7 +218,9 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
     let joins = values.get("initial-cluster-state") == "existing";
     let recover_from = RecoverFrom::of(values)?;
     let layout = data_dir::resume(Path::new(values.get("data-dir")), joins)?;
-    let is_repaired = |error: &StartError| values.rejoins() && matches!(error, StartError::Identity { .. });
+    let is_repaired = |error: &StartError| {
+        values.rejoins() && (matches!(error, StartError::Identity { .. }) || error.is_unreadable())
+    };
     let returns = match has_membership(layout, values) {
         Err(DataDirError::Node(error)) if is_repaired(&error) => true,
         returns => returns?,
@@ -432,7 +434,12 @@ impl Process<'_> {
         let patience = tokio::time::sleep(notify::READY_WITHOUT_MAJORITY);
         let is_manual = !rejoin.is_automatic();
         let failure = |fatal: &Fatal| match fatal {
-            Fatal::Refused(_) if is_manual && node.status().membership.voters.len() > 1 => {
+            // A new ID does not help a member whose history conflicts with the cluster's.
+            Fatal::Refused(_)
+                if is_manual
+                    && node.status().membership.voters.len() > 1
+                    && node.repair_status().history.conflicts.is_empty() =>
+            {
                 rejoin::with_remedy(Failure::must_not_restart(fatal.to_string()))
             }
             Fatal::Removed | Fatal::Refused(_) => Failure::must_not_restart(fatal.to_string()),

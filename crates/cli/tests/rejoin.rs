@@ -112,21 +112,24 @@ async fn every_kind_of_loss_is_repaired_up_to_the_limit() {
     id = rejoined(server, id, "k").await;
     fs::write(dir.join("notes"), "the operator's").expect("written");
     let damages: [&dyn Fn(); 4] = [
-        &|| remove("wal-0"),
         &|| fs::write(dir.join("identity"), "garbage").expect("written"),
         &|| remove("identity"),
         &|| {
             copy(&old_copy, &dir);
             fs::write(dir.join("notes"), "the operator's").expect("written");
         },
+        &|| remove("wal-0"),
     ];
-    for damage in damages {
+    for (at, damage) in damages.iter().enumerate() {
         server.kill();
         damage();
         server.start();
         id = rejoined(server, id, "k").await;
+        // Without the log, the proof depends on whether there was an election since.
+        let may_be_kept = at == damages.len() - 1;
         wait_for("the old data to be deleted", async || {
-            (!dir.join(REPLACED).exists()).then_some(())
+            (!dir.join(REPLACED).exists() || (may_be_kept && dir.join(REPLACED).join("rejoin-keep").exists()))
+                .then_some(())
         })
         .await;
         assert!(dir.join("notes").exists());
@@ -336,6 +339,53 @@ async fn a_running_survivor_joins_a_cluster_that_was_recovered_offline() {
     ]);
     cluster.servers[0].start();
     rejoined(&mut cluster.servers[1], id, "k").await;
+}
+
+#[tokio::test]
+async fn a_running_learner_joins_the_recovered_cluster() {
+    let mut cluster = Cluster::start("rejoin-learner", 2, &[AUTO]).await;
+    let endpoint = cluster.servers[0].url();
+    put(&cluster.servers[0], "k").await;
+    let mut learner = cluster.newcomer("n3");
+    let add = [
+        "member",
+        "add",
+        "n3",
+        "--learner",
+        "--peer-urls",
+        &learner.peer_url(),
+        "--endpoints",
+        &endpoint,
+    ];
+    quorate_until_ok(&add).await;
+    learner.add_flag(AUTO);
+    learner.start_and_serve().await;
+    let (former, _) = identity(&learner).await;
+    cluster.servers.iter_mut().for_each(Server::kill);
+    let (dir, confirm) = (
+        cluster.servers[0].data_dir.display().to_string(),
+        format!("{former:x}"),
+    );
+    common::quorate_ok(&[
+        "recover",
+        "--data-dir",
+        &dir,
+        "--confirm",
+        &confirm,
+        "--keep-members",
+    ]);
+    cluster.servers[0].start();
+    wait_for("the new cluster", async || {
+        (identity(&learner).await.0 != former).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_waiting_member_says_why_it_reaches_nobody() {
+    let mut cluster = Cluster::new("rejoin-reason", 3, &[AUTO]);
+    cluster.servers[0].start();
+    logs(&cluster.servers[0], "Connection refused").await;
 }
 
 #[tokio::test]

@@ -382,6 +382,10 @@ io::Error::new(error.kind(), why)
         restored
     }
 
+    fn keep_damaged(&mut self) -> io::Result<()> {
+        file::keep_damaged(&*self.disk)
+    }
+
     fn repaired(&mut self) -> io::Result<()> {
         file::remove_damaged(&*self.disk)
     }

@@ -140,8 +140,9 @@ pub use quorate_base::{
 };
 pub use quorate_node::Upgrade;
 pub use quorate_node::groups::{ReplicaReport, ReplicaSet, ReplicaState};
+pub use quorate_node::history::{HistoryStatus, Relation};
 pub use quorate_raft::{Priority, Promote};
-pub use repair::{Repair, RepairObstacle, RepairPhase, RepairStatus};
+pub use repair::{Absence, Audit, CompareError, Repair, RepairObstacle, RepairPhase, RepairStatus, Verdict};
 pub use start::{Owner, Resources, Running, awaits_founding, owner, rename_owner, start, start_with};
 
 /// The former name of [`PeerRequest`].

@@ -151,6 +151,7 @@ pub(crate) fn open_node<S: StateMachine>(
     let (mut node, first) = log
         .finish(node, initial, machine.applied(), machine.durable())
         .map_err(unusable(&dir))?;
+    node.enable_history(crate::data_dir::history::load(&**disk, &dir, &identity));
     node.set_finalize_after(tuning.finalize_after.map(nanos));
     if refounds {
         // If the node was started before, its log was empty. So the present configuration counts.

@@ -6,11 +6,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use quorate_base::{Damage, NodeId, StateMachine};
-pub use quorate_node::repair::{RepairObstacle, RepairPhase};
-use tokio::sync::watch;
+use quorate_node::history::HistoryStatus;
+pub use quorate_node::repair::{Absence, Audit, RepairObstacle, RepairPhase, Verdict};
+use thiserror::Error;
+use tokio::sync::{oneshot, watch};
 
+use crate::error::Reason;
 use crate::group::handle::{Handle, Shared};
-use crate::group::inbox::Done;
+use crate::group::inbox::{Done, Request};
 
 /// The repairs of a node's state machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,6 +27,28 @@ pub struct RepairStatus {
     /// The repairs that count toward the [limit](crate::Builder::repair_limit), including those before a restart.
     /// It is computed at the start and during repairs.
     pub recent: u32,
+    /// Which history the node belongs to, and which members conflict with it.
+    pub history: HistoryStatus,
+}
+
+impl RepairStatus {
+    /// Whether the node refuses proposals and reads, because it is under repair or suspended.
+    pub fn refuses_requests(&self) -> bool {
+        self.current.is_some() || self.history.is_suspended
+    }
+}
+
+/// Why [`Handle::compare_states`] has no result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum CompareError {
+    /// This node has no leader, is under repair, lags too far behind, or has stopped.
+    #[error("cannot compare the members' states now: {0}")]
+    Unavailable(Reason),
+    /// The node is one of [many groups](crate::Groups), which compare only their
+    /// [state hashes](StateMachine::state_hash).
+    #[error("one of many groups cannot compare its replicas on request")]
+    ManyGroups,
 }
 
 /// One repair.
@@ -80,6 +105,21 @@ impl<S: StateMachine> Handle<S> {
     /// another repair.
     pub fn report_damage(&self, damage: Damage) {
         self.shared().inbox.done(Done::Damage(damage));
+    }
+
+    /// Compares the [digests](StateMachine::digest) of all members after one entry, which reads each member's whole
+    /// state. A member that a majority of independent copies outvotes is repaired, and keeps its former state. A state
+    /// that came from a snapshot counts as independent only after such a comparison, or after an equal
+    /// [state hash](StateMachine::state_hash).
+    ///
+    /// # Errors
+    /// If this node cannot take part itself. Other members that cannot are listed in the result.
+    pub async fn compare_states(&self) -> Result<Audit, CompareError> {
+        let (reply, answer) = oneshot::channel();
+        self.shared().inbox.request(Request::Compare(reply));
+        answer
+            .await
+            .unwrap_or(Err(CompareError::Unavailable(Reason::Stopped)))
     }
 
     /// The repairs of this node's state machine.

@@ -15,6 +15,7 @@ mod faults;
 mod founding;
 mod group_kills;
 mod groups;
+mod histories;
 mod identity;
 mod log_damage;
 mod log_reader;

@@ -10,11 +10,12 @@ use std::{fs, io};
 
 use bytes::Bytes;
 use quorate::{
-    Checkpointed, Damage, DamageKind, EventKind, Fatal, Handle, Index, LogId, ProposeError, ReadError,
-    Reason, Repair, RepairObstacle, RepairPhase, RepairStatus, Running, StartError, State, start,
+    Audit, Checkpointed, Damage, DamageKind, EventKind, Fatal, Handle, Index, LogId, NodeId, ProposeError,
+    ReadError, Reason, Repair, RepairObstacle, RepairPhase, RepairStatus, Running, StartError, State,
+    Verdict, start,
 };
 
-use crate::common::{Nodes, TempDir, alone, commit, compact_past, fate, stop, until, within};
+use crate::common::{Nodes, TempDir, alone, breathe, commit, compact_past, fate, stop, until, within};
 
 const ADD: &[u8] = b"a";
 /// Adds the ID of the member that applies it.
@@ -125,15 +126,24 @@ impl Cluster {
     }
 
     fn file(&self, id: u8, name: &str) -> PathBuf {
-        let mut file = PathBuf::new();
-        let builder = self.nodes.builder(id.into());
-        builder.configure(|config| file = config.data_dir.join(name));
-        file
+        self.nodes.dir(id.into()).join(name)
     }
 
     async fn status_when(&self, id: u8, wanted: impl FnMut(&RepairStatus) -> bool) -> RepairStatus {
         let mut status = self.node(id).watch_repair();
         within(status.wait_for(wanted)).await.unwrap().clone()
+    }
+
+    async fn compare_until(&self, id: u8, wanted: impl Fn(&Audit) -> bool) -> Audit {
+        within(async {
+            loop {
+                match self.node(id).compare_states().await {
+                    Ok(audit) if wanted(&audit) => return audit,
+                    _ => breathe().await,
+                }
+            }
+        })
+        .await
     }
 
     async fn blocked(&self, id: u8, by: RepairObstacle) {
@@ -241,6 +251,7 @@ async fn a_diverged_member_is_repaired_but_all_stop_without_a_majority() {
     let mut cluster = Cluster::start(3, true).await;
     commit(cluster.node(1), &[b'w', 2]).await.unwrap();
     assert_eq!(cluster.repaired(2, 1).await.damage.kind(), DamageKind::Diverged);
+    assert!(cluster.file(2, "checkpoint.outvoted-1").exists());
     cluster.finish().await;
 
     cluster = Cluster::start(3, true).await;
@@ -248,6 +259,66 @@ async fn a_diverged_member_is_repaired_but_all_stop_without_a_majority() {
     for id in 1..=3 {
         assert!(cluster.failure(id).await.contains("has diverged"));
     }
+}
+
+#[tokio::test]
+async fn an_outvoted_state_is_kept_through_restarts_and_later_repairs() {
+    let mut cluster = Cluster::start(3, false).await;
+    // With such short logs, a member may have needed a snapshot.
+    cluster.compare_until(2, |audit| audit.confirmed.len() == 3).await;
+    commit(cluster.node(2), &[b'w', 2]).await.unwrap();
+    cluster.stop_member(2).await;
+    let outvoted = fs::read(cluster.file(2, "checkpoint")).unwrap();
+    cluster.start_member(2).await.unwrap();
+    // An earlier repair has failed to delete its copy.
+    fs::write(cluster.file(2, "checkpoint.damaged"), "").unwrap();
+    cluster
+        .compare_until(2, |audit| audit.verdict == Verdict::Outliers([NodeId(2)].into()))
+        .await;
+    assert_eq!(cluster.repaired(2, 1).await.damage.kind(), DamageKind::Diverged);
+    cluster.stop_member(2).await;
+    cluster.start_member(2).await.unwrap();
+    cluster.node(2).report_damage(corrupt());
+    cluster.repaired(2, 2).await;
+    assert_eq!(
+        fs::read(cluster.file(2, "checkpoint.outvoted-2")).ok(),
+        Some(outvoted)
+    );
+    assert!(!cluster.file(2, "checkpoint.outvoted-3").exists());
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_diverged_leader_and_its_copy_do_not_replace_the_right_state() {
+    let mut cluster = Cluster::start(3, false).await;
+    cluster.stop_member(3).await;
+    commit(cluster.node(1), ADD).await.unwrap();
+    let wrong = cluster
+        .node(1)
+        .wait_for(|now| now.leader.is_some())
+        .await
+        .leader
+        .unwrap()
+        .0 as u8;
+    commit(cluster.node(wrong), &[b'w', wrong]).await.unwrap();
+    let last = cluster.node(wrong).status().last_log.index;
+    compact_past(&[1, 2].map(|id| cluster.node(id)), last, ADD).await;
+    cluster.start_member(3).await.unwrap();
+    let audit = cluster.compare_until(3, |audit| audit.missing.is_empty()).await;
+    assert_eq!(audit.verdict, Verdict::Undecided);
+
+    // Even a member that believes the accusation is not rebuilt from the two.
+    let mut digests = audit.digests.iter();
+    let alone = digests
+        .find(|(_, digest)| **digest != audit.digests[&NodeId(3)])
+        .unwrap()
+        .0
+        .0 as u8;
+    cluster
+        .node(alone)
+        .report_damage(Damage::new(DamageKind::Diverged, "accused"));
+    cluster.blocked(alone, RepairObstacle::Disagreement).await;
+    cluster.finish().await;
 }
 
 #[tokio::test]

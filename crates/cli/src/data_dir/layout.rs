@@ -30,7 +30,7 @@ pub const IDENTITY: &str = "identity";
 /// The file that a running server has locked.
 pub const LOCK: &str = "LOCK";
 /// The files that a server may write into the node's directory, besides the segments of the log.
-const NODE_FILES: [&str; 34] = [
+const NODE_FILES: [&str; 36] = [
     LOCK,
     IDENTITY,
     "identity.new",
@@ -44,6 +44,8 @@ const NODE_FILES: [&str; 34] = [
     "journal.old",
     "peers",
     "peers.new",
+    "quorate-history",
+    "quorate-history.new",
     "quorate-recovering",
     "recovered-from",
     "recovered-from.new",
@@ -70,7 +72,13 @@ const NODE_FILES: [&str; 34] = [
 /// Whether a file of this name is the node's, and not an operator's with a similar name.
 pub fn is_node_file(name: &str) -> bool {
     let name = name.strip_prefix(quorate::salvage::SET_ASIDE).unwrap_or(name);
-    NODE_FILES.contains(&name) || is_segment(name) || name == "quorate-salvaging"
+    NODE_FILES.contains(&name) || is_segment(name) || name == "quorate-salvaging" || is_outvoted(name)
+}
+
+/// Whether this is the name of a store that a majority has outvoted.
+fn is_outvoted(name: &str) -> bool {
+    name.strip_prefix("store.outvoted-")
+        .is_some_and(|number| number.parse::<u64>().is_ok())
 }
 
 /// Whether a file of this name belongs to the member's ID, and is moved aside when that is replaced. The records

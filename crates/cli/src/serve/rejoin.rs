@@ -126,6 +126,7 @@ pub(super) async fn with_probes<T>(
 /// The failure of a member that is not admitted. `earlier` is that of its last start in this process.
 pub(super) fn failure(error: RejoinError, earlier: Option<Failure>, rejoin: &Rejoin) -> Failure {
     match (error, earlier) {
+        (RejoinError::OtherHistory(why), _) => Failure::must_not_restart(why),
         (RejoinError::NoQuorum(advice), Some(earlier)) => {
             tracing::warn!("{advice}");
             earlier

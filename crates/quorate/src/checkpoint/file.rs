@@ -63,6 +63,10 @@ pub(super) fn move_aside(disk: &dyn Disk) -> io::Result<()> {
     Ok(())
 }
 
+pub(super) fn keep_damaged(disk: &dyn Disk) -> io::Result<()> {
+    quorate_base::disk::keep_outvoted(disk, DAMAGED, FILE)
+}
+
 pub(super) fn remove_damaged(disk: &dyn Disk) -> io::Result<()> {
     remove(disk, DAMAGED)
 }

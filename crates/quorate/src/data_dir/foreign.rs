@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::error::StartError;
-use crate::rejoin::{FORMER_CLUSTER, REPLACED};
+use crate::rejoin::{FORMER_CLUSTER, KEPT, REPLACED};
 
 /// A directory with this file belongs to a node.
 const IDENTITY: &str = "identity";
@@ -33,7 +33,7 @@ const SCRATCH: &[u8] = b".quorate-restore-";
 /// # Errors
 /// If the directory cannot be read.
 pub fn foreign(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    if [IDENTITY, REPLACED, FORMER_CLUSTER]
+    if [IDENTITY, REPLACED, FORMER_CLUSTER, &format!("{KEPT}1")]
         .iter()
         .any(|name| dir.join(name).exists())
     {

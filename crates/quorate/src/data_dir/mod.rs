@@ -4,6 +4,7 @@
 pub(crate) mod boots;
 mod checksum;
 pub(crate) mod foreign;
+pub(crate) mod history;
 pub(crate) mod identity;
 pub(crate) mod kind;
 pub(crate) mod lock;

@@ -11,6 +11,7 @@ use std::path::Path;
 
 use quorate_base::Disk;
 
+use super::identity::is_bad_sector;
 use crate::error::StartError;
 
 const NAME: &str = "refused";
@@ -50,7 +51,10 @@ pub(crate) fn check(disk: &dyn Disk, dir: &Path, incarnation: u64) -> Result<(),
     };
     let len = file.len().map_err(failed())?.min(LEN as u64) as usize;
     let mut text = vec![0; len];
-    file.read_at(0, &mut text).map_err(failed())?;
+    match file.read_at(0, &mut text) {
+        Err(error) if is_bad_sector(&error) => text = format!("its reason cannot be read: {error}").into(),
+        read => read.map_err(failed())?,
+    }
     let text = String::from_utf8_lossy(&text);
     let text = text.trim_end_matches('\0');
     match text.split_once('\n') {

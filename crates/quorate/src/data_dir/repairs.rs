@@ -6,10 +6,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
-use quorate_base::{Damage, Disk, DiskFile};
+use quorate_base::{Damage, DamageKind, Disk, DiskFile};
 use quorate_node::repair::{LEDGER, Ledger, RepairLimit, RepairSetup};
 use quorate_node::staging;
 
+use super::identity::is_bad_sector;
 use crate::error::StartError;
 
 /// The disk on which a state machine is opened. It accepts a request for a repair.
@@ -47,7 +48,18 @@ impl MachineDisk {
             Request::Impossible,
         );
         let file = path(LEDGER);
-        let ledger = Ledger::load(&*self.disk).map_err(StartError::io(format!("read {}", file.display())))?;
+        let ledger = match Ledger::load(&*self.disk) {
+            // As with a corrupt file: it may have recorded damage.
+            Err(error) if is_bad_sector(&error) => {
+                let mut ledger = Ledger::default();
+                ledger.open(Damage::new(
+                    DamageKind::Corrupt,
+                    format!("the file `{LEDGER}` cannot be read: {error}"),
+                ));
+                ledger
+            }
+            loaded => loaded.map_err(StartError::io(format!("read {}", file.display())))?,
+        };
         if let (Some(damage), Request::Impossible) = (ledger.damage(), &request) {
             let why = format!(
                 "it is damaged ({damage}), and a repair needs another voter and a repair limit above 0. Restore \

@@ -20,6 +20,7 @@ use crate::group::membership::Membership;
 use crate::group::raft_state::RaftState;
 use crate::host::flusher::Flushed;
 use crate::host::work::Report;
+use crate::repair::{Audit, CompareError};
 
 /// With this many requests waiting for the driver, handles answer [`Reason::Busy`].
 const MAX_REQUESTS: usize = 1 << 16;
@@ -34,6 +35,9 @@ pub(crate) type ChangeReply = oneshot::Sender<Result<Membership, ChangeError>>;
 
 /// Takes the result of a requested checkpoint.
 pub(crate) type CheckpointReply = oneshot::Sender<Result<Index, CheckpointError>>;
+
+/// Takes the result of a comparison of the members' states.
+pub(crate) type CompareReply = oneshot::Sender<Result<Audit, CompareError>>;
 
 /// A request of a handle.
 pub(crate) enum Request<S: StateMachine> {
@@ -55,6 +59,7 @@ pub(crate) enum Request<S: StateMachine> {
     },
     RaftState(oneshot::Sender<Result<RaftState, ReadError>>),
     Checkpoint(CheckpointReply),
+    Compare(CompareReply),
     Transfer(Option<NodeId>),
     LeaveFullDisk(NodeId),
     AvoidLeading(bool),
@@ -72,6 +77,7 @@ impl<S: StateMachine> Request<S> {
             | Request::Read(_)
             | Request::Local(_)
             | Request::Confirm(..)
+            | Request::Compare(_)
             | Request::RaftState(_) => true,
             Request::Reconfigure { .. }
             | Request::Checkpoint(_)
@@ -103,6 +109,7 @@ impl<S: StateMachine> Request<S> {
             Request::Reconfigure { reply, .. } => {
                 let _ = reply.send(Err(ChangeError::NotDone(ChangeRefusal::Request(why))));
             }
+            Request::Compare(reply) => drop(reply.send(Err(CompareError::Unavailable(why)))),
             Request::Checkpoint(reply) => drop(reply.send(Err(CheckpointError::Stopped))),
             Request::Transfer(_)
             | Request::LeaveFullDisk(_)

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use quorate_base::disk::is_full;
 use quorate_base::{Damage, Disk, Job, LogId, StateMachine};
+use quorate_node::history::HistoryFile;
 use quorate_node::repair::{Ledger, RepairEvent};
 use tokio::sync::oneshot;
 
@@ -28,7 +29,11 @@ pub(crate) enum FlushOp<S> {
         at: LogId,
         level: u32,
         expected: u64,
+        /// The replaced state must never be deleted.
+        keeps_damaged: bool,
     },
+    /// Saves the history of the log.
+    History(HistoryFile),
     /// Saves the record of repairs.
     Ledger(Ledger),
 }
@@ -54,6 +59,7 @@ pub(crate) enum Flushed<S> {
         outcome: RepairEvent,
     },
     Ledger(io::Result<()>),
+    History(io::Result<()>),
     Failed(Fatal),
 }
 
@@ -129,7 +135,9 @@ fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &dyn Disk, waiting: &Weak<()
             at,
             level,
             expected,
-        } => rebuild(machine, (at, level), expected, disk),
+            keeps_damaged,
+        } => rebuild(machine, (at, level), (expected, keeps_damaged), disk),
+        FlushOp::History(file) => Flushed::History(file.save(disk)),
         FlushOp::Ledger(ledger) => Flushed::Ledger(ledger.save(disk)),
     }
 }
@@ -148,14 +156,25 @@ fn not_restored<S>(machine: Box<S>, at: LogId, error: &io::Error) -> Flushed<S> 
 fn rebuild<S: StateMachine>(
     mut machine: Box<S>,
     (at, level): (LogId, u32),
-    expected: u64,
+    (expected, keeps_damaged): (u64, bool),
     disk: &dyn Disk,
 ) -> Flushed<S> {
     // On a full disk the node gets the machine back, so that it reports that and frees the staging file.
-    let rebuilt = quorate_node::staging::restore(disk, |staged| machine.rebuild(at, staged));
+    let rebuilt = quorate_node::staging::restore(disk, |staged| {
+        // A machine keeps one copy at a time, and one that an earlier repair has left would take the place of this one.
+        if keeps_damaged {
+            machine.keep_damaged()?;
+        }
+        machine.rebuild(at, staged)
+    });
     let digest = rebuilt.and_then(|()| {
         machine.level(level);
-        machine.digest()?()
+        let digest = machine.digest()?()?;
+        // This precedes the end of the repair, after which a start deletes whatever copy it finds.
+        if keeps_damaged && digest == expected {
+            machine.keep_damaged()?;
+        }
+        Ok(digest)
     });
     let outcome = match digest {
         Ok(_) if machine.applied() != at => {

@@ -10,6 +10,7 @@ use std::{io, thread};
 use quorate_base::{GroupId, NodeId};
 use quorate_node::event::Event;
 use quorate_node::groups::{Envelope, Placement};
+use quorate_node::repair::RepairEvent;
 use tokio::task::JoinHandle;
 
 use crate::error::Fatal;
@@ -33,6 +34,8 @@ pub(crate) enum Report {
     Placement(Placement),
     /// The disk space for the log has changed.
     Space(Space),
+    /// What a handshake has shown about a peer's history.
+    History(RepairEvent),
     /// The node cannot go on.
     Failed(Fatal),
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::NodeId;
-use quorate_node::handshake::{Answer, Verdict};
+use quorate_node::handshake::{Answer, Stranger, Verdict};
 use quorate_node::rejoin::{Applicant, Data, Question, Reply};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -88,7 +88,7 @@ impl Shared {
             () = place.lost() => return,
         };
         drop(place);
-        let Ok(Ok(hello)) = read else { return };
+        let Ok((Ok(hello), history)) = read else { return };
         let certificate = certificate_of(&*stream);
         let is_peer = certificate.is_none_or(|shown| shown.check(NodeId::ZERO, &BTreeMap::new()).is_ok());
         // The leader may be a member that the configuration does not list, so any peer gets a reply.
@@ -100,8 +100,12 @@ impl Shared {
                 visitors.extend(hello.info.addresses.iter().take(room).cloned());
             });
         }
-        let bytes = match question {
-            Some(_) if is_peer => Reply::Waiting(applicant.clone()).encode(),
+        let stranger =
+            Stranger::of(&history, &applicant.history).filter(|_| hello.cluster == applicant.cluster);
+        let bytes = match (question, stranger) {
+            (Some(_), _) if is_peer => Reply::Waiting(applicant.clone()).encode(),
+            // The members report this, which the waiting process cannot do.
+            (_, Some(stranger)) => stranger.encode(),
             _ => {
                 let (verdict, why) = (Verdict::Retry, WAITING.to_owned());
                 Answer::Refused { verdict, why }.encode()

@@ -1,8 +1,10 @@
 //! Tells the operator why a member waits, and what to do.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use quorate_base::NodeId;
+use quorate_node::history::Relation;
 use quorate_node::rejoin::{Obstacle, Outage, Reply};
 
 use crate::config::Config;
@@ -32,6 +34,8 @@ pub(super) struct Reporter {
     /// See [`Rejoin::recovery_advice`](super::Rejoin::recovery_advice).
     pub advice: fn(&str, u64) -> String,
     last: Option<(String, Instant)>,
+    /// When each address was last reported as unreachable, and why.
+    unreachable: BTreeMap<(String, String), Instant>,
 }
 
 impl Default for Reporter {
@@ -39,6 +43,7 @@ impl Default for Reporter {
         Reporter {
             advice: |name, cluster| format!("recover cluster {cluster:x} from the data of member {name:?}"),
             last: None,
+            unreachable: BTreeMap::new(),
         }
     }
 }
@@ -50,6 +55,19 @@ impl Reporter {
         if !self.last.as_ref().is_some_and(is_repeated) {
             tracing::warn!("{message}");
             self.last = Some((message, Instant::now()));
+        }
+    }
+
+    /// Logs why addresses gave no reply. The reason may be this member's own, such as a wrong CA.
+    pub fn log_unreachable(&mut self, failures: Vec<(String, String)>) {
+        self.unreachable.retain(|_, at| at.elapsed() < REPEAT);
+        for failure in failures {
+            self.unreachable
+                .entry(failure)
+                .or_insert_with_key(|(address, why)| {
+                    tracing::warn!(%address, %why, "peer is not reachable");
+                    Instant::now()
+                });
         }
     }
 
@@ -72,6 +90,15 @@ impl Reporter {
                 );
             }
             Obstacle::Denied(denial) => denial.to_string(),
+            Obstacle::OtherHistory(relation) => format!(
+                "{}, so it may be the only copy of acknowledged writes and is not replaced. Compare it with the \
+                 cluster's data. Then either move {} away and start this member again, or recover the cluster from it",
+                match relation {
+                    Relation::Forked => "this member's data has committed entries that contradict the cluster's",
+                    _ => "this member's data belongs to another cluster with the same ID",
+                },
+                config.data_dir.display()
+            ),
             Obstacle::Removed => "this member was removed from the cluster: to bring it back, add it again".into(),
             Obstacle::NotReplaced => {
                 "this member is listed as one that may have run before: remove it from the cluster and add it again. \

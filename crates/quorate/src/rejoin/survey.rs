@@ -28,6 +28,8 @@ pub(super) struct Contacts {
 pub(super) struct Survey {
     pub addresses: Vec<String>,
     pub replies: Vec<Reply>,
+    /// The other addresses, each with the reason why it gave no reply.
+    pub failures: Vec<(String, String)>,
 }
 
 impl Contacts {
@@ -72,7 +74,7 @@ impl Contacts {
             let (reply, address) = match asked {
                 Ok((Ok(reply), address)) => (reply, address),
                 Ok((Err(why), address)) => {
-                    tracing::debug!(%address, %why, "no reply to the survey");
+                    survey.failures.push((address, why));
                     continue;
                 }
                 Err(error) => std::panic::resume_unwind(error.into_panic()),
@@ -91,9 +93,15 @@ impl Contacts {
             survey.addresses.push(address);
             survey.replies.push(reply);
             if leads {
-                break;
+                return survey;
             }
         }
+        let has_ended =
+            |at: &String| survey.addresses.contains(at) || survey.failures.iter().any(|it| it.0 == *at);
+        let silent: Vec<String> = self.all().into_iter().filter(|at| !has_ended(at)).collect();
+        survey
+            .failures
+            .extend(silent.into_iter().map(|at| (at, "no response".to_owned())));
         survey
     }
 }

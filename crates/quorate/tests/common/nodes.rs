@@ -27,12 +27,17 @@ impl Nodes {
         format!("n{id}")
     }
 
+    pub fn dir(&self, id: u64) -> &std::path::Path {
+        self.dirs[id as usize - 1].path()
+    }
+
+    /// This replaces the member's listener in the network.
     pub fn builder(&self, id: u64) -> Builder {
         let members = (1..=id.max(3)).map(|id| (NodeId(id), Nodes::address(id)));
         let members: BTreeMap<_, _> = members.collect();
         let config = Config {
             join: id > 3,
-            ..config(id, &members, self.dirs[id as usize - 1].path())
+            ..config(id, &members, self.dir(id))
         };
         Builder::from(config).transport(Arc::new(self.network.at(Nodes::address(id))))
     }

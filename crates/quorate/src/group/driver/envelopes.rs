@@ -1,6 +1,6 @@
 //! Sends and receives envelopes. A group on a shared host gets all its messages that way. Group 0 uses them for
-//! what earlier releases do not know and skip: forwarded transfers, state hashes, repairs, and the leader's
-//! durable index.
+//! what earlier releases do not know and skip: forwarded transfers, state hashes, repairs, histories, and the
+//! leader's durable index.
 
 use quorate_base::{NodeId, StateMachine, Term};
 use quorate_node::event::{Event, Nanos};
@@ -31,6 +31,9 @@ impl<S: StateMachine> Driver<S> {
             Content::Repair(message) => {
                 self.node.step_repair(now, RepairEvent::Message(from, message));
             }
+            Content::Provenance(provenance) => self
+                .node
+                .step_repair(now, RepairEvent::Announced(from, provenance)),
             Content::StateHash { index, hash, asks } => self.take_state_hash(from, (index, hash), asks),
             Content::Durable { member, nonce, index } => {
                 // A handshake shows the log as of its start. A late one would seem to lack what was acknowledged since.

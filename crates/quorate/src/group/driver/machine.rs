@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use quorate_base::{Index, LogId, LogRetention, StateMachine};
 use quorate_node::event::{Event, MachineOp, Nanos, SnapshotOp, StreamId, Token};
+use quorate_node::history::HistoryFile;
 use quorate_node::repair::Ledger;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
@@ -400,8 +401,12 @@ impl<S: StateMachine> MachineHost<S> {
         self.flusher.put(FlushOp::Ledger(ledger));
     }
 
+    pub(crate) fn save_history(&self, file: HistoryFile) {
+        self.flusher.put(FlushOp::History(file));
+    }
+
     /// Hands the stopped machine to the flusher.
-    pub(crate) fn rebuild(&mut self, at: LogId, level: u32, expected: u64) {
+    pub(crate) fn rebuild(&mut self, at: LogId, level: u32, expected: u64, keeps_damaged: bool) {
         let Place::Stopped(machine) = std::mem::replace(&mut self.place, Place::Restoring) else {
             panic!("only a stopped machine is rebuilt");
         };
@@ -410,6 +415,7 @@ impl<S: StateMachine> MachineHost<S> {
             at,
             level,
             expected,
+            keeps_damaged,
         });
     }
 

@@ -11,6 +11,7 @@ mod attachment;
 mod batching;
 mod commits;
 mod envelopes;
+mod history;
 mod machine;
 mod members;
 mod observer;
@@ -187,8 +188,8 @@ impl<S: StateMachine> Driver<S> {
         self.node.step(self.now(), Event::Wake);
         loop {
             let now = self.turn()?;
-            if let Err(fatal) = self.check_agreement() {
-                // The others must still get this member's hash.
+            if let Err(fatal) = self.check_agreement(now).and_then(|()| self.check_history()) {
+                // The others must still get this member's hash or history.
                 self.close_connections().await;
                 return Err(fatal);
             }
@@ -283,7 +284,9 @@ impl<S: StateMachine> Driver<S> {
         self.machine.read(local, now.saturating_add(self.timeout));
         self.yield_leadership(now);
         self.begin_repair(now);
+        self.begin_comparison(now);
         self.carry_out_all(now)?;
+        self.node.update_history(now);
         self.continue_repair()?;
         self.send_held(now);
         self.end_hosted_turn(now);
@@ -354,6 +357,7 @@ impl<S: StateMachine> Driver<S> {
                     }
                 }
             }
+            Done::Report(Report::History(event)) => self.node.step_repair(now, event),
             Done::Report(Report::Batch(_)) => unreachable!("the router takes the reports for other groups"),
             Done::Report(Report::Compact(_)) => {
                 self.machine.checkpoint(None);
@@ -391,6 +395,7 @@ impl<S: StateMachine> Driver<S> {
                 let digest = self.machine.snapshots.digested(stream, digest);
                 self.node.step_repair(now, RepairEvent::Digest(stream, digest));
             }
+            Done::Flushed(Flushed::History(result)) => self.history_saved(now, result),
             Done::Flushed(Flushed::Ledger(result)) => self.ledger_saved(now, result)?,
             Done::Flushed(Flushed::Rebuilt { machine, at, outcome }) => {
                 self.rebuilt(now, machine, at, outcome)

@@ -59,6 +59,7 @@ impl<S: StateMachine> Driver<S> {
                 } => self.reconfigure(now, changes, force, reply),
                 Request::RaftState(reply) => drop(reply.send(Ok(self.raft_state()))),
                 Request::Checkpoint(reply) => self.machine.checkpoint(Some(reply)),
+                Request::Compare(reply) => self.request_comparison(reply),
                 Request::Transfer(to) => self.request_transfer(now, to),
                 Request::LeaveFullDisk(to) => {
                     let to = self.attachment.member_id(self.node.raft().config(), to);

@@ -7,8 +7,8 @@
 use std::time::{Duration, Instant};
 
 use quorate_base::{Damage, DamageKind, Index, NodeId, StateMachine};
-use quorate_node::divergence::StateHashes;
-use quorate_node::event::Event;
+use quorate_node::divergence::{Standing, StateHashes};
+use quorate_node::event::{Event, Nanos};
 use quorate_node::groups::Content;
 
 use super::Driver;
@@ -17,8 +17,7 @@ use crate::group::events::EventKind;
 
 /// The intended time between two hashes, unless hashing is slow.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
-/// How long an outvoted member waits to learn whether the others agree with each other.
-const MAX_UNDECIDED: Duration = Duration::from_secs(10);
+
 /// Hashing takes at most about this fraction of the machine's time.
 const TIME_FRACTION: u32 = 50;
 
@@ -151,9 +150,20 @@ impl<S: StateMachine> Driver<S> {
     }
 
     /// If this member's state cannot be that of a majority, repairs it, or fails if there is no majority either.
-    pub(super) fn check_agreement(&mut self) -> Result<(), Fatal> {
-        let Some(differing) = self.hashes.outvoted_by(self.node.raft().config()) else {
-            if self.repairing.outvoted_at.take().is_some() {
+    pub(super) fn check_agreement(&mut self, now: Nanos) -> Result<(), Fatal> {
+        self.node.confirm_copy_by(&self.hashes);
+        let raft = self.node.raft();
+
+        let standing = self
+            .hashes
+            .standing(now, raft.config(), raft.id(), || self.node.can_repair());
+        let Some(differing) = self
+            .hashes
+            .outvoted_by(raft.config())
+            .filter(|_| standing != Standing::InDoubt)
+        else {
+            let is_in_doubt = standing == Standing::InDoubt;
+            if std::mem::replace(&mut self.repairing.is_in_doubt, is_in_doubt) != is_in_doubt {
                 self.update_refusal();
             }
             return Ok(());
@@ -171,16 +181,8 @@ impl<S: StateMachine> Driver<S> {
             self.local.id.0,
             others.join(" and ")
         );
-        let raft = self.node.raft();
-        if !self.hashes.may_have_majority(raft.config(), raft.id()) {
+        if standing == Standing::NoMajority {
             return Err(self.beyond_repair(Damage::new(DamageKind::Diverged, why), ""));
-        }
-        // If all states differ, all members must stop: a repair could never finish. The next hashes will show it.
-        let outvoted_at = *self.repairing.outvoted_at.get_or_insert_with(Instant::now);
-        let is_undecided = !self.hashes.has_majority(raft.config()) && outvoted_at.elapsed() < MAX_UNDECIDED;
-        if is_undecided && self.node.can_repair() {
-            self.update_refusal();
-            return Ok(());
         }
         self.again = true;
         self.take_damage(Damage::new(DamageKind::Diverged, why))?;

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use quorate_base::NodeId;
 use quorate_node::event::Event;
 use quorate_node::handshake::{Answer, Refusal, Verdict};
+use quorate_node::repair::RepairEvent;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
@@ -406,7 +407,7 @@ impl Greeter {
     async fn greet(&self, address: &str) -> Result<Connection, Failed> {
         let (links, myself) = (&self.shared.links, &self.shared.myself);
         let hello = links.greeting(myself, self.peer, self.lane);
-        let (mut stream, mut answer) = self.send(address, &hello.encode()).await?;
+        let (mut stream, mut answer) = self.send(address, &hello.encode_with(&links.history())).await?;
         // The first release accepts only protocol 1 at feature level 1.
         if refuses_protocol(&answer) {
             let older = self.send(address, &hello.encode_version1()).await?;
@@ -438,7 +439,13 @@ impl Greeter {
             })?;
             self.answered.store(true, Ordering::Relaxed);
             let _one = timeout(GREETING_LIMIT, self.greeting.lock()).await;
-            let answer = exchange(&mut stream, greeting).await.map_err(Failed::Now)?;
+            let (answer, stranger) = exchange(&mut stream, greeting).await.map_err(Failed::Now)?;
+            if let Some(stranger) = stranger {
+                (self.shared.reports)(Report::History(RepairEvent::Conflict(
+                    self.peer,
+                    stranger.relation(),
+                )));
+            }
             Ok((stream, answer))
         };
         let answered = timeout(TIMEOUT, answered).await;

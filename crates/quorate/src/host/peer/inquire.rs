@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_node::handshake::{ANSWER_HEAD, Answer, Hello, Welcome, answer_len};
+use quorate_node::handshake::{ANSWER_HEAD, Answer, Hello, Stranger, Welcome, answer_len};
 use quorate_node::rejoin::{Question, Reply};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
@@ -33,7 +33,10 @@ pub(crate) async fn inquire(
     let asking = async {
         let connecting = transport.connect(address);
         let mut stream = connecting.await.map_err(|error| error.to_string())?;
-        match exchange(&mut stream, &Hello::inquiry(features, own).encode()).await? {
+        match exchange(&mut stream, &Hello::inquiry(features, own).encode())
+            .await?
+            .0
+        {
             Answer::Welcome(welcome) => Ok(welcome),
             Answer::Refused { why, .. } => Err(format!("refused: {why}")),
             Answer::Accepted => {
@@ -89,13 +92,14 @@ pub(super) fn why_gone(error: &io::Error, hung_up: &str) -> String {
     }
 }
 
-/// Sends a greeting and reads the answer.
+/// Sends a greeting and reads the answer, which may say that the histories conflict.
 pub(super) async fn exchange(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     greeting: &[u8],
-) -> Result<Answer, String> {
+) -> Result<(Answer, Option<Stranger>), String> {
     let (head, body) = round_trip(stream, greeting).await?;
-    Answer::decode(&head, body).map_err(|error| error.to_string())
+    let answer = Answer::decode(&head, body).map_err(|error| error.to_string())?;
+    Ok((answer, Stranger::decode(&head)))
 }
 
 /// Sends a greeting and reads the head and the body of the answer.

@@ -116,6 +116,11 @@ impl KnownPeersFile {
         })
     }
 
+    /// See [`KnownPeers::is_new_start`].
+    pub(crate) fn is_new_start(&self, hello: &Hello) -> bool {
+        self.state().peers.is_new_start(hello)
+    }
+
     /// Whether a data directory with this ID has connected here.
     pub(crate) fn knows(&self, peer: NodeId) -> bool {
         self.state().peers.known(peer).is_some()

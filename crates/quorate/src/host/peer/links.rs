@@ -13,6 +13,7 @@ use quorate_base::{Index, NodeId, Term};
 use quorate_node::About;
 use quorate_node::groups::Envelope;
 use quorate_node::handshake::{Certificate, Hello, Local, NodeInfo, Refusal, Welcome};
+use quorate_node::history::History;
 use quorate_node::message::PeerMessage;
 use quorate_raft::Membership;
 use tokio::sync::watch;
@@ -95,6 +96,8 @@ struct State {
     /// the old dialers have ended.
     lane_locks: BTreeMap<NodeId, [Arc<LaneLock>; 2]>,
     config: Arc<Membership>,
+    /// This node's history. It may lag by a second.
+    history: Arc<History>,
     /// The members that a committed configuration has removed.
     removed: watch::Sender<BTreeSet<NodeId>>,
     /// The nodes that refused this one for good and are no members here.
@@ -444,6 +447,15 @@ impl Links {
             // The sender is dropped when the node ends.
             std::future::pending().await
         }
+    }
+
+    pub(crate) fn set_history(&self, history: History) {
+        self.lock().history = Arc::new(history);
+    }
+
+    /// The history for handshakes.
+    pub(crate) fn history(&self) -> Arc<History> {
+        self.lock().history.clone()
     }
 
     /// The configuration in force.

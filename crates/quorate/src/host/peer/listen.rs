@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate_base::{GroupId, Index, NodeId};
 use quorate_node::event::Event;
-use quorate_node::handshake::{Answer, Certificate, Hello, Refusal, Verdict, Welcome};
+use quorate_node::handshake::{Answer, Certificate, Hello, Refusal, Stranger, Verdict, Welcome};
+use quorate_node::history::History;
 use quorate_node::known_peers::durable_term;
 use quorate_node::message::PeerMessage;
 use quorate_node::rejoin::Question;
@@ -225,7 +226,7 @@ impl Listener {
     /// Reads the greeting and answers it. An error is the reason of a refusal, which the dialler has as well.
     async fn greet(&self, stream: &mut Box<dyn Stream>, mut place: Place) -> Result<Greeted, String> {
         let gone = |error| why_gone(&error, "it closed the connection during the handshake");
-        let mut hello = tokio::select! {
+        let (mut hello, history) = tokio::select! {
             biased;
             read = read_greeting(stream) => read.map_err(gone)?,
             () = place.lost() => return Err("too many connections are waiting for a handshake".to_owned()),
@@ -236,7 +237,19 @@ impl Listener {
             .ok()
             .and_then(|hello| Kind::unmark(&mut hello.features).filter(|_| !hello.is_inquiry()));
         let certificate = certificate_of(&**stream);
-        // This comes first, so that a member learns of its removal when its address is no longer listed.
+        // What either side remembers of the other's ID means nothing if they belong to different histories.
+        if let Ok(hello) = &hello {
+            let is_trusted = self
+                .links
+                .check_certificate(hello, certificate.as_ref(), &self.myself)
+                .is_ok()
+                && !is_stranger(&**stream, || self.links.addresses_for(hello.from, &self.myself));
+            if let Some(stranger) = self.compare_histories(hello, &history, is_trusted) {
+                let _ = write_flushed(stream, &stranger.encode()).await;
+                return Err(stranger.to_string());
+            }
+        }
+        // This comes next, so that a member learns of its removal when its address is no longer listed.
         let hello = hello.and_then(|hello| {
             if !hello.is_inquiry() {
                 self.links.check(&hello, &self.myself)?;
@@ -276,7 +289,13 @@ impl Listener {
                 .map(|()| Answer::Accepted),
             Err(refusal) => Err(*refusal),
         };
-        let answer = answered.as_ref().map_or_else(Answer::from, Clone::clone);
+        let mut answer = answered.as_ref().map_or_else(Answer::from, Clone::clone);
+        if let Answer::Refused { verdict, .. } = &mut answer
+            && verdict.is_final()
+            && !Stranger::may_end(&history, &self.links.history())
+        {
+            *verdict = Verdict::Retry;
+        }
         let written = write_answer(stream, &answer).await;
         match (hello, answered) {
             (_, Err(Refusal::WrongMember { ours, meant })) if !self.is_listed_elsewhere(meant, ours) => {
@@ -321,6 +340,10 @@ impl Listener {
     async fn admit(&self, hello: &Hello, certificate: Option<&Certificate>) -> Result<(), Refusal> {
         self.links.check_certificate(hello, certificate, &self.myself)?;
         Lane::from_byte(hello.lane).ok_or(Refusal::Lane)?;
+        if self.is_clone(hello).await {
+            let (id, boot) = (hello.from, hello.boot);
+            return Err(Refusal::Duplicate { id, boot });
+        }
         self.known_peers.admit(hello.from, hello).await?;
         let (peer, features) = (hello.from, hello.features);
         (self.reports)(Report::Events(vec![Event::Met { peer, features }]));
@@ -402,17 +425,25 @@ impl Listener {
     }
 }
 
-/// Reads a greeting. The inner error is a refusal.
-pub(crate) async fn read_greeting(stream: &mut Box<dyn Stream>) -> io::Result<Result<Hello, Refusal>> {
+/// Reads a greeting, and the history in it. The inner error is a refusal.
+pub(crate) async fn read_greeting(
+    stream: &mut Box<dyn Stream>,
+) -> io::Result<(Result<Hello, Refusal>, History)> {
     let mut bytes = Vec::new();
     loop {
         let needs = match Hello::needs(&bytes) {
             Ok(needs) if needs == bytes.len() => {
                 let bytes = Bytes::from(bytes);
-                return Ok(Hello::decode_version1(&bytes).map_or_else(|| Hello::decode(bytes), Ok));
+                if let Some(hello) = Hello::decode_version1(&bytes) {
+                    return Ok((Ok(hello), History::default()));
+                }
+                return Ok(match Hello::decode_with_history(bytes) {
+                    Ok((hello, history)) => (Ok(hello), history),
+                    Err(refusal) => (Err(refusal), History::default()),
+                });
             }
             Ok(needs) => needs,
-            Err(refusal) => return Ok(Err(refusal)),
+            Err(refusal) => return Ok((Err(refusal), History::default())),
         };
         let have = bytes.len();
         bytes.resize(needs, 0);

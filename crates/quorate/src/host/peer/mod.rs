@@ -30,6 +30,7 @@ pub(crate) mod listen;
 mod outbox;
 pub(crate) mod own_addresses;
 pub(crate) mod requests;
+mod strangers;
 
 use admission::{LocalNode, MAX_REQUESTS};
 pub(crate) use known_peers::KnownPeersFile;
@@ -71,6 +72,12 @@ pub(crate) struct Network {
 }
 
 impl Network {
+    /// The cluster and the incarnation of this node's data directory.
+    pub(crate) fn directory(&self) -> (u64, u64) {
+        let myself = &self.listener.myself;
+        (myself.cluster, myself.info.incarnation)
+    }
+
     /// Resolves when no peer is connected here any more.
     pub(crate) async fn disconnected(&self) {
         while !self.listener.is_disconnected() {

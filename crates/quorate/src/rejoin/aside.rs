@@ -1,0 +1,232 @@
+//! Moves the data of a member's former ID aside, and later deletes it if `quorate_node::displaced` allows that.
+//!
+//! Files are moved only after the cluster has granted the new ID. Until then they stay in place, since they may
+//! be needed to recover from the loss of a majority.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use quorate_base::Disk;
+use quorate_base::disk::{OUTVOTED, replace_file};
+use quorate_node::displaced::{Content, Displaced, LogEnd, may_delete};
+use quorate_node::history::{FILE, History, HistoryFile, Provenance};
+use quorate_node::rejoin::{Data, View};
+
+use super::directory::{Found, list};
+use crate::data_dir::history;
+use crate::data_dir::identity::Identity;
+use crate::host::disk::DirDisk;
+
+/// The subdirectory of the data directory that has the data of the member's former ID.
+pub const REPLACED: &str = "quorate-replaced";
+/// With a number at the end: what [`REPLACED`] is renamed to if its data is kept and a later repair needs the name.
+pub(crate) const KEPT: &str = "quorate-kept-";
+/// The name that release 0.2.0 uses in place of [`KEPT`].
+pub(crate) const FORMER_CLUSTER: &str = "quorate-former-cluster";
+/// In [`REPLACED`]: why the ID was replaced. It exists from when all files are moved until [`discard`].
+const CAUSE: &str = "rejoin-cause";
+/// In [`REPLACED`]: it exists while files are being moved there.
+const MOVING: &str = "rejoin-moving";
+/// In [`REPLACED`]: the data may have writes that the cluster lacks.
+const KEEP: &str = "rejoin-keep";
+/// In [`REPLACED`]: the cluster's history, which provably had all of this data. Without it, nothing is deleted.
+const PROOF: &str = "rejoin-proof";
+/// The node's files that hold no client's data.
+const BOOKKEEPING: [&str; 11] = [
+    "boots",
+    "identity",
+    "peers",
+    "refused",
+    "repairs",
+    "whereabouts",
+    FILE,
+    CAUSE,
+    MOVING,
+    KEEP,
+    PROOF,
+];
+/// The server has this file until a new store holds the cluster's state.
+const JOINING: &str = "joining";
+
+/// Empties the directory for a new member of the cluster in `view`. With a `cause` this is a repair, which is recorded.
+/// The former ID is no longer a member, so whatever a crash leaves behind is rejected, and is then moved again.
+pub(super) fn set_aside(
+    dir: &Path,
+    found: Found,
+    cause: Option<String>,
+    view: &View,
+    owns: fn(&str) -> bool,
+) -> io::Result<()> {
+    let has_files = found.locked.is_some();
+    let Some(cause) = cause.or(has_files.then(|| "its first start did not join the cluster".into())) else {
+        return Ok(());
+    };
+    let (root, aside) = (DirDisk::open(dir)?, dir.join(REPLACED));
+    let mut names = list(dir)?;
+    // An outvoted state is kept whatever becomes of the rest.
+    let is_moved =
+        |name: &str| name != "LOCK" && !name.contains(OUTVOTED) && owns(name) && !dir.join(name).is_dir();
+    names.retain(|name| has_files && is_moved(name));
+    // Without its identity, earlier releases would take the directory for another program's.
+    names.sort_by_key(|name| (name == "identity", name == "boots"));
+
+    // After a crash only a part of the files is left here, so the first attempt's decision stands.
+    let resumes = aside.join(MOVING).exists();
+    let displaced = Displaced::Directory {
+        content: content(&root, &names, &found, view.cluster),
+        own: &found.history,
+        cluster: &view.history,
+    };
+    let is_ancestor = !resumes && may_delete(displaced);
+    if aside.exists() && !resumes {
+        let has_log =
+            |dir: &Path| Ok::<_, io::Error>(quorate_wal::is_written(&DirDisk::open(dir)?).unwrap_or(true));
+        if !is_disposable(&aside, view.cluster, &view.history)? {
+            let mut unused = (1..).map(|number| dir.join(format!("{KEPT}{number}")));
+            fs::rename(
+                &aside,
+                unused.find(|path| !path.exists()).expect("some number is free"),
+            )?;
+        } else if is_ancestor && has_log(&aside)? && !has_log(dir)? {
+            // The cluster has all of both. Only one stays until the member has caught up, and the earlier has more.
+            names.drain(..).try_for_each(|name| root.remove(&name))?;
+        } else {
+            remove_data(&aside)?;
+            fs::remove_dir_all(&aside)?;
+        }
+    }
+    let copy = DirDisk::open(&aside)?;
+    copy.open(MOVING, true)?;
+    if is_ancestor {
+        let mut provenance = Provenance::default();
+        provenance.history = view.history.clone();
+        let proof = HistoryFile::new(view.cluster, 0, provenance).encode();
+        replace_file(&copy, PROOF, "rejoin-proof.new", &proof)?;
+    } else if !aside.join(PROOF).exists() {
+        copy.open(KEEP, true)?;
+    }
+    copy.sync_dir()?;
+    for name in &names {
+        if name == "identity" {
+            sync(&aside).and_then(|()| root.sync_dir())?;
+        }
+        // A start between two attempts may have created a file again.
+        let mut target = aside.join(name);
+        while target.exists() {
+            target.as_mut_os_string().push(".later");
+        }
+        fs::rename(dir.join(name), target)?;
+    }
+    let text = match found.owner {
+        Some((_, former)) => format!("replaced ID {:x}: {cause}", former.0),
+        None => cause,
+    };
+    replace_file(&copy, CAUSE, "rejoin-cause.new", text.as_bytes())?;
+    copy.remove(MOVING)?;
+    copy.sync_dir().and_then(|()| root.sync_dir())?;
+    if !names.is_empty() {
+        tracing::warn!(to = %aside.display(), "moved the old data aside");
+    }
+    Ok(())
+}
+
+fn holds_data(names: &[String]) -> bool {
+    let is_bookkeeping = |name: &String| BOOKKEEPING.contains(&name.strip_suffix(".new").unwrap_or(name));
+    !names.iter().all(is_bookkeeping)
+}
+
+/// What the files `names` contain, for a member of `cluster`.
+fn content(disk: &DirDisk, names: &[String], found: &Found, cluster: u64) -> Content {
+    if !holds_data(names) {
+        return Content::Nothing;
+    }
+    let mut end = LogEnd::default();
+    let inspected = quorate_wal::inspect(disk, &mut |located| end.visit(&located.item));
+    let last = inspected.ok().and_then(|verdict| end.finish(&verdict));
+    let has = |name: &str| names.iter().any(|it| it == name);
+    // A log that looks unused may have been zeroed. But a start would then have found the state ahead of it.
+    let was_started = found.data != Data::Empty && found.owner.is_some();
+    let is_unused = !has(FILE) && (was_started || has(JOINING));
+    match last {
+        _ if found.is_mismatched => Content::Foreign,
+        Some(last) if last.index.0 == 0 && is_unused => Content::Nothing,
+        _ if found.cluster != Some(cluster) => Content::Foreign,
+        Some(last) if last.index.0 > 0 => Content::EndsAt(last),
+        _ => Content::EndUnknown,
+    }
+}
+
+/// Whether the data in `aside` may be deleted by a member of `cluster` that has this history.
+fn is_disposable(aside: &Path, cluster: u64, now: &History) -> io::Result<bool> {
+    if !holds_data(&list(aside)?) {
+        return Ok(true);
+    }
+    // Data that was once reported as kept belongs to the operator.
+    let proof = fs::read(aside.join(PROOF))
+        .ok()
+        .filter(|_| !aside.join(KEEP).exists());
+    let proof = proof.and_then(|bytes| HistoryFile::decode(&bytes));
+    Ok(proof.is_some_and(|proof| {
+        may_delete(Displaced::Proven {
+            proof: &proof,
+            cluster,
+            now,
+        })
+    }))
+}
+
+/// Deletes all but the markers, which must outlast the data so that the next attempt can finish after a crash.
+fn remove_data(aside: &Path) -> io::Result<()> {
+    let mut data = list(aside)?
+        .into_iter()
+        .filter(|name| name != CAUSE && name != PROOF);
+    data.try_for_each(|name| fs::remove_file(aside.join(name)))?;
+    sync(aside)
+}
+
+fn sync(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
+/// Why the member in this data directory got a new ID, if [`discard`] has not been called since.
+///
+/// # Errors
+/// If the directory cannot be read.
+pub fn unfinished(dir: &Path) -> io::Result<Option<String>> {
+    match fs::read(dir.join(REPLACED).join(CAUSE)) {
+        Ok(text) => Ok(Some(String::from_utf8_lossy(&text).into_owned())),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Deletes the data of the member's former ID if the cluster provably has all of it. Call this when the member has
+/// caught up and a [comparison](crate::Handle::compare_states) has confirmed its state. Other data is kept, because
+/// it may be the only copy of acknowledged writes. Returns whether the data was deleted.
+///
+/// # Errors
+/// If the directory cannot be read or written.
+pub fn discard(dir: &Path) -> io::Result<bool> {
+    let aside = dir.join(REPLACED);
+    if unfinished(dir)?.is_none() {
+        return Ok(!aside.exists());
+    }
+    let root = DirDisk::open(dir)?;
+    let identity = Identity::read(&root, dir).map_err(io::Error::other)?;
+    let identity =
+        identity.ok_or_else(|| io::Error::new(ErrorKind::NotFound, "no member has started here since"))?;
+    let now = history::load(&root, dir, &identity);
+    // An unreadable history could hide a fork.
+    let is_unreadable = HistoryFile::load(&root).is_err() && holds_data(&list(&aside)?);
+    if is_unreadable || !is_disposable(&aside, identity.cluster(), &now.history)? {
+        let copy = DirDisk::open(&aside)?;
+        copy.open(KEEP, true)?;
+        copy.sync_dir()?;
+        copy.remove(CAUSE)?;
+        return copy.sync_dir().map(|()| false);
+    }
+    remove_data(&aside)?;
+    fs::remove_dir_all(&aside)?;
+    sync(dir).map(|()| true)
+}
