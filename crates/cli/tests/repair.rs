@@ -209,7 +209,7 @@ async fn a_leader_repairs_each_kind_of_damage_until_it_reaches_its_limit() {
 }
 
 #[tokio::test]
-async fn two_damaged_members_of_three_raise_the_alarm_and_repair_nothing() {
+async fn two_damaged_members_of_three_are_rebuilt_from_the_intact_one() {
     let mut cluster = Cluster::start("repair-two", 3, &[]).await;
     put_value(&cluster.servers).await;
     let stores = [1, 2].map(|at| cluster.servers[at].data_dir.join("store"));
@@ -218,7 +218,6 @@ async fn two_damaged_members_of_three_raise_the_alarm_and_repair_nothing() {
         let file = fs::File::options().write(true).open(&stores[at - 1]).unwrap();
         file.write_all_at(b"q", 0).unwrap();
     }
-    let before = stores.clone().map(|store| fs::read(store).unwrap());
 
     // The member that is down may have an intact store.
     cluster.servers[1].start();
@@ -238,31 +237,41 @@ async fn two_damaged_members_of_three_raise_the_alarm_and_repair_nothing() {
     let refusal = cluster.servers[1].kv().await.put(put).await.unwrap_err();
     assert_eq!(refusal.message(), "there is no connection available");
 
+    let waiting = &cluster.servers[1];
+    says(&http_get(waiting.client_port, "/livez").unwrap(), &["200 OK"]);
+    says(&http_get(waiting.client_port, "/readyz").unwrap(), &["503"]);
+    says(&run("status", waiting).1, &["it is repairing its store"]);
+
     cluster.servers[2].start();
-    let intact = &cluster.servers[0];
     for damaged in &cluster.servers[1..] {
-        until_reported(intact, damaged, |it| it["state"] == "blocked").await;
-        says(&http_get(damaged.client_port, "/livez").unwrap(), &["200 OK"]);
-        says(&http_get(damaged.client_port, "/readyz").unwrap(), &["503"]);
+        until_repaired(damaged, 1).await;
     }
-    wait_for("the alarms", async || {
-        let alarms = quorate_until_ok(&["alarm", "list", "--endpoints", &intact.url()]).await;
-        (alarms.matches("CORRUPT").count() == 2).then_some(())
-    })
-    .await;
-    says(
-        &run("doctor", intact).1,
-        &["CRITICAL repairs n2 cannot repair its store"],
-    );
-    says(
-        &run("status", intact).1,
-        &["n3 CANNOT repair its store: no majority"],
-    );
-    says(
-        &run("status", &cluster.servers[1]).1,
-        &["it is repairing its store"],
-    );
-    assert_has_value(intact).await;
+    assert!(!run("events", &cluster.servers[0]).1.contains("CORRUPT"));
+}
+
+#[tokio::test]
+async fn of_two_members_one_is_rebuilt_but_both_are_left_alone() {
+    let mut cluster = Cluster::start("repair-pair", 2, &["--scrub-interval=1s"]).await;
+    put_value(&cluster.servers).await;
+    flip(&cluster.servers[1]);
+    until_repaired(&cluster.servers[1], 1).await;
+
+    cluster.servers.iter_mut().for_each(Server::kill);
+    let stores = [0, 1].map(|at| cluster.servers[at].data_dir.join("store"));
+    for store in &stores {
+        let file = fs::File::options().write(true).open(store).unwrap();
+        file.write_all_at(b"q", 0).unwrap();
+    }
+    let before = stores.clone().map(|store| fs::read(store).unwrap());
+    cluster.servers.iter_mut().for_each(Server::start);
+    for server in &cluster.servers {
+        let is_blocked = || {
+            server
+                .log_text()
+                .contains("too few of the other voters have an intact state")
+        };
+        wait_for("the repair to be blocked", async || is_blocked().then_some(())).await;
+    }
     assert!(stores.map(|store| fs::read(store).unwrap()) == before);
 }
 

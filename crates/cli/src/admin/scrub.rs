@@ -12,8 +12,8 @@ use crate::{admin, output};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Every member reads its log and store from the disk, at up to 64 MiB/s, and
-verifies their checksums. Then the members compare their keys. A member with
-damage repairs itself if the others are a majority; `quorate status` shows that.
+verifies their checksums. Then the members compare their stores. A member with
+damage repairs itself from the intact members; `quorate status` shows that.
 
 Exits with code 1 if damage was found or a member was not checked. With
 authentication, the command needs the root role.")]
@@ -75,7 +75,7 @@ fn describe(scrubbed: &Scrubbed) -> String {
         let names = keys.different.join(", ");
         line(
             "DAMAGED",
-            format!("The keys of {names} differ at revision {}", keys.revision),
+            format!("The stores of {names} differ at revision {}", keys.revision),
         );
     } else if keys.compared.len() > 1 {
         let names = keys.compared.join(", ");

@@ -60,6 +60,12 @@ impl pb::maintenance_server::Maintenance for Api {
         }
         match lifecycle {
             Lifecycle::Joining => problems.push(Error::Joining.to_string()),
+            Lifecycle::Repairing if self.replica().is_suspended() => {
+                problems.push(format!(
+                    "{}: another cluster with its ID lists it as a member",
+                    Error::Joining
+                ));
+            }
             Lifecycle::Repairing => problems.push(format!("{}: it is repairing its store", Error::Joining)),
             // Its revision may be below one that it acknowledged before the restart. Without a leader, that is
             // reported above.

@@ -4,7 +4,7 @@ mod marker;
 
 use std::sync::Arc;
 
-use quorate::Fatal;
+use quorate::{Fatal, RepairStatus};
 use quorate_base::{Index, StateMachine};
 use tokio::sync::watch;
 
@@ -23,7 +23,8 @@ pub(crate) async fn run(replica: Arc<Replica>, state: watch::Sender<Lifecycle>, 
     }
 }
 
-/// Makes the member ready, and again after each repair. Completes without an error when the node has ended.
+/// Makes the member ready, and again after each repair or suspension. Completes without an error when the node has
+/// ended.
 async fn follow(
     replica: &Arc<Replica>,
     state: &watch::Sender<Lifecycle>,
@@ -36,7 +37,7 @@ async fn follow(
             marker.clear_eventually(replica).await;
             std::future::pending().await
         };
-        let is_damaged = async { repair.wait_for(|now| now.current.is_some()).await.is_ok() };
+        let is_damaged = async { repair.wait_for(RepairStatus::refuses_requests).await.is_ok() };
         tokio::select! {
             biased;
             is_damaged = is_damaged => if !is_damaged { return Ok(()) },
@@ -44,7 +45,7 @@ async fn follow(
         }
         replica.own_store().kv.unpublish();
         state.send_replace(Lifecycle::Repairing);
-        if repair.wait_for(|now| now.current.is_none()).await.is_err() {
+        if repair.wait_for(|now| !now.refuses_requests()).await.is_err() {
             return Ok(());
         }
         state.send_replace(marker.initial_state());

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use quorate_admin::repair::RepairKind;
 use quorate_base::Damage;
+use tokio::sync::Notify;
 
 use super::scrub::Scrubs;
 use crate::{Replica, now_millis};
@@ -56,14 +57,13 @@ pub(crate) struct Repairs {
     pub scrubs: Scrubs,
     /// How often the store was rebuilt. A finding about an earlier store is outdated.
     pub rebuilds: AtomicU64,
-    /// The value of `rebuilds` when the keys were last hashed.
-    pub hashed: AtomicU64,
+    /// Another member claims that this one differs from the majority.
+    pub accused: Notify,
     /// A CORRUPT alarm has named this member, and its keys may differ from the majority's.
     pub is_suspect: AtomicBool,
     /// The member has run before, and found no store at this start.
     pub lost_store: AtomicBool,
-    /// The repair in progress cannot end without an operator.
-    is_blocked: AtomicBool,
+
     /// The repairs of the log in this run that the history has.
     log_found: AtomicU64,
 }
@@ -94,12 +94,16 @@ impl Replica {
         }
     }
 
+    /// Whether repair is on, and there is another voter.
+    pub(crate) fn can_repair_store(&self) -> bool {
+        let has_peer = self.member.membership().voters.iter().any(|id| *id != self.id());
+        self.options.repair.store_limit > 0 && has_peer
+    }
+
     /// Starts a repair of the store, for damage that was found when it had been rebuilt `rebuilds` times. Returns
-    /// false if no repair could succeed: it is turned off, or the other voters are no majority.
+    /// false if no repair is possible.
     pub(crate) fn repair_store(&self, damage: Damage, rebuilds: u64) -> bool {
-        let voters = &self.member.membership().voters;
-        let others = voters.iter().filter(|id| **id != self.id()).count();
-        if self.options.repair.store_limit == 0 || others <= voters.len() / 2 {
+        if !self.can_repair_store() {
             return false;
         }
         if self.repairs().rebuilds.load(Relaxed) == rebuilds {

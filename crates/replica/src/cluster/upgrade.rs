@@ -10,7 +10,7 @@ use super::changes;
 use crate::{Caller, Code, Error, Replica, Root};
 
 /// The feature level of this version's formats and commands.
-const FINALIZED_LEVEL: u32 = 5;
+const FINALIZED_LEVEL: u32 = 6;
 
 impl Replica {
     /// Whether this member knows that the upgrade to this version is finalized.

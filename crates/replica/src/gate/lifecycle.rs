@@ -27,8 +27,8 @@ pub enum Lifecycle {
     Stale,
     /// It has caught up with a leader since its start.
     Ready,
-    /// Its store is damaged, and is being rebuilt from another member's. It reports its own health and refuses
-    /// everything else.
+    /// Its store is damaged, and is being rebuilt from another member's, or the member is
+    /// [suspended](quorate::HistoryStatus::is_suspended). It reports its own health and refuses everything else.
     Repairing,
 }
 

@@ -271,6 +271,49 @@ async fn a_member_that_lacks_a_revision_is_repaired() {
 }
 
 #[tokio::test]
+async fn a_member_with_equal_keys_and_another_lease_is_repaired_and_keeps_its_store() {
+    let (servers, scratch, ports) = with_a_stopped_member().await;
+    let third = quorate_server::start(config(&scratch, &ports, 3))
+        .await
+        .expect("it starts");
+    eventually(async || third.node().read(|_| ()).await.is_ok()).await;
+    third.shutdown().await.expect("a clean shutdown");
+    let disk = Arc::new(DirDisk::open(scratch.0.join("n3")).expect("a directory"));
+    let applied = Store::open(disk.clone(), Options::default())
+        .expect("the store")
+        .applied();
+    std::fs::remove_file(scratch.0.join("n3/store")).expect("the store's file");
+    let mut store = Store::open(disk, Options::default()).expect("a new store");
+    for index in 1..applied.index.0 {
+        store.skip(LogId::new(applied.term.0, index));
+    }
+    store
+        .apply(
+            applied,
+            &Command::LeaseGrant {
+                id: 7,
+                ttl: 3600,
+                named: false,
+            }
+            .encode(),
+        )
+        .expect("applied");
+    while let Some(job) = store.job(true) {
+        job().expect("written");
+    }
+    drop(store);
+    let third = quorate_server::start(config(&scratch, &ports, 3))
+        .await
+        .expect("it starts");
+    eventually(async || {
+        http(servers[0].addresses()[0], "POST", "/admin/v1/scrub", "{}").await;
+        third.node().repair_status().last.is_some()
+    })
+    .await;
+    assert!(scratch.0.join("n3/store.outvoted-1").exists());
+}
+
+#[tokio::test]
 async fn the_markers_of_an_earlier_version_lead_to_a_repair() {
     for marker in ["n3/store.suspect", "n3/store.damaged"] {
         let (_servers, scratch, ports) = with_a_damaged_member(ConsistencyChecks::default()).await;

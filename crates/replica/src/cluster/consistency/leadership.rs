@@ -2,7 +2,7 @@
 //! members. The node does the same during a repair. This covers the time before one, and damage that has none.
 //!
 //! A CORRUPT alarm makes the member that it names a suspect. So does the file `store.suspect`, in which version 0.1.2
-//! recorded such an alarm. A suspect compares its keys until a majority has the same, and repairs them if they differ.
+//! recorded such an alarm. A suspect compares its store until a majority confirms it or outvotes it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use quorate_kv::{Alarm, AlarmKind};
 use tokio::time::Instant;
 
-use super::{Verdict, ask_all, clear_alarm, judge, repair_divergence};
+use super::clear_alarm;
 use crate::{Error, Replica, Root, now_millis};
 
 const MARKER: &str = "store.suspect";
@@ -101,16 +101,11 @@ impl Suspicion {
             return false;
         }
         // This fails at once during a repair, and then costs the others nothing.
-        let Ok(hashes) = ask_all(replica).await else {
+        let Ok(audit) = replica.node().compare_states().await else {
             return false;
         };
         self.pause = (self.pause * 2).min(MAX_COMPARISON_PAUSE);
         self.next_comparison = Instant::now() + self.pause;
-        if let Verdict::Outliers(outliers) = judge(&hashes.known, &hashes.voters)
-            && outliers.contains(&replica.id())
-        {
-            repair_divergence(replica);
-        }
-        hashes.confirm(replica.id())
+        audit.confirmed.contains(&replica.id())
     }
 }

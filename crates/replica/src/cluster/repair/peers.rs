@@ -1,14 +1,13 @@
 //! What members tell each other about damage, and the CORRUPT alarm for a repair that cannot end. A member under
 //! repair cannot propose, so it asks another one to raise the alarm. It clears the alarm itself once it is repaired.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+
 use quorate::RepairObstacle;
 use quorate_base::NodeId;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::Replica;
 use crate::cluster::consistency;
@@ -26,8 +25,14 @@ pub(crate) async fn ask(replica: &Replica, to: NodeId, message: RepairQuery) -> 
 /// Answers another member.
 pub(crate) async fn answer(replica: &Replica, from: NodeId, message: RepairQuery) -> Bytes {
     let yes = match message {
+        // Version 0.2.0 asks this.
         RepairQuery::IsStuck => obstacle(replica).is_some(),
-        RepairQuery::Diverged => consistency::repair_divergence(replica),
+        RepairQuery::Diverged => {
+            // The node has already been told, unless that message was lost or the sender runs an earlier release,
+            // whose majority may consist of copies. So this member compares for itself.
+            replica.repairs().accused.notify_one();
+            replica.can_repair_store()
+        }
         RepairQuery::Blocked => {
             let why = "Its store is damaged, and no majority agrees on a hash to repair it from";
             consistency::raise(replica, from, why).await
@@ -50,7 +55,7 @@ pub(super) async fn follow_repairs(replica: &Replica) {
             () = raise_alarm_if_blocked(replica) => {}
             () = async { drop(status.wait_for(|now| now.current.is_none()).await) } => {}
         }
-        replica.repairs().is_blocked.store(false, Relaxed);
+
         while status.borrow().current.is_none()
             && consistency::clear_alarm(replica, replica.id()).await.is_err()
         {
@@ -64,29 +69,19 @@ pub(super) async fn follow_repairs(replica: &Replica) {
 
 /// Never completes. The alarm is raised only once, so that an operator can disarm it.
 async fn raise_alarm_if_blocked(replica: &Replica) {
-    let mut is_raised = false;
+    let (mut is_raised, mut was_blocked) = (false, false);
     loop {
         sleep(POLL_INTERVAL).await;
         let voters = replica.member.membership().voters.clone();
         let others = || voters.iter().copied().filter(|id| *id != replica.id());
-        let is_blocked = match obstacle(replica) {
-            None => false,
-            Some(RepairObstacle::Disagreement) => true,
-            // A member that is merely down may return with an intact store.
-            Some(_) => {
-                let asked = others().map(|id| timeout(POLL_INTERVAL, ask(replica, id, RepairQuery::IsStuck)));
-                let answers = join_all(asked).await;
-                let maybe_intact = answers.iter().filter(|stuck| !matches!(stuck, Ok(true)));
-                maybe_intact.count() <= voters.len() / 2
-            }
-        };
-        let was_blocked = replica.repairs().is_blocked.swap(is_blocked, Relaxed);
+        let is_blocked = obstacle(replica).is_some_and(RepairObstacle::needs_decision);
         if is_blocked && !was_blocked {
             let name = replica.name();
             replica.record_repair_event(format!(
                 "{name} cannot repair its store: no majority of the voters agrees on a hash"
             ));
         }
+        was_blocked = is_blocked;
         for id in others() {
             is_raised = is_raised || is_blocked && ask(replica, id, RepairQuery::Blocked).await;
         }

@@ -1,10 +1,8 @@
 //! What a member says about its damage and repairs: its answer to the admin API, and its metrics.
 
-use std::sync::atomic::Ordering::Relaxed;
-
-use quorate::{MetricsText, RepairObstacle, RepairPhase};
+use quorate::{MetricsText, Relation, RepairObstacle, RepairPhase};
 use quorate_admin::Id;
-use quorate_admin::repair::{MemberRepairs, RepairKind, RepairState};
+use quorate_admin::repair::{Conflict, ConflictKind, MemberRepairs, RepairKind, RepairState};
 
 use crate::{Lifecycle, Replica, Root, now_millis};
 
@@ -19,6 +17,17 @@ impl Replica {
         (report.repairs, report.recent) = (history.repairs(), history.recent(now_millis()));
         report.scrub = self.scrub_report();
         report.kept = self.cluster.disk_usage.get().kept;
+        let history = self.node().repair_status().history;
+        (report.history_id, report.suspended) = (history.id.map(Id), history.is_suspended);
+        for (id, relation) in history.conflicts {
+            let mut conflict = Conflict::default();
+            (conflict.member, conflict.name) = (Id(id.0), self.member_name(id));
+            conflict.kind = match relation {
+                Relation::Forked => ConflictKind::Forked,
+                _ => ConflictKind::Unrelated,
+            };
+            report.conflicts.push(conflict);
+        }
         report
     }
 
@@ -27,6 +36,11 @@ impl Replica {
         let repair = self.node().repair_status().current;
         repair.is_some_and(|repair| repair.obstacle == Some(RepairObstacle::NoSpace))
             || self.rejoin_shortage().is_some()
+    }
+
+    /// Whether this member serves nothing, because it is [suspended](quorate::HistoryStatus::is_suspended).
+    pub fn is_suspended(&self) -> bool {
+        self.node().repair_status().history.is_suspended
     }
 
     /// Whether this member has a new ID, and has not caught up yet.
@@ -72,7 +86,7 @@ impl Replica {
         let (state, detail) = match (repair.phase, repair.obstacle) {
             (_, Some(RepairObstacle::Disagreement)) => (
                 RepairState::Blocked,
-                "the other members' stores differ from each other",
+                "no majority of independent copies has the same store",
             ),
             (_, Some(RepairObstacle::NoSpace)) => {
                 let shortage = self.cluster.disk_usage.get().shortage;
@@ -80,7 +94,7 @@ impl Replica {
                 let detail = format!("its disk is too full for a new store{figures}");
                 return (RepairState::Waiting, detail);
             }
-            (_, Some(_)) if self.repairs().is_blocked.load(Relaxed) => (
+            (_, Some(RepairObstacle::NoIntactMajority)) => (
                 RepairState::Blocked,
                 "no majority of the voters has an intact store",
             ),
@@ -129,6 +143,12 @@ impl Replica {
             "quorate_kept_data_bytes",
             "Disk space that this kept data takes.",
             bytes,
+        );
+        let about = "Members that this member refuses because of their histories.";
+        page.gauge(
+            "quorate_history_conflicts",
+            about,
+            self.node().repair_status().history.conflicts.len(),
         );
         self.render_scrubs(page);
     }
