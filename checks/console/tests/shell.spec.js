@@ -112,8 +112,6 @@ test("kept data and conflicting histories are shown", async ({ page, cluster }) 
   await expect(page.getByText("quorate diff").first()).toBeVisible();
   extra = { conflicts: [{ member: "7", name: "n7", kind: "forked" }] };
   await expect(page.locator(".health.critical")).toContainText("n7 has committed entries that the cluster lacks");
-  extra = { suspended: true };
-  await expect(page.locator(".health.critical")).toContainText("n1 serves nothing");
   extra = {};
   await expect(page.locator(".health.ok")).toBeVisible();
   await page.unrouteAll({ behavior: "ignoreErrors" });

@@ -106,8 +106,6 @@ records! {
         pub history_id: Option<Id>,
         /// The members that it refuses because of their histories.
         pub conflicts: Vec<Conflict>,
-        /// Whether it serves nothing, because it bootstrapped alone and another cluster with its cluster ID dials it.
-        pub suspended: bool,
     }
 
     /// Data that a repair has displaced, and that may have writes which the cluster lacks.

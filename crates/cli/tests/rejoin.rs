@@ -382,6 +382,64 @@ async fn a_running_learner_joins_the_recovered_cluster() {
 }
 
 #[tokio::test]
+async fn a_wiped_founder_says_why_it_serves_nothing_and_its_remedy_works() {
+    let mut founder = common::single("rejoin-founder", &[AUTO]).await;
+    put(&founder, "k").await;
+    let dir = common::fresh_dir("rejoin-founder-peers");
+    let ports = [(); 2].map(|()| (free_port(), free_port()));
+    let (mut members, mut others) = (format!("n1={}", founder.peer_url()), Vec::new());
+    let mut endpoints = founder.url();
+    for (name, ports) in ["n2", "n3"].into_iter().zip(ports) {
+        members += &format!(",{name}=http://127.0.0.1:{}", ports.1);
+        let mut server = Server::with_ports(
+            dir.path(),
+            name,
+            ports,
+            &members,
+            &["--initial-cluster-state=existing"],
+        );
+        add_member(name, &server.peer_url(), &founder.url()).await;
+        server.start_and_serve().await;
+        endpoints += &format!(",{}", server.url());
+        // Only a voter can lead.
+        wait_for("its promotion", async || {
+            let moved = common::quorate(&["move-leader", name, "--endpoints", &endpoints], None);
+            moved.status.success().then_some(())
+        })
+        .await;
+        others.push(server);
+    }
+    others.iter_mut().for_each(Server::kill);
+    wipe(&mut founder);
+    founder.start_and_serve().await;
+
+    others.iter_mut().for_each(Server::start);
+    wait_for("its suspension", async || {
+        let errors = founder.status().await?.errors;
+        errors
+            .iter()
+            .any(|it| it.contains("another cluster"))
+            .then_some(())
+    })
+    .await;
+    let get = [
+        "get",
+        "k",
+        "--consistency=s",
+        "--endpoints",
+        &founder.url(),
+        "--command-timeout=2s",
+    ];
+    // Code 4 would say that the key does not exist.
+    assert!(!matches!(common::quorate(&get, None).status.code(), Some(0 | 4)));
+
+    put(&others[0], "later").await;
+    wipe(&mut founder);
+    founder.start();
+    rejoined(&mut founder, 0, "k").await;
+}
+
+#[tokio::test]
 async fn a_waiting_member_says_why_it_reaches_nobody() {
     let mut cluster = Cluster::new("rejoin-reason", 3, &[AUTO]);
     cluster.servers[0].start();

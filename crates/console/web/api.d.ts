@@ -530,7 +530,6 @@ export interface MemberRepairs {
   kept?: KeptData[];
   history_id?: Id | null;
   conflicts?: Conflict[];
-  suspended?: boolean;
 }
 export interface KeptData {
   path: string;

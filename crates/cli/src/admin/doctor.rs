@@ -91,7 +91,8 @@ fn add_comparison(diagnosis: &mut Diagnosis, Comparison { differences, silent }:
     };
     for difference in &differences {
         let fix = "The other checks cover only the first endpoint that responded. If these should be one cluster, \
-                   choose the one to keep. Stop the members of the others, inspect their data with `quorate diff`, \
+                   check that each member has its own volume mounted. Otherwise choose the cluster to keep. \
+                   Stop the members of the others, inspect their data with `quorate diff`, \
                    move it away, and add them with `quorate member add`.";
         add(Severity::Critical, format!("{difference}."), Some(fix));
     }

@@ -15,16 +15,6 @@ pub(super) fn conflicts(evidence: &Evidence, check: &mut Check) {
             continue;
         };
         conflicts.extend(report.conflicts.iter().map(|it| ((it.member, it.kind), &it.name)));
-        if report.suspended {
-            let message = format!(
-                "{} serves nothing: it bootstrapped alone, and another cluster with its cluster ID lists it as a \
-                 member. It has probably lost its data directory.",
-                member.name
-            );
-            let fix = "Stop it, and compare its data directory with that cluster: `quorate diff DIR`. Then move the \
-                       directory away, and start it with that cluster's `--initial-cluster` and `--auto-rejoin`.";
-            check.add(Critical, message, fix);
-        }
     }
     for ((id, kind), name) in conflicts {
         let name = if name.is_empty() {
@@ -35,16 +25,19 @@ pub(super) fn conflicts(evidence: &Evidence, check: &mut Check) {
         let (message, fix) = match kind {
             ConflictKind::Forked => (
                 format!(
-                    "{name} has committed entries that the cluster lacks, so it has stopped and keeps its data."
+                    "{name} has committed entries that the cluster lacks, so it serves nothing and keeps its data."
                 ),
-                "Inspect its data directory with `quorate diff DIR`. Then either move the directory away and start \
-                 the member empty, or recover the cluster from it with `quorate recover`.",
+                "Stop its process, and run `quorate diff DIR` on its data directory. To continue without those writes, \
+                 move the directory away and start it with `--auto-rejoin`. To continue from them instead, stop all \
+                 members and run `quorate recover --keep-members` on that directory.",
             ),
             ConflictKind::Unrelated => (
                 format!(
                     "A process of another cluster with the same cluster ID answers at the address of {name}."
                 ),
-                "Check that the member's peer URL resolves to the right host, and that the member has its own volume.",
+                "Check that its peer URL resolves to the right host, and that all members have their own volumes \
+                 mounted. If it has started with an empty disk, stop it, run `quorate diff DIR`, move the directory \
+                 away, and start it with `--auto-rejoin`.",
             ),
             _ => (
                 format!("The history of {name} conflicts with the cluster's."),
@@ -83,14 +76,5 @@ pub(super) mod tests {
             assert_eq!(finding.severity, Critical);
             assert!(finding.message.contains("n3") && finding.fix.unwrap().contains(remedy));
         }
-    }
-
-    #[test]
-    fn a_suspended_member_is_critical() {
-        let mut scene = Scene::healthy();
-        report(&mut scene).suspended = true;
-        let finding = scene.worst("peers");
-        assert_eq!(finding.severity, Critical);
-        assert!(finding.message.starts_with("n1 serves nothing"));
     }
 }

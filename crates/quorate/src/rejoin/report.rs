@@ -91,8 +91,9 @@ impl Reporter {
             }
             Obstacle::Denied(denial) => denial.to_string(),
             Obstacle::OtherHistory(relation) => format!(
-                "{}, so it may be the only copy of acknowledged writes and is not replaced. Compare it with the \
-                 cluster's data. Then either move {} away and start this member again, or recover the cluster from it",
+                "{}, so it may be the only copy of acknowledged writes and is not replaced. Stop this \
+                 process and compare {} with the cluster (`quorate diff`). Then either move it away and let this \
+                 member rejoin, or stop all members and recover the cluster from it (`quorate recover`)",
                 match relation {
                     Relation::Forked => "this member's data has committed entries that contradict the cluster's",
                     _ => "this member's data belongs to another cluster with the same ID",

@@ -245,7 +245,7 @@ impl Replica {
             .read_on_node(true, |kv| (kv.size(), kv.alarms()))
             .await
         {
-            Err(_) if self.node().repair_status().current.is_some() => last_known(),
+            Err(_) if self.node().repair_status().refuses_requests() => last_known(),
             read => read,
         }
     }

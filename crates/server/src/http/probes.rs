@@ -69,7 +69,12 @@ pub(super) async fn health(State(ctx): Ctx, query: Parameters) -> Response {
 async fn health_failure(replica: &Replica, query: &Parameters, serializable: bool) -> Option<String> {
     if replica.lifecycle() == Lifecycle::Repairing {
         // The serializable check serves as a liveness probe, and a restart would only delay the repair.
-        return (!serializable).then(|| "REPAIRING".to_owned());
+        let reason = if replica.is_suspended() {
+            "SUSPENDED"
+        } else {
+            "REPAIRING"
+        };
+        return (!serializable).then(|| reason.to_owned());
     }
     if replica.is_withdrawn() {
         // A restart would not free any space.

@@ -59,7 +59,7 @@ export function repairSummary({ name, state }) {
 }
 
 /**
- * Conflicting histories, suspended members and kept data, each with its remedy.
+ * Conflicting histories and kept data, each with its remedy.
  * @param {MemberRepairs[]} members
  * @returns {{ tone: Tone, text: string, fix: string }[]}
  */
@@ -73,15 +73,11 @@ export function historyProblems(members) {
     if (kind === "unrelated") {
       add("critical", `A process of another cluster answers at the address of ${who}.`, "Check DNS and its volume.");
     } else {
-      const fix = "Inspect its data directory with `quorate diff`.";
+      const fix = "Stop it, and inspect its data directory with `quorate diff`.";
       add("critical", `${who} has committed entries that the cluster lacks.`, fix);
     }
   }
-  for (const { name, suspended, kept } of members) {
-    if (suspended) {
-      const fix = "It has probably lost its data directory. `quorate doctor` gives the remedy.";
-      add("critical", `${name} serves nothing, because another cluster lists it as a member.`, fix);
-    }
+  for (const { name, kept } of members) {
     for (const { path, bytes } of kept ?? []) {
       const fix = "It may have writes that the cluster lacks. Inspect it with `quorate diff` before you delete it.";
       add("warning", `${name} keeps ${size(bytes)} of displaced data in ${path}.`, fix);

@@ -18,7 +18,7 @@ impl Replica {
         report.scrub = self.scrub_report();
         report.kept = self.cluster.disk_usage.get().kept;
         let history = self.node().repair_status().history;
-        (report.history_id, report.suspended) = (history.id.map(Id), history.is_suspended);
+        report.history_id = history.id.map(Id);
         for (id, relation) in history.conflicts {
             let mut conflict = Conflict::default();
             (conflict.member, conflict.name) = (Id(id.0), self.member_name(id));

@@ -25,7 +25,7 @@ pub(super) async fn describe(cluster: &Cluster) -> String {
     text + &histories(&repairs.members)
 }
 
-/// A paragraph for each conflict, suspended member and piece of kept data.
+/// A paragraph for each conflict and each piece of kept data.
 fn histories(members: &[MemberRepairs]) -> String {
     // Several members report the same conflict.
     let mut problems = BTreeSet::new();
@@ -42,12 +42,6 @@ fn histories(members: &[MemberRepairs]) -> String {
                 ConflictKind::Unrelated => format!("another cluster answers at the address of {name}"),
                 _ => format!("the history of {name} conflicts with the cluster's"),
             });
-        }
-        if member.suspended {
-            let name = &member.name;
-            problems.insert(format!(
-                "{name} serves nothing, because another cluster lists it as a member"
-            ));
         }
     }
     let problem = |it| paragraph("PROBLEM: ", &format!("{it}; run `quorate doctor`"));
@@ -96,15 +90,12 @@ mod tests {
         let members = json!([
             { "name": "n1", "conflicts": [forked], "kept": [{ "path": "/d/\u{1b}", "bytes": 5 }] },
             { "name": "n2", "conflicts": [forked, { "member": "a4", "kind": "unrelated" }] },
-            { "name": "n5", "suspended": true },
             { "name": "of an earlier version" },
         ]);
         assert_eq!(
             histories(&serde_json::from_value::<Vec<_>>(members).unwrap()),
             "PROBLEM: another cluster answers at the address of a4; run `quorate doctor`\n\
              PROBLEM: n3 has committed entries that the cluster lacks; run `quorate doctor`\n\
-             PROBLEM: n5 serves nothing, because another cluster lists it as a member; run\n         \
-             `quorate doctor`\n\
              Kept: n1 keeps 5 B in /d/\\u{1b}; inspect it with `quorate diff`\n"
         );
     }
