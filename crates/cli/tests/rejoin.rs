@@ -449,7 +449,8 @@ async fn a_waiting_member_says_why_it_reaches_nobody() {
 #[tokio::test]
 async fn a_single_member_does_not_come_back_empty() {
     let mut server = common::single("rejoin-single", &[AUTO]).await;
-    fs::remove_dir_all(&server.data_dir).expect("wiped");
+    // The running member may create a file between the listing and the removal of the directory.
+    wait_for("the deletion", async || fs::remove_dir_all(&server.data_dir).ok()).await;
     assert_eq!(server.wait_for_end().await.code(), Some(5));
     server.add_flag("--recover-from=n1");
     refuses(server.flags(), 2, &["NAME/CLUSTER_ID"]).await;
