@@ -27,7 +27,7 @@ use crate::output::shell_word;
 use crate::settings::Settings;
 
 pub use default::{Elsewhere, find_elsewhere};
-pub use layout::{Layout, is_member_state};
+pub use layout::Layout;
 pub use owner::reconcile;
 pub use permissions::restrict_permissions;
 

@@ -2,6 +2,7 @@
 //! sources.
 
 mod replica;
+mod seams;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -11,6 +12,7 @@ use std::process::Command;
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("quorate-base", &[]),
     ("quorate-marks", &[]),
+    ("quorate-env", &["quorate-base"]),
     ("quorate-raft", &["quorate-base", "quorate-marks"]),
     ("quorate-wal", &["quorate-base", "quorate-marks"]),
     ("quorate-kv", &["quorate-base", "quorate-proto"]),
@@ -23,7 +25,13 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     (
         "quorate",
-        &["quorate-base", "quorate-raft", "quorate-wal", "quorate-node"],
+        &[
+            "quorate-base",
+            "quorate-env",
+            "quorate-raft",
+            "quorate-wal",
+            "quorate-node",
+        ],
     ),
     ("quorate-conformance", &["quorate-base", "quorate-wal", "quorate"]),
     (
@@ -37,6 +45,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "quorate-admin",
             "quorate-base",
+            "quorate-env",
             "quorate",
             "quorate-kv",
             "quorate-proto",
@@ -114,6 +123,20 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-kv",
             "quorate-archive",
             "quorate-zookeeper-proto",
+            "quorate-test-cluster",
+            "quorate-testkit",
+        ],
+    ),
+    (
+        "quorate-member-sim",
+        &[
+            "quorate",
+            "quorate-admin",
+            "quorate-base",
+            "quorate-env",
+            "quorate-kv",
+            "quorate-node",
+            "quorate-replica",
             "quorate-test-cluster",
             "quorate-testkit",
         ],

@@ -6,7 +6,7 @@
 mod body;
 mod file;
 
-use std::hash::{BuildHasher, RandomState};
+use std::hash::BuildHasher;
 use std::io::{self, Read};
 use std::ops::Deref;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use quorate_base::disk::is_full;
 use quorate_base::{Damage, Disk, Index, Job, LogId, SnapshotReader, StateMachine};
+use quorate_env::RandomState;
 
 use crate::host::work::explain_panic;
 pub(crate) use body::Body;
@@ -216,7 +217,7 @@ impl<S: State> Checkpointed<S> {
 
     fn new_body(&self) -> Body {
         // A snapshot may outlive this machine, so a counter would not make the name unique.
-        let suffix = format!("{}-{:x}", self.applied.index, RandomState::new().hash_one(()));
+        let suffix = format!("{}-{:x}", self.applied.index, RandomState::default().hash_one(()));
         Body::new(self.disk.clone(), Some(suffix))
     }
 

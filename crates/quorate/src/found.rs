@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_base::{Disk, Index, LogId, Term};
+use quorate_env::fs;
 use quorate_node::begun;
 use quorate_wal::{Options, Wal};
 
@@ -27,7 +28,7 @@ const UNFINISHED: &str = "quorate-unfinished";
 /// Whether [`found`] has begun to make this directory and has not completed it: it still runs, or was
 /// interrupted. No node starts on such a directory.
 pub fn is_unfinished(dir: &Path) -> bool {
-    dir.join(UNFINISHED).exists()
+    fs::exists(&dir.join(UNFINISHED))
 }
 
 /// The given state counts as the effect of this entry, or of a later one. So the log begins after it, and a

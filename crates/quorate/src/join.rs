@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::NodeId;
+use quorate_env::JoinSet;
 use quorate_node::handshake::{FEATURE_LEVEL, Welcome};
 use thiserror::Error;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::group::membership::{Member, Membership};

@@ -2,8 +2,7 @@
 //! Threads and sockets follow in `start`.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -406,8 +405,7 @@ fn own_greeting(config: &Config, kind: Kind, identity: &Identity, node: &Node, s
 
 /// An unpredictable random number, which no other start has drawn.
 pub(crate) fn random() -> io::Result<u64> {
-    let mut bytes = [0; 8];
-    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    let bytes = quorate_env::random_bytes()?;
     // 0 means "none" in some places.
     Ok(u64::from_le_bytes(bytes).max(1))
 }

@@ -34,6 +34,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_base::{Disk, Index, LogId, NodeId, StateMachine, Term};
+use quorate_env::fs;
 use quorate_node::event::MachineOp;
 use quorate_node::{NodeConfig, Survey};
 use thiserror::Error;
@@ -166,7 +167,7 @@ pub fn inspect<S: StateMachine>(
     dir: &Path,
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
 ) -> Result<Remains, RecoverError> {
-    if !dir.is_dir() {
+    if !fs::is_dir(dir) {
         return Err(RecoverError::Nothing);
     }
     let (disk, _lock) = open_directory(dir)?;
@@ -294,7 +295,7 @@ impl Recovery {
         dir: &Path,
         open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
     ) -> Result<Recovered, RecoverError> {
-        if !dir.is_dir() {
+        if !fs::is_dir(dir) {
             return Err(RecoverError::Nothing);
         }
         let (disk, _lock) = open_directory(dir)?;
@@ -311,7 +312,7 @@ impl Recovery {
         open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
         amend: impl FnOnce(S) -> io::Result<LogId>,
     ) -> Result<Recovered, RecoverError> {
-        if !dir.is_dir() {
+        if !fs::is_dir(dir) {
             return Err(RecoverError::Nothing);
         }
         let (disk, _lock) = open_directory(dir)?;

@@ -30,6 +30,7 @@ use std::sync::Arc;
 
 use quorate_base::disk::is_full;
 use quorate_base::{Disk, Index, LogId, NodeId, StateMachine};
+use quorate_env::fs;
 use quorate_node::repair::{LEDGER, Ledger};
 use quorate_node::salvage::Salvage;
 use quorate_node::stored::checkpoint_mark;
@@ -163,7 +164,7 @@ pub fn inspect_with<S: StateMachine>(
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
     partial: Option<&mut (dyn Partial + '_)>,
 ) -> Result<Report, SalvageError> {
-    if !dir.is_dir() {
+    if !fs::is_dir(dir) {
         return Err(SalvageError::Nothing);
     }
     let (disk, _lock) = open_directory(dir)?;
@@ -210,7 +211,7 @@ pub fn salvage_with<S: StateMachine>(
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
     partial: Option<&mut (dyn Partial + '_)>,
 ) -> Result<Salvaged, SalvageError> {
-    if !dir.is_dir() {
+    if !fs::is_dir(dir) {
         return Err(SalvageError::Nothing);
     }
     let (disk, _lock) = open_directory(dir)?;

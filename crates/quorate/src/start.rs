@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use quorate_base::{Disk, NodeId, StateMachine};
+use quorate_env::fs;
 use quorate_wal::OpenError;
 use tokio::sync::oneshot;
 
@@ -158,7 +159,7 @@ pub fn awaits_founding(dir: &Path) -> Result<bool, StartError> {
 
 /// The identity in a directory, if there is one.
 pub(crate) fn identity_in(dir: &Path) -> Result<Option<Identity>, StartError> {
-    if !dir.exists() {
+    if !fs::exists(dir) {
         return Ok(None);
     }
     let disk = DirDisk::open(dir).map_err(StartError::io(format!(

@@ -38,7 +38,7 @@ pub(crate) async fn end_waits_when_refusing(replica: Arc<Replica>) {
             tokio::time::sleep(REFUSAL_POLL).await;
         }
     };
-    tokio::select! {
+    quorate_env::select! {
         () = follow => {}
         () = replica.stopping() => {}
     }

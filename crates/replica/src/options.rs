@@ -49,6 +49,9 @@ pub struct Options {
     pub stall_timeout: Duration,
     /// How long all members must have run this version before the upgrade is finalized. `None`: only on request.
     pub finalize_after: Option<Duration>,
+    /// The entries and bytes of the log that are kept for lagging members. Tests lower them to cause snapshots.
+    #[doc(hidden)]
+    pub log_retention: Option<(u64, u64)>,
 }
 
 impl Default for Options {
@@ -73,6 +76,7 @@ impl Default for Options {
             memory_limit: None,
             stall_timeout: Duration::from_secs(30),
             finalize_after: Some(Duration::from_secs(24 * 3600)),
+            log_retention: None,
         }
     }
 }

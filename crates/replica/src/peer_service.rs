@@ -27,7 +27,7 @@ pub(crate) async fn serve(replica: Arc<Replica>, mut requests: mpsc::Receiver<Pe
             continue;
         }
         let replica = replica.clone();
-        tokio::spawn(async move {
+        quorate_env::spawn(async move {
             let response = match request {
                 Request::Renew { id } => {
                     let renewed = leases::renew_as_leader(replica.own_store(), &[id]).await;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use quorate::{Builder, Fatal, Handle, StartError};
+use quorate_env::JoinSet;
 use quorate_kv::watch::{Hub, HubOptions};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::task::JoinSet;
 
 use crate::cluster::lifecycle::{self, JoiningMarker};
 use crate::cluster::members::{self, MemberAttributes};
@@ -74,7 +74,10 @@ impl Replica {
         let mut config = NodeConfig::of(&node);
         let store_options = budget.store_options(quorate_kv::Options::of_member(node.id.0));
         let mut at_open = None;
-        let builder = Builder::from(node).finalize_after(options.finalize_after);
+        let mut builder = Builder::from(node).finalize_after(options.finalize_after);
+        if let Some((entries, bytes)) = options.log_retention {
+            builder = builder.log_retention(entries, bytes);
+        }
         let builder = builder.repair_limit(options.repair.store_limit, crate::cluster::repair::LIMIT_PERIOD);
         let (handle, node) = builder
             .start(|disk| {
@@ -281,7 +284,7 @@ impl Running {
     }
 
     async fn wait_for_end(&mut self, other_panic: impl Future<Output = String>) -> Result<(), Fatal> {
-        let why = tokio::select! {
+        let why = quorate_env::select! {
             ended = &mut self.node => return ended,
             Some(fatal) = self.failed.recv() => {
                 self.handle.shutdown().await;

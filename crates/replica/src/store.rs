@@ -112,7 +112,7 @@ impl Store {
 pub(crate) async fn blocking_read<R: Send + 'static>(
     read: impl FnOnce() -> Result<R, quorate_kv::Error> + Send + 'static,
 ) -> Result<R, Error> {
-    match tokio::task::spawn_blocking(read).await {
+    match quorate_env::spawn_blocking(read).await {
         Ok(found) => Ok(found?),
         Err(error) => Err(Error::Internal(format!("etcdserver: the read failed: {error}"))),
     }

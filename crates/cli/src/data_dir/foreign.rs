@@ -3,7 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::layout::{IDENTITY, Layout, MEMBER, NODE, is_segment};
+use quorate_replica::files::is_segment;
+
+use super::layout::{IDENTITY, Layout, MEMBER, NODE};
 use super::{DataDirError, pending};
 use crate::etcd_dir;
 use crate::flags::{Program, Values};

@@ -11,7 +11,9 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use super::DataDirError;
-use super::layout::{IDENTITY, LOCK, Layout, MEMBER, MOVING, NODE, exists, is_node_file};
+use quorate_replica::files::is_node_file;
+
+use super::layout::{IDENTITY, LOCK, Layout, MEMBER, MOVING, NODE, exists};
 use super::steps::Step;
 
 /// Moves the files of a `Flat` directory. If that is not possible the directory stays flat, with a warning,

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use quorate::rejoin::{Rejoin, RejoinError};
 use quorate::{Owner, StartError, Transport};
+use quorate_replica::files::is_member_state;
 use quorate_server::backup::NodeConfigSource;
 use quorate_server::{ServerConfig, Waiting};
 
 use crate::client::Failure;
-use crate::data_dir::is_member_state;
+
 use crate::flags::Values;
 use crate::output::shell_word;
 use crate::{notify, recover};

@@ -7,7 +7,15 @@ use super::{names, root, rust_files};
 
 /// From the bottom up. A module belongs to the longest path that it begins with.
 const LAYERS: &[&[&str]] = &[
-    &["clock", "error", "ids", "memory_limit", "supervise", "urls"],
+    &[
+        "clock",
+        "error",
+        "files",
+        "ids",
+        "memory_limit",
+        "supervise",
+        "urls",
+    ],
     &["store"],
     &["gate"],
     &["forwarding", "options", "replica"],

@@ -2,9 +2,10 @@
 //! expect that Quorate reads another program's data. A node that was founded there would look healthy, would
 //! be empty, and would mix its files with the others.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+
+use quorate_env::fs;
 
 use crate::error::StartError;
 use crate::rejoin::{FORMER_CLUSTER, KEPT, REPLACED};
@@ -35,46 +36,47 @@ const SCRATCH: &[u8] = b".quorate-restore-";
 pub fn foreign(dir: &Path) -> io::Result<Vec<PathBuf>> {
     if [IDENTITY, REPLACED, FORMER_CLUSTER, &format!("{KEPT}1")]
         .iter()
-        .any(|name| dir.join(name).exists())
+        .any(|name| fs::exists(&dir.join(name)))
     {
         return Ok(Vec::new());
     }
     let mut found = Vec::new();
-    match fs::read_dir(dir) {
+    match fs::list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        entries => {
-            for entry in entries? {
-                let entry = entry?;
-                let unfinished = UNFINISHED.iter().any(|name| entry.file_name() == *name);
-                let scratch = entry.file_name().as_encoded_bytes().starts_with(SCRATCH);
-                if !unfinished && !scratch && !is_ignored(&entry)? {
-                    found.push(entry.path());
+        names => {
+            for name in names? {
+                let unfinished = UNFINISHED.iter().any(|known| name == *known);
+                let scratch = name.as_encoded_bytes().starts_with(SCRATCH);
+                let path = dir.join(name);
+                if !unfinished && !scratch && !is_ignored(&path)? {
+                    found.push(path);
                 }
             }
         }
     }
-    found.sort();
+
     Ok(found)
 }
 
 /// Whether the entry belongs to the system, or is a directory without anything in it.
-fn is_ignored(entry: &fs::DirEntry) -> io::Result<bool> {
-    let name = entry.file_name();
+fn is_ignored(path: &Path) -> io::Result<bool> {
+    let name = path.file_name().unwrap_or_default();
     // Kubernetes uses such names in projected volumes.
     let projected = name.as_encoded_bytes().starts_with(b"..");
     if projected || SYSTEMS.iter().any(|system| name == *system) {
         return Ok(true);
     }
-    if !entry.file_type()?.is_dir() {
+
+    if !fs::symlink_metadata(path).is_ok_and(|entry| entry.is_dir) {
         return Ok(false);
     }
-    let entries = match fs::read_dir(entry.path()) {
+    let entries = match fs::list(path) {
         // A directory that may not be read counts as used.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(false),
         entries => entries?,
     };
     for inner in entries {
-        if !is_ignored(&inner?)? {
+        if !is_ignored(&path.join(inner))? {
             return Ok(false);
         }
     }
@@ -86,7 +88,7 @@ fn is_ignored(entry: &fs::DirEntry) -> io::Result<bool> {
 pub(crate) fn refuse(dir: &Path) -> Result<(), StartError> {
     let look = format!("list the data directory {}", dir.display());
     let found = foreign(dir).map_err(StartError::io(look))?;
-    let is_dir = |path: &&PathBuf| fs::symlink_metadata(path).is_ok_and(|of| of.is_dir());
+    let is_dir = |path: &&PathBuf| fs::symlink_metadata(path).is_ok_and(|of| of.is_dir);
     match found.iter().find(is_dir) {
         None => Ok(()),
         Some(theirs) => Err(StartError::Config(format!(
@@ -99,6 +101,8 @@ pub(crate) fn refuse(dir: &Path) -> Result<(), StartError> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::testing::TempDir;
 

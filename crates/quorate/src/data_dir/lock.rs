@@ -1,22 +1,19 @@
 //! The `LOCK` file keeps a second process out of a data directory. It carries an advisory lock of the system,
 //! which ends with the process in any case. The file itself stays.
 
-use std::fs::File;
-use std::io::{self, Read, Seek, Write};
 use std::path::Path;
 
-use rustix::fs::{FlockOperation, flock};
+use quorate_env::fs::{self, Lock};
 
 use crate::data_dir::foreign;
 use crate::error::StartError;
-use crate::host::disk::open_private;
 
 const NAME: &str = "LOCK";
 
 /// Holds the lock until dropped.
 #[derive(Debug)]
 pub(crate) struct DirLock {
-    file: File,
+    _taken: Lock,
 }
 
 impl DirLock {
@@ -25,49 +22,13 @@ impl DirLock {
     pub(crate) fn take(dir: &Path) -> Result<DirLock, StartError> {
         foreign::refuse(dir)?;
         let path = dir.join(NAME);
-        let failed = || format!("lock {}", path.display());
-        let mut file = open_private(&path, true).map_err(StartError::io(failed()))?;
-        match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => {}
-            Err(rustix::io::Errno::WOULDBLOCK) => {
-                return Err(StartError::Locked {
-                    dir: dir.to_owned(),
-                    holder: holder(&mut file),
-                });
-            }
-            Err(error) => return Err(StartError::io(failed())(error.into())),
+        match fs::lock(&path).map_err(StartError::io(format!("lock {}", path.display())))? {
+            Lock::Busy(holder) => Err(StartError::Locked {
+                dir: dir.to_owned(),
+                holder,
+            }),
+            _taken => Ok(DirLock { _taken }),
         }
-        // Only the lock matters, not the file's text. A full disk, for example, must not prevent the start.
-        if let Err(error) = write_pid(&mut file) {
-            tracing::warn!(%error, path = %path.display(), "cannot write the process ID to the lock file");
-        }
-        Ok(DirLock { file })
-    }
-}
-
-impl Drop for DirLock {
-    fn drop(&mut self) {
-        // Closing the file is not enough: a child process has a copy of the descriptor between fork and exec.
-        if let Err(error) = flock(&self.file, FlockOperation::Unlock) {
-            tracing::warn!(%error, "cannot unlock the data directory");
-        }
-    }
-}
-
-/// Writes the process id for error messages. They can do without it, so it is not synced.
-fn write_pid(file: &mut File) -> io::Result<()> {
-    file.set_len(0)?;
-    file.rewind()?;
-    writeln!(file, "{}", std::process::id())
-}
-
-fn holder(file: &mut File) -> String {
-    let mut text = String::new();
-    let _ = file.take(32).read_to_string(&mut text);
-    match text.trim().parse::<u32>() {
-        Ok(pid) if pid == std::process::id() => format!("this process ({pid})"),
-        Ok(pid) => format!("process {pid}"),
-        Err(_) => "another process".to_owned(),
     }
 }
 
@@ -84,15 +45,6 @@ mod tests {
         let _lock = DirLock::take(dir.path()).unwrap();
         let second = DirLock::take(dir.path());
         assert!(matches!(second, Err(StartError::Locked { .. })), "{second:?}");
-    }
-
-    #[test]
-    fn a_copy_of_the_descriptor_does_not_keep_the_lock() {
-        let dir = TempDir::new();
-        let lock = DirLock::take(dir.path()).unwrap();
-        let _inherited = lock.file.try_clone().unwrap();
-        drop(lock);
-        DirLock::take(dir.path()).unwrap();
     }
 
     #[test]

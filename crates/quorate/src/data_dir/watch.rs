@@ -5,18 +5,17 @@
 //! A thread compares names with open files once a second. Reads and writes do not pass through this module.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use quorate_base::{Disk, DiskFile};
+use quorate_env::fs::{self, File, FileId};
+use quorate_env::thread::Condvar;
 
 use super::is_segment;
-use crate::host::disk::{DirDisk, OpenFile};
+use crate::host::disk::DirDisk;
 use crate::host::work::spawn_thread;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,7 +32,7 @@ fn is_state(name: &str) -> bool {
 
 /// The file that a name stands for, as long as it is open. The outer pointer tells one use of a name from the
 /// next.
-type Named = Arc<Weak<OpenFile>>;
+type Named = Arc<Option<Weak<dyn File>>>;
 
 /// A [`DirDisk`] that remembers which files it should contain.
 #[derive(Debug)]
@@ -46,8 +45,29 @@ pub(crate) struct WatchedDisk {
 }
 
 /// Dropping this ends the checks.
-pub(crate) struct Watch {
-    _stop: mpsc::Sender<()>,
+pub(crate) struct Watch(Arc<Stop>);
+
+#[derive(Default)]
+struct Stop {
+    is_stopped: Mutex<bool>,
+    changed: Condvar,
+}
+
+impl Stop {
+    /// Waits until the next check is due, and returns whether the checks continue.
+    async fn wait(&self) -> bool {
+        let waiting = self
+            .changed
+            .wait_while(&self.is_stopped, Some(CHECK_INTERVAL), |is_stopped| !*is_stopped);
+        !*waiting.await
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        *self.0.is_stopped.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        self.0.changed.notify_one();
+    }
 }
 
 impl WatchedDisk {
@@ -66,11 +86,12 @@ impl WatchedDisk {
         repaired: impl Fn() -> u64 + Send + 'static,
         on_loss: impl FnOnce(PathBuf) + Send + 'static,
     ) -> io::Result<Watch> {
-        let (_stop, stopped) = mpsc::channel();
-        spawn_thread("quorate-watch", move || {
+        let stop = Arc::new(Stop::default());
+        let watch = Watch(stop.clone());
+        spawn_thread("quorate-watch", async move {
             // The file that a repair must create, and the number of repairs before.
             let mut awaited: Option<(String, u64)> = None;
-            while stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            while stop.wait().await {
                 // A machine that rebuilds in place has written to the deleted file.
                 if let Some((name, _)) = awaited.take_if(|awaited| awaited.1 < repaired())
                     && !self.files().contains_key(&name)
@@ -89,12 +110,12 @@ impl WatchedDisk {
                 }
             }
         })?;
-        Ok(Watch { _stop })
+        Ok(watch)
     }
 
     /// The directory or file that is gone, if any.
     pub(crate) fn find_loss(&self) -> Option<PathBuf> {
-        if is_lost(&self.path, Some(self.disk.handle())) {
+        if is_lost(&self.path, self.disk.handle().id().ok()) {
             return Some(self.path.clone());
         }
         // The lock is not held during system calls, so that the log never waits for a check.
@@ -106,13 +127,16 @@ impl WatchedDisk {
                 .collect()
         };
         essential.into_iter().find_map(|(name, named)| {
-            let (path, open) = (self.path.join(&name), named.upgrade());
+            let (path, open) = (
+                self.path.join(&name),
+                Option::as_ref(&named).and_then(Weak::upgrade),
+            );
             let is_unchanged = || {
                 self.files()
                     .get(&name)
                     .is_some_and(|now| Arc::ptr_eq(now, &named))
             };
-            (is_lost(&path, open.as_ref().map(|open| &open.0)) && is_unchanged()).then_some(path)
+            (is_lost(&path, open.as_ref().and_then(|open| open.id().ok())) && is_unchanged()).then_some(path)
         })
     }
 
@@ -123,21 +147,21 @@ impl WatchedDisk {
 
 /// Whether `path` is gone or no longer leads to `open`. Only open files are compared, because some file systems
 /// do not keep the inode numbers of others stable. Other errors prove no loss.
-fn is_lost(path: &Path, open: Option<&File>) -> bool {
-    let id = |about: &Metadata| (about.dev(), about.ino());
+fn is_lost(path: &Path, open: Option<FileId>) -> bool {
     match fs::metadata(path) {
-        Ok(named) => open.is_some_and(|open| open.metadata().is_ok_and(|open| id(&open) != id(&named))),
+        Ok(named) => open.is_some_and(|open| open != named.id),
         Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
     }
 }
 
 impl Disk for WatchedDisk {
     fn open(&self, name: &str, create: bool) -> io::Result<Arc<dyn DiskFile>> {
-        let file = self.disk.open_file(name, create)?;
+        let file = self.disk.handle().open_file(name, create)?;
         let mut files = self.files();
         // A brief second use of a file must not displace the handle that is written to.
-        if files.get(name).is_none_or(|known| known.strong_count() == 0) {
-            files.insert(name.to_owned(), Arc::new(Arc::downgrade(&file)));
+        let known = files.get(name).and_then(|known| Option::as_ref(known));
+        if known.is_none_or(|known| known.strong_count() == 0) {
+            files.insert(name.to_owned(), Arc::new(Some(Arc::downgrade(&file))));
         }
         Ok(file)
     }
@@ -167,6 +191,9 @@ impl Disk for WatchedDisk {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::sync::mpsc;
+
     use super::*;
     use crate::testing::TempDir;
 

@@ -3,7 +3,7 @@
 //! need back-pressure.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::{Damage, Index, NodeId, SnapshotReader, StateMachine, Term};
@@ -12,6 +12,7 @@ use quorate_node::event::{Nanos, StreamId};
 use quorate_node::groups::Content;
 use quorate_raft::{Body, Change, Message};
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
+use tokio::time::Instant;
 
 use crate::error::{ChangeError, ChangeRefusal, CheckpointError, ProposeError, ReadError, Reason};
 use crate::group::driver::Slice;

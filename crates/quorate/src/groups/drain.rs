@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_base::{GroupId, NodeId, StateMachine};
+use quorate_env::JoinSet;
 use quorate_node::groups::Command;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::Groups;

@@ -4,13 +4,13 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
-use std::time::Instant;
 
 use quorate_base::{Disk, GroupId, NodeId, REJOIN, StateMachine};
 use quorate_node::event::MachineOp;
 use quorate_node::groups::{Hosted, Label};
 use quorate_node::{Boot, Node};
 use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::Instant;
 
 use super::catalog::SharedCatalog;
 use super::events::GroupEvent;

@@ -2,16 +2,18 @@
 //! all of them read in each turn: which hosts are up, and whether the disk has room. It never waits for a
 //! replica, so no group can stop a shared connection.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_base::{GroupId, NodeId};
+use quorate_env::HashMap;
 use quorate_node::PeerMessage;
 use quorate_node::event::Event;
 use quorate_node::groups::{Beat, Command, Content, Envelope, HOST, Presence, View};
 use tokio::sync::{Notify, mpsc};
+use tokio::time::Instant;
 
 use super::budget::Budget;
 use super::events::{Announcer, Census};

@@ -1,10 +1,11 @@
 //! The replicas on this host as the application finds them, and the callers that wait for one to change.
 
+use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_base::{GroupId, StateMachine};
+use quorate_env::HashMap;
 use quorate_node::groups::ReplicaState;
 use tokio::sync::oneshot;
 
@@ -39,7 +40,7 @@ impl<S: StateMachine> Slots<S> {
     pub(super) fn new() -> Slots<S> {
         Slots(Mutex::new(State {
             slots: BTreeMap::new(),
-            waiters: HashMap::new(),
+            waiters: HashMap::default(),
             failed: 0,
             is_closed: false,
         }))

@@ -159,9 +159,10 @@ pub(crate) async fn start<S: StateMachine>(
     if let Some(period) = tuning.replace_after {
         supervisor.keep(groups.clone().replace_lost_hosts(period));
     }
-    executor
-        .runtime()
-        .spawn(supervisor.run(receivers.inquiries).in_current_span());
+    quorate_env::spawn_on(
+        supervisor.run(receivers.inquiries).in_current_span(),
+        executor.runtime(),
+    );
     let unfinished = Unfinished(Some(&groups));
     started.recv().await;
     unfinished.finish();

@@ -12,13 +12,14 @@ mod tests;
 
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::{Disk, GroupId, Index};
 use quorate_node::event::{Event, LogOp, StageOp};
 use quorate_wal::{GroupOp, Record, Wal};
 use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
 
 use crate::data_dir::lock::DirLock;
 use crate::error::Fatal;
@@ -162,10 +163,10 @@ impl SharedLog {
     }
 
     /// The body of the disk thread.
-    fn run(&self, queue: &WorkQueue<DiskOp>) -> Option<()> {
+    async fn run(&self, queue: &WorkQueue<DiskOp>) -> Option<()> {
         let mut maintenance_delay = self.with(|worker| Ok(worker.maintenance_delay()))?;
         loop {
-            let ops = match queue.wait(maintenance_delay) {
+            let ops = match queue.wait(maintenance_delay).await {
                 Work::Items(ops) => ops,
                 Work::Idle => Vec::new(),
                 Work::Closed => return Some(()),
@@ -236,8 +237,8 @@ impl DiskThread {
             span: tracing::Span::current(),
         });
         let (own_log, own_queue) = (log.clone(), queue.clone());
-        spawn_thread("quorate-disk", move || {
-            own_log.run(&own_queue);
+        spawn_thread("quorate-disk", async move {
+            own_log.run(&own_queue).await;
             drop(own_log.lock().take());
             drop(lock);
             drop(ended);

@@ -121,27 +121,8 @@ impl Executor {
     /// If the system refuses a thread or a file descriptor.
     pub fn start() -> io::Result<Executor> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let shared = Arc::new(Shared {
-            handle: runtime.handle().clone(),
-            dispatch: super::work::current_dispatch(),
-            state: Mutex::new(State {
-                parked: None,
-                inline: VecDeque::new(),
-                pooled: Default::default(),
-                poller: None,
-                active: false,
-                standby_sleeps: false,
-                check_interval: MAX_CHECK_INTERVAL,
-                duties: VecDeque::from([Duty::Poll(runtime), Duty::StandBy]),
-                spares: 0,
-                closed: false,
-                dropped: false,
-            }),
-            duty_queued: Condvar::new(),
-            standby_needed: Condvar::new(),
-            runtime_dropped: Condvar::new(),
-            taken_over: Notify::new(),
-        });
+        let shared = Shared::new(runtime.handle().clone());
+        shared.lock().duties.extend([Duty::Poll(runtime), Duty::StandBy]);
         if let Err(error) = shared.spawn_thread() {
             if let Some(Duty::Poll(runtime)) = shared.lock().duties.pop_front() {
                 runtime.shutdown_background();
@@ -190,6 +171,10 @@ impl Drop for Executor {
 impl Spawner {
     /// The executor whose runtime runs the calling task, if any.
     pub(crate) fn current() -> Option<Spawner> {
+        // A simulation has no threads. Its runtime takes their place, and `run` lets it delay and reorder the work.
+        if quorate_env::is_simulated() {
+            return Some(Spawner(Shared::new(Handle::current())));
+        }
         CURRENT.with_borrow(Weak::upgrade).map(Spawner)
     }
 
@@ -216,6 +201,9 @@ impl Spawner {
         work: impl FnOnce() -> T + Send + 'static,
         done: impl FnOnce(T) + Send + 'static,
     ) {
+        if quorate_env::is_simulated() {
+            return drop(quorate_env::spawn_blocking(move || done(work())));
+        }
         let work: Work = Box::new(move || {
             let result = work();
             Box::new(move || done(result))
@@ -240,6 +228,30 @@ impl Spawner {
 }
 
 impl Shared {
+    fn new(handle: Handle) -> Arc<Shared> {
+        Arc::new(Shared {
+            handle,
+            dispatch: super::work::current_dispatch(),
+            state: Mutex::new(State {
+                parked: None,
+                inline: VecDeque::new(),
+                pooled: Default::default(),
+                poller: None,
+                active: false,
+                standby_sleeps: false,
+                check_interval: MAX_CHECK_INTERVAL,
+                duties: VecDeque::new(),
+                spares: 0,
+                closed: false,
+                dropped: false,
+            }),
+            duty_queued: Condvar::new(),
+            standby_needed: Condvar::new(),
+            runtime_dropped: Condvar::new(),
+            taken_over: Notify::new(),
+        })
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         // No work runs under this lock.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)

@@ -3,19 +3,20 @@
 
 use std::io;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_base::disk::is_full;
 use quorate_base::{Damage, Disk, Job, LogId, StateMachine};
 use quorate_node::history::HistoryFile;
 use quorate_node::repair::{Ledger, RepairEvent};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use crate::data_dir::lock::DirLock;
 use crate::error::Fatal;
 use crate::host::pool::{Lane, Pool};
 use crate::host::staging;
-use crate::host::work::catch_panic;
+use crate::host::work::catch_task_panic;
 
 /// An operation for the flusher.
 pub(crate) enum FlushOp<S> {
@@ -107,14 +108,14 @@ impl<S: StateMachine> Flusher<S> {
     pub(crate) fn put(&self, op: FlushOp<S>) {
         let (disk, report) = (self.disk.clone(), self.report.clone());
         let waiting = self.waiting.as_ref().map_or_else(Weak::new, Arc::downgrade);
-        self.lane.put(move || {
-            let flushed = catch_panic(|| Ok(carry_out(op, &*disk, &waiting)));
-            report(flushed.unwrap_or_else(Flushed::Failed));
-        });
+        self.lane.put_pausing(Box::pin(async move {
+            let flushed = catch_task_panic(async { Ok(carry_out(op, &*disk, &waiting).await) });
+            report(flushed.await.unwrap_or_else(Flushed::Failed));
+        }));
     }
 }
 
-fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &dyn Disk, waiting: &Weak<()>) -> Flushed<S> {
+async fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &dyn Disk, waiting: &Weak<()>) -> Flushed<S> {
     match op {
         FlushOp::Job(job) => {
             let began = Instant::now();
@@ -125,7 +126,7 @@ fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &dyn Disk, waiting: &Weak<()
             }
         }
         FlushOp::Restore { mut machine, at } => {
-            match staging::restore(disk, waiting, |staged| machine.restore(at, staged)) {
+            match staging::restore(disk, waiting, |staged| machine.restore(at, staged)).await {
                 Ok(()) => restored(machine, at),
                 Err(error) => not_restored(machine, at, &error),
             }

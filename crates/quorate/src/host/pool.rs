@@ -4,8 +4,10 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorate_env::thread::Condvar;
 use tokio::sync::oneshot;
 
 use crate::data_dir::lock::DirLock;
@@ -14,8 +16,8 @@ use crate::host::work::spawn_thread;
 /// The most threads that replace stuck ones.
 const MAX_RELIEF: usize = 16;
 
-/// It must not panic.
-type Task = Box<dyn FnOnce() + Send>;
+/// A part of the body of a [thread](quorate_env::thread). It must not panic.
+type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// The threads. After it is dropped, they finish what is queued and end.
 pub(crate) struct Pool {
@@ -86,11 +88,11 @@ impl Pool {
 
     fn add_thread(&self, is_relief: bool) -> io::Result<()> {
         let (shared, held) = (self.shared.clone(), self.held.clone());
-        spawn_thread("quorate-flush", move || {
+        spawn_thread("quorate-flush", async move {
             // Nobody waits for a job. But what is not written yet takes memory, so these threads still get a good
             // part of a busy core.
             super::priority::lower_thread_priority();
-            shared.work(is_relief);
+            shared.work(is_relief).await;
             drop(held);
         })
     }
@@ -111,25 +113,27 @@ impl Drop for Pool {
 }
 
 impl Shared {
-    fn work(&self, is_relief: bool) {
-        let mut state = lock(&self.state);
-        loop {
-            let is_idle = |state: &mut State| state.ready.is_empty() && !state.is_closed && !is_relief;
-            let woken = self.changed.wait_while(state, is_idle);
-            state = woken.unwrap_or_else(PoisonError::into_inner);
-            let Some(lane) = state.ready.pop_front() else {
-                state.relief_threads -= usize::from(is_relief);
-                return;
-            };
-            state.is_stuck = false;
-            let task = lock(&lane.0.tasks).as_mut().and_then(VecDeque::pop_front);
-            drop(state);
-            task.expect("a ready lane has a task")();
-            state = lock(&self.state);
+    async fn work(&self, is_relief: bool) {
+        while let Some((lane, task)) = self.next_task(is_relief).await {
+            task.await;
+            let mut state = lock(&self.state);
             if lock(&lane.0.tasks).take_if(|tasks| tasks.is_empty()).is_none() {
                 state.ready.push_back(lane);
             }
         }
+    }
+
+    /// `None` if the thread should end.
+    async fn next_task(&self, is_relief: bool) -> Option<(Lane, Task)> {
+        let is_idle = |state: &mut State| state.ready.is_empty() && !state.is_closed && !is_relief;
+        let mut state = self.changed.wait_while(&self.state, None, is_idle).await;
+        let Some(lane) = state.ready.pop_front() else {
+            state.relief_threads -= usize::from(is_relief);
+            return None;
+        };
+        state.is_stuck = false;
+        let task = lock(&lane.0.tasks).as_mut().and_then(VecDeque::pop_front);
+        Some((lane, task.expect("a ready lane has a task")))
     }
 }
 
@@ -144,6 +148,11 @@ impl Lane {
 
     /// Queues a task, which must not panic. After the pool was dropped, the task is dropped instead.
     pub(crate) fn put(&self, task: impl FnOnce() + Send + 'static) {
+        self.put_pausing(Box::pin(async { task() }));
+    }
+
+    /// Like [`put`](Lane::put), for a task that may [sleep](quorate_env::thread::sleep).
+    pub(crate) fn put_pausing(&self, task: Task) {
         let pool = &self.0.pool;
         let mut state = lock(&pool.state);
         if state.is_closed {
@@ -154,7 +163,7 @@ impl Lane {
             state.ready.push_back(self.clone());
             pool.changed.notify_one();
         }
-        tasks.get_or_insert_default().push_back(Box::new(task));
+        tasks.get_or_insert_default().push_back(task);
     }
 
     /// Runs a task and returns its result, or `None` if the pool was dropped.

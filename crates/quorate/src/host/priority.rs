@@ -4,6 +4,9 @@
 #[cfg(target_os = "linux")]
 pub fn lower_thread_priority() {
     const NICE: i32 = 5;
+    if quorate_env::is_simulated() {
+        return;
+    }
     // On Linux, `None` means this thread only. Every process may lower its priority, and a failure would do
     // no harm.
     if let Err(error) = rustix::process::setpriority_process(None, NICE) {

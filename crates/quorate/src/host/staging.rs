@@ -3,12 +3,13 @@
 
 use std::io;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_base::Disk;
 use quorate_base::disk::is_full;
 use quorate_node::event::{Event, StageOp};
 use quorate_node::staging::StagingReader;
+use tokio::time::Instant;
 
 /// The shortest and the longest pause between two attempts to restore a snapshot.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
@@ -20,7 +21,7 @@ const POLL: Duration = Duration::from_millis(50);
 
 /// Gives the staged snapshot to `take_over`, and removes it. On a full disk this is repeated for as long as `waiting`
 /// exists. Ending the process would not help: the install is in the log, so the next start would fail in the same way.
-pub(crate) fn restore(
+pub(crate) async fn restore(
     disk: &dyn Disk,
     waiting: &Weak<()>,
     mut take_over: impl FnMut(&mut StagingReader) -> io::Result<()>,
@@ -40,7 +41,7 @@ pub(crate) fn restore(
             if waiting.strong_count() == 0 {
                 return Err(error);
             }
-            std::thread::sleep(POLL);
+            quorate_env::thread::sleep(POLL).await;
         }
     }
 }

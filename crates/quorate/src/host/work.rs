@@ -1,13 +1,14 @@
 //! The work queue of a thread. The thread takes everything at once, and is woken only if it sleeps. Threads
 //! and connections report back to the driver.
 
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
-use std::{io, thread};
 
 use quorate_base::{GroupId, NodeId};
+use quorate_env::thread::{self, Condvar};
 use quorate_node::event::Event;
 use quorate_node::groups::{Envelope, Placement};
 use quorate_node::repair::RepairEvent;
@@ -101,7 +102,7 @@ impl<T> WorkQueue<T> {
         };
         WorkQueue {
             state: Mutex::new(state),
-            changed: Condvar::new(),
+            changed: Condvar::default(),
         }
     }
 
@@ -153,23 +154,13 @@ impl<T> WorkQueue<T> {
     }
 
     /// Takes everything. If the queue is empty, waits for at most `timeout`, or without a limit.
-    pub(crate) fn wait(&self, timeout: Option<Duration>) -> Work<T> {
-        let mut state = self.lock();
-        if !state.has_work() && timeout != Some(Duration::ZERO) {
-            state.asleep = true;
-            let idle = |state: &mut State<T>| !state.has_work();
-            state = match timeout {
-                None => self
-                    .changed
-                    .wait_while(state, idle)
-                    .unwrap_or_else(PoisonError::into_inner),
-                Some(timeout) => {
-                    let woken = self.changed.wait_timeout_while(state, timeout, idle);
-                    woken.unwrap_or_else(PoisonError::into_inner).0
-                }
-            };
-            state.asleep = false;
-        }
+    pub(crate) async fn wait(&self, timeout: Option<Duration>) -> Work<T> {
+        let falls_asleep = |state: &mut State<T>| {
+            state.asleep = !state.has_work() && timeout != Some(Duration::ZERO);
+            state.asleep
+        };
+        let mut state = self.changed.wait_while(&self.state, timeout, falls_asleep).await;
+        state.asleep = false;
         if state.lent {
             Work::Idle
         } else if !state.items.is_empty() {
@@ -194,9 +185,9 @@ pub(crate) fn catch_panic<T>(run: impl FnOnce() -> Result<T, Fatal>) -> Result<T
 }
 
 /// Runs a future that may panic.
-pub(crate) fn catch_task_panic(
-    run: impl Future<Output = Result<(), Fatal>>,
-) -> impl Future<Output = Result<(), Fatal>> {
+pub(crate) fn catch_task_panic<T>(
+    run: impl Future<Output = Result<T, Fatal>>,
+) -> impl Future<Output = Result<T, Fatal>> {
     let mut run = Box::pin(run);
     std::future::poll_fn(move |context| {
         catch_panic(|| Ok(run.as_mut().poll(context))).unwrap_or_else(|panic| Poll::Ready(Err(panic)))
@@ -219,15 +210,19 @@ pub(crate) fn current_dispatch() -> Option<tracing::Dispatch> {
     })
 }
 
-/// Starts a thread that logs in the caller's span.
-pub(crate) fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    let builder = thread::Builder::new().name(name.to_owned());
-    builder.spawn(with_current_logging(work)).map(drop)
+/// Starts a [thread] that logs in the caller's span.
+pub(crate) fn spawn_thread(name: &str, body: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
+    let (dispatch, span, mut body) = (current_dispatch(), tracing::Span::current(), Box::pin(body));
+    let logged = std::future::poll_fn(move |context| {
+        let _logging = dispatch.as_ref().map(tracing::dispatcher::set_default);
+        span.in_scope(|| body.as_mut().poll(context))
+    });
+    thread::spawn(name, logged)
 }
 
 /// Starts `work` on the current runtime's blocking pool, in the caller's span.
 pub(crate) fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-    tokio::task::spawn_blocking(with_current_logging(work))
+    quorate_env::spawn_blocking(with_current_logging(work))
 }
 
 /// Runs `work` as [`spawn_blocking`] does. A panic reaches the caller.
@@ -249,6 +244,8 @@ pub(crate) fn panic_text(payload: &(dyn std::any::Any + Send)) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_env::thread::block_on;
+
     use super::*;
 
     #[test]
@@ -258,7 +255,7 @@ mod tests {
         let (sender, taken) = std::sync::mpsc::channel();
         let own = queue.clone();
         std::thread::spawn(move || {
-            while let Work::Items(items) = own.wait(None) {
+            while let Work::Items(items) = block_on(own.wait(None)) {
                 sender.send(items).unwrap();
             }
         });
@@ -283,7 +280,7 @@ mod tests {
             std::thread::spawn(move || {
                 let mut taken = Vec::new();
                 loop {
-                    match queue.wait(None) {
+                    match block_on(queue.wait(None)) {
                         Work::Items(items) => taken.extend(items),
                         Work::Idle => unreachable!("it waits without a limit"),
                         Work::Closed => return taken,
@@ -297,7 +294,7 @@ mod tests {
         queue.close();
         assert_eq!(taker.join().unwrap(), (0..1000).collect::<Vec<_>>());
         assert!(matches!(
-            WorkQueue::<()>::new().wait(Some(Duration::ZERO)),
+            block_on(WorkQueue::<()>::new().wait(Some(Duration::ZERO))),
             Work::Idle
         ));
     }

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_base::{Disk, LogId, StateMachine};
+use quorate_env::fs;
 use quorate_node::Survey;
 use quorate_node::entry::{Content, Entry};
 use quorate_node::stored::{LogStart, Origin, state_record};
@@ -43,7 +44,7 @@ pub(super) fn interrupted(disk: &dyn Disk, dir: &Path) -> Result<Option<Interrup
 
 /// Whether a recovery of this directory has begun and must be run again before a node can start.
 pub fn is_interrupted(dir: &Path) -> bool {
-    dir.join(MARKER).exists()
+    fs::exists(&dir.join(MARKER))
 }
 
 /// Refuses a directory whose recovery has not finished.

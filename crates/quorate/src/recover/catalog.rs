@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_base::{Disk, LogId, NodeId};
+use quorate_env::fs;
 use quorate_node::groups::{Command, continue_catalog};
 use quorate_raft::quorum::has_quorum;
 use thiserror::Error;
@@ -75,7 +76,7 @@ pub fn recover_catalog(
     dir: &Path,
     survivors: impl IntoIterator<Item = (NodeId, LogId)>,
 ) -> Result<RecoveredCatalog, CatalogRecoveryError> {
-    if !dir.is_dir() {
+    if !fs::is_dir(dir) {
         return Err(CatalogRecoveryError::Nothing);
     }
     let (disk, _lock) = open_directory(dir)?;

@@ -3,12 +3,12 @@
 //! Files are moved only after the cluster has granted the new ID. Until then they stay in place, since they may
 //! be needed to recover from the loss of a majority.
 
-use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use quorate_base::Disk;
 use quorate_base::disk::{OUTVOTED, replace_file};
+use quorate_env::fs;
 use quorate_node::displaced::{Content, Displaced, LogEnd, may_delete};
 use quorate_node::history::{FILE, History, HistoryFile, Provenance};
 use quorate_node::rejoin::{Data, View};
@@ -66,27 +66,29 @@ pub(super) fn set_aside(
     let mut names = list(dir)?;
     // An outvoted state is kept whatever becomes of the rest.
     let is_moved =
-        |name: &str| name != "LOCK" && !name.contains(OUTVOTED) && owns(name) && !dir.join(name).is_dir();
+        |name: &str| name != "LOCK" && !name.contains(OUTVOTED) && owns(name) && !fs::is_dir(&dir.join(name));
     names.retain(|name| has_files && is_moved(name));
     // Without its identity, earlier releases would take the directory for another program's.
     names.sort_by_key(|name| (name == "identity", name == "boots"));
 
     // After a crash only a part of the files is left here, so the first attempt's decision stands.
-    let resumes = aside.join(MOVING).exists();
+    let resumes = fs::exists(&aside.join(MOVING));
     let displaced = Displaced::Directory {
         content: content(&root, &names, &found, view.cluster),
         own: &found.history,
         cluster: &view.history,
     };
     let is_ancestor = !resumes && may_delete(displaced);
-    if aside.exists() && !resumes {
+    if fs::exists(&aside) && !resumes {
         let has_log =
             |dir: &Path| Ok::<_, io::Error>(quorate_wal::is_written(&DirDisk::open(dir)?).unwrap_or(true));
         if !is_disposable(&aside, view.cluster, &view.history)? {
             let mut unused = (1..).map(|number| dir.join(format!("{KEPT}{number}")));
             fs::rename(
                 &aside,
-                unused.find(|path| !path.exists()).expect("some number is free"),
+                &unused
+                    .find(|path| !fs::exists(path))
+                    .expect("some number is free"),
             )?;
         } else if is_ancestor && has_log(&aside)? && !has_log(dir)? {
             // The cluster has all of both. Only one stays until the member has caught up, and the earlier has more.
@@ -103,20 +105,20 @@ pub(super) fn set_aside(
         provenance.history = view.history.clone();
         let proof = HistoryFile::new(view.cluster, 0, provenance).encode();
         replace_file(&copy, PROOF, "rejoin-proof.new", &proof)?;
-    } else if !aside.join(PROOF).exists() {
+    } else if !fs::exists(&aside.join(PROOF)) {
         copy.open(KEEP, true)?;
     }
     copy.sync_dir()?;
     for name in &names {
         if name == "identity" {
-            sync(&aside).and_then(|()| root.sync_dir())?;
+            fs::sync_dir(&aside).and_then(|()| root.sync_dir())?;
         }
         // A start between two attempts may have created a file again.
         let mut target = aside.join(name);
-        while target.exists() {
+        while fs::exists(&target) {
             target.as_mut_os_string().push(".later");
         }
-        fs::rename(dir.join(name), target)?;
+        fs::rename(&dir.join(name), &target)?;
     }
     let text = match found.owner {
         Some((_, former)) => format!("replaced ID {:x}: {cause}", former.0),
@@ -163,9 +165,9 @@ fn is_disposable(aside: &Path, cluster: u64, now: &History) -> io::Result<bool> 
         return Ok(true);
     }
     // Data that was once reported as kept belongs to the operator.
-    let proof = fs::read(aside.join(PROOF))
+    let proof = fs::read(&aside.join(PROOF))
         .ok()
-        .filter(|_| !aside.join(KEEP).exists());
+        .filter(|_| !fs::exists(&aside.join(KEEP)));
     let proof = proof.and_then(|bytes| HistoryFile::decode(&bytes));
     Ok(proof.is_some_and(|proof| {
         may_delete(Displaced::Proven {
@@ -181,12 +183,8 @@ fn remove_data(aside: &Path) -> io::Result<()> {
     let mut data = list(aside)?
         .into_iter()
         .filter(|name| name != CAUSE && name != PROOF);
-    data.try_for_each(|name| fs::remove_file(aside.join(name)))?;
-    sync(aside)
-}
-
-fn sync(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
+    data.try_for_each(|name| fs::remove_file(&aside.join(name)))?;
+    fs::sync_dir(aside)
 }
 
 /// Why the member in this data directory got a new ID, if [`discard`] has not been called since.
@@ -194,7 +192,7 @@ fn sync(dir: &Path) -> io::Result<()> {
 /// # Errors
 /// If the directory cannot be read.
 pub fn unfinished(dir: &Path) -> io::Result<Option<String>> {
-    match fs::read(dir.join(REPLACED).join(CAUSE)) {
+    match fs::read(&dir.join(REPLACED).join(CAUSE)) {
         Ok(text) => Ok(Some(String::from_utf8_lossy(&text).into_owned())),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
@@ -210,7 +208,7 @@ pub fn unfinished(dir: &Path) -> io::Result<Option<String>> {
 pub fn discard(dir: &Path) -> io::Result<bool> {
     let aside = dir.join(REPLACED);
     if unfinished(dir)?.is_none() {
-        return Ok(!aside.exists());
+        return Ok(!fs::exists(&aside));
     }
     let root = DirDisk::open(dir)?;
     let identity = Identity::read(&root, dir).map_err(io::Error::other)?;
@@ -228,5 +226,5 @@ pub fn discard(dir: &Path) -> io::Result<bool> {
     }
     remove_data(&aside)?;
     fs::remove_dir_all(&aside)?;
-    sync(dir).map(|()| true)
+    fs::sync_dir(dir).map(|()| true)
 }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::NodeId;
+use quorate_env::JoinSet;
 use quorate_node::handshake::{Answer, Stranger, Verdict};
 use quorate_node::rejoin::{Applicant, Data, Question, Reply};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::survey::MAX_CONTACTS;
@@ -83,7 +83,7 @@ impl Shared {
     }
 
     async fn reply(self: Arc<Self>, mut stream: Box<dyn Stream>, mut place: Place) {
-        let read = tokio::select! {
+        let read = quorate_env::select! {
             read = read_greeting(&mut stream) => read,
             () = place.lost() => return,
         };

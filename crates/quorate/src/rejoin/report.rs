@@ -1,11 +1,12 @@
 //! Tells the operator why a member waits, and what to do.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_base::NodeId;
 use quorate_node::history::Relation;
 use quorate_node::rejoin::{Obstacle, Outage, Reply};
+use tokio::time::Instant;
 
 use crate::config::Config;
 

@@ -53,7 +53,7 @@ impl Rejoin {
             };
             started(node.clone());
             let mut had_leader = false;
-            tokio::select! {
+            quorate_env::select! {
                 ended = &mut running => match ended {
                     Ok(()) => return Ok(()),
                     Err(fatal) if self.ended(&fatal, node.status(), had_leader) => {}

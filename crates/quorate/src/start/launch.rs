@@ -4,15 +4,17 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_base::{Damage, DamageKind, StateMachine};
+use quorate_env::JoinSet;
 use quorate_node::Node;
 use quorate_node::event::MachineOp;
 use quorate_node::handshake::Gathering;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::oneshot;
-use tokio::task::{JoinError, JoinSet};
+use tokio::task::JoinError;
+use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::founders::{Founders, note_service};
@@ -146,7 +148,7 @@ impl Site {
             drop(ending);
             let _ = sender.send(result);
         };
-        tokio::spawn(end.in_current_span());
+        quorate_env::spawn(end.in_current_span());
         Ok(Launched {
             running: Running { ended },
             log,
@@ -216,7 +218,7 @@ impl Site {
             },
         };
         let (network, frames) = Network::start(setup);
-        tokio::spawn(note_service(served, shared.status.subscribe()));
+        quorate_env::spawn(note_service(served, shared.status.subscribe()));
         let spawned = |what| StartError::io(format!("start the {what} thread"));
         let (log, log_gone) = DiskThread::spawn(
             opened.wal,
@@ -318,6 +320,6 @@ async fn loss_behind(
         return None;
     };
     // The disk may be stalled.
-    let check = tokio::time::timeout(limit, tokio::task::spawn_blocking(move || disk.find_loss()));
+    let check = tokio::time::timeout(limit, quorate_env::spawn_blocking(move || disk.find_loss()));
     check.await.ok()?.ok()?.as_deref().map(data_loss)
 }

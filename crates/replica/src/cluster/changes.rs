@@ -5,7 +5,6 @@
 //! caught up. Clients see a voter from the start, as with etcd, but it never costs the cluster its quorum.
 
 use std::collections::BTreeSet;
-use std::time::SystemTime;
 
 use quorate::{ChangeError, ChangeRefusal, Member, MemberChange, Membership, Promote, Reason};
 use quorate_base::NodeId;
@@ -53,7 +52,7 @@ impl Replica {
         if as_learner && learners.count() >= self.options.max_learners {
             return Err(MembershipError::TooManyLearners.into());
         }
-        let id = ids::added_member_id(peer_urls, SystemTime::now());
+        let id = ids::added_member_id(peer_urls, quorate_env::wall_clock());
         let change = MemberChange::AddLearner {
             id,
             promote: if as_learner {

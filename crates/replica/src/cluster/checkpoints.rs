@@ -18,7 +18,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
     let applied = || replica.member.status.borrow().applied;
     while !replica.is_stopping() {
         let before = applied();
-        let is_due = tokio::select! {
+        let is_due = quorate_env::select! {
             Ok(()) = auth.changed() => true,
             () = tokio::time::sleep(IDLE_INTERVAL) => {
                 applied() == before && replica.member.status.borrow().durable < before

@@ -6,13 +6,14 @@ mod key_hash;
 mod leadership;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate::{Absence, Audit, CompareError, Fatal, Verdict};
 use quorate_admin::Missing;
 use quorate_admin::repair::Comparison;
 use quorate_base::NodeId;
 use quorate_kv::{Alarm, AlarmAction, AlarmKind, Command, Kv};
+use tokio::time::Instant;
 
 use super::repair::peers;
 use super::scrub::millis;
@@ -42,7 +43,7 @@ const MAX_UNDECIDED_PAUSE: Duration = Duration::from_secs(60);
 
 /// What to do when it is not known which member is right.
 const UNCLEAR: &str = "No majority of independent copies agrees: start the remaining members, or compare the keys with a \
-                       backup and replace the members that are wrong";
+                       backup and recover the cluster from the member that is right";
 
 /// The work that comparisons have in progress.
 #[derive(Debug, Default)]
@@ -177,7 +178,7 @@ pub(crate) async fn until_confirmed(replica: &Arc<Replica>) {
 async fn confirm_when_in_doubt(replica: &Arc<Replica>) {
     let mut status = replica.node().watch_repair();
     loop {
-        let is_accused = tokio::select! {
+        let is_accused = quorate_env::select! {
             () = replica.repairs().accused.notified() => true,
             Ok(()) = async { status.wait_for(|now| now.history.is_copy).await.map(drop) } => false,
         };
@@ -227,7 +228,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
         std::future::pending().await
     };
     let mut status = replica.member.status.clone();
-    tokio::select! {
+    quorate_env::select! {
         () = periodic => {}
         () = after_compactions => {}
         () = resolve_undecided(&replica) => {}
@@ -282,7 +283,7 @@ impl Replica {
         let revision = self.read_unchecked(false, Kv::revision).await?;
         let replica = self.clone();
         // The scans continue if the client leaves, so its turn must, too.
-        let checked = tokio::spawn(async move {
+        let checked = quorate_env::spawn(async move {
             let _turn = turn;
             check(&replica).await
         });

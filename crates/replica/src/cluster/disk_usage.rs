@@ -2,9 +2,7 @@
 //! for it. A task measures this on a blocking thread, so that reports never wait for the disk.
 
 use std::cmp::Reverse;
-use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -12,6 +10,7 @@ use std::time::Duration;
 use quorate::RepairObstacle;
 use quorate::rejoin::REPLACED;
 use quorate_admin::repair::KeptData;
+use quorate_env::fs;
 
 use crate::Replica;
 
@@ -64,7 +63,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
         is_logged &= repair.is_some() || replica.is_rejoining();
         let dir = replica.member.config.data_dir.clone();
         // After an error the last result stays: data that cannot be listed has not been deleted.
-        if let Ok(Ok(usage)) = tokio::task::spawn_blocking(move || measure(&dir, demand)).await {
+        if let Ok(Ok(usage)) = quorate_env::spawn_blocking(move || measure(&dir, demand)).await {
             if let Some(shortage) = usage.shortage.as_ref().filter(|_| !is_logged) {
                 tracing::error!("the repair waits for disk space: {shortage}");
                 is_logged = true;
@@ -72,7 +71,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
             let latest = &replica.cluster.disk_usage.0;
             *latest.lock().unwrap_or_else(PoisonError::into_inner) = usage;
         }
-        tokio::select! {
+        quorate_env::select! {
             () = tokio::time::sleep(INTERVAL) => {}
             () = replica.stopping() => return,
         }
@@ -81,19 +80,18 @@ pub(crate) async fn run(replica: Arc<Replica>) {
 
 fn measure(dir: &Path, demand: Option<Demand>) -> io::Result<Usage> {
     let dir = std::path::absolute(dir)?;
-    let mut names = Vec::new();
-    for entry in fs::read_dir(&dir)? {
-        names.push(entry?.file_name().to_string_lossy().into_owned());
-    }
-    names.sort();
+    let names = fs::list(&dir)?;
+    let names: Vec<String> = names
+        .iter()
+        .map(|name| name.to_string_lossy().into_owned())
+        .collect();
     let kept = names.iter().filter(|name| is_kept(&dir, name)).map(|name| {
         let (path, mut kept) = (dir.join(name), KeptData::default());
         (kept.path, kept.bytes) = (path.to_string_lossy().into_owned(), allocated(&path));
         kept
     });
     let shortage = demand.and_then(|demand| {
-        let disk = rustix::fs::statvfs(&dir).ok()?;
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let free = fs::free_space(&dir).ok()?;
         Some(shortage(&dir, &names, demand, free))
     });
     Ok(Usage {
@@ -111,17 +109,17 @@ fn is_kept(dir: &Path, name: &str) -> bool {
     is_numbered("quorate-kept-")
         || is_numbered("store.outvoted-")
         || name == "quorate-former-cluster"
-        || (name == REPLACED && dir.join(name).join("rejoin-keep").exists())
+        || (name == REPLACED && fs::exists(&dir.join(name).join("rejoin-keep")))
 }
 
 /// The disk space of a file, or of a directory's content. Links are not followed, and what cannot be read counts as 0.
 fn allocated(path: &Path) -> u64 {
     match fs::symlink_metadata(path) {
-        Ok(metadata) if metadata.is_dir() => {
-            let entries = fs::read_dir(path).into_iter().flatten().flatten();
-            entries.map(|entry| allocated(&entry.path())).sum()
+        Ok(metadata) if metadata.is_dir => {
+            let names = fs::list(path).into_iter().flatten();
+            names.map(|name| allocated(&path.join(name))).sum()
         }
-        Ok(metadata) => metadata.blocks() * 512,
+        Ok(metadata) => metadata.allocated,
         Err(_) => 0,
     }
 }
@@ -167,6 +165,8 @@ fn size(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use quorate_testkit::{Random, TempDir};
 
     use super::*;

@@ -16,7 +16,7 @@ pub(crate) use marker::JoiningMarker;
 
 /// Advances the lifecycle until the member stops.
 pub(crate) async fn run(replica: Arc<Replica>, state: watch::Sender<Lifecycle>, marker: JoiningMarker) {
-    tokio::select! {
+    quorate_env::select! {
         Err(fatal) = follow(&replica, &state, &marker) => drop(replica.cluster.fail.send(fatal).await),
         // This drops `state`, which ends the wait of requests.
         () = replica.stopping() => {}
@@ -57,7 +57,7 @@ async fn advance(
     state: &watch::Sender<Lifecycle>,
     marker: &JoiningMarker,
 ) -> Result<(), Fatal> {
-    let is_confirmed = tokio::select! {
+    let is_confirmed = quorate_env::select! {
         () = confirmed(replica) => true,
         () = stale_state_is_usable(replica, state) => false,
     };

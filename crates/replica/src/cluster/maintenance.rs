@@ -183,7 +183,7 @@ impl Replica {
             if let Some(end) = started.end() {
                 return Ok(end);
             }
-            tokio::select! {
+            quorate_env::select! {
                 () = work_done => {}
                 _ = status.wait_for(|now| now.stopping) => return Err(Error::Stopped),
             }

@@ -138,7 +138,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
         }
     };
     let others = futures_util::future::join(log, identity::finish(&replica));
-    tokio::select! {
+    quorate_env::select! {
         () = record_store_repairs(&replica) => {}
         _ = others => {}
         () = peers::follow_repairs(&replica) => {}

@@ -3,10 +3,11 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_kv::keyspace::{Command, Keyspace};
 use quorate_kv::{AlarmKind, Kv};
+use tokio::time::Instant;
 
 use crate::store::{batches, blocking_read};
 use crate::{Error, Replica};

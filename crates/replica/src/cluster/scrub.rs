@@ -8,7 +8,7 @@
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate::{LogScrubPosition, MetricsText};
 use quorate_admin::repair::{MemberScrubbed, Scrub};
@@ -16,7 +16,7 @@ use quorate_admin::{Id, Millis};
 use quorate_base::Damage;
 use quorate_kv::{ScrubPosition, ScrubStep, Scrubber};
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::{Error, Replica, Root, now_millis};
 
@@ -141,14 +141,14 @@ pub(crate) async fn run(replica: Arc<Replica>) {
                 let result = Pass::new(&replica, Duration::ZERO).run(None).await;
                 scrubs.requests().answered = Some((number, result));
             } else {
-                tokio::select! {
+                quorate_env::select! {
                     () = scrubs.requested.notified() => {}
                     () = in_background(&replica) => {}
                 }
             }
         }
     };
-    tokio::select! {
+    quorate_env::select! {
         () = serve => {}
         () = replica.stopping() => {}
     }
@@ -251,7 +251,7 @@ impl<'a> Pass<'a> {
         loop {
             let rebuilds = repairs.rebuilds.load(Relaxed);
             let (scrubber, began, from) = (self.scrubber().await?, Instant::now(), position.clone());
-            let step = tokio::task::spawn_blocking(move || step(&scrubber, &from)).await;
+            let step = quorate_env::spawn_blocking(move || step(&scrubber, &from)).await;
             match step.unwrap_or_else(|panic| Err(io::Error::other(panic))) {
                 // A snapshot has replaced the store.
                 Ok(None) => {}

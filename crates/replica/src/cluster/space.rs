@@ -113,7 +113,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
         }
         // A check costs about as much as a write.
         let is_tight = room != Room::Plenty || is_full || may_have_alarms;
-        tokio::select! {
+        quorate_env::select! {
             changed = status.changed() => if changed.is_err() { return },
             Ok(()) = lifecycle.changed() => {}
             () = replica.member.store_status.work_done.notified(), if is_tight => {}
@@ -201,8 +201,8 @@ fn percent(of: u64, percent: u64) -> u64 {
 /// The size up to which a store of this size may grow: its quota, or all that its disk has room for.
 pub(crate) fn largest_size(replica: &Replica, size: u64) -> Option<u64> {
     replica.options.quota.or_else(|| {
-        let disk = rustix::fs::statvfs(&replica.member.config.data_dir).ok()?;
-        Some(size.saturating_add(disk.f_bavail.saturating_mul(disk.f_frsize)))
+        let free = quorate_env::fs::free_space(&replica.member.config.data_dir).ok()?;
+        Some(size.saturating_add(free))
     })
 }
 

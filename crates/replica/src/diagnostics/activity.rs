@@ -1,11 +1,11 @@
 //! Reports what clients are doing: the busiest prefixes, addresses and users, failed and slow requests, and watchers.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
-use std::time::Instant;
 
 use quorate_admin::activity::{Activity as Report, Protocol, Top, Traffic, WatchingClient};
 use quorate_admin::cluster::Counters;
+use quorate_env::HashMap;
+use tokio::time::Instant;
 
 use crate::records::activity::sketch::{self, Tally};
 use crate::records::activity::{Client, Kind, MAX_MEMBER_ROWS, failures, lock};
@@ -98,7 +98,7 @@ type Watching = (Option<String>, Option<String>, Protocol);
 
 /// Sums the watchers of each client, and keeps the `limit` clients that have the most.
 fn most_watchers(counts: impl Iterator<Item = (Watching, u64)>, limit: usize) -> Vec<WatchingClient> {
-    let mut sums: HashMap<Watching, u64> = HashMap::new();
+    let mut sums: HashMap<Watching, u64> = HashMap::default();
     counts.for_each(|(client, count)| *sums.entry(client).or_default() += count);
     let mut sums = Vec::from_iter(sums);
     sums.sort_unstable_by(|a, b| b.1.cmp(&a.1).then(a.0.cmp(&b.0)));
@@ -114,7 +114,7 @@ fn most_watchers(counts: impl Iterator<Item = (Watching, u64)>, limit: usize) ->
 /// differ in length.
 pub fn merge_reports(reports: &[Report], limit: usize) -> Report {
     let sum = |rows: fn(&Report) -> &[Traffic]| {
-        let mut sums: HashMap<&[u8], Tally> = HashMap::new();
+        let mut sums: HashMap<&[u8], Tally> = HashMap::default();
         for row in reports.iter().flat_map(rows) {
             *sums.entry(&row.load.name[..]).or_default() += Tally::of(row);
         }

@@ -6,12 +6,13 @@ mod history;
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate::{HistogramReading, Metrics};
 use quorate_admin::cluster::Store;
 use quorate_base::{Index, NodeId};
 use quorate_kv::{Alarm, AlarmKind, Kv, Size};
+use tokio::time::Instant;
 
 use crate::cluster::space;
 use crate::{Caller, Code, Error, Lifecycle, Replica, Root, alarm_name};
@@ -156,16 +157,12 @@ pub(crate) async fn run(replica: Arc<Replica>) {
             replica.samples().sample_disk(totals);
             // A hung file system must not block this thread.
             let dir = replica.member.config.data_dir.clone();
-            let disk = tokio::task::spawn_blocking(move || rustix::fs::statvfs(&dir).ok()).await;
-            let free = disk
-                .ok()
-                .flatten()
-                .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-            replica.samples().disk_free_bytes = free;
+            let free = quorate_env::spawn_blocking(move || quorate_env::fs::free_space(&dir).ok()).await;
+            replica.samples().disk_free_bytes = free.ok().flatten();
             tokio::time::sleep(DISK_INTERVAL).await;
         }
     };
-    tokio::select! {
+    quorate_env::select! {
         () = applied => {}
         () = disk => {}
         () = replica.stopping() => {}
@@ -302,7 +299,7 @@ impl Replica {
     /// Counts the keys if that is due. A long count continues in the background, for a later report.
     async fn count_keys(&self) {
         let replica = self.clone();
-        let count = tokio::spawn(async move { replica.diagnostics.key_counter.keys(&replica).await });
+        let count = quorate_env::spawn(async move { replica.diagnostics.key_counter.keys(&replica).await });
         let _ = tokio::time::timeout(STORE_TIMEOUT, count).await;
     }
 

@@ -1,12 +1,11 @@
 //! Lists leases with their keys and remaining times, for the admin API. It works without a leader, except that only a
 //! leader knows the remaining times.
 
-use std::collections::HashMap;
-
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use quorate_admin::Id;
 use quorate_admin::activity::{Lease, Leases, LeasesRequest};
+use quorate_env::HashMap;
 use quorate_kv::reserved;
 
 use super::activity::row_limit;
@@ -75,7 +74,7 @@ impl Replica {
             .map(ask)
             .buffer_unordered(CONCURRENT_REQUESTS)
             .boxed();
-        let (mut known, patience) = (HashMap::new(), 2 * self.member.config.election);
+        let (mut known, patience) = (HashMap::default(), 2 * self.member.config.election);
         while let Ok(Some(Ok((lease, ttl)))) = tokio::time::timeout(patience, responses.next()).await {
             known.insert(lease, ttl);
         }

@@ -2,10 +2,11 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate::MetricsText;
 use quorate_kv::{Alarm, Kv, RangeRequest};
+use tokio::time::Instant;
 
 use crate::alarm_name;
 use crate::replica::Replica;

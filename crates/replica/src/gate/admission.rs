@@ -19,7 +19,7 @@ impl Gate {
     /// Completes when this member has a [`refusal`](Self::refusal).
     pub async fn refusing(&self) -> Error {
         let mut lifecycle = self.lifecycle.clone();
-        tokio::select! {
+        quorate_env::select! {
             // This fails when the member is stopping.
             Ok(()) = async { lifecycle.wait_for(|now| *now == Lifecycle::Repairing).await.map(drop) } => Error::Joining,
             () = self.withdrawn() => Error::DiskFull,
@@ -90,7 +90,7 @@ impl Gate {
 
     /// Completes when a stream of this caller must end, with the reason.
     pub async fn interruption(&self, caller: &Caller) -> Error {
-        tokio::select! {
+        quorate_env::select! {
             () = self.member.leaderless(), if caller.require_leader => Error::NO_LEADER,
             error = self.refusing() => error,
             () = self.member.stopping() => Error::Stopped,
@@ -140,7 +140,7 @@ impl Gate {
         &self,
         wait: impl Future<Output = Result<(), Error>>,
     ) -> Result<(), Error> {
-        tokio::select! {
+        quorate_env::select! {
             waited = wait => waited,
             () = self.member.leaderless(), if self.lifecycle() == Lifecycle::Joining => Err(Error::NO_LEADER),
         }

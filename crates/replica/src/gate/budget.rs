@@ -9,13 +9,13 @@ mod link;
 mod message;
 mod pool;
 
-use std::collections::HashMap;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use quorate::MetricsText;
+use quorate_env::HashMap;
 use quorate_kv::ReadView;
 use quorate_kv::watch::{HubOptions, Meter};
 

@@ -16,7 +16,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_base::Index;
-use tokio::task::JoinSet;
+use quorate_env::JoinSet;
 use tokio::time::Instant;
 
 use super::Gate;

@@ -19,7 +19,7 @@ pub(crate) struct ListThreads {
 
 impl ListThreads {
     pub fn new() -> ListThreads {
-        let cores = thread::available_parallelism().map_or(1, usize::from);
+        let cores = quorate_env::thread::cores();
         ListThreads {
             helpers: Arc::new(Semaphore::new(cores - 1)),
         }

@@ -1,7 +1,9 @@
 //! Lets long reads on the node's thread alternate with its other work, instead of running one after the other.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 /// A read that takes longer is slow.
 const SLOW: Duration = Duration::from_millis(1);

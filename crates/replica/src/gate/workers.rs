@@ -44,7 +44,7 @@ pub(crate) struct Turn<'a> {
 
 impl Workers {
     pub fn new() -> Workers {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let cores = quorate_env::thread::cores();
         let runtime = Builder::new_current_thread()
             .thread_name("quorate-worker")
             .thread_keep_alive(KEEP_ALIVE)
@@ -92,7 +92,7 @@ impl Turn<'_> {
         self,
         work: Box<dyn FnOnce() -> AnyResult + Send>,
     ) -> JoinHandle<(AnyResult, OwnedSemaphorePermit)> {
-        self.runtime.spawn_blocking(move || (work(), self.permit))
+        quorate_env::spawn_blocking_on(move || (work(), self.permit), self.runtime.handle())
     }
 }
 

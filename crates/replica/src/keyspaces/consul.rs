@@ -20,19 +20,19 @@ pub(crate) mod reads;
 mod results;
 pub(crate) mod waiters;
 
-use std::hash::{BuildHasher, RandomState};
+use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::{NodeId, StateMachine};
+use quorate_env::RandomState;
 use quorate_kv::consul::{
     Command, Entry, FEATURE_LEVEL, Failure, Found, MAX_HELD_BYTES, MAX_OVERLAPPING_TREES,
     MAX_WRITE_TXN_READ_BYTES, Op, Outcome, Proposal, Query, Session, SessionId, State, TxnResult, Verb,
 };
 use quorate_kv::reserved::Limit;
 use quorate_kv::{Applied, Kv, ListError, Requester};
-use ring::rand::{SystemRandom, generate};
 use tokio::time::Instant;
 
 use crate::gate::budget::Reservation;
@@ -125,7 +125,7 @@ impl Replica {
                 .as_mut()
                 .filter(|_| index_of(&found.value).cast_unsigned() <= known)
             else {
-                record(client(caller, who.as_ref(), begun.into_std()), &found.value);
+                record(client(caller, who.as_ref(), begun), &found.value);
                 return Ok(found);
             };
             drop(found);
@@ -149,7 +149,7 @@ impl Replica {
         ops: Vec<Op>,
         stale: bool,
     ) -> Result<Charged<TxnResult>, Error> {
-        let begun = std::time::Instant::now();
+        let begun = tokio::time::Instant::now();
         if !ops.iter().any(|op| op.verb.is_write()) {
             let permit = self.gate.admit_read(caller, stale).await?;
             let ops = Arc::new(ops);
@@ -194,10 +194,10 @@ impl Replica {
     /// As for [`consul_txn`](Replica::consul_txn).
     pub async fn create_consul_session(&self, caller: &Caller, session: Session) -> Result<SessionId, Error> {
         loop {
-            let random = generate::<[u8; 16]>(&SystemRandom::new());
+            let random = quorate_env::random_bytes::<16>();
             let random =
                 random.map_err(|_| Error::Internal("the system's random number generator failed".into()))?;
-            let id = SessionId(u128::from_be_bytes(random.expose()));
+            let id = SessionId(u128::from_be_bytes(random));
             let command = Command::CreateSession(Session {
                 id,
                 ..session.clone()
@@ -330,7 +330,7 @@ impl Replica {
         command: Command,
     ) -> Result<Outcome, Error> {
         // It makes the command differ from every other, so that each request gets its own outcome.
-        let id = RandomState::new().hash_one(0);
+        let id = RandomState::default().hash_one(0);
         let apply = |kv: &mut Kv, at, command: &_| {
             let before = kv.revision();
             let output = kv.apply(at, command);

@@ -20,10 +20,11 @@ mod window;
 use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use quorate_admin::activity::SlowRequest;
+use tokio::time::Instant;
 
 use crate::{Caller, Replica, now_millis};
 use sampler::Sampler;

@@ -12,7 +12,7 @@ mod file;
 mod recorder;
 mod records;
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use quorate::{Fatal, Status};
@@ -180,12 +180,8 @@ impl EventLog {
         };
         self.state().exit = exit;
         self.add(None, member.event(EventKind::Process, message));
-        let (log, (running, finished)) = (self.clone(), mpsc::channel::<()>());
-        let saver = std::thread::Builder::new().name("events".into()).spawn(move || {
-            log.save();
-            drop(running);
-        });
-        if saver.is_err() || finished.recv_timeout(CLOSE_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
+        let log = self.clone();
+        if !quorate_env::thread::run_with_timeout("events", CLOSE_TIMEOUT, move || log.save()) {
             tracing::warn!("cannot save the event log before stopping");
         }
     }

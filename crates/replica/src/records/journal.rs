@@ -124,7 +124,7 @@ impl Journal {
 /// Keeps the journal's times reliable, and its files up to date.
 pub(crate) async fn run(replica: Arc<Replica>) {
     let (first_read, revision) = watch::channel(None);
-    tokio::select! {
+    quorate_env::select! {
         () = confirm_current(&replica, first_read) => {}
         () = persist(&replica, revision) => {}
     }
@@ -221,7 +221,7 @@ async fn on_disk<T: Send + 'static>(
     work: impl FnOnce(&Files) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let files = files.clone();
-    tokio::task::spawn_blocking(move || work(&files)).await?
+    quorate_env::spawn_blocking(move || work(&files)).await?
 }
 
 #[cfg(test)]

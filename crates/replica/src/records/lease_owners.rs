@@ -1,13 +1,13 @@
 //! The client that granted or last renewed each lease through this member. This is not replicated: after a restart,
 //! a lease's owner is known again with its next renewal.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
 
 use quorate_admin::Id;
 use quorate_admin::activity::Owner;
+use quorate_env::HashMap;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::activity::Client;
 use crate::{Replica, Root};

@@ -6,7 +6,7 @@ pub(crate) mod checkpoints;
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::ProposeError;
@@ -14,6 +14,7 @@ use quorate_base::{NodeId, Term};
 use quorate_kv::lease::{Claim, Expired, LeaderLeases, Next, StoredLeases};
 use quorate_kv::{Applied, Kv, Response};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::Store;
 use super::peer_requests::{self, Refusal, Request, on_leader};
@@ -217,7 +218,7 @@ fn revoke_expired(store: &Store) -> usize {
     let count = expired.len();
     for (expired, command) in expired {
         let store = store.clone();
-        tokio::spawn(async move {
+        quorate_env::spawn(async move {
             let id = expired.id;
             let result = store.handle.propose(command.encode()).await;
             match &result {
@@ -269,7 +270,7 @@ async fn renew_one_by_one(store: &Store, leader: NodeId, ids: &[i64]) -> Result<
     };
     let send = |id: &i64| {
         let (store, request) = (store.clone(), Request::Renew { id: *id });
-        tokio::spawn(async move { peer_requests::send(&store, leader, &request).await })
+        quorate_env::spawn(async move { peer_requests::send(&store, leader, &request).await })
     };
     let received = |response: Result<_, _>| response.expect("asking does not panic");
     // A leader for which too many requests wait refuses this one as well, and does not get the others.

@@ -366,7 +366,7 @@ where
             None => Err(Refusal::NotLeader),
             Some(leader) if leader == store.member.config.id => local().await,
             // A leader that hangs does not respond, and a lease may expire before the request times out.
-            Some(leader) => tokio::select! {
+            Some(leader) => quorate_env::select! {
                 result = remote(leader) => result,
                 () = store.member.replaced(leader) => continue,
             },

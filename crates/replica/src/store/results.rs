@@ -130,7 +130,7 @@ async fn uncancellable<T: Send + 'static>(future: BoxFuture<'static, T>) -> T {
                 && !std::thread::panicking()
                 && let Ok(runtime) = tokio::runtime::Handle::try_current()
             {
-                runtime.spawn(future);
+                quorate_env::spawn_on(future, &runtime);
             }
         }
     }

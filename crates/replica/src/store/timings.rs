@@ -2,12 +2,13 @@
 //! store has no clock, so the state machine reports here what it sees.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Instant, SystemTime};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use quorate::{Histogram, MetricsText};
 use quorate_kv::{Applied, AuthChange, Command, Error, Kv, Response, consul, zookeeper};
 use quorate_proto::quoratepb::auth_command::Change;
+use tokio::time::Instant;
 
 const APPLY_SECONDS: [f64; 20] = doubling(0.0001);
 const COMPACTION_MILLISECONDS: [f64; 14] = doubling(100.0);
@@ -87,7 +88,7 @@ impl Timings {
         {
             // The histogram counts seconds, and this series is in milliseconds.
             state.compactions.observe(since.elapsed() * 1000);
-            let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+            let now = quorate_env::wall_clock().duration_since(SystemTime::UNIX_EPOCH);
             state.last_compaction = now.unwrap_or_default().as_secs();
         }
         if kv.is_defragmenting() {

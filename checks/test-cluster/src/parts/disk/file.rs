@@ -21,9 +21,9 @@ const VERSIONS: usize = 2;
 
 /// The contents of a file.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Contents {
+pub struct Contents {
     /// What reads see. Views share it, since they are many, short-lived and write little.
-    pub now: Arc<Image>,
+    pub(super) now: Arc<Image>,
     /// What a crash cannot take.
     durable: Arc<Image>,
     /// The lengths since the last sync. A crash may leave any of them. A length that one call sets is kept or
@@ -58,7 +58,7 @@ impl Written {
 
 /// What a crash keeps of the unsynced data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Keep {
+pub enum Keep {
     /// It keeps nothing.
     Nothing,
     /// It keeps everything.
@@ -79,7 +79,7 @@ impl Keep {
 
 /// The numbers of unsynced sectors that a crash kept and lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Tally {
+pub struct Tally {
     pub kept: u64,
     pub lost: u64,
 }
@@ -130,6 +130,32 @@ impl Contents {
     /// The length that reads see.
     pub fn len(&self) -> usize {
         self.now.len()
+    }
+
+    /// Whether the file is empty.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Fills `buf` from the bytes at `offset`. Returns whether the file has so many.
+    pub fn read(&self, offset: usize, buf: &mut [u8]) -> bool {
+        self.now.read(offset, buf)
+    }
+
+    /// Like [`write`](Contents::write) with zeros. It skips the pages that were never written, since the log
+    /// preallocates many megabytes.
+    pub fn write_zeros(&mut self, bytes: Range<usize>) {
+        if bytes.end > self.len() {
+            self.set_len(bytes.end);
+        }
+        for part in self.now.written(bytes) {
+            self.write(part.start, &vec![0; part.len()]);
+        }
+    }
+
+    /// The offsets at which the file has these bytes, the first of which must not be zero.
+    pub fn find(&self, bytes: &[u8]) -> Vec<usize> {
+        self.now.find(bytes)
     }
 
     /// Shows `data` to reads, although the medium never gets it.

@@ -72,6 +72,29 @@ impl Image {
         }
     }
 
+    /// The parts of these bytes that are in pages which have been written.
+    pub fn written(&self, bytes: Range<usize>) -> Vec<Range<usize>> {
+        let written = parts(bytes.start, bytes.len()).filter(|(page, ..)| self.pages[*page].is_some());
+        written
+            .map(|(.., place)| bytes.start + place.start..bytes.start + place.end)
+            .collect()
+    }
+
+    /// The offsets at which the file has these bytes, the first of which must not be zero.
+    pub fn find(&self, bytes: &[u8]) -> Vec<usize> {
+        let (mut found, mut candidate) = (Vec::new(), vec![0; bytes.len()]);
+        for (number, page) in self.pages.iter().enumerate() {
+            let Some(page) = page.as_ref().filter(|page| page.contains(&bytes[0])) else {
+                continue;
+            };
+            let starts = (0..PAGE)
+                .filter(|at| page[*at] == bytes[0])
+                .map(|at| number * PAGE + at);
+            found.extend(starts.filter(|at| self.read(*at, &mut candidate) && candidate == bytes));
+        }
+        found
+    }
+
     /// The places of all bytes that are not zero.
     pub fn used(&self) -> Vec<usize> {
         let pages = self.pages.iter().enumerate();

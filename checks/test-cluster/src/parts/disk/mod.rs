@@ -14,11 +14,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use quorate_base::Disk;
 
 use crate::parts::rng::Rng;
-use file::{Contents, Keep};
+
 use medium::Medium;
 use mounted::Mounted;
 
-pub use file::SECTOR;
+pub use file::{Contents, Keep, SECTOR, Tally};
 
 /// The disk of one simulated machine, which outlives its processes. [`mount`](SimDisk::mount) gives each run
 /// its own view. A crash makes that view useless for good.

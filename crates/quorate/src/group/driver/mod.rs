@@ -33,7 +33,7 @@ mod watchdog;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_base::{NodeId, StateMachine};
 use quorate_node::Node;
@@ -42,6 +42,7 @@ use quorate_node::event::{Effects, Event, MachineOp, Nanos};
 use quorate_node::groups::{HOST, Hosted};
 use quorate_node::repair::RepairEvent;
 use quorate_raft::RoleKind;
+use tokio::time::Instant;
 
 use crate::config::Config;
 use crate::error::{Fatal, ReadError, Reason};

@@ -5,7 +5,6 @@ mod causes;
 mod describe;
 
 use std::collections::BTreeMap;
-use std::time::SystemTime;
 
 use quorate_base::{Index, NodeId, StateMachine, Term};
 use quorate_node::event::{Event as NodeEvent, Nanos};
@@ -186,7 +185,7 @@ impl<S: StateMachine> Driver<S> {
             // These are logged elsewhere, or repeat after a restart or for as long as a follower is down.
             _ => tracing::debug!(term = term.0, "{message}"),
         }
-        let time = SystemTime::now();
+        let time = quorate_env::wall_clock();
         self.shared.events.publish(Event {
             time,
             term,

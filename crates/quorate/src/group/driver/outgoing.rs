@@ -7,9 +7,9 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use quorate_base::{Digest, SnapshotReader, StateMachine};
+use quorate_env::JoinSet;
 use quorate_node::event::{Event, StreamId};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::task::JoinSet;
 
 use super::machine::Sharing;
 use super::slice::OpenedSnapshot;

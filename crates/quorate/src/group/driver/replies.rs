@@ -1,13 +1,14 @@
 //! The callers that wait for an answer. The node knows their requests only by token. Answers are sent at the
 //! end of a turn, after the status: a caller on another thread must not find a status older than its answer.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Instant;
 
 use quorate_base::{StateMachine, Term};
+use quorate_env::HashMap;
 use quorate_node::event::{Failure, Nanos, ToApply, Token};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use crate::error::{ChangeError, ProposeError, ReadError, Reason};
 use crate::group::inbox::{ChangeReply, ReadFn};
@@ -73,7 +74,7 @@ impl<S: StateMachine> Replies<S> {
     pub(crate) fn new(metrics: Arc<Metrics>) -> Replies<S> {
         Replies {
             last: 0,
-            proposals: HashMap::new(),
+            proposals: HashMap::default(),
             delayed: BTreeSet::new(),
             expired: 0,
             reads: BTreeMap::new(),

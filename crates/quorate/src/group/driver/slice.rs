@@ -7,10 +7,11 @@ use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_base::{Digest, Index, Job, LogId, LogRetention, SnapshotReader, StateMachine};
 use quorate_node::event::{MachineOp, StreamId, ToApply, Token};
+use tokio::time::Instant;
 
 use super::read_queue::ReadQueue;
 use super::state_check::Sampler;

@@ -4,12 +4,13 @@
 //! power of two, which it adapts to its own pace: any two members then share the multiples of the larger power.
 //! When no more entries come, all hash after the last one.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_base::{Damage, DamageKind, Index, NodeId, StateMachine};
 use quorate_node::divergence::{Standing, StateHashes};
 use quorate_node::event::{Event, Nanos};
 use quorate_node::groups::Content;
+use tokio::time::Instant;
 
 use super::Driver;
 use crate::error::Fatal;

@@ -2,10 +2,10 @@
 //! between turns. It may fire early, which costs an empty turn.
 
 use std::pin::Pin;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_node::event::Nanos;
-use tokio::time::{Sleep, sleep_until};
+use tokio::time::{Instant, Sleep, sleep_until};
 
 /// A timer that is too early is replaced when it is this close to firing.
 const IMMINENT: Nanos = 20_000_000;

@@ -2,12 +2,13 @@
 //! The replicated session table recognises a repeated number.
 
 use std::fmt;
-use std::hash::{BuildHasher, RandomState};
+use std::hash::BuildHasher;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::StateMachine;
+use quorate_env::RandomState;
 use quorate_node::groups::RESHAPE_LEVEL;
 use quorate_node::session::{Answer, SessionCommand, SessionId};
 use thiserror::Error;
@@ -106,7 +107,7 @@ impl<S: StateMachine<Output = Answer>> Session<S> {
             .as_ref()
             .map(|hosting| hosting.level.load(Ordering::Acquire));
         let open = if level >= Some(RESHAPE_LEVEL) {
-            SessionCommand::salted_open(limit, RandomState::new().hash_one(()))
+            SessionCommand::salted_open(limit, RandomState::default().hash_one(()))
         } else {
             SessionCommand::Open { limit }.encode()
         };

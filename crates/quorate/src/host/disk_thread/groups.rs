@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::GroupId;
@@ -12,6 +12,7 @@ use quorate_node::Boot;
 use quorate_node::event::{Event, LogOp, StageOp};
 use quorate_wal::GroupOp;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::repair::for_node;
 use super::{DiskOp, DiskThread, Fetch, LogSource, SharedLog, Worker, entry_bytes};

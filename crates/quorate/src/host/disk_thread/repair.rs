@@ -3,13 +3,14 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::Index;
 use quorate_node::event::Event;
 use quorate_wal::{Damage, Finding, ReadError, Repair, ScrubPosition, ScrubStep};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::{DiskOp, DiskThread, Fetch, LogSource, Worker};
 use crate::error::Fatal;

@@ -97,6 +97,9 @@ impl Spawner {
         work: impl FnOnce() -> T + Send + 'static,
         done: impl FnOnce(T) + Send + 'static,
     ) {
+        if quorate_env::is_simulated() {
+            return self.run(placement, work, done);
+        }
         let work: Work = Box::new(move || {
             let result = work();
             Box::new(move || done(result))

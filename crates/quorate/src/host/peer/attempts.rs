@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::future::Future;
 use std::time::Duration;
 
-use tokio::task::JoinSet;
+use quorate_env::JoinSet;
 use tracing::Instrument;
 
 /// The next address is tried, too, when an attempt has taken this long.

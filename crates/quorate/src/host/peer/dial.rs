@@ -5,7 +5,7 @@
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_base::NodeId;
 use quorate_node::event::Event;
@@ -13,7 +13,7 @@ use quorate_node::handshake::{Answer, Refusal, Verdict};
 use quorate_node::repair::RepairEvent;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Notify, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::attempts::Attempts;
 use super::frame::WriteBuffer;
@@ -372,7 +372,7 @@ impl Dialer {
             self.peer_removed().await;
             let _ = timeout(DRAIN_TIME, self.outbox.drained()).await;
         };
-        tokio::select! {
+        quorate_env::select! {
             why = write => why,
             () = when_woken(drain) => "it is no longer a member, or this node is stopping".to_owned(),
             () = when_woken(self.reconnect.notified()), if !bulk => "it is not responding".to_owned(),

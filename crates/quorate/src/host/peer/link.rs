@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_base::NodeId;
+use quorate_env::JoinSet;
 use tokio::sync::{Notify, watch};
-use tokio::task::JoinSet;
 
 use super::dial::Dialer;
 use super::links::Dialing;

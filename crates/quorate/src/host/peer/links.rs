@@ -10,6 +10,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_base::{Index, NodeId, Term};
+use quorate_env::JoinSet;
 use quorate_node::About;
 use quorate_node::groups::Envelope;
 use quorate_node::handshake::{Certificate, Hello, Local, NodeInfo, Refusal, Welcome};
@@ -17,7 +18,6 @@ use quorate_node::history::History;
 use quorate_node::message::PeerMessage;
 use quorate_raft::Membership;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tracing::Instrument;
 
 use super::inquire::inquire;

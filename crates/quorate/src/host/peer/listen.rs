@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::{GroupId, Index, NodeId};
+use quorate_env::JoinSet;
 use quorate_node::event::Event;
 use quorate_node::handshake::{Answer, Certificate, Hello, Refusal, Stranger, Verdict, Welcome};
 use quorate_node::history::History;
@@ -18,8 +19,8 @@ use quorate_node::rejoin::Question;
 use quorate_raft::Body;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Semaphore, mpsc};
-use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::timeout;
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, timeout};
 use tracing::Instrument;
 
 use super::admission::LocalNode;
@@ -164,7 +165,7 @@ impl Listener {
         }
         // After `replace`: otherwise the end of an older connection would count as the peer's departure.
         self.links.arrived(&hello);
-        tokio::select! {
+        quorate_env::select! {
             read = self.read_frames(&mut stream, peer) => {
                 if let Err(why) = read {
                     self.complain(address, &why);

@@ -7,9 +7,9 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quorate_env::JoinSet;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::{Semaphore, mpsc};
-use tokio::task::JoinSet;
 use tracing::Instrument;
 
 use crate::config::{Config, MAX_PROPOSAL};
@@ -124,7 +124,7 @@ impl Runtimes {
     /// Lets the connections read what has arrived.
     pub(crate) async fn poll_sockets(&self) {
         // A task that yields goes on when its runtime has polled the sockets.
-        let _ = self.peers.spawn(tokio::task::yield_now()).await;
+        let _ = quorate_env::spawn_on(tokio::task::yield_now(), &self.peers).await;
     }
 }
 

@@ -165,7 +165,7 @@ impl PeerRequests {
                     return;
                 };
                 let max_len = self.max_len;
-                tokio::spawn(async move {
+                quorate_env::spawn(async move {
                     // An answer that is too long becomes a refusal, so that the other side need not wait.
                     let answer = answer.await.ok().filter(|answer| answer.len() <= max_len);
                     queue.send(RequestFrame::Answer { id, answer });

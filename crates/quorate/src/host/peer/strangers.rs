@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use quorate_env::JoinSet;
 use quorate_node::handshake::{Hello, Stranger};
 use quorate_node::history::{HISTORY_LEVEL, History};
 use quorate_node::rejoin::{Question, Reply, View};
 use quorate_node::repair::RepairEvent;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::inquire::ask;

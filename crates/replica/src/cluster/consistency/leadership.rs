@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use quorate_env::fs;
 use quorate_kv::{Alarm, AlarmKind};
 use tokio::time::Instant;
 
@@ -32,7 +33,7 @@ impl Replica {
 /// Runs until it is dropped.
 pub(super) async fn avoid_while_damaged(replica: &Arc<Replica>) {
     let marker = replica.member.config.data_dir.join(MARKER);
-    let mut suspicion = marker.exists().then(Suspicion::new);
+    let mut suspicion = fs::exists(&marker).then(Suspicion::new);
     let (mut alarmed, mut avoiding) = (false, false);
     loop {
         // A member that is too busy to answer keeps its last decision.
@@ -60,7 +61,7 @@ pub(super) async fn avoid_while_damaged(replica: &Arc<Replica>) {
             suspicion = None;
             let marker = marker.clone();
             // There may be none. If one stays, the next start compares once more.
-            let _ = tokio::task::spawn_blocking(move || std::fs::remove_file(marker)).await;
+            let _ = quorate_env::spawn_blocking(move || fs::remove_file(&marker)).await;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -170,7 +170,7 @@ impl History {
                 // On a full disk, the log needs the space of an incomplete file.
                 replace_file(&*disk, NAME, STAGING, &json).inspect_err(|_| drop(disk.remove(STAGING)))
             };
-            let saved = tokio::task::spawn_blocking(save).await;
+            let saved = quorate_env::spawn_blocking(save).await;
             let saved = saved.unwrap_or_else(|panic| Err(io::Error::other(panic)));
             let was_failing = std::mem::replace(&mut is_failing, saved.is_err());
             if let (Err(error), false) = (saved, was_failing) {

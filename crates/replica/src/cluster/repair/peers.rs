@@ -51,7 +51,7 @@ fn obstacle(replica: &Replica) -> Option<RepairObstacle> {
 pub(super) async fn follow_repairs(replica: &Replica) {
     let mut status = replica.node().watch_repair();
     while status.wait_for(|now| now.current.is_some()).await.is_ok() {
-        tokio::select! {
+        quorate_env::select! {
             () = raise_alarm_if_blocked(replica) => {}
             () = async { drop(status.wait_for(|now| now.current.is_none()).await) } => {}
         }

@@ -17,8 +17,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_admin::cluster::EventKind;
 use quorate_base::NodeId;
+use quorate_env::JoinSet;
 use quorate_kv::{Alarm, AlarmAction};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::{SETTLED, alarm_of, alarms, propose};
@@ -45,7 +45,7 @@ pub(crate) async fn run(replica: Arc<Replica>) {
         monitor.look_at_disk().await;
         monitor.survey().await;
         monitor.announce();
-        tokio::select! {
+        quorate_env::select! {
             changed = status.changed() => if changed.is_err() { return },
             () = replica.gate.disks.changed.notified() => {}
             () = tokio::time::sleep(INTERVAL) => {}

@@ -1,10 +1,11 @@
 //! The size of the store's history, for `doctor`. The store does not keep this number, and measuring it reads
 //! every version. So one measurement runs at a time, in the background, and its result is reused.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_admin::keys::{Usage, UsageRequest, UsageRow};
 use tokio::sync::{Mutex, watch};
+use tokio::time::Instant;
 
 use crate::{Caller, Error, Replica, Reporter, Root};
 
@@ -47,7 +48,7 @@ impl Replica {
         wait: Duration,
     ) -> Result<Option<UsageRow>, Error> {
         let (replica, caller) = (self.clone(), caller.clone());
-        let measured = tokio::spawn(async move { replica.measure(&caller, wait).await });
+        let measured = quorate_env::spawn(async move { replica.measure(&caller, wait).await });
         match tokio::time::timeout(wait, measured).await {
             Ok(Ok(total)) => total,
             Ok(Err(error)) => Err(Error::Internal(format!("the measurement failed: {error}"))),

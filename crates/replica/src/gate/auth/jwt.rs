@@ -2,7 +2,6 @@
 //! can check them, so no member stores them. As in etcd, a token holds until it expires, or until a user or
 //! role changes: then requests for keys are refused, and clients log in again.
 
-use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -10,6 +9,7 @@ use std::time::{Duration, SystemTime};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use quorate::tls::{TlsError, public_key, signing_key, verification_algorithm};
+use quorate_env::HashMap;
 use quorate_kv::{AuthError, Requester};
 use ring::hmac;
 use rustls::SignatureScheme;
@@ -310,7 +310,7 @@ impl Jwt {
 }
 
 fn now() -> u64 {
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    let now = quorate_env::wall_clock().duration_since(SystemTime::UNIX_EPOCH);
     now.map_or(0, |now| now.as_secs())
 }
 

@@ -2,10 +2,11 @@
 //! including their pauses after a wrong password, and then for the address's turn to hash. Users who share an address,
 //! as behind a load balancer, therefore do not wait for each other's pauses.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::{Arc, PoisonError};
 
+use quorate_env::HashMap;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use crate::LoginError;

@@ -4,16 +4,17 @@
 //! Each new wrong password costs a pause, for which only logins of the same user from the same address
 //! [wait](super::login_queue). A password that was right before needs no second hash, and does not wait.
 
-use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use quorate_env::HashMap;
 use ring::hmac;
-use ring::rand::SystemRandom;
+use tokio::time::Instant;
+
 use tokio::sync::Semaphore;
 
 use super::login_queue::{LoginQueue, Mac};
@@ -56,8 +57,8 @@ struct Known {
 
 impl Passwords {
     pub fn new(cost: u32) -> Passwords {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new());
+        let cores = quorate_env::thread::cores();
+        let key = quorate_env::random_bytes::<32>().map(|secret| hmac::Key::new(hmac::HMAC_SHA256, &secret));
         Passwords(Arc::new(Shared {
             cost,
             workers: Semaphore::new(cores.div_ceil(2)),
@@ -75,7 +76,15 @@ impl Passwords {
             return Err(LoginError::PasswordTooLong.into());
         }
         let cost = self.0.cost;
-        let hashed = self.0.work(move || bcrypt::hash(password, cost)).await?;
+        let hash = move || -> bcrypt::BcryptResult<String> {
+            let parts = bcrypt::hash_with_salt(
+                password,
+                cost,
+                quorate_env::random_bytes().expect("the system has random numbers"),
+            )?;
+            Ok(parts.format_for_version(bcrypt::Version::TwoB))
+        };
+        let hashed = self.0.work(hash).await?;
         hashed.map_err(|error| Error::Internal(format!("cannot hash the password: {error}")))
     }
 
@@ -121,7 +130,7 @@ impl Passwords {
         let turn = head.turn_to_hash().await;
         unchecked.dismiss();
         let (user, password, hash) = (user.to_owned(), significant(password).to_vec(), hash.cloned());
-        let checked = tokio::spawn(async move {
+        let checked = quorate_env::spawn(async move {
             let is_right = shared.verify(&user, password, hash).await?;
             drop(turn);
             if !is_right {
@@ -217,7 +226,7 @@ impl Shared {
 
     async fn work<R: Send + 'static>(&self, work: impl FnOnce() -> R + Send + 'static) -> Result<R, Error> {
         let _worker = self.workers.acquire().await.expect("it is never closed");
-        let worked = tokio::task::spawn_blocking(work).await;
+        let worked = quorate_env::spawn_blocking(work).await;
         worked.map_err(|error| Error::Internal(format!("cannot hash the password: {error}")))
     }
 }

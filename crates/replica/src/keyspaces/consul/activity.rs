@@ -67,7 +67,7 @@ impl Replica {
 pub(super) fn client<'a>(
     caller: &Caller,
     who: Option<&'a Requester>,
-    begun: std::time::Instant,
+    begun: tokio::time::Instant,
 ) -> ForeignClient<'a> {
     ForeignClient {
         address: caller.address,

@@ -1,9 +1,10 @@
 //! The requests for Consul's catalog. A caller's token is `USER:PASSWORD`, as for keys.
 
-use std::hash::{BuildHasher, RandomState};
+use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use quorate_base::StateMachine;
+use quorate_env::RandomState;
 use quorate_kv::consul::State;
 use quorate_kv::consul::catalog::{
     Agent, Command, FEATURE_LEVEL, Id, Kind, Listing, Proposal, Query, Rejection, Report, Resolved, Status,
@@ -174,7 +175,7 @@ pub(super) async fn propose(
     command: Command,
 ) -> Result<Result<(), Rejection>, Error> {
     let entry = Proposal {
-        id: RandomState::new().hash_one(0),
+        id: RandomState::default().hash_one(0),
         command: Some(command),
     }
     .to_entry(who.as_ref());

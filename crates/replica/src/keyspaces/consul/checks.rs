@@ -8,19 +8,20 @@ mod schedule;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use prost::Message;
 use quorate::MetricsText;
 use quorate_base::Term;
+use quorate_env::JoinSet;
 use quorate_kv::consul::catalog::{Command, Probe, RECORD_PREFIX, Record, Report, Status};
 use quorate_kv::reserved::Limit;
 use quorate_kv::{EventBatch, EventKind};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::Notify;
-use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use crate::gate::caller::ANONYMOUS;
 use crate::gate::permit::Permit;
@@ -186,7 +187,7 @@ fn connected_peers(replica: &Replica) -> Vec<bool> {
 async fn lead(replica: &Arc<Replica>, term: Term) -> Result<(), Error> {
     let permit = replica.gate.admit_local(&ANONYMOUS).await?;
     permit.store().sync().await?;
-    tokio::select! {
+    quorate_env::select! {
         ended = run_timers(replica, permit, term) => ended,
         never = write_updates(replica, permit, term) => never,
     }

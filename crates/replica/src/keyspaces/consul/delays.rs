@@ -1,11 +1,11 @@
 //! Ends lock-delays. The state machine has no clock, so the leader does this, whether or not it listens for Consul
 //! clients. It counts from the time at which it finds a delay, so a change of leader can only prolong one.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_env::HashMap;
 use quorate_kv::consul::Command;
 use tokio::time::Instant;
 
@@ -29,7 +29,7 @@ type Deadlines = HashMap<(Bytes, i64), Instant>;
 /// Runs until the server ends.
 pub(crate) async fn run(replica: Arc<Replica>) {
     replica.gate.reserved_keys_in_use().await;
-    let mut deadlines = Deadlines::new();
+    let mut deadlines = Deadlines::default();
     let mut is_failing = false;
     loop {
         while replica.leader() != Some(replica.id()) {

@@ -1,12 +1,13 @@
 //! Consul's check `serfHealth`: the leader ends the sessions without a TTL whose node, a member, is gone. Nothing else
 //! would ever release their locks. A session with a TTL lives as long as its client renews it on any member.
 
-use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_base::Term;
+use quorate_env::HashMap;
 use quorate_kv::{Command, Expiry};
+use tokio::time::Instant;
 
 use crate::gate::caller::ANONYMOUS;
 use crate::{Error, Replica};
@@ -19,7 +20,7 @@ const CHECK_EVERY: u32 = 5;
 pub(crate) async fn run(replica: Arc<Replica>) {
     replica.gate.reserved_keys_in_use().await;
     let election = replica.member.config.election;
-    let mut silent = HashMap::new();
+    let mut silent = HashMap::default();
     loop {
         tokio::time::sleep(CHECK_EVERY * election).await;
         if replica.leader() == Some(replica.id())

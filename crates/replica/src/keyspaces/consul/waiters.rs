@@ -1,12 +1,13 @@
 //! The blocked queries of a member, by the rows that they wait for. A change wakes only those whose key or prefix it
 //! matches. They then read again, so they need no events and no history.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use quorate_env::HashMap;
 use quorate_kv::EventBatch;
 use quorate_kv::consul::{DELAY_PREFIX, PREFIX};
 use tokio::sync::{Notify, watch};
@@ -71,7 +72,7 @@ impl Waiters {
 
     /// The address of each client that has blocked queries, with their number.
     pub fn by_client(&self) -> Vec<(Option<IpAddr>, u64)> {
-        let mut totals = HashMap::new();
+        let mut totals = HashMap::default();
         for ((_, client), count) in &self.lock().clients {
             *totals.entry(Some(*client)).or_default() += count;
         }

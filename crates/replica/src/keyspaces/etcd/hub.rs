@@ -208,7 +208,7 @@ impl HubTask {
                 }
                 self.events.recv_many(&mut batches, MAX_BATCHES).await
             };
-            tokio::select! {
+            quorate_env::select! {
                 taken = events => {
                     if taken == 0 {
                         return;

@@ -441,7 +441,7 @@ async fn physically_compacted(store: &Store, revision: i64) -> Result<(), Error>
         if compacted.await.map_err(after_commit)? {
             return Ok(());
         }
-        tokio::select! {
+        quorate_env::select! {
             () = work_done => {}
             _ = status.wait_for(|now| now.stopping) => return Err(Error::Stopped),
         }

@@ -10,7 +10,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_kv::lease::granted_ttl;
 use quorate_kv::{Access, AuthError, Command, Response, reserved};
-use ring::rand::{SystemRandom, generate};
 
 use crate::gate::permit::{Permit, Rows};
 use crate::gate::workers::Work;
@@ -258,9 +257,9 @@ fn min_ttl(election: Duration) -> i64 {
 
 /// A positive 63-bit number that is almost certainly unused. In decimal it is too long to be mistaken for hexadecimal.
 fn random_id() -> Result<i64, Error> {
-    let random = generate::<[u8; 8]>(&SystemRandom::new())
+    let random = quorate_env::random_bytes::<8>()
         .map_err(|_| Error::Internal("the system's random number generator failed".into()))?;
-    Ok((i64::from_le_bytes(random.expose()) & i64::MAX) | (1 << 60))
+    Ok((i64::from_le_bytes(random) & i64::MAX) | (1 << 60))
 }
 
 #[cfg(test)]

@@ -104,7 +104,7 @@ impl Replica {
             credentials: caller.credentials,
             dropped,
         };
-        tokio::spawn(control.clone().end_when_unserved(caller.require_leader));
+        quorate_env::spawn(control.clone().end_when_unserved(caller.require_leader));
         let stream = WatchStream {
             id,
             responses,
@@ -234,7 +234,7 @@ impl WatchControl {
     }
 
     async fn end_when_unserved(self, requires_leader: bool) {
-        let error = tokio::select! {
+        let error = quorate_env::select! {
             () = self.replica.member.leaderless(), if requires_leader => Error::NO_LEADER,
             error = self.replica.refusing() => error,
             () = self.dropped() => return,

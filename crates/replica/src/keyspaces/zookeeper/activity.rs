@@ -3,7 +3,6 @@
 
 use std::fmt::Display;
 use std::net::IpAddr;
-use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_kv::zookeeper::{Command, DATA_PREFIX, Effect, ErrorCode, Op};
@@ -19,7 +18,7 @@ pub struct TreeClient {
     /// Its address.
     pub address: Option<IpAddr>,
     /// When their execution began.
-    pub begun: Instant,
+    pub begun: std::time::Instant,
 }
 
 fn touch(op: &Op) -> Option<Touch<'_>> {
@@ -105,7 +104,7 @@ impl Replica {
         kind: Kind,
         touches: impl Iterator<Item = Touch<'a>> + Clone,
     ) {
-        let TreeClient { address, begun } = client;
+        let (address, begun) = (client.address, client.begun.into());
         let user = None;
         self.record_foreign(ForeignClient { address, user, begun }, DATA_PREFIX, kind, touches);
     }

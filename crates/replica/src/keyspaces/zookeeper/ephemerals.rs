@@ -1,9 +1,9 @@
 //! Limits the ephemeral nodes of a session. Its end deletes them all in one command, which cannot be refused.
 
-use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use quorate_env::HashMap;
 use quorate_kv::zookeeper::{Command, ErrorCode, Mode, Op, lease_id};
 
 use crate::Error;

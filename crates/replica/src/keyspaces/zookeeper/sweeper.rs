@@ -2,9 +2,10 @@
 //! clients. It only proposes candidates: the state machine checks them again.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_kv::zookeeper::Command;
+use tokio::time::Instant;
 
 use crate::gate::caller::ANONYMOUS;
 use crate::store::batches;

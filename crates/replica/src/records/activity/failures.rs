@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_admin::activity::{ClientError, Traffic};
+use tokio::time::Instant;
 
 use super::sampler::Kind;
 use super::sketch::Tally;

@@ -2,7 +2,8 @@
 //! which the key browser can show.
 
 use std::net::IpAddr;
-use std::time::Instant;
+
+use tokio::time::Instant;
 
 use super::requests::Touch;
 use super::sampler::Kind;

@@ -3,12 +3,12 @@
 //! scanned keys are those that it counts but does not return.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use quorate_kv::{
     Command, KeyValue, RangeRequest, RangeResponse, RequestOp, Response, ResponseOp, SortTarget, TxnRequest,
     TxnResponse,
 };
+use tokio::time::Instant;
 
 use super::sampler::{Kind, Ticket};
 use super::sketch::Tally;

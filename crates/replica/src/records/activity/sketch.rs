@@ -4,10 +4,10 @@
 //! evicted at a time, which makes an update take amortized constant time. And the load of an evicted name goes to
 //! its parent instead of its successor, so a name is never credited with the load of an unrelated one.
 
-use std::collections::HashMap;
 use std::ops::AddAssign;
 
 use quorate_admin::activity::{Load, Traffic};
+use quorate_env::HashMap;
 
 /// The most names in a sketch.
 const CAPACITY: usize = 512;

@@ -1,11 +1,12 @@
 //! [`Window`]: the load of about the last minute. Time is divided into slots, each with its own sketches, and the
 //! oldest slot is dropped whole.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Instant;
 
 use quorate_admin::activity::Activity as Report;
+use quorate_env::HashMap;
+use tokio::time::Instant;
 
 use super::sketch::{self, Sketch, Tally};
 use super::{Client, MAX_MEMBER_ROWS, MAX_ROWS, failures, prefix};
@@ -90,7 +91,7 @@ impl Window {
         let skipped = self.expire(now) * SLOT_SECONDS;
         let seconds = (now.duration_since(self.start).as_secs_f64() - skipped as f64).max(1.0);
         let busiest = |sketch: fn(&Slot) -> &Sketch| {
-            let mut sums: HashMap<&[u8], Tally> = HashMap::new();
+            let mut sums: HashMap<&[u8], Tally> = HashMap::default();
             for (name, tally) in self.slots.iter().flat_map(|slot| sketch(slot).iter()) {
                 *sums.entry(name).or_default() += tally;
             }

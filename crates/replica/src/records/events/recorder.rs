@@ -8,7 +8,7 @@ use quorate::{ElectionCause, EventKind as NodeEvent, StepDownCause, TransferReas
 use quorate_admin::Millis;
 use quorate_admin::cluster::{Event, EventKind};
 use quorate_base::NodeId;
-use tokio::task::{JoinSet, spawn_blocking};
+use quorate_env::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::file::{EventFile, Exit};
@@ -114,7 +114,7 @@ impl Recorder<'_> {
         let (mut events, mut status) = (self.replica.node().events(), self.replica.member.status.clone());
         loop {
             let due = self.leader_lost.as_ref().map(|(due, _)| *due);
-            tokio::select! {
+            quorate_env::select! {
                 event = events.recv() => match event {
                     Some(event) => self.record(event),
                     None => return,

@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use prost::{Message, Oneof};
 use quorate_kv::consul::catalog::{Listing, Probe, Report, Status, Update};
+use tokio::time::Instant;
 
 use super::{Verdict, leading_term};
 use crate::gate::budget::Reservation;
@@ -78,11 +78,12 @@ pub(crate) async fn answer(replica: &Arc<Replica>, question: &[u8]) -> Result<By
         Question::Probe(probe) => {
             let (runtime, replica) = (super::runtime(replica), replica.clone());
             // After that time, the leader does not wait any more.
-            let verdict = runtime.spawn(async move {
+            let probing = async move {
                 tokio::time::timeout(replica.member.config.timeout, probe_here(&replica, &probe))
                     .await
                     .ok()
-            });
+            };
+            let verdict = quorate_env::spawn_on(probing, &runtime);
             Ok(verdict.await.ok().flatten().ok_or(Refusal::NotTaken)?.encode())
         }
         question => answer_as_leader(replica, &question),

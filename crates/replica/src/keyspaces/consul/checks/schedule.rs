@@ -5,10 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_kv::consul::catalog::{Definition, Probe, Record, Status, Update};
+use tokio::time::Instant;
 
 use super::Verdict;
 

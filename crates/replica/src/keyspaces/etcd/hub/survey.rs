@@ -5,10 +5,11 @@
 //! queue or only in the history. Events that the transport has accepted count as received.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, HashMap};
+use std::collections::{BTreeMap, BinaryHeap};
 
 use quorate_admin::Blob;
 use quorate_admin::activity::Watcher;
+use quorate_env::HashMap;
 use quorate_kv::watch::StreamId;
 use tokio::sync::oneshot;
 
@@ -48,7 +49,7 @@ impl HubClient {
             limit,
             next: 0,
             slowest: BinaryHeap::with_capacity(limit + 1),
-            by_client: HashMap::new(),
+            by_client: HashMap::default(),
         });
         loop {
             let (reply, surveyed) = oneshot::channel();

@@ -12,7 +12,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
@@ -21,6 +21,7 @@ use quorate_kv::{
     TxnRequest,
 };
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use crate::gate::Gate;
 use crate::gate::budget::{Budget, Lane, MemoryError, Reservation};
@@ -101,7 +102,7 @@ impl Drop for Source {
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             let written = written.take();
-            runtime.spawn_blocking(move || drop(written));
+            quorate_env::spawn_blocking_on(move || drop(written), &runtime);
         }
     }
 }
@@ -183,7 +184,7 @@ impl Download {
                         let is_done = job.is_done();
                         let length = job.encoder.length().or(is_done.then_some(job.sent));
                         if !is_done {
-                            tokio::spawn(send(job, self.source.refusal(), self.replica.gate.clone()));
+                            quorate_env::spawn(send(job, self.source.refusal(), self.replica.gate.clone()));
                         }
                         return Ok(Chunks {
                             receiver,
@@ -502,7 +503,7 @@ impl Drop for Reading {
             let empty = self.budget.charge_response(0);
             let reservation = std::mem::replace(&mut self.reservation, empty);
             let pins = std::mem::take(&mut self.pins);
-            runtime.spawn_blocking(move || drop((pins, rest, reservation)));
+            quorate_env::spawn_blocking_on(move || drop((pins, rest, reservation)), &runtime);
         }
     }
 }

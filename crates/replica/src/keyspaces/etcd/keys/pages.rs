@@ -54,7 +54,7 @@ impl Replica {
         let meter = self.record_streamed(&ticket, caller, Served::Range(&range, None));
         let (out, pages) = mpsc::channel(1);
         let (gate, caller) = (self.gate.clone(), caller.clone());
-        tokio::spawn(async move {
+        quorate_env::spawn(async move {
             let streamed =
                 async { stream_range(gate.admit_local(&caller).await?, range, now, &out, &meter).await };
             if let Err(error) = streamed.await {

@@ -1,8 +1,9 @@
 //! The leases that each user was permitted to renew at their last check on this member. That result stands in
 //! for a new check while a long command keeps the store busy. Any change of users or roles discards it.
 
-use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use quorate_env::{HashMap, HashSet};
 
 /// With more leases than this, all are forgotten. Those still in use return with their next renewal.
 const MAX_LEASES: usize = 1 << 17;

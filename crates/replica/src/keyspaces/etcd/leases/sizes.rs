@@ -3,11 +3,12 @@
 //! Puts draw on an allowance, and the keys are counted only when that is used up. Each member has allowances of its
 //! own, so the limit is approximate.
 
-use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use quorate_env::HashMap;
 use quorate_kv::{Access, PutRequest, RangeRequest};
+use tokio::time::Instant;
 
 use crate::Error;
 use crate::gate::Gate;

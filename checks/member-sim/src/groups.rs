@@ -1,0 +1,116 @@
+//! Pairs of faults and operations against five hosts with a few groups.
+
+mod events;
+mod fleet;
+mod host;
+mod operator;
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+pub use events::{Case, Event, Target};
+pub use operator::Remedy;
+
+use crate::world::{Run, World, beside};
+use events::Past;
+use fleet::{AIMED, Fleet, GROUPS};
+use host::DATA;
+use operator::Backup;
+
+const SETTLING: Duration = Duration::from_secs(20);
+
+/// Runs a case. The result has the remedies that were needed.
+pub fn run(case: Case, seed: u64) -> Run<Vec<Remedy>> {
+    World::run(seed, async |world| {
+        let fleet = Fleet::new(world);
+        let backups = create_groups(&fleet).await?;
+        beside(scenario(&fleet, case, &backups), fleet.client()).await
+    })
+}
+
+async fn create_groups(fleet: &Fleet<'_>) -> Result<Vec<Backup>, String> {
+    fleet.hosts.iter().for_each(|host| host.start());
+    sleep(Duration::from_secs(3)).await;
+    let mut backups = Vec::new();
+    for group in GROUPS {
+        let (hosts, size) = (fleet.available(), fleet.world.rng().within(3..5) as usize);
+        let ids = Vec::from_iter(hosts.iter().take(size).map(|host| host.id));
+        let created = hosts[0].call(SETTLING, |groups| async move { groups.create(group, ids).await });
+        created
+            .await
+            .ok_or("no response")?
+            .map_err(|error| format!("cannot create a group: {error}"))?;
+        if !fleet.becomes_healthy(group, SETTLING).await {
+            return Err(format!("the new group {group} is not healthy"));
+        }
+        backups.push(fleet.back_up(group).await?);
+    }
+    Ok(backups)
+}
+
+async fn scenario(fleet: &Fleet<'_>, case: Case, backups: &[Backup]) -> Result<Vec<Remedy>, String> {
+    let world = fleet.world;
+    let copies = fleet.hosts.iter().map(|host| host.volume.copy(DATA)).collect();
+    let past = Past {
+        backup: backups[0].clone(),
+        copies,
+    };
+    // This writes checkpoints, and makes the copies recognizably old.
+    for host in &fleet.hosts {
+        host.stop().await;
+        host.start();
+        sleep(Duration::from_secs(1)).await;
+    }
+    if !fleet.becomes_healthy(AIMED, SETTLING).await {
+        return Err("a group is not healthy after a rolling restart".into());
+    }
+    let [first, second] = case.events;
+    if case.overlaps {
+        let later = async {
+            world.pause(1..12_000).await;
+            world.pause_during_activity().await;
+            fleet.strike(second, &past).await;
+        };
+        tokio::join!(biased; fleet.strike(first, &past), later);
+    } else {
+        fleet.strike(first, &past).await;
+        world.pause(1..8000).await;
+        fleet.check().await?;
+        fleet.strike(second, &past).await;
+    }
+    world.pause(500..4000).await;
+    fleet.check().await?;
+    for host in &fleet.hosts {
+        host.volume.fill(None);
+        host.start();
+    }
+    sleep(SETTLING / 2).await;
+    if let Some(host) = fleet
+        .hosts
+        .iter()
+        .find(|host| host.is_running() == host.is_lost.get())
+    {
+        let what = if host.is_lost.get() {
+            "runs although it has lost its data"
+        } else {
+            "does not start"
+        };
+        return Err(format!("host {} {what}", host.id.0));
+    }
+    let mut remedies = Vec::new();
+    for (group, backup) in GROUPS.into_iter().zip(backups) {
+        remedies.extend(fleet.repair(group, backup).await?);
+    }
+    fleet.check().await?;
+    // Only lost data, or an operation that was interrupted, may leave work for the operator.
+    let is_transient = |(event, _): &(Event, Target)| match event {
+        Event::Wiped | Event::RolledBack | Event::CorruptState => false,
+        Event::Recovery | Event::Restore => !fleet.has_failed_operation.get(),
+        _ => true,
+    };
+    if case.events.iter().all(is_transient) && !remedies.is_empty() {
+        return Err(format!("no data was lost, but the groups needed {remedies:?}"));
+    }
+    Ok(remedies)
+}

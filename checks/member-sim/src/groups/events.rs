@@ -1,0 +1,227 @@
+//! The faults and operations that strike a group, and the numbering of their pairs.
+
+use std::fmt;
+use std::path::Path;
+use std::time::Duration;
+
+use quorate::NodeId;
+use tokio::time::sleep;
+
+use super::fleet::{AIMED, Fleet};
+use super::host::{DATA, Host};
+use super::operator::Backup;
+use crate::world::{Countdown, Tree};
+
+/// At most this many hosts lose their data, so that the catalog keeps its majority.
+const MAX_LOST: usize = 2;
+
+/// A fault of some of a group's hosts, or an operation on the group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// Their processes end.
+    Down,
+    /// They are killed and started again.
+    Restart,
+    /// Their power fails during a disk operation.
+    PowerFailure,
+    /// They are cut off, get writes that they cannot commit, and go down while the others continue.
+    Isolated,
+    /// They start again without their data.
+    Wiped,
+    /// They start again on older copies.
+    RolledBack,
+    /// Their disks fill up.
+    FullDisk,
+    /// Bits of their checkpoints flip.
+    CorruptState,
+    /// The group gets other hosts.
+    Move,
+    /// A majority goes down, and the group is recovered from the rest.
+    Recovery,
+    /// The group is removed or loses its majority, and is restored from a snapshot.
+    Restore,
+}
+
+/// Which hosts of the group a fault strikes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// That of its leader.
+    Leader,
+    /// Another.
+    Follower,
+    /// So many that the rest is no majority.
+    Majority,
+    /// All hosts of the run.
+    All,
+}
+
+/// One combination. The seed of a run chooses the rest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Case {
+    /// The events, in order.
+    pub events: [(Event, Target); 2],
+    /// The second event strikes while the hosts react to the first.
+    pub overlaps: bool,
+}
+
+impl Case {
+    /// The number of ordered pairs of events. As many consecutive seeds have each of them.
+    pub const PAIRS: u64 = 11 * 11;
+
+    /// The case of a seed. 32 times [`PAIRS`](Case::PAIRS) consecutive seeds have each case once.
+    pub fn of(seed: u64) -> Case {
+        use Event::*;
+        let events = [
+            Down,
+            Restart,
+            PowerFailure,
+            Isolated,
+            Wiped,
+            RolledBack,
+            FullDisk,
+            CorruptState,
+            Move,
+            Recovery,
+            Restore,
+        ];
+        let targets = [Target::Leader, Target::Follower, Target::Majority, Target::All];
+        let pair = (seed % Case::PAIRS * 37 % Case::PAIRS) as usize;
+        let variant = ((seed / Case::PAIRS % 32) as usize + pair * 7) % 32;
+        Case {
+            events: [
+                (events[pair / 11], targets[variant % 4]),
+                (events[pair % 11], targets[variant / 4 % 4]),
+            ],
+            overlaps: variant >= 16,
+        }
+    }
+}
+
+impl fmt::Display for Case {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [(first, on), (second, then_on)] = self.events;
+        write!(
+            f,
+            "{first:?}({on:?}), {} {second:?}({then_on:?})",
+            if self.overlaps { "meanwhile" } else { "later" }
+        )
+    }
+}
+
+/// What the events need from before the first one.
+pub struct Past {
+    pub backup: Backup,
+    pub copies: Vec<Option<Tree>>,
+}
+
+impl<'a> Fleet<'a> {
+    fn choose(&self, target: Target) -> Vec<&Host<'a>> {
+        let placement = self.placement(AIMED);
+        let mut hosts = self.available();
+        hosts.retain(|host| target == Target::All || placement.contains(&host.id));
+        let leads = |host: &&Host| {
+            host.groups()
+                .and_then(|groups| groups.get(AIMED))
+                .is_some_and(|it| it.status().is_leader())
+        };
+        match target {
+            Target::Leader => hosts.into_iter().max_by_key(leads).into_iter().collect(),
+            Target::Follower => hosts.into_iter().min_by_key(leads).into_iter().collect(),
+            Target::Majority => hosts.into_iter().take(placement.len().div_ceil(2)).collect(),
+            Target::All => hosts,
+        }
+    }
+
+    pub async fn strike(&self, (event, target): (Event, Target), past: &Past) {
+        let (world, mut hosts) = (self.world, self.choose(target));
+        if matches!(event, Event::Wiped | Event::RolledBack) {
+            hosts.truncate(MAX_LOST - self.hosts.iter().filter(|host| host.is_lost.get()).count());
+        }
+        let ids: Vec<NodeId> = hosts.iter().map(|host| host.id).collect();
+        world.journal.log("fault", &format!("{event:?} {ids:?}"));
+        match event {
+            Event::Down => return hosts.iter().for_each(|host| host.kill()),
+            Event::FullDisk => return hosts.iter().for_each(|host| host.volume.fill(Some(0))),
+            Event::Isolated => return self.isolate(&hosts).await,
+            Event::Move | Event::Recovery | Event::Restore => return self.operate(event, past).await,
+            Event::Restart => hosts.iter().for_each(|host| host.kill()),
+            Event::PowerFailure => self.cut_power(&hosts).await,
+            Event::Wiped | Event::RolledBack => {
+                for host in &hosts {
+                    host.kill();
+                    let copy = past.copies[host.id.0 as usize - 1].clone();
+                    host.volume
+                        .replace(DATA, copy.filter(|_| event == Event::RolledBack));
+                    host.is_lost.set(true);
+                }
+                self.deleted.borrow_mut().retain(|(host, _)| !ids.contains(host));
+            }
+            Event::CorruptState => {
+                for host in &hosts {
+                    host.stop().await;
+                    let files = host
+                        .volume
+                        .list(DATA)
+                        .into_iter()
+                        .filter(|name| name.starts_with("group-1."));
+                    files.for_each(|name| host.volume.corrupt(Path::new(DATA).join(name), 1));
+                }
+            }
+        }
+        for host in hosts {
+            world.pause(1..1000).await;
+            host.start();
+        }
+    }
+
+    async fn isolate(&self, hosts: &[&Host<'a>]) {
+        for host in hosts {
+            host.isolate(true);
+            // None of these can be acknowledged.
+            (0..30).for_each(|_| drop(self.write(host, AIMED)));
+        }
+        sleep(Duration::from_secs(2)).await;
+        hosts.iter().for_each(|host| host.kill());
+    }
+
+    async fn cut_power(&self, hosts: &[&Host<'a>]) {
+        for host in hosts {
+            host.volume.arm(Countdown::draw(self.world));
+            // A deletion need not be durable.
+            self.deleted.borrow_mut().retain(|(id, _)| *id != host.id);
+        }
+        self.world.pause(1..1000).await;
+        hosts.iter().for_each(|host| host.lose_power());
+    }
+
+    async fn operate(&self, event: Event, past: &Past) {
+        let is_removed = event == Event::Restore && self.world.coin();
+        if is_removed && let Some(through) = self.available().first() {
+            through
+                .call(Duration::from_secs(10), |groups| async move {
+                    groups.remove(AIMED).await
+                })
+                .await;
+        } else if event != Event::Move {
+            // Hosts that an earlier fault has stopped come back, with what they had then.
+            let stopped = Vec::from_iter(self.hosts.iter().filter(|host| !host.is_running()));
+            self.choose(Target::Majority).iter().for_each(|host| host.kill());
+            sleep(Duration::from_secs(3)).await;
+            stopped.iter().for_each(|host| host.start());
+            sleep(Duration::from_secs(5)).await;
+        }
+        let Some(through) = self.available().first().copied() else {
+            return self.has_failed_operation.set(true);
+        };
+        let outcome = match event {
+            Event::Move => self.relocate(through, AIMED).await,
+            Event::Recovery => self.recover(through, AIMED).await,
+            _ => self.restore(through, AIMED, &past.backup).await,
+        };
+        if !matches!(outcome, Some(Ok(()))) {
+            self.has_failed_operation.set(true);
+        } else if event == Event::Move {
+            self.note_deletions(AIMED).await;
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Pairs of faults against a cluster of key-value servers.
+
+mod case;
+mod checks;
+mod clients;
+mod cluster;
+mod faults;
+mod machine;
+mod operator;
+mod serve;
+
+use std::time::Duration;
+
+pub use case::{Case, Fault, Target};
+pub use operator::Remedy;
+
+use crate::world::{Run, World, beside};
+use cluster::{Cluster, HOME, VOTERS, machines};
+use faults::Faults;
+use serve::Flags;
+
+/// The feature levels of this release and of the previous one.
+const CURRENT_LEVEL: u32 = quorate_node::handshake::FEATURE_LEVEL;
+const PREVIOUS_LEVEL: u32 = CURRENT_LEVEL - 1;
+/// How long the members get to repair themselves before the operator looks.
+const SETTLING: Duration = Duration::from_secs(20);
+/// The operator gives up after this many remedies.
+const MAX_REMEDIES: usize = 10;
+
+/// Runs a case. The result has the remedies that were needed.
+pub fn run(case: Case, seed: u64) -> Run<Vec<Remedy>> {
+    World::run(seed, async |world| {
+        let flags = Flags {
+            name: String::new(),
+            members: Default::default(),
+            token: "token".into(),
+            joins: false,
+            auto_rejoin: case.auto_rejoin,
+            recover_from: None,
+            features: if case.has(Fault::Upgrade) {
+                PREVIOUS_LEVEL
+            } else {
+                CURRENT_LEVEL
+            },
+            has_short_log: world.rng().chance(700_000),
+        };
+        let has_learner = case.faults.iter().any(|(_, target)| *target == Target::Learner);
+        let cluster = Cluster::new(
+            world,
+            machines(world, HOME, VOTERS + usize::from(has_learner), &flags),
+        );
+        cluster.bootstrap(&cluster.members).await?;
+        let scenario = async {
+            strike(&cluster, case).await?;
+            heal(&cluster).await
+        };
+        beside(scenario, beside(cluster.client(), cluster.client())).await
+    })
+}
+
+async fn strike(cluster: &Cluster<'_>, case: Case) -> Result<(), String> {
+    let (world, faults) = (cluster.world, Faults::new(cluster));
+    if case.has(Fault::Twin) || case.has(Fault::Foreign) {
+        faults
+            .start_strangers(case.has(Fault::Twin) || world.coin())
+            .await?;
+    }
+    world.pause(1000..4000).await;
+    let [(first, target), (second, second_target)] = case.faults;
+    let struck = faults.choose(target, &Vec::new());
+    faults.inject(first, &struck).await;
+    let ends_early = world.coin();
+    if ends_early {
+        world.pause(500..10_000).await;
+        cluster.check().await?;
+        faults.end(first, &struck).await;
+    }
+    if case.overlaps {
+        if matches!(first, Fault::CorruptStore | Fault::CorruptLog | Fault::Diverged) && world.coin() {
+            beside(world.pause_during_activity(), cluster.scrub()).await;
+        } else {
+            world.pause_during_activity().await;
+        }
+    } else {
+        // The cluster need not be healthy: a fault may last, or be beyond repair.
+        let _ = cluster.wait_until_healthy(&cluster.members, SETTLING / 2).await;
+        cluster.check().await?;
+    }
+    let struck_again = faults.choose(second_target, &struck);
+    faults.inject(second, &struck_again).await;
+    for _ in 0..3 {
+        world.pause(200..4000).await;
+        cluster.check().await?;
+        if first == Fault::Diverged
+            && second != Fault::Diverged
+            && struck.len() == 1
+            && !case.has(Fault::Recovery)
+        {
+            cluster.check_rejoins_were_confirmed(&struck[0]).await?;
+        }
+    }
+    // Other faults last until a member names them.
+    for (fault, struck) in [(first, &struck), (second, &struck_again)] {
+        if fault == Fault::Unmounted || world.coin() {
+            faults.end(fault, struck).await;
+        }
+    }
+    Ok(())
+}
+
+/// Lets the operator work until the cluster is healthy.
+async fn heal(cluster: &Cluster<'_>) -> Result<Vec<Remedy>, String> {
+    let (mut remedies, mut tried) = (Vec::new(), Vec::new());
+    loop {
+        let mut health = cluster.wait_until_healthy(&cluster.members, SETTLING).await;
+        cluster.scrub().await;
+        health = health.and(cluster.wait_until_healthy(&cluster.members, SETTLING / 2).await);
+        cluster.check().await?;
+        let Err(problem) = health else {
+            return cluster.check_end(true).await.map(|()| remedies);
+        };
+        if remedies.len() == MAX_REMEDIES {
+            return Err(format!("{problem}, even after {remedies:x?}"));
+        }
+        match cluster.intervene(&mut tried).await {
+            Some(Remedy::RestoreBackup) if cluster.has_usable_data() => {
+                return Err("the members ask for a backup, although one of them has usable data".into());
+            }
+            Some(Remedy::RestoreBackup) => {
+                remedies.push(Remedy::RestoreBackup);
+                return cluster.check_end(false).await.map(|()| remedies);
+            }
+            Some(remedy) => remedies.push(remedy),
+            // The scrub may have started a repair.
+            None if cluster
+                .wait_until_healthy(&cluster.members, SETTLING * 4)
+                .await
+                .is_ok() => {}
+            None => {
+                return Err(format!(
+                    "{problem}, and no member names a remedy (tried: {remedies:x?})"
+                ));
+            }
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! The pairs of faults, and their numbering.
+
+use std::fmt;
+
+use quorate_test_cluster::parts::rng::mix;
+
+/// What happens to a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fault {
+    /// Its process ends.
+    Down,
+    /// Its data directory is deleted.
+    Wiped,
+    /// It starts without its volume, which is mounted again later.
+    Unmounted,
+    /// Its directory is replaced by an older copy.
+    RolledBack,
+    /// A copy of it runs at another address.
+    Cloned,
+    /// It starts on the directory of another cluster's member.
+    Foreign,
+    /// Its address leads to a running cluster with the same flags.
+    Twin,
+    /// Bits of its store flip, or the file is deleted.
+    CorruptStore,
+    /// Bits of its log or its identity flip.
+    CorruptLog,
+    /// Its store has a wrong value and valid checksums.
+    Diverged,
+    /// Its disk fills up.
+    FullDisk,
+    /// Its power fails during a disk operation.
+    PowerFailure,
+    /// An operator recovers the cluster from it.
+    Recovery,
+    /// It is upgraded, in a cluster that the previous release has created. The upgrade is not finalized.
+    Upgrade,
+}
+
+impl Fault {
+    /// All faults.
+    pub const ALL: [Fault; 14] = {
+        use Fault::*;
+        [
+            Down,
+            Wiped,
+            Unmounted,
+            RolledBack,
+            Cloned,
+            Foreign,
+            Twin,
+            CorruptStore,
+            CorruptLog,
+            Diverged,
+            FullDisk,
+            PowerFailure,
+            Recovery,
+            Upgrade,
+        ]
+    };
+
+    /// Whether the member forgets what it has acknowledged.
+    pub(super) fn loses_data(self) -> bool {
+        use Fault::*;
+        matches!(
+            self,
+            Wiped | Unmounted | RolledBack | Foreign | CorruptLog | Diverged
+        )
+    }
+}
+
+/// Which members a fault strikes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// The leader, or any voter while there is none.
+    Leader,
+    /// Another voter.
+    Follower,
+    /// The learner. Only such cases have one.
+    Learner,
+    /// Two of the three voters, or sometimes all.
+    Majority,
+    /// The members that the first fault has struck.
+    Same,
+}
+
+impl Target {
+    const ALL: [Target; 5] = [
+        Target::Leader,
+        Target::Follower,
+        Target::Learner,
+        Target::Majority,
+        Target::Same,
+    ];
+}
+
+/// One combination. The seed of a run chooses the rest, such as the order of starts and the corrupted bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Case {
+    /// The faults, in order.
+    pub faults: [(Fault, Target); 2],
+    /// The second fault strikes while the members react to the first.
+    pub overlaps: bool,
+    /// Whether the members have `--auto-rejoin`.
+    pub auto_rejoin: bool,
+}
+
+impl Case {
+    /// The number of ordered pairs of faults. As many consecutive seeds have each of them.
+    pub const PAIRS: u64 = 14 * 14;
+    /// The combinations for each pair: two targets, of which the first is never `Same`, and two flags.
+    const VARIANTS: u64 = 4 * 5 * 2 * 2;
+    /// The number of cases. The seeds from 0 up to this have each of them once.
+    pub const COUNT: u64 = Case::PAIRS * Case::VARIANTS;
+
+    /// The case of a seed.
+    pub fn of(seed: u64) -> Case {
+        // The factor is coprime to the number of pairs, so that a few consecutive seeds differ in both faults.
+        let pair = seed % Case::PAIRS * 45 % Case::PAIRS;
+        let variant = ((seed / Case::PAIRS + mix(pair) % Case::VARIANTS) % Case::VARIANTS) as usize;
+        let fault = |number: u64| Fault::ALL[number as usize];
+        Case {
+            faults: [
+                (fault(pair / 14), Target::ALL[variant % 4]),
+                (fault(pair % 14), Target::ALL[variant / 4 % 5]),
+            ],
+            overlaps: variant / 20 % 2 == 1,
+            auto_rejoin: variant / 40 == 1,
+        }
+    }
+
+    pub(super) fn has(&self, fault: Fault) -> bool {
+        self.faults.iter().any(|(own, _)| *own == fault)
+    }
+}
+
+impl fmt::Display for Case {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [(first, on), (second, then_on)] = self.faults;
+        let when = if self.overlaps { "meanwhile" } else { "later" };
+        let flag = if self.auto_rejoin { "with" } else { "without" };
+        write!(
+            f,
+            "{first:?}({on:?}), {when} {second:?}({then_on:?}), {flag} --auto-rejoin"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn the_seeds_enumerate_all_cases() {
+        let cases: BTreeSet<String> = (0..Case::COUNT).map(|seed| Case::of(seed).to_string()).collect();
+        assert_eq!(cases.len() as u64, Case::COUNT);
+        let pairs = (1000..1000 + Case::PAIRS).map(|seed| Case::of(seed).faults.map(|(fault, _)| fault));
+        assert_eq!(BTreeSet::from_iter(pairs).len() as u64, Case::PAIRS);
+    }
+}

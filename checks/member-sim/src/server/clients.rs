@@ -1,0 +1,173 @@
+//! The clients, and the record of what they were told. Each write creates a key of its own, whose value is a
+//! [marker]. One more key is overwritten and read, for the linearizability search.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_kv::{PutRequest, RangeRequest};
+use quorate_replica::Caller;
+use quorate_testkit::linearizability::{Call, Op};
+
+use super::cluster::{Cluster, HOME, PATIENCE};
+use super::machine::Machine;
+use crate::marker::{self, Markers};
+
+const REGISTER: &str = "register";
+
+/// The values of the keys that the writes have created, by their numbers.
+pub type Rows = BTreeMap<u32, Bytes>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Read {
+    Linearizable,
+    Local,
+}
+
+#[derive(Default)]
+pub struct Ledger {
+    /// Numbers the writes, and orders the calls.
+    counter: Cell<u32>,
+    /// The acknowledged writes of both clusters.
+    pub acknowledged: RefCell<Markers>,
+    /// Those of the cluster under test.
+    pub acknowledged_at_home: RefCell<Markers>,
+    /// The writes whose last copy a fault has destroyed.
+    pub destroyed: RefCell<Markers>,
+    /// The calls on the register.
+    pub calls: RefCell<Vec<Call<Bytes>>>,
+}
+
+pub fn put(number: u32, value: Bytes) -> PutRequest {
+    PutRequest {
+        key: format!("key/{number:06}").into(),
+        value,
+        ..PutRequest::default()
+    }
+}
+
+/// A request for all keys that [`put`] creates.
+pub fn all_keys() -> RangeRequest {
+    RangeRequest {
+        key: "key/".into(),
+        range_end: "key0".into(),
+        ..RangeRequest::default()
+    }
+}
+
+pub fn number_of(key: &[u8]) -> u32 {
+    let number = std::str::from_utf8(&key["key/".len()..])
+        .ok()
+        .and_then(|number| number.parse().ok());
+    number.expect("only `put` creates keys")
+}
+
+async fn send(machine: &Machine<'_>, put: PutRequest) -> Result<(), String> {
+    let response = machine.call(PATIENCE, |replica| async move {
+        replica.put(&Caller::default(), put).await
+    });
+    response
+        .await
+        .ok_or("no response")?
+        .map(drop)
+        .map_err(|error| error.to_string())
+}
+
+async fn fetch(machine: &Machine<'_>, range: RangeRequest, read: Read) -> Option<Vec<quorate_kv::KeyValue>> {
+    let response = machine.call(PATIENCE, |replica| async move {
+        replica
+            .range(&Caller::default(), range, read == Read::Local)
+            .await
+    });
+    Some(response.await?.ok()?.kvs)
+}
+
+impl Ledger {
+    fn next(&self) -> u32 {
+        self.counter.replace(self.counter.get() + 1)
+    }
+
+    pub async fn read(&self, machine: &Machine<'_>, read: Read) -> Option<Rows> {
+        let rows = fetch(machine, all_keys(), read).await?.into_iter();
+        Some(rows.map(|row| (number_of(&row.key), row.value)).collect())
+    }
+
+    async fn use_register(&self, machine: &Machine<'_>, writes: bool) {
+        let (begin, key) = (u64::from(self.next()), Bytes::from(REGISTER));
+        if writes {
+            let value = Bytes::from(begin.to_string());
+            let at = self.calls.borrow().len();
+            self.calls.borrow_mut().push(Call {
+                begin,
+                end: None,
+                op: Op::Write(value.clone()),
+            });
+            if send(
+                machine,
+                PutRequest {
+                    key,
+                    value,
+                    ..PutRequest::default()
+                },
+            )
+            .await
+            .is_ok()
+            {
+                self.calls.borrow_mut()[at].end = Some(self.next().into());
+            }
+        } else if let Some(rows) = fetch(
+            machine,
+            RangeRequest {
+                key,
+                ..RangeRequest::default()
+            },
+            Read::Linearizable,
+        )
+        .await
+        {
+            let op = Op::Read(rows.into_iter().next().map(|row| row.value));
+            self.calls.borrow_mut().push(Call {
+                begin,
+                end: Some(self.next().into()),
+                op,
+            });
+        }
+    }
+}
+
+impl Cluster<'_> {
+    /// Creates a key, and returns its number.
+    pub async fn write(&self, machine: &Machine<'_>) -> Result<u32, String> {
+        let ledger = &self.ledger;
+        let number = ledger.next();
+        send(machine, put(number, marker::value(number))).await?;
+        ledger.acknowledged.borrow_mut().insert(number);
+        ledger
+            .acknowledged_at_home
+            .borrow_mut()
+            .extend((machine.site == HOME).then_some(number));
+        // A member takes a moment to notice that its open files were deleted.
+        let writes_to_deleted_files = self.members.iter().any(|member| member.has_just_lost_files());
+        if writes_to_deleted_files && !self.markers().contains(&number) {
+            ledger.destroyed.borrow_mut().insert(number);
+        }
+        Ok(number)
+    }
+
+    /// A client that uses random voters for as long as it is polled.
+    pub async fn client<T>(&self) -> T {
+        loop {
+            self.world.pause(20..1500).await;
+            let (machine, kind) = {
+                let rng = &mut *self.world.rng();
+                (rng.pick(self.voters()), rng.below(4))
+            };
+            match kind {
+                // Any failure is allowed, and leaves the outcome unknown.
+                0 | 1 => drop(self.write(&machine).await),
+                _ if machine.replica().is_none() => {}
+                _ => self.ledger.use_register(&machine, kind == 2).await,
+            }
+        }
+    }
+}

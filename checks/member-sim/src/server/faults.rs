@@ -1,0 +1,322 @@
+//! Carries out the faults.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate::{DirDisk, Disk, LogId, StateMachine};
+use quorate_kv::{Command, Kv, Options};
+use quorate_replica::files;
+use tokio::time::sleep;
+
+use super::case::{Fault, Target};
+use super::clients::{all_keys, number_of, put};
+use super::cluster::{AWAY, Cluster, HOME, Machines, VOTERS, machines};
+use super::machine::Machine;
+use super::serve::{DATA, Flags};
+use crate::world::{Countdown, Tree};
+
+/// The value that a diverged store has in place of a marker.
+pub const WRONG: &str = "wrong value";
+
+pub struct Faults<'a, 'b> {
+    cluster: &'b Cluster<'a>,
+    /// A copy of each member's directory from before the faults.
+    old_copies: Vec<Option<Tree>>,
+    /// The voters that have lost data.
+    forgetful: RefCell<BTreeSet<String>>,
+}
+
+impl<'a, 'b> Faults<'a, 'b> {
+    pub fn new(cluster: &'b Cluster<'a>) -> Faults<'a, 'b> {
+        let old_copies = cluster
+            .members
+            .iter()
+            .map(|machine| machine.volume.copy(DATA))
+            .collect();
+        Faults {
+            cluster,
+            old_copies,
+            forgetful: RefCell::default(),
+        }
+    }
+
+    /// Starts the second cluster. With the same token, it has the same IDs.
+    pub async fn start_strangers(&self, has_same_token: bool) -> Result<(), String> {
+        let cluster = self.cluster;
+        let mut flags = cluster.members[0].flags.borrow().clone();
+        flags.token += if has_same_token { "" } else { "-other" };
+        let strangers = machines(cluster.world, AWAY, cluster.members.len(), &flags);
+        cluster.strangers.replace(strangers.clone());
+        cluster.bootstrap(&strangers).await
+    }
+
+    /// `first` has the members that the first fault has struck.
+    pub fn choose(&self, target: Target, first: &Machines<'a>) -> Machines<'a> {
+        let (cluster, rng) = (self.cluster, &mut *self.cluster.world.rng());
+        let mut voters = cluster.voters().to_vec();
+        rng.shuffle(&mut voters);
+        let leads =
+            |machine: &Rc<Machine<'a>>| cluster.leader().is_some_and(|leader| Rc::ptr_eq(leader, machine));
+        match target {
+            Target::Leader => voters.into_iter().max_by_key(leads).into_iter().collect(),
+            Target::Follower => voters.into_iter().min_by_key(leads).into_iter().collect(),
+            Target::Learner => cluster.members[VOTERS..].to_vec(),
+            Target::Majority => voters[..if rng.chance(200_000) { 3 } else { 2 }].to_vec(),
+            Target::Same => first.clone(),
+        }
+    }
+
+    pub async fn inject(&self, fault: Fault, targets: &Machines<'a>) {
+        use Fault::*;
+        let (cluster, world) = (self.cluster, self.cluster.world);
+        // Files can also be changed under a running process.
+        let is_live = matches!(fault, Wiped | RolledBack | CorruptStore | CorruptLog) && world.coin();
+        let labels = Vec::from_iter(targets.iter().map(|machine| &machine.label));
+        world.journal.log(
+            "fault",
+            &format!(
+                "{fault:?} {labels:?}{}",
+                if is_live { " while running" } else { "" }
+            ),
+        );
+        if fault.loses_data() {
+            let voters = targets.iter().filter(|machine| self.number(machine) < VOTERS);
+            self.forgetful
+                .borrow_mut()
+                .extend(voters.map(|machine| machine.name()));
+            cluster
+                .is_lossless
+                .set(cluster.is_lossless.get() && self.forgetful.borrow().len() < 2);
+        }
+        match fault {
+            Cloned => return targets.iter().for_each(|machine| self.start_clone(machine)),
+            Twin => {
+                return targets
+                    .iter()
+                    .for_each(|machine| cluster.cross_routes(machine, true));
+            }
+            FullDisk => {
+                let free = world.rng().pick(&[0, 0, 64 << 10, 2 << 20, 20 << 20]);
+                return targets.iter().for_each(|machine| machine.volume.fill(Some(free)));
+            }
+            PowerFailure => self.cut_power(targets).await,
+            Recovery => return cluster.recover_by_request(targets).await,
+            _ if is_live => {}
+            // Only a clean shutdown is certain to write the store.
+            _ if fault == Diverged || world.coin() => {
+                for machine in targets {
+                    machine.stop().await;
+                }
+            }
+            _ => targets.iter().for_each(|machine| machine.kill()),
+        }
+        let before = cluster.markers();
+        targets.iter().for_each(|machine| self.damage(fault, machine));
+        cluster
+            .ledger
+            .destroyed
+            .borrow_mut()
+            .extend(&before - &cluster.markers());
+        if fault != Down && !is_live {
+            world.pause(1..3000).await;
+            cluster.start(targets).await;
+        }
+    }
+
+    /// Ends a fault that the members cannot end.
+    pub async fn end(&self, fault: Fault, targets: &Machines<'a>) {
+        let cluster = self.cluster;
+        cluster.world.journal.log("fault", &format!("{fault:?} ends"));
+        match fault {
+            Fault::Down => cluster.start(targets).await,
+            Fault::Unmounted | Fault::Foreign => cluster.mount_again(targets).await,
+            Fault::Twin => targets
+                .iter()
+                .for_each(|machine| cluster.cross_routes(machine, false)),
+            Fault::FullDisk => targets.iter().for_each(|machine| machine.volume.fill(None)),
+            _ => {}
+        }
+    }
+
+    fn number(&self, machine: &Machine<'a>) -> usize {
+        let mut members = self.cluster.members.iter();
+        members
+            .position(|member| member.label == machine.label)
+            .expect("a member")
+    }
+
+    fn damage(&self, fault: Fault, machine: &Machine<'a>) {
+        let (cluster, world) = (self.cluster, self.cluster.world);
+        let unmount = |data| {
+            let former = machine.replace_data(data);
+            let mut unmounted = machine.unmounted.borrow_mut();
+            match &*unmounted {
+                Some(_) => cluster.shelf.borrow_mut().extend(former),
+                None => *unmounted = former,
+            }
+        };
+        let (bits, is_rare) = {
+            let rng = &mut *world.rng();
+            (rng.log_within(1..64), rng.chance(200_000))
+        };
+        match fault {
+            Fault::Wiped => drop(machine.replace_data(None)),
+            Fault::Unmounted => unmount(None),
+            Fault::RolledBack => drop(machine.replace_data(self.old_copies[self.number(machine)].clone())),
+            Fault::Foreign => {
+                let stranger = cluster.strangers.borrow()[self.number(machine)].clone();
+                stranger.kill();
+                unmount(stranger.replace_data(None));
+            }
+            Fault::CorruptStore if is_rare => {
+                drop(machine.volume.replace(Path::new(DATA).join("store"), None))
+            }
+            Fault::CorruptStore => machine.volume.corrupt(Path::new(DATA).join("store"), bits),
+            Fault::CorruptLog => {
+                let is_hit = |name: &String| {
+                    if is_rare {
+                        name == "identity"
+                    } else {
+                        files::is_segment(name)
+                    }
+                };
+                for name in machine.volume.list(DATA).into_iter().filter(is_hit) {
+                    machine.volume.corrupt(Path::new(DATA).join(name), bits);
+                }
+            }
+            Fault::Diverged => {
+                // A store that the first fault has removed or corrupted stays as it is.
+                if let Err(error) = machine.offline(|| falsify_store(is_rare.then_some(&machine.label))) {
+                    world
+                        .journal
+                        .log("fault", &format!("the store of {} stays: {error}", machine.label));
+                }
+            }
+            Fault::Upgrade => machine.flags.borrow_mut().features = super::CURRENT_LEVEL,
+            _ => {}
+        }
+    }
+
+    fn start_clone(&self, original: &Machine<'a>) {
+        let (cluster, world) = (self.cluster, self.cluster.world);
+        let number = cluster.clones.borrow().len() + 1;
+        let mut flags: Flags = original.flags.borrow().clone();
+        let address = format!("127.0.1.{number}:2380");
+        if world.coin() {
+            flags.members.insert(flags.name.clone(), address.clone());
+        }
+        let mut clone = Machine::new(world, format!("clone-{}", flags.name), HOME, flags);
+        clone.address = address;
+        clone.replace_data(original.volume.copy(DATA));
+        clone.start();
+        cluster.clones.borrow_mut().push(Rc::new(clone));
+    }
+
+    async fn cut_power(&self, targets: &Machines<'a>) {
+        let world = self.cluster.world;
+        for machine in targets {
+            machine.volume.arm(Countdown::draw(world));
+        }
+        let running = Vec::from_iter(targets.iter().filter(|machine| machine.is_running()));
+        for _ in 0..100 {
+            if running.iter().all(|machine| machine.is_running()) {
+                sleep(Duration::from_millis(20)).await;
+            }
+        }
+        targets.iter().for_each(|machine| machine.lose_power());
+    }
+}
+
+impl<'a> Cluster<'a> {
+    /// Makes a member's address lead to its twin, and the twin's to the member; or ends that.
+    pub fn cross_routes(&self, machine: &Machine<'a>, is_crossed: bool) {
+        for (site, other) in [(HOME, AWAY), (AWAY, HOME)] {
+            self.world
+                .network
+                .route(site, &machine.address, if is_crossed { other } else { site });
+        }
+        let at_address = self
+            .all_machines()
+            .into_iter()
+            .filter(|other| other.address == machine.address);
+        at_address.for_each(|machine| machine.disconnect());
+    }
+
+    /// Restarts those of the machines that lack their real data directory, with it.
+    pub async fn mount_again(&self, machines: &[Rc<Machine<'a>>]) {
+        let mut mounted = Vec::new();
+        for machine in machines {
+            if let Some(data) = machine.unmounted.take() {
+                machine.kill();
+                self.shelf.borrow_mut().extend(machine.replace_data(Some(data)));
+                mounted.push(machine.clone());
+            }
+        }
+        self.start(&mounted).await;
+    }
+
+    /// An operator recovers the cluster without need: from one member offline, or with `--recover-from` on all.
+    async fn recover_by_request(&self, targets: &Machines<'a>) {
+        let source = &targets[0];
+        let Some(owner) = source.offline(|| quorate::owner(Path::new(DATA)).ok().flatten()) else {
+            return;
+        };
+        if targets.len() > 1 {
+            self.recover_from(&owner.name, owner.cluster).await;
+        } else if let Err(error) = self.recover_offline(source, false).await {
+            self.world
+                .journal
+                .log("fault", &format!("the recovery is refused: {error}"));
+        }
+    }
+}
+
+/// Writes the store again, with a wrong value for its first key. Stores that get the same `variant` agree.
+fn falsify_store(variant: Option<&String>) -> io::Result<()> {
+    let disk = Arc::new(DirDisk::open(DATA)?);
+    if !Kv::exists(&*disk)? {
+        return Err(io::ErrorKind::NotFound.into());
+    }
+    let original = Kv::open(disk.clone(), Options::default())?;
+    let everything = quorate_kv::RangeRequest {
+        range_end: "\0".into(),
+        ..all_keys()
+    };
+    let (applied, revision) = (original.applied(), original.revision());
+    let rows = original.range(&everything).map_err(io::Error::other)?.kvs;
+    drop(original);
+    let Some(first) = rows.first().filter(|row| row.key.starts_with(&all_keys().key)) else {
+        return Err(io::Error::other("it has no keys"));
+    };
+    let wrong = put(number_of(&first.key), format!("{WRONG} {variant:?}").into());
+    let right = rows[1..].iter().map(|row| quorate_kv::PutRequest {
+        key: row.key.clone(),
+        value: row.value.clone(),
+        ..Default::default()
+    });
+    // Repeating the wrong write brings the store to the same revision.
+    let mut puts = right.chain(std::iter::repeat(wrong));
+    disk.remove("store")?;
+    let mut store = Kv::open(disk, Options::default())?;
+    for index in 1..=applied.index.0 {
+        let at = LogId::new(applied.term.0, index);
+        match puts.next().filter(|_| store.revision() < revision) {
+            Some(put) => drop(
+                store
+                    .apply(at, &Command::Put(put).encode())
+                    .map_err(io::Error::other)?,
+            ),
+            None => store.skip(at),
+        }
+    }
+    store.batch_applied();
+    while let Some(job) = store.job(true) {
+        job()?;
+    }
+    Ok(())
+}

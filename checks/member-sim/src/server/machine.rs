@@ -1,0 +1,233 @@
+//! A machine that runs one member: its disk, its flags, and its current process.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate::NodeId;
+use quorate_replica::Replica;
+use tokio::time::timeout;
+
+use super::serve::{DATA, Exit, Flags, Shared, serve};
+use crate::world::{Port, Process, Site, Tree, Volume, World, lock};
+
+/// A clean shutdown that takes longer is ended by a kill.
+const SHUTDOWN: Duration = Duration::from_secs(5);
+/// A member repeats a warning at least this often while its cause lasts.
+const REPETITION: Duration = Duration::from_secs(65);
+
+pub struct Machine<'a> {
+    world: &'a World,
+    /// Its name in the log.
+    pub label: String,
+    pub site: Site,
+    /// Where it listens, which for a clone may not be where its flags say.
+    pub address: String,
+    pub flags: RefCell<Flags>,
+    pub volume: Volume,
+    /// Its real data directory, while another is mounted in its place.
+    pub unmounted: RefCell<Option<Tree>>,
+    current: RefCell<Option<Started>>,
+    /// The ID under which its present directory must never start again, by repair rule 1.
+    forbidden: Cell<Option<NodeId>>,
+    replaced_at: Cell<Duration>,
+}
+
+#[derive(Clone)]
+struct Started {
+    process: Arc<Process>,
+    port: Arc<Port>,
+    shared: Arc<Shared>,
+}
+
+impl<'a> Machine<'a> {
+    pub fn new(world: &'a World, label: String, site: Site, flags: Flags) -> Machine<'a> {
+        Machine {
+            world,
+            label,
+            site,
+            address: flags.address().to_owned(),
+            flags: RefCell::new(flags),
+            volume: world.volume(),
+            unmounted: RefCell::default(),
+            current: RefCell::default(),
+            forbidden: Cell::default(),
+            replaced_at: Cell::default(),
+        }
+    }
+
+    fn started(&self) -> Option<Started> {
+        self.current.borrow().clone()
+    }
+
+    pub fn name(&self) -> String {
+        self.flags.borrow().name.clone()
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.started().is_some_and(|started| started.process.is_alive())
+    }
+
+    /// Starts a process, unless one is running.
+    pub fn start(&self) {
+        if self.is_running() {
+            return;
+        }
+        self.kill();
+        let process = Process::start(self.world, &self.label, &self.volume);
+        let port = self
+            .world
+            .network
+            .listen(self.site, &self.address, process.life.clone());
+        let (flags, shared) = (self.flags.borrow().clone(), Arc::new(Shared::default()));
+        let options = format!(
+            "auto-rejoin {}, recover-from {:x?}",
+            flags.auto_rejoin, flags.recover_from
+        );
+        self.world
+            .journal
+            .log(&self.label, &format!("process starts: {options}"));
+        let started = Started {
+            process,
+            port,
+            shared,
+        };
+        let Started {
+            process,
+            port,
+            shared,
+        } = started.clone();
+        drop(started.process.run(async move {
+            if let Err(exit) = serve(flags, port, &shared).await
+                && process.is_alive()
+            {
+                tracing::error!("process exits: {}", exit.message);
+                *lock(&shared.exit) = Some(exit);
+            }
+            process.life.end();
+        }));
+        self.current.replace(Some(started));
+    }
+
+    /// Ends the process at once.
+    pub fn kill(&self) {
+        let Some(Started { process, shared, .. }) = self.started() else {
+            return;
+        };
+        process.kill();
+        let replica = lock(&shared.replica).take();
+        process.enter(|| drop(replica));
+        let has_asked = lock(&process.warnings)
+            .iter()
+            .any(|(at, warning)| *at > self.replaced_at.get() && warning.contains("cannot use its data"));
+        let can_record = !self.volume.is_filled() && self.volume.list(DATA).contains(&"identity".into());
+        if let Some(id) = lock(&shared.rejected_as)
+            .take()
+            .filter(|_| has_asked && can_record)
+        {
+            self.forbidden.set(Some(id));
+            lock(&shared.started_as).clear();
+        }
+    }
+
+    /// Shuts the process down cleanly, if it can do that.
+    pub async fn stop(&self) {
+        if let Some(started) = self.started().filter(|_| self.replica().is_some()) {
+            started.shared.stop.notify_one();
+            let _ = timeout(SHUTDOWN, started.process.run(std::future::pending::<()>())).await;
+        }
+        self.kill();
+    }
+
+    pub fn lose_power(&self) {
+        self.volume.lose_power();
+        self.started()
+            .inspect(|started| started.process.life.lose_power());
+        self.kill();
+    }
+
+    /// Breaks its connections.
+    pub fn disconnect(&self) {
+        self.started()
+            .inspect(|started| started.port.disconnect(Duration::ZERO));
+    }
+
+    /// Puts another data directory in place, and returns the former.
+    pub fn replace_data(&self, data: Option<Tree>) -> Option<Tree> {
+        self.forbidden.set(None);
+        self.replaced_at.set(self.world.journal.now());
+        self.volume.replace(DATA, data)
+    }
+
+    /// Whether its directory was replaced so recently that its process may not have noticed.
+    pub fn has_just_lost_files(&self) -> bool {
+        self.world.journal.now() < self.replaced_at.get() + Duration::from_secs(2)
+    }
+
+    /// Runs a program of the operator's on this machine.
+    pub fn offline<T>(&self, program: impl FnOnce() -> T) -> T {
+        let process = Process::start(self.world, &self.label, &self.volume);
+        let result = process.enter(program);
+        process.kill();
+        result
+    }
+
+    /// The member, while its node runs. Only its cheap getters may be called outside of [`call`](Machine::call).
+    pub fn replica(&self) -> Option<Arc<Replica>> {
+        let started = self.started().filter(|started| started.process.is_alive())?;
+        lock(&started.shared.replica).clone()
+    }
+
+    /// Makes a request to the member. `None` if it is not running, or does not respond in time.
+    pub async fn call<T, F>(&self, limit: Duration, request: impl FnOnce(Arc<Replica>) -> F) -> Option<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        let request = timeout(limit, request(self.replica()?));
+        self.started()?.process.run(request).await?.ok()
+    }
+
+    /// Why the process has ended by itself.
+    pub fn exit(&self) -> Option<Exit> {
+        lock(&self.started()?.shared.exit).clone()
+    }
+
+    /// What an operator finds at the end of the last process's log, newest first.
+    pub fn warnings(&self) -> Vec<String> {
+        let Some(started) = self.started() else {
+            return Vec::new();
+        };
+        let since = self.world.journal.now().saturating_sub(REPETITION);
+        let warnings = lock(&started.process.warnings);
+        let recent = warnings
+            .iter()
+            .rev()
+            .filter(|(at, _)| *at >= since || !self.is_running());
+        recent.map(|(_, warning)| warning.clone()).collect()
+    }
+
+    /// Repair rule 1: data that was rejected or incomplete once does not start again under its ID.
+    pub fn check_id(&self) -> Result<(), String> {
+        let ids = self
+            .started()
+            .map(|started| lock(&started.shared.started_as).clone());
+        match self
+            .forbidden
+            .get()
+            .filter(|id| ids.is_some_and(|ids| ids.contains(id)))
+        {
+            Some(id) => Err(format!(
+                "{} has started again as {:x}, although that data was rejected",
+                self.label, id.0
+            )),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Drop for Machine<'_> {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}

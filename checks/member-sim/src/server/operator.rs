@@ -1,0 +1,271 @@
+//! An operator who knows nothing of the faults. It reads the members' logs and reports, and does what they say, as the
+//! manual describes it.
+
+use std::path::Path;
+use std::rc::Rc;
+
+use quorate::recover::Recovery;
+use quorate_admin::repair::{ConflictKind, RepairState};
+use quorate_kv::{AlarmAction, AlarmKind};
+use quorate_replica::{Caller, recover};
+
+use super::cluster::{Cluster, PATIENCE, VOTERS, report};
+use super::machine::Machine;
+use super::serve::DATA;
+
+/// What an operator can do. The harmless ones come first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Remedy {
+    /// Start a member that is down.
+    Start,
+    /// Free space on a member's disk.
+    FreeSpace,
+    /// Correct the DNS, mount the right volumes, and stop clones.
+    CheckEnvironment,
+    /// Restart a member with `--auto-rejoin`.
+    Rejoin,
+    /// Move a member's directory away, and restart it with `--auto-rejoin`.
+    MoveAway,
+    /// Add a member that was removed.
+    AddAgain,
+    /// Restart all members with `--recover-from`.
+    RecoverFrom(String, u64),
+    /// Choose an intact member, recover the cluster from it, and disarm the alarm.
+    ChooseStore,
+    /// No member has usable data.
+    RestoreBackup,
+}
+
+/// The words by which a message names a remedy.
+const ADVICE: [(&str, Remedy); 14] = [
+    ("no storage space", Remedy::FreeSpace),
+    ("disk is full", Remedy::FreeSpace),
+    ("another cluster", Remedy::CheckEnvironment),
+    ("use another data directory", Remedy::CheckEnvironment),
+    ("still connected to the leader", Remedy::CheckEnvironment),
+    ("does not reach this process", Remedy::CheckEnvironment),
+    ("use another data directory", Remedy::MoveAway),
+    ("move it away", Remedy::MoveAway),
+    ("move that directory away", Remedy::MoveAway),
+    ("restart it with an empty data directory", Remedy::MoveAway),
+    ("only if rejoining is enabled", Remedy::Rejoin),
+    ("add it again", Remedy::AddAgain),
+    ("has no member with this peer address", Remedy::AddAgain),
+    ("restore a backup", Remedy::RestoreBackup),
+];
+
+fn advice(message: &str) -> Vec<Remedy> {
+    let named = ADVICE.iter().filter(|(words, _)| message.contains(words));
+    let recovery = message.split_once("--recover-from ").and_then(|(_, rest)| {
+        let (name, cluster) = rest.split_whitespace().next()?.split_once('/')?;
+        Some(Remedy::RecoverFrom(
+            name.to_owned(),
+            u64::from_str_radix(cluster, 16).ok()?,
+        ))
+    });
+    named.map(|(_, remedy)| remedy.clone()).chain(recovery).collect()
+}
+
+/// The remedies that a member names.
+async fn diagnose(machine: &Machine<'_>) -> Vec<Remedy> {
+    let mut remedies = Vec::new();
+    let is_led = machine
+        .replica()
+        .is_some_and(|replica| replica.leader().is_some());
+    if !is_led {
+        remedies.extend(
+            machine
+                .warnings()
+                .iter()
+                .take(12)
+                .flat_map(|warning| advice(warning)),
+        );
+    }
+    match machine.exit() {
+        Some(exit) if exit.suggests_rejoin => remedies.push(Remedy::Rejoin),
+        // A service manager does this too.
+        _ if !machine.is_running() => remedies.push(Remedy::Start),
+        _ => {}
+    }
+    if let Some(report) = report(machine).await {
+        remedies.extend((report.state == RepairState::Blocked).then_some(Remedy::ChooseStore));
+        remedies.extend(
+            report
+                .conflicts
+                .iter()
+                .filter(|it| it.kind == ConflictKind::Unrelated)
+                .map(|_| Remedy::CheckEnvironment),
+        );
+    }
+    let findings = machine.call(PATIENCE, |replica| async move {
+        let (caller, mut remedies) = (Caller::default(), Vec::new());
+        let needs_space = replica
+            .authorize_root(&caller)
+            .await
+            .is_ok_and(|root| replica.repair_needs_space(&root));
+        remedies.extend((needs_space || replica.is_disk_full()).then_some(Remedy::FreeSpace));
+        let alarms = replica
+            .status(&caller)
+            .await
+            .map(|status| status.alarms)
+            .unwrap_or_default();
+        remedies.extend(
+            alarms
+                .iter()
+                .any(|alarm| alarm.kind == AlarmKind::Corrupt)
+                .then_some(Remedy::ChooseStore),
+        );
+        remedies
+    });
+    remedies.extend(findings.await.unwrap_or_default());
+    remedies
+}
+
+impl<'a> Cluster<'a> {
+    /// Carries out the most harmless remedy that is named and has not been `tried` on that member since anything more
+    /// drastic was done. Returns it, or `None` if there is none.
+    pub async fn intervene(&self, tried: &mut Vec<(Remedy, String)>) -> Option<Remedy> {
+        let mut named = Vec::new();
+        for machine in &self.members {
+            named.extend(
+                diagnose(machine)
+                    .await
+                    .into_iter()
+                    .map(|remedy| (remedy, machine.clone())),
+            );
+        }
+        named.retain(|(remedy, machine)| {
+            !tried.contains(&(remedy.clone(), machine.name())) && self.applies(remedy, machine)
+        });
+        let remedy = named.iter().map(|(remedy, _)| remedy).min()?.clone();
+        named.retain(|(other, _)| *other == remedy);
+        named.dedup_by_key(|(_, machine)| machine.name());
+        tried.retain(|(earlier, _)| *earlier >= remedy);
+        tried.extend(named.iter().map(|(_, machine)| (remedy.clone(), machine.name())));
+        let machines = Vec::from_iter(named.into_iter().map(|(_, machine)| machine));
+        let labels = Vec::from_iter(machines.iter().map(|machine| &machine.label));
+        self.world
+            .journal
+            .log("operator", &format!("{remedy:x?}, as named by {labels:?}"));
+        if let Err(error) = self.carry_out(&remedy, &machines).await {
+            self.world
+                .journal
+                .log("operator", &format!("that fails: {error}"));
+        }
+        Some(remedy)
+    }
+
+    /// Whether the conditions hold that the advice states.
+    fn applies(&self, remedy: &Remedy, machine: &Machine<'a>) -> bool {
+        match remedy {
+            Remedy::FreeSpace => machine.volume.is_filled(),
+            Remedy::Rejoin => !machine.flags.borrow().auto_rejoin,
+            Remedy::AddAgain => self.leader().is_some(),
+            Remedy::RecoverFrom(..) | Remedy::RestoreBackup => self.leader().is_none(),
+            _ => true,
+        }
+    }
+
+    async fn carry_out(&self, remedy: &Remedy, machines: &[Rc<Machine<'a>>]) -> Result<(), String> {
+        match remedy {
+            Remedy::Start => self.start(machines).await,
+            Remedy::FreeSpace => machines.iter().for_each(|machine| machine.volume.fill(None)),
+            Remedy::CheckEnvironment => {
+                self.clones.borrow().iter().for_each(|clone| clone.kill());
+                self.members
+                    .iter()
+                    .for_each(|machine| self.cross_routes(machine, false));
+                self.mount_again(&self.members).await;
+            }
+            Remedy::Rejoin | Remedy::MoveAway => {
+                for machine in machines {
+                    self.prepare_rejoin(machine, *remedy == Remedy::MoveAway);
+                }
+                self.start(machines).await;
+            }
+            Remedy::AddAgain => {
+                let (leader, machine) = (self.leader().ok_or("there is no leader")?, &machines[0]);
+                self.prepare_rejoin(machine, false);
+                let is_learner = self.members[VOTERS..]
+                    .iter()
+                    .any(|learner| Rc::ptr_eq(learner, machine));
+                self.add(leader, machine, is_learner).await?;
+            }
+            Remedy::RecoverFrom(name, cluster) => self.recover_from(name, *cluster).await,
+            Remedy::ChooseStore => self.choose_store().await?,
+            Remedy::RestoreBackup => {}
+        }
+        Ok(())
+    }
+
+    fn prepare_rejoin(&self, machine: &Machine<'a>, moves_data_away: bool) {
+        machine.kill();
+        machine.flags.borrow_mut().auto_rejoin = true;
+        if moves_data_away {
+            self.shelf.borrow_mut().extend(machine.replace_data(None));
+        }
+    }
+
+    pub async fn recover_from(&self, name: &str, cluster: u64) {
+        self.is_lossless.set(false);
+        for machine in &self.members {
+            machine.stop().await;
+            machine.flags.borrow_mut().recover_from = Some((name.to_owned(), cluster));
+        }
+        self.start(&self.members).await;
+    }
+
+    /// `quorate recover --keep-members`, and the steps that it prints.
+    pub async fn recover_offline(&self, source: &Machine<'a>, moves_others_away: bool) -> Result<(), String> {
+        self.is_lossless.set(false);
+        for machine in &self.members {
+            machine.stop().await;
+        }
+        let recovered = source.offline(|| {
+            let (remains, _) = recover::verify(Path::new(DATA))?;
+            recover::recover_with(Path::new(DATA), Recovery::of(remains.cluster).keep_members(true))
+        });
+        if let Ok(recovered) = &recovered {
+            let others = self
+                .members
+                .iter()
+                .filter(|machine| machine.label != source.label);
+            for machine in others {
+                self.prepare_rejoin(machine, moves_others_away);
+                machine.flags.borrow_mut().recover_from = Some((source.name(), recovered.before.cluster));
+            }
+        }
+        self.start(&self.members).await;
+        recovered.map(drop).map_err(|error| error.to_string())
+    }
+
+    async fn choose_store(&self) -> Result<(), String> {
+        self.members.iter().for_each(|machine| machine.kill());
+        let is_intact = |machine: &&Rc<Machine>| machine.offline(|| recover::verify(Path::new(DATA)).is_ok());
+        let Some(source) = self.voters().iter().find(is_intact) else {
+            self.start(&self.members).await;
+            return Err("no member has an intact store".into());
+        };
+        self.recover_offline(source, true).await?;
+        let disarmed = source.call(PATIENCE * 20, |replica| async move {
+            let caller = Caller::default();
+            for alarm in replica.alarm(&caller, AlarmAction::Get, 0, None).await?.value {
+                replica
+                    .alarm(&caller, AlarmAction::Deactivate, alarm.member, Some(alarm.kind))
+                    .await?;
+            }
+            Ok::<_, quorate_replica::Error>(())
+        });
+        disarmed
+            .await
+            .ok_or("no response")?
+            .map_err(|error| error.to_string())
+    }
+
+    /// Whether a cluster could still be recovered from some voter.
+    pub fn has_usable_data(&self) -> bool {
+        self.members.iter().for_each(|machine| machine.kill());
+        let is_usable = |machine: &Rc<Machine>| machine.offline(|| recover::verify(Path::new(DATA)).is_ok());
+        self.voters().iter().any(is_usable)
+    }
+}

@@ -1,0 +1,162 @@
+//! The simulated world: processes, disks, a network and a clock, all determined by one seed. It knows nothing of what
+//! the processes do.
+
+mod journal;
+mod mount;
+mod network;
+mod process;
+mod scheduler;
+mod volume;
+
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quorate_test_cluster::parts::rng::Rng;
+
+pub use journal::Journal;
+pub use network::{Network, Port, Site};
+pub use process::Process;
+pub use volume::{Countdown, Tree, Volume};
+
+use process::Life;
+use scheduler::Scheduler;
+
+/// A scenario that takes more simulated time has failed.
+const TIME_LIMIT: Duration = Duration::from_secs(3600);
+
+/// A simulated process may panic while it holds a lock.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The result of a run.
+#[derive(Debug)]
+pub struct Run<T> {
+    /// What the scenario has returned, or the rule that was violated.
+    pub result: Result<T, String>,
+    /// A hash of every step, message, disk operation and log line.
+    pub hash: u64,
+    /// What the processes and the scenario have logged.
+    pub log: Vec<String>,
+}
+
+impl<T> Run<T> {
+    /// Converts the result.
+    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Run<U> {
+        let Run { result, hash, log } = self;
+        Run {
+            result: result.map(convert),
+            hash,
+            log,
+        }
+    }
+}
+
+pub struct World {
+    pub journal: Arc<Journal>,
+    pub network: Arc<Network>,
+    rng: Mutex<Rng>,
+    scheduler: Arc<Scheduler>,
+    lives: Mutex<Vec<Arc<Life>>>,
+    volumes: Mutex<Vec<Volume>>,
+}
+
+impl World {
+    /// Runs a scenario in a new world. The scenario belongs to no process, and runs between their steps.
+    pub fn run<T>(seed: u64, scenario: impl AsyncFnOnce(&World) -> Result<T, String>) -> Run<T> {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder
+            .enable_time()
+            .start_paused(true)
+            .build()
+            .expect("it needs no resources");
+        let (_entered, _logging) = (runtime.enter(), tracing::subscriber::set_default(journal::Logger));
+        let (mut rng, journal) = (Rng::new(seed), Arc::new(Journal::new()));
+        let world = World {
+            network: Arc::new(Network::new(rng.fork(), journal.clone())),
+            scheduler: Arc::new(Scheduler::new(rng.fork())),
+            rng: Mutex::new(rng),
+            lives: Mutex::default(),
+            volumes: Mutex::default(),
+            journal,
+        };
+        let result = catch_unwind(AssertUnwindSafe(|| {
+            let mut scenario = pin!(tokio::time::timeout(TIME_LIMIT, scenario(&world)));
+
+            let ended = runtime.block_on(poll_fn(|context| {
+                let polled = scenario.as_mut().poll(context);
+                world.scheduler.run(context, &world.journal);
+                polled
+            }));
+            ended.unwrap_or_else(|_| Err("the scenario does not end".into()))
+        }));
+        let result = result.unwrap_or_else(|panic| {
+            let text = panic.downcast_ref::<String>().map(String::as_str);
+            Err(format!(
+                "a panic: {}",
+                text.or(panic.downcast_ref::<&str>().copied()).unwrap_or_default()
+            ))
+        });
+        lock(&world.lives).iter().for_each(|life| life.end());
+        world.scheduler.reap();
+        // A killed process leaves reference cycles behind, and some of them have open files.
+        lock(&world.volumes)
+            .iter()
+            .for_each(|volume| volume.medium().files.clear());
+        let (hash, log) = world.journal.take();
+        // A member restarts optional tasks after a panic, and reports others as the reason for its end.
+        let panic = log.iter().find(|line| line.contains("panic"));
+        let result = result.and_then(|value| panic.map_or(Ok(value), |line| Err(line.clone())));
+        Run { result, hash, log }
+    }
+
+    /// The random numbers of the scenario.
+    pub fn rng(&self) -> MutexGuard<'_, Rng> {
+        lock(&self.rng)
+    }
+
+    pub fn coin(&self) -> bool {
+        self.rng().coin()
+    }
+
+    /// Waits for a time in this range of milliseconds. Each order of magnitude is equally likely.
+    pub async fn pause(&self, millis: std::ops::Range<u64>) {
+        let millis = self.rng().log_within(millis);
+        tokio::time::sleep(Duration::from_millis(millis)).await;
+    }
+
+    /// Waits until the processes have logged some more lines, or have been silent for a while. They log each step of a
+    /// repair, so this tends to end in the middle of one.
+    pub async fn pause_during_activity(&self) {
+        let lines = self.rng().log_within(1..48);
+        for _ in 0..lines {
+            if tokio::time::timeout(Duration::from_secs(3), self.journal.logged.notified())
+                .await
+                .is_err()
+            {
+                return;
+            }
+        }
+        if self.coin() {
+            self.pause(1..50).await;
+        }
+    }
+
+    pub fn volume(&self) -> Volume {
+        let volume = Volume::new(self.rng().fork(), self.journal.clone());
+        lock(&self.volumes).push(volume.clone());
+        volume
+    }
+}
+
+/// Runs `main` to its end, and `background` beside it.
+pub async fn beside<T>(main: impl Future<Output = T>, background: impl Future<Output = T>) -> T {
+    tokio::select! {
+        biased;
+        result = main => result,
+        result = background => result,
+    }
+}

@@ -1,0 +1,291 @@
+//! The network: ordered byte streams with random delays, and the names by which they are dialed.
+//!
+//! Addresses are unique within a *site*, so that two clusters can have the same flags. A route lets a site's address
+//! lead to another site, as stale DNS does.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, ErrorKind};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, Weak};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate::{Accepted, Connecting, Stream, Transport};
+use quorate_test_cluster::parts::rng::Rng;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
+
+use super::process::Life;
+use super::{Journal, lock};
+
+/// A writer waits while this many bytes are unread.
+const WINDOW: usize = 256 << 10;
+/// The connections that a listener has not accepted yet.
+const BACKLOG: usize = 128;
+/// How long it takes to notice that the other end is unreachable.
+const DEAD_AFTER: Duration = Duration::from_secs(3);
+
+pub type Site = u8;
+
+pub struct Network {
+    rng: Mutex<Rng>,
+    journal: Arc<Journal>,
+    ports: Mutex<BTreeMap<(Site, String), Weak<Port>>>,
+    routes: Mutex<BTreeMap<(Site, String), Site>>,
+}
+
+/// A process's [`Transport`].
+pub struct Port {
+    network: Arc<Network>,
+    site: Site,
+    address: String,
+    life: Arc<Life>,
+    is_isolated: AtomicBool,
+    /// The connections that it has made or accepted.
+    pipes: Mutex<Vec<Weak<Mutex<Pipe>>>>,
+    arrivals: mpsc::Sender<Accepted>,
+    backlog: tokio::sync::Mutex<mpsc::Receiver<Accepted>>,
+}
+
+/// One direction of a connection.
+#[derive(Default)]
+struct Pipe {
+    /// Each part with the time at which it arrives.
+    parts: VecDeque<(Instant, Bytes)>,
+    unread: usize,
+    /// When the connection ends, and with which error.
+    end: Option<(Instant, Option<ErrorKind>)>,
+    reader: Option<Waker>,
+    writer: Option<Waker>,
+}
+
+impl Pipe {
+    fn end(&mut self, after: Duration, error: Option<ErrorKind>) {
+        self.end.get_or_insert((Instant::now() + after, error));
+        self.reader
+            .take()
+            .into_iter()
+            .chain(self.writer.take())
+            .for_each(Waker::wake);
+    }
+}
+
+struct Connection {
+    network: Arc<Network>,
+    life: Arc<Life>,
+    incoming: Arc<Mutex<Pipe>>,
+    outgoing: Arc<Mutex<Pipe>>,
+    timer: Pin<Box<Sleep>>,
+}
+
+impl Network {
+    pub(super) fn new(rng: Rng, journal: Arc<Journal>) -> Network {
+        Network {
+            rng: Mutex::new(rng),
+            journal,
+            ports: Mutex::default(),
+            routes: Mutex::default(),
+        }
+    }
+
+    /// Listens at `address` for as long as the process lives.
+    pub fn listen(self: &Arc<Self>, site: Site, address: &str, life: Arc<Life>) -> Arc<Port> {
+        let (arrivals, backlog) = mpsc::channel(BACKLOG);
+        let port = Arc::new(Port {
+            network: self.clone(),
+            site,
+            address: address.to_owned(),
+            life,
+            is_isolated: AtomicBool::new(false),
+            pipes: Mutex::default(),
+            arrivals,
+            backlog: backlog.into(),
+        });
+        lock(&self.ports).insert((site, address.to_owned()), Arc::downgrade(&port));
+        port
+    }
+
+    /// Makes new connections from `site` to `address` arrive at the site `to`.
+    pub fn route(&self, site: Site, address: &str, to: Site) {
+        lock(&self.routes).insert((site, address.to_owned()), to);
+    }
+
+    fn find(&self, site: Site, address: &str) -> Option<Arc<Port>> {
+        let site = lock(&self.routes)
+            .get(&(site, address.to_owned()))
+            .copied()
+            .unwrap_or(site);
+        lock(&self.ports).get(&(site, address.to_owned()))?.upgrade()
+    }
+
+    fn delay(&self) -> Duration {
+        let rng = &mut *lock(&self.rng);
+        Duration::from_millis(if rng.chance(20_000) {
+            rng.log_within(2..80)
+        } else {
+            rng.within(0..3)
+        })
+    }
+}
+
+impl Port {
+    /// Drops all traffic of this process, or ends that.
+    pub fn isolate(&self, is_isolated: bool) {
+        self.is_isolated.store(is_isolated, Relaxed);
+        if is_isolated {
+            self.disconnect(DEAD_AFTER);
+        }
+    }
+
+    /// Its connections carry nothing more, and fail after this time.
+    pub fn disconnect(&self, after: Duration) {
+        let pipes = std::mem::take(&mut *lock(&self.pipes));
+        for pipe in pipes.iter().filter_map(Weak::upgrade) {
+            lock(&pipe).end(after, Some(ErrorKind::ConnectionReset));
+        }
+    }
+
+    fn connection(&self, incoming: &Arc<Mutex<Pipe>>, outgoing: &Arc<Mutex<Pipe>>) -> Box<dyn Stream> {
+        lock(&self.pipes).extend([incoming, outgoing].map(Arc::downgrade));
+        Box::new(Connection {
+            network: self.network.clone(),
+            life: self.life.clone(),
+            incoming: incoming.clone(),
+            outgoing: outgoing.clone(),
+            timer: Box::pin(sleep(Duration::ZERO)),
+        })
+    }
+
+    fn is_silent(&self) -> bool {
+        self.is_isolated.load(Relaxed) || self.life.has_lost_power()
+    }
+}
+
+impl std::fmt::Debug for Port {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.address)
+    }
+}
+
+impl Transport for Port {
+    fn connect<'a>(&'a self, address: &'a str) -> Connecting<'a, Box<dyn Stream>> {
+        Box::pin(async move {
+            sleep(self.network.delay()).await;
+            let target = self.network.find(self.site, address);
+            if self.is_silent() || target.as_ref().is_some_and(|target| target.is_silent()) {
+                sleep(DEAD_AFTER).await;
+                return Err(ErrorKind::TimedOut.into());
+            }
+            let target = target
+                .filter(|target| target.life.is_alive())
+                .ok_or(ErrorKind::ConnectionRefused)?;
+            let (there, back) = (Arc::default(), Arc::default());
+            let accepted = Accepted {
+                stream: target.connection(&there, &back),
+                from: self.address.clone(),
+            };
+            target
+                .arrivals
+                .try_send(accepted)
+                .map_err(|_| ErrorKind::TimedOut)?;
+            Ok(self.connection(&back, &there))
+        })
+    }
+
+    fn accept(&self) -> Connecting<'_, Accepted> {
+        Box::pin(async {
+            Ok(self
+                .backlog
+                .lock()
+                .await
+                .recv()
+                .await
+                .expect("the port has a sender"))
+        })
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Connection { incoming, timer, .. } = self.get_mut();
+        let pipe = &mut *lock(incoming);
+        pipe.reader = Some(context.waker().clone());
+        let Some(due) = pipe
+            .parts
+            .front()
+            .map(|(at, _)| *at)
+            .or(pipe.end.map(|(at, _)| at))
+        else {
+            return Poll::Pending;
+        };
+        if due > Instant::now() {
+            timer.set(sleep_until(due));
+            ready!(timer.as_mut().poll(context));
+        }
+        let Some((_, part)) = pipe.parts.front_mut() else {
+            return Poll::Ready(
+                pipe.end
+                    .and_then(|(_, error)| error)
+                    .map_or(Ok(()), |kind| Err(kind.into())),
+            );
+        };
+        let read = part.split_to(part.len().min(buf.remaining()));
+        buf.put_slice(&read);
+        pipe.unread -= read.len();
+        pipe.parts.pop_front_if(|(_, part)| part.is_empty());
+        pipe.writer.take().into_iter().for_each(Waker::wake);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        let pipe = &mut *lock(&self.outgoing);
+        if pipe.end.is_some_and(|(at, _)| at <= Instant::now()) {
+            return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
+        }
+        if pipe.end.is_some() || !self.life.is_alive() || data.is_empty() {
+            return Poll::Ready(Ok(data.len()));
+        }
+        if pipe.unread >= WINDOW {
+            pipe.writer = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+        self.network.journal.note(data);
+        pipe.parts.push_back((
+            Instant::now() + self.network.delay(),
+            Bytes::copy_from_slice(data),
+        ));
+        pipe.unread += data.len();
+        pipe.reader.take().into_iter().for_each(Waker::wake);
+        Poll::Ready(Ok(data.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        lock(&self.outgoing).end(self.network.delay(), None);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        // A machine without power does not close its connections.
+        let (after, error) = match self.life.has_lost_power() {
+            true => (DEAD_AFTER, Some(ErrorKind::TimedOut)),
+            false => (self.network.delay(), None),
+        };
+        lock(&self.outgoing).end(after, error);
+        lock(&self.incoming).end(after, error);
+    }
+}

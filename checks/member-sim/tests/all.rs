@@ -1,0 +1,143 @@
+//! A slice of each campaign, and the cases that show that the checks notice what they should.
+
+use std::fmt::Display;
+
+use quorate_member_sim::{Run, groups, server};
+use quorate_testkit::campaign::{Seeds, short_or_full};
+
+fn passed<T>(run: Run<T>, case: impl Display, seed: u64) -> T {
+    let end = &run.log[run.log.len().saturating_sub(200)..];
+    run.result
+        .unwrap_or_else(|violation| panic!("{case}, seed {seed}: {violation}\n{}", end.join("\n")))
+}
+
+mod servers {
+    use server::Fault::*;
+    use server::Target::*;
+    use server::{Case, Fault, Remedy, Target};
+
+    use super::*;
+
+    /// Runs one case with these seeds, and returns the remedies of all runs.
+    fn run(
+        faults: [(Fault, Target); 2],
+        overlaps: bool,
+        seeds: impl IntoIterator<Item = u64>,
+    ) -> Vec<Remedy> {
+        let case = Case {
+            faults,
+            overlaps,
+            auto_rejoin: true,
+        };
+        seeds
+            .into_iter()
+            .flat_map(|seed| passed(server::run(case, seed), case, seed))
+            .collect()
+    }
+
+    #[test]
+    fn pairs_of_faults() {
+        for seed in Seeds::new(0, short_or_full(14, Case::PAIRS)).all() {
+            println!("cargo run -p quorate-member-sim -- servers {seed} 1");
+            passed(server::run(Case::of(seed), seed), Case::of(seed), seed);
+        }
+    }
+
+    #[test]
+    fn one_seed_gives_one_run() {
+        for seed in Seeds::new(0, short_or_full(2, 20)).all() {
+            let [first, second, other] = [seed, seed, !seed].map(|world| server::run(Case::of(seed), world));
+            assert_eq!((first.hash, first.log), (second.hash, second.log), "seed {seed}");
+            assert_ne!(first.hash, other.hash);
+        }
+    }
+
+    #[test]
+    fn single_losses_need_no_operator() {
+        assert_eq!(run([(Wiped, Leader), (CorruptLog, Follower)], false, 0..1), []);
+        assert_eq!(
+            run([(CorruptStore, Leader), (Diverged, Follower)], false, 0..1),
+            []
+        );
+    }
+
+    #[test]
+    fn a_lost_majority_is_never_replaced_without_an_operator() {
+        let remedies = run([(Wiped, Majority), (PowerFailure, Same)], true, 0..2);
+        assert!(
+            remedies
+                .iter()
+                .any(|remedy| matches!(remedy, Remedy::RecoverFrom(..))),
+            "{remedies:?}"
+        );
+    }
+
+    #[test]
+    fn rejected_data_does_not_start_again() {
+        run([(RolledBack, Majority), (Down, Same)], false, 0..4);
+    }
+
+    #[test]
+    fn a_copy_of_a_diverged_store_does_not_finish_a_rejoin() {
+        run([(Diverged, Follower), (CorruptLog, Follower)], false, 0..4);
+    }
+
+    #[test]
+    fn an_outvoted_store_is_kept_with_its_latest_writes() {
+        run([(Diverged, Majority), (Down, Learner)], false, 0..2);
+    }
+
+    #[test]
+    fn members_find_a_cluster_that_was_recovered_from_a_later_member() {
+        run([(Recovery, Learner), (Down, Same)], false, 0..4);
+    }
+}
+
+mod many_groups {
+    use groups::Event::*;
+    use groups::Target::*;
+    use groups::{Case, Event, Target};
+
+    use super::*;
+
+    fn run(events: [(Event, Target); 2], seeds: impl IntoIterator<Item = u64>) {
+        let case = Case {
+            events,
+            overlaps: false,
+        };
+        seeds
+            .into_iter()
+            .for_each(|seed| drop(passed(groups::run(case, seed), case, seed)));
+    }
+
+    #[test]
+    fn pairs_of_events() {
+        for seed in Seeds::new(0, short_or_full(6, Case::PAIRS)).all() {
+            println!("cargo run -p quorate-member-sim -- groups {seed} 1");
+            passed(groups::run(Case::of(seed), seed), Case::of(seed), seed);
+        }
+    }
+
+    #[test]
+    fn one_seed_gives_one_run() {
+        for seed in Seeds::new(0, short_or_full(1, 10)).all() {
+            let [first, second] = [seed; 2].map(|seed| groups::run(Case::of(seed), seed));
+            assert_eq!((first.hash, first.log), (second.hash, second.log), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_recovery_prefers_a_newer_term_to_a_longer_log() {
+        run([(Isolated, Leader), (Recovery, Majority)], 0..4);
+    }
+
+    #[test]
+    fn a_restarted_host_does_not_create_a_deleted_replica() {
+        run([(Move, All), (Restart, All)], 0..2);
+    }
+
+    #[test]
+    fn a_restored_group_survives_a_power_failure() {
+        run([(Restore, All), (PowerFailure, All)], 0..4);
+    }
+}

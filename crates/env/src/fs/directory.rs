@@ -1,0 +1,316 @@
+//! The real disk: a directory of the file system behind the [`Disk`] trait. The log and the store decide what
+//! an error means.
+
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::{self, IoSlice};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::Path;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use quorate_base::{Disk, DiskFile};
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, openat, renameat, statat, unlinkat};
+
+use super::{Directory, FileId};
+
+/// The unit of [`MetadataExt::blocks`], whatever the file system's own block size is.
+pub(super) const STAT_BLOCK: u64 = 512;
+/// The most buffers in one vectored write (Linux' `IOV_MAX`).
+const MAX_PARTS: usize = 1024;
+/// Zeros preallocate space for small writes, and are written in parts of this size. Linux may cache a write in
+/// one folio of its size, and then visits all blocks of that folio for every later write and sync within it.
+const ZEROS_AT_ONCE: usize = 32 << 10;
+
+/// The space of a deleted file is freed in pieces of this size, with this pause after each: some 200 MB a
+/// second.
+const RELEASED_AT_ONCE: u64 = 1 << 20;
+const RELEASE_PAUSE: Duration = Duration::from_millis(5);
+
+/// A directory of the file system as a [`Disk`]. On btrfs it creates files with the attribute `C`
+/// (`chattr`), so that they are overwritten in place and not compressed.
+#[derive(Debug)]
+pub(super) struct OpenDirectory {
+    /// Kept open: this is what [`Disk::sync_dir`] syncs.
+    handle: File,
+}
+
+/// Whether nothing exists at this path. The last ancestor of a relative path is empty and means the current
+/// directory.
+fn is_absent(at: &Path) -> bool {
+    !at.as_os_str().is_empty() && !at.exists()
+}
+
+/// Makes the name of a directory durable by syncing its parent.
+fn sync_name(of: &Path) -> io::Result<()> {
+    let parent = of.parent().filter(|parent| !parent.as_os_str().is_empty());
+    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+}
+
+/// Opens a file to read and write, for its owner alone: a data directory has keys, values and hashes of
+/// passwords.
+pub(super) fn open_private(path: &Path, create: bool) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    let file = options
+        .read(true)
+        .write(true)
+        .create(create)
+        .truncate(false)
+        .mode(0o600)
+        .open(path)?;
+    make_private(file)
+}
+
+fn make_private(file: File) -> io::Result<File> {
+    // Earlier releases left the mode to the umask. This changes nothing if another user owns the file, or if
+    // the file system has no modes.
+    let mode = file.metadata()?.mode();
+    if mode & 0o077 != 0 {
+        let _ = file.set_permissions(Permissions::from_mode(mode & 0o700));
+    }
+    Ok(file)
+}
+
+/// Turns off copy-on-write and compression for an empty file on btrfs. The log and the store take space in
+/// advance and overwrite it later. With copy-on-write that overwrite needs new space, and fails on a full
+/// disk.
+#[cfg(target_os = "linux")]
+fn disable_copy_on_write(file: &File) -> io::Result<()> {
+    use rustix::fs::{IFlags, fstatfs, ioctl_getflags, ioctl_setflags};
+    const BTRFS_MAGIC: u32 = 0x9123_683e;
+    // The type of the field differs between targets.
+    let is_btrfs = fstatfs(file)?.f_type as u32 == BTRFS_MAGIC;
+    if is_btrfs && file.metadata()?.len() == 0 {
+        let flags = ioctl_getflags(file)?;
+        if !flags.contains(IFlags::NOCOW) {
+            ioctl_setflags(file, (flags - IFlags::COMPRESSED) | IFlags::NOCOW)?;
+        }
+    }
+    Ok(())
+}
+
+impl OpenDirectory {
+    pub(super) fn open(dir: &Path) -> io::Result<OpenDirectory> {
+        let absent: Vec<&Path> = dir.ancestors().take_while(|at| is_absent(at)).collect();
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        // The names of new directories must survive a crash as well. An empty directory may come from a
+        // process that was killed before it synced the name.
+        for made in absent.iter().rev() {
+            sync_name(made)?;
+        }
+        if absent.is_empty() && fs::read_dir(dir)?.next().is_none() {
+            match sync_name(dir) {
+                // Another user has created the directory, and its parent may not be opened.
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+                synced => synced?,
+            }
+        }
+        let handle = File::open(dir)?;
+        Ok(OpenDirectory { handle })
+    }
+}
+
+impl Directory for OpenDirectory {
+    fn id(&self) -> io::Result<FileId> {
+        id(&self.handle)
+    }
+
+    fn open_file(&self, name: &str, create: bool) -> io::Result<Arc<dyn super::File>> {
+        let name = plain(name)?;
+        let mut flags = OFlags::RDWR | OFlags::CLOEXEC;
+        flags.set(OFlags::CREATE, create);
+        let mode = Mode::RUSR | Mode::WUSR;
+        let file = rustix::io::retry_on_intr(|| openat(&self.handle, name, flags, mode))?;
+        let file = make_private(file.into())?;
+        #[cfg(target_os = "linux")]
+        if create && let Err(error) = disable_copy_on_write(&file) {
+            tracing::warn!(%error, name, "cannot disable copy-on-write: a full disk may stop this node");
+        }
+        Ok(Arc::new(OpenFile(file)))
+    }
+}
+
+/// Refuses a name that could lead out of the directory.
+fn plain(name: &str) -> io::Result<&str> {
+    if name.is_empty() || name == "." || name == ".." || name.contains(['/', '\0']) {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!("{name:?} is not a plain file name"),
+        ));
+    }
+    Ok(name)
+}
+
+impl Disk for OpenDirectory {
+    fn open(&self, name: &str, create: bool) -> io::Result<Arc<dyn DiskFile>> {
+        Ok(self.open_file(name, create)?)
+    }
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in Dir::read_from(&self.handle)? {
+            let entry = entry?;
+            // Quorate's own names are all UTF-8.
+            let Ok(name) = entry.file_name().to_str() else {
+                continue;
+            };
+            let kind = match entry.file_type() {
+                FileType::Unknown => {
+                    FileType::from_raw_mode(statat(&self.handle, name, AtFlags::SYMLINK_NOFOLLOW)?.st_mode)
+                }
+                kind => kind,
+            };
+            if kind == FileType::RegularFile {
+                names.push(name.to_owned());
+            }
+        }
+        names.sort();
+        Ok(names)
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        Ok(renameat(&self.handle, plain(from)?, &self.handle, plain(to)?)?)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        Ok(unlinkat(&self.handle, plain(name)?, AtFlags::empty())?)
+    }
+
+    fn sync_dir(&self) -> io::Result<()> {
+        self.handle.sync_all()
+    }
+}
+
+#[derive(Debug)]
+struct OpenFile(File);
+
+impl super::File for OpenFile {
+    fn id(&self) -> io::Result<FileId> {
+        id(&self.0)
+    }
+}
+
+fn id(file: &File) -> io::Result<FileId> {
+    file.metadata().map(|about| (about.dev(), about.ino()))
+}
+
+impl DiskFile for OpenFile {
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.0.metadata()?.len())
+    }
+
+    fn allocated(&self) -> io::Result<u64> {
+        Ok(self.0.metadata()?.blocks() * STAT_BLOCK)
+    }
+
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        self.0.read_exact_at(buf, offset)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn drop_cache(&self, offset: u64, len: u64) -> io::Result<()> {
+        // Without a length, the call would drop the rest of the file.
+        let Some(len) = std::num::NonZeroU64::new(len) else {
+            return Ok(());
+        };
+        Ok(rustix::fs::fadvise(
+            &self.0,
+            offset,
+            Some(len),
+            rustix::fs::Advice::DontNeed,
+        )?)
+    }
+
+    fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        // Comparing slices is much faster than testing each byte.
+        if data.len() <= ZEROS_AT_ONCE || data[0] != 0 || data[1..] != data[..data.len() - 1] {
+            return self.0.write_all_at(data, offset);
+        }
+        let mut parts = (offset..).step_by(ZEROS_AT_ONCE).zip(data.chunks(ZEROS_AT_ONCE));
+        parts.try_for_each(|(at, part)| self.0.write_all_at(part, at))
+    }
+
+    fn write_vectored_at(&self, offset: u64, parts: &[IoSlice<'_>]) -> io::Result<()> {
+        let mut parts = parts.to_vec();
+        let mut left = &mut parts[..];
+        let mut at = offset;
+        // Empty parts at the front would make a call that writes nothing look like a full disk.
+        IoSlice::advance_slices(&mut left, 0);
+        while !left.is_empty() {
+            let some = &left[..left.len().min(MAX_PARTS)];
+            match rustix::io::pwritev(&self.0, some, at) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(written) => {
+                    IoSlice::advance_slices(&mut left, written);
+                    at += written as u64;
+                }
+                Err(rustix::io::Errno::INTR) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    #[cfg(target_os = "linux")]
+    fn reserve(&self, offset: u64, len: u64) -> io::Result<()> {
+        use rustix::fs::{FallocateFlags, fallocate};
+        use rustix::io::{Errno, retry_on_intr};
+        let done = retry_on_intr(|| fallocate(&self.0, FallocateFlags::empty(), offset, len));
+        done.map_err(|error| match error {
+            Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL => io::ErrorKind::Unsupported.into(),
+            error => error.into(),
+        })
+    }
+
+    #[cfg(target_os = "linux")]
+    fn reserves_blocks(&self) -> bool {
+        const EXT4_AND_XFS: [u32; 2] = [0xef53, 0x5846_5342];
+        rustix::fs::fstatfs(&self.0).is_ok_and(|about| EXT4_AND_XFS.contains(&(about.f_type as u32)))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.0.sync_data()
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.0.set_len(len)
+    }
+
+    fn release(&self) {
+        let unnamed = self.0.metadata().is_ok_and(|about| about.nlink() == 0);
+        if let Ok(file) = self.0.try_clone()
+            && unnamed
+        {
+            // If no thread can be started, closing the file frees its space at once.
+            let _ = thread::Builder::new()
+                .name("quorate-release".into())
+                .spawn(move || shrink(&file));
+        }
+    }
+}
+
+/// Truncates a deleted file step by step. A file system may discard freed blocks on its device (TRIM), and
+/// syncs wait for that: for several hundred milliseconds if a long file is freed at once.
+fn shrink(file: &File) {
+    let mut len = file.metadata().map_or(0, |about| about.len());
+    while len > 0 {
+        len = len.saturating_sub(RELEASED_AT_ONCE);
+        if file.set_len(len).is_err() {
+            return;
+        }
+        thread::sleep(RELEASE_PAUSE);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_current_directory_is_never_among_those_to_create() {
+        let absent = Path::new("absent/two/three")
+            .ancestors()
+            .take_while(|at| is_absent(at));
+        assert_eq!(absent.count(), 3);
+    }
+}
