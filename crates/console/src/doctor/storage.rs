@@ -60,7 +60,9 @@ pub(super) fn space(evidence: &Evidence, check: &mut Check) {
         let fix = match alarm.as_str() {
             "NOSPACE" => no_space_fix(evidence),
             "CORRUPT" => {
-                "Start any voter that is down, and see the findings of `repairs` and `integrity`.".into()
+                "Start any voter that is down, and see the findings of `repairs` and `integrity`. If they name no member, the \
+                 stores differ without a majority: recover the cluster from the one that you trust (`quorate recover`)."
+                    .into()
             }
             _ => "See `quorate alarm list`.".into(),
         };
