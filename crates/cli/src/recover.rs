@@ -214,7 +214,13 @@ fn ask(cluster: u64) -> Result<u64, Failure> {
 
 fn done(recovered: &Recovered, raised_to: Option<i64>, keeps_members: bool) -> String {
     let others = if keeps_members {
-        "Start the other members with --auto-rejoin. They move their old data aside."
+        let request = format!("{}/{:x}", recovered.before.name, recovered.before.cluster);
+        &format!(
+            "Start the other members with these flags. They wait for this member, and\n     \
+             then move their old data aside:\n     \
+             --auto-rejoin --recover-from {}",
+            output::shell_word(&request)
+        )
     } else {
         "Add the other members one at a time, each with an empty data directory:\n     \
          quorate member add NAME --peer-urls URL\n     \
