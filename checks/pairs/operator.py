@@ -1,0 +1,184 @@
+"""An operator who does only what the diagnostics say. A remedy is chosen by their words, never by knowledge of the faults."""
+
+import json
+import re
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+from checks.harness import Failed, Member, Timeout, wait_for
+from checks.pairs.ledger import Ledger
+from checks.pairs.site import DISK_SIZE, Site, call, data, mount, put, read
+
+# Findings about the machine's load or the recent past, which do not make a cluster unhealthy.
+IGNORED = {"disk", "network", "clocks", "requests", "elections", "restarts", "scrub", "versions"}
+# How long advice must stay the same before it is followed. A recovery loses writes, so it gets more time to become unnecessary.
+DELAY, RECOVERY_DELAY = 3, 8
+Remedy = tuple[str, Callable[[], object]]
+
+
+def free_space(members: list[Member]) -> None:
+    for member in members:
+        (data(member).parent / "ballast").unlink(missing_ok=True)
+        mount("-o", f"remount,size={DISK_SIZE}", data(member).parent)
+
+
+def evict_twins(site: Site) -> None:
+    taken = {twin.place.peer_url for twin in site.twins}
+    site.stop(site.twins)
+    site.start(member for member in site.members if member.place.peer_url in taken)
+
+
+def rejoin(site: Site, member: Member, moves_data: bool = False) -> None:
+    site.stop([member])
+    if moves_data and data(member).exists():
+        site.move_away(data(member), "moved")
+    member.set_flag("--auto-rejoin", "true")
+    site.start([member])
+
+
+def recover(site: Site, source: Member) -> str | None:
+    """The procedure of docs/operations/repair.md for continuing from one member's data. Returns the command's refusal, if any."""
+    site.stop(site.members)
+    command = ["recover", "--data-dir", str(data(source)), "--keep-members", "--bump-revision", "1000000000", "--mark-compacted"]
+    result = site.cli(*command, "--dry-run")
+    if cluster := re.search(r"of cluster (\w+)", result.stdout):
+        result = site.cli(*command, "--confirm", cluster[1])
+    if result.returncode:
+        return result.stderr.strip()
+    source.start()
+    with suppress(Failed):
+        wait_for("the recovered member", lambda: not source.running() or read(source) is not None, 10)
+    for member in site.rng.sample(site.members, len(site.members)):
+        if member is not source:
+            rejoin(site, member)
+    return None
+
+
+class Operator:
+    def __init__(self, site: Site, ledger: Ledger) -> None:
+        self.site, self.ledger = site, ledger
+        self.applied: Counter[str] = Counter()
+        self.kept = 0
+
+    def findings(self) -> str:
+        """The warnings of `doctor` at each running member, one on each line."""
+        lines = set()
+        for member in self.site.running():
+            with suppress(ValueError, KeyError):
+                for it in json.loads(self.site.cli("doctor", "-o", "json", "--command-timeout=3s", at=member).stdout)["findings"]:
+                    if it["severity"] in ("warning", "critical") and it["check"] not in IGNORED:
+                        lines.add(f"{it['check']}: {it['message']} FIX: {it['fix']}")
+        return "\n".join(sorted(lines))
+
+    def complaint(self, member: Member) -> str:
+        """Why a member has exited, or the last reason that it gave for waiting."""
+        if member.killed or (member.running() and call(member, "maintenance/status", {})):
+            return ""
+        lines = member.log_text(member.began_at).splitlines()
+        lines = [line for line in lines if not line.startswith('{"level":"info"') and "peer is not reachable" not in line]
+        return "\n".join(lines[-1 if member.running() else -3:])
+
+    def serves(self) -> bool:
+        """Whether every member runs, is listed once, and has a write that each voter has accepted."""
+        site, value = self.site, b"%d" % time.monotonic_ns()
+        if site.running() != site.members or not all(put(member, b"probe", value) for member in site.members if self.votes(member)):
+            return False
+        listed = call(site.voters[0], "cluster/member/list", {}).get("members", [])
+        if sorted((it.get("name", ""), it["peerURLs"]) for it in listed) != [(it.name, [it.place.peer_url]) for it in site.members]:
+            return False
+        return all(map(self.votes, site.voters)) and all((read(it, serializable=True) or {}).get(b"probe") == value for it in site.members)
+
+    def votes(self, member: Member) -> bool:
+        return not call(member, "maintenance/status", {}).get("isLearner")
+
+    def remedies(self, doctor: str, logs: dict[Member, str]) -> Iterator[Remedy]:
+        """What the diagnostics advise, the least invasive first."""
+        site, everything = self.site, "\n".join([doctor, *logs.values()])
+        for member, log in logs.items():
+            name = member.name
+            if re.search(rf"The disk of {name} has|full disk has put [^.]*{name}", doctor) or re.search("No space left|disk is full", log):
+                yield f"free space on {name}", partial(free_space, [member])
+            if "Address already in use" in log or re.search(f"answers at the address of {name}.*resolves to the right host", doctor):
+                if any(twin.running() and twin.place.peer_url == member.place.peer_url for twin in site.twins):
+                    yield "stop the process at a member's address", partial(evict_twins, site)
+        if re.search(r"Start (each member|the members|any voter) that (is|are) down|start the other members|waiting for n\d", everything, re.I):
+            if down := [member for member, log in logs.items() if member.killed or re.search("No space left|already in use|responded", log)]:
+                yield "start the members that are down", partial(site.start, down)
+        for member, log in logs.items():
+            name = member.name
+            if re.search("move it away|use another data directory|restart it with an empty data directory", log) or re.search(
+                    rf"({name} has committed entries|at the address of {name}).*move the directory away", doctor):
+                yield f"move the data of {name} away", partial(rejoin, site, member, moves_data=True)
+            elif "--auto-rejoin" in log and not member.running():
+                yield f"start {name} with --auto-rejoin", partial(rejoin, site, member)
+        if advice := re.search(r"--recover-from (n\d/[0-9a-f]+)", everything):
+            yield f"recover from {advice[1]}", partial(self.recover_from, advice[1])
+        for member, log in logs.items():
+            if not member.running() and "lost, start it with `--auto-rejoin`" in doctor:
+                yield f"start {member.name} with --auto-rejoin", partial(rejoin, site, member)
+        if "run `quorate recover` on a member with an intact store" in doctor:
+            yield "recover from an intact store", partial(self.recover_from_intact, doctor)
+
+    def recover_from(self, value: str | None) -> None:
+        self.site.stop(self.site.members)
+        for member in self.site.members:
+            member.set_flag("--recover-from", value)
+        self.site.start(self.site.members)
+
+    def recover_from_intact(self, doctor: str) -> None:
+        """Follows "If no majority agrees" in docs/operations/repair.md, and trusts a member that `doctor` does not call damaged."""
+        site = self.site
+        source = min(site.voters, key=lambda member: f"{member.name} cannot repair" in doctor)
+        site.stop(site.members)
+        for member in site.members:
+            if member is not source and data(member).exists():
+                site.move_away(data(member), "moved")
+        if refusal := recover(site, source):
+            raise Failed(f"(4) the recovery that `doctor` advises is refused: {refusal}")
+        site.cli("alarm", "disarm", at=source)
+
+    def archive(self, path: Path) -> None:
+        """Compares kept data with the cluster. Instead of deleting it, this moves it to where the ledger still finds it."""
+        result = self.site.cli("diff", path, "-w", "json", at=self.site.voters[0])
+        self.site.note(f"  diff {path}: {result.stdout.splitlines()[-1:]} {result.stderr}")
+        if '"summary"' not in result.stdout:
+            raise Failed(f"(4) `quorate diff` cannot read kept data: {result.stderr.strip()}")
+        self.site.move_away(path, "archived")
+        self.kept += 1
+
+    def repair(self) -> None:
+        """Returns when the cluster is fully healthy."""
+        site, deadline, seen = self.site, time.monotonic() + Timeout.seconds, ""
+        advised, since = "", 0.0
+        while True:
+            self.ledger.check_answers()
+            serves, doctor = self.serves(), self.findings()
+            logs = {member: self.complaint(member) for member in site.members}
+            if serves:
+                for path in re.findall(r"that the cluster lacks: (\S+) FIX: Run `quorate diff", doctor):
+                    if Path(path).exists():
+                        self.archive(Path(path))
+                if not re.sub(r".*(needed \d+ repairs|^peers: .*rejected).*\n?", "", doctor, flags=re.M) and site.cli("scrub", at=site.voters[0]).returncode == 0:
+                    for member in site.members:
+                        member.set_flag("--recover-from", None)
+                    return
+            states = [f"{it.name} ({'runs' if it.running() else f'exit {it.process.returncode}'}): {log}" for it, log in logs.items()]
+            if seen != (seen := "\n".join([doctor, *states])):
+                site.note(f"diagnostics:\n{seen}")
+            # A remedy that has not helped twice gives way to the next.
+            name, action = next((it for it in self.remedies(doctor, logs) if self.applied[it[0]] < 2), ("", lambda: None))
+            if name != advised:
+                advised, since = name, time.monotonic()
+            elif name and time.monotonic() - since > (RECOVERY_DELAY if name.startswith("recover") else DELAY):
+                site.note(f"remedy: {name}")
+                self.applied[name] += 1
+                action()
+                advised, deadline = "", time.monotonic() + Timeout.seconds
+            if time.monotonic() > deadline:
+                tried = f"(4) the cluster is not healthy after: {', '.join(self.applied)}"
+                raise Failed(tried if self.applied else "(3) the cluster is not healthy, and no diagnostic names a remedy")
+            time.sleep(0.5)
