@@ -1,36 +1,34 @@
 //! The backup archive under simulation: see `quorate_sim::backups`.
 
 use quorate_sim::backups::{Coverage, run, scripts};
-use quorate_testkit::campaign::{is_full, short_or_full};
+use quorate_testkit::campaign::{Seeds, replay, short_or_full, with_replay};
 
-/// The environment variable with other seeds to run, such as `100..1000`.
-const SEEDS: &str = "QUORATE_SEEDS";
-
-fn seeds() -> std::ops::Range<u64> {
-    let Ok(text) = std::env::var(SEEDS) else {
-        return 0..short_or_full(1, 12);
-    };
-    let (first, end) = text.split_once("..").expect("a range");
-    first.parse().expect("a number")..end.parse().expect("a number")
-}
+const CAMPAIGN: &str = "-p quorate-sim --test backups every_offered_revision";
 
 #[test]
 fn every_offered_revision_restores_the_state_that_its_cluster_had() {
     let mut total = Coverage::new();
     let mut failures = Vec::new();
-    for seed in seeds() {
-        match run(seed) {
-            Ok(coverage) => {
+    let seeds = Seeds::new(short_or_full(0, 12), 1);
+    // Without fixed seeds, the totals are only printed.
+    let counts = |seed| seeds.fixed.is_empty() || seeds.fixed.contains(&seed);
+    for seed in seeds.all() {
+        match with_replay(seed, CAMPAIGN, || run(seed)) {
+            Ok(coverage) if counts(seed) => {
                 for (what, count) in coverage {
                     *total.entry(what).or_default() += count;
                 }
             }
-            Err(failure) => failures.push(format!("{SEEDS}={seed}..{}: {failure}", seed + 1)),
+            Ok(_) => {}
+            Err(failure) => failures.push(format!(
+                "seed {seed}: {failure}\n  replay: {}",
+                replay(seed, CAMPAIGN)
+            )),
         }
     }
     println!("{total:#?}");
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    if is_full() && std::env::var_os(SEEDS).is_none() {
+    if !seeds.fixed.is_empty() {
         for what in [
             "burst",
             "outage",

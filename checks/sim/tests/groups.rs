@@ -1,8 +1,10 @@
 //! Hosts with many groups under simulation: see `quorate_sim::groups`.
 
+use std::ops::Range;
+
 use quorate_sim::failure::Failure;
-use quorate_sim::groups::{MARKS, Params, campaign, replay, run};
-use quorate_testkit::campaign::{is_full, short_or_full};
+use quorate_sim::groups::{MARKS, Params, Tally, campaign, replay, run};
+use quorate_testkit::campaign::{Seeds, is_full, short_or_full};
 
 /// What a campaign must exercise, with the lowest acceptable average per seed.
 const COMMON: [(&str, u64); 9] = [
@@ -36,16 +38,26 @@ const RARE: [&str; 15] = [
     "unhealthy beats",
 ];
 
-#[test]
-fn groups_are_safe_under_faults_and_come_to_rest_after_them() {
-    let seeds = short_or_full(20, 200);
+/// Runs seeds, which must all pass.
+fn run_all(seeds: Range<u64>) -> Tally {
     let threads = std::thread::available_parallelism().map_or(2, usize::from);
-    let tally = campaign(0..seeds, threads, false);
-    println!("{:#?}", tally.counts);
+    let tally = campaign(seeds, threads, false);
     let describe =
         |(seed, failure): (&u64, _)| format!("seed {seed}: {failure}\n  replay: {}", replay(*seed));
     let failures: Vec<String> = tally.failed.iter().map(describe).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+    tally
+}
+
+#[test]
+fn groups_are_safe_under_faults_and_come_to_rest_after_them() {
+    let Seeds { fixed, varying } = Seeds::new(short_or_full(12, 200), 8);
+    run_all(varying);
+    if fixed.is_empty() {
+        return;
+    }
+    let (seeds, tally) = (fixed.end, run_all(fixed));
+    println!("{:#?}", tally.counts);
     let count = |what| tally.counts.get(what).copied().unwrap_or(0);
     for (what, least) in COMMON {
         assert!(count(what) >= least * seeds, "only {} {what}", count(what));

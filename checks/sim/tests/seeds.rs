@@ -10,27 +10,25 @@
 mod linearizable;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_sim::Report;
-use quorate_sim::campaign::Campaign;
+use quorate_sim::campaign::{Campaign, Tally};
 use quorate_sim::coverage::Kind;
 use quorate_sim::failure::Failure;
 use quorate_sim::fault_matrix::{Matrix, State, impossible};
 use quorate_sim::params::SEC;
-use quorate_testkit::campaign::{is_full, short_or_full};
+use quorate_testkit::campaign::{Seeds, first_seed, is_full, replay, short_or_full};
 
 /// With the system's allocator, allocation takes about a seventh of this campaign's time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The environment variable with the one seed to run and search for linearizations.
-const SEED: &str = "QUORATE_SEED";
-
 /// The command that runs a seed again with the search for linearizations. `quorate-sim` does not have that
 /// search.
 fn search_again(seed: u64) -> String {
-    format!("{SEED}={seed} cargo test --release -p quorate-sim --test seeds clusters_survive")
+    replay(seed, "--release -p quorate-sim --test seeds clusters_survive")
 }
 
 fn campaign(first: u64, seeds: u64) -> Campaign {
@@ -50,43 +48,51 @@ const JUDGED: &str = "after the run: ";
 
 /// Checks a finished run for more than the run itself does. Returns how many operations the search for
 /// linearizations covered.
-fn judge(report: &Report) -> Result<usize, String> {
+fn judge(report: &Report, min_requests: usize) -> Result<usize, String> {
     let wrong = |why: String| Err(format!("{JUDGED}{why}"));
     if report.elapsed < 60 * SEC {
         return wrong(format!("only {} s", report.elapsed / SEC));
     }
-    if report.calls.len() < 1_000 {
+    if report.calls.len() < min_requests {
         return wrong(format!("only {} requests", report.calls.len()));
     }
     linearizable::check(report).or_else(wrong)
 }
 
-#[test]
-fn clusters_survive_a_minute_of_faults() {
+/// Runs seeds, which must all pass. Also returns how many operations were searched for linearizations.
+fn run(seeds: &Range<u64>, min_requests: usize) -> (Tally, usize) {
     let searched = AtomicUsize::new(0);
     let judge = |report: &Report| {
-        let operations = judge(report)?;
+        let operations = judge(report, min_requests)?;
         searched.fetch_add(operations, Ordering::Relaxed);
         Ok(())
     };
-    let named = std::env::var(SEED)
-        .ok()
-        .map(|seed| seed.parse().expect("a number"));
-    let (first, seeds) = named.map_or((0, short_or_full(8, 200)), |seed| (seed, 1));
-    let tally = campaign(first, seeds).run(judge, |_, _, _| {});
+    let tally = campaign(seeds.start, seeds.end - seeds.start).run(judge, |_, _, _| {});
     let searched = searched.into_inner();
     let coverage = &tally.coverage;
-    println!("searched {searched} operations for linearizations; met: {coverage}");
+    println!("seeds {seeds:?}: searched {searched} operations for linearizations; met: {coverage}");
+    assert_passed(&tally);
+    (tally, searched)
+}
+
+fn assert_passed(tally: &Tally) {
     let failures: Vec<String> = tally
         .failed
         .iter()
         .map(|(seed, why)| format!("seed {seed}: {why}\n  {}", again(*seed, why)))
         .collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    if named.is_some() {
-        // The other demands are on the sum of all seeds.
+}
+
+#[test]
+fn clusters_survive_a_minute_of_faults() {
+    let Seeds { fixed, varying } = Seeds::new(short_or_full(4, 200), 4);
+    run(&varying, 0);
+    if fixed.is_empty() {
         return;
     }
+    let (tally, searched) = run(&fixed, 1_000);
+    let (seeds, coverage) = (tally.seeds(), &tally.coverage);
     assert!(tally.excused.is_empty(), "{:?}", tally.excused);
     // A seed with many unknown outcomes leaves little to search. All seeds together must leave enough.
     assert!(
@@ -147,10 +153,16 @@ fn judge_matrix(matrix: &Matrix) {
 #[test]
 fn a_seed_is_one_run_to_the_last_event() {
     let seeds = short_or_full(1, 6);
+    let first = first_seed().wrapping_add(1_000).min(u64::MAX - seeds);
     let twice = Campaign {
         twice: true,
-        ..campaign(1_000, seeds)
+        ..campaign(first, seeds)
     };
     let tally = twice.run(|_| Ok(()), |_, _, _| {});
-    assert_eq!((tally.passed, &tally.failed), (seeds, &Default::default()));
+    assert_eq!(
+        (tally.passed, &tally.failed),
+        (seeds, &Default::default()),
+        "replay: QUORATE_SEED={} cargo test -p quorate-sim --test seeds a_seed_is_one_run",
+        first_seed()
+    );
 }

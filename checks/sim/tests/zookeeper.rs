@@ -1,7 +1,9 @@
 //! ZooKeeper and Consul sessions under all faults: see `quorate_sim::zookeeper`.
 
-use quorate_sim::campaign::Campaign;
-use quorate_testkit::campaign::short_or_full;
+use std::ops::Range;
+
+use quorate_sim::campaign::{Campaign, Tally};
+use quorate_testkit::campaign::{Seeds, short_or_full};
 
 /// The paths that a campaign must take at least once.
 const PATHS: [&str; 29] = [
@@ -48,26 +50,34 @@ fn campaign(seeds: u64) -> Campaign {
     }
 }
 
-/// Some paths occur only in one seed of five, and which seeds those are changes with the simulator. So the campaign
-/// continues until it has taken all of them.
+/// Runs seeds, which must all pass.
+fn run(seeds: Range<u64>) -> Tally {
+    let campaign = Campaign {
+        first: seeds.start,
+        ..campaign(seeds.end - seeds.start)
+    };
+    let tally = campaign.run(|_| Ok(()), |_, _, _| {});
+    println!("seeds {seeds:?}: {:#?}", tally.zookeeper);
+    let describe =
+        |(seed, failure): (&u64, _)| format!("seed {seed}: {failure}\n  replay: {}", campaign.replay(*seed));
+    let failures: Vec<String> = tally.failed.iter().map(describe).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    tally
+}
+
+/// Some paths occur only in one seed of five, and which seeds those are changes with the simulator. So the fixed seeds
+/// continue until they have taken all of them.
 #[test]
 fn sessions_keep_their_guarantees_under_faults() {
-    let (mut missing, mut first, mut seeds) = (PATHS.to_vec(), 0, short_or_full(8, 16));
-    while !missing.is_empty() {
+    let Seeds { mut fixed, varying } = Seeds::new(short_or_full(6, 16), 2);
+    run(varying);
+    let mut missing = PATHS.to_vec();
+    while !fixed.is_empty() && !missing.is_empty() {
+        let first = fixed.start;
         assert!(first < 64, "none of {first} seeds had these: {missing:?}");
-        let campaign = Campaign {
-            first,
-            ..campaign(seeds)
-        };
-        let tally = campaign.run(|_| Ok(()), |_, _, _| {});
-        println!("{seeds} seeds from {first}: {:#?}", tally.zookeeper);
-        let describe = |(seed, failure): (&u64, _)| {
-            format!("seed {seed}: {failure}\n  replay: {}", campaign.replay(*seed))
-        };
-        let failures: Vec<String> = tally.failed.iter().map(describe).collect();
-        assert!(failures.is_empty(), "{}", failures.join("\n"));
+        let tally = run(fixed);
         missing.retain(|path| !tally.zookeeper.contains_key(path));
-        (first, seeds) = (tally.next, 2);
+        fixed = tally.next..tally.next + 2;
     }
 }
 

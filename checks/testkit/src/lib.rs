@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | random numbers that a seed repeats | [`Random`] |
 //! | a temporary directory | [`TempDir`] |
-//! | the length of a campaign: short by default, full on request | [`campaign`] |
+//! | the length and the seeds of a campaign | [`campaign`] |
 //! | a disk whose faults the test chooses | [`disk`] |
 //! | a function that runs before each call to a disk | [`hooked`] |
 //! | the search for a linearization of a history | [`linearizability`] |

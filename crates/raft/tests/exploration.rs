@@ -3,13 +3,11 @@
 //! logs are compacted and snapshots installed, leadership is handed over, and everybody reads. All invariants
 //! hold throughout, and a healed cluster recovers.
 
-use std::panic::AssertUnwindSafe;
-
 use crate::common::explore::{Mood, Seen, disturb, equip, must_recover};
 use crate::common::{Cluster, members, n};
 use quorate_raft::{ChangeEnd, Limits, Membership};
 use quorate_testkit::Random;
-use quorate_testkit::campaign::short_or_full;
+use quorate_testkit::campaign::{Seeds, short_or_full, with_replay};
 
 /// A cluster of a random shape; small limits, so that flow control takes part.
 fn any_cluster(chance: &mut Random) -> Cluster {
@@ -63,24 +61,20 @@ fn one_run(seed: u64, seen: &mut Seen) {
 
 #[test]
 fn random_lives_keep_every_invariant_and_recover() {
-    // QUORATE_SEEDS=N explores further; QUORATE_SEED=S replays one run.
-    let number = |name| {
-        std::env::var(name)
-            .ok()
-            .and_then(|value| value.parse::<u64>().ok())
-    };
-    let seeds = match number("QUORATE_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("QUORATE_SEEDS").unwrap_or(short_or_full(400, 2000)),
-    };
-    let whole = seeds.end - seeds.start > 100;
-    let mut seen = Seen::new();
-    for seed in seeds {
-        let run = std::panic::catch_unwind(AssertUnwindSafe(|| one_run(seed, &mut seen)));
-        if let Err(panic) = run {
-            eprintln!("replay: QUORATE_SEED={seed} cargo test -p quorate-raft --test all exploration");
-            std::panic::resume_unwind(panic);
-        }
+    let seeds = Seeds::new(short_or_full(200, 2000), 200);
+    let (mut seen, mut ignored) = (Seen::new(), Seen::new());
+    for seed in seeds.all() {
+        let seen = if seeds.fixed.contains(&seed) {
+            &mut seen
+        } else {
+            &mut ignored
+        };
+        with_replay(seed, "-p quorate-raft --test all exploration", || {
+            one_run(seed, seen)
+        });
+    }
+    if seeds.fixed.is_empty() {
+        return;
     }
     println!("{seen:?}");
     let kinds = [
@@ -119,7 +113,7 @@ fn random_lives_keep_every_invariant_and_recover() {
         "coup",
         "would serve by its lease",
     ];
-    for kind in kinds.into_iter().filter(|_| whole) {
+    for kind in kinds {
         assert!(
             seen.contains_key(kind) && seen[kind] > 0,
             "'{kind}' never happened"

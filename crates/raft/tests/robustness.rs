@@ -8,6 +8,7 @@ use quorate_raft::{
     invariants,
 };
 use quorate_testkit::Random;
+use quorate_testkit::campaign::{Seeds, with_replay};
 
 /// A driver takes the effects only when it is told that there may be some.
 #[test]
@@ -153,58 +154,64 @@ fn an_append_whose_terms_fall_below_what_is_committed_is_ignored() {
 /// from the ends.
 #[test]
 fn no_message_makes_a_node_panic() {
-    for seed in 0..3000 {
-        let chance = &mut Random(seed);
-        let mut c = Cluster::with_logs(&[&[1, 1, 2], &[1, 1], &[1, 3]], 0);
-        c.limits = Limits {
-            max_append_bytes: 20,
-            ..Limits::default()
-        };
-        if chance.one_in(2) {
-            c.elect(n(3));
-        }
-        let mut raft = c.node(chance.pick(&[n(3), n(2)])).raft.take().unwrap();
-        for _ in 0..60 {
-            let from = n(chance.below(5));
-            let message = any_message(chance);
-            raft.step(Input::Message {
+    for seed in Seeds::new(1500, 1500).all() {
+        with_replay(seed, "-p quorate-raft --test all no_message_makes", || {
+            hear_anything(seed)
+        });
+    }
+}
+
+fn hear_anything(seed: u64) {
+    let chance = &mut Random(seed);
+    let mut c = Cluster::with_logs(&[&[1, 1, 2], &[1, 1], &[1, 3]], 0);
+    c.limits = Limits {
+        max_append_bytes: 20,
+        ..Limits::default()
+    };
+    if chance.one_in(2) {
+        c.elect(n(3));
+    }
+    let mut raft = c.node(chance.pick(&[n(3), n(2)])).raft.take().unwrap();
+    for _ in 0..60 {
+        let from = n(chance.below(5));
+        let message = any_message(chance);
+        raft.step(Input::Message {
+            from,
+            message: message.clone(),
+        });
+        if let (Body::InstallSnapshot { last }, true) = (&message.body, chance.one_in(2)) {
+            let meta = SnapMeta {
+                last: *last,
+                config: any_config(chance),
+            };
+            raft.step(Input::SnapshotStaged {
                 from,
-                message: message.clone(),
+                term: message.term,
+                meta: Box::new(meta),
             });
-            if let (Body::InstallSnapshot { last }, true) = (&message.body, chance.one_in(2)) {
-                let meta = SnapMeta {
-                    last: *last,
-                    config: any_config(chance),
-                };
-                raft.step(Input::SnapshotStaged {
-                    from,
-                    term: message.term,
-                    meta: Box::new(meta),
-                });
-            }
-            match chance.below(10) {
-                0 => raft.step(Input::Fired(Timer::Election)),
-                1 => raft.step(Input::Fired(Timer::Fresh)),
-                2 => raft.step(Input::Fired(Timer::Heartbeat)),
-                3 => raft.step(Input::Propose { token: 1, size: 7 }),
-                4 => raft.step(Input::Read {
-                    token: 1,
-                    forward: true,
-                }),
-                5..8 => {
-                    let effects = raft.take_effects();
-                    if let Some(write) = effects.write {
-                        raft.step(Input::Persisted(write.id));
-                    }
-                    if let Some(range) = effects.apply {
-                        raft.step(Input::Applied(range.last.index));
-                    }
-                    if let Some(meta) = effects.restore {
-                        raft.step(Input::Applied(meta.last.index));
-                    }
+        }
+        match chance.below(10) {
+            0 => raft.step(Input::Fired(Timer::Election)),
+            1 => raft.step(Input::Fired(Timer::Fresh)),
+            2 => raft.step(Input::Fired(Timer::Heartbeat)),
+            3 => raft.step(Input::Propose { token: 1, size: 7 }),
+            4 => raft.step(Input::Read {
+                token: 1,
+                forward: true,
+            }),
+            5..8 => {
+                let effects = raft.take_effects();
+                if let Some(write) = effects.write {
+                    raft.step(Input::Persisted(write.id));
                 }
-                _ => {}
+                if let Some(range) = effects.apply {
+                    raft.step(Input::Applied(range.last.index));
+                }
+                if let Some(meta) = effects.restore {
+                    raft.step(Input::Applied(meta.last.index));
+                }
             }
+            _ => {}
         }
     }
 }

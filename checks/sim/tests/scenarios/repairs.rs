@@ -3,11 +3,11 @@
 use quorate_base::NodeId;
 use quorate_node::repair::{RepairObstacle, RepairPhase};
 use quorate_raft::{Priority, Promote};
-use quorate_sim::campaign::Campaign;
+use quorate_sim::campaign::{Campaign, Tally};
 use quorate_sim::failure::Failure;
 use quorate_sim::params::{MS, SEC};
 use quorate_sim::scenario::Scenario;
-use quorate_testkit::campaign::short_or_full;
+use quorate_testkit::campaign::{Seeds, short_or_full};
 
 type Step = Result<(), Failure>;
 type Outcome = Result<(), Reported>;
@@ -283,11 +283,11 @@ fn a_repair_survives_a_crash_or_damage_in_every_phase() -> Outcome {
     Ok(())
 }
 
-#[test]
-fn stores_are_repaired_under_random_faults() {
+/// Runs seeds, which must all pass.
+fn run_campaign(seeds: std::ops::Range<u64>) -> Tally {
     let campaign = Campaign {
-        first: 0,
-        seeds: short_or_full(4, 24),
+        first: seeds.start,
+        seeds: seeds.end - seeds.start,
         operations: None,
         threads: std::thread::available_parallelism().map_or(2, usize::from),
         twice: false,
@@ -299,6 +299,17 @@ fn stores_are_repaired_under_random_faults() {
         |(seed, failure): (&u64, _)| format!("seed {seed}: {failure}\n  replay: {}", campaign.replay(*seed));
     let failures: Vec<String> = tally.failed.iter().map(describe).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+    tally
+}
+
+#[test]
+fn stores_are_repaired_under_random_faults() {
+    let Seeds { fixed, varying } = Seeds::new(short_or_full(2, 24), 2);
+    run_campaign(varying);
+    if fixed.is_empty() {
+        return;
+    }
+    let tally = run_campaign(fixed);
     for path in ["repairs", "damaged leaders", "starts under repair"] {
         assert!(
             tally.zookeeper.contains_key(path),

@@ -1,6 +1,7 @@
 //! Seeded runs of many groups against the model, with restarts and all kinds of budgets.
 
 use quorate_base::{GroupId, Index};
+use quorate_testkit::campaign::{Seeds, with_replay};
 use quorate_wal::ReadError;
 
 use super::{Rig, open, quiet_groups, random_op, segments};
@@ -33,42 +34,52 @@ fn check_read(rig: &Rig, random: &mut Random) {
 
 #[test]
 fn many_groups_match_the_model() {
-    for seed in 0..40 * thoroughness() {
-        let mut random = Random(seed);
-        let segment_bytes = random.pick(&[2048, 4096, 8192, 32_768]);
-        let budget = u64::from(segment_bytes) * random.pick(&[0, 3, 8]);
-        let groups = random.pick(&[2, 6, 60]);
-        let mut rig = Rig::new(segment_bytes);
-        rig.wal.set_budget(budget);
-        rig.append(&quiet_groups(random.pick(&[0, 4, 40]), &mut random));
-        for _ in 0..300 {
-            let mut after = rig.world.clone();
-            let count = 1 + random.below(8);
-            let ops: Vec<_> = (0..count)
-                .map(|_| random_op(&mut after, 0..groups, &mut random))
-                .collect();
-            rig.append(&ops);
-            match random.below(30) {
-                0 => {
-                    rig.check();
-                    rig.disk = rig.disk.after_random_crash(random.word());
-                    rig.wal = open(&rig.disk, segment_bytes).unwrap().0;
-                    rig.wal.set_budget(budget);
-                }
-                1..4 => rig.settle(),
-                4..8 => {
-                    for group in rig.wal.take_compaction_requests() {
-                        rig.compact(group.0);
-                    }
-                }
-                _ => drop(rig.wal.maintain().unwrap()),
-            }
-            check_read(&rig, &mut random);
-        }
-        rig.settle();
-        rig.check();
-        let on_disk: usize = rig.disk.files().values().map(Vec::len).sum();
-        assert_eq!(rig.wal.size(), on_disk as u64, "seed {seed}");
-        assert!(segments(&rig.disk)[0] > 1, "seed {seed} removed no segment");
+    let seeds = Seeds::new(40 * thoroughness() - 20, 20);
+    for seed in seeds.all() {
+        let rig = with_replay(seed, "-p quorate-wal --test all many_groups_match", || run(seed));
+        let has_cleaned = segments(&rig.disk)[0] > 1;
+        assert!(
+            has_cleaned || !seeds.fixed.contains(&seed),
+            "seed {seed} removed no segment"
+        );
     }
+}
+
+fn run(seed: u64) -> Rig {
+    let mut random = Random(seed);
+    let segment_bytes = random.pick(&[2048, 4096, 8192, 32_768]);
+    let budget = u64::from(segment_bytes) * random.pick(&[0, 3, 8]);
+    let groups = random.pick(&[2, 6, 60]);
+    let mut rig = Rig::new(segment_bytes);
+    rig.wal.set_budget(budget);
+    rig.append(&quiet_groups(random.pick(&[0, 4, 40]), &mut random));
+    for _ in 0..300 {
+        let mut after = rig.world.clone();
+        let count = 1 + random.below(8);
+        let ops: Vec<_> = (0..count)
+            .map(|_| random_op(&mut after, 0..groups, &mut random))
+            .collect();
+        rig.append(&ops);
+        match random.below(30) {
+            0 => {
+                rig.check();
+                rig.disk = rig.disk.after_random_crash(random.word());
+                rig.wal = open(&rig.disk, segment_bytes).unwrap().0;
+                rig.wal.set_budget(budget);
+            }
+            1..4 => rig.settle(),
+            4..8 => {
+                for group in rig.wal.take_compaction_requests() {
+                    rig.compact(group.0);
+                }
+            }
+            _ => drop(rig.wal.maintain().unwrap()),
+        }
+        check_read(&rig, &mut random);
+    }
+    rig.settle();
+    rig.check();
+    let on_disk: usize = rig.disk.files().values().map(Vec::len).sum();
+    assert_eq!(rig.wal.size(), on_disk as u64, "seed {seed}");
+    rig
 }
