@@ -2,6 +2,7 @@
 //! so small that a cluster hides their absence, since something later makes up for it.
 
 mod node;
+mod quorums;
 
 use crate::common::{append, heartbeat};
 use node::{N1, N2, N3, Node, one_of_three};
