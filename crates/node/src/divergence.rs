@@ -214,4 +214,30 @@ mod tests {
         );
         assert_eq!(hashes.outvoted_by(&config), None);
     }
+
+    #[test]
+    fn only_voters_outvote_a_member_and_both_majorities_must_agree() {
+        let config = Membership {
+            outgoing: [1, 2, 4, 5].map(NodeId).into(),
+            learners: [(NodeId(6), quorate_raft::Promote::Never)].into(),
+            removed: [NodeId(7)].into(),
+            ..Membership::of([1, 2, 3].map(NodeId))
+        };
+        for set in 0..64 {
+            let differs = |id: u64| id > 1 && set >> (id - 2) & 1 == 1;
+            let mut hashes = StateHashes::default();
+            hashes.record(Index(4), 0);
+            for id in 2..=7 {
+                hashes.compare(NodeId(id), Index(4), differs(id).into());
+            }
+            let count = |ids: &[u64]| ids.iter().filter(|id| differs(**id)).count();
+            let (new, old) = (count(&[2, 3]), count(&[2, 4, 5]));
+            assert_eq!(
+                hashes.outvoted_by(&config).is_some(),
+                new == 2 || old >= 2,
+                "{set:b}"
+            );
+            assert_eq!(hashes.has_majority(&config), new == 2 && old == 3, "{set:b}");
+        }
+    }
 }

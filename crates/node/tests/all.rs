@@ -2,6 +2,7 @@
 //! would be linked with everything below it.
 
 mod common;
+mod compaction;
 mod full_disks;
 mod groups;
 mod histories;

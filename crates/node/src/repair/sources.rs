@@ -176,4 +176,41 @@ mod tests {
         );
         assert_eq!(judge(5, &[(1, 8), (2, 8)], &[]).1, ids([]));
     }
+
+    #[test]
+    fn a_digest_wins_only_with_both_majorities_of_a_joint_configuration() {
+        let config = Membership {
+            outgoing: ids([1, 4, 5]),
+            learners: [(NodeId(6), quorate_raft::Promote::Never)].into(),
+            ..Membership::of(ids([1, 2, 3]))
+        };
+        // Each member has digest 1 or 2, or does not respond.
+        for case in 0..3u64.pow(6) {
+            let all = (1..=6).map(|id| (NodeId(id.into()), case / 3u64.pow(id - 1) % 3));
+            let digests: BTreeMap<_, _> = all.filter(|(_, digest)| *digest != 0).collect();
+            let with = |digest| {
+                digests
+                    .keys()
+                    .copied()
+                    .filter(|id| digests[id] == digest)
+                    .collect()
+            };
+            let (one, two): (BTreeSet<_>, BTreeSet<_>) = (with(1), with(2));
+            let wins = |ids: &BTreeSet<NodeId>| {
+                (ids & &config.voters).len() > 1 && (ids & &config.outgoing).len() > 1
+            };
+            let (confirmed, others) = if wins(&two) { (two, one) } else { (one, two) };
+            let judgment = Sources::default().judge(&config, &digests);
+            if wins(&confirmed) {
+                assert_eq!(judgment.confirmed, confirmed, "{digests:?}");
+                assert!(
+                    others.is_empty() || judgment.verdict == Verdict::Outliers(others),
+                    "{digests:?}"
+                );
+            } else {
+                assert!(judgment.confirmed.is_empty(), "{digests:?}");
+                assert!(!matches!(judgment.verdict, Verdict::Outliers(_)), "{digests:?}");
+            }
+        }
+    }
 }
