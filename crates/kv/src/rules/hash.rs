@@ -199,3 +199,6 @@ fn fold(hash: u32, tag: u8, key: &[u8], value: &[u8]) -> u32 {
     let parts: [&[u8]; 5] = [&[tag], key, value, &key_len.to_be_bytes(), &len.to_be_bytes()];
     parts.into_iter().fold(hash, crc32c::crc32c_append)
 }
+
+#[cfg(test)]
+mod tests;

@@ -285,3 +285,49 @@ fn a_crash_during_a_rebuild_never_loses_the_damaged_file() {
         assert!(disk.files()["store.corrupt"] == damaged, "crash at {nth}");
     }
 }
+
+#[test]
+fn every_outvoted_store_outlives_its_repair() {
+    let (at, snapshot, _) = source();
+    let (disk, mut outvoted) = (MemDisk::default(), Vec::new());
+    // The second store does not open, so a placeholder in memory stands in for it.
+    for whole in [bytes(&store(40)), flipped(&bytes(&store(60)), 9)] {
+        put(&disk, &whole);
+        disk.open("store", false).unwrap().sync().unwrap();
+        let (mut kv, _) = open_with_peers(&disk).unwrap();
+        kv.rebuild(at, &mut &snapshot[..]).unwrap();
+        outvoted.push(disk.files()["store.corrupt"].clone());
+        kv.keep_damaged().unwrap();
+        kv.repaired().unwrap();
+        drop(kv);
+        let files = disk.after_crash(&mut || false).files();
+        for (number, whole) in outvoted.iter().enumerate() {
+            let is_kept = files.values().any(|file| file == whole);
+            assert!(is_kept, "store {number} is not among {:?}", files.keys());
+        }
+    }
+}
+
+#[test]
+fn a_new_cluster_does_not_begin_with_a_damaged_or_suspect_store() {
+    let verify = |disk: &MemDisk| Kv::open_verified(disk.shared(), Options::default()).map(drop);
+    let whole = bytes(&store(100));
+    verify(&disk_of(&whole)).unwrap();
+    let suspect = disk_of(&whole);
+    suspect.open("store.suspect", true).unwrap();
+    assert!(verify(&suspect).is_err_and(|error| is_reported(&error)));
+
+    let (right, mut hidden) = (answers(&open(&disk_of(&whole)).unwrap()), 0);
+    for block in HEADER + 1..whole.len() / BLOCK {
+        let damaged = flipped(&whole, block * BLOCK + 9);
+        let read = disk_of(&damaged);
+        if open(&read).is_ok_and(|kv| answers(&kv) != right) {
+            hidden += 1;
+            assert!(
+                verify(&disk_of(&damaged)).is_err_and(|error| is_reported(&error)),
+                "block {block}"
+            );
+        }
+    }
+    assert!(hidden > 0, "some damage does not show when the store is opened");
+}
