@@ -80,8 +80,9 @@ class Faults:
 
     def alter(self, victims: list[Member], change: Callable[[Member], object], is_clean: bool = False) -> None:
         """Stops the victims, changes their directories, and starts them."""
-        for member in victims:
-            self.site.stop([member]) if is_clean else member.kill()
+        if is_clean:
+            self.site.stop(victims)
+        self.down(victims)
         with self.ledger.damage():
             for member in victims:
                 try:

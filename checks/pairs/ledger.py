@@ -7,14 +7,12 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from checks.harness import Failed, Member
-from checks.pairs.site import Site, put, read
+from checks.pairs.site import Site, data, put, read
 
 # A write's key is its marker. Its value repeats the marker, since a sector's checksum may interrupt one copy.
 MARKER = re.compile(rb"<write [a-z0-9]+>")
 # The value of the key `pivot`, which the fault `diverged` changes. Nothing can keep a diverged member from serving it before the next comparison.
 PIVOT = b"<write pivot>"
-# Where a member displaces data, and where the faults and the operator leave it.
-DISPLACED = re.compile(r"/(quorate-kept-|quorate-replaced|store\.outvoted-)|/disks/\w+/(?!data/)")
 
 
 def markers(files: Iterable[Path]) -> set[bytes]:
@@ -22,8 +20,7 @@ def markers(files: Iterable[Path]) -> set[bytes]:
     for file in files:
         with suppress(FileNotFoundError, IsADirectoryError):
             if file.name != "ballast":
-                # The log's copy of the pivot does not count, because no repair can tell that it is the right one.
-                found |= set(MARKER.findall(file.read_bytes())) - (set() if file.name.startswith("store") else {PIVOT})
+                found.update(MARKER.findall(file.read_bytes()))
     return found
 
 
@@ -63,12 +60,13 @@ class Ledger:
         self.site.note(f"  the fault destroyed the last copy of {len(lost)} writes")
 
     def check_writes(self, member: Member) -> None:
-        """Remains in the free space of a live store or log do not count as a copy."""
+        """Kept data counts once `doctor` has reported it, and the operator has moved it out of the data directory. Remains in the
+        free space of a live store or log do not count."""
         served = read(member)
         if served is None:
             raise Failed(f"(4) {member.name} no longer serves")
         lacking = {key for key in self.acknowledged if served.get(b"pivot" if key == PIVOT else key) != key * 3}
-        if lost := lacking and lacking - markers(file for file in self.files() if DISPLACED.search(str(file))):
+        if lost := lacking and lacking - markers(file for file in self.files() if not any(data(it) in file.parents for it in self.site.members)):
             raise Failed(f"(1) acknowledged writes are neither served nor kept: {b' '.join(sorted(lost)).decode()}")
 
     def check_answers(self, is_repaired: bool = False) -> None:

@@ -13,8 +13,9 @@ from checks.harness import Failed, Member, Timeout, wait_for
 from checks.pairs.ledger import Ledger
 from checks.pairs.site import DISK_SIZE, Site, call, data, mount, put, read
 
-# Findings about the machine's load or the recent past, which do not make a cluster unhealthy.
+# Findings about the machine's load, an upgrade or the recent past, which do not make a cluster unhealthy.
 IGNORED = {"disk", "network", "clocks", "requests", "elections", "restarts", "scrub", "versions"}
+PAST = re.compile(r"^repairs: n\d needed \d+ repairs|^peers: .*rejected")
 # How long advice must stay the same before it is followed. A recovery loses writes, so it gets more time to become unnecessary.
 DELAY, RECOVERY_DELAY = 3, 8
 Remedy = tuple[str, Callable[[], object]]
@@ -65,32 +66,38 @@ class Operator:
         self.kept = 0
 
     def findings(self) -> str:
-        """The warnings of `doctor` at each running member, one on each line."""
-        lines = set()
-        for member in self.site.running():
-            with suppress(ValueError, KeyError):
-                for it in json.loads(self.site.cli("doctor", "-o", "json", "--command-timeout=3s", at=member).stdout)["findings"]:
-                    if it["severity"] in ("warning", "critical") and it["check"] not in IGNORED:
-                        lines.add(f"{it['check']}: {it['message']} FIX: {it['fix']}")
+        """The warnings of `doctor`, one on each line. Two histories blame each other, so a leader's side is preferred."""
+        lines, leader = set(), self.site.leader()
+        for member in [leader] if leader else self.site.running():
+            result = self.site.cli("doctor", "-o", "json", at=member)
+            if '"findings"' not in result.stdout:
+                lines.add(f"`doctor` fails at {member.name}: {' '.join(result.stderr.split())}")
+                continue
+            for it in json.loads(result.stdout)["findings"]:
+                if it["severity"] in ("warning", "critical") and it["check"] not in IGNORED:
+                    lines.add(f"{it['check']}: {it['message']} FIX: {it['fix']}")
         return "\n".join(sorted(lines))
 
     def complaint(self, member: Member) -> str:
-        """Why a member has exited, or the last reason that it gave for waiting."""
-        if member.killed or (member.running() and call(member, "maintenance/status", {})):
+        """Why a member has exited, or the last reason that it gave for waiting or for rejecting a peer."""
+        if member.killed:
             return ""
         lines = member.log_text(member.began_at).splitlines()
+        if member.running() and call(member, "maintenance/status", {}):
+            return "".join([line for line in lines if "cluster ID mismatch" in line][-1:])
         lines = [line for line in lines if not line.startswith('{"level":"info"') and "peer is not reachable" not in line]
         return "\n".join(lines[-1 if member.running() else -3:])
 
-    def serves(self) -> bool:
-        """Whether every member runs, is listed once, and has a write that each voter has accepted."""
+    def outage(self) -> str:
+        """Empty if every member runs, is listed once, and has a write that each voter has accepted."""
         site, value = self.site, b"%d" % time.monotonic_ns()
-        if site.running() != site.members or not all(put(member, b"probe", value) for member in site.members if self.votes(member)):
-            return False
+        for member in site.members:
+            if not member.running() or (member in site.voters and not (self.votes(member) and put(member, b"probe", value))):
+                return f"{member.name} does not serve"
         listed = call(site.voters[0], "cluster/member/list", {}).get("members", [])
         if sorted((it.get("name", ""), it["peerURLs"]) for it in listed) != [(it.name, [it.place.peer_url]) for it in site.members]:
-            return False
-        return all(map(self.votes, site.voters)) and all((read(it, serializable=True) or {}).get(b"probe") == value for it in site.members)
+            return f"the members are {listed}"
+        return ", ".join(f"{it.name} lacks a write" for it in site.members if (read(it, serializable=True) or {}).get(b"probe") != value)
 
     def votes(self, member: Member) -> bool:
         return not call(member, "maintenance/status", {}).get("isLearner")
@@ -113,6 +120,8 @@ class Operator:
             if re.search("move it away|use another data directory|restart it with an empty data directory", log) or re.search(
                     rf"({name} has committed entries|at the address of {name}).*move the directory away", doctor):
                 yield f"move the data of {name} away", partial(rejoin, site, member, moves_data=True)
+            elif "how their data directories were created" in log and re.search(rf"^quorum: No response from [n\d, ]*{name}", doctor, re.M):
+                yield f"move the data of {name} away", partial(rejoin, site, member, moves_data=True)
             elif "--auto-rejoin" in log and not member.running():
                 yield f"start {name} with --auto-rejoin", partial(rejoin, site, member)
         if advice := re.search(r"--recover-from (n\d/[0-9a-f]+)", everything):
@@ -123,7 +132,7 @@ class Operator:
         if "run `quorate recover` on a member with an intact store" in doctor:
             yield "recover from an intact store", partial(self.recover_from_intact, doctor)
 
-    def recover_from(self, value: str | None) -> None:
+    def recover_from(self, value: str) -> None:
         self.site.stop(self.site.members)
         for member in self.site.members:
             member.set_flag("--recover-from", value)
@@ -156,19 +165,19 @@ class Operator:
         advised, since = "", 0.0
         while True:
             self.ledger.check_answers()
-            serves, doctor = self.serves(), self.findings()
+            outage, doctor = self.outage(), self.findings()
             logs = {member: self.complaint(member) for member in site.members}
-            if serves:
+            if not outage:
                 for path in re.findall(r"that the cluster lacks: (\S+) FIX: Run `quorate diff", doctor):
                     if Path(path).exists():
                         self.archive(Path(path))
-                if not re.sub(r".*(needed \d+ repairs|^peers: .*rejected).*\n?", "", doctor, flags=re.M) and site.cli("scrub", at=site.voters[0]).returncode == 0:
-                    for member in site.members:
-                        member.set_flag("--recover-from", None)
-                    return
+                if all(map(PAST.search, doctor.splitlines())):
+                    if (scrub := site.cli("scrub", at=site.voters[0])).returncode == 0:
+                        return
+                    outage = f"`quorate scrub` fails: {' '.join((scrub.stdout + scrub.stderr).split())}"
             states = [f"{it.name} ({'runs' if it.running() else f'exit {it.process.returncode}'}): {log}" for it, log in logs.items()]
-            if seen != (seen := "\n".join([doctor, *states])):
-                site.note(f"diagnostics:\n{seen}")
+            if seen != (seen := re.sub(r"\d+", "", text := "\n".join([outage, doctor, *states]))):
+                site.note(f"diagnostics:\n{text}")
             # A remedy that has not helped twice gives way to the next.
             name, action = next((it for it in self.remedies(doctor, logs) if self.applied[it[0]] < 2), ("", lambda: None))
             if name != advised:
@@ -179,6 +188,6 @@ class Operator:
                 action()
                 advised, deadline = "", time.monotonic() + Timeout.seconds
             if time.monotonic() > deadline:
-                tried = f"(4) the cluster is not healthy after: {', '.join(self.applied)}"
-                raise Failed(tried if self.applied else "(3) the cluster is not healthy, and no diagnostic names a remedy")
+                tried = f"(4) not healthy after the remedies [{'; '.join(self.applied)}]"
+                raise Failed(f"{tried if self.applied else '(3) no diagnostic names a remedy'}: {outage or doctor}")
             time.sleep(0.5)

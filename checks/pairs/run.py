@@ -79,6 +79,10 @@ class Run:
         self.ledger.check_answers(is_repaired=True)
         self.ledger.check_writes(self.site.voters[0])
         self.site.note("healthy")
+        # The flags of a remedy do not apply to later starts.
+        for member in self.site.members:
+            member.set_flag("--recover-from", None)
+            member.set_flag("--auto-rejoin", str(self.case.policy == "auto").lower())
 
     def play(self) -> None:
         case = self.case

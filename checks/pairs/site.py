@@ -17,7 +17,7 @@ Json = dict[str, Any]
 # `doctor` warns about less than 1 GB of free space. A tmpfs takes memory only for what is written.
 DISK_SIZE = "2g"
 # The daily checks run often enough to find damage during a case.
-TIMERS = ["--scrub-interval=4s", "--corrupt-check-time=3s"]
+TIMERS = ["--scrub-interval=15s", "--corrupt-check-time=3s"]
 
 
 def encode(data: bytes) -> str:
@@ -56,7 +56,6 @@ class Site:
 
     def __init__(self, dir: Path, current: str, initial: str, has_learner: bool, rejoins: bool, rng: random.Random) -> None:
         self.dir, self.current, self.rng, self.cleanup = dir, current, rng, ExitStack()
-        self.close = self.cleanup.close
         # Clones, and the members of a twin cluster.
         self.clones: list[Member] = []
         self.twins: list[Member] = []
@@ -67,14 +66,18 @@ class Site:
             is_learner = name == "n4"
             flags = member_flags(name, place, places if is_learner else places[:3])
             flags += [f"--initial-cluster-state={'existing' if is_learner else 'new'}", f"--auto-rejoin={str(rejoins).lower()}"]
-            self.members.append(self.process(name, place, [initial, "serve", *flags, *TIMERS], name))
+            self.members.append(self.process(name, place, [initial, "serve", "--exit-with-parent", *flags, *TIMERS], name))
         self.voters, self.learners = self.members[:3], self.members[3:]
 
     def process(self, name: str, place: Place, command: list[str], log: str) -> Member:
-        member = Member(name, place, command, self.dir / f"{log}.log")
+        member = Member(name, place, command, self.dir / f"{log}.log", stdin=subprocess.PIPE)
         self.processes.append(member)
-        self.cleanup.callback(member.kill)
         return member
+
+    def close(self) -> None:
+        for member in self.processes:
+            member.kill()
+        self.cleanup.close()
 
     def mount_disks(self) -> None:
         for member in self.members:
