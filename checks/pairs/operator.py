@@ -129,7 +129,7 @@ class Operator:
         for member, log in logs.items():
             if not member.running() and "lost, start it with `--auto-rejoin`" in doctor:
                 yield f"start {member.name} with --auto-rejoin", partial(rejoin, site, member)
-        if "run `quorate recover` on a member with an intact store" in doctor:
+        if "run `quorate recover` on a member with an intact store" in doctor or "The CORRUPT alarm is active" in doctor:
             yield "recover from an intact store", partial(self.recover_from_intact, doctor)
 
     def recover_from(self, value: str) -> None:
