@@ -65,7 +65,7 @@ impl Fixture {
 }
 
 /// The error of the client and that of the server, as they are logged.
-async fn handshake(client: TlsOptions, server: TlsOptions, host: &str) -> [Option<String>; 2] {
+pub async fn handshake(client: TlsOptions, server: TlsOptions, host: &str) -> [Option<String>; 2] {
     let (client, server) = (Tls::new(client).unwrap(), Tls::new(server).unwrap());
     let (ours, theirs) = duplex(64 << 10);
     let connect = async {

@@ -1,5 +1,7 @@
 //! Members that connect over TLS, by the code of the guide.
 
+mod identities;
+
 use crate::common;
 use crate::examples::ports;
 
@@ -8,6 +10,7 @@ use common::*;
 use quorate::tls::{TlsOptions, TlsTransport};
 use quorate::*;
 use quorate_node::handshake::{ANSWER_HEAD, Answer, FEATURE_LEVEL, Hello, NodeInfo, Verdict, answer_len};
+use quorate_node::rejoin::Reply;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The code of the guide, unchanged.
@@ -134,15 +137,25 @@ async fn greet(with: &TlsOptions, address: &str, from: u64) -> std::io::Result<A
             ..hello
         },
     };
+    let (head, body) = exchange(with, address, &hello).await?;
+    Ok(Answer::decode(&head, body.into()).unwrap())
+}
+
+/// Sends a greeting, and returns the head and the body of the response.
+async fn exchange(
+    with: &TlsOptions,
+    address: &str,
+    hello: &Hello,
+) -> std::io::Result<([u8; ANSWER_HEAD], Vec<u8>)> {
     let transport = TlsTransport::outgoing(with.clone()).unwrap();
     let mut stream = within(transport.connect(address)).await?;
     stream.write_all(&hello.encode()).await?;
     stream.flush().await?;
     let mut head = [0; ANSWER_HEAD];
     within(stream.read_exact(&mut head)).await?;
-    let mut body = vec![0; answer_len(&head).unwrap()];
+    let mut body = vec![0; Reply::body_len(&head).unwrap_or_else(|| answer_len(&head).unwrap())];
     within(stream.read_exact(&mut body)).await?;
-    Ok(Answer::decode(&head, body.into()).unwrap())
+    Ok((head, body))
 }
 
 #[tokio::test]
