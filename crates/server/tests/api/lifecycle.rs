@@ -3,7 +3,7 @@
 
 mod client;
 mod pair;
-mod routes;
+pub mod routes;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

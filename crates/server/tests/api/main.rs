@@ -1,6 +1,7 @@
 //! Tests of the server as a client sees it, over real sockets in one process. Each concern has a module.
 //! `support` is shared.
 
+mod access;
 mod archive;
 mod archive_repair;
 mod auth;
