@@ -1,4 +1,8 @@
-"""An operator who does only what the diagnostics say. A remedy is chosen by their words, never by knowledge of the faults."""
+"""An operator who does what the diagnostics say. A remedy is chosen by their words, not by knowledge of the faults.
+
+Three remedies need more than those words: the manual's procedure for a CORRUPT alarm, moving away the data of a member that logs
+`cluster ID mismatch`, and starting the members when none runs that could be asked.
+"""
 
 import json
 import re
@@ -84,7 +88,7 @@ class Operator:
             return ""
         lines = member.log_text(member.began_at).splitlines()
         if member.running() and call(member, "maintenance/status", {}):
-            return "".join([line for line in lines if "cluster ID mismatch" in line][-1:])
+            return "".join([line for line in lines if re.search("cluster ID mismatch|cannot rebuild its state", line)][-1:])
         lines = [line for line in lines if not line.startswith('{"level":"info"') and "peer is not reachable" not in line]
         return "\n".join(lines[-1 if member.running() else -3:])
 
@@ -112,7 +116,8 @@ class Operator:
             if "Address already in use" in log or re.search(f"answers at the address of {name}.*resolves to the right host", doctor):
                 if any(twin.running() and twin.place.peer_url == member.place.peer_url for twin in site.twins):
                     yield "stop the process at a member's address", partial(evict_twins, site)
-        if re.search(r"Start (each member|the members|any voter) that (is|are) down|start the other members|waiting for n\d", everything, re.I):
+        start = r"Start (each member|the members|any voter) that (is|are) down|start the other members|start or add one|waiting for n\d"
+        if re.search(start, everything, re.I) or not site.running():
             if down := [member for member, log in logs.items() if member.killed or re.search("No space left|already in use|responded", log)]:
                 yield "start the members that are down", partial(site.start, down)
         for member, log in logs.items():
