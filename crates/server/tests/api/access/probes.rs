@@ -352,8 +352,9 @@ pub fn others(user: &str, role: &str) -> Vec<Probe> {
             [Need::Be(user.into())]),
         Probe::new(Request::etcd::<pb::AuthRoleGetRequest>("Auth/RoleGet", "auth/role/get", json!({"role": role})),
             [Need::Role(role.into())]),
+        // No permission includes the reserved keys, not even one for all keys.
         Probe::new(Request::etcd::<pb::RangeRequest>("KV/Range", "kv/range", with_span(&reserved, none())),
-            [Read(reserved.clone())]),
+            [Need::Root]),
         Probe::new(Request::admin("keys/search", json!({"prefix": prefix, "contains": base64("-")})), []),
         Probe::new(Request::admin("du", json!({"prefix": prefix, "depth": 8})), []),
     ];
