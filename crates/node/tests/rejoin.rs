@@ -76,6 +76,7 @@ fn a_replacement_is_granted_once_and_keeps_the_role() {
     ] {
         let evidence = confirmed(empty(n), NOW);
         let grant = judge(&config, NodeId(n), &evidence).unwrap();
+        assert_ne!(grant.id, NodeId(n), "a member that has started gets a new ID");
         let after = config.after(&grant.changes).unwrap();
         assert!(after.removed.contains(&NodeId(n)) && is_replacement(&after, grant.id));
         assert_eq!(
