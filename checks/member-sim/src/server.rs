@@ -123,7 +123,7 @@ async fn heal(cluster: &Cluster<'_>) -> Result<Vec<Remedy>, String> {
             return Err(format!("{problem}, even after {remedies:x?}"));
         }
         match cluster.intervene(&mut tried).await {
-            Some(Remedy::RestoreBackup) if cluster.has_usable_data() => {
+            Some(Remedy::RestoreBackup) if cluster.newest_intact().is_some() => {
                 return Err("the members ask for a backup, although one of them has usable data".into());
             }
             Some(Remedy::RestoreBackup) => {

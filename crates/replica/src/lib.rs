@@ -39,6 +39,7 @@ mod clock;
 mod cluster;
 mod diagnostics;
 mod error;
+#[doc(hidden)]
 pub mod files;
 mod forwarding;
 mod gate;

@@ -44,7 +44,8 @@ impl Cluster<'_> {
     /// Whatever replaces a file must be complete first.
     fn check_removals(&self, machine: &Machine<'_>) -> Result<(), String> {
         for (file, markers) in machine.volume.take_erased() {
-            let lost = &markers & &self.ledger.acknowledged.borrow();
+            // A member drops the log before its store, without knowing that the store has diverged.
+            let lost = &(&markers & &self.ledger.acknowledged.borrow()) - &self.ledger.falsified.borrow();
             if !lost.is_empty() && !IN_TRANSIT.contains(&&*file) {
                 return Err(format!(
                     "{} has removed `{file}`, its last copy of the writes {lost:?}",
@@ -140,30 +141,39 @@ impl Cluster<'_> {
     /// The last checks. `is_healthy` says that the cluster is healthy, and that a scrub has found nothing.
     pub async fn check_end(&self, is_healthy: bool) -> Result<(), String> {
         self.check().await?;
-        let mut present = self.idle_markers();
-        let mut served: Option<Rows> = None;
+        // The clients are still writing.
+        let ledger = &self.ledger;
+        let (acknowledged, at_home) = (
+            ledger.acknowledged.borrow().clone(),
+            ledger.acknowledged_at_home.borrow().clone(),
+        );
+        let (mut present, mut rows) = (self.idle_markers(), Rows::new());
+        if is_healthy {
+            rows = ledger
+                .read(&self.members[0], Read::Linearizable)
+                .await
+                .ok_or("a healthy member serves no read")?;
+        }
         for machine in self.all_machines() {
             let is_member = self.members.iter().any(|member| Rc::ptr_eq(member, &machine));
             if !is_healthy || !is_member {
                 present.extend(machine.volume.markers());
                 continue;
             }
-            // The live files of a member count only with what it serves, and not with what is left in their free space.
-            let rows = self
-                .ledger
+            let own = ledger
                 .read(&machine, Read::Local)
                 .await
                 .ok_or("a healthy member serves no read")?;
-            let first = served.get_or_insert(rows.clone());
-            if let Some((number, _)) = first
+            if let Some((number, _)) = own
                 .iter()
-                .find(|(number, value)| rows.get(number) != Some(value))
+                .find(|(number, value)| rows.get(number).is_some_and(|first| first != value))
             {
                 return Err(format!(
                     "{} differs from the first member in the key of write {number}",
                     machine.label
                 ));
             }
+            // Other files count only with what the member serves, and not with what is left in their free space.
             let kept = report(&machine)
                 .await
                 .ok_or("a healthy member gives no report")?
@@ -177,20 +187,15 @@ impl Cluster<'_> {
                     .flat_map(|data| data.markers(&is_kept)),
             );
         }
-        let served: Markers = served
-            .iter()
-            .flatten()
-            .filter_map(|(_, value)| marker::parse(value))
-            .collect();
-        let lost =
-            &(&(&*self.ledger.acknowledged.borrow() - &self.ledger.destroyed.borrow()) - &present) - &served;
+        let served: Markers = rows.values().filter_map(|value| marker::parse(value)).collect();
+        let lost = &(&(&acknowledged - &ledger.destroyed.borrow()) - &present) - &served;
         if !lost.is_empty() {
             return Err(format!(
                 "the acknowledged writes {lost:?} survived the faults, but are neither served nor kept"
             ));
         }
         if self.is_lossless.get() {
-            let missing = &*self.ledger.acknowledged_at_home.borrow() - &served;
+            let missing = &at_home - &served;
             if !missing.is_empty() {
                 return Err(format!(
                     "the writes {missing:?} are not served, although a majority has kept its data"

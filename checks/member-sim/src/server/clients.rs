@@ -34,6 +34,8 @@ pub struct Ledger {
     pub acknowledged_at_home: RefCell<Markers>,
     /// The writes whose last copy a fault has destroyed.
     pub destroyed: RefCell<Markers>,
+    /// The writes that a fault has replaced in some store.
+    pub falsified: RefCell<Markers>,
     /// The calls on the register.
     pub calls: RefCell<Vec<Call<Bytes>>>,
 }

@@ -136,11 +136,13 @@ impl<'a> Cluster<'a> {
     /// The writes that some disk has.
     pub fn markers(&self) -> Markers {
         let mut markers = self.idle_markers();
-        markers.extend(
-            self.all_machines()
-                .iter()
-                .flat_map(|machine| machine.volume.markers()),
-        );
+        for machine in self.all_machines() {
+            // The log still has the right value of a falsified key, but no member would ever read it again.
+            let is_usable = |number: &u32| {
+                !machine.is_falsified.get() || !self.ledger.falsified.borrow().contains(number)
+            };
+            markers.extend(machine.volume.markers().into_iter().filter(is_usable));
+        }
         markers
     }
 

@@ -191,10 +191,14 @@ impl<'a, 'b> Faults<'a, 'b> {
             }
             Fault::Diverged => {
                 // A store that the first fault has removed or corrupted stays as it is.
-                if let Err(error) = machine.offline(|| falsify_store(is_rare.then_some(&machine.label))) {
-                    world
+                match machine.offline(|| falsify_store(is_rare.then_some(&machine.label))) {
+                    Ok(number) => {
+                        cluster.ledger.falsified.borrow_mut().insert(number);
+                        machine.is_falsified.set(true);
+                    }
+                    Err(error) => world
                         .journal
-                        .log("fault", &format!("the store of {} stays: {error}", machine.label));
+                        .log("fault", &format!("the store of {} stays: {error}", machine.label)),
                 }
             }
             Fault::Upgrade => machine.flags.borrow_mut().features = super::CURRENT_LEVEL,
@@ -213,6 +217,7 @@ impl<'a, 'b> Faults<'a, 'b> {
         let mut clone = Machine::new(world, format!("clone-{}", flags.name), HOME, flags);
         clone.address = address;
         clone.replace_data(original.volume.copy(DATA));
+        clone.is_falsified.set(original.is_falsified.get());
         clone.start();
         cluster.clones.borrow_mut().push(Rc::new(clone));
     }
@@ -276,8 +281,9 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// Writes the store again, with a wrong value for its first key. Stores that get the same `variant` agree.
-fn falsify_store(variant: Option<&String>) -> io::Result<()> {
+/// Writes the store again, with a wrong value for its first key, and returns that key's number. Stores that get the
+/// same `variant` agree.
+fn falsify_store(variant: Option<&String>) -> io::Result<u32> {
     let disk = Arc::new(DirDisk::open(DATA)?);
     if !Kv::exists(&*disk)? {
         return Err(io::ErrorKind::NotFound.into());
@@ -293,7 +299,8 @@ fn falsify_store(variant: Option<&String>) -> io::Result<()> {
     let Some(first) = rows.first().filter(|row| row.key.starts_with(&all_keys().key)) else {
         return Err(io::Error::other("it has no keys"));
     };
-    let wrong = put(number_of(&first.key), format!("{WRONG} {variant:?}").into());
+    let number = number_of(&first.key);
+    let wrong = put(number, format!("{WRONG} {variant:?}").into());
     let right = rows[1..].iter().map(|row| quorate_kv::PutRequest {
         key: row.key.clone(),
         value: row.value.clone(),
@@ -318,5 +325,5 @@ fn falsify_store(variant: Option<&String>) -> io::Result<()> {
     while let Some(job) = store.job(true) {
         job()?;
     }
-    Ok(())
+    Ok(number)
 }

@@ -4,11 +4,10 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::NodeId;
 use quorate_replica::Replica;
 use tokio::time::timeout;
 
-use super::serve::{DATA, Exit, Flags, Shared, serve};
+use super::serve::{DATA, Exit, Flags, Identity, Shared, serve};
 use crate::world::{Port, Process, Site, Tree, Volume, World, lock};
 
 /// A clean shutdown that takes longer is ended by a kill.
@@ -27,9 +26,11 @@ pub struct Machine<'a> {
     pub volume: Volume,
     /// Its real data directory, while another is mounted in its place.
     pub unmounted: RefCell<Option<Tree>>,
+    /// A fault has put a wrong value into the store of its present directory.
+    pub is_falsified: Cell<bool>,
     current: RefCell<Option<Started>>,
     /// The ID under which its present directory must never start again, by repair rule 1.
-    forbidden: Cell<Option<NodeId>>,
+    forbidden: Cell<Option<Identity>>,
     replaced_at: Cell<Duration>,
 }
 
@@ -50,6 +51,7 @@ impl<'a> Machine<'a> {
             flags: RefCell::new(flags),
             volume: world.volume(),
             unmounted: RefCell::default(),
+            is_falsified: Cell::default(),
             current: RefCell::default(),
             forbidden: Cell::default(),
             replaced_at: Cell::default(),
@@ -155,6 +157,7 @@ impl<'a> Machine<'a> {
     /// Puts another data directory in place, and returns the former.
     pub fn replace_data(&self, data: Option<Tree>) -> Option<Tree> {
         self.forbidden.set(None);
+        self.is_falsified.set(false);
         self.replaced_at.set(self.world.journal.now());
         self.volume.replace(DATA, data)
     }
@@ -217,7 +220,7 @@ impl<'a> Machine<'a> {
             .get()
             .filter(|id| ids.is_some_and(|ids| ids.contains(id)))
         {
-            Some(id) => Err(format!(
+            Some((_, id)) => Err(format!(
                 "{} has started again as {:x}, although that data was rejected",
                 self.label, id.0
             )),

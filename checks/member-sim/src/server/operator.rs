@@ -3,15 +3,17 @@
 
 use std::path::Path;
 use std::rc::Rc;
+use std::time::Duration;
 
 use quorate::recover::Recovery;
 use quorate_admin::repair::{ConflictKind, RepairState};
 use quorate_kv::{AlarmAction, AlarmKind};
 use quorate_replica::{Caller, recover};
+use tokio::time::sleep;
 
 use super::cluster::{Cluster, PATIENCE, VOTERS, report};
 use super::machine::Machine;
-use super::serve::DATA;
+use super::serve::{DATA, Flags};
 
 /// What an operator can do. The harmless ones come first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,6 +32,8 @@ pub enum Remedy {
     AddAgain,
     /// Restart all members with `--recover-from`.
     RecoverFrom(String, u64),
+    /// Recover the cluster from the newest of the members that are not damaged.
+    RecoverFromAnother,
     /// Choose an intact member, recover the cluster from it, and disarm the alarm.
     ChooseStore,
     /// No member has usable data.
@@ -37,9 +41,10 @@ pub enum Remedy {
 }
 
 /// The words by which a message names a remedy.
-const ADVICE: [(&str, Remedy); 14] = [
+const ADVICE: [(&str, Remedy); 16] = [
     ("no storage space", Remedy::FreeSpace),
     ("disk is full", Remedy::FreeSpace),
+    ("cluster ID mismatch", Remedy::CheckEnvironment),
     ("another cluster", Remedy::CheckEnvironment),
     ("use another data directory", Remedy::CheckEnvironment),
     ("still connected to the leader", Remedy::CheckEnvironment),
@@ -51,10 +56,11 @@ const ADVICE: [(&str, Remedy); 14] = [
     ("only if rejoining is enabled", Remedy::Rejoin),
     ("add it again", Remedy::AddAgain),
     ("has no member with this peer address", Remedy::AddAgain),
+    ("recover from another survivor", Remedy::RecoverFromAnother),
     ("restore a backup", Remedy::RestoreBackup),
 ];
 
-fn advice(message: &str) -> Vec<Remedy> {
+fn advice(message: &str, flags: &Flags) -> Vec<Remedy> {
     let named = ADVICE.iter().filter(|(words, _)| message.contains(words));
     let recovery = message.split_once("--recover-from ").and_then(|(_, rest)| {
         let (name, cluster) = rest.split_whitespace().next()?.split_once('/')?;
@@ -63,7 +69,18 @@ fn advice(message: &str) -> Vec<Remedy> {
             u64::from_str_radix(cluster, 16).ok()?,
         ))
     });
-    named.map(|(_, remedy)| remedy.clone()).chain(recovery).collect()
+    let instead = message.strip_prefix("not recovering, since ").and_then(|rest| {
+        let (name, _) = rest.split_once(" has a newer log: request the recovery from that member")?;
+        Some(Remedy::RecoverFrom(
+            name.to_owned(),
+            flags.recover_from.as_ref()?.1,
+        ))
+    });
+    named
+        .map(|(_, remedy)| remedy.clone())
+        .chain(recovery)
+        .chain(instead)
+        .collect()
 }
 
 /// The remedies that a member names.
@@ -72,15 +89,10 @@ async fn diagnose(machine: &Machine<'_>) -> Vec<Remedy> {
     let is_led = machine
         .replica()
         .is_some_and(|replica| replica.leader().is_some());
-    if !is_led {
-        remedies.extend(
-            machine
-                .warnings()
-                .iter()
-                .take(12)
-                .flat_map(|warning| advice(warning)),
-        );
-    }
+    let warnings = machine.warnings().into_iter().take(12);
+    remedies.extend(warnings.flat_map(|warning| advice(&warning, &machine.flags.borrow())));
+    // A member that has a leader has overcome its own problems.
+    remedies.retain(|remedy| !is_led || *remedy == Remedy::CheckEnvironment);
     match machine.exit() {
         Some(exit) if exit.suggests_rejoin => remedies.push(Remedy::Rejoin),
         // A service manager does this too.
@@ -161,7 +173,9 @@ impl<'a> Cluster<'a> {
             Remedy::FreeSpace => machine.volume.is_filled(),
             Remedy::Rejoin => !machine.flags.borrow().auto_rejoin,
             Remedy::AddAgain => self.leader().is_some(),
-            Remedy::RecoverFrom(..) | Remedy::RestoreBackup => self.leader().is_none(),
+            Remedy::RecoverFrom(..) | Remedy::RecoverFromAnother | Remedy::RestoreBackup => {
+                self.leader().is_none()
+            }
             _ => true,
         }
     }
@@ -192,7 +206,8 @@ impl<'a> Cluster<'a> {
                 self.add(leader, machine, is_learner).await?;
             }
             Remedy::RecoverFrom(name, cluster) => self.recover_from(name, *cluster).await,
-            Remedy::ChooseStore => self.choose_store().await?,
+            Remedy::RecoverFromAnother => self.recover_from_intact(false).await?,
+            Remedy::ChooseStore => self.recover_from_intact(true).await?,
             Remedy::RestoreBackup => {}
         }
         Ok(())
@@ -239,14 +254,13 @@ impl<'a> Cluster<'a> {
         recovered.map(drop).map_err(|error| error.to_string())
     }
 
-    async fn choose_store(&self) -> Result<(), String> {
-        self.members.iter().for_each(|machine| machine.kill());
-        let is_intact = |machine: &&Rc<Machine>| machine.offline(|| recover::verify(Path::new(DATA)).is_ok());
-        let Some(source) = self.voters().iter().find(is_intact) else {
+    async fn recover_from_intact(&self, moves_others_away: bool) -> Result<(), String> {
+        let Some(source) = self.newest_intact() else {
             self.start(&self.members).await;
             return Err("no member has an intact store".into());
         };
-        self.recover_offline(source, true).await?;
+        self.recover_offline(source, moves_others_away).await?;
+        sleep(Duration::from_secs(2)).await;
         let disarmed = source.call(PATIENCE * 20, |replica| async move {
             let caller = Caller::default();
             for alarm in replica.alarm(&caller, AlarmAction::Get, 0, None).await?.value {
@@ -262,10 +276,21 @@ impl<'a> Cluster<'a> {
             .map_err(|error| error.to_string())
     }
 
-    /// Whether a cluster could still be recovered from some voter.
-    pub fn has_usable_data(&self) -> bool {
+    /// Stops all members, and returns the best of those that `quorate recover` accepts. A comparison with a backup shows
+    /// which have the right values; among those, the newest log counts.
+    pub fn newest_intact(&self) -> Option<&Rc<Machine<'a>>> {
         self.members.iter().for_each(|machine| machine.kill());
-        let is_usable = |machine: &Rc<Machine>| machine.offline(|| recover::verify(Path::new(DATA)).is_ok());
-        self.voters().iter().any(is_usable)
+        let intact = self.members.iter().filter_map(|machine| {
+            let (remains, _) = machine.offline(|| recover::verify(Path::new(DATA))).ok()?;
+            Some((
+                (
+                    !machine.is_falsified.get(),
+                    remains.last_log.term,
+                    remains.last_log.index,
+                ),
+                machine,
+            ))
+        });
+        intact.max_by_key(|(last, _)| *last).map(|(_, machine)| machine)
     }
 }

@@ -16,6 +16,9 @@ use crate::world::lock;
 /// The data directory on every machine.
 pub const DATA: &str = "/data";
 
+/// The IDs of a cluster and of its member.
+pub type Identity = (u64, NodeId);
+
 /// The flags of a member.
 #[derive(Clone, Debug)]
 pub struct Flags {
@@ -45,10 +48,10 @@ pub struct Exit {
 pub struct Shared {
     pub replica: Mutex<Option<Arc<Replica>>>,
     pub exit: Mutex<Option<Exit>>,
-    /// The IDs under which its node has started.
-    pub started_as: Mutex<Vec<NodeId>>,
-    /// The ID whose data was rejected or lost while the node ran, and that other voters could replace.
-    pub rejected_as: Mutex<Option<NodeId>>,
+    /// The identities under which its node has started.
+    pub started_as: Mutex<Vec<Identity>>,
+    /// The identity whose data was rejected or lost while the node ran, and that other voters could replace.
+    pub rejected_as: Mutex<Option<Identity>>,
     /// Requests a clean shutdown.
     pub stop: Notify,
 }
@@ -215,7 +218,7 @@ async fn run(
         Err(error) => return Err(exit(error, false)),
     };
     let (node, mut had_leader) = (replica.node().clone(), false);
-    lock(&shared.started_as).push(replica.id());
+    lock(&shared.started_as).push((node.status().cluster, replica.id()));
     *lock(&shared.replica) = Some(replica);
     let ended = tokio::select! {
         biased;
@@ -238,7 +241,7 @@ async fn run(
     };
     let status = node.status();
     let is_rejected = matches!(fatal, Fatal::Refused(_)) && status.membership.voters.len() > 1;
-    *lock(&shared.rejected_as) = is_rejected.then_some(status.id);
+    *lock(&shared.rejected_as) = is_rejected.then_some((status.cluster, status.id));
     let has_no_conflict = node.repair_status().history.conflicts.is_empty();
     let failure = exit(&fatal, is_rejected && has_no_conflict && !rejoin.is_automatic());
     if rejoin.ended(&fatal, status, had_leader) {

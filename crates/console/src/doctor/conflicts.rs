@@ -1,6 +1,6 @@
 //! A part of the check `peers`: members whose histories conflict with the cluster's.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use quorate_admin::doctor::Severity::Critical;
 use quorate_admin::repair::ConflictKind;
@@ -15,21 +15,6 @@ pub(super) fn conflicts(evidence: &Evidence, check: &mut Check) {
             continue;
         };
         conflicts.extend(report.conflicts.iter().map(|it| ((it.member, it.kind), &it.name)));
-    }
-    // A conflict is mutual. Advice about the majority's data would come from the very member that is in the wrong.
-    let is_voter = |id| {
-        evidence
-            .cluster
-            .members
-            .iter()
-            .any(|it| it.id == id && !it.learner)
-    };
-    let voters = evidence.cluster.members.iter().filter(|it| !it.learner).count();
-    let opponents = BTreeSet::from_iter(conflicts.keys().map(|(id, _)| *id).filter(|id| is_voter(*id)));
-    if opponents.len() > voters / 2 {
-        return check.add(Critical, "The data of the responding member conflicts with that of a majority of the voters.".to_owned(),
-    "Check that all members have their own volumes mounted, and run `quorate doctor` at another member \
-             before you move any data or recover the cluster.");
     }
     for ((id, kind), name) in conflicts {
         let name = if name.is_empty() {
@@ -59,7 +44,14 @@ pub(super) fn conflicts(evidence: &Evidence, check: &mut Check) {
                 "The logs of the other members give the reason.",
             ),
         };
-        check.add(Critical, message, fix);
+        // A conflict is mutual, so the member that reports it may be the one that is in the wrong.
+        let caution = if evidence.cluster.has_quorum {
+            ""
+        } else {
+            "The responding member has no quorum, and may itself have the wrong data: run `quorate doctor` at the other \
+             members before you move any. "
+        };
+        check.add(Critical, message, format!("{caution}{fix}"));
     }
 }
 
@@ -71,6 +63,7 @@ pub(super) mod tests {
     use super::super::repairs::tests::report;
     use super::super::tests::Scene;
     use super::*;
+    use crate::cluster::health::tests::silence;
 
     pub fn conflict(scene: &mut Scene, kind: ConflictKind) {
         let mut conflict = Conflict::default();
@@ -92,30 +85,26 @@ pub(super) mod tests {
             assert!(finding.message.contains("n3") && finding.fix.unwrap().contains(remedy));
         }
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use quorate_admin::Id;
-    use quorate_admin::repair::Conflict;
-
-    use super::super::repairs::tests::report;
-    use super::super::tests::Scene;
-    use super::*;
 
     #[test]
-    fn a_member_that_conflicts_with_a_majority_does_not_advise_moving_their_data() {
+    fn a_member_without_a_quorum_does_not_advise_moving_the_data_of_others() {
         let mut scene = Scene::healthy();
-        for (id, advises_moving) in [(2, true), (3, false)] {
-            let mut conflict = Conflict::default();
-            (conflict.member, conflict.kind) = (Id(id), ConflictKind::Unrelated);
-            report(&mut scene).conflicts.push(conflict);
-            let finding = scene.worst("peers");
-            assert_eq!(finding.severity, Critical);
-            assert_eq!(
-                finding.fix.unwrap().contains("move the directory"),
-                advises_moving
-            );
+        conflict(&mut scene, ConflictKind::Unrelated);
+        assert!(!scene.worst("peers").fix.unwrap().contains("itself"));
+        for id in [2, 3] {
+            silence(&mut scene.members, id, quorate_admin::cluster::Contact::None);
         }
+        let findings = scene.findings("peers");
+        let conflict = findings
+            .iter()
+            .find(|it| it.message.contains("another cluster"))
+            .unwrap();
+        assert!(
+            conflict
+                .fix
+                .as_ref()
+                .unwrap()
+                .starts_with("The responding member has no quorum")
+        );
     }
 }

@@ -61,7 +61,7 @@ pub(super) fn space(evidence: &Evidence, check: &mut Check) {
             "NOSPACE" => no_space_fix(evidence),
             "CORRUPT" => {
                 "Start any voter that is down, and see the findings of `repairs` and `integrity`. If they name no member, the \
-                 stores differ without a majority: recover the cluster from the one that you trust (`quorate recover`)."
+                 stores may differ without a majority: run `quorate scrub`, and see \"If no majority agrees\" in the manual."
                     .into()
             }
             _ => "See `quorate alarm list`.".into(),

@@ -84,9 +84,13 @@ impl Scene {
         }
     }
 
+    pub fn findings(&self, check: &str) -> Vec<Finding> {
+        let findings = diagnosis_of(&self.evidence()).findings.into_iter();
+        findings.filter(|finding| finding.check == check).collect()
+    }
+
     pub fn worst(&self, check: &str) -> Finding {
-        let mut findings = diagnosis_of(&self.evidence()).findings.into_iter();
-        findings.find(|finding| finding.check == check).unwrap()
+        self.findings(check).remove(0)
     }
 }
 

@@ -67,8 +67,17 @@ fn is_ignored(path: &Path) -> io::Result<bool> {
         return Ok(true);
     }
 
-    if !fs::symlink_metadata(path).is_ok_and(|entry| entry.is_dir) {
-        return Ok(false);
+    match fs::symlink_metadata(path) {
+        Ok(entry) if entry.is_dir => {}
+        Err(error)
+            if !matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied
+            ) =>
+        {
+            return Err(error);
+        }
+        _ => return Ok(false),
     }
     let entries = match fs::list(path) {
         // A directory that may not be read counts as used.

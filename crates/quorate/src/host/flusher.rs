@@ -18,9 +18,6 @@ use crate::host::pool::{Lane, Pool};
 use crate::host::staging;
 use crate::host::work::catch_task_panic;
 
-/// How many jobs an outvoted machine gets to become durable.
-const MAX_FINAL_JOBS: usize = 16;
-
 /// An operation for the flusher.
 pub(crate) enum FlushOp<S> {
     /// Runs a job of the state machine.
@@ -168,7 +165,6 @@ fn rebuild<S: StateMachine>(
         // A machine keeps one copy at a time, and one that an earlier repair has left would take the place of this one.
         if keeps_damaged {
             machine.keep_damaged()?;
-            flush_outvoted(&mut *machine)?;
         }
         machine.rebuild(at, staged)
     });
@@ -204,25 +200,6 @@ fn rebuild<S: StateMachine>(
         machine.batch_applied();
     }
     Flushed::Rebuilt { machine, at, outcome }
-}
-
-/// Writes what an outvoted machine has only in memory. The log has those entries too, but drops them after the repair.
-fn flush_outvoted(machine: &mut impl StateMachine) -> io::Result<()> {
-    for _ in 0..MAX_FINAL_JOBS {
-        if machine.durable() >= machine.applied().index {
-            return Ok(());
-        }
-        match machine.job(true).map(|job| job()) {
-            Some(Ok(())) => {}
-            Some(Err(error)) if is_full(&error) => return Err(error),
-            Some(Err(_)) | None => break,
-        }
-    }
-    if machine.waits_for_room() {
-        return Err(io::ErrorKind::StorageFull.into());
-    }
-    tracing::warn!(durable = %machine.durable(), "the outvoted state is kept without its latest entries");
-    Ok(())
 }
 
 fn restored<S: StateMachine>(mut machine: Box<S>, at: LogId) -> Flushed<S> {

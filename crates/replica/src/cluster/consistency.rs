@@ -43,7 +43,7 @@ const MAX_UNDECIDED_PAUSE: Duration = Duration::from_secs(60);
 
 /// What to do when it is not known which member is right.
 const UNCLEAR: &str = "No majority of independent copies agrees: start the remaining members, or compare the keys with a \
-                       backup and recover the cluster from the member that is right";
+                       backup and follow \"If no majority agrees\" in the manual";
 
 /// The work that comparisons have in progress.
 #[derive(Debug, Default)]

@@ -395,6 +395,8 @@ impl<S: StateMachine> MachineHost<S> {
     /// Opens a view for another member's repair, and computes its digest.
     pub(crate) fn inspect(&mut self, stream: StreamId) {
         self.opens.push((stream, true));
+        // The digest may get this state outvoted. It is then kept as it is on the disk, since it takes no more jobs.
+        self.checkpoint(None);
     }
 
     pub(crate) fn save_ledger(&self, ledger: Ledger) {

@@ -23,7 +23,7 @@ impl Timer {
         let new = || {
             (
                 deadline,
-                Box::pin(sleep_until((began + Duration::from_nanos(deadline)).into())),
+                Box::pin(sleep_until(began + Duration::from_nanos(deadline))),
             )
         };
         self.0.get_or_insert_with(new).1.as_mut()

@@ -76,16 +76,16 @@ impl Passwords {
             return Err(LoginError::PasswordTooLong.into());
         }
         let cost = self.0.cost;
-        let hash = move || -> bcrypt::BcryptResult<String> {
-            let parts = bcrypt::hash_with_salt(
-                password,
-                cost,
-                quorate_env::random_bytes().expect("the system has random numbers"),
-            )?;
-            Ok(parts.format_for_version(bcrypt::Version::TwoB))
-        };
-        let hashed = self.0.work(hash).await?;
-        hashed.map_err(|error| Error::Internal(format!("cannot hash the password: {error}")))
+        let failed =
+            |error: &dyn std::fmt::Display| Error::Internal(format!("cannot hash the password: {error}"));
+        let salt = quorate_env::random_bytes().map_err(|error| failed(&error))?;
+        let hashed = self
+            .0
+            .work(move || bcrypt::hash_with_salt(password, cost, salt))
+            .await?;
+        Ok(hashed
+            .map_err(|error| failed(&error))?
+            .format_for_version(bcrypt::Version::TwoB))
     }
 
     /// Whether [`check`](Passwords::check) has accepted this password for this hash before.
