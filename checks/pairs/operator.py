@@ -54,11 +54,14 @@ def recover(site: Site, source: Member) -> str | None:
         result = site.cli(*command, "--confirm", cluster[1])
     if result.returncode:
         return result.stderr.strip()
+    request = re.search(r"--recover-from (\S+)", result.stdout)
     source.start()
     with suppress(Failed):
         wait_for("the recovered member", lambda: not source.running() or read(source) is not None, 10)
     for member in site.rng.sample(site.members, len(site.members)):
         if member is not source:
+            # Earlier releases do not print this flag.
+            member.set_flag("--recover-from", request[1] if request else None)
             rejoin(site, member)
     return None
 

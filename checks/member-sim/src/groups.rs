@@ -4,6 +4,8 @@ mod events;
 mod fleet;
 mod host;
 mod operator;
+#[cfg(test)]
+mod scripts;
 
 use std::time::Duration;
 

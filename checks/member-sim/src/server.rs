@@ -7,6 +7,8 @@ mod cluster;
 mod faults;
 mod machine;
 mod operator;
+#[cfg(test)]
+mod scripts;
 mod serve;
 
 use std::time::Duration;
@@ -31,18 +33,14 @@ const MAX_REMEDIES: usize = 10;
 pub fn run(case: Case, seed: u64) -> Run<Vec<Remedy>> {
     World::run(seed, async |world| {
         let flags = Flags {
-            name: String::new(),
-            members: Default::default(),
-            token: "token".into(),
-            joins: false,
             auto_rejoin: case.auto_rejoin,
-            recover_from: None,
             features: if case.has(Fault::Upgrade) {
                 PREVIOUS_LEVEL
             } else {
                 CURRENT_LEVEL
             },
             has_short_log: world.rng().chance(700_000),
+            ..Flags::default()
         };
         let has_learner = case.faults.iter().any(|(_, target)| *target == Target::Learner);
         let cluster = Cluster::new(

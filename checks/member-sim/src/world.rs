@@ -44,6 +44,17 @@ pub struct Run<T> {
 }
 
 impl<T> Run<T> {
+    /// The result of the scenario.
+    ///
+    /// # Panics
+    /// If a rule was violated. The message has `what` was run, and the end of the log.
+    #[track_caller]
+    pub fn expect_success(self, what: impl std::fmt::Display) -> T {
+        let end = &self.log[self.log.len().saturating_sub(200)..];
+        self.result
+            .unwrap_or_else(|violation| panic!("{what}: {violation}\n{}", end.join("\n")))
+    }
+
     /// Converts the result.
     pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Run<U> {
         let Run { result, hash, log } = self;

@@ -6,9 +6,7 @@ use quorate_member_sim::{Run, groups, server};
 use quorate_testkit::campaign::{Seeds, short_or_full};
 
 fn passed<T>(run: Run<T>, case: impl Display, seed: u64) -> T {
-    let end = &run.log[run.log.len().saturating_sub(200)..];
-    run.result
-        .unwrap_or_else(|violation| panic!("{case}, seed {seed}: {violation}\n{}", end.join("\n")))
+    run.expect_success(format!("{case}, seed {seed}"))
 }
 
 mod servers {
@@ -76,21 +74,6 @@ mod servers {
     fn rejected_data_does_not_start_again() {
         run([(RolledBack, Majority), (Down, Same)], false, 0..4);
     }
-
-    #[test]
-    fn a_copy_of_a_diverged_store_does_not_finish_a_rejoin() {
-        run([(Diverged, Follower), (CorruptLog, Follower)], false, 0..4);
-    }
-
-    #[test]
-    fn an_outvoted_store_is_kept_with_its_latest_writes() {
-        run([(Diverged, Majority), (Down, Learner)], false, 0..2);
-    }
-
-    #[test]
-    fn members_find_a_cluster_that_was_recovered_from_a_later_member() {
-        run([(Recovery, Learner), (Down, Same)], false, 0..4);
-    }
 }
 
 mod many_groups {
@@ -127,17 +110,7 @@ mod many_groups {
     }
 
     #[test]
-    fn a_recovery_prefers_a_newer_term_to_a_longer_log() {
-        run([(Isolated, Leader), (Recovery, Majority)], 0..4);
-    }
-
-    #[test]
     fn a_restarted_host_does_not_create_a_deleted_replica() {
-        run([(Move, All), (Restart, All)], 0..2);
-    }
-
-    #[test]
-    fn a_restored_group_survives_a_power_failure() {
-        run([(Restore, All), (PowerFailure, All)], 0..4);
+        run([(Move, All), (Restart, All)], 0..1);
     }
 }

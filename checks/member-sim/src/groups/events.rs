@@ -174,7 +174,7 @@ impl<'a> Fleet<'a> {
         }
     }
 
-    async fn isolate(&self, hosts: &[&Host<'a>]) {
+    pub async fn isolate(&self, hosts: &[&Host<'a>]) {
         for host in hosts {
             host.isolate(true);
             // None of these can be acknowledged.

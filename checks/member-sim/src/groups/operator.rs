@@ -133,7 +133,18 @@ impl<'a> Fleet<'a> {
     }
 
     pub async fn restore(&self, through: &Host<'a>, group: GroupId, backup: &Backup) -> Outcome {
-        let (hosts, _turn) = (self.choose_hosts(through, group), self.traffic.lock().await);
+        self.restore_to(through, group, self.choose_hosts(through, group), backup)
+            .await
+    }
+
+    pub async fn restore_to(
+        &self,
+        through: &Host<'a>,
+        group: GroupId,
+        hosts: ReplicaSet,
+        backup: &Backup,
+    ) -> Outcome {
+        let _turn = self.traffic.lock().await;
         self.log("restores", group, through, &hosts);
         let (at, bytes) = (backup.at, Cursor::new(backup.bytes.clone()));
         let result = through.call(CALL, |groups| async move {

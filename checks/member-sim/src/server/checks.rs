@@ -103,6 +103,10 @@ impl Cluster<'_> {
             });
             scrubbed.await;
         }
+        self.compare().await;
+    }
+
+    pub async fn compare(&self) {
         let Some(leader) = self.leader() else { return };
         let compared = leader.call(Duration::from_secs(20), |replica| async move {
             let root = replica.authorize_root(&Caller::default()).await?;
@@ -141,6 +145,8 @@ impl Cluster<'_> {
     /// The last checks. `is_healthy` says that the cluster is healthy, and that a scrub has found nothing.
     pub async fn check_end(&self, is_healthy: bool) -> Result<(), String> {
         self.check().await?;
+        // Members look for kept data every few seconds.
+        sleep(Duration::from_secs(3)).await;
         // The clients are still writing.
         let ledger = &self.ledger;
         let (acknowledged, at_home) = (

@@ -84,10 +84,15 @@ impl<'a> Cluster<'a> {
         [&self.members[..], &self.clones.borrow(), &self.strangers.borrow()].concat()
     }
 
-    pub fn leader(&self) -> Option<&Rc<Machine<'a>>> {
+    /// It may be a clone.
+    pub fn leader(&self) -> Option<Rc<Machine<'a>>> {
         let leads =
             |machine: &&Rc<Machine>| machine.replica().is_some_and(|it| it.node().status().is_leader());
-        self.members.iter().find(leads)
+        self.members
+            .iter()
+            .chain(self.clones.borrow().iter())
+            .find(leads)
+            .cloned()
     }
 
     /// Starts machines in a random order, and sometimes far apart.

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::{DirDisk, Disk, LogId, StateMachine};
+use quorate::{DirDisk, LogId, StateMachine};
 use quorate_kv::{Command, Kv, Options};
 use quorate_replica::files;
 use tokio::time::sleep;
@@ -18,7 +18,7 @@ use super::clients::{all_keys, number_of, put};
 use super::cluster::{AWAY, Cluster, HOME, Machines, VOTERS, machines};
 use super::machine::Machine;
 use super::serve::{DATA, Flags};
-use crate::world::{Countdown, Tree};
+use crate::world::{Countdown, Tree, Volume};
 
 /// The value that a diverged store has in place of a marker.
 pub const WRONG: &str = "wrong value";
@@ -60,8 +60,11 @@ impl<'a, 'b> Faults<'a, 'b> {
         let (cluster, rng) = (self.cluster, &mut *self.cluster.world.rng());
         let mut voters = cluster.voters().to_vec();
         rng.shuffle(&mut voters);
-        let leads =
-            |machine: &Rc<Machine<'a>>| cluster.leader().is_some_and(|leader| Rc::ptr_eq(leader, machine));
+        let leads = |machine: &Rc<Machine<'a>>| {
+            cluster
+                .leader()
+                .is_some_and(|leader| Rc::ptr_eq(&leader, machine))
+        };
         match target {
             Target::Leader => voters.into_iter().max_by_key(leads).into_iter().collect(),
             Target::Follower => voters.into_iter().min_by_key(leads).into_iter().collect(),
@@ -191,7 +194,7 @@ impl<'a, 'b> Faults<'a, 'b> {
             }
             Fault::Diverged => {
                 // A store that the first fault has removed or corrupted stays as it is.
-                match machine.offline(|| falsify_store(is_rare.then_some(&machine.label))) {
+                match machine.offline(|| falsify_store(&machine.volume, is_rare.then_some(&machine.label))) {
                     Ok(number) => {
                         cluster.ledger.falsified.borrow_mut().insert(number);
                         machine.is_falsified.set(true);
@@ -283,7 +286,7 @@ impl<'a> Cluster<'a> {
 
 /// Writes the store again, with a wrong value for its first key, and returns that key's number. Stores that get the
 /// same `variant` agree.
-fn falsify_store(variant: Option<&String>) -> io::Result<u32> {
+pub fn falsify_store(volume: &Volume, variant: Option<&String>) -> io::Result<u32> {
     let disk = Arc::new(DirDisk::open(DATA)?);
     if !Kv::exists(&*disk)? {
         return Err(io::ErrorKind::NotFound.into());
@@ -308,7 +311,7 @@ fn falsify_store(variant: Option<&String>) -> io::Result<u32> {
     });
     // Repeating the wrong write brings the store to the same revision.
     let mut puts = right.chain(std::iter::repeat(wrong));
-    disk.remove("store")?;
+    volume.replace(Path::new(DATA).join("store"), None);
     let mut store = Kv::open(disk, Options::default())?;
     for index in 1..=applied.index.0 {
         let at = LogId::new(applied.term.0, index);

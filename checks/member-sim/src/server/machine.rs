@@ -148,6 +148,12 @@ impl<'a> Machine<'a> {
         self.kill();
     }
 
+    /// Drops all traffic of its current process.
+    #[cfg(test)]
+    pub fn isolate(&self) {
+        self.started().inspect(|started| started.port.isolate(true));
+    }
+
     /// Breaks its connections.
     pub fn disconnect(&self) {
         self.started()

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate::recover::Recovery;
 use quorate_admin::repair::{ConflictKind, RepairState};
 use quorate_kv::{AlarmAction, AlarmKind};
-use quorate_replica::{Caller, recover};
+use quorate_replica::{Caller, Lifecycle, recover};
 use tokio::time::sleep;
 
 use super::cluster::{Cluster, PATIENCE, VOTERS, report};
@@ -28,6 +28,8 @@ pub enum Remedy {
     Rejoin,
     /// Move a member's directory away, and restart it with `--auto-rejoin`.
     MoveAway,
+    /// The same, for a member that the running cluster takes for a stranger.
+    DiscardStranger,
     /// Add a member that was removed.
     AddAgain,
     /// Restart all members with `--recover-from`.
@@ -41,7 +43,7 @@ pub enum Remedy {
 }
 
 /// The words by which a message names a remedy.
-const ADVICE: [(&str, Remedy); 16] = [
+const ADVICE: [(&str, Remedy); 18] = [
     ("no storage space", Remedy::FreeSpace),
     ("disk is full", Remedy::FreeSpace),
     ("cluster ID mismatch", Remedy::CheckEnvironment),
@@ -57,6 +59,8 @@ const ADVICE: [(&str, Remedy); 16] = [
     ("add it again", Remedy::AddAgain),
     ("has no member with this peer address", Remedy::AddAgain),
     ("recover from another survivor", Remedy::RecoverFromAnother),
+    ("recover its data directory offline", Remedy::RecoverFromAnother),
+    ("histories are unrelated", Remedy::DiscardStranger),
     ("restore a backup", Remedy::RestoreBackup),
 ];
 
@@ -83,16 +87,20 @@ fn advice(message: &str, flags: &Flags) -> Vec<Remedy> {
         .collect()
 }
 
+fn is_serving(machine: &Machine<'_>) -> bool {
+    machine
+        .replica()
+        .is_some_and(|replica| replica.leader().is_some() && replica.lifecycle() == Lifecycle::Ready)
+}
+
 /// The remedies that a member names.
 async fn diagnose(machine: &Machine<'_>) -> Vec<Remedy> {
     let mut remedies = Vec::new();
-    let is_led = machine
-        .replica()
-        .is_some_and(|replica| replica.leader().is_some());
+
     let warnings = machine.warnings().into_iter().take(12);
     remedies.extend(warnings.flat_map(|warning| advice(&warning, &machine.flags.borrow())));
-    // A member that has a leader has overcome its own problems.
-    remedies.retain(|remedy| !is_led || *remedy == Remedy::CheckEnvironment);
+    // A member that serves has overcome its own problems.
+    remedies.retain(|remedy| !is_serving(machine) || *remedy == Remedy::CheckEnvironment);
     match machine.exit() {
         Some(exit) if exit.suggests_rejoin => remedies.push(Remedy::Rejoin),
         // A service manager does this too.
@@ -146,13 +154,20 @@ impl<'a> Cluster<'a> {
                     .map(|remedy| (remedy, machine.clone())),
             );
         }
+        // A member that cannot carry out `--recover-from` says to recover offline.
+        for (remedy, _) in &mut named {
+            if matches!(remedy, Remedy::RecoverFrom(..)) && tried.iter().any(|(earlier, _)| earlier == remedy)
+            {
+                *remedy = Remedy::RecoverFromAnother;
+            }
+        }
         named.retain(|(remedy, machine)| {
             !tried.contains(&(remedy.clone(), machine.name())) && self.applies(remedy, machine)
         });
         let remedy = named.iter().map(|(remedy, _)| remedy).min()?.clone();
         named.retain(|(other, _)| *other == remedy);
         named.dedup_by_key(|(_, machine)| machine.name());
-        tried.retain(|(earlier, _)| *earlier >= remedy);
+        tried.retain(|(earlier, _)| *earlier >= remedy || matches!(earlier, Remedy::RecoverFrom(..)));
         tried.extend(named.iter().map(|(_, machine)| (remedy.clone(), machine.name())));
         let machines = Vec::from_iter(named.into_iter().map(|(_, machine)| machine));
         let labels = Vec::from_iter(machines.iter().map(|machine| &machine.label));
@@ -172,10 +187,9 @@ impl<'a> Cluster<'a> {
         match remedy {
             Remedy::FreeSpace => machine.volume.is_filled(),
             Remedy::Rejoin => !machine.flags.borrow().auto_rejoin,
-            Remedy::AddAgain => self.leader().is_some(),
-            Remedy::RecoverFrom(..) | Remedy::RecoverFromAnother | Remedy::RestoreBackup => {
-                self.leader().is_none()
-            }
+            Remedy::DiscardStranger | Remedy::AddAgain => self.leader().is_some(),
+            Remedy::RecoverFrom(..) | Remedy::RecoverFromAnother => self.leader().is_none(),
+            Remedy::RestoreBackup => !self.members.iter().any(|machine| is_serving(machine)),
             _ => true,
         }
     }
@@ -191,19 +205,24 @@ impl<'a> Cluster<'a> {
                     .for_each(|machine| self.cross_routes(machine, false));
                 self.mount_again(&self.members).await;
             }
-            Remedy::Rejoin | Remedy::MoveAway => {
+            Remedy::Rejoin | Remedy::MoveAway | Remedy::DiscardStranger => {
                 for machine in machines {
-                    self.prepare_rejoin(machine, *remedy == Remedy::MoveAway);
+                    self.prepare_rejoin(machine, *remedy != Remedy::Rejoin);
                 }
                 self.start(machines).await;
             }
             Remedy::AddAgain => {
-                let (leader, machine) = (self.leader().ok_or("there is no leader")?, &machines[0]);
+                let machine = &machines[0];
                 self.prepare_rejoin(machine, false);
+                self.remove_clone(&*self.leader().ok_or("there is no leader")?, machine)
+                    .await?;
+                // A member is added only while the others are connected, and the clone may have led.
+                sleep(Duration::from_secs(8)).await;
+                let leader = self.leader().ok_or("there is no leader")?;
                 let is_learner = self.members[VOTERS..]
                     .iter()
                     .any(|learner| Rc::ptr_eq(learner, machine));
-                self.add(leader, machine, is_learner).await?;
+                self.add(&leader, machine, is_learner).await?;
             }
             Remedy::RecoverFrom(name, cluster) => self.recover_from(name, *cluster).await,
             Remedy::RecoverFromAnother => self.recover_from_intact(false).await?,
@@ -211,6 +230,32 @@ impl<'a> Cluster<'a> {
             Remedy::RestoreBackup => {}
         }
         Ok(())
+    }
+
+    /// A clone that ran while its original was down has become the member, as if that had moved. The member list shows this.
+    async fn remove_clone(&self, leader: &Machine<'a>, original: &Machine<'a>) -> Result<(), String> {
+        let membership = leader
+            .replica()
+            .ok_or("the leader has stopped")?
+            .node()
+            .status()
+            .membership;
+        let Some((&id, _)) = membership
+            .members
+            .iter()
+            .find(|(_, member)| member.name == original.name())
+        else {
+            return Ok(());
+        };
+
+        let removed = leader.call(PATIENCE * 20, |replica| async move {
+            replica.remove_member(&Caller::default(), id).await
+        });
+        removed
+            .await
+            .ok_or("no response")?
+            .map(drop)
+            .map_err(|error| error.to_string())
     }
 
     fn prepare_rejoin(&self, machine: &Machine<'a>, moves_data_away: bool) {
@@ -248,6 +293,11 @@ impl<'a> Cluster<'a> {
             for machine in others {
                 self.prepare_rejoin(machine, moves_others_away);
                 machine.flags.borrow_mut().recover_from = Some((source.name(), recovered.before.cluster));
+            }
+            // Empty members have no former cluster to wait for, and would bootstrap another.
+            if moves_others_away {
+                source.start();
+                sleep(Duration::from_secs(3)).await;
             }
         }
         self.start(&self.members).await;

@@ -35,6 +35,21 @@ pub struct Flags {
     pub has_short_log: bool,
 }
 
+impl Default for Flags {
+    fn default() -> Flags {
+        Flags {
+            name: String::new(),
+            members: BTreeMap::new(),
+            token: "token".into(),
+            joins: false,
+            auto_rejoin: false,
+            recover_from: None,
+            features: super::CURRENT_LEVEL,
+            has_short_log: false,
+        }
+    }
+}
+
 /// Why a process has ended by itself.
 #[derive(Clone, Debug)]
 pub struct Exit {

@@ -1,0 +1,103 @@
+//! Runs with exact schedules, for states that the pairs of events reach too rarely for a short campaign.
+
+use std::time::Duration;
+
+use quorate::{NodeId, ReplicaSet};
+use tokio::time::sleep;
+
+use super::fleet::{AIMED, Fleet};
+use super::{SETTLING, create_groups};
+use crate::world::{Countdown, World};
+
+#[test]
+fn a_recovery_prefers_a_newer_term_to_a_longer_log() {
+    let run = World::run(0, async |world| {
+        let fleet = Fleet::new(world);
+        create_groups(&fleet).await?;
+        let four = ReplicaSet::new([1, 2, 3, 4].map(NodeId));
+        let moved = fleet.hosts[4].call(SETTLING, |groups| async move {
+            groups.set_replicas(AIMED, four).await
+        });
+        moved.await.unwrap().unwrap();
+        assert!(fleet.becomes_healthy(AIMED, SETTLING).await);
+        let replica = |id: &NodeId| fleet.host(*id).groups().unwrap().get(AIMED).unwrap().status();
+        let mut hosts = fleet.placement(AIMED);
+        hosts.sort_by_key(|id| !replica(id).is_leader());
+        let (stale, newer) = (fleet.host(hosts[0]), fleet.host(hosts[1]));
+
+        fleet.isolate(&[stale]).await;
+        while !fleet.write(newer, AIMED).await {
+            sleep(Duration::from_millis(100)).await;
+        }
+        let writes = fleet.required.borrow().clone();
+        // A restart ends any leadership, so that nothing overwrites the stale log.
+        hosts[1..].iter().for_each(|id| fleet.host(*id).kill());
+        newer.start();
+        stale.start();
+        sleep(SETTLING / 2).await;
+        let (longer, shorter) = (replica(&stale.id).last_log, replica(&newer.id).last_log);
+        assert!(
+            longer.index > shorter.index && longer.term < shorter.term,
+            "{longer} and {shorter}"
+        );
+
+        fleet.recover(newer, AIMED).await.unwrap().unwrap();
+        fleet.required.replace(writes);
+        assert!(fleet.becomes_healthy(AIMED, SETTLING).await);
+        fleet.check().await
+    });
+    run.expect_success(0);
+}
+
+#[test]
+fn a_restored_group_survives_a_power_failure() {
+    let run = World::run(0, async |world| {
+        let fleet = Fleet::new(world);
+        let (backup, host) = (create_groups(&fleet).await?.remove(0), &fleet.hosts[0]);
+        let mut completed = 0;
+        // Each failure loses a random part of the unsynced names, so each point is tried several times.
+        for operations in (0..10).cycle().take(20) {
+            host.call(SETTLING, |groups| async move { groups.remove(AIMED).await })
+                .await
+                .unwrap()
+                .unwrap();
+            sleep(Duration::from_secs(1)).await;
+            host.volume.arm(Countdown {
+                operations,
+                only_names: true,
+            });
+            fleet
+                .restore_to(host, AIMED, ReplicaSet::new([host.id]), &backup)
+                .await;
+            host.lose_power();
+            host.start();
+            sleep(Duration::from_secs(4)).await;
+            // An interrupted restore may leave the group without a log, but never with a log that lacks its state.
+            let groups = host.groups().unwrap();
+            assert!(
+                groups.failure(AIMED).is_none(),
+                "the restored state is gone: {:?}",
+                groups.failure(AIMED)
+            );
+            if groups
+                .get(AIMED)
+                .is_some_and(|replica| replica.status().last_log.index.0 > 0)
+            {
+                assert!(
+                    fleet.becomes_healthy(AIMED, SETTLING).await,
+                    "the restored state is gone"
+                );
+                fleet.check().await?;
+                completed += 1;
+            } else {
+                fleet.repair(AIMED, &backup).await?;
+            }
+        }
+        assert!(
+            (1..20).contains(&completed),
+            "the power fails before and after the restore takes effect"
+        );
+        Ok(())
+    });
+    run.expect_success(0);
+}

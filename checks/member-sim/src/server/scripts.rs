@@ -1,0 +1,153 @@
+//! Runs with exact schedules, for states that the pairs of faults reach too rarely for a short campaign.
+
+use std::path::Path;
+use std::time::Duration;
+
+use quorate::recover::Recovery;
+use quorate::rejoin::REPLACED;
+use quorate_replica::Caller;
+use quorate_replica::recover::recover_with;
+use tokio::time::sleep;
+
+use super::clients::Read;
+use super::cluster::{Cluster, HOME, VOTERS, machines};
+use super::faults::{Faults, WRONG, falsify_store};
+use super::machine::Machine;
+use super::serve::{DATA, Flags};
+use super::{Fault, SETTLING};
+use crate::world::World;
+
+/// Runs a script on a healthy cluster whose logs have dropped their first entries.
+fn on_cluster(seed: u64, script: impl AsyncFnOnce(&Cluster<'_>) -> Result<(), String>) {
+    let run = World::run(seed, async |world| {
+        let flags = Flags {
+            auto_rejoin: true,
+            has_short_log: true,
+            ..Flags::default()
+        };
+        let cluster = Cluster::new(world, machines(world, HOME, VOTERS, &flags));
+        cluster.bootstrap(&cluster.members).await?;
+        for machine in &cluster.members {
+            machine.stop().await;
+            machine.start();
+            cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        }
+        script(&cluster).await
+    });
+    run.expect_success(seed);
+}
+
+fn restart_without_identity(machine: &Machine<'_>) {
+    machine.kill();
+    machine.volume.corrupt(Path::new(DATA).join("identity"), 8);
+    machine.start();
+}
+
+#[test]
+fn a_member_that_copies_a_diverged_store_keeps_its_own() {
+    on_cluster(0, async |cluster| {
+        let (diverged, copy) = (&cluster.members[0], &cluster.members[1]);
+        Faults::new(cluster)
+            .inject(Fault::Diverged, &vec![diverged.clone()])
+            .await;
+        cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        let target = diverged.replica().unwrap().id();
+        let leader = cluster.leader().unwrap();
+        let transfer = leader.call(SETTLING, |it| async move {
+            it.transfer_leadership(&Caller::default(), target).await
+        });
+        transfer.await.unwrap().unwrap();
+
+        restart_without_identity(copy);
+        sleep(SETTLING).await;
+        let rows = cluster.ledger.read(copy, Read::Local).await.unwrap();
+        assert!(
+            rows.values().any(|value| value.starts_with(WRONG.as_bytes())),
+            "it has copied the leader"
+        );
+        let former = copy.volume.list(&format!("{DATA}/{REPLACED}"));
+        assert!(former.contains(&"store".into()), "the former store is gone");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_second_rejoin_before_catching_up_keeps_the_former_data() {
+    on_cluster(0, async |cluster| {
+        let leader = cluster.leader().unwrap();
+        let machine = cluster
+            .members
+            .iter()
+            .find(|machine| machine.label != leader.label)
+            .unwrap();
+        restart_without_identity(machine);
+        while !machine.volume.list(DATA).contains(&REPLACED.into()) {
+            cluster.world.journal.logged.notified().await;
+        }
+        // It gets a new identity, and nothing else.
+        machine.isolate();
+        sleep(Duration::from_secs(2)).await;
+        assert!(
+            machine
+                .replica()
+                .is_some_and(|replica| replica.node().status().last_log.index.0 == 0)
+        );
+
+        restart_without_identity(machine);
+        cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        cluster.check_end(true).await
+    });
+}
+
+#[test]
+fn an_outvoted_store_is_kept_with_its_latest_writes() {
+    let run = World::run(0, async |world| {
+        let cluster = Cluster::new(world, machines(world, HOME, VOTERS, &Flags::default()));
+        cluster.members.iter().for_each(|machine| machine.start());
+        cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        cluster.is_lossless.set(false);
+        let (right, wrong) = cluster.members.split_first().unwrap();
+        for machine in wrong {
+            machine.stop().await;
+            machine.offline(|| falsify_store(&machine.volume, None)).unwrap();
+            machine.start();
+        }
+        cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        let store = right.volume.copy(Path::new(DATA).join("store")).unwrap();
+        assert!(
+            store.markers(&|_| true).is_empty(),
+            "its keys are still only in memory"
+        );
+        cluster.compare().await;
+        cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        assert!(right.volume.list(DATA).contains(&"store.outvoted-1".into()));
+        cluster.check_end(true).await
+    });
+    run.expect_success(0);
+}
+
+#[test]
+fn members_find_a_cluster_that_was_recovered_from_a_later_member() {
+    let run = World::run(0, async |world| {
+        let flags = Flags {
+            auto_rejoin: true,
+            ..Flags::default()
+        };
+        let cluster = Cluster::new(world, machines(world, HOME, VOTERS + 1, &flags));
+        cluster.bootstrap(&cluster.members).await?;
+        cluster.members.iter().for_each(|machine| machine.kill());
+        let (source, former) = (&cluster.members[VOTERS], cluster.voters());
+        source.offline(|| {
+            let old = quorate::owner(Path::new(DATA)).unwrap().unwrap().cluster;
+            recover_with(Path::new(DATA), Recovery::of(old).keep_members(true)).unwrap();
+        });
+        cluster.is_lossless.set(false);
+        source.start();
+        // By now it dials the others only rarely.
+        sleep(SETTLING).await;
+        former.iter().for_each(|machine| machine.start());
+        cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        cluster.check_end(true).await
+    });
+    run.expect_success(0);
+}
