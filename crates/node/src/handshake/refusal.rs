@@ -29,7 +29,8 @@ pub enum Refusal {
     /// The two belong to different clusters.
     #[error(
         "cluster ID mismatch: the peer belongs to cluster {theirs:x}, this node to {ours:x}. Check the \
-         initial cluster and the cluster token on both, and how their data directories were created"
+         initial cluster and the cluster token on both, how their data directories were created, and which \
+         process the address leads to"
     )]
     WrongCluster {
         /// The listener's.

@@ -163,7 +163,9 @@ impl Describer<'_> {
 fn repair_obstacle(obstacle: RepairObstacle) -> &'static str {
     match obstacle {
         RepairObstacle::Disagreement => "the other voters' states differ, and no majority agrees on one",
-        RepairObstacle::NoIntactMajority => "too few of the other voters have an intact state",
+        RepairObstacle::NoIntactMajority => {
+            "too few of the other voters have an intact state; if none has, restore a backup"
+        }
         RepairObstacle::NoSpace => "its disk is full",
         _ => "the other voters that are reachable, healthy and upgraded are no majority; start or add one",
     }
