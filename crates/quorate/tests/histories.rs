@@ -136,6 +136,11 @@ async fn a_contradicted_member_stops_keeps_its_data_and_is_reported() {
 
 /// Lets member 3 rejoin, and returns whether its former data is deleted.
 async fn rejoin_and_discard(cluster: &Cluster) -> bool {
+    rejoin_and(cluster, |dir| rejoin::discard(dir).unwrap()).await
+}
+
+/// Lets member 3 rejoin, calls `then` with its directory once it is a voter, and stops it.
+async fn rejoin_and<T>(cluster: &Cluster, then: impl FnOnce(&Path) -> T) -> T {
     let listener = within(async {
         loop {
             match TcpListener::bind(cluster.address(3)) {
@@ -151,13 +156,23 @@ async fn rejoin_and_discard(cluster: &Cluster) -> bool {
     let finish = async {
         let node: Handle<Sum> = starts.recv().await.unwrap();
         status_when(&node, |now| now.membership.voters.contains(&now.id)).await;
-        let is_deleted = rejoin::discard(cluster.dirs[&3].path()).unwrap();
+        let result = then(cluster.dirs[&3].path());
         node.shutdown().await;
-        is_deleted
+        result
     };
-    let (ended, is_deleted) = within(async { tokio::join!(run, finish) }).await;
+    let (ended, result) = within(async { tokio::join!(run, finish) }).await;
     ended.unwrap();
-    is_deleted
+    result
+}
+
+/// A cluster with the sum 5. Member 3 is stopped and needs a new ID, and the cluster provably has all of its data.
+async fn with_an_ancestor() -> Cluster {
+    let mut cluster = Cluster::start(3).await;
+    reach(cluster.handle(1), add(5), 5).await;
+    settle(&cluster, 5).await;
+    cluster.stop(3).await;
+    fs::write(cluster.dirs[&3].path().join("identity"), "garbage").unwrap();
+    cluster
 }
 
 #[tokio::test]
@@ -209,6 +224,43 @@ async fn an_ancestor_is_deleted_unless_its_state_was_disputed_or_its_log_is_gone
         assert_eq!(dir.join(REPLACED).exists(), !is_deleted);
         cluster.stop_all().await;
     }
+}
+
+#[tokio::test]
+async fn an_outvoted_state_and_subdirectories_outlast_a_deleted_ancestor() {
+    let cluster = with_an_ancestor().await;
+    let dir = cluster.dirs[&3].path();
+    let kept = ["sum.outvoted-1", "quorate-kept-1/sum", "other/sum"].map(|name| dir.join(name));
+    for file in &kept {
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(file, "kept").unwrap();
+    }
+    assert!(rejoin_and_discard(&cluster).await);
+    for file in kept {
+        assert_eq!(
+            fs::read_to_string(&file).ok().as_deref(),
+            Some("kept"),
+            "{file:?}"
+        );
+    }
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn an_ancestor_that_was_reported_as_kept_survives_the_next_rejoin() {
+    let cluster = with_an_ancestor().await;
+    let dir = cluster.dirs[&3].path();
+    rejoin_and(&cluster, |_| ()).await;
+    assert!(dir.join(REPLACED).join("rejoin-proof").exists());
+    // An unreadable history could hide a fork.
+    fs::write(dir.join("quorate-history"), "garbage").unwrap();
+    assert!(!rejoin::discard(dir).unwrap());
+    let saved = fs::read(dir.join(REPLACED).join("sum")).unwrap();
+
+    fs::write(dir.join("identity"), "garbage").unwrap();
+    rejoin_and_discard(&cluster).await;
+    assert_eq!(fs::read(dir.join("quorate-kept-1/sum")).ok(), Some(saved));
+    cluster.stop_all().await;
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@ use common::*;
 use quorate::recover::{self, RecoverError};
 use quorate::*;
 use quorate_conformance::{CrashDisk, MemDisk};
+use quorate_node::handshake::{AUTOMATIC_LEVEL, FEATURE_LEVEL};
 
 /// A cluster with the sum 7. One member is left and stopped. Its log has a further command 8 that no other
 /// member has.
@@ -212,6 +213,65 @@ async fn after_a_crash_while_amending_no_node_starts_without_the_change() {
         }
     }
     assert!(refused > 10, "{refused}");
+}
+
+#[tokio::test]
+async fn an_amending_recovery_replays_each_command_at_its_feature_level() {
+    let dir = TempDir::new();
+    let (dir, file) = (dir.path(), dir.path().join("sum"));
+    let run = async |features, number| {
+        let node = start(
+            Config {
+                features,
+                ..alone(dir)
+            },
+            Sum::open,
+        )
+        .await
+        .unwrap();
+        within(async {
+            while node.0.feature_level() < features {
+                let _ = node.0.finalize_upgrade().await;
+                breathe().await;
+            }
+        })
+        .await;
+        within(node.0.propose(add(number))).await.unwrap();
+        stop(node).await;
+    };
+    run(AUTOMATIC_LEVEL, 1).await;
+    let saved = std::fs::read(&file).unwrap();
+    run(AUTOMATIC_LEVEL, 2).await;
+    run(FEATURE_LEVEL, 4).await;
+    std::fs::write(&file, saved).unwrap();
+
+    let amend = |machine: Sum| {
+        assert_eq!(machine.sum, 7);
+        assert_eq!(machine.levels, [(1, AUTOMATIC_LEVEL), (3, FEATURE_LEVEL)].into());
+        Ok(machine.applied())
+    };
+    recover::recover_and_amend(dir, CLUSTER, Sum::open, amend).unwrap();
+}
+
+#[tokio::test]
+async fn no_kind_of_recovery_begins_with_a_state_under_repair() {
+    let dir = TempDir::new();
+    let dir = dir.path();
+    let node = start(alone(dir), Sum::open).await.unwrap();
+    within(node.0.propose(add(1))).await.unwrap();
+    stop(node).await;
+    // A record of repairs that cannot be decoded counts as an unfinished repair.
+    std::fs::write(dir.join("repairs"), "?").unwrap();
+    let amend = |machine: Sum| Ok(machine.applied());
+    for error in [
+        recover::verify(dir, Sum::open).unwrap_err(),
+        recover::recover(dir, CLUSTER, Sum::open).unwrap_err(),
+        recover::recover_and_amend(dir, CLUSTER, Sum::open, amend).unwrap_err(),
+    ] {
+        assert!(matches!(error, RecoverError::Open(_)), "{error}");
+    }
+    assert!(!recover::is_interrupted(dir));
+    assert_eq!(owner(dir).unwrap().unwrap().cluster, CLUSTER);
 }
 
 #[tokio::test]

@@ -81,3 +81,34 @@ async fn a_member_with_a_corrupt_identity_gets_a_new_id_and_keeps_its_old_data()
     first.shutdown().await;
     second.shutdown().await;
 }
+
+#[tokio::test]
+async fn an_interrupted_restore_recovery_or_salvage_is_left_to_the_operator() {
+    let mut cluster = Cluster::prepare(3);
+    let listeners = [1, 2, 3].map(|id| cluster.take_listener(id));
+    let start = |id: u64| supervise(cluster.config(id), &listeners[id as usize - 1]);
+    let mut members = [1, 2, 3].map(start);
+    let (first, second) = (members[0].next_start().await, members[1].next_start().await);
+    members[2].next_start().await.shutdown().await;
+    within(&mut members[2].ended).await.unwrap().unwrap();
+    let dir = cluster.dirs[&3].path();
+
+    for (marker, remedy) in [
+        ("quorate-unfinished", "run the restore again"),
+        ("quorate-recovering", "run the recovery again"),
+        ("quorate-salvaging", "run the salvage again"),
+    ] {
+        std::fs::write(dir.join(marker), [0; 10]).unwrap();
+        let mut third = start(3);
+        assert!(
+            within(third.starts.recv()).await.is_none(),
+            "it starts despite {marker}"
+        );
+        let error = within(third.ended).await.unwrap().unwrap_err();
+        assert!(error.to_string().contains(remedy), "{error}");
+        assert!(!dir.join(REPLACED).exists(), "{marker}");
+        std::fs::remove_file(dir.join(marker)).unwrap();
+    }
+    first.shutdown().await;
+    second.shutdown().await;
+}

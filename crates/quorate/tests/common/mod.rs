@@ -42,6 +42,8 @@ pub struct Sum {
     pub published: u64,
     /// Commands applied since the start. After a restart, those are the replayed ones.
     pub commands: u64,
+    /// The feature levels that it was told since the start, by the sum from which each applies.
+    pub levels: BTreeMap<u64, u32>,
     durable: Arc<AtomicU64>,
     pub eager: bool,
     /// For this many calls it has no job, although it has something to save.
@@ -125,6 +127,7 @@ impl Sum {
             sum,
             published: 0,
             commands: 0,
+            levels: BTreeMap::new(),
             durable,
             eager: false,
             reluctance: 0,
@@ -174,6 +177,10 @@ impl StateMachine for Sum {
 
     fn skip(&mut self, at: LogId) {
         self.applied = at;
+    }
+
+    fn level(&mut self, level: u32) {
+        self.levels.insert(self.sum, level);
     }
 
     fn batch_applied(&mut self) {

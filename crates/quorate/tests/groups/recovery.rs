@@ -54,6 +54,49 @@ async fn a_group_continues_from_its_survivor_even_if_the_lost_hosts_return() {
 }
 
 #[tokio::test]
+async fn a_replica_that_is_only_busy_is_not_discarded() {
+    for (fault, busy) in [
+        (Fault::BlocksInOpen, ReplicaState::Opening),
+        (Fault::Blocks, ReplicaState::Blocked),
+    ] {
+        let mut hosts = Hosts::start(&THREE).await;
+        done(|| hosts.on(A).create(G1, [A])).await.unwrap();
+        hosts.write(A, G1, 1).await;
+        let (at, bytes) = snapshot(&hosts, A).await;
+        hosts.faults(B).set(G2, fault);
+        let block = async {
+            done(|| hosts.on(A).create(G2, [A, B])).await.unwrap();
+            hosts.write(A, G2, 1).await;
+            std::future::pending().await
+        };
+        let is_busy = || async {
+            let reports = hosts.on(C).inspect(G2).await;
+            reports.is_ok_and(|reports| reports[&B].state == busy)
+        };
+        tokio::select! {
+            () = block => {}
+            () = eventually(is_busy) => {}
+        }
+        hosts.crash(A).await;
+
+        let is_temporary = |error: &GroupError| match error {
+            GroupError::Undecided { state, .. } => *state != busy,
+            other => is_early(other),
+        };
+        let (groups, after) = (hosts.on(C), || ReplicaSet::new([C]));
+        for result in [
+            repeat(|| groups.recover(G2, after()), is_temporary).await,
+            repeat(|| groups.restore(G2, after(), at, bytes.clone()), is_temporary).await,
+        ] {
+            assert!(
+                matches!(result, Err(GroupError::Undecided { host: B, .. })),
+                "{busy:?}: {result:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_group_is_restored_under_its_id_and_a_bad_snapshot_changes_nothing() {
     let mut hosts = Hosts::start(&THREE).await;
     hosts.create(1, &[A, B]).await;
