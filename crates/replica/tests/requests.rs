@@ -10,8 +10,10 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use quorate::NodeId;
+use quorate_admin::keys::WaitRequest;
 use quorate_kv::watch::WatchRequest;
 use quorate_kv::{AlarmAction, AlarmKind, AuthChange, AuthError, PutRequest, RangeRequest};
+use quorate_proto::authpb::{Permission, permission::Type};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::quoratepb::auth_command::Change;
 use quorate_proto::quoratepb::{HistoryBegin, Login};
@@ -199,6 +201,49 @@ async fn authorization_needs_no_front_end() {
             replica.change_auth(&root, AuthChange(change)).await.unwrap_err(),
             denied
         );
+    }
+    one.stop().await;
+}
+
+#[tokio::test]
+async fn a_long_poll_reports_only_readable_keys_under_its_prefix() {
+    let one = One::start("long-poll").await;
+    one.enable_auth().await;
+    let (replica, root) = (&one.replica, one.login("root").await);
+    let permit = |kind: Type, key: &'static str, range_end: &'static str| {
+        Change::RoleGrantPermission(pb::AuthRoleGrantPermissionRequest {
+            name: "some".into(),
+            perm: Some(Permission {
+                perm_type: kind.into(),
+                key: key.into(),
+                range_end: range_end.into(),
+            }),
+        })
+    };
+    for change in [
+        Change::RoleAdd(pb::AuthRoleAddRequest { name: "some".into() }),
+        permit(Type::Read, "p/b", "p/d"),
+        permit(Type::Write, "p/e", ""),
+        permit(Type::Read, "p/f", ""),
+        permit(Type::Read, "q", ""),
+        Change::UserGrantRole(pb::AuthUserGrantRoleRequest {
+            user: "guest".into(),
+            role: "some".into(),
+        }),
+    ] {
+        replica.change_auth(&root, AuthChange(change)).await.unwrap();
+    }
+    let guest = one.login("guest").await;
+    for key in ["p/a", "p/b", "p/c", "p/d", "p/e", "p/f", "p/f/g", "q"] {
+        let revision = replica.put(&root, put(key)).await.unwrap().revision;
+        let is_visible = ["p/b", "p/c", "p/f"].contains(&key);
+        let request = WaitRequest {
+            prefix: "p/".into(),
+            after_revision: revision - 1,
+            timeout_ms: (!is_visible).then_some(0),
+        };
+        let waited = replica.wait_for_keys(&guest, request).await.unwrap();
+        assert_eq!(waited.changed, is_visible, "{key}");
     }
     one.stop().await;
 }

@@ -1,6 +1,8 @@
-//! ZooKeeper's tree as etcd clients and operators meet it. `isolation` checks what they cannot do with it, and
-//! `operator` what the admin API shows of it. The commands are proposed without a front end.
+//! ZooKeeper's tree as etcd clients and operators meet it. `isolation` checks what they cannot do with it,
+//! `compaction` what it does to their history, and `operator` what the admin API shows of it. The commands are proposed
+//! without a front end.
 
+mod compaction;
 mod isolation;
 mod operator;
 

@@ -408,6 +408,25 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_token_expires_although_its_signature_is_cached() {
+        let dir = TempDir::new();
+        let mut options = options("HS256");
+        (options.private_key, options.ttl) = (Some(private(&dir, "secret")), Duration::from_secs(86_400));
+        let jwt = Jwt::new(&options).expect("a key");
+        let ann = Requester {
+            user: "ann".to_owned(),
+            revision: 7,
+        };
+        let token = jwt.issue(&ann).expect("a private key");
+        assert_eq!(jwt.user(&token), Ok(ann));
+        // This has the same effect as waiting for a day.
+        let mut checked = jwt.checked.lock().expect("not poisoned");
+        checked.get_mut(&token).expect("it is cached").expires = now();
+        drop(checked);
+        assert_eq!(jwt.user(&token), Err(AuthError::InvalidToken));
+    }
+
     /// Made by `openssl`: a private key in its traditional format, then the public key.
     const RSA_PKCS1: &str = include_str!("fixtures/rsa-pkcs1.pem");
     const P521: &str = include_str!("fixtures/p521.pem");
