@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate::rejoin::REPLACED;
 use quorate::{DirDisk, Fatal, Priority};
 use quorate_base::{LogId, NodeId, StateMachine};
 use quorate_kv::{Command, Kv as Store, Options, PutRequest};
@@ -13,7 +14,7 @@ use quorate_server::{ConsistencyChecks, Server, ServerConfig, ServerOptions};
 
 use crate::support::{
     Kv, Maintenance, Scratch, channel, compact_to, configure, free_ports, get, http, in_time, members, ok,
-    put, refused, serializable, status_when, wait_for_leader,
+    put, refused, serializable, status_when, truncate_log, wait_for_leader, wait_until_ready,
 };
 use crate::zookeeper::eventually;
 
@@ -253,6 +254,49 @@ async fn an_alarm_for_lack_of_a_majority_ends_when_a_third_voter_decides() {
     assert_eq!(damaged.node().repair_status().recent, 0);
     let _second = start(2).await;
     until_repaired(&damaged).await;
+}
+
+#[tokio::test]
+async fn a_rejoin_is_not_complete_while_the_new_store_agrees_only_with_its_source() {
+    let (scratch, ports) = (Scratch::new(), free_ports(3));
+    let start = async |id| {
+        let started = quorate_server::start(config(&scratch, &ports, id)).await;
+        started.expect("it starts")
+    };
+    let (source, other, copy) = (start(1).await, start(2).await, start(3).await);
+    wait_until_ready(&copy).await;
+    status_when(&copy, |now| {
+        now.membership.level >= quorate_kv::keyspace::FEATURE_LEVEL
+    })
+    .await;
+    let node = copy.node().clone();
+    copy.shutdown().await.expect("a clean shutdown");
+    // It may have received more entries than its last status shows.
+    let last = [&node, source.node(), other.node()].map(|node| node.status().last_log.index);
+    drop(node);
+    truncate_log(&source, last.into_iter().max().expect("three").next(), "").await;
+    other.shutdown().await.expect("a clean shutdown");
+    let replaced = scratch.0.join("n3").join(REPLACED);
+    std::fs::create_dir(&replaced).expect("a directory");
+    std::fs::write(replaced.join("rejoin-cause"), "a test").expect("a file");
+
+    let copy = start(3).await;
+    wait_until_ready(&copy).await;
+    // The member's own comparison has begun earlier than these.
+    for _ in 0..2 {
+        eventually(async || {
+            let (_, text) = http(copy.addresses()[0], "POST", "/admin/v1/scrub", "{}").await;
+            text.contains(r#""compared":["n1","n3"]"#)
+        })
+        .await;
+    }
+    assert!(copy.node().repair_status().history.is_copy);
+    assert!(
+        replaced.exists(),
+        "the former data is deleted without a second opinion"
+    );
+    let _other = start(2).await;
+    eventually(async || !replaced.exists()).await;
 }
 
 #[tokio::test]

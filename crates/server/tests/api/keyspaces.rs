@@ -205,6 +205,46 @@ async fn a_prefix_keeps_the_index_of_its_last_deletion_after_the_retention() {
 }
 
 #[tokio::test]
+async fn each_keyspace_has_its_own_retention() {
+    const KEYS: [&str; 3] = ["__quorate/zk/data/a", "__quorate/consul/kv/a", "a"];
+    for short in [0, 1] {
+        let mut retentions = [Duration::from_secs(86_400); 2];
+        retentions[short] = Duration::from_millis(50);
+        let set = |options: &mut ServerOptions| {
+            [options.zookeeper_retention, options.consul_retention] = retentions;
+        };
+        let (one, mut tree, consul) = start(set, |_| {}).await;
+        tree.ok(create("/a", "", PERSISTENT)).await;
+        let mut count = 0;
+        let mut write_all = async || {
+            // Consul ignores a write that changes nothing.
+            count += 1;
+            tree.ok(set_data("/a", "")).await;
+            assert!(consul.put(&format!("kv/a?flags={count}"), "").await);
+            ok(one.kv().put(put("a", ""))).await.header.unwrap().revision
+        };
+        let is_kept = async |key, revision| one.kv().range(at_revision(revision, get(key))).await.is_ok();
+        let first = write_all().await;
+        // The keyspaces are compacted in turn, so each has had its turn when one is compacted again.
+        for _ in 0..3 {
+            let revision = write_all().await;
+            eventually(async || {
+                write_all().await;
+                !is_kept(KEYS[short], revision).await
+            })
+            .await;
+        }
+        for key in KEYS {
+            assert_eq!(
+                is_kept(key, first).await,
+                key != KEYS[short],
+                "{key} with {retentions:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
 async fn locks_have_their_holders_and_waiters_and_an_operator_can_end_them() {
     let (one, mut holder, consul) = start(|_| {}, |_| {}).await;
     let mut waiter = Client::connect(address(&one.server)).await;

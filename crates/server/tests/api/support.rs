@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
+use quorate::{Index, LogReadError};
 use quorate_base::NodeId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_server::{Member, Server, ServerConfig, ServerOptions};
@@ -236,4 +237,24 @@ fn unchunk(mut body: &str) -> String {
 
 pub async fn post(address: SocketAddr, path: &str, body: &str) -> (u16, String) {
     http(address, "POST", path, body).await
+}
+
+/// Fills a member's log until it drops this entry. The store does not grow, because the large value is in a branch
+/// that does not run.
+pub async fn truncate_log(server: &Server, entry: Index, token: &str) {
+    let filler = pb::TxnRequest {
+        failure: vec![put_op(put("filler", &"x".repeat(1 << 20)))],
+        ..Default::default()
+    };
+    let mut kv = Kv::new(channel(server.addresses()[0]).await);
+    crate::zookeeper::eventually(async || {
+        let _ = server.node().checkpoint().await;
+        let read = server.node().log_reader().read(entry, entry, 1).await;
+        let is_dropped = matches!(read, Err(LogReadError::Compacted { .. }));
+        for _ in 0..if is_dropped { 0 } else { 6 } {
+            let _ = kv.txn(crate::auth::with(token, filler.clone())).await;
+        }
+        is_dropped
+    })
+    .await;
 }

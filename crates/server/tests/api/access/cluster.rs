@@ -4,19 +4,17 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::{Damage, DamageKind, Index, LogReadError, Repair};
+use quorate::{Damage, DamageKind, Index, Repair};
 use quorate_base::NodeId;
-use quorate_proto::etcdserverpb as pb;
 use quorate_replica::{Jwt, JwtOptions};
 use quorate_server::{ConsulPort, Server};
 use tonic::transport::Channel;
 
 use super::network::Network;
 use super::wire::{Encoded, Response};
-use crate::auth::with;
 use crate::lifecycle::routes::Protocol;
 use crate::support::{
-    Kv, Scratch, channel, configure, in_time, members, put, put_op, status_when, wait_until_ready,
+    Scratch, channel, configure, in_time, members, status_when, truncate_log, wait_until_ready,
 };
 use crate::zookeeper::eventually;
 
@@ -166,7 +164,9 @@ impl Cluster {
             Fault::Restart => self.start_member(member).await,
             Fault::Snapshot => {
                 let missing = self.member(member).server.node().status().last_log.index;
-                self.truncate_logs(Index(missing.0 + 1), root).await;
+                for other in self.healthy() {
+                    truncate_log(&self.member(other).server, Index(missing.0 + 1), root).await;
+                }
             }
             Fault::Repair => {}
         }
@@ -180,27 +180,5 @@ impl Cluster {
         wait_until_ready(server).await;
         self.absent = None;
         self.catch_up().await;
-    }
-
-    /// Fills the logs of the healthy members until they drop this entry. The store does not grow, because the
-    /// large value is in a branch that does not run.
-    async fn truncate_logs(&self, entry: Index, root: &str) {
-        let filler = pb::TxnRequest {
-            failure: vec![put_op(put("filler", &"x".repeat(1 << 20)))],
-            ..Default::default()
-        };
-        for member in self.healthy() {
-            let Member { server, client, .. } = self.member(member);
-            eventually(async || {
-                let _ = server.node().checkpoint().await;
-                let read = server.node().log_reader().read(entry, entry, 1).await;
-                let is_dropped = matches!(read, Err(LogReadError::Compacted { .. }));
-                for _ in 0..if is_dropped { 0 } else { 6 } {
-                    let _ = Kv::new(client.clone()).txn(with(root, filler.clone())).await;
-                }
-                is_dropped
-            })
-            .await;
-        }
     }
 }

@@ -123,6 +123,47 @@ async fn what_is_not_supported_is_refused() {
 }
 
 #[tokio::test]
+async fn a_user_who_may_only_read_changes_no_service_or_check() {
+    let (one, consul) = start_with(options(), |config| config.auth.bcrypt_cost = 4).await;
+    let check = json!({"Name": "disk", "TTL": "1h", "Status": "passing"});
+    consul
+        .register(json!({"Name": "db", "Check": {"TTL": "1h", "Status": "passing"}}))
+        .await;
+    consul.agent("check/register", check).await;
+    let all = super::client::base64("\0");
+    let permission = json!({"permType": "READ", "key": all, "range_end": all});
+    for (path, body) in [
+        ("role/add", json!({"name": "reader"})),
+        ("role/grant", json!({"name": "reader", "perm": permission})),
+        ("user/add", json!({"name": "reader", "password": "p"})),
+        ("user/grant", json!({"user": "reader", "role": "reader"})),
+    ] {
+        let (status, text) = post(one.address, &format!("/v3/auth/{path}"), &body.to_string()).await;
+        assert_eq!(status, 200, "{text}");
+    }
+    crate::auth::set_up(&one.channel).await;
+    let reader = consul.with("x-consul-token", "reader:p");
+    let before = reader.get("agent/checks").await.json();
+    assert_eq!(before["service:db"]["Status"], "passing");
+
+    // A report of the current status bypasses the log, and so the state machine's check of permissions.
+    for path in [
+        "check/pass/service:db?note=forged",
+        "check/pass/disk?note=forged",
+        "check/fail/service:db",
+        "check/deregister/service:db",
+        "check/deregister/disk",
+        "service/maintenance/db?enable=true",
+        "service/deregister/db",
+        "maintenance?enable=true",
+    ] {
+        let response = reader.call("PUT", &format!("agent/{path}"), "").await;
+        assert_eq!(response.status, 403, "{path}");
+    }
+    assert_eq!(reader.get("agent/checks").await.json(), before);
+}
+
+#[tokio::test]
 async fn roles_decide_about_each_service() {
     let (one, consul) = start_with(options(), |config| config.auth.bcrypt_cost = 4).await;
     let address = one.server.addresses()[0];
