@@ -109,6 +109,7 @@ impl Observer for Observers {
     }
 
     fn replaced(&mut self, kv: &Kv) {
+        self.auth.replaced(kv.auth());
         if let Some(tree) = self.zookeeper.observer.get() {
             tree.store_replaced();
         }
