@@ -109,6 +109,94 @@ async fn every_request_is_decided_by_all_of_its_keys() {
     }
 }
 
+/// A permission for all keys lets the server skip the checks of single keys.
+#[tokio::test]
+async fn reading_all_keys_does_not_imply_writing_them_or_the_reverse() {
+    let mut checker = Checker::start(seeded(1), false).await;
+    let lease = LEASES[0];
+    checker.layout = Layout {
+        leases: [lease, lease, lease, 0, 0, 0],
+        session_creator: ROOT.into(),
+        session_holds: KEYS[..3].into(),
+    };
+    checker.reset().await;
+    let target = Target {
+        span: Span::prefix("a/"),
+        key: KEYS[0],
+        folder: "a/",
+        lease,
+    };
+    let all = [
+        probes::etcd(&target, &checker.layout),
+        probes::consul(&target, &checker.layout),
+        probes::admin(&target),
+        probes::catalog(SERVICES[0], SERVICES[1]),
+    ]
+    .concat();
+    let everything = || vec![Span::prefix("")];
+    for (user, read, write) in [("reader", everything(), vec![]), ("writer", vec![], everything())] {
+        let caller = add_user(&mut checker, user, read, write).await;
+        check_each(&mut checker, &caller, &all).await;
+    }
+}
+
+#[tokio::test]
+async fn a_member_that_gets_a_snapshot_ends_the_tokens_from_before_authentication_was_disabled() {
+    let checker = &mut Checker::start(seeded(2), false).await;
+    let (member, caller) = (0, add_user(checker, "ann", vec![], vec![]).await);
+    check_identity(checker, member, &caller).await;
+    checker.cluster.begin(Fault::Snapshot, member).await;
+    for is_enabled in [false, true] {
+        checker.change(Change::Enable(is_enabled)).await;
+    }
+    let root = checker.log_in(ROOT).await.token.expect("a token");
+    checker.cluster.end(&root).await;
+    checker.logins.member_was_absent(member);
+    check_credentials(checker).await;
+}
+
+#[tokio::test]
+async fn a_token_from_a_login_without_a_leader_changes_nothing_when_the_leader_is_back() {
+    let checker = &mut Checker::start(seeded(3), false).await;
+    checker.reset().await;
+    let issuer = 0;
+    checker.cluster.begin(Fault::Snapshot, issuer).await;
+    status_when(&checker.cluster.member(issuer).server, |now| now.leader.is_none()).await;
+    let local = checker.token(issuer, ROOT, true).await;
+    let root = checker.log_in(ROOT).await.token.expect("a token");
+    checker.cluster.end(&root).await;
+    checker.logins.member_was_absent(issuer);
+
+    check_local_tokens(checker, issuer, &local, "unknown.0").await;
+    let routes = routes::all();
+    for call in [
+        "keys/create",
+        "keys/delete",
+        "keyspaces/end-session",
+        "keyspaces/put",
+        "leader/transfer",
+        "revert/apply",
+        "revert/restore",
+        "scrub",
+        "upgrade/finalize",
+    ] {
+        let name = format!("admin {call}");
+        let route = routes.iter().find(|route| route.name == name).expect("a route");
+        let response = checker.send(issuer, &Encoded::from(route), Some(&local)).await;
+        assert_eq!(response.outcome, Outcome::Denied, "{call}: {}", response.text);
+    }
+    // The token is still valid, since users and roles have not changed.
+    let valid = Caller {
+        user: Some(ROOT.into()),
+        ..Caller::invalid(local)
+    };
+    let read = Probe::new(
+        Request::admin("keys/get", json!({"key": base64(KEYS[0])})),
+        [Need::Root],
+    );
+    checker.check(issuer, &valid, &read).await;
+}
+
 /// Adds a user with one role for reading and one for writing.
 async fn add_user(checker: &mut Checker, user: &str, read: Vec<Span>, write: Vec<Span>) -> Caller {
     let password = changes::password(&mut checker.random);
