@@ -12,8 +12,6 @@ use crate::world::{Port, Process, Site, Tree, Volume, World, lock};
 
 /// A clean shutdown that takes longer is ended by a kill.
 const SHUTDOWN: Duration = Duration::from_secs(5);
-/// A member repeats a warning at least this often while its cause lasts.
-const REPETITION: Duration = Duration::from_secs(65);
 
 pub struct Machine<'a> {
     world: &'a World,
@@ -202,18 +200,17 @@ impl<'a> Machine<'a> {
         lock(&self.started()?.shared.exit).clone()
     }
 
-    /// What an operator finds at the end of the last process's log, newest first.
+    /// The warnings and errors of the last process, newest first.
     pub fn warnings(&self) -> Vec<String> {
         let Some(started) = self.started() else {
             return Vec::new();
         };
-        let since = self.world.journal.now().saturating_sub(REPETITION);
         let warnings = lock(&started.process.warnings);
-        let recent = warnings
+        warnings
             .iter()
             .rev()
-            .filter(|(at, _)| *at >= since || !self.is_running());
-        recent.map(|(_, warning)| warning.clone()).collect()
+            .map(|(_, warning)| warning.clone())
+            .collect()
     }
 
     /// Repair rule 1: data that was rejected or incomplete once does not start again under its ID.

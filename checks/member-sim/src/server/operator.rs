@@ -188,7 +188,7 @@ impl<'a> Cluster<'a> {
             Remedy::FreeSpace => machine.volume.is_filled(),
             Remedy::Rejoin => !machine.flags.borrow().auto_rejoin,
             Remedy::DiscardStranger | Remedy::AddAgain => self.leader().is_some(),
-            Remedy::RecoverFrom(..) | Remedy::RecoverFromAnother => self.leader().is_none(),
+            Remedy::RecoverFrom(..) => self.leader().is_none(),
             Remedy::RestoreBackup => !self.members.iter().any(|machine| is_serving(machine)),
             _ => true,
         }

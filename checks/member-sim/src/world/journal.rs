@@ -48,6 +48,10 @@ impl Journal {
         lock(&self.lines).push(format!("{:8.3} {source:<8} {text}", self.now().as_secs_f64()));
     }
 
+    pub fn mentions(&self, words: &str) -> bool {
+        lock(&self.lines).iter().any(|line| line.contains(words))
+    }
+
     pub(super) fn take(&self) -> (u64, Vec<String>) {
         (*lock(&self.hash), std::mem::take(&mut lock(&self.lines)))
     }
