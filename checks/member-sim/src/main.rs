@@ -15,7 +15,9 @@ type Campaign = fn(u64) -> (String, Run<String>);
 
 fn run_servers(seed: u64) -> (String, Run<String>) {
     let case = server::Case::of(seed);
-    let run = server::run(case, seed).map(|remedies| match remedies.into_iter().max() {
+    // Two clusters that both serve are worse than any other outcome.
+    let rank = |remedy: &server::Remedy| (*remedy == server::Remedy::ChooseCluster, remedy.clone());
+    let run = server::run(case, seed).map(|remedies| match remedies.into_iter().max_by_key(rank) {
         None => "healed without an operator".into(),
         Some(server::Remedy::RecoverFrom(..)) => "needed RecoverFrom".into(),
         Some(remedy) => format!("needed {remedy:?}"),

@@ -59,6 +59,9 @@ impl Cluster<'_> {
     /// Reads from each member that responds, and then again. No answer may lack what an earlier one had.
     async fn check_answers(&self) -> Result<(), String> {
         let mut machines = [&self.members[..], &self.clones.borrow()].concat();
+        // A known limit: a majority that starts on its former data cannot know of a recovery while the source is down.
+        let former = self.former_cluster();
+        machines.retain(|machine| !former.iter().any(|other| Rc::ptr_eq(other, machine)));
         let mut earlier = (String::from("a client"), Markers::new());
         if self.is_lossless.get() {
             earlier.1 = self.ledger.acknowledged_at_home.borrow().clone();

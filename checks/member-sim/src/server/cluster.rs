@@ -33,6 +33,8 @@ pub struct Cluster<'a> {
     pub strangers: RefCell<Machines<'a>>,
     /// Directories that are on some disk, but not in use.
     pub shelf: RefCell<Vec<Tree>>,
+    /// The clusters whose recovery an operator has requested.
+    pub recovered_from: RefCell<BTreeSet<u64>>,
     pub ledger: Ledger,
     /// Whether the faults so far are within Raft's assumptions, so that no acknowledged write may be missing.
     pub is_lossless: Cell<bool>,
@@ -71,6 +73,7 @@ impl<'a> Cluster<'a> {
             clones: RefCell::default(),
             strangers: RefCell::default(),
             shelf: RefCell::default(),
+            recovered_from: RefCell::default(),
             ledger: Ledger::default(),
             is_lossless: Cell::new(true),
         }

@@ -11,7 +11,7 @@ use quorate_kv::{AlarmAction, AlarmKind};
 use quorate_replica::{Caller, Lifecycle, recover};
 use tokio::time::sleep;
 
-use super::cluster::{Cluster, PATIENCE, VOTERS, report};
+use super::cluster::{Cluster, Machines, PATIENCE, VOTERS, report};
 use super::machine::Machine;
 use super::serve::{DATA, Flags};
 
@@ -30,6 +30,8 @@ pub enum Remedy {
     MoveAway,
     /// The same, for a member that the running cluster takes for a stranger.
     DiscardStranger,
+    /// The same, for the members of the older of two clusters that `quorate status` finds among the endpoints.
+    ChooseCluster,
     /// Add a member that was removed.
     AddAgain,
     /// Restart all members with `--recover-from`.
@@ -154,6 +156,11 @@ impl<'a> Cluster<'a> {
                     .map(|remedy| (remedy, machine.clone())),
             );
         }
+        named.extend(
+            self.former_cluster()
+                .into_iter()
+                .map(|machine| (Remedy::ChooseCluster, machine)),
+        );
         // A member that cannot carry out `--recover-from` says to recover offline.
         for (remedy, _) in &mut named {
             if matches!(remedy, Remedy::RecoverFrom(..)) && tried.iter().any(|(earlier, _)| earlier == remedy)
@@ -182,6 +189,25 @@ impl<'a> Cluster<'a> {
         Some(remedy)
     }
 
+    /// The members that have resumed a cluster, while another member runs one that was recovered from it.
+    pub fn former_cluster(&self) -> Machines<'a> {
+        let cluster_of =
+            |machine: &Rc<Machine>| machine.replica().map(|replica| replica.node().status().cluster);
+        let recovered_from = self.recovered_from.borrow();
+        let is_former = |machine: &Rc<Machine>| {
+            cluster_of(machine).is_some_and(|cluster| recovered_from.contains(&cluster))
+        };
+        let has_successor = self
+            .members
+            .iter()
+            .any(|machine| cluster_of(machine).is_some() && !is_former(machine));
+        self.members
+            .iter()
+            .filter(|machine| has_successor && is_former(machine))
+            .cloned()
+            .collect()
+    }
+
     /// Whether the conditions hold that the advice states.
     fn applies(&self, remedy: &Remedy, machine: &Machine<'a>) -> bool {
         match remedy {
@@ -205,7 +231,7 @@ impl<'a> Cluster<'a> {
                     .for_each(|machine| self.cross_routes(machine, false));
                 self.mount_again(&self.members).await;
             }
-            Remedy::Rejoin | Remedy::MoveAway | Remedy::DiscardStranger => {
+            Remedy::Rejoin | Remedy::MoveAway | Remedy::DiscardStranger | Remedy::ChooseCluster => {
                 for machine in machines {
                     self.prepare_rejoin(machine, *remedy != Remedy::Rejoin);
                 }
@@ -268,6 +294,7 @@ impl<'a> Cluster<'a> {
 
     pub async fn recover_from(&self, name: &str, cluster: u64) {
         self.is_lossless.set(false);
+        self.recovered_from.borrow_mut().insert(cluster);
         for machine in &self.members {
             machine.stop().await;
             machine.flags.borrow_mut().recover_from = Some((name.to_owned(), cluster));
@@ -286,6 +313,7 @@ impl<'a> Cluster<'a> {
             recover::recover_with(Path::new(DATA), Recovery::of(remains.cluster).keep_members(true))
         });
         if let Ok(recovered) = &recovered {
+            self.recovered_from.borrow_mut().insert(recovered.before.cluster);
             let others = self
                 .members
                 .iter()

@@ -248,7 +248,7 @@ impl<S: StateMachine> Driver<S> {
                 () = root.timer.until(self.began, turned_at, deadline) => None,
             },
             Attachment::Hosted(_) => {
-                let until = (self.began + Duration::from_nanos(deadline)).into();
+                let until = self.began + Duration::from_nanos(deadline);
                 let _ = tokio::time::timeout_at(until, self.shared.inbox.ready()).await;
                 None
             }
