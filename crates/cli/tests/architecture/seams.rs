@@ -6,6 +6,7 @@ use super::{names, root, rust_files, tree};
 const FORBIDDEN: &[(&str, &str)] = &[
     ("std::time::Instant", "tokio::time::Instant"),
     ("SystemTime::now", "quorate_env::wall_clock"),
+    ("UNIX_EPOCH.elapsed", "quorate_env::wall_clock"),
     ("std::fs", "quorate_env::fs"),
     ("rustix::fs", "quorate_env::fs"),
     (".exists()", "quorate_env::fs::exists"),
@@ -128,6 +129,7 @@ fn the_scan_sees_grouped_imports_and_unbiased_selects() {
     assert_eq!(words("use std::{io, thread};"), ["std::thread"]);
     assert_eq!(words("tokio::select! {\n    () = a => {}\n}"), ["tokio::select"]);
     assert_eq!(words("if dir.join(name).exists() {}"), [".exists()"]);
+    assert_eq!(words("SystemTime::UNIX_EPOCH.elapsed()"), ["UNIX_EPOCH.elapsed"]);
     assert!(words("tokio::select! {\n    // Why.\n    biased;\n} // std::fs").is_empty());
 }
 

@@ -71,7 +71,8 @@ impl MachineDisk {
         if limit.count == 0 {
             return Ok(None);
         }
-        let epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let since_epoch = quorate_env::wall_clock().duration_since(SystemTime::UNIX_EPOCH);
+        let epoch = since_epoch.unwrap_or_default().as_secs();
         let mut setup = RepairSetup::new(ledger, limit, epoch);
         let read = format!("read {}", path(staging::STAGING).display());
         setup.staged = staging::staged(&*self.disk).map_err(StartError::io(read))?;
