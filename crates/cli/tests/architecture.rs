@@ -41,7 +41,31 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("quorate-testkit", &["quorate-base", "quorate-raft", "quorate-kv"]),
     ("quorate-compare", &["quorate-proto", "quorate-testkit"]),
     (
+        "quorate-diagnostics",
+        &[
+            "quorate-admin",
+            "quorate-base",
+            "quorate-env",
+            "quorate",
+            "quorate-kv",
+            "quorate-member",
+            "quorate-proto",
+        ],
+    ),
+    (
         "quorate-replica",
+        &[
+            "quorate-admin",
+            "quorate-base",
+            "quorate",
+            "quorate-diagnostics",
+            "quorate-kv",
+            "quorate-member",
+            "quorate-proto",
+        ],
+    ),
+    (
+        "quorate-member",
         &[
             "quorate-admin",
             "quorate-base",

@@ -19,7 +19,11 @@ impl Question for TopQuestion {
     type Answer = Activity;
 
     async fn answer(self, console: &Console, root: &Root) -> Result<Activity, Error> {
-        Ok(console.replica.activity_report(root, self.limit).await?)
+        Ok(console
+            .handles
+            .diagnostics
+            .activity_report(root, self.limit)
+            .await?)
     }
 }
 

@@ -110,7 +110,7 @@ impl Console {
             let json = if json.is_empty() { &b"{}"[..] } else { &json };
             let json = dispatch(&ctx, &name, json).await;
             let json = json.inspect_err(|error| record_failure(&ctx, error))?;
-            Ok::<_, Error>(Payload::charged(json, ctx.replica().budget(), &link))
+            Ok::<_, Error>(Payload::charged(json, ctx.handles().budget(), &link))
         });
         let frames = stream::unfold((task, progress), move |(mut task, progress)| async move {
             let frame = tokio::select! {
@@ -135,7 +135,7 @@ fn record_failure(ctx: &Context, error: &Error) {
         Error::Replica(quorate_replica::Error::Store(error)) => error.to_string(),
         _ => "the call was refused or failed".to_owned(),
     };
-    ctx.replica()
+    ctx.handles()
         .record_failure(&ctx.caller, &format_args!("admin API: {text}"), || None);
 }
 

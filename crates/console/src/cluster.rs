@@ -24,12 +24,12 @@ pub(crate) async fn member(ctx: &Context, _: MemberRequest) -> Result<MemberRepo
 }
 
 pub(crate) async fn cluster(ctx: &Context, _: ClusterRequest) -> Result<Cluster, Error> {
-    let (root, replica) = (ctx.root().await?, ctx.replica());
-    let members = replica.known_members(&root).into_iter();
+    let (root, handles) = (ctx.root().await?, ctx.handles());
+    let members = handles.cluster.known_members(&root).into_iter();
     let members = join_all(members.map(|member| ask_for_report(&ctx.console, &root, member))).await;
     Ok(health::assess(
-        Id(replica.cluster_id()),
-        Id(replica.id().0),
+        Id(handles.cluster_id()),
+        Id(handles.id().0),
         members,
     ))
 }
@@ -72,9 +72,9 @@ fn clock_offset(time: Millis, sent: Millis, received: Millis) -> i64 {
 }
 
 pub(crate) async fn transfer(ctx: &Context, request: TransferRequest) -> Result<Done, Error> {
-    let (root, replica) = (ctx.root().await?, ctx.replica());
+    let (root, handles) = (ctx.root().await?, ctx.handles());
     let TransferRequest { to } = request;
-    let members = replica.known_members(&root);
+    let members = handles.cluster.known_members(&root);
     let Some(target) = members.iter().find(|member| member.id.0 == to.0) else {
         return Err(Error::Invalid(format!("there is no member with the ID {to}")));
     };
@@ -85,7 +85,7 @@ pub(crate) async fn transfer(ctx: &Context, request: TransferRequest) -> Result<
         )));
     }
     let no_leader = quorate_replica::Error::NotExecuted(quorate::Reason::NoLeader);
-    let leader = replica.leader().ok_or(no_leader)?;
+    let leader = handles.leader().ok_or(no_leader)?;
     match ctx.console.ask(&root, leader, TransferQuestion { to }).await {
         Err(Error::Unanswered(Unanswered::Unsupported)) => Err(Error::Failed(
             "the leader runs a version before 0.1.2; use `quorate move-leader`".into(),
@@ -106,10 +106,10 @@ impl Question for MemberQuestion {
     type Answer = MemberReport;
 
     async fn answer(self, console: &Console, root: &Root) -> Result<MemberReport, Error> {
-        let (replica, process) = (&console.replica, &console.environment);
-        let store = replica.store_state(root).await;
-        let raft = replica.raft_state(root).await?;
-        let vitals = replica.vitals(root);
+        let (handles, process) = (&console.handles, &console.environment);
+        let store = handles.diagnostics.store_state(root).await;
+        let raft = handles.diagnostics.raft_state(root).await?;
+        let vitals = handles.diagnostics.vitals(root);
         let round_trip = |(peer, time): (NodeId, Duration)| (Id(peer.0), time.as_secs_f64() * 1000.0);
         let certificate = |(purpose, expires): (&str, SystemTime)| Certificate {
             purpose: purpose.to_owned(),
@@ -117,8 +117,8 @@ impl Question for MemberQuestion {
         };
         let setting = |(flag, value): (&str, String)| (flag.to_owned(), value);
         Ok(MemberReport {
-            id: Id(replica.id().0),
-            name: replica.name().to_owned(),
+            id: Id(handles.id().0),
+            name: handles.name().to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             time: now_millis(),
             started: millis(process.started()),
@@ -126,7 +126,7 @@ impl Question for MemberQuestion {
             store,
             counters: Counters {
                 connections: process.connections() as u64,
-                ..replica.counters(root)
+                ..handles.diagnostics.counters(root)
             },
             heartbeat_ms: process.heartbeat().as_millis() as u64,
             election_timeout_ms: process.election_timeout().as_millis() as u64,
@@ -170,7 +170,11 @@ impl Question for TransferQuestion {
     type Answer = Done;
 
     async fn answer(self, console: &Console, root: &Root) -> Result<Done, Error> {
-        console.replica.transfer_to(root, NodeId(self.to.0)).await?;
+        console
+            .handles
+            .diagnostics
+            .transfer_to(root, NodeId(self.to.0))
+            .await?;
         Ok(Done {})
     }
 }

@@ -24,7 +24,7 @@ impl Question for EventsQuestion {
     type Answer = Vec<Record>;
 
     async fn answer(self, console: &Console, root: &Root) -> Result<Vec<Record>, Error> {
-        Ok(console.replica.recent_events(root, self.since, self.limit))
+        Ok(console.handles.recent_events(root, self.since, self.limit))
     }
 }
 

@@ -23,7 +23,7 @@ impl Question for DeletionsQuestion {
     type Answer = Vec<Deletion>;
 
     async fn answer(self, console: &Console, root: &Root) -> Result<Vec<Deletion>, Error> {
-        Ok(console.replica.known_deletions(root, &self.revisions))
+        Ok(console.handles.diagnostics.known_deletions(root, &self.revisions))
     }
 }
 
@@ -32,7 +32,8 @@ pub(crate) async fn history(
     request: DetailedHistoryRequest,
 ) -> Result<DetailedHistory, Error> {
     let mut page = ctx
-        .replica()
+        .handles()
+        .diagnostics
         .detailed_history(&ctx.caller, &request.0, &ctx.progress)
         .await?;
     // Only `root` sees the addresses of clients.
@@ -60,7 +61,10 @@ async fn add_clients(console: &Console, root: &Root, page: &mut DetailedHistory)
         let lacks_client = |deletion: &Deletion| deletion.cause.has_client() && deletion.client.is_none();
         revisions.retain(|revision| known.get(revision).is_none_or(lacks_client));
     };
-    learn(console.replica.known_deletions(root, &revisions), &mut revisions);
+    learn(
+        console.handles.diagnostics.known_deletions(root, &revisions),
+        &mut revisions,
+    );
     if !revisions.is_empty() {
         let question = DeletionsQuestion {
             revisions: revisions.clone(),
@@ -80,19 +84,32 @@ async fn add_clients(console: &Console, root: &Root, page: &mut DetailedHistory)
 
 pub(crate) async fn preview(ctx: &Context, request: PreviewRequest) -> Result<Preview, Error> {
     Ok(ctx
-        .replica()
+        .handles()
+        .diagnostics
         .preview_revert(&ctx.caller, request, &ctx.progress)
         .await?)
 }
 
 pub(crate) async fn revert(ctx: &Context, request: RevertRequest) -> Result<Reverted, Error> {
-    Ok(ctx.replica().revert(&ctx.caller, &request, &ctx.progress).await?)
+    Ok(ctx
+        .handles()
+        .diagnostics
+        .revert(&ctx.caller, &request, &ctx.progress)
+        .await?)
 }
 
 pub(crate) async fn keys(ctx: &Context, request: KeysRequest) -> Result<Keys, Error> {
-    Ok(ctx.replica().revert_keys(&ctx.caller, request).await?)
+    Ok(ctx
+        .handles()
+        .diagnostics
+        .revert_keys(&ctx.caller, request)
+        .await?)
 }
 
 pub(crate) async fn check(ctx: &Context, request: CheckRequest) -> Result<Check, Error> {
-    Ok(ctx.replica().revert_check(&ctx.caller, request).await?)
+    Ok(ctx
+        .handles()
+        .diagnostics
+        .revert_check(&ctx.caller, request)
+        .await?)
 }

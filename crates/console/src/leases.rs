@@ -31,7 +31,7 @@ impl Question for OwnersQuestion {
     type Answer = Vec<LeaseOwner>;
 
     async fn answer(self, console: &Console, root: &Root) -> Result<Vec<LeaseOwner>, Error> {
-        Ok(console.replica.lease_owners(root, &self.leases))
+        Ok(console.handles.lease_owners(root, &self.leases))
     }
 }
 
@@ -58,7 +58,11 @@ async fn owners(console: &Console, root: &Root, leases: Vec<Id>) -> HashMap<Id, 
 
 pub(crate) async fn leases(ctx: &Context, request: LeasesRequest) -> Result<Leases, Error> {
     let root = ctx.root().await?;
-    let mut page = ctx.replica().describe_leases(&ctx.caller, request).await?;
+    let mut page = ctx
+        .handles()
+        .diagnostics
+        .describe_leases(&ctx.caller, request)
+        .await?;
     let ids = page.leases.iter().map(|lease| lease.id).collect();
     let mut owners = owners(&ctx.console, &root, ids).await;
     for lease in &mut page.leases {
@@ -69,7 +73,8 @@ pub(crate) async fn leases(ctx: &Context, request: LeasesRequest) -> Result<Leas
 
 pub(crate) async fn locks(ctx: &Context, request: LocksRequest) -> Result<Locks, Error> {
     let mut found = ctx
-        .replica()
+        .handles()
+        .diagnostics
         .list_locks(&ctx.caller, request, &ctx.progress)
         .await?;
     if let Ok(root) = ctx.root().await {
@@ -105,7 +110,7 @@ impl Question for BlockedQuestion {
         Ok(self
             .keys
             .iter()
-            .map(|key| console.replica.blocked_on(root, key))
+            .map(|key| console.handles.diagnostics.blocked_on(root, key))
             .collect())
     }
 }

@@ -21,6 +21,7 @@ mod environment;
 mod error;
 mod events;
 mod grpc;
+mod handles;
 mod history;
 pub mod http;
 mod keys;
@@ -39,18 +40,22 @@ use quorate_replica::{Caller, Replica, Reporter, Root};
 
 pub use environment::{Counts, Environment, OpenFiles};
 use error::Error;
+use handles::Handles;
 
 /// Serves the admin API on one thread.
 #[derive(Clone)]
 pub struct Console {
-    replica: Arc<Replica>,
+    handles: Arc<Handles>,
     environment: Arc<dyn Environment>,
 }
 
 impl Console {
     /// A front end for this replica.
     pub fn new(replica: Arc<Replica>, environment: Arc<dyn Environment>) -> Console {
-        Console { replica, environment }
+        Console {
+            handles: Handles::of(&replica),
+            environment,
+        }
     }
 }
 
@@ -62,12 +67,12 @@ struct Context {
 }
 
 impl Context {
-    fn replica(&self) -> &Arc<Replica> {
-        &self.console.replica
+    fn handles(&self) -> &Arc<Handles> {
+        &self.console.handles
     }
 
     /// Fails unless the caller has the `root` role.
     async fn root(&self) -> Result<Root, Error> {
-        Ok(self.replica().authorize_root(&self.caller).await?)
+        Ok(self.handles().cluster.authorize_root(&self.caller).await?)
     }
 }

@@ -59,7 +59,7 @@ pub(crate) fn display_name(member: &MemberInfo) -> String {
 impl Console {
     /// Asks all members at once, including this one.
     pub(crate) async fn ask_all<Q: Question>(&self, root: &Root, question: Q) -> Answers<Q::Answer> {
-        let members = self.replica.known_members(root);
+        let members = self.handles.cluster.known_members(root);
         let asked = members
             .iter()
             .map(|member| self.ask(root, member.id, question.clone()));
@@ -82,13 +82,14 @@ impl Console {
         question: Q,
     ) -> Result<Q::Answer, Error> {
         let failed = Error::Unanswered;
-        if member == self.replica.id() {
+        if member == self.handles.id() {
             return question.answer(self, root).await;
         }
         let json = serde_json::to_vec(&question).expect("questions are valid JSON");
         let message = [Q::NAME.as_bytes(), b"\n", &json].concat();
         let answer = self
-            .replica
+            .handles
+            .cluster
             .ask_member(root, member, message.into(), Q::TIMEOUT)
             .await;
         let answer: Result<Q::Answer, String> = serde_json::from_slice(&answer.map_err(failed)?)
@@ -99,7 +100,7 @@ impl Console {
     /// Answers the other members' questions. It runs for as long as the replica.
     pub fn answer_peers(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let (mut questions, mut tasks) = (self.replica.questions(), JoinSet::new());
+            let (mut questions, mut tasks) = (self.handles.cluster.questions(), JoinSet::new());
             while let Some(asked) = questions.recv().await {
                 while tasks.try_join_next().is_some() {}
                 let console = self.clone();

@@ -32,7 +32,7 @@ impl Question for RepairsQuestion {
     type Answer = MemberRepairs;
 
     async fn answer(self, console: &Console, root: &Root) -> Result<MemberRepairs, Error> {
-        Ok(console.replica.repair_report(root))
+        Ok(console.handles.cluster.repair_report(root))
     }
 }
 
@@ -88,10 +88,10 @@ impl Question for ScrubQuestion {
     type Answer = ScrubAnswer;
 
     async fn answer(self, console: &Console, root: &Root) -> Result<ScrubAnswer, Error> {
-        let replica = &console.replica;
-        let number = self.number.unwrap_or_else(|| replica.request_scrub(root));
-        let result = replica.scrub_result(root, number).transpose();
-        let scrub = replica.repair_report(root).scrub;
+        let handles = &console.handles;
+        let number = self.number.unwrap_or_else(|| handles.cluster.request_scrub(root));
+        let result = handles.cluster.scrub_result(root, number).transpose();
+        let scrub = handles.cluster.repair_report(root).scrub;
         Ok(ScrubAnswer {
             number,
             done_bytes: scrub.done_bytes,
@@ -130,8 +130,8 @@ async fn scrub_member(
 }
 
 pub(crate) async fn scrub(ctx: &Context, _: ScrubRequest) -> Result<Scrubbed, Error> {
-    let (root, replica) = (ctx.root().await?, ctx.replica());
-    let mut members = replica.known_members(&root);
+    let (root, handles) = (ctx.root().await?, ctx.handles());
+    let mut members = handles.cluster.known_members(&root);
     members.sort_by_key(display_name);
     let progress = Mutex::new(vec![(0, 0); members.len()]);
     let report = |at: usize, done, total| {
@@ -159,10 +159,10 @@ pub(crate) async fn scrub(ctx: &Context, _: ScrubRequest) -> Result<Scrubbed, Er
         }
     }
     ctx.progress.set("Comparing keys", 0, None);
-    match replica.compare_keys(&root).await {
+    match handles.cluster.compare_keys(&root).await {
         Ok(comparison) => scrubbed.comparison = comparison,
         Err(error) => {
-            let error = format!("{} cannot hash its keys: {error}", replica.name());
+            let error = format!("{} cannot hash its keys: {error}", handles.name());
             let missing = members.iter().map(|member| Missing {
                 member: display_name(member),
                 error: error.clone(),

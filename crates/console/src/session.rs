@@ -7,11 +7,11 @@ use quorate_admin::session::{
 use crate::{Context, Error};
 
 pub(crate) async fn session(ctx: &Context, _: SessionRequest) -> Result<Session, Error> {
-    let identity = ctx.replica().identify(&ctx.caller).await?;
+    let identity = ctx.handles().cluster.identify(&ctx.caller).await?;
     Ok(Session {
-        member: ctx.replica().name().to_owned(),
+        member: ctx.handles().name().to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        has_leader: ctx.replica().leader().is_some(),
+        has_leader: ctx.handles().leader().is_some(),
         auth_enabled: identity.auth_enabled,
         user: identity.user,
         is_root: identity.is_root,
@@ -20,16 +20,20 @@ pub(crate) async fn session(ctx: &Context, _: SessionRequest) -> Result<Session,
 
 pub(crate) async fn login(ctx: &Context, request: LoginRequest) -> Result<Login, Error> {
     let LoginRequest { user, password } = request;
-    let token = ctx.replica().login_operator(&ctx.caller, user, &password).await?;
+    let token = ctx
+        .handles()
+        .cluster
+        .login_operator(&ctx.caller, user, &password)
+        .await?;
     Ok(Login { token })
 }
 
 pub(crate) async fn users(ctx: &Context, _: UsersRequest) -> Result<Users, Error> {
-    Ok(ctx.replica().users_and_roles(&ctx.root().await?))
+    Ok(ctx.handles().cluster.users_and_roles(&ctx.root().await?))
 }
 
 pub(crate) async fn name(ctx: &Context, _: NameRequest) -> Result<Name, Error> {
-    let identity = ctx.replica().identify(&ctx.caller).await?;
+    let identity = ctx.handles().cluster.identify(&ctx.caller).await?;
     if identity.auth_enabled && identity.user.is_none() {
         return Err(quorate_replica::Error::from(quorate_kv::AuthError::UserEmpty).into());
     }
@@ -38,6 +42,6 @@ pub(crate) async fn name(ctx: &Context, _: NameRequest) -> Result<Name, Error> {
         .environment
         .cluster_token()
         .filter(|token| !["", "etcd-cluster"].contains(token));
-    let name = token.map_or_else(|| format!("{:x}", ctx.replica().cluster_id()), str::to_owned);
+    let name = token.map_or_else(|| format!("{:x}", ctx.handles().cluster_id()), str::to_owned);
     Ok(Name { name })
 }

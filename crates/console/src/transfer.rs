@@ -18,8 +18,8 @@ impl Console {
         announced: fn(&[u8]) -> Option<usize>,
     ) -> Result<Received, Error> {
         // Base64 turns three bytes into four.
-        let limit = self.replica.max_request_bytes() / 3 * 4 + UNACCOUNTED_BYTES;
-        let (budget, declared) = (self.replica.budget(), body.size_hint().upper());
+        let limit = self.handles.max_request_bytes() / 3 * 4 + UNACCOUNTED_BYTES;
+        let (budget, declared) = (self.handles.budget(), body.size_hint().upper());
         let mut upload = Upload::begin(budget, link);
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| Error::Invalid(format!("cannot read the request: {error}")))?;

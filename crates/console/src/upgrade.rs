@@ -15,7 +15,7 @@ pub(crate) async fn upgrade(ctx: &Context, _: UpgradeRequest) -> Result<Upgrade,
     let root = ctx.root().await?;
     let mut upgrade = UpgradeQuestion {}.answer(&ctx.console, &root).await?;
     if upgrade.state != UpgradeState::Finalized {
-        let leaders = match ctx.replica().leader() {
+        let leaders = match ctx.handles().leader() {
             Some(leader) => Some(ctx.console.ask(&root, leader, UpgradeQuestion {}).await),
             None => None,
         };
@@ -32,7 +32,7 @@ pub(crate) async fn upgrade(ctx: &Context, _: UpgradeRequest) -> Result<Upgrade,
 
 pub(crate) async fn finalize(ctx: &Context, _: FinalizeRequest) -> Result<Upgrade, Error> {
     ctx.root().await?;
-    ctx.replica().finalize_upgrade(&ctx.caller).await?;
+    ctx.handles().cluster.finalize_upgrade(&ctx.caller).await?;
     upgrade(ctx, UpgradeRequest {}).await
 }
 
@@ -72,7 +72,7 @@ impl Question for UpgradeQuestion {
     type Answer = Upgrade;
 
     async fn answer(self, console: &Console, root: &Root) -> Result<Upgrade, Error> {
-        let upgrade = console.replica.upgrade(root).await?;
+        let upgrade = console.handles.cluster.upgrade(root).await?;
         let state = if upgrade.is_finalized() {
             UpgradeState::Finalized
         } else if upgrade.older.is_empty() {
@@ -82,7 +82,7 @@ impl Question for UpgradeQuestion {
         };
         let names = |ids: &BTreeSet<NodeId>| -> Vec<String> {
             let ids = ids.iter().filter(|_| !upgrade.is_finalized());
-            let names: BTreeSet<String> = ids.map(|id| console.replica.member_name(*id)).collect();
+            let names: BTreeSet<String> = ids.map(|id| console.handles.cluster.member_name(*id)).collect();
             names.into_iter().collect()
         };
         Ok(Upgrade {

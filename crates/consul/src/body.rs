@@ -5,14 +5,14 @@ use std::sync::Arc;
 use axum::body::{Body, HttpBody as _};
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use quorate_replica::Replica;
+use quorate_replica::Consul;
 use quorate_replica::budget::{Link, Received, Upload};
 
 use crate::error::{Error, bad_request};
 
 /// The size of the largest value, and of the largest transaction.
-pub(crate) fn max_bytes(replica: &Replica) -> usize {
-    replica.raised_request_limit().unwrap_or(512 << 10)
+pub(crate) fn max_bytes(handle: &Consul) -> usize {
+    handle.raised_request_limit().unwrap_or(512 << 10)
 }
 
 /// This much of a body that is too large is read and discarded. If the connection were closed while its client still
@@ -34,12 +34,12 @@ impl Content {
 
     /// A client that `awaits_continue` has not sent its body yet.
     pub async fn receive(
-        replica: &Replica,
+        handle: &Consul,
         link: &Arc<Link>,
         mut body: Body,
         awaits_continue: bool,
     ) -> Result<Content, Error> {
-        let (budget, max_bytes) = (replica.budget(), max_bytes(replica));
+        let (budget, max_bytes) = (handle.budget(), max_bytes(handle));
         let declared = body.size_hint().upper();
         if declared == Some(0) {
             return Ok(Content::empty());

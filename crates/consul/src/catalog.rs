@@ -39,7 +39,7 @@ async fn register(request: &Request, mut register: Register, local_host: &str) -
         local_host.clone_into(&mut probe.local_host);
         if let Err(error) = probe::validate(probe, &request.frontend.options.check_networks) {
             // Only users may learn about the list.
-            request.replica().consul_nodes(&request.caller).await?;
+            request.handle().consul_nodes(&request.caller).await?;
             return Err(bad_request(format!("Invalid check: {error}")));
         }
     }
@@ -48,7 +48,7 @@ async fn register(request: &Request, mut register: Register, local_host: &str) -
 
 async fn change(request: &Request, command: Command) -> Result<(), Error> {
     Ok(request
-        .replica()
+        .handle()
         .change_catalog(&request.caller, command)
         .await??)
 }

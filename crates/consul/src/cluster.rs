@@ -38,10 +38,10 @@ fn node_id(member: &MemberInfo) -> String {
 }
 
 pub(crate) async fn own_member(request: &Request) -> Result<MemberInfo, Error> {
-    let (_, members) = request.replica().consul_nodes(&request.caller).await?;
+    let (_, members) = request.handle().consul_nodes(&request.caller).await?;
     let own = members
         .into_iter()
-        .find(|member| member.id == request.replica().id());
+        .find(|member| member.id == request.handle().id());
     own.ok_or_else(|| invalid("this server is not a member of the cluster"))
 }
 
@@ -50,7 +50,7 @@ pub(crate) async fn session_node(request: &Request, named: Option<String>) -> Re
     let Some(name) = named else {
         return Ok(own_member(request).await?.name);
     };
-    let (_, members) = request.replica().consul_nodes(&request.caller).await?;
+    let (_, members) = request.handle().consul_nodes(&request.caller).await?;
     let exists = members
         .iter()
         .any(|member| member.name.eq_ignore_ascii_case(&name));
@@ -61,7 +61,7 @@ pub(crate) async fn session_node(request: &Request, named: Option<String>) -> Re
 
 /// Empty without a leader.
 fn leader_address(request: &Request) -> String {
-    let (leader, voters) = (request.replica().leader(), request.replica().voter_urls());
+    let (leader, voters) = (request.handle().leader(), request.handle().voter_urls());
     let leader = voters.iter().find(|(id, _)| Some(*id) == leader);
     leader.map_or("", |(_, url)| address(url)).to_owned()
 }
@@ -70,7 +70,7 @@ fn leader_address(request: &Request) -> String {
 pub(crate) async fn leader(request: &Request) -> Result<Response, Error> {
     request.check_scope()?;
     let address = request
-        .replica()
+        .handle()
         .check_joined()
         .await
         .map(|()| leader_address(request));
@@ -80,17 +80,15 @@ pub(crate) async fn leader(request: &Request) -> Result<Response, Error> {
 /// Like a Consul server, a member lists no peers until it has joined.
 pub(crate) async fn peers(request: &Request) -> Result<Response, Error> {
     request.check_scope()?;
-    let joined = request.replica().check_joined().await;
-    let voters = joined
-        .map(|()| request.replica().voter_urls())
-        .unwrap_or_default();
+    let joined = request.handle().check_joined().await;
+    let voters = joined.map(|()| request.handle().voter_urls()).unwrap_or_default();
     Ok(request.json(&voters.iter().map(|(_, url)| address(url)).collect::<Vec<_>>()))
 }
 
 pub(crate) async fn agent(request: &Request) -> Result<Response, Error> {
     let member = own_member(request).await?;
     let ((host, port), datacenter) = (host_and_port(&member), &request.frontend.options.datacenter);
-    let is_leader = request.replica().leader() == Some(member.id);
+    let is_leader = request.handle().leader() == Some(member.id);
     Ok(request.json(&json!({
         "Config": {
             "Datacenter": datacenter,
@@ -119,23 +117,23 @@ pub(crate) async fn agent(request: &Request) -> Result<Response, Error> {
 /// The index is that of the last applied entry. It also rises for other reasons, so a query that blocks waits for at
 /// least one interval.
 pub(crate) async fn nodes(request: &Request) -> Result<Response, Error> {
-    let (options, replica) = (request.query_options()?, request.replica());
+    let (options, handle) = (request.query_options()?, request.handle());
     request.check_scope()?;
     if request.text("filter").is_some() {
         return Err(Error::OutOfScope);
     }
     let (deadline, read) = (Instant::now() + options.wait, || {
-        replica.consul_nodes(&request.caller)
+        handle.consul_nodes(&request.caller)
     });
     read().await?;
-    while options.index > 0 && Instant::now() < deadline && !replica.is_stopping() {
+    while options.index > 0 && Instant::now() < deadline && !handle.is_stopping() {
         tokio::time::sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)).await;
         if read().await?.0 > options.index {
             break;
         }
     }
     if !options.stale {
-        replica.sync().await?;
+        handle.sync().await?;
     }
     // The index is read first, so that it does not cover a change that the result lacks.
     let (index, members) = member_nodes(request).await?;
@@ -143,9 +141,7 @@ pub(crate) async fn nodes(request: &Request) -> Result<Response, Error> {
         stale: true,
         ..QueryOptions::default()
     };
-    let mut found = replica
-        .catalog_query(&request.caller, Query::Nodes, local)
-        .await?;
+    let mut found = handle.catalog_query(&request.caller, Query::Nodes, local).await?;
     for (name, member) in members {
         found.value.nodes.entry(name).or_insert(member);
     }
@@ -161,7 +157,7 @@ pub(crate) async fn nodes(request: &Request) -> Result<Response, Error> {
 
 /// The index of the last applied entry, and the members as nodes of the catalog, with their names.
 pub(crate) async fn member_nodes(request: &Request) -> Result<(u64, Vec<(String, Record)>), Error> {
-    let (index, members) = request.replica().consul_nodes(&request.caller).await?;
+    let (index, members) = request.handle().consul_nodes(&request.caller).await?;
     let node = |member: MemberInfo| {
         let address = host_and_port(&member).0.to_owned();
         let tagged_addresses = ["lan", "wan"].map(|tag| (tag.to_owned(), address.clone())).into();

@@ -98,12 +98,12 @@ impl Frontend {
                 if self
                     .options
                     .dns_max_stale
-                    .is_some_and(|max| self.replica.time_without_leader() > Some(max))
+                    .is_some_and(|max| self.handle.time_without_leader() > Some(max))
                 {
                     return Err(RCODE::ServerFailure);
                 }
                 let Ok(Ok(targets)) =
-                    tokio::time::timeout(TIMEOUT, self.dns_cache.get(&self.replica, name)).await
+                    tokio::time::timeout(TIMEOUT, self.dns_cache.get(&self.handle, name)).await
                 else {
                     return Err(RCODE::ServerFailure);
                 };

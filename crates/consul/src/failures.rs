@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 
 use axum::response::{IntoResponse, Response};
-use quorate_replica::{Caller, Replica};
+use quorate_replica::{Caller, Consul};
 
 use crate::error::Error;
 use crate::request::Request;
@@ -37,20 +37,20 @@ impl Drop for Attempt<'_> {
 }
 
 /// Reports a request that could not be received, and returns its response.
-pub(crate) fn unreadable(replica: &Replica, address: Option<SocketAddr>, error: Error) -> Response {
+pub(crate) fn unreadable(handle: &Consul, address: Option<SocketAddr>, error: Error) -> Response {
     let caller = Caller {
         address: address.map(|address| address.ip()),
         ..Caller::default()
     };
     let (text, response) = describe(error);
-    replica.record_consul_failure(&caller, &text, None);
+    handle.record_consul_failure(&caller, &text, None);
     response
 }
 
 fn record(request: &Request, error: &str) {
     let key = request.path.strip_prefix(b"/v1/kv/");
     request
-        .replica()
+        .handle()
         .record_consul_failure(&request.caller, &error, key);
 }
 

@@ -38,7 +38,7 @@ pub(crate) async fn get(request: &Request, key: Bytes) -> Result<Response, Error
     request.check_scope()?;
     let is_raw = matches!(query, Query::Key(_)) && request.has("raw");
     let found = request
-        .replica()
+        .handle()
         .consul_query(&request.caller, query, options)
         .await?;
     let index = found.value.index;
@@ -71,7 +71,7 @@ pub(crate) async fn put(request: &Request, key: Bytes) -> Result<Response, Error
     } else if let Some(session) = request.get("release") {
         (op.verb, op.session) = (Verb::Unlock, session.clone());
     }
-    op.value = request.body.bytes(max_bytes(request.replica()))?.clone();
+    op.value = request.body.bytes(max_bytes(request.handle()))?.clone();
     write(request, op).await
 }
 
@@ -92,7 +92,7 @@ pub(crate) async fn delete(request: &Request, key: Bytes) -> Result<Response, Er
 async fn write(request: &Request, op: Op) -> Result<Response, Error> {
     request.check_scope()?;
     let result = request
-        .replica()
+        .handle()
         .consul_txn(&request.caller, vec![op.clone()], false)
         .await?;
     match result.value.as_ref().map_err(Vec::as_slice) {

@@ -37,8 +37,8 @@ use axum::body::Body;
 use axum::http;
 use axum::response::Response;
 use futures_util::future::BoxFuture;
-use quorate_replica::Replica;
 use quorate_replica::budget::Link;
+use quorate_replica::{Consul, Replica};
 
 pub use dns::Transport as DnsTransport;
 pub use probe::{InvalidNetwork, NetworkProber, Networks};
@@ -78,7 +78,7 @@ pub struct Peer {
 /// Serves Consul's API on one thread.
 #[derive(Clone, Debug)]
 pub struct Frontend {
-    replica: Arc<Replica>,
+    handle: Arc<Consul>,
     options: Arc<Options>,
     dns_cache: Arc<dns::Cache>,
 }
@@ -88,7 +88,7 @@ impl Frontend {
     pub fn new(replica: Arc<Replica>, options: Options) -> Frontend {
         let options = Arc::new(options);
         Frontend {
-            replica,
+            handle: replica.consul().clone(),
             options,
             dns_cache: Arc::default(),
         }
@@ -101,7 +101,7 @@ impl Frontend {
             let address = peer.address;
             let request = match Request::receive(frontend.clone(), peer, request).await {
                 Ok(request) => request,
-                Err(error) => return failures::unreadable(&frontend.replica, address, error),
+                Err(error) => return failures::unreadable(&frontend.handle, address, error),
             };
             let attempt = failures::Attempt::begin(&request);
             attempt.end(routes::serve(&request).await)

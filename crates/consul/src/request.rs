@@ -11,7 +11,7 @@ use axum::http::{self, HeaderMap, Method, header};
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, percent_encode};
 use quorate_replica::budget::Link;
-use quorate_replica::{Caller, QueryOptions, Replica};
+use quorate_replica::{Caller, Consul, QueryOptions};
 
 use crate::body::Content;
 use crate::error::{Error, bad_request, invalid};
@@ -112,7 +112,7 @@ impl Request {
     ) -> Result<Request, Error> {
         let (parts, body) = request.into_parts();
         let awaits_continue = parts.headers.contains_key(header::EXPECT);
-        let body = Content::receive(&frontend.replica, &peer.link, body, awaits_continue).await?;
+        let body = Content::receive(&frontend.handle, &peer.link, body, awaits_continue).await?;
         // A query may block for minutes, and must not keep memory for a body that it ignores.
         let body = if parts.method == Method::PUT {
             body
@@ -157,8 +157,8 @@ impl Request {
         Ok(request)
     }
 
-    pub fn replica(&self) -> &Arc<Replica> {
-        &self.frontend.replica
+    pub fn handle(&self) -> &Arc<Consul> {
+        &self.frontend.handle
     }
 
     /// The first parameter with this name.
@@ -298,7 +298,7 @@ impl Request {
             .min(MAX_WAIT);
         let index = self.nonempty("index").map_or(Ok(None), |_| self.number("index"));
         let index = index.map_err(|_| bad_request("Invalid index"))?.unwrap_or(0);
-        let is_too_stale = max_stale.is_some_and(|max| self.replica().time_without_leader() > Some(max));
+        let is_too_stale = max_stale.is_some_and(|max| self.handle().time_without_leader() > Some(max));
         Ok(QueryOptions {
             stale: stale && !is_too_stale,
             index,

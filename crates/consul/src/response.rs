@@ -95,7 +95,7 @@ impl Request {
         }
         let job = move || (encode(encoder, &result.value), result.memory);
         let (json, _memory) = if is_large {
-            self.replica().convert(job).await?
+            self.handle().convert(job).await?
         } else {
             job()
         };
@@ -113,7 +113,7 @@ impl Request {
             return build(bytes.into());
         }
         bytes.shrink_to_fit();
-        let pieces = Payload::charged(bytes, self.replica().budget(), &self.link).into_pieces();
+        let pieces = Payload::charged(bytes, self.handle().budget(), &self.link).into_pieces();
         let mut response = build(Body::from_stream(stream::iter(pieces.map(Ok::<_, Infallible>))));
         response
             .headers_mut()
@@ -123,7 +123,7 @@ impl Request {
 
     /// Adds the headers of a read. The Go client fails without them.
     pub fn with_query_headers(&self, mut response: Response, index: Option<i64>) -> Response {
-        let (leaderless, headers) = (self.replica().time_without_leader(), response.headers_mut());
+        let (leaderless, headers) = (self.handle().time_without_leader(), response.headers_mut());
         if let Some(index) = index {
             headers.insert(HeaderName::from_static("x-consul-index"), index.into());
         }

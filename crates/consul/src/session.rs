@@ -168,7 +168,7 @@ pub(crate) async fn create(request: &Request) -> Result<Response, Error> {
         index: 0,
     };
     let id = request
-        .replica()
+        .handle()
         .create_consul_session(&request.caller, session)
         .await?;
     Ok(request.json(&serde_json::json!({ "ID": id.to_string() })))
@@ -193,7 +193,7 @@ fn parse_id(request: &Request, text: &[u8]) -> Result<SessionId, Error> {
 
 pub(crate) async fn destroy(request: &Request, id: &[u8]) -> Result<Response, Error> {
     request
-        .replica()
+        .handle()
         .destroy_consul_session(&request.caller, parse_id(request, id)?)
         .await?;
     Ok(request.json(&true))
@@ -202,7 +202,7 @@ pub(crate) async fn destroy(request: &Request, id: &[u8]) -> Result<Response, Er
 pub(crate) async fn renew(request: &Request, text: &[u8]) -> Result<Response, Error> {
     request.query_options()?;
     let renewed = request
-        .replica()
+        .handle()
         .renew_consul_session(&request.caller, parse_id(request, text)?)
         .await?;
     let not_found = || {
@@ -236,7 +236,7 @@ async fn query(
     node: Option<Bytes>,
 ) -> Result<Response, Error> {
     let found = request
-        .replica()
+        .handle()
         .consul_query(&request.caller, query, options)
         .await?;
     let index = found.value.index;

@@ -170,12 +170,12 @@ fn decode(body: &[u8]) -> Result<(Vec<Op>, BTreeMap<usize, String>), Error> {
 }
 
 pub(crate) async fn run(request: &Request) -> Result<Response, Error> {
-    let (ops, unknown) = decode(request.body.bytes(max_bytes(request.replica()))?)?;
+    let (ops, unknown) = decode(request.body.bytes(max_bytes(request.handle()))?)?;
     let is_read = !ops.iter().any(|op| op.verb.is_write());
     let stale = is_read && request.query_options()?.stale;
     request.check_scope()?;
     let Charged { value, memory } = request
-        .replica()
+        .handle()
         .consul_txn(&request.caller, ops.clone(), stale)
         .await?;
     let error = |(op_index, failure): (usize, Failure)| OpError {
@@ -194,7 +194,7 @@ pub(crate) async fn run(request: &Request) -> Result<Response, Error> {
     } else {
         StatusCode::CONFLICT
     };
-    let leaderless = request.replica().time_without_leader();
+    let leaderless = request.handle().time_without_leader();
     let read = is_read.then(|| ReadMetadata {
         index: 0,
         last_contact: leaderless.unwrap_or_default().as_nanos() as u64,

@@ -117,7 +117,7 @@ async fn serve(api: Api, call: &str, request: Request<Body>) -> Response<Body> {
     let limit = limit(&api.shared);
     let (parts, body) = request.into_parts();
     let caller = identify(&parts);
-    let mut attempt = Attempt::begin(&api.shared.replica, &caller);
+    let mut attempt = Attempt::begin(&api.shared.handles, &caller);
     let deadline = match parts.method {
         Method::POST => time_limit::deadline(&parts.headers),
         _ if is_known(call) => Err(Status::unimplemented("Method Not Allowed")),

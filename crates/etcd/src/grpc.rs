@@ -28,8 +28,8 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::health::health_server::HealthServer;
 use quorate_proto::v3electionpb::election_server::ElectionServer;
 use quorate_proto::v3lockpb::lock_server::LockServer;
+use quorate_replica::Caller;
 use quorate_replica::budget::{Budget, Link};
-use quorate_replica::{Caller, Replica};
 use tokio_stream::Stream;
 use tonic::Status;
 use tonic::body::Body;
@@ -42,6 +42,7 @@ use tonic_reflection::server::Builder as Reflection;
 use crate::caller::{self, Peer};
 use crate::calls::Calls;
 use crate::errors::status;
+use crate::handles::Handles;
 use crate::time_limit::{self, Timers};
 use crate::transfer::{Admitted, Outgoing};
 pub(crate) use encoder::header_of;
@@ -60,7 +61,7 @@ pub type GrpcResponse = BoxFuture<Response<AxumBody>, std::convert::Infallible>;
 /// What the calls on one thread share.
 #[derive(Clone)]
 pub(crate) struct Shared {
-    pub replica: Arc<Replica>,
+    pub handles: Arc<Handles>,
     pub calls: Arc<Calls>,
     /// Only the task that delivers watch events takes this lock.
     pub frames: Arc<Mutex<FrameCache>>,
@@ -71,7 +72,7 @@ pub(crate) struct Shared {
 impl Shared {
     /// How long a message of a client may be.
     pub fn message_limit(&self) -> usize {
-        self.replica.max_request_bytes() + MESSAGE_OVERHEAD
+        self.handles.max_request_bytes() + MESSAGE_OVERHEAD
     }
 }
 
@@ -94,31 +95,31 @@ impl Api {
     }
 
     pub fn budget(&self) -> &Budget {
-        self.shared.replica.budget()
+        self.shared.handles.budget()
     }
 
     /// The header for an encoder, which adds the revision.
     pub fn partial_header(&self) -> pb::ResponseHeader {
-        header_at(self.replica(), 0)
+        header_at(self.handles(), 0)
     }
 
-    fn replica(&self) -> &Arc<Replica> {
-        &self.shared.replica
+    fn handles(&self) -> &Arc<Handles> {
+        &self.shared.handles
     }
 
     /// A header with the store's current revision.
     fn header(&self) -> Option<pb::ResponseHeader> {
-        self.header_at(self.replica().revision())
+        self.header_at(self.handles().revision())
     }
 
     fn header_at(&self, revision: i64) -> Option<pb::ResponseHeader> {
-        Some(header_at(self.replica(), revision))
+        Some(header_at(self.handles(), revision))
     }
 
     /// Admits a call that is composed of several requests to the replica.
     async fn admit<T>(&self, request: tonic::Request<T>) -> Result<(T, Caller), Status> {
         let (message, caller) = caller::split(request);
-        self.replica().admit(&caller).await.map_err(status)?;
+        self.handles().admit(&caller).await.map_err(status)?;
         Ok((message, caller))
     }
 
@@ -148,12 +149,12 @@ impl Api {
     }
 }
 
-fn header_at(replica: &Replica, revision: i64) -> pb::ResponseHeader {
+fn header_at(handles: &Handles, revision: i64) -> pb::ResponseHeader {
     pb::ResponseHeader {
-        cluster_id: replica.cluster_id(),
-        member_id: replica.id().0,
+        cluster_id: handles.cluster_id(),
+        member_id: handles.id().0,
         revision,
-        raft_term: replica.term().0,
+        raft_term: handles.term().0,
     }
 }
 
@@ -183,7 +184,7 @@ pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request
         Ok(deadline) => deadline,
         Err(status) => {
             call.end(status.code());
-            failures::record(api.replica(), &caller, &status);
+            failures::record(api.handles(), &caller, &status);
             return Box::pin(std::future::ready(Ok(status.into_http())));
         }
     };
@@ -195,7 +196,7 @@ pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request
     };
     let begun = Instant::now();
     Box::pin(async move {
-        let mut attempt = failures::Attempt::begin(api.replica(), &caller);
+        let mut attempt = failures::Attempt::begin(api.handles(), &caller);
         let answer = pin!(async { answer.await.map_err(|never| match never {}) });
         let answer = api.shared.timers.until(deadline, answer).await;
         let mut response = name_unknown(

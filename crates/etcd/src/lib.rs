@@ -17,6 +17,7 @@ mod calls;
 mod errors;
 mod gateway;
 mod grpc;
+mod handles;
 mod time_limit;
 mod transfer;
 
@@ -33,6 +34,7 @@ use tonic::service::Routes;
 
 use crate::calls::Calls;
 use crate::grpc::{Api, Shared};
+use crate::handles::Handles;
 
 pub use caller::Peer;
 pub use grpc::{GrpcResponse, is_grpc};
@@ -62,7 +64,7 @@ impl Frontend {
     /// A front end for this replica.
     pub fn new(replica: Arc<Replica>, options: Options) -> Frontend {
         Frontend::of(Shared {
-            replica,
+            handles: Handles::of(&replica),
             calls: Arc::new(Calls::new(options.extensive_metrics)),
             frames: Arc::default(),
             timers: Arc::default(),
@@ -74,7 +76,7 @@ impl Frontend {
     /// their metrics and their encoded watch events.
     pub fn for_thread(&self, replica: Arc<Replica>) -> Frontend {
         Frontend::of(Shared {
-            replica,
+            handles: Handles::of(&replica),
             timers: Arc::default(),
             ..Shared::clone(&self.shared)
         })

@@ -205,7 +205,7 @@ pub(crate) async fn off_thread<T: Send + 'static>(
     api: &Api,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Status> {
-    api.shared.replica.convert(work).await.map_err(status)
+    api.shared.handles.convert(work).await.map_err(status)
 }
 
 /// The memory of a response that is not encoded yet. It travels in the response's extensions.

@@ -1,6 +1,6 @@
-//! The replicated key-value store as a Rust API. A [`Replica`] is one member of a cluster. Its request methods
-//! take a [`Caller`] and apply admission, authorization, validation and the quota themselves, so a front end
-//! only decodes a request, calls one of them and encodes the result. Nothing here knows gRPC or HTTP.
+//! The replicated key-value store as a Rust API. A [`Replica`] is one member of a cluster. It has a handle
+//! for each front end, whose methods take a [`Caller`] and apply admission, authorization, validation and the quota
+//! themselves. Nothing here knows gRPC or HTTP.
 //!
 //! ```no_run
 //! use quorate_kv::PutRequest;
@@ -13,7 +13,7 @@
 //!     value: "hello".into(),
 //!     ..PutRequest::default()
 //! };
-//! let written = replica.put(&Caller::default(), put).await?;
+//! let written = replica.etcd().put(&Caller::default(), put).await?;
 //! println!("written at revision {}", written.revision);
 //! replica.node().shutdown().await;
 //! running.join().await?;
@@ -21,77 +21,22 @@
 //! # }
 //! ```
 //!
-//! The modules are layers, and each uses only those below it:
-//!
-//! | Layer | Job |
-//! | --- | --- |
-//! | `start`, `observers`, `peer_service`, [`recover`] | Assemble a member, and connect its layers |
-//! | `diagnostics` | The admin API's requests, such as [`history`] and [`revert`], and the metrics |
-//! | `keyspaces` | The requests of etcd's, ZooKeeper's and Consul's clients |
-//! | `cluster` | Members, users, upgrades, disk space, compaction and repairs |
-//! | `records` | Activity, [`events`] and the journal of revisions |
-//! | `gate` | Lifecycle, authentication, admission and the memory [`budget`]; gives a request its permit |
-//! | `store` | Proposals, reads, leases and the state [`machine`] |
-//!
-//! The store's rules are in `quorate-kv`; Raft's are in `quorate-raft` and `quorate-node`.
+//! This crate assembles `quorate-member` and `quorate-diagnostics`.
 
-mod clock;
-mod cluster;
-mod diagnostics;
-mod error;
-#[doc(hidden)]
-pub mod files;
-mod forwarding;
-mod gate;
-pub mod ids;
-mod keyspaces;
-mod memory_limit;
-mod observers;
-mod options;
-mod peer_service;
-mod records;
-pub mod recover;
+mod released;
 mod replica;
-mod start;
-mod store;
-pub mod supervise;
-mod urls;
 
-pub use clock::now_millis;
-pub use cluster::archiver::Archiver;
-pub use cluster::auto_compaction::Retention;
-pub use cluster::consistency::ConsistencyChecks;
-pub use cluster::maintenance::SnapshotView;
-pub use cluster::members::MemberInfo;
-pub use cluster::peer_log::{PeerEntry, PeerLog};
-pub use cluster::repair::RepairOptions;
-pub use cluster::scrub::ScrubError;
-pub use cluster::users::AuthStatus;
-pub use diagnostics::activity;
-pub use diagnostics::history;
-pub use diagnostics::inspect::MemberStatus;
-pub use diagnostics::operator::{Identity, Question, Reporter, Unanswered};
-pub use diagnostics::revert;
-pub use error::{Code, Error, LoginError, MembershipError, UnpageableRange};
-pub use gate::auth::jwt::{Jwt, JwtError, JwtOptions};
-pub use gate::auth::{AuthOptions, stored_hash};
-pub use gate::budget;
-pub use gate::caller::{Caller, Credentials, Root};
-pub use gate::lifecycle::Lifecycle;
-pub use gate::views::{Latest, PinnedView};
-pub use keyspaces::consul::checks::{Prober, Verdict};
-pub use keyspaces::consul::{Charged, QueryOptions};
-pub use keyspaces::etcd::keys::{Answer, Chunks, Download, Encoder, Page};
-pub use keyspaces::etcd::leases::{LeaseRenewer, Renewed};
-pub use keyspaces::etcd::watch::{Unencoded, WatchControl, WatchSink, WatchStream};
-pub use keyspaces::zookeeper::TreeObserver;
-pub use memory_limit::MemoryLimit;
-pub use options::Options;
-pub use records::events;
-pub use replica::{Replica, Reply};
-pub use start::Running;
-pub use store::leases::Remaining;
-pub use store::machine;
-pub use store::machine::KvMachine;
-pub use store::status::alarm_name;
-pub use urls::{Member, peer_address, peer_url};
+pub use quorate_diagnostics::{Diagnostics, MemberStatus, Reporter, StatusReader, activity, history, revert};
+#[doc(hidden)]
+pub use quorate_member::files;
+pub use quorate_member::{
+    Answer, Archiver, AuthOptions, AuthStatus, Caller, Charged, Chunks, Cluster, Code, Common,
+    ConsistencyChecks, Consul, Credentials, Download, Encoder, Error, Etcd, Identity, Jwt, JwtError,
+    JwtOptions, KvMachine, Latest, LeaseRenewer, Lifecycle, LoginError, Member, MemberInfo, MembershipError,
+    MemoryLimit, Options, Page, PeerEntry, PeerLog, PinnedView, Prober, QueryOptions, Question, Remaining,
+    Renewed, RepairOptions, Reply, Retention, Root, Running, ScrubError, SnapshotView, TreeObserver,
+    Unanswered, Unchecked, Unencoded, UnpageableRange, Verdict, WatchControl, WatchSink, WatchStream,
+    ZooKeeper, alarm_name, budget, events, ids, machine, now_millis, peer_address, peer_url, recover,
+    stored_hash, supervise,
+};
+pub use replica::Replica;

@@ -1,60 +1,90 @@
-//! [`Replica`]: the layers of one member. Each request method is defined in its layer.
+//! [`Replica`]: a member together with its diagnostics.
 
 use std::fmt;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
+use quorate::{Handle, StartError};
+use quorate_member::Handles;
 use tokio::runtime::Handle as Runtime;
 
-use crate::Options;
-use crate::cluster::Cluster;
-use crate::diagnostics::Diagnostics;
-use crate::gate::Gate;
-use crate::keyspaces::consul::Consul;
-use crate::keyspaces::etcd::Etcd;
-use crate::keyspaces::zookeeper::ZooKeeper;
-use crate::records::Records;
-use crate::store::member::MemberState;
+use crate::{Cluster, Common, Consul, Diagnostics, Etcd, KvMachine, Options, Running, Unchecked, ZooKeeper};
 
-/// One member of a replicated key-value store. [`Replica::start`] creates it.
-///
-/// Methods that take a [`Caller`](crate::Caller) authorize it. The others are for the process itself, and for
-/// ZooKeeper's sessions.
+/// One member of a replicated key-value store. [`Replica::start`] creates it, and each front end takes its handles
+/// from it.
 #[derive(Clone)]
 pub struct Replica {
-    pub(crate) options: Arc<Options>,
-    pub(crate) member: Arc<MemberState>,
-    pub(crate) gate: Gate,
-    pub(crate) records: Records,
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) etcd: Arc<Etcd>,
-    pub(crate) zookeeper: Arc<ZooKeeper>,
-    pub(crate) consul: Arc<Consul>,
-    pub(crate) diagnostics: Arc<Diagnostics>,
+    handles: Arc<Handles>,
+    diagnostics: Arc<Diagnostics>,
+}
+
+impl Replica {
+    /// Starts a member on the current tokio runtime. Requests wait until its [`Lifecycle`](crate::Lifecycle) allows
+    /// them.
+    ///
+    /// # Errors
+    /// If the node does not start. Nothing is left running then.
+    pub fn start(
+        node: quorate::Config,
+        options: Options,
+    ) -> BoxFuture<'static, Result<(Arc<Replica>, Running), StartError>> {
+        Box::pin(async move {
+            let (handles, mut running) = Handles::start(node, options).await?;
+            let diagnostics = Diagnostics::start(handles.clone(), &mut running);
+            Ok((Arc::new(Replica { handles, diagnostics }), running))
+        })
+    }
+
+    /// The same member, for requests on the thread of another runtime.
+    pub fn for_thread(&self, runtime: &Runtime) -> Arc<Replica> {
+        let handles = Arc::new(self.handles.for_thread(runtime));
+        let diagnostics = self.diagnostics.for_thread(handles.clone());
+        Arc::new(Replica { handles, diagnostics })
+    }
+
+    /// The Raft node. It bypasses admission and authorization.
+    pub fn node(&self) -> &Handle<KvMachine> {
+        self.handles.unchecked.node()
+    }
+
+    /// What every handle offers: this member's identity and state, admission, and the memory budget.
+    pub fn common(&self) -> &Common {
+        &self.handles
+    }
+
+    /// etcd's keys, leases and watches.
+    pub fn etcd(&self) -> &Arc<Etcd> {
+        &self.handles.etcd
+    }
+
+    /// ZooKeeper's tree and sessions.
+    pub fn zookeeper(&self) -> &Arc<ZooKeeper> {
+        &self.handles.zookeeper
+    }
+
+    /// Consul's keys, sessions and catalog.
+    pub fn consul(&self) -> &Arc<Consul> {
+        &self.handles.consul
+    }
+
+    /// Members, users, alarms, upgrades and repairs.
+    pub fn cluster(&self) -> &Arc<Cluster> {
+        &self.handles.cluster
+    }
+
+    /// What an operator asks: usage, activity, history, locks and reverts.
+    pub fn diagnostics(&self) -> &Arc<Diagnostics> {
+        &self.diagnostics
+    }
+
+    /// Access without admission or authorization, for the process itself.
+    pub fn unchecked(&self) -> &Arc<Unchecked> {
+        &self.handles.unchecked
+    }
 }
 
 impl fmt::Debug for Replica {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Replica")
-            .field("config", &self.member.config)
-            .finish_non_exhaustive()
-    }
-}
-
-/// A result, with the store's revision at the time.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reply<T> {
-    /// The store's revision.
-    pub revision: i64,
-    /// The result.
-    pub value: T,
-}
-
-impl Replica {
-    /// The same member, for requests on the thread of another runtime.
-    pub fn for_thread(&self, runtime: &Runtime) -> Arc<Replica> {
-        Arc::new(Replica {
-            gate: self.gate.for_thread(runtime),
-            ..self.clone()
-        })
+        f.debug_tuple("Replica").field(self.common()).finish()
     }
 }

@@ -71,6 +71,7 @@ impl One {
             Change::Enable(Default::default()),
         ] {
             self.replica
+                .cluster()
                 .change_auth(&Caller::default(), AuthChange(change))
                 .await
                 .unwrap();
@@ -79,7 +80,12 @@ impl One {
 
     async fn login(&self, user: &str) -> Caller {
         let mut caller = Caller::default();
-        let token = self.replica.login(&caller, user.into(), "secret").await.unwrap();
+        let token = self
+            .replica
+            .cluster()
+            .login(&caller, user.into(), "secret")
+            .await
+            .unwrap();
         caller.credentials.token = Some(token.value.into());
         caller
     }
@@ -117,21 +123,22 @@ fn watch(key: &'static str) -> WatchRequest {
 async fn a_sink_gets_the_events_of_a_lease_and_its_key() {
     let (one, anyone) = (One::start("events").await, Caller::default());
     let replica = &one.replica;
-    let (control, mut stream) = replica.watch(anyone.clone(), Unencoded).await.unwrap();
+    let (control, mut stream) = replica.etcd().watch(anyone.clone(), Unencoded).await.unwrap();
     control.create(watch("key")).await;
     assert!(stream.next().await.unwrap().unwrap().created);
 
-    let (lease, _) = replica.grant_lease(&anyone, 0, 600).await.unwrap().value;
+    let (lease, _) = replica.etcd().grant_lease(&anyone, 0, 600).await.unwrap().value;
     let written = replica
+        .etcd()
         .put(&anyone, PutRequest { lease, ..put("key") })
         .await
         .unwrap();
-    let found = replica.range(&anyone, get("key"), false).await.unwrap();
+    let found = replica.etcd().range(&anyone, get("key"), false).await.unwrap();
     assert_eq!(
         (found.kvs[0].lease, found.kvs[0].mod_revision),
         (lease, written.revision)
     );
-    let revoked = replica.revoke_lease(&anyone, lease).await.unwrap();
+    let revoked = replica.etcd().revoke_lease(&anyone, lease).await.unwrap();
 
     let mut revisions = Vec::new();
     while revisions.len() < 2 {
@@ -145,7 +152,7 @@ async fn a_sink_gets_the_events_of_a_lease_and_its_key() {
         "a closed stream ends without an error"
     );
 
-    let (_, mut open) = replica.watch(anyone, Unencoded).await.unwrap();
+    let (_, mut open) = replica.etcd().watch(anyone, Unencoded).await.unwrap();
     one.stop().await;
     assert_eq!(open.next().await.unwrap().unwrap_err(), Error::Stopped);
 }
@@ -154,13 +161,18 @@ async fn a_sink_gets_the_events_of_a_lease_and_its_key() {
 async fn validation_and_the_quota_need_no_front_end() {
     let (one, anyone) = (One::start("quota").await, Caller::default());
     let replica = &one.replica;
-    let refused = replica.put(&anyone, put("")).await;
+    let refused = replica.etcd().put(&anyone, put("")).await;
     assert_eq!(refused, Err(quorate_kv::Error::EmptyKey.into()));
-    let alarm = replica.alarm(&anyone, AlarmAction::Activate, 9, Some(AlarmKind::NoSpace));
+    let alarm = replica
+        .cluster()
+        .alarm(&anyone, AlarmAction::Activate, 9, Some(AlarmKind::NoSpace));
     alarm.await.unwrap();
     let full = Error::Store(quorate_kv::Error::NoSpace);
-    assert_eq!(replica.put(&anyone, put("key")).await.unwrap_err(), full);
-    assert_eq!(replica.grant_lease(&anyone, 0, 60).await.unwrap_err(), full);
+    assert_eq!(replica.etcd().put(&anyone, put("key")).await.unwrap_err(), full);
+    assert_eq!(
+        replica.etcd().grant_lease(&anyone, 0, 60).await.unwrap_err(),
+        full
+    );
     one.stop().await;
 }
 
@@ -170,19 +182,22 @@ async fn authorization_needs_no_front_end() {
     one.enable_auth().await;
     let (replica, root, guest) = (&one.replica, one.login("root").await, one.login("guest").await);
     let denied = Error::from(AuthError::PermissionDenied);
-    let revision = replica.put(&root, put("key")).await.unwrap().revision;
-    assert_eq!(replica.put(&guest, put("key")).await.unwrap_err(), denied);
-    assert_eq!(replica.range(&guest, get("key"), true).await.unwrap_err(), denied);
+    let revision = replica.etcd().put(&root, put("key")).await.unwrap().revision;
+    assert_eq!(replica.etcd().put(&guest, put("key")).await.unwrap_err(), denied);
     assert_eq!(
-        replica.compact(&guest, revision, false).await.unwrap_err(),
+        replica.etcd().range(&guest, get("key"), true).await.unwrap_err(),
         denied
     );
-    assert_eq!(replica.snapshot(&guest).await.err().unwrap(), denied);
-    let anonymous = replica.range(&Caller::default(), get("key"), false).await;
+    assert_eq!(
+        replica.etcd().compact(&guest, revision, false).await.unwrap_err(),
+        denied
+    );
+    assert_eq!(replica.cluster().snapshot(&guest).await.err().unwrap(), denied);
+    let anonymous = replica.etcd().range(&Caller::default(), get("key"), false).await;
     assert_eq!(anonymous.unwrap_err(), AuthError::UserEmpty.into());
     assert!(!format!("{root:?}").contains(root.credentials.token.as_deref().unwrap()));
 
-    let (control, mut stream) = replica.watch(guest, Unencoded).await.unwrap();
+    let (control, mut stream) = replica.etcd().watch(guest, Unencoded).await.unwrap();
     control.create(watch("key")).await;
     let refused = stream.next().await.unwrap().unwrap();
     assert_eq!(
@@ -194,11 +209,15 @@ async fn authorization_needs_no_front_end() {
     let forged = Change::Login(Login {
         user: "guest".into(),
         token_hash: vec![0; 32].into(),
-        revision: replica.auth_status(&root).await.unwrap().value.revision,
+        revision: replica.cluster().auth_status(&root).await.unwrap().value.revision,
     });
     for change in [forged, Change::HistoryBegin(HistoryBegin { id: 7 })] {
         assert_eq!(
-            replica.change_auth(&root, AuthChange(change)).await.unwrap_err(),
+            replica
+                .cluster()
+                .change_auth(&root, AuthChange(change))
+                .await
+                .unwrap_err(),
             denied
         );
     }
@@ -231,18 +250,26 @@ async fn a_long_poll_reports_only_readable_keys_under_its_prefix() {
             role: "some".into(),
         }),
     ] {
-        replica.change_auth(&root, AuthChange(change)).await.unwrap();
+        replica
+            .cluster()
+            .change_auth(&root, AuthChange(change))
+            .await
+            .unwrap();
     }
     let guest = one.login("guest").await;
     for key in ["p/a", "p/b", "p/c", "p/d", "p/e", "p/f", "p/f/g", "q"] {
-        let revision = replica.put(&root, put(key)).await.unwrap().revision;
+        let revision = replica.etcd().put(&root, put(key)).await.unwrap().revision;
         let is_visible = ["p/b", "p/c", "p/f"].contains(&key);
         let request = WaitRequest {
             prefix: "p/".into(),
             after_revision: revision - 1,
             timeout_ms: (!is_visible).then_some(0),
         };
-        let waited = replica.wait_for_keys(&guest, request).await.unwrap();
+        let waited = replica
+            .diagnostics()
+            .wait_for_keys(&guest, request)
+            .await
+            .unwrap();
         assert_eq!(waited.changed, is_visible, "{key}");
     }
     one.stop().await;
@@ -253,7 +280,7 @@ async fn a_delete_that_can_never_fit_is_refused_and_works_in_parts() {
     use quorate_kv::{DeleteRangeRequest, RequestOp, TxnRequest};
     let (one, caller) = (One::start("large-delete").await, Caller::default());
     let txn = |success| {
-        one.replica.txn(
+        one.replica.etcd().txn(
             &caller,
             TxnRequest {
                 success,
@@ -276,12 +303,18 @@ async fn a_delete_that_can_never_fit_is_refused_and_works_in_parts() {
         range_end: end.into(),
         prev_kv: false,
     };
-    let refused = one.replica.delete_range(&caller, up_to("2")).await.unwrap_err();
+    let refused = one
+        .replica
+        .etcd()
+        .delete_range(&caller, up_to("2"))
+        .await
+        .unwrap_err();
     assert!(refused.to_string().contains("delete fewer keys"), "{refused}");
     assert_eq!(txn(vec![RequestOp::DeleteRange(up_to("2"))]).await, Err(refused));
     for end in ["0260", "2"] {
         assert_eq!(
             one.replica
+                .etcd()
                 .delete_range(&caller, up_to(end))
                 .await
                 .unwrap()

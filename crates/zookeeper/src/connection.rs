@@ -93,14 +93,14 @@ pub(crate) async fn serve(
     let result = tokio::select! {
         biased;
         result = converse(&frontend, &mut *stream, &peer, &link) => result,
-        () = when_woken(frontend.replica.budget().stalled(&link)) => Err(End::Stalled),
+        () = when_woken(frontend.handle.budget().stalled(&link)) => Err(End::Stalled),
         _ = when_woken(stop.wait_for(|stop| *stop)) => Err(End::Stopping),
     };
     if let Err(end) = result {
         frontend.shared.disconnected(end.kind(), peer.address, &end);
         if !end.kind().is_routine() {
             let address = peer.address.map(|address| address.ip());
-            frontend.replica.record_tree_disconnect(address, &end);
+            frontend.handle.record_tree_disconnect(address, &end);
         }
     }
 }
@@ -117,7 +117,7 @@ async fn converse(
         .map_err(|_| End::Closed(CloseReason::Silent))??;
     if first.iter().all(u8::is_ascii_lowercase) {
         let response = words::answer(frontend, str::from_utf8(&first).expect("it is ASCII")).await;
-        let budget = frontend.replica.budget();
+        let budget = frontend.handle.budget();
         let _memory =
             (response.capacity() > UNACCOUNTED_BYTES).then(|| budget.charge_response(response.capacity()));
         finish(stream, response.as_bytes()).await;
@@ -126,7 +126,7 @@ async fn converse(
     if u32::from_be_bytes(first) > MAX_HANDSHAKE_BYTES {
         return Err(End::Protocol);
     }
-    frontend.replica.admit_session().await?;
+    frontend.handle.admit_session().await?;
     let mut connection = Connection::open(frontend, peer, link, &first).await?;
     let (reason, rest) = poll_fn(|cx| connection.poll(cx, stream)).await?;
     let mut unsent = connection
@@ -214,7 +214,7 @@ impl<'a> Connection<'a> {
             frontend,
             link,
             id,
-            input: Input::new(frontend.replica.clone(), link.clone(), first),
+            input: Input::new(frontend.handle.clone(), link.clone(), first),
             job: None,
             sending: None,
             output_memory: None,
@@ -271,7 +271,7 @@ impl<'a> Connection<'a> {
                 && let Some(info) = state.sessions.connection_info(id)
             {
                 self.frontend
-                    .replica
+                    .handle
                     .record_session_client(info.session, self.address);
             }
             state.wake(Some(id));
@@ -316,7 +316,7 @@ impl<'a> Connection<'a> {
     }
 
     fn begin_sending(&mut self, bytes: Vec<u8>) {
-        let budget = self.frontend.replica.budget();
+        let budget = self.frontend.handle.budget();
         let memory = (bytes.capacity() > UNACCOUNTED_BYTES).then(|| budget.charge_response(bytes.capacity()));
         self.output_memory = None;
         self.sending = Some(Sending {

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
-use quorate_replica::Replica;
+use quorate_replica::ZooKeeper;
 use quorate_replica::budget::{Link, MemoryError, Reservation, Transfer, UNACCOUNTED_BYTES};
 use quorate_zookeeper_proto::MAX_FRAME_BYTES;
 use tokio::io::ReadBuf;
@@ -40,7 +40,7 @@ pub(crate) enum InputError {
 }
 
 pub(crate) struct Input {
-    replica: Arc<Replica>,
+    handle: Arc<ZooKeeper>,
     link: Arc<Link>,
     /// Bytes that are not part of a complete frame, once [`Input::next_frame`] has taken those.
     buffer: BytesMut,
@@ -52,9 +52,9 @@ pub(crate) struct Input {
 
 impl Input {
     /// `first` has been read already.
-    pub fn new(replica: Arc<Replica>, link: Arc<Link>, first: &[u8]) -> Input {
+    pub fn new(handle: Arc<ZooKeeper>, link: Arc<Link>, first: &[u8]) -> Input {
         Input {
-            replica,
+            handle,
             link,
             buffer: first.into(),
             memory: None,
@@ -68,7 +68,7 @@ impl Input {
         let Some(length) = self.buffer.first_chunk().map(|bytes| i32::from_be_bytes(*bytes)) else {
             return Ok(None);
         };
-        let max = self.replica.raised_request_limit().unwrap_or(MAX_FRAME_BYTES);
+        let max = self.handle.raised_request_limit().unwrap_or(MAX_FRAME_BYTES);
         match usize::try_from(length) {
             Ok(length) if length <= max => Ok(Some(4 + length)),
             _ => Err(InputError::Length(length, max)),
@@ -141,7 +141,7 @@ impl Input {
         may_wait: bool,
     ) -> Poll<Result<(), MemoryError>> {
         if self.admission.is_none() {
-            let budget = self.replica.budget();
+            let budget = self.handle.budget();
             if [needed + CHUNK_BYTES, needed]
                 .iter()
                 .any(|bytes| budget.try_admit(&mut self.memory, bytes * COPIES))
@@ -155,8 +155,8 @@ impl Input {
             self.memory = None;
         }
         let admission = self.admission.get_or_insert_with(|| {
-            let (replica, link, buffered) = (self.replica.clone(), self.link.clone(), self.buffer.len());
-            Box::pin(async move { replica.budget().admit(&link, buffered, needed * COPIES).await })
+            let (handle, link, buffered) = (self.handle.clone(), self.link.clone(), self.buffer.len());
+            Box::pin(async move { handle.budget().admit(&link, buffered, needed * COPIES).await })
         });
         let admitted = ready!(admission.as_mut().poll(cx));
         self.admission = None;

@@ -8,7 +8,7 @@ use quorate::Reason;
 use quorate_kv::zookeeper::ErrorCode;
 use quorate_replica::activity::TreeClient;
 use quorate_replica::budget::{MemoryError, Reservation};
-use quorate_replica::{Error, PinnedView, Replica};
+use quorate_replica::{Error, PinnedView, ZooKeeper};
 use quorate_zookeeper_proto::{ConnectionId, Job, LongRead, Outcome, ReadSummary, Reads, TICK_MS};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
@@ -34,7 +34,7 @@ pub(crate) async fn run(frontend: Frontend, id: ConnectionId, job: Job) -> Done 
         Job::Propose(command) => propose(&frontend, id, command).await,
         Job::Read(reads) => read(&frontend, id, reads).await,
         Job::Sync => {
-            match frontend.replica.sync_tree().await {
+            match frontend.handle.sync_tree().await {
                 Ok(revision) => frontend
                     .shared
                     .lock()
@@ -68,7 +68,7 @@ fn client(frontend: &Frontend, id: ConnectionId) -> TreeClient {
 
 async fn propose(frontend: &Frontend, id: ConnectionId, command: Bytes) -> Done {
     let client = client(frontend, id);
-    let outcome = match frontend.replica.propose_to_tree(command.clone()).await {
+    let outcome = match frontend.handle.propose_to_tree(command.clone()).await {
         Ok(()) => Outcome::Applied,
         Err(Error::OutcomeUnknown(_)) => Outcome::Unknown,
         Err(Error::NotExecuted(
@@ -89,33 +89,33 @@ async fn propose(frontend: &Frontend, id: ConnectionId, command: Bytes) -> Done 
     drop(state);
     if is_applied {
         frontend
-            .replica
+            .handle
             .record_tree_results(client, &command, &results.unwrap_or_default());
     }
     Ok(None)
 }
 
-fn record_read(replica: &Replica, client: TreeClient, read: ReadSummary<'_>) {
+fn record_read(handle: &ZooKeeper, client: TreeClient, read: ReadSummary<'_>) {
     match read.error {
         // A long read is recorded when it has its reply.
         _ if read.reply_bytes == 0 => {}
         // As in the other protocols, a missing node is a result.
-        None | Some(ErrorCode::NoNode) => replica.record_tree_read(client, read.path, read.reply_bytes),
-        Some(code) => replica.record_tree_error(client, code, Some(read.path)),
+        None | Some(ErrorCode::NoNode) => handle.record_tree_read(client, read.path, read.reply_bytes),
+        Some(code) => handle.record_tree_error(client, code, Some(read.path)),
     }
     if read.counted > 0 {
-        replica.record_tree_scan(client, read.path, read.counted);
+        handle.record_tree_scan(client, read.path, read.counted);
     }
 }
 
 async fn read(frontend: &Frontend, id: ConnectionId, mut reads: Reads) -> Done {
-    let (shared, replica, client) = (
+    let (shared, handle, client) = (
         frontend.shared.clone(),
-        frontend.replica.clone(),
+        frontend.handle.clone(),
         client(frontend, id),
     );
-    let quick = frontend.replica.read_tree(move |latest| {
-        let mut record = |read: ReadSummary<'_>| record_read(&replica, client, read);
+    let quick = frontend.handle.read_tree(move |latest| {
+        let mut record = |read: ReadSummary<'_>| record_read(&handle, client, read);
         reads.execute_observed(latest.tree(), latest.limit(), &mut record)?;
         let view = match reads.is_long().then(|| latest.view()) {
             Some(None) => return Ok(Rest::Postponed),
@@ -134,7 +134,7 @@ async fn read(frontend: &Frontend, id: ConnectionId, mut reads: Reads) -> Done {
         Rest::Nothing(memory) => return Ok(memory),
         Rest::Long(long) => *long,
         Rest::Postponed => {
-            frontend.replica.wait_for_tree_view().await;
+            frontend.handle.wait_for_tree_view().await;
             postpone(frontend, id).await;
             return Ok(None);
         }
@@ -142,7 +142,7 @@ async fn read(frontend: &Frontend, id: ConnectionId, mut reads: Reads) -> Done {
     let long = Arc::new(long);
     let shared_long = long.clone();
     let (reply, memory) = match frontend
-        .replica
+        .handle
         .read_tree_view(view, move |tree, limit| shared_long.execute(tree, limit))
         .await
     {
@@ -151,7 +151,7 @@ async fn read(frontend: &Frontend, id: ConnectionId, mut reads: Reads) -> Done {
         Err(error) => return Err(error),
     };
     if let Some(read) = long.summary(&reply) {
-        record_read(&frontend.replica, client, read);
+        record_read(&frontend.handle, client, read);
     }
     frontend
         .shared
@@ -176,9 +176,9 @@ pub(crate) async fn renew_sessions(frontend: Frontend) {
         }
         let mut state = frontend.shared.lock();
         if let Some(renewal) = state.sessions.tick(frontend.shared.now()) {
-            let (replica, shared) = (Arc::clone(&frontend.replica), Arc::clone(&frontend.shared));
+            let (handle, shared) = (Arc::clone(&frontend.handle), Arc::clone(&frontend.shared));
             rounds.spawn(async move {
-                let result = replica.renew_sessions(renewal.leases()).await;
+                let result = handle.renew_sessions(renewal.leases()).await;
                 let mut state = shared.lock();
                 state.sessions.renewed(renewal, result.as_deref().ok());
                 state.wake(None);

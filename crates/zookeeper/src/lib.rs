@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate_replica::Replica;
+use quorate_replica::{Replica, ZooKeeper};
 use quorate_zookeeper_proto::Config;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
@@ -81,7 +81,7 @@ pub struct Peer {
 /// Serves the ZooKeeper clients of one member.
 #[derive(Clone, Debug)]
 pub struct Frontend {
-    replica: Arc<Replica>,
+    handle: Arc<ZooKeeper>,
     shared: Arc<Shared>,
 }
 
@@ -91,34 +91,35 @@ impl Frontend {
     /// # Panics
     /// If the replica has one already.
     pub fn new(replica: Arc<Replica>, options: Options, member: Member) -> Frontend {
-        let memory = replica.budget().limit().bytes();
+        let handle = replica.zookeeper().clone();
+        let memory = handle.budget().limit().bytes();
         let mut config = Config::default();
         let max_timeout_ms = options.max_session_timeout.as_millis().min(i32::MAX as u128);
         config.max_timeout_ms = max_timeout_ms as u32;
         config.credentials = options.credentials;
-        config.max_batch_bytes = config.max_batch_bytes.min(replica.max_request_bytes() / 2);
+        config.max_batch_bytes = config.max_batch_bytes.min(handle.max_request_bytes() / 2);
         (config.max_watch_bytes, config.max_output_bytes) = (memory / 12, memory / 96);
         config.output_borrows_watch_memory = true;
         let shared = Arc::new(Shared::new(config, member));
-        replica.observe_tree(shared.clone());
-        Frontend { replica, shared }
+        handle.observe_tree(shared.clone());
+        Frontend { handle, shared }
     }
 
     /// The same front end, for a thread with its own handle on the replica.
     pub fn for_thread(&self, replica: Arc<Replica>) -> Frontend {
-        let shared = self.shared.clone();
-        Frontend { replica, shared }
+        let (handle, shared) = (replica.zookeeper().clone(), self.shared.clone());
+        Frontend { handle, shared }
     }
 
     /// Renews sessions, enforces their deadlines, and counts nodes for monitoring. It never completes.
     pub fn run(&self) -> BoxFuture<'static, ()> {
         let frontend = self.clone();
         Box::pin(async move {
-            let totals = frontend.shared.totals.run(|| frontend.replica.tree_totals());
+            let totals = frontend.shared.totals.run(|| frontend.handle.tree_totals());
             let resources = frontend
                 .shared
                 .resources
-                .run(|| words::resources::Resources::measure(&frontend.replica));
+                .run(|| words::resources::Resources::measure(&frontend.handle));
             tokio::join!(jobs::renew_sessions(frontend.clone()), totals, resources);
         })
     }

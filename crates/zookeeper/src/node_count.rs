@@ -51,7 +51,7 @@ pub(crate) async fn get(frontend: &Frontend) -> Result<i64, Error> {
     if let Some((_, base)) = base.filter(|(scanned, _)| *scanned == generation) {
         return Ok(base + growth);
     }
-    let (view, (generation, growth)) = frontend.replica.tree_view(move || shared.nodes.now()).await?;
+    let (view, (generation, growth)) = frontend.handle.tree_view(move || shared.nodes.now()).await?;
     let nodes = view.scan(|view| view.tree().totals()).await?.nodes.cast_signed();
     // The built-in nodes will appear without effects.
     *base = (nodes > 0).then_some((generation, nodes - growth));

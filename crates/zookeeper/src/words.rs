@@ -31,7 +31,7 @@ pub(crate) async fn answer(frontend: &Frontend, word: &str) -> String {
         "envi" => return environment(),
         _ => {}
     }
-    let has_state = frontend.replica.check_joined().await.is_ok();
+    let has_state = frontend.handle.check_joined().await.is_ok();
     let status = frontend.shared.member.status.borrow().clone();
     let is_serving = has_state && status.leader.is_some() && !status.stopping;
     match word {
@@ -126,7 +126,7 @@ fn summary(frontend: &Frontend, status: &Status, nodes: i64, lists_clients: bool
     lines.add("Sent", now.sent);
     lines.add("Connections", now.connections);
     lines.add("Outstanding", now.outstanding);
-    lines.add("Zxid", format!("{:#x}", frontend.replica.revision()));
+    lines.add("Zxid", format!("{:#x}", frontend.handle.revision()));
     lines.add("Mode", mode(status));
     lines.add("Node count", nodes);
     lines.text
@@ -139,7 +139,7 @@ async fn synced_peers(frontend: &Frontend) -> BTreeSet<NodeId> {
     if let Some((_, peers)) = last.as_ref().filter(|(ended, _)| *ended >= asked) {
         return peers.clone();
     }
-    let peers = frontend.replica.synced_peers().await;
+    let peers = frontend.handle.synced_peers().await;
     *last = Some((Instant::now(), peers.clone()));
     peers
 }
@@ -194,7 +194,7 @@ fn configuration(frontend: &Frontend) -> String {
     let member = &frontend.shared.member;
     let port = |port: Option<u16>| port.map_or(-1, i32::from);
     let data_dir = frontend
-        .replica
+        .handle
         .data_dir()
         .to_string_lossy()
         .replace(char::is_control, "?");
@@ -207,7 +207,7 @@ fn configuration(frontend: &Frontend) -> String {
     lines.add("maxClientCnxns", 0);
     lines.add("minSessionTimeout", MIN_TIMEOUT_MS);
     lines.add("maxSessionTimeout", frontend.shared.max_timeout_ms);
-    lines.add("serverId", frontend.replica.id().get());
+    lines.add("serverId", frontend.handle.id().get());
     lines.text
 }
 

@@ -97,9 +97,9 @@ impl Cluster<'_> {
         self.world.journal.log("operator", "scrubs");
         for machine in &self.members {
             let scrubbed = machine.call(Duration::from_secs(5), |replica| async move {
-                let root = replica.authorize_root(&Caller::default()).await.ok()?;
-                let number = replica.request_scrub(&root);
-                while replica.scrub_result(&root, number).is_none() {
+                let root = replica.cluster().authorize_root(&Caller::default()).await.ok()?;
+                let number = replica.cluster().request_scrub(&root);
+                while replica.cluster().scrub_result(&root, number).is_none() {
                     sleep(Duration::from_millis(50)).await;
                 }
                 Some(())
@@ -112,8 +112,8 @@ impl Cluster<'_> {
     pub async fn compare(&self) {
         let Some(leader) = self.leader() else { return };
         let compared = leader.call(Duration::from_secs(20), |replica| async move {
-            let root = replica.authorize_root(&Caller::default()).await?;
-            replica.compare_keys(&root).await
+            let root = replica.cluster().authorize_root(&Caller::default()).await?;
+            replica.cluster().compare_keys(&root).await
         });
         compared.await;
         sleep(Duration::from_secs(1)).await;

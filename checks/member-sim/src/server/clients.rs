@@ -66,7 +66,7 @@ pub fn number_of(key: &[u8]) -> u32 {
 
 async fn send(machine: &Machine<'_>, put: PutRequest) -> Result<(), String> {
     let response = machine.call(PATIENCE, |replica| async move {
-        replica.put(&Caller::default(), put).await
+        replica.etcd().put(&Caller::default(), put).await
     });
     response
         .await
@@ -78,6 +78,7 @@ async fn send(machine: &Machine<'_>, put: PutRequest) -> Result<(), String> {
 async fn fetch(machine: &Machine<'_>, range: RangeRequest, read: Read) -> Option<Vec<quorate_kv::KeyValue>> {
     let response = machine.call(PATIENCE, |replica| async move {
         replica
+            .etcd()
             .range(&Caller::default(), range, read == Read::Local)
             .await
     });

@@ -130,7 +130,10 @@ impl<'a> Cluster<'a> {
     ) -> Result<(), String> {
         let urls = [peer_url(&new.address)];
         let added = through.call(Duration::from_secs(10), |replica| async move {
-            replica.add_member(&Caller::default(), &urls, as_learner).await
+            replica
+                .cluster()
+                .add_member(&Caller::default(), &urls, as_learner)
+                .await
         });
         added
             .await
@@ -186,10 +189,10 @@ impl<'a> Cluster<'a> {
             let problem = |what: &str| format!("{} {what}", machine.label);
             let replica = machine.replica().ok_or_else(|| problem("runs no node"))?;
             let status = replica.node().status();
-            if replica.lifecycle() != Lifecycle::Ready || status.leader.is_none() {
+            if replica.common().lifecycle() != Lifecycle::Ready || status.leader.is_none() {
                 return Err(problem(&format!(
                     "is {:?} with the leader {:x?}",
-                    replica.lifecycle(),
+                    replica.common().lifecycle(),
                     status.leader
                 )));
             }
@@ -243,8 +246,8 @@ impl<'a> Cluster<'a> {
 /// What `doctor` hears from a member.
 pub async fn report(machine: &Machine<'_>) -> Option<MemberRepairs> {
     let report = machine.call(PATIENCE, |replica| async move {
-        let root = replica.authorize_root(&Caller::default()).await.ok()?;
-        Some(replica.repair_report(&root))
+        let root = replica.cluster().authorize_root(&Caller::default()).await.ok()?;
+        Some(replica.cluster().repair_report(&root))
     });
     report.await?
 }

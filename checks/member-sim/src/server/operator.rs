@@ -90,9 +90,9 @@ fn advice(message: &str, flags: &Flags) -> Vec<Remedy> {
 }
 
 fn is_serving(machine: &Machine<'_>) -> bool {
-    machine
-        .replica()
-        .is_some_and(|replica| replica.leader().is_some() && replica.lifecycle() == Lifecycle::Ready)
+    machine.replica().is_some_and(|replica| {
+        replica.common().leader().is_some() && replica.common().lifecycle() == Lifecycle::Ready
+    })
 }
 
 /// The remedies that a member names.
@@ -122,11 +122,13 @@ async fn diagnose(machine: &Machine<'_>) -> Vec<Remedy> {
     let findings = machine.call(PATIENCE, |replica| async move {
         let (caller, mut remedies) = (Caller::default(), Vec::new());
         let needs_space = replica
+            .cluster()
             .authorize_root(&caller)
             .await
-            .is_ok_and(|root| replica.repair_needs_space(&root));
-        remedies.extend((needs_space || replica.is_disk_full()).then_some(Remedy::FreeSpace));
+            .is_ok_and(|root| replica.cluster().repair_needs_space(&root));
+        remedies.extend((needs_space || replica.common().is_disk_full()).then_some(Remedy::FreeSpace));
         let alarms = replica
+            .diagnostics()
             .status(&caller)
             .await
             .map(|status| status.alarms)
@@ -275,7 +277,7 @@ impl<'a> Cluster<'a> {
         };
 
         let removed = leader.call(PATIENCE * 20, |replica| async move {
-            replica.remove_member(&Caller::default(), id).await
+            replica.cluster().remove_member(&Caller::default(), id).await
         });
         removed
             .await
@@ -341,8 +343,14 @@ impl<'a> Cluster<'a> {
         sleep(Duration::from_secs(2)).await;
         let disarmed = source.call(PATIENCE * 20, |replica| async move {
             let caller = Caller::default();
-            for alarm in replica.alarm(&caller, AlarmAction::Get, 0, None).await?.value {
+            for alarm in replica
+                .cluster()
+                .alarm(&caller, AlarmAction::Get, 0, None)
+                .await?
+                .value
+            {
                 replica
+                    .cluster()
                     .alarm(&caller, AlarmAction::Deactivate, alarm.member, Some(alarm.kind))
                     .await?;
             }

@@ -51,10 +51,10 @@ fn a_member_that_copies_a_diverged_store_keeps_its_own() {
             .inject(Fault::Diverged, &vec![diverged.clone()])
             .await;
         cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
-        let target = diverged.replica().unwrap().id();
+        let target = diverged.replica().unwrap().common().id();
         let leader = cluster.leader().unwrap();
         let transfer = leader.call(SETTLING, |it| async move {
-            it.transfer_leadership(&Caller::default(), target).await
+            it.cluster().transfer_leadership(&Caller::default(), target).await
         });
         transfer.await.unwrap().unwrap();
 

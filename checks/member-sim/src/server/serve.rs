@@ -233,7 +233,7 @@ async fn run(
         Err(error) => return Err(exit(error, false)),
     };
     let (node, mut had_leader) = (replica.node().clone(), false);
-    lock(&shared.started_as).push((node.status().cluster, replica.id()));
+    lock(&shared.started_as).push((node.status().cluster, replica.common().id()));
     *lock(&shared.replica) = Some(replica);
     let ended = tokio::select! {
         biased;

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use quorate::{LogReader, MetricsText, Status};
 use quorate_archive::{Error, Limits, Position, Writer, check_destination};
 use quorate_replica::supervise::supervise;
-use quorate_replica::{Archiver, Replica};
+use quorate_replica::{Archiver, Replica, Unchecked};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -67,7 +67,7 @@ impl Backup {
     // Boxed so that the writer is compiled in this crate, which is optimized less than the server.
     #[inline(never)]
     pub fn run(self, replica: Arc<Replica>) -> BoxFuture<'static, ()> {
-        Box::pin(keep(replica, self.options, self.state))
+        Box::pin(keep(replica.unchecked().clone(), self.options, self.state))
     }
 
     /// Adds the backup's series.
@@ -76,12 +76,12 @@ impl Backup {
     }
 }
 
-async fn keep(replica: Arc<Replica>, options: BackupOptions, state: Arc<BackupState>) {
-    let log = replica.node().log_reader();
+async fn keep(handle: Arc<Unchecked>, options: BackupOptions, state: Arc<BackupState>) {
+    let log = handle.node().log_reader();
     let (mut ended, cancel) = oneshot::channel::<()>();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let keeper = Keeper {
-        replica,
+        handle,
         options,
         state: state.clone(),
         log,
@@ -108,7 +108,7 @@ async fn keep(replica: Arc<Replica>, options: BackupOptions, state: Arc<BackupSt
 }
 
 struct Keeper {
-    replica: Arc<Replica>,
+    handle: Arc<Unchecked>,
     options: BackupOptions,
     state: Arc<BackupState>,
     log: LogReader,
@@ -147,7 +147,7 @@ impl Keeper {
     /// Follows and leads in turn, until the node has stopped.
     async fn take_turns(&self, uploads: mpsc::Sender<()>) {
         let failures = Failures::default();
-        let mut status = self.replica.node().subscribe();
+        let mut status = self.handle.node().subscribe();
         loop {
             tokio::select! {
                 biased;
@@ -181,8 +181,8 @@ impl Keeper {
         let poll = async {
             loop {
                 // A leader of an earlier release refuses the request. The log then keeps up to its limit.
-                if let Some(leader) = self.replica.leader()
-                    && let Some(position) = self.replica.archive_position_at(leader).await
+                if let Some(leader) = self.handle.leader()
+                    && let Some(position) = self.handle.archive_position_at(leader).await
                     && let Some(position) = Position::from_bytes(&position)
                 {
                     self.state.set_position(position);
@@ -237,7 +237,7 @@ impl Keeper {
             () = self.log.stopped() => return,
         };
         let member = Leader {
-            replica: &self.replica,
+            handle: &self.handle,
             state: &self.state,
             log: &self.log,
             peers: PeerLogs::default(),
@@ -265,7 +265,7 @@ impl Keeper {
     async fn confirm_current(&self) {
         loop {
             let began = self.state.clock().time();
-            if self.replica.node().catch_up().await.is_ok() {
+            if self.handle.node().catch_up().await.is_ok() {
                 self.state.journal().confirm_current(began);
             }
             sleep(PAUSE).await;
@@ -278,7 +278,7 @@ impl Keeper {
         loop {
             let retained = self.log.retained_bytes();
             self.state.retained_bytes.store(retained, Relaxed);
-            if let Ok(disk) = rustix::fs::statvfs(self.replica.data_dir()) {
+            if let Ok(disk) = rustix::fs::statvfs(self.handle.data_dir()) {
                 let usable = disk
                     .f_bavail
                     .saturating_mul(disk.f_frsize)

@@ -10,7 +10,7 @@ use quorate_archive::{
     Applied, Entry, Error, Hash, LogRead, Member, Millis, Parent, Position, Reading, Report, state_hash,
 };
 use quorate_kv::{Kv, ReadView};
-use quorate_replica::Replica;
+use quorate_replica::Unchecked;
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::sync::mpsc;
 
@@ -77,7 +77,7 @@ impl Failures {
 }
 
 pub(super) struct Leader<'a> {
-    pub replica: &'a Replica,
+    pub handle: &'a Unchecked,
     pub state: &'a BackupState,
     pub log: &'a LogReader,
     pub peers: PeerLogs,
@@ -114,7 +114,7 @@ impl Member for Leader<'_> {
     }
 
     fn cluster(&self) -> u64 {
-        self.replica.cluster_id()
+        self.handle.cluster_id()
     }
 
     fn bootstrap_cluster(&self) -> u64 {
@@ -156,14 +156,14 @@ impl Member for Leader<'_> {
     }
 
     async fn catch_up(&self) -> Result<Applied, Error> {
-        let read = self.replica.read_unchecked(false, applied);
+        let read = self.handle.read_unchecked(false, applied);
         let applied = read.await.map_err(Error::io)?;
         self.state.saving_revision.store(applied.revision, Relaxed);
         Ok(applied)
     }
 
     async fn confirm_leadership(&self) -> Result<(), Error> {
-        self.replica
+        self.handle
             .node()
             .confirm_leadership()
             .await
@@ -172,7 +172,7 @@ impl Member for Leader<'_> {
     }
 
     async fn mark(&self, id: u64) -> Result<u64, Error> {
-        match self.replica.mark_history(id).await {
+        match self.handle.mark_history(id).await {
             Ok(index) => Ok(index.0),
             Err(quorate_replica::Error::UpgradeRequired) => Err(Error::io(
                 "backups start once all members run a release that supports them",
@@ -190,7 +190,7 @@ impl Member for Leader<'_> {
                 LogRead::Entries(entries.collect())
             }
             Err(LogReadError::Compacted { first: start }) => {
-                self.peers.read(self.replica, first, last, start.0).await
+                self.peers.read(self.handle, first, last, start.0).await
             }
             Err(error) => return Err(Error::io(error)),
         };
@@ -205,7 +205,7 @@ impl Member for Leader<'_> {
 
     async fn view(&self) -> Result<(Self::View, Applied), Error> {
         let view = |kv: &Kv| (Arc::new(kv.read_view()), applied(kv));
-        self.replica.read_unchecked(true, view).await.map_err(Error::io)
+        self.handle.read_unchecked(true, view).await.map_err(Error::io)
     }
 
     async fn hash(&self, view: &Self::View) -> Result<Hash, Error> {
@@ -216,7 +216,7 @@ impl Member for Leader<'_> {
 
     async fn upload(&self, view: Self::View, path: &str) -> Result<(), Error> {
         let view = Arc::into_inner(view).expect("its hash is complete");
-        let parts = export(view, self.replica.members_unchecked());
+        let parts = export(view, self.handle.members_unchecked());
         self.archive
             .upload(path, parts, self.uploads.clone())
             .await

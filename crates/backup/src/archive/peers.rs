@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use quorate::{Index, NodeId};
 use quorate_archive::{Entry, LogRead};
-use quorate_replica::{PeerLog, Replica};
+use quorate_replica::{PeerLog, Unchecked};
 
 use super::member::PAUSE;
 
@@ -26,10 +26,10 @@ pub(super) struct PeerLogs {
 impl PeerLogs {
     /// Reads from `first` to at most `last`, and no further than to `own_start`, where this member's log begins. If
     /// no member has `first`, returns the earliest start of any log.
-    pub async fn read(&self, replica: &Replica, first: u64, last: u64, own_start: u64) -> LogRead {
+    pub async fn read(&self, handle: &Unchecked, first: u64, last: u64, own_start: u64) -> LogRead {
         let (first, last) = (Index(first), Index(last.min(own_start - 1)));
         let mut earliest = own_start;
-        let mut members: Vec<NodeId> = replica.node().status().peers.keys().copied().collect();
+        let mut members: Vec<NodeId> = handle.node().status().peers.keys().copied().collect();
         self.failed_at.borrow_mut().retain(|_, at| at.elapsed() < SKIP);
         members.retain(|member| !self.failed_at.borrow().contains_key(member));
         members.sort_by_key(|member| Some(*member) != self.source.get());
@@ -38,7 +38,7 @@ impl PeerLogs {
                 tokio::time::sleep(PAUSE).await;
             }
             for member in std::mem::take(&mut members) {
-                match replica.read_log_at(member, first, last).await {
+                match handle.read_log_at(member, first, last).await {
                     PeerLog::Entries(entries) => {
                         if self.source.replace(Some(member)) != Some(member) {
                             let member = format!("{:x}", member.0);

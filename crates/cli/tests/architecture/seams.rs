@@ -2,7 +2,7 @@
 
 use super::{names, root, rust_files, tree};
 
-/// What `quorate` and `replica` must not name, and what they use instead.
+/// What a member's crates must not name, and what they use instead.
 const FORBIDDEN: &[(&str, &str)] = &[
     ("std::time::Instant", "tokio::time::Instant"),
     ("SystemTime::now", "quorate_env::wall_clock"),
@@ -43,17 +43,17 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     ("quorate/src/pending.rs", &["std::fs", ".is_file()"]),
     ("quorate/src/backup.rs", &["std::thread", "std::time::Instant"]),
     // These read the machine's configuration, which a simulation sets itself.
-    ("replica/src/memory_limit.rs", &["std::fs"]),
-    ("replica/src/gate/auth/jwt.rs", &["std::fs", "ring::rand"]),
+    ("member/src/memory_limit.rs", &["std::fs"]),
+    ("member/src/gate/auth/jwt.rs", &["std::fs", "ring::rand"]),
     // A simulated machine has no cores for helper threads.
-    ("replica/src/gate/list_threads.rs", &["std::thread"]),
+    ("member/src/gate/list_threads.rs", &["std::thread"]),
     // Released signatures, and `thread::panicking`.
     (
-        "replica/src/keyspaces/zookeeper/activity.rs",
+        "member/src/keyspaces/zookeeper/activity.rs",
         &["std::time::Instant"],
     ),
-    ("replica/src/supervise.rs", &["tokio::task::JoinSet"]),
-    ("replica/src/store/results.rs", &["std::thread"]),
+    ("member/src/supervise.rs", &["tokio::task::JoinSet"]),
+    ("member/src/store/results.rs", &["std::thread"]),
 ];
 
 /// The code before the tests, without comments and biased selects, and with each imported path written out.
@@ -99,7 +99,7 @@ fn violations(source: &str) -> Vec<(&'static str, &'static str)> {
 #[test]
 fn members_reach_clocks_threads_files_and_random_orders_only_through_the_seams() {
     let (mut files, mut found) = (Vec::new(), Vec::new());
-    for krate in ["quorate", "replica"] {
+    for krate in ["quorate", "member", "diagnostics", "replica"] {
         rust_files(&root().join("crates").join(krate).join("src"), &mut files);
     }
     assert!(files.len() > 200);

@@ -65,12 +65,17 @@ pub(super) async fn measure(ctx: &Context, root: &Root, cluster: &Cluster, is_in
     if !is_intact {
         return History::Unmeasured("the responding member's store is busy or damaged".into());
     }
-    match ctx.replica().total_usage(root, &ctx.caller, WAIT).await {
+    match ctx
+        .handles()
+        .diagnostics
+        .total_usage(root, &ctx.caller, WAIT)
+        .await
+    {
         Ok(Some(total)) => History::Measured {
             live: total.live_bytes,
             history: total.history_bytes,
         },
-        Ok(None) => match ctx.replica().earlier_total_usage(root).await {
+        Ok(None) => match ctx.handles().diagnostics.earlier_total_usage(root).await {
             Some(total) => History::AtLeast {
                 live: total.live_bytes,
                 history: total.history_bytes,

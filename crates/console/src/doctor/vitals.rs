@@ -53,24 +53,24 @@ impl Question for VitalsQuestion {
     type Answer = Vitals;
 
     async fn answer(self, console: &Console, root: &Root) -> Result<Vitals, Error> {
-        let (replica, process) = (&console.replica, console.environment.clone());
+        let (handles, process) = (&console.handles, console.environment.clone());
         let (corrupt_block, suspect, files) = tokio::join!(
-            replica.has_corrupt_block(root),
-            replica.is_suspect(root),
+            handles.diagnostics.has_corrupt_block(root),
+            handles.cluster.is_suspect(root),
             tokio::task::spawn_blocking(move || process.open_files()),
         );
         let now = now_millis();
-        let mut events = replica.recent_events(root, now.saturating_sub(EVENT_WINDOW_MS), usize::MAX);
+        let mut events = handles.recent_events(root, now.saturating_sub(EVENT_WINDOW_MS), usize::MAX);
         // An event that a wrong clock has dated far ahead must not count until that date.
         events.retain(|record| record.event.time <= now + EVENT_WINDOW_MS);
-        let sampled = replica.vitals(root);
+        let sampled = handles.diagnostics.vitals(root);
         Ok(Vitals {
-            is_joining: replica.lifecycle() == Lifecycle::Joining,
+            is_joining: handles.lifecycle() == Lifecycle::Joining,
             corrupt_block,
             suspect: suspect.ok(),
-            repairs: Some(replica.repair_report(root)),
-            repair_needs_space: Some(replica.repair_needs_space(root)),
-            disk_full: Some(replica.is_disk_full()),
+            repairs: Some(handles.cluster.repair_report(root)),
+            repair_needs_space: Some(handles.cluster.repair_needs_space(root)),
+            disk_full: Some(handles.is_disk_full()),
             failovers: events.iter().filter_map(Record::failover_term).collect(),
             crashes: events.iter().filter(|it| it.is_start_after_crash()).count() as u64,
             leaderless_ms: sampled.leaderless.as_millis() as u64,

@@ -67,7 +67,7 @@ fn ambiguous(what: &str) -> Error {
 async fn find(request: &Request, agent: Agent, id: Id, access: Access) -> Result<Option<Box<Record>>, Error> {
     let (Id::Service(text) | Id::Check(text)) = &id;
     match request
-        .replica()
+        .handle()
         .resolve_in_catalog(&request.caller, agent, id.clone(), access)
         .await?
     {
@@ -83,7 +83,7 @@ async fn find(request: &Request, agent: Agent, id: Id, access: Access) -> Result
 /// The name and address of the node that a call without an instance means.
 async fn own_node(request: &Request, agent: Agent) -> Result<(String, String), Error> {
     let found = request
-        .replica()
+        .handle()
         .catalog_query(
             &request.caller,
             Query::Agent(agent.clone()),
@@ -272,7 +272,7 @@ pub(crate) async fn heartbeat(
         }
     };
     match request
-        .replica()
+        .handle()
         .report_check(&request.caller, agent, &id, status, &output)
         .await?
     {
@@ -295,7 +295,7 @@ pub(crate) async fn service(request: &Request, id: &[u8]) -> Result<Response, Er
 pub(crate) async fn services(request: &Request) -> Result<Response, Error> {
     let query = Query::Agent(agent(request, &[]).await?);
     let found = request
-        .replica()
+        .handle()
         .catalog_query(&request.caller, query, QueryOptions::default())
         .await?;
     let json = request.charged_json(found, |encoder, listing: &Listing| {
@@ -309,7 +309,7 @@ pub(crate) async fn services(request: &Request) -> Result<Response, Error> {
 
 pub(crate) async fn checks(request: &Request) -> Result<Response, Error> {
     let found = request
-        .replica()
+        .handle()
         .agent_checks(&request.caller, agent(request, &[]).await?)
         .await?;
     let json = request.charged_json(found, |encoder, listing: &Listing| {

@@ -86,7 +86,7 @@ pub(crate) async fn get(request: &Request, view: View, name: &[u8]) -> Result<Re
     let (filter, settings) = (Filter::of(request)?, request.frontend.options.clone());
     let state = (view == View::State && name != b"any").then(|| name.to_ascii_lowercase());
     let mut found = request
-        .replica()
+        .handle()
         .catalog_query(&request.caller, query, options)
         .await?;
     if matches!(view, View::Node | View::NodeServices) && found.value.nodes.is_empty() {

@@ -6,7 +6,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use quorate_kv::consul::catalog::{Instance, Status};
-use quorate_replica::{Error, Replica};
+use quorate_replica::{Consul, Error};
 use tokio::sync::Mutex;
 
 const SHARDS: usize = 16;
@@ -53,12 +53,12 @@ impl Target {
 }
 
 impl Cache {
-    pub(super) async fn get(&self, replica: &Replica, name: String) -> Result<Arc<[Target]>, Error> {
+    pub(super) async fn get(&self, handle: &Consul, name: String) -> Result<Arc<[Target]>, Error> {
         let mut shard = self.shards[self.hasher.hash_one(&name) as usize % SHARDS]
             .lock()
             .await;
         if let Some((index, targets)) = shard.services.get(&name)
-            && replica
+            && handle
                 .public_instances(name.clone(), u64::MAX)
                 .await?
                 .value
@@ -68,7 +68,7 @@ impl Cache {
         {
             return Ok(targets.clone());
         }
-        let found = replica.public_instances(name.clone(), 0).await?;
+        let found = handle.public_instances(name.clone(), 0).await?;
         let targets: Arc<[Target]> = found.value.joined().filter_map(Target::of).collect();
         if found.memory.is_none() {
             // A small service is as quick to read as its index.

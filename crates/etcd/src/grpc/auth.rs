@@ -12,7 +12,11 @@ use crate::errors::status;
 
 impl Api {
     async fn change(&self, caller: &Caller, change: Change) -> Result<Option<pb::ResponseHeader>, Status> {
-        let revision = self.replica().change_auth(caller, AuthChange(change)).await;
+        let revision = self
+            .handles()
+            .cluster
+            .change_auth(caller, AuthChange(change))
+            .await;
         Ok(self.header_at(revision.map_err(status)?))
     }
 
@@ -41,7 +45,7 @@ macro_rules! changes {
                 request: Request<pb::AuthenticateRequest>,
             ) -> Result<Response<pb::AuthenticateResponse>, Status> {
                 let (request, caller) = caller::split(request);
-                let login = self.replica().login(&caller, request.name, &request.password).await;
+                let login = self.handles().cluster.login(&caller, request.name, &request.password).await;
                 let (header, token) = self.with_header(login)?;
                 Ok(Response::new(pb::AuthenticateResponse { header, token }))
             }
@@ -51,7 +55,7 @@ macro_rules! changes {
                 request: Request<pb::AuthStatusRequest>,
             ) -> Result<Response<pb::AuthStatusResponse>, Status> {
                 let (_, caller) = caller::split(request);
-                let (header, auth) = self.with_header(self.replica().auth_status(&caller).await)?;
+                let (header, auth) = self.with_header(self.handles().cluster.auth_status(&caller).await)?;
                 Ok(Response::new(pb::AuthStatusResponse {
                     header,
                     enabled: auth.enabled,
@@ -64,7 +68,7 @@ macro_rules! changes {
                 request: Request<pb::AuthUserGetRequest>,
             ) -> Result<Response<pb::AuthUserGetResponse>, Status> {
                 let (pb::AuthUserGetRequest { name }, caller) = caller::split(request);
-                let found = self.replica().user_roles(&caller, name).await;
+                let found = self.handles().cluster.user_roles(&caller, name).await;
                 let (header, roles) = self.with_header(found)?;
                 Ok(Response::new(pb::AuthUserGetResponse { header, roles }))
             }
@@ -74,7 +78,7 @@ macro_rules! changes {
                 request: Request<pb::AuthUserListRequest>,
             ) -> Result<Response<pb::AuthUserListResponse>, Status> {
                 let (_, caller) = caller::split(request);
-                let found = self.replica().list_users(&caller).await;
+                let found = self.handles().cluster.list_users(&caller).await;
                 let (header, users) = self.with_header(found)?;
                 Ok(Response::new(pb::AuthUserListResponse { header, users }))
             }
@@ -84,7 +88,7 @@ macro_rules! changes {
                 request: Request<pb::AuthRoleGetRequest>,
             ) -> Result<Response<pb::AuthRoleGetResponse>, Status> {
                 let (pb::AuthRoleGetRequest { role }, caller) = caller::split(request);
-                let found = self.replica().role_permissions(&caller, role).await;
+                let found = self.handles().cluster.role_permissions(&caller, role).await;
                 let (header, perm) = self.with_header(found)?;
                 Ok(Response::new(pb::AuthRoleGetResponse { header, perm }))
             }
@@ -94,7 +98,7 @@ macro_rules! changes {
                 request: Request<pb::AuthRoleListRequest>,
             ) -> Result<Response<pb::AuthRoleListResponse>, Status> {
                 let (_, caller) = caller::split(request);
-                let found = self.replica().list_roles(&caller).await;
+                let found = self.handles().cluster.list_roles(&caller).await;
                 let (header, roles) = self.with_header(found)?;
                 Ok(Response::new(pb::AuthRoleListResponse { header, roles }))
             }

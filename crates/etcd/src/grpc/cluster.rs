@@ -16,7 +16,11 @@ impl pb::cluster_server::Cluster for Api {
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
         let (request, caller) = caller::split_diagnostic(request);
-        let members = self.replica().list_members(&caller, request.linearizable).await;
+        let members = self
+            .handles()
+            .cluster
+            .list_members(&caller, request.linearizable)
+            .await;
         Ok(Response::new(pb::MemberListResponse {
             header: self.header_at(0),
             members: messages(members.map_err(status)?),
@@ -29,7 +33,8 @@ impl pb::cluster_server::Cluster for Api {
     ) -> Result<Response<pb::MemberAddResponse>, Status> {
         let (request, caller) = caller::split(request);
         let add = self
-            .replica()
+            .handles()
+            .cluster
             .add_member(&caller, &request.peer_ur_ls, request.is_learner);
         let (id, members) = add.await.map_err(status)?;
         let members = messages(members);
@@ -45,7 +50,11 @@ impl pb::cluster_server::Cluster for Api {
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
         let (request, caller) = caller::split(request);
-        let members = self.replica().remove_member(&caller, NodeId(request.id)).await;
+        let members = self
+            .handles()
+            .cluster
+            .remove_member(&caller, NodeId(request.id))
+            .await;
         Ok(Response::new(pb::MemberRemoveResponse {
             header: self.header_at(0),
             members: messages(members.map_err(status)?),
@@ -58,7 +67,8 @@ impl pb::cluster_server::Cluster for Api {
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
         let (request, caller) = caller::split(request);
         let members = self
-            .replica()
+            .handles()
+            .cluster
             .update_member(&caller, NodeId(request.id), &request.peer_ur_ls)
             .await;
         Ok(Response::new(pb::MemberUpdateResponse {
@@ -72,7 +82,11 @@ impl pb::cluster_server::Cluster for Api {
         request: Request<pb::MemberPromoteRequest>,
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
         let (request, caller) = caller::split(request);
-        let members = self.replica().promote_member(&caller, NodeId(request.id)).await;
+        let members = self
+            .handles()
+            .cluster
+            .promote_member(&caller, NodeId(request.id))
+            .await;
         Ok(Response::new(pb::MemberPromoteResponse {
             header: self.header_at(0),
             members: messages(members.map_err(status)?),

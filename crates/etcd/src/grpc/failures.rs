@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{self as pb, request_op::Request};
-use quorate_replica::{Caller, Replica};
+use quorate_replica::Caller;
 use tonic::Status;
 
 /// Finds the first key in the bytes of a request.
@@ -13,7 +13,7 @@ const MAX_DECODED_BYTES: usize = 64 << 10;
 
 /// A call in progress. If it is dropped before its [`end`](Attempt::end), its client has given up.
 pub(crate) struct Attempt<'a> {
-    replica: &'a Replica,
+    handles: &'a Handles,
     pub caller: &'a Caller,
     /// The request, once it has been received.
     pub request: Option<(Bytes, FindKey)>,
@@ -22,9 +22,9 @@ pub(crate) struct Attempt<'a> {
 
 impl<'a> Attempt<'a> {
     #[inline]
-    pub fn begin(replica: &'a Replica, caller: &'a Caller) -> Attempt<'a> {
+    pub fn begin(handles: &'a Handles, caller: &'a Caller) -> Attempt<'a> {
         Attempt {
-            replica,
+            handles,
             caller,
             request: None,
             has_ended: false,
@@ -44,7 +44,7 @@ impl<'a> Attempt<'a> {
         let request = self.request.take();
         let request = request.filter(|(bytes, _)| bytes.len() <= MAX_DECODED_BYTES);
         let key = || request.and_then(|(bytes, find_key)| find_key(bytes));
-        self.replica.record_failure(self.caller, &error, key);
+        self.handles.record_failure(self.caller, &error, key);
     }
 }
 
@@ -58,8 +58,8 @@ impl Drop for Attempt<'_> {
 }
 
 /// Reports a call that fails without an [`Attempt`].
-pub(crate) fn record(replica: &Replica, caller: &Caller, status: &Status) {
-    Attempt::begin(replica, caller).end(Some(status));
+pub(crate) fn record(handles: &Handles, caller: &Caller, status: &Status) {
+    Attempt::begin(handles, caller).end(Some(status));
 }
 
 /// What may be shown of an error. Only etcd's own texts are fixed: a decoder's may quote a value or a password.
@@ -106,3 +106,5 @@ impl HasKey for pb::TxnRequest {
         }
     }
 }
+
+use crate::handles::Handles;

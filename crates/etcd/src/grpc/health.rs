@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use quorate_proto::health as pb;
 use quorate_proto::health::health_check_response::ServingStatus;
-use quorate_replica::Replica;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::{Api, ResponseStream};
 use crate::errors;
+use crate::handles::Handles;
 
 /// How often a watch checks whether a member that is not serving has begun to.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -29,7 +29,7 @@ impl pb::health_server::Health for Api {
         if !request.into_inner().service.is_empty() {
             return Err(Status::not_found("unknown service"));
         }
-        let status = serving(self.replica()).await;
+        let status = serving(self.handles()).await;
         Ok(Response::new(pb::HealthCheckResponse {
             status: status as i32,
         }))
@@ -39,7 +39,7 @@ impl pb::health_server::Health for Api {
         &self,
         _: Request<pb::HealthListRequest>,
     ) -> Result<Response<pb::HealthListResponse>, Status> {
-        let status = serving(self.replica()).await as i32;
+        let status = serving(self.handles()).await as i32;
         let server = (String::new(), pb::HealthCheckResponse { status });
         Ok(Response::new(pb::HealthListResponse {
             statuses: HashMap::from([server]),
@@ -51,13 +51,13 @@ impl pb::health_server::Health for Api {
         request: Request<pb::HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let status = match request.into_inner().service.as_str() {
-            "" => serving(self.replica()).await,
+            "" => serving(self.handles()).await,
             _ => ServingStatus::ServiceUnknown,
         };
         let first = pb::HealthCheckResponse {
             status: status as i32,
         };
-        let replica = self.replica().clone();
+        let handles = self.handles().clone();
         let (out, responses) = mpsc::channel(1);
         tokio::spawn(async move {
             // This fails only if the client has hung up, here and below.
@@ -66,11 +66,11 @@ impl pb::health_server::Health for Api {
                 let mut last = status;
                 loop {
                     match last {
-                        ServingStatus::Serving => drop(replica.refusing().await),
+                        ServingStatus::Serving => drop(handles.refusing().await),
                         ServingStatus::NotServing => tokio::time::sleep(POLL_INTERVAL).await,
                         _ => std::future::pending().await,
                     }
-                    let now = serving(&replica).await;
+                    let now = serving(&handles).await;
                     if std::mem::replace(&mut last, now) != now {
                         let status = now as i32;
                         let _ = out.send(Ok(pb::HealthCheckResponse { status })).await;
@@ -79,7 +79,7 @@ impl pb::health_server::Health for Api {
             };
             tokio::select! {
                 () = updates => {}
-                () = replica.stopping() => {}
+                () = handles.stopping() => {}
                 () = out.closed() => return,
             }
             // An end without an error would tell the client that the status never changes again.
@@ -89,8 +89,8 @@ impl pb::health_server::Health for Api {
     }
 }
 
-async fn serving(replica: &Replica) -> ServingStatus {
-    if replica.check_joined().await.is_err() || replica.is_stopping() {
+async fn serving(handles: &Handles) -> ServingStatus {
+    if handles.check_joined().await.is_err() || handles.is_stopping() {
         ServingStatus::NotServing
     } else {
         ServingStatus::Serving

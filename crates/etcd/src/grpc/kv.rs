@@ -38,7 +38,7 @@ impl Api {
         match convert::range(request) {
             Ok(range) => Ok(range),
             Err(error) => {
-                self.replica()
+                self.handles()
                     .admit_read(caller, on_learner)
                     .await
                     .map_err(status)?;
@@ -58,7 +58,7 @@ impl Api {
     ) -> Result<Reply<pb::RangeResponse>, Status> {
         let serializable = request.serializable;
         let range = self.convert_range(caller, request, serializable).await?;
-        let answer = self.replica().start_range(caller, range, serializable).await;
+        let answer = self.handles().etcd.start_range(caller, range, serializable).await;
         Ok(Reply::new(answer.map_err(status)?, |found| {
             self.range_response(found)
         }))
@@ -70,7 +70,8 @@ impl Api {
         request: pb::PutRequest,
     ) -> Result<Reply<pb::PutResponse>, Status> {
         let done = self
-            .replica()
+            .handles()
+            .etcd
             .put(caller, convert::put(request))
             .await
             .map_err(status)?;
@@ -86,7 +87,8 @@ impl Api {
         request: pb::DeleteRangeRequest,
     ) -> Result<Reply<pb::DeleteRangeResponse>, Status> {
         let answer = self
-            .replica()
+            .handles()
+            .etcd
             .start_delete_range(caller, convert::delete_range(request));
         Ok(Reply::new(answer.await.map_err(status)?, |done| {
             convert::delete_range_response(self.header_at(done.revision), done)
@@ -100,7 +102,8 @@ impl Api {
     ) -> Result<Reply<pb::TxnResponse>, Status> {
         let serializable = convert::is_serializable(&request);
         let answer = self
-            .replica()
+            .handles()
+            .etcd
             .start_txn(caller, convert::txn(request), serializable);
         Ok(Reply::new(answer.await.map_err(status)?, |done| {
             convert::txn_response(self.header_at(done.revision), done)
@@ -119,7 +122,11 @@ impl pb::kv_server::Kv for Api {
         let (request, caller) = caller::split(request);
         let serializable = request.serializable;
         let range = self.convert_range(&caller, request, false).await?;
-        let pages = self.replica().range_pages(&caller, range, serializable).await;
+        let pages = self
+            .handles()
+            .etcd
+            .range_pages(&caller, range, serializable)
+            .await;
         let api = self.clone();
         let responses = ReceiverStream::new(pages.map_err(status)?).map(move |page| {
             let Page { range, revision } = page.map_err(status)?;
@@ -134,13 +141,13 @@ impl pb::kv_server::Kv for Api {
         let (request, caller) = caller::split(request);
         let serializable = request.serializable;
         let range = self.convert_range(&caller, request, serializable).await?;
-        let found = self.replica().range(&caller, range, serializable).await;
+        let found = self.handles().etcd.range(&caller, range, serializable).await;
         Ok(Response::new(self.range_response(found.map_err(status)?)))
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
         let (request, caller) = caller::split(request);
-        let put = self.replica().put(&caller, convert::put(request));
+        let put = self.handles().etcd.put(&caller, convert::put(request));
         let done = put.await.map_err(status)?;
         Ok(Response::new(convert::put_response(
             self.header_at(done.revision),
@@ -154,7 +161,8 @@ impl pb::kv_server::Kv for Api {
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let (request, caller) = caller::split(request);
         let delete = self
-            .replica()
+            .handles()
+            .etcd
             .delete_range(&caller, convert::delete_range(request));
         let done = delete.await.map_err(status)?;
         let header = self.header_at(done.revision);
@@ -164,7 +172,10 @@ impl pb::kv_server::Kv for Api {
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
         let (request, caller) = caller::split(request);
         let serializable = convert::is_serializable(&request);
-        let txn = self.replica().txn(&caller, convert::txn(request), serializable);
+        let txn = self
+            .handles()
+            .etcd
+            .txn(&caller, convert::txn(request), serializable);
         let done = txn.await.map_err(status)?;
         Ok(Response::new(convert::txn_response(
             self.header_at(done.revision),
@@ -177,7 +188,7 @@ impl pb::kv_server::Kv for Api {
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
         let (pb::CompactionRequest { revision, physical }, caller) = caller::split(request);
-        let compacted = self.replica().compact(&caller, revision, physical).await;
+        let compacted = self.handles().etcd.compact(&caller, revision, physical).await;
         let header = self.header_at(compacted.map_err(status)?);
         Ok(Response::new(pb::CompactionResponse { header }))
     }

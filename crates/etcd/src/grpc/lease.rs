@@ -20,7 +20,11 @@ impl pb::lease_server::Lease for Api {
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
         let (request, caller) = caller::split(request);
-        let granted = self.replica().grant_lease(&caller, request.id, request.ttl).await;
+        let granted = self
+            .handles()
+            .etcd
+            .grant_lease(&caller, request.id, request.ttl)
+            .await;
         let Reply {
             revision,
             value: (id, ttl),
@@ -38,7 +42,7 @@ impl pb::lease_server::Lease for Api {
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
         let (request, caller) = caller::split(request);
-        let revision = self.replica().revoke_lease(&caller, request.id).await;
+        let revision = self.handles().etcd.revoke_lease(&caller, request.id).await;
         let header = self.header_at(revision.map_err(status)?);
         Ok(Response::new(pb::LeaseRevokeResponse { header }))
     }
@@ -49,7 +53,7 @@ impl pb::lease_server::Lease for Api {
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let (requests, caller) = caller::split(request);
         // The replica checks this too, but only after the response headers have been sent.
-        self.replica().check_leader(&caller).await.map_err(status)?;
+        self.handles().check_leader(&caller).await.map_err(status)?;
         Ok(Response::new(self.keep_alive(requests, caller)))
     }
 
@@ -59,7 +63,7 @@ impl pb::lease_server::Lease for Api {
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
         let (pb::LeaseTimeToLiveRequest { id, keys }, caller) = caller::split(request);
         let read = || async {
-            let remaining = self.replica().lease_time_to_live(&caller, id, keys).await;
+            let remaining = self.handles().etcd.lease_time_to_live(&caller, id, keys).await;
             let (ttl, granted_ttl, keys) = match remaining.map_err(status)? {
                 Some(left) => (left.ttl, left.granted, left.keys),
                 None => (-1, 0, Vec::new()),
@@ -81,7 +85,7 @@ impl pb::lease_server::Lease for Api {
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         let (_, caller) = caller::split(request);
         let read = || async {
-            let ids = self.replica().list_leases(&caller).await.map_err(status)?;
+            let ids = self.handles().etcd.list_leases(&caller).await.map_err(status)?;
             Ok(pb::LeaseLeasesResponse {
                 header: self.header(),
                 leases: ids.into_iter().map(|id| pb::LeaseStatus { id }).collect(),

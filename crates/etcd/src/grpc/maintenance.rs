@@ -22,13 +22,14 @@ impl pb::maintenance_server::Maintenance for Api {
             Ok(Wire::Activate) => AlarmAction::Activate,
             Ok(Wire::Deactivate) => AlarmAction::Deactivate,
             Err(_) => {
-                self.replica().admit(&caller).await.map_err(status)?;
+                self.handles().admit(&caller).await.map_err(status)?;
                 return Err(Status::invalid_argument("etcdserver: unknown alarm action"));
             }
         };
         let kind = AlarmKind::from_wire(request.alarm);
         let reply = self
-            .replica()
+            .handles()
+            .cluster
             .alarm(&caller, action, request.member_id, kind)
             .await;
         let reply = reply.map_err(status)?;
@@ -45,7 +46,7 @@ impl pb::maintenance_server::Maintenance for Api {
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
         let (_, caller) = caller::split_diagnostic(request);
-        let member = self.replica().status(&caller).await.map_err(status)?;
+        let member = self.handles().status.status(&caller).await.map_err(status)?;
         let MemberStatus {
             node: now,
             size,
@@ -60,7 +61,7 @@ impl pb::maintenance_server::Maintenance for Api {
         }
         match lifecycle {
             Lifecycle::Joining => problems.push(Error::Joining.to_string()),
-            Lifecycle::Repairing if self.replica().is_suspended() => {
+            Lifecycle::Repairing if self.handles().cluster.is_suspended() => {
                 problems.push(format!(
                     "{}: another cluster with its ID lists it as a member",
                     Error::Joining
@@ -74,7 +75,7 @@ impl pb::maintenance_server::Maintenance for Api {
             }
             _ => {}
         }
-        if self.replica().is_disk_full() {
+        if self.handles().is_disk_full() {
             problems.push(Error::DiskFull.to_string());
         }
         for alarm in alarms {
@@ -96,7 +97,7 @@ impl pb::maintenance_server::Maintenance for Api {
             db_size_in_use: i64::try_from(size.in_use).unwrap_or(i64::MAX),
             // This tells whether the member votes now. So it is true while a member that was added as a
             // voter, and is listed as one, catches up.
-            is_learner: !now.membership.is_voter(self.replica().id()),
+            is_learner: !now.membership.is_voter(self.handles().id()),
             storage_version: CLUSTER_VERSION.to_owned(),
             // Without a quota etcd reports -1, which its own client shows as 18 EB.
             db_size_quota: max_size.map_or(-1, |size| i64::try_from(size).unwrap_or(i64::MAX)),
@@ -109,13 +110,13 @@ impl pb::maintenance_server::Maintenance for Api {
         request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
         let (_, caller) = caller::split(request);
-        self.replica().defragment(&caller).await.map_err(status)?;
+        self.handles().cluster.defragment(&caller).await.map_err(status)?;
         Ok(Response::new(pb::DefragmentResponse { header: None }))
     }
 
     async fn hash(&self, request: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
         let (_, caller) = caller::split(request);
-        let hash = self.replica().hash(&caller).await.map_err(status)?;
+        let hash = self.handles().cluster.hash(&caller).await.map_err(status)?;
         Ok(Response::new(pb::HashResponse {
             header: self.header(),
             hash,
@@ -127,7 +128,12 @@ impl pb::maintenance_server::Maintenance for Api {
         request: Request<pb::HashKvRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
         let (pb::HashKvRequest { revision }, caller) = caller::split_diagnostic(request);
-        let hash = self.replica().hash_kv(&caller, revision).await.map_err(status)?;
+        let hash = self
+            .handles()
+            .cluster
+            .hash_kv(&caller, revision)
+            .await
+            .map_err(status)?;
         Ok(Response::new(pb::HashKvResponse {
             header: self.header(),
             hash: hash.hash,
@@ -154,7 +160,8 @@ impl pb::maintenance_server::Maintenance for Api {
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
         let (request, caller) = caller::split(request);
         let transfer = self
-            .replica()
+            .handles()
+            .cluster
             .transfer_leadership(&caller, NodeId(request.target_id));
         transfer.await.map_err(status)?;
         Ok(Response::new(pb::MoveLeaderResponse { header: None }))
@@ -165,11 +172,11 @@ impl pb::maintenance_server::Maintenance for Api {
         request: Request<pb::DowngradeRequest>,
     ) -> Result<Response<pb::DowngradeResponse>, Status> {
         let (request, caller) = caller::split(request);
-        self.replica().admit_root(&caller).await.map_err(status)?;
+        self.handles().admit_root(&caller).await.map_err(status)?;
         match downgrade::Asked::of(request.action, &request.version)? {
             downgrade::Asked::Target(version) => {
                 // As in etcd, a member without a leader cannot tell.
-                self.replica().sync().await.map_err(status)?;
+                self.handles().sync().await.map_err(status)?;
                 Err(version.refusal())
             }
             downgrade::Asked::Cancel => Ok(Response::new(pb::DowngradeResponse {

@@ -38,7 +38,7 @@ pub(super) fn log(
     error: Option<&Status>,
     answer_bytes: Option<usize>,
 ) {
-    api.replica().record_slow_request(caller, took, request);
+    api.handles().record_slow_request(caller, took, request);
     let error = error.map(|status| status.message().to_owned());
     let remote = api.remote.map(|remote| remote.to_string());
     tracing::warn!(?took, request, remote, answer_bytes, error, "request stats");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_backup::migrate::STALE_SNAPSHOT_HEADER;
 use quorate_proto::etcdserverpb as pb;
-use quorate_replica::{Caller, Error, Lifecycle, Replica, SnapshotView};
+use quorate_replica::{Caller, Error, Lifecycle, SnapshotView};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
@@ -12,6 +12,7 @@ use tonic::{Request, Response, Status};
 
 use super::{Api, ResponseStream};
 use crate::errors::status;
+use crate::handles::Handles;
 use crate::{CLUSTER_VERSION, caller};
 
 impl Api {
@@ -20,8 +21,8 @@ impl Api {
         &self,
         caller: &Caller,
     ) -> Result<ResponseStream<pb::SnapshotResponse>, Status> {
-        let snapshot = self.replica().snapshot(caller).await.map_err(status)?;
-        Ok(responses(self.replica().clone(), snapshot))
+        let snapshot = self.handles().cluster.snapshot(caller).await.map_err(status)?;
+        Ok(responses(self.handles().clone(), snapshot))
     }
 
     /// The same over gRPC, where a client can ask to be told of a stale snapshot instead of being refused.
@@ -35,12 +36,13 @@ impl Api {
             return Ok(Response::new(self.send_snapshot(&caller).await?));
         }
         let snapshot = self
-            .replica()
+            .handles()
+            .cluster
             .snapshot_even_if_incomplete(&caller)
             .await
             .map_err(status)?;
         let is_stale = snapshot.is_stale;
-        let mut response = Response::new(responses(self.replica().clone(), snapshot));
+        let mut response = Response::new(responses(self.handles().clone(), snapshot));
         if is_stale {
             response
                 .metadata_mut()
@@ -50,7 +52,7 @@ impl Api {
     }
 }
 
-fn responses(replica: Arc<Replica>, snapshot: SnapshotView) -> ResponseStream<pb::SnapshotResponse> {
+fn responses(handles: Arc<Handles>, snapshot: SnapshotView) -> ResponseStream<pb::SnapshotResponse> {
     let SnapshotView {
         view,
         members,
@@ -61,7 +63,7 @@ fn responses(replica: Arc<Replica>, snapshot: SnapshotView) -> ResponseStream<pb
     Box::pin(parts.map(move |part| {
         // The next client's turn comes when this stream is dropped.
         let _ = &permit;
-        if replica.lifecycle() == Lifecycle::Repairing {
+        if handles.lifecycle() == Lifecycle::Repairing {
             return Err(status(Error::Joining));
         }
         let part =

@@ -83,7 +83,7 @@ where
     let mut caller = caller::from_metadata(request.headers(), peer);
     caller.address = api.remote.map(|remote| remote.ip());
     let caller = &caller;
-    let mut attempt = Attempt::begin(api.replica(), caller);
+    let mut attempt = Attempt::begin(api.handles(), caller);
     let response = {
         let (api, attempt) = (&api, &mut attempt);
         let served = pin!(async {
@@ -189,7 +189,7 @@ where
     let cancelled = slow::OnCancel::new(|| {
         let took = begun.elapsed();
         if took >= api.shared.slow_request {
-            api.replica()
+            api.handles()
                 .record_slow_request(caller, took, &format!("{} (cancelled)", what()));
         }
     });

@@ -110,7 +110,7 @@ impl Api {
         R: Stream<Item = Result<pb::WatchRequest, Status>> + Send + Unpin + 'static,
     {
         let sink = FrameSink(self.shared.clone());
-        let (control, stream) = self.replica().watch(caller, sink).await.map_err(status)?;
+        let (control, stream) = self.handles().etcd.watch(caller, sink).await.map_err(status)?;
         let (failed, request_error) = oneshot::channel();
         tokio::spawn(async move {
             tokio::select! {

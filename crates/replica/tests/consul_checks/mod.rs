@@ -36,6 +36,7 @@ async fn live_outputs_count_against_the_memory_limit() {
         ..Register::default()
     };
     replica
+        .consul()
         .change_catalog(&caller, Command::Register(Box::new(register)))
         .await
         .unwrap()
@@ -44,11 +45,12 @@ async fn live_outputs_count_against_the_memory_limit() {
     let output = "x".repeat(MAX_OUTPUT_BYTES);
     for id in &ids {
         replica
+            .consul()
             .report_check(&caller, agent.clone(), id, Status::Passing, &output)
             .await
             .unwrap();
     }
-    let found = replica.agent_checks(&caller, agent).await.unwrap();
+    let found = replica.consul().agent_checks(&caller, agent).await.unwrap();
     let checks = found.value.nodes.values().flat_map(|node| &node.checks);
     let bytes: usize = checks.map(|check| check.output.len()).sum();
     assert_eq!(bytes, ids.len() * MAX_OUTPUT_BYTES);

@@ -59,7 +59,11 @@ impl One {
             key: key.into(),
             ..HistoryRequest::default()
         };
-        let history = self.replica.history(caller, &request, &Reporter::default()).await;
+        let history = self
+            .replica
+            .diagnostics()
+            .history(caller, &request, &Reporter::default())
+            .await;
         history.unwrap().changes
     }
 
@@ -106,8 +110,11 @@ async fn the_history_names_the_user_of_a_write_and_nobody_for_an_expiry() {
         Vec::from_iter(one.changes(root, row).await[..2].iter().map(summary)),
         [(4, true, None), (3, false, by_root)]
     );
-    let proof = one.replica.authorize_root(root).await.unwrap();
-    let causes = one.replica.known_deletions(&proof, &[created + 2, created + 4]);
+    let proof = one.replica.cluster().authorize_root(root).await.unwrap();
+    let causes = one
+        .replica
+        .diagnostics()
+        .known_deletions(&proof, &[created + 2, created + 4]);
     assert_eq!(
         Vec::from_iter(causes.iter().map(|deletion| deletion.cause)),
         [Cause::SessionClosed, Cause::SessionExpired]
@@ -129,24 +136,37 @@ async fn consul_keys_are_measured_and_listed_but_not_reverted_with_etcds() {
         preview_revision,
         ..RevertRequest::default()
     };
-    let result = replica.revert(anyone, &revert, progress).await.unwrap();
+    let result = replica
+        .diagnostics()
+        .revert(anyone, &revert, progress)
+        .await
+        .unwrap();
     assert_eq!((result.deleted, result.reserved.count), (0, 0));
 
     let request = GetRequest {
         key: "__quorate/consul/kv/app/config".into(),
         revision: None,
     };
-    let got = replica.get_key(anyone, request).await.unwrap();
+    let got = replica.diagnostics().get_key(anyone, request).await.unwrap();
     assert_eq!((got.found.unwrap().value, got.writable), ("value".into(), false));
     let usage = UsageRequest {
         prefix: "__quorate/consul/kv/".into(),
         ..UsageRequest::default()
     };
     assert_eq!(
-        replica.usage(anyone, usage, progress).await.unwrap().total.keys,
+        replica
+            .diagnostics()
+            .usage(anyone, usage, progress)
+            .await
+            .unwrap()
+            .total
+            .keys,
         2
     );
-    let leases = replica.describe_leases(anyone, LeasesRequest::default()).await;
+    let leases = replica
+        .diagnostics()
+        .describe_leases(anyone, LeasesRequest::default())
+        .await;
     let [lease] = &leases.unwrap().leases[..] else {
         panic!("a session has one lease");
     };
@@ -170,8 +190,13 @@ async fn mass_deletes_count_keys_but_not_sessions_or_delays() {
     let delays = keys("lock/").map(|key| (key.into(), ended)).collect();
     assert_eq!(one.consul(Command::EndDelays(delays)).await, ended + 1);
 
-    let root = one.replica.authorize_root(&Caller::default()).await.unwrap();
-    let events = quorate_replica::events::merge([one.replica.recent_events(&root, 0, 100)], 100);
+    let root = one
+        .replica
+        .cluster()
+        .authorize_root(&Caller::default())
+        .await
+        .unwrap();
+    let events = quorate_replica::events::merge([one.replica.common().recent_events(&root, 0, 100)], 100);
     let mut messages: Vec<_> = events.into_iter().map(|event| event.message).collect();
     messages.retain(|message| message.contains("deleted"));
     messages.sort();

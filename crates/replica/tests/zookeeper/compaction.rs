@@ -17,19 +17,19 @@ async fn history_lasts(test: &str, level: u32) -> bool {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     one.plant_tree().await;
-    let revision = replica.put(anyone, put("key")).await.unwrap().revision;
+    let revision = replica.etcd().put(anyone, put("key")).await.unwrap().revision;
     for _ in 0..40 {
         // A clock that stayed paused would skip to the next timeout whenever the member waits for its disk.
         tokio::time::pause();
         tokio::time::advance(Duration::from_secs(60)).await;
         tokio::time::resume();
-        replica.put(anyone, put("key")).await.unwrap();
+        replica.etcd().put(anyone, put("key")).await.unwrap();
     }
     let old = RangeRequest {
         revision,
         ..get("key")
     };
-    let lasts = match replica.range(anyone, old, false).await {
+    let lasts = match replica.etcd().range(anyone, old, false).await {
         Ok(_) => true,
         Err(Error::Store(quorate_kv::Error::Compacted)) => false,
         Err(error) => panic!("{error}"),

@@ -44,7 +44,11 @@ async fn users(one: &One) -> (Caller, Caller) {
         }),
     ];
     for change in changes {
-        one.replica.change_auth(&root, AuthChange(change)).await.unwrap();
+        one.replica
+            .cluster()
+            .change_auth(&root, AuthChange(change))
+            .await
+            .unwrap();
     }
     (root, one.login("guest").await)
 }
@@ -77,11 +81,15 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_etcd_requests() {
         range_end: "\0".into(),
         ..watch("\0")
     };
-    let (control, mut stream) = replica.watch(guest.clone(), Unencoded).await.unwrap();
+    let (control, mut stream) = replica.etcd().watch(guest.clone(), Unencoded).await.unwrap();
     control.create(everything()).await;
     let created = stream.next().await.unwrap().unwrap();
     assert!(created.created && !created.canceled);
-    replica.range(&guest, range(b"\0", b"\0"), false).await.unwrap();
+    replica
+        .etcd()
+        .range(&guest, range(b"\0", b"\0"), false)
+        .await
+        .unwrap();
 
     one.plant_tree().await;
     let from_start = WatchRequest {
@@ -101,7 +109,7 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_etcd_requests() {
         })
         .await;
     assert!(!stream.next().await.unwrap().unwrap().canceled);
-    replica.put(&guest, put("key")).await.unwrap();
+    replica.etcd().put(&guest, put("key")).await.unwrap();
     for _ in 0..2 {
         let response = stream.next().await.unwrap().unwrap();
         assert_eq!(
@@ -111,7 +119,7 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_etcd_requests() {
     }
 
     assert_eq!(
-        replica.range(&root, get(APP), false).await.unwrap().kvs[0].value,
+        replica.etcd().range(&root, get(APP), false).await.unwrap().kvs[0].value,
         "secret"
     );
     let count = RangeRequest {
@@ -124,7 +132,10 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_etcd_requests() {
             (range(b"\0", b"\0"), 1),
             (range(reserved::PREFIX, b"\0"), 1),
         ] {
-            assert_eq!(replica.range(caller, read, false).await.unwrap().count, keys);
+            assert_eq!(
+                replica.etcd().range(caller, read, false).await.unwrap().count,
+                keys
+            );
         }
         let is_empty = Compare {
             key: "_".into(),
@@ -137,7 +148,7 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_etcd_requests() {
             success: vec![RequestOp::Put(put("key"))],
             failure: Vec::new(),
         };
-        assert!(replica.txn(caller, txn, false).await.unwrap().succeeded);
+        assert!(replica.etcd().txn(caller, txn, false).await.unwrap().succeeded);
     }
     for read in [
         get(APP),
@@ -145,7 +156,7 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_etcd_requests() {
         range(reserved::PREFIX, reserved::END),
     ] {
         for serializable in [false, true] {
-            assert_denied(replica.range(&guest, read.clone(), serializable).await);
+            assert_denied(replica.etcd().range(&guest, read.clone(), serializable).await);
         }
         let compare = Compare {
             key: read.key.clone(),
@@ -159,12 +170,18 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_etcd_requests() {
                 success,
                 ..TxnRequest::default()
             };
-            assert_denied(replica.txn(&guest, txn, false).await);
+            assert_denied(replica.etcd().txn(&guest, txn, false).await);
         }
-        assert_denied(replica.txn(&guest, nested(RequestOp::Range(read)), false).await);
+        assert_denied(
+            replica
+                .etcd()
+                .txn(&guest, nested(RequestOp::Range(read)), false)
+                .await,
+        );
     }
     assert_eq!(
         replica
+            .etcd()
             .delete_range(&guest, deletion(b"\0", b"\0", true))
             .await
             .unwrap()
@@ -172,14 +189,17 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_etcd_requests() {
             .len(),
         1
     );
-    assert_denied(replica.snapshot(&guest).await.map(drop));
+    assert_denied(replica.cluster().snapshot(&guest).await.map(drop));
     for caller in [&guest, &root] {
-        let lease = replica.lease_time_to_live(caller, session_lease(), true).await;
+        let lease = replica
+            .etcd()
+            .lease_time_to_live(caller, session_lease(), true)
+            .await;
         assert!(lease.unwrap().is_none());
-        assert!(replica.list_leases(caller).await.unwrap().is_empty());
+        assert!(replica.etcd().list_leases(caller).await.unwrap().is_empty());
     }
     for beside in [range(b"\0", reserved::PREFIX), range(reserved::END, b"\0")] {
-        replica.range(&guest, beside, false).await.unwrap();
+        replica.etcd().range(&guest, beside, false).await.unwrap();
     }
     one.stop().await;
 }
@@ -189,7 +209,7 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_the_admin_api() {
     let one = One::start("admin-reads").await;
     let (replica, (root, guest)) = (&one.replica, users(&one).await);
     let progress = &Reporter::default();
-    let before = replica.put(&guest, put("key")).await.unwrap().revision;
+    let before = replica.etcd().put(&guest, put("key")).await.unwrap().revision;
     one.plant_tree().await;
 
     for (caller, sees_tree) in [(&guest, false), (&root, true)] {
@@ -197,13 +217,23 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_the_admin_api() {
             prefix: true,
             ..HistoryRequest::default()
         };
-        let history = replica.history(caller, &history, progress).await.unwrap();
-        let listed = replica.list_keys(caller, ListRequest::default()).await.unwrap();
+        let history = replica
+            .diagnostics()
+            .history(caller, &history, progress)
+            .await
+            .unwrap();
+        let listed = replica
+            .diagnostics()
+            .list_keys(caller, ListRequest::default())
+            .await
+            .unwrap();
         let found = replica
+            .diagnostics()
             .search_keys(caller, SearchRequest::default(), progress)
             .await
             .unwrap();
         let usage = replica
+            .diagnostics()
             .usage(caller, UsageRequest::default(), progress)
             .await
             .unwrap();
@@ -219,10 +249,16 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_the_admin_api() {
             ..WaitRequest::default()
         };
         assert_eq!(
-            replica.wait_for_keys(caller, wait).await.unwrap().changed,
+            replica
+                .diagnostics()
+                .wait_for_keys(caller, wait)
+                .await
+                .unwrap()
+                .changed,
             sees_tree
         );
         let locks = replica
+            .diagnostics()
             .list_locks(caller, LocksRequest::default(), progress)
             .await;
         assert_eq!(locks.unwrap().locks.is_empty(), !sees_tree);
@@ -232,18 +268,19 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_the_admin_api() {
         key: APP.into(),
         revision: None,
     };
-    assert_denied(replica.get_key(&guest, get).await);
+    assert_denied(replica.diagnostics().get_key(&guest, get).await);
     let history = HistoryRequest {
         key: APP.into(),
         ..HistoryRequest::default()
     };
-    assert_denied(replica.history(&guest, &history, progress).await);
+    assert_denied(replica.diagnostics().history(&guest, &history, progress).await);
     let preview = PreviewRequest {
         to_revision: Some(before),
         ..PreviewRequest::default()
     };
     assert_eq!(
         replica
+            .diagnostics()
             .preview_revert(&guest, preview, progress)
             .await
             .unwrap()
@@ -253,6 +290,7 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_the_admin_api() {
     );
     assert_eq!(
         replica
+            .diagnostics()
             .revert_keys(&guest, KeysRequest::default())
             .await
             .unwrap()
@@ -265,7 +303,7 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_the_admin_api() {
         keys: vec![APP.into()],
         ..CheckRequest::default()
     };
-    assert_denied(replica.revert_check(&guest, check).await);
+    assert_denied(replica.diagnostics().revert_check(&guest, check).await);
     let session = quorate_admin::Id(session_lease().cast_unsigned());
     let check = CheckRequest {
         prefix: "key".into(),
@@ -274,7 +312,12 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_the_admin_api() {
         ..CheckRequest::default()
     };
     assert_eq!(
-        replica.revert_check(&guest, check).await.unwrap().missing_leases,
+        replica
+            .diagnostics()
+            .revert_check(&guest, check)
+            .await
+            .unwrap()
+            .missing_leases,
         [session]
     );
     let dry_run = keys::DeleteRequest {
@@ -283,10 +326,23 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_the_admin_api() {
         dry_run: true,
         unchanged_since: None,
     };
-    assert_eq!(replica.delete_keys(&guest, dry_run).await.unwrap().count, 0);
-    assert_denied(replica.describe_leases(&guest, LeasesRequest::default()).await);
+    assert_eq!(
+        replica
+            .diagnostics()
+            .delete_keys(&guest, dry_run)
+            .await
+            .unwrap()
+            .count,
+        0
+    );
+    assert_denied(
+        replica
+            .diagnostics()
+            .describe_leases(&guest, LeasesRequest::default())
+            .await,
+    );
     // The events and the activity need this proof.
-    assert_denied(replica.authorize_root(&guest).await.map(drop));
+    assert_denied(replica.cluster().authorize_root(&guest).await.map(drop));
     one.stop().await;
 }
 
@@ -294,29 +350,38 @@ async fn try_to_change_the_tree(one: &One, caller: &Caller) {
     let (replica, lease) = (&one.replica, session_lease());
     let attached = PutRequest { lease, ..put("key") };
     for put in [put(APP), put("__quorate/"), put("__quorate/new"), attached] {
-        assert_denied(replica.put(caller, put.clone()).await);
-        assert_denied(replica.txn(caller, nested(RequestOp::Put(put)), false).await);
+        assert_denied(replica.etcd().put(caller, put.clone()).await);
+        assert_denied(
+            replica
+                .etcd()
+                .txn(caller, nested(RequestOp::Put(put)), false)
+                .await,
+        );
     }
     for delete in [
         deletion(APP.as_bytes(), b"", false),
         deletion(reserved::PREFIX, reserved::END, false),
     ] {
-        assert_denied(replica.delete_range(caller, delete.clone()).await);
+        assert_denied(replica.etcd().delete_range(caller, delete.clone()).await);
         assert_denied(
             replica
+                .etcd()
                 .txn(caller, nested(RequestOp::DeleteRange(delete)), false)
                 .await,
         );
     }
     for key in ["A", "z"] {
-        replica.put(caller, put(key)).await.unwrap();
+        replica.etcd().put(caller, put(key)).await.unwrap();
     }
-    let deleted = replica.delete_range(caller, deletion(b"\0", b"\0", false)).await;
+    let deleted = replica
+        .etcd()
+        .delete_range(caller, deletion(b"\0", b"\0", false))
+        .await;
     assert_eq!(deleted.unwrap().deleted, 2);
 
-    assert_denied(replica.revoke_lease(caller, lease).await);
-    assert_denied(replica.grant_lease(caller, lease + 1, 60).await.map(drop));
-    let renewer = replica.lease_renewer(caller.clone()).await.unwrap();
+    assert_denied(replica.etcd().revoke_lease(caller, lease).await);
+    assert_denied(replica.etcd().grant_lease(caller, lease + 1, 60).await.map(drop));
+    let renewer = replica.etcd().lease_renewer(caller.clone()).await.unwrap();
     let renewed = renewer.renew(&[lease]).await.unwrap();
     assert_eq!(
         (renewed.ttls.len(), renewed.refusal),
@@ -327,7 +392,7 @@ async fn try_to_change_the_tree(one: &One, caller: &Caller) {
         key: APP.into(),
         ..keys::PutRequest::default()
     };
-    let mut refusals = vec![replica.swap_key(caller, swap).await.unwrap_err()];
+    let mut refusals = vec![replica.diagnostics().swap_key(caller, swap).await.unwrap_err()];
     for (key, prefix, dry_run) in [
         (APP, false, true),
         (APP, false, false),
@@ -339,7 +404,13 @@ async fn try_to_change_the_tree(one: &One, caller: &Caller) {
             dry_run,
             unchanged_since: Some(1),
         };
-        refusals.push(replica.delete_keys(caller, delete).await.unwrap_err());
+        refusals.push(
+            replica
+                .diagnostics()
+                .delete_keys(caller, delete)
+                .await
+                .unwrap_err(),
+        );
     }
     for refusal in refusals {
         assert!(refusal.to_string().contains("are read-only"), "{refusal}");

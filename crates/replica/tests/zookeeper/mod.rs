@@ -79,7 +79,11 @@ impl One {
     }
 
     async fn propose(&self, command: Command) {
-        self.replica.propose_to_tree(command.encode()).await.unwrap();
+        self.replica
+            .zookeeper()
+            .propose_to_tree(command.encode())
+            .await
+            .unwrap();
     }
 
     /// Applies these requests in one entry, and returns the revision after it.
@@ -91,12 +95,12 @@ impl One {
             requests,
         }))
         .await;
-        self.replica.sync_tree().await.unwrap()
+        self.replica.zookeeper().sync_tree().await.unwrap()
     }
 
     async fn reserved_rows(&self, root: &Caller) -> Vec<KeyValue> {
         let all = range(reserved::PREFIX, reserved::END);
-        self.replica.range(root, all, false).await.unwrap().kvs
+        self.replica.etcd().range(root, all, false).await.unwrap().kvs
     }
 }
 
@@ -106,10 +110,14 @@ async fn a_cluster_below_the_feature_level_refuses_sessions() {
     let mut status = one.replica.node().subscribe();
     let settled = status.wait_for(|now| now.leader.is_some() && now.membership.level == FEATURE_LEVEL - 1);
     settled.await.map(drop).unwrap();
-    let refused = one.replica.admit_session().await.unwrap_err();
+    let refused = one.replica.zookeeper().admit_session().await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);
     assert!(refused.to_string().contains("upgrade every member"), "{refused}");
-    let proposed = one.replica.propose_to_tree(Command::Close(WRITER).encode()).await;
+    let proposed = one
+        .replica
+        .zookeeper()
+        .propose_to_tree(Command::Close(WRITER).encode())
+        .await;
     assert_eq!(proposed, Err(quorate_replica::Error::UpgradeRequired));
     one.stop().await;
 }
@@ -119,7 +127,8 @@ async fn a_session_gets_only_as_many_ephemeral_nodes_as_its_end_has_memory_for()
     let one = One::start("ephemerals").await;
     one.plant_tree().await;
     let path = |n| format!("/{n:04}{}", "x".repeat(10_000));
-    let succeeds = async |op| one.replica.sync_tree().await.unwrap() < one.write(vec![vec![op]]).await;
+    let succeeds =
+        async |op| one.replica.zookeeper().sync_tree().await.unwrap() < one.write(vec![vec![op]]).await;
     let mut created = 0;
     while created < 1000 && succeeds(create(&path(created), Mode::Ephemeral(0))).await {
         created += 1;

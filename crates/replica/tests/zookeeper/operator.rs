@@ -19,7 +19,12 @@ async fn the_children_of_a_node_are_a_read_only_folder() {
             prefix: prefix.into(),
             ..ListRequest::default()
         };
-        let entries = replica.list_keys(anyone, request).await.unwrap().entries;
+        let entries = replica
+            .diagnostics()
+            .list_keys(anyone, request)
+            .await
+            .unwrap()
+            .entries;
         let name = |entry: &keys::Entry| (entry.key[prefix.len()..].escape_ascii().to_string(), entry.folder);
         entries.iter().map(name).collect::<Vec<_>>()
     };
@@ -33,7 +38,11 @@ async fn the_children_of_a_node_are_a_read_only_folder() {
         prefix: "__quorate/zk/stat/".into(),
         ..UsageRequest::default()
     };
-    let usage = replica.usage(anyone, usage, progress).await.unwrap();
+    let usage = replica
+        .diagnostics()
+        .usage(anyone, usage, progress)
+        .await
+        .unwrap();
     assert_eq!(
         usage.rows.iter().map(|row| row.is_key).collect::<Vec<_>>(),
         [false; 2]
@@ -43,11 +52,12 @@ async fn the_children_of_a_node_are_a_read_only_folder() {
         key: APP.into(),
         revision: None,
     };
-    let got = replica.get_key(anyone, request).await.unwrap();
+    let got = replica.diagnostics().get_key(anyone, request).await.unwrap();
     assert_eq!((got.found.unwrap().value, got.writable), ("secret".into(), false));
 
-    replica.grant_lease(anyone, 7, 600).await.unwrap();
+    replica.etcd().grant_lease(anyone, 7, 600).await.unwrap();
     let leases = replica
+        .diagnostics()
         .describe_leases(anyone, LeasesRequest::default())
         .await
         .unwrap()
@@ -73,6 +83,7 @@ async fn each_revision_of_a_batch_is_in_the_history() {
     let (anyone, progress) = (&Caller::default(), &Reporter::default());
     let changes = one
         .replica
+        .diagnostics()
         .history(anyone, &request, progress)
         .await
         .unwrap()
@@ -92,7 +103,7 @@ async fn deleting_a_wider_prefix_ignores_the_tree() {
     let (one, anyone) = (One::start("delete").await, &Caller::default());
     one.plant_tree().await;
     for key in ["__a", "__z"] {
-        one.replica.put(anyone, put(key)).await.unwrap();
+        one.replica.etcd().put(anyone, put(key)).await.unwrap();
     }
     let request = |unchanged_since: Option<i64>| DeleteRequest {
         key: "__".into(),
@@ -100,13 +111,19 @@ async fn deleting_a_wider_prefix_ignores_the_tree() {
         dry_run: unchanged_since.is_none(),
         unchanged_since,
     };
-    let delete = async |since| one.replica.delete_keys(anyone, request(since)).await.unwrap();
+    let delete = async |since| {
+        one.replica
+            .diagnostics()
+            .delete_keys(anyone, request(since))
+            .await
+            .unwrap()
+    };
     let preview = delete(None).await;
     assert_eq!(
         (preview.count, preview.sample),
         (2, vec!["__a".into(), "__z".into()])
     );
-    let rewritten = one.replica.put(anyone, put("__z")).await.unwrap().revision;
+    let rewritten = one.replica.etcd().put(anyone, put("__z")).await.unwrap().revision;
     assert!(!delete(Some(preview.revision)).await.succeeded);
     one.write(vec![vec![set_data("/app")]]).await;
     let deleted = delete(Some(rewritten)).await;
@@ -118,12 +135,12 @@ async fn deleting_a_wider_prefix_ignores_the_tree() {
 async fn a_revert_of_all_keys_skips_the_tree_and_says_so() {
     let (one, anyone) = (One::start("revert").await, &Caller::default());
     let (replica, progress) = (&one.replica, &Reporter::default());
-    let before_tree = replica.put(anyone, put("kept")).await.unwrap().revision;
+    let before_tree = replica.etcd().put(anyone, put("kept")).await.unwrap().revision;
     one.plant_tree().await;
     let with_tree = one.write(vec![vec![set_data("/app")]]).await;
     for to_revision in [with_tree, before_tree] {
         for key in ["A", "z"] {
-            replica.put(anyone, put(key)).await.unwrap();
+            replica.etcd().put(anyone, put(key)).await.unwrap();
         }
         one.write(vec![vec![create(&format!("/n{to_revision}"), Mode::Persistent)]])
             .await;
@@ -131,7 +148,11 @@ async fn a_revert_of_all_keys_skips_the_tree_and_says_so() {
             to_revision: Some(to_revision),
             ..PreviewRequest::default()
         };
-        let preview = replica.preview_revert(anyone, request, progress).await.unwrap();
+        let preview = replica
+            .diagnostics()
+            .preview_revert(anyone, request, progress)
+            .await
+            .unwrap();
         assert_eq!((preview.creates, preview.updates, preview.deletes), (0, 0, 2));
         assert_eq!(
             (preview.sample.len(), preview.leased.count, preview.atomic),
@@ -147,21 +168,33 @@ async fn a_revert_of_all_keys_skips_the_tree_and_says_so() {
             atomic: true,
             ..RevertRequest::default()
         };
-        let result = replica.revert(anyone, &revert, progress).await.unwrap();
+        let result = replica
+            .diagnostics()
+            .revert(anyone, &revert, progress)
+            .await
+            .unwrap();
         assert_eq!(
             (result.deleted, result.conflicts.count, result.reserved),
             (2, 0, preview.reserved)
         );
         assert_eq!(one.reserved_rows(anyone).await, rows);
     }
-    assert_eq!(replica.range(anyone, get("kept"), false).await.unwrap().count, 1);
+    assert_eq!(
+        replica
+            .etcd()
+            .range(anyone, get("kept"), false)
+            .await
+            .unwrap()
+            .count,
+        1
+    );
     one.stop().await;
 }
 
 #[tokio::test]
 async fn without_a_tree_the_prefix_is_reverted_like_any_other() {
     let (one, anyone) = (One::start("unreserved").await, &Caller::default());
-    let preview_revision = one.replica.put(anyone, put(APP)).await.unwrap().revision;
+    let preview_revision = one.replica.etcd().put(anyone, put(APP)).await.unwrap().revision;
     let revert = RevertRequest {
         to_revision: 1,
         preview_revision,
@@ -169,6 +202,7 @@ async fn without_a_tree_the_prefix_is_reverted_like_any_other() {
     };
     let result = one
         .replica
+        .diagnostics()
         .revert(anyone, &revert, &Reporter::default())
         .await
         .unwrap();
@@ -190,7 +224,12 @@ async fn mass_deletes_of_nodes_are_reported_for_each_revision() {
         .map(|path| create(&path, Mode::Persistent));
     let ephemeral = paths("e", 120).map(|path| create(&path, Mode::Ephemeral(0)));
     one.write(vec![persistent.chain(ephemeral).collect()]).await;
-    let root = one.replica.authorize_root(&Caller::default()).await.unwrap();
+    let root = one
+        .replica
+        .cluster()
+        .authorize_root(&Caller::default())
+        .await
+        .unwrap();
     // Nothing is reported until the member knows that it is not replaying its log, which gives changes a time.
     let request = HistoryRequest {
         key: APP.into(),
@@ -199,6 +238,7 @@ async fn mass_deletes_of_nodes_are_reported_for_each_revision() {
     let (anyone, progress) = (&Caller::default(), &Reporter::default());
     while one
         .replica
+        .diagnostics()
         .history(anyone, &request, progress)
         .await
         .unwrap()
@@ -216,7 +256,7 @@ async fn mass_deletes_of_nodes_are_reported_for_each_revision() {
         ])
         .await;
     one.propose(Command::Close(WRITER)).await;
-    let events = quorate_replica::events::merge([one.replica.recent_events(&root, 0, 100)], 100);
+    let events = quorate_replica::events::merge([one.replica.common().recent_events(&root, 0, 100)], 100);
     let mut messages: Vec<_> = events.into_iter().map(|event| event.message).collect();
     messages.retain(|message| message.contains("deleted"));
     messages.sort();
@@ -251,13 +291,25 @@ async fn requests_count_under_the_prefix_of_their_data() {
         ],
     });
     for command in [batch, Command::Close(WRITER)] {
-        one.replica.record_tree_writes(client, &command.encode());
+        one.replica
+            .zookeeper()
+            .record_tree_writes(client, &command.encode());
     }
-    one.replica.record_tree_read(client, b"/app/a", 100);
-    let root = one.replica.authorize_root(&Caller::default()).await.unwrap();
-    let counters = one.replica.counters(&root);
+    one.replica.zookeeper().record_tree_read(client, b"/app/a", 100);
+    let root = one
+        .replica
+        .cluster()
+        .authorize_root(&Caller::default())
+        .await
+        .unwrap();
+    let counters = one.replica.diagnostics().counters(&root);
     assert_eq!((counters.reads, counters.writes), (1, 2));
-    let top = one.replica.recent_activity(&root, 10).await.unwrap();
+    let top = one
+        .replica
+        .diagnostics()
+        .recent_activity(&root, 10)
+        .await
+        .unwrap();
     for (rows, name) in [
         (top.prefixes, "__quorate/zk/data/app/"),
         (top.clients, "127.0.0.1"),
@@ -271,9 +323,14 @@ async fn requests_count_under_the_prefix_of_their_data() {
 #[tokio::test]
 async fn a_tree_leaves_automatic_compaction_off() {
     let one = One::start("compaction").await;
-    let root = one.replica.authorize_root(&Caller::default()).await.unwrap();
-    assert!(!one.replica.store_state(&root).await.auto_compaction);
+    let root = one
+        .replica
+        .cluster()
+        .authorize_root(&Caller::default())
+        .await
+        .unwrap();
+    assert!(!one.replica.diagnostics().store_state(&root).await.auto_compaction);
     one.plant_tree().await;
-    assert!(!one.replica.store_state(&root).await.auto_compaction);
+    assert!(!one.replica.diagnostics().store_state(&root).await.auto_compaction);
     one.stop().await;
 }

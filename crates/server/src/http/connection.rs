@@ -91,7 +91,7 @@ impl ConnectionHandler for HttpHandler {
                 biased;
                 () = served => {}
                 // The HTTP layer holds the stalled bytes, and releases them only with the connection.
-                () = when_woken(replica.budget().stalled(&peer.link)) => {
+                () = when_woken(replica.common().budget().stalled(&peer.link)) => {
                     let remote = peer.address.map(|address| address.to_string());
                     tracing::warn!(remote, "closing a client connection that does not read its response or finish its request");
                 }
@@ -150,7 +150,7 @@ async fn serve_connection(
 ) {
     let config = &service.handler.ctx.config;
     // A request that waits for memory is not read, so the window bounds what the connection holds of it.
-    let stream_window = service.handler.ctx.replica.budget().receive_window() as u32;
+    let stream_window = service.handler.ctx.replica.common().budget().receive_window() as u32;
     let mut server = auto::Builder::new(TokioExecutor::new());
     // A client may be silent between two requests for as long as it likes.
     server

@@ -141,7 +141,7 @@ pub(super) fn render_metrics(ctx: &Context, page: &mut MetricsText) {
     if ctx.options.consul_ports.is_empty() && ctx.options.consul.check_networks.is_empty() {
         return;
     }
-    ctx.replica.render_check_metrics(page);
+    ctx.replica.consul().render_check_metrics(page);
     let name = "quorate_consul_requests_total";
     let help = "Answered Consul requests. The class is that of the HTTP status: 2xx, 3xx, 4xx or 5xx.";
     page.family(name, "counter", help);
@@ -151,6 +151,6 @@ pub(super) fn render_metrics(ctx: &Context, page: &mut MetricsText) {
     page.gauge(
         "quorate_consul_blocked_queries",
         "Consul blocking queries that wait for a change.",
-        ctx.replica.blocked_queries(),
+        ctx.replica.consul().blocked_queries(),
     );
 }

@@ -43,7 +43,7 @@ pub(super) async fn render(ctx: &Context) -> String {
     page.etcd_disk_and_network(metrics, &status);
     ctx.round_trips.render(&mut page);
     ctx.health_checks.render(&mut page);
-    ctx.replica.render_metrics(&mut page).await;
+    ctx.replica.diagnostics().render_metrics(&mut page).await;
     ctx.etcd.render_metrics(&mut page);
     if let Some(zookeeper) = &ctx.zookeeper {
         zookeeper.render_metrics(&mut page).await;

@@ -67,22 +67,22 @@ pub(super) async fn health(State(ctx): Ctx, query: Parameters) -> Response {
 }
 
 async fn health_failure(replica: &Replica, query: &Parameters, serializable: bool) -> Option<String> {
-    if replica.lifecycle() == Lifecycle::Repairing {
+    if replica.common().lifecycle() == Lifecycle::Repairing {
         // The serializable check serves as a liveness probe, and a restart would only delay the repair.
-        let reason = if replica.is_suspended() {
+        let reason = if replica.cluster().is_suspended() {
             "SUSPENDED"
         } else {
             "REPAIRING"
         };
         return (!serializable).then(|| reason.to_owned());
     }
-    if replica.is_withdrawn() {
+    if replica.common().is_withdrawn() {
         // A restart would not free any space.
         return (!serializable).then(|| "DISK FULL".to_owned());
     }
     match replica.node().local(|machine| machine.kv().alarms()).await {
         Ok(alarms) => {
-            for alarm in replica.with_pending_alarms(alarms) {
+            for alarm in replica.common().with_pending_alarms(alarms) {
                 let name = alarm_name(alarm.kind);
                 if !has_value(query, "exclude", name) {
                     return Some(format!("ALARM {name}"));
@@ -91,10 +91,10 @@ async fn health_failure(replica: &Replica, query: &Parameters, serializable: boo
         }
         Err(error) => return Some(format!("RANGE ERROR:{error}")),
     }
-    if !serializable && replica.leader().is_none() {
+    if !serializable && replica.common().leader().is_none() {
         return Some("RAFT NO LEADER".into());
     }
-    if let Err(error) = replica.check_joined().await {
+    if let Err(error) = replica.common().check_joined().await {
         return Some(format!("RANGE ERROR:{error}"));
     }
     read_as_client(replica, serializable)
@@ -146,7 +146,7 @@ async fn check(replica: &Replica, probe: Probe, one: Option<String>, query: &Par
     let mut failed = false;
     let joined = match probe {
         Probe::Liveness => Ok(()),
-        Probe::Readiness => replica.check_joined().await,
+        Probe::Readiness => replica.common().check_joined().await,
     };
     for name in wanted {
         let checked = match (probe, &joined) {
@@ -203,7 +203,7 @@ async fn run(replica: &Replica, check: &str) -> Result<(), String> {
         }
         "serializable_read" => read_as_client(replica, true).await,
         "linearizable_read" => read_as_client(replica, false).await,
-        "non_learner" => match replica.is_learner() {
+        "non_learner" => match replica.common().is_learner() {
             true => Err("not supported for learner".to_owned()),
             false => Ok(()),
         },
@@ -216,7 +216,7 @@ async fn run(replica: &Replica, check: &str) -> Result<(), String> {
 async fn read_as_client(replica: &Replica, serializable: bool) -> Result<(), String> {
     read(replica, serializable).await?;
     if !serializable {
-        replica.ready().await.map_err(|e| e.to_string())?;
+        replica.common().ready().await.map_err(|e| e.to_string())?;
     }
     Ok(())
 }

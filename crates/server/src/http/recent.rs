@@ -74,7 +74,13 @@ pub(super) fn counts(ctx: &Context) -> Counts {
 /// Samples until the server ends.
 pub(crate) async fn sample(ctx: Arc<Context>) {
     let start = async {
-        while ctx.replica.admit_read(&Caller::default(), true).await.is_err() {
+        while ctx
+            .replica
+            .common()
+            .admit_read(&Caller::default(), true)
+            .await
+            .is_err()
+        {
             tokio::time::sleep(ctx.config.heartbeat).await;
         }
         ctx.recent.at_start.get_or_init(|| totals(&ctx));
@@ -102,7 +108,7 @@ pub(crate) async fn sample(ctx: Arc<Context>) {
     };
     tokio::select! {
         _ = async { tokio::join!(start, regularly, removals) } => {}
-        () = ctx.replica.stopping() => {}
+        () = ctx.replica.common().stopping() => {}
     }
 }
 
@@ -114,7 +120,7 @@ fn totals_while_serving(ctx: &Context) -> Counts {
 }
 
 fn totals(ctx: &Context) -> Counts {
-    let (node, budget) = (ctx.replica.node().metrics(), ctx.replica.budget());
+    let (node, budget) = (ctx.replica.node().metrics(), ctx.replica.common().budget());
     let latency = node.commit_latency.read();
     let mut buckets = latency.buckets.iter();
     let fast = buckets.rfind(|(bound, _)| *bound <= SLOW_WRITE_SECONDS);

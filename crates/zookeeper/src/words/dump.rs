@@ -11,8 +11,8 @@ use crate::Frontend;
 
 pub(super) async fn answer(frontend: &Frontend) -> Result<String, Error> {
     let _turn = frontend.shared.dumping.lock().await;
-    let (view, ()) = frontend.replica.tree_view(|| ()).await?;
-    let (text, _memory) = frontend.replica.read_tree_view(view, render).await?;
+    let (view, ()) = frontend.handle.tree_view(|| ()).await?;
+    let (text, _memory) = frontend.handle.read_tree_view(view, render).await?;
     Ok(String::from_utf8(text).expect("it was a string"))
 }
 

@@ -1,6 +1,6 @@
 //! The figures of `mntr` that take long to find.
 
-use quorate_replica::{Error, Replica};
+use quorate_replica::{Error, ZooKeeper};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Resources {
@@ -10,8 +10,8 @@ pub(crate) struct Resources {
 }
 
 impl Resources {
-    pub async fn measure(replica: &Replica) -> Result<Resources, Error> {
-        let (view, ()) = replica.tree_view(|| ()).await?;
+    pub async fn measure(handle: &ZooKeeper) -> Result<Resources, Error> {
+        let (view, ()) = handle.tree_view(|| ()).await?;
         view.scan(|view| {
             Ok(Resources {
                 data_bytes: view.tree().data_bytes()?,

@@ -34,7 +34,8 @@ impl Api {
         tokio::spawn(async move {
             let all = async {
                 let renewer = api
-                    .replica()
+                    .handles()
+                    .etcd
                     .lease_renewer(caller.clone())
                     .await
                     .map_err(status)?;
@@ -47,11 +48,11 @@ impl Api {
             };
             let ended = tokio::select! {
                 ended = all => ended,
-                error = api.replica().interruption(&caller) => Err(status(error)),
+                error = api.handles().interruption(&caller) => Err(status(error)),
                 () = out.closed() => return,
             };
             if let Err(status) = ended {
-                failures::record(api.replica(), &caller, &status);
+                failures::record(api.handles(), &caller, &status);
                 // This fails only if the client has hung up.
                 let _ = out.send(Err(status)).await;
             }

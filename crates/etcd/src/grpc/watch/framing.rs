@@ -77,7 +77,7 @@ impl WatchSink for FrameSink {
         // etcd sends revision 0 to a watcher that is cancelled because its revision is compacted.
         let compacted = response.canceled && response.compact_revision > 0;
         let mut framed = FramedResponse {
-            header: header_at(&self.0.replica, if compacted { 0 } else { response.revision }),
+            header: header_at(&self.0.handles, if compacted { 0 } else { response.revision }),
             response,
             frame: None,
         };

@@ -1,0 +1,174 @@
+//! Reports what clients are doing: the busiest prefixes, addresses and users, failed and slow requests, and watchers.
+
+use std::cmp::Reverse;
+
+use quorate_admin::activity::{Activity as Report, Protocol, Top, Traffic, WatchingClient};
+use quorate_admin::cluster::Counters;
+use quorate_env::HashMap;
+use tokio::time::Instant;
+
+use crate::Diagnostics;
+use quorate_member::internals::{Client, Kind, MAX_MEMBER_ROWS, Tally, busiest, lock, merge_failures};
+use quorate_member::{Code, Error, Root};
+
+pub use quorate_member::LeaseOwner;
+pub use quorate_member::MAX_ROWS;
+pub use quorate_member::TreeClient;
+
+/// The `limit` of a request, or `default` if it has none.
+///
+/// # Errors
+/// If it is not between 1 and `max`.
+pub fn row_limit(limit: Option<u32>, default: usize, max: usize) -> Result<usize, Error> {
+    let limit = limit.map_or(default, |limit| limit as usize);
+    if (1..=max).contains(&limit) {
+        return Ok(limit);
+    }
+    Err(Error::Refused {
+        code: Code::InvalidArgument,
+        message: format!("the limit must be between 1 and {max}"),
+    })
+}
+
+impl Diagnostics {
+    /// This member's activity, with at most `limit` watchers and slow requests. The other lists may have more rows,
+    /// so that [`merge_reports`] finds names that are busy only in the sum.
+    ///
+    /// # Errors
+    /// If the member is stopping.
+    pub async fn activity_report(&self, _root: &Root, limit: usize) -> Result<Report, Error> {
+        let limit = limit.min(MAX_ROWS);
+        let (slowest, by_client) = self.handles.hub().survey_watchers(self.name(), limit).await?;
+        let (synced, unsynced) = self.handles.hub().watchers();
+        let window = lock(&self.records.activity.window).clone();
+        let mut report = window.report(Instant::now());
+        report.slow_requests = lock(&self.records.activity.slow_requests)
+            .iter()
+            .take(limit)
+            .cloned()
+            .collect();
+        report.watcher_count = (synced + unsynced) as u64;
+        report.watchers = slowest;
+        report.watching_clients = self.watching_clients(by_client);
+        Ok(report)
+    }
+
+    /// Like [`activity_report`](Diagnostics::activity_report), with the fields that version 0.1.2 has.
+    ///
+    /// # Errors
+    /// If the member is stopping.
+    pub async fn recent_activity(&self, root: &Root, limit: usize) -> Result<Top, Error> {
+        Ok(self.activity_report(root, limit).await?.into())
+    }
+
+    fn watching_clients(&self, etcd: HashMap<Client, u64>) -> Vec<WatchingClient> {
+        let tree = self.handles.tree_observer().map(|tree| tree.watches());
+        let by_address = [
+            (Protocol::Zookeeper, tree.unwrap_or_default()),
+            (Protocol::Consul, self.handles.consul_waiters().by_client()),
+        ];
+        let others = by_address.into_iter().flat_map(|(protocol, counts)| {
+            let row = move |(address, count)| ((Client::new(address, None).address(), None, protocol), count);
+            counts.into_iter().map(row)
+        });
+        let etcd = etcd.into_iter();
+        let etcd = etcd.map(|(client, count)| ((client.address(), client.user(), Protocol::Etcd), count));
+        most_watchers(etcd.chain(others), MAX_MEMBER_ROWS)
+    }
+
+    /// The requests that have succeeded since the start. The counts are exact, and the times are estimated from the
+    /// sample. `connections` is left to the server.
+    pub fn counters(&self, _root: &Root) -> Counters {
+        let (reads, read_seconds) = self.records.activity.sampler.totals(Kind::Read);
+        let (writes, write_seconds) = self.records.activity.sampler.totals(Kind::Write);
+        let (synced, unsynced) = self.handles.hub().watchers();
+        Counters {
+            reads,
+            read_seconds,
+            writes,
+            write_seconds,
+            watchers: (synced + unsynced) as u64,
+            ..Counters::default()
+        }
+    }
+}
+
+/// The address, user and protocol of a client that watches.
+type Watching = (Option<String>, Option<String>, Protocol);
+
+/// Sums the watchers of each client, and keeps the `limit` clients that have the most.
+fn most_watchers(counts: impl Iterator<Item = (Watching, u64)>, limit: usize) -> Vec<WatchingClient> {
+    let mut sums: HashMap<Watching, u64> = HashMap::default();
+    counts.for_each(|(client, count)| *sums.entry(client).or_default() += count);
+    let mut sums = Vec::from_iter(sums);
+    sums.sort_unstable_by(|a, b| b.1.cmp(&a.1).then(a.0.cmp(&b.0)));
+    let row = |(client, count)| {
+        let mut row = WatchingClient::default();
+        ((row.client, row.user, row.protocol), row.watchers) = (client, count);
+        row
+    };
+    sums.into_iter().take(limit).map(row).collect()
+}
+
+/// Combines the reports of members, and keeps `limit` rows of each list. Rates add up even if the members' windows
+/// differ in length.
+pub fn merge_reports(reports: &[Report], limit: usize) -> Report {
+    let sum = |rows: fn(&Report) -> &[Traffic]| {
+        let mut sums: HashMap<&[u8], Tally> = HashMap::default();
+        for row in reports.iter().flat_map(rows) {
+            *sums.entry(&row.load.name[..]).or_default() += Tally::of(row);
+        }
+        busiest(sums, limit, 1.0)
+    };
+    let mut merged = Report::default();
+    for report in reports {
+        merged.window_seconds = merged.window_seconds.max(report.window_seconds);
+        merged.watcher_count += report.watcher_count;
+        merged.slow_requests.extend_from_slice(&report.slow_requests);
+        merged.watchers.extend_from_slice(&report.watchers);
+    }
+    merged.slow_requests.sort_by_key(|slow| Reverse(slow.time));
+    merged.slow_requests.truncate(limit);
+    merged.watchers.sort_by_key(|watcher| Reverse(watcher.lag));
+    merged.watchers.truncate(limit);
+    merged.total = sum(|report| std::slice::from_ref(&report.total))
+        .pop()
+        .unwrap_or_default();
+    merged.prefixes = sum(|report| &report.prefixes);
+    merged.clients = sum(|report| &report.clients);
+    merged.users = sum(|report| &report.users);
+    merged.errors = merge_failures(reports.iter().flat_map(|report| &report.errors), limit);
+    let watching = reports.iter().flat_map(|report| &report.watching_clients);
+    let watching = watching.map(|row| ((row.client.clone(), row.user.clone(), row.protocol), row.watchers));
+    merged.watching_clients = most_watchers(watching, limit);
+    merged
+}
+
+/// Like [`merge_reports`], with the fields that version 0.1.2 has.
+pub fn merge(reports: &[Top], limit: usize) -> Top {
+    merge_reports(&Vec::from_iter(reports.iter().cloned().map(Report::from)), limit).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_admin::activity::Load;
+
+    use super::*;
+
+    #[test]
+    fn a_name_that_is_second_on_every_member_can_be_first_in_the_sum() {
+        let load = |name: &'static str, writes| Load {
+            name: name.into(),
+            writes,
+            ..Load::default()
+        };
+        let report = |own| Top {
+            total: load("", 5.0),
+            prefixes: vec![load(own, 3.0), load("shared", 2.0)],
+            ..Top::default()
+        };
+        let merged = merge(&[report("a"), report("b")], 1);
+        assert_eq!(merged.prefixes, [load("shared", 4.0)]);
+        assert_eq!(merged.total, load("", 10.0));
+    }
+}

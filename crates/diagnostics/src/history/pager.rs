@@ -1,0 +1,136 @@
+//! Fills a page of history in short steps. A single key's changes are linked, so it follows them. For a prefix it
+//! scans the store's changes, which can be read only forwards: it goes back in windows that double in length.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_kv::{Error, ReadView};
+
+use super::{Page, Query};
+use crate::scan::Span;
+
+/// The rows that one step reads.
+const STEP_ROWS: usize = 10_000;
+const FIRST_WINDOW: i64 = 64;
+
+/// See the module.
+pub(super) struct Pager {
+    /// The key, unless this is about a prefix.
+    key: Option<Bytes>,
+    readable: Arc<[Span]>,
+    limit: usize,
+    /// The oldest and the newest revision to list.
+    first: i64,
+    last: i64,
+    /// The changes after `unread`.
+    page: Page,
+    /// The newest revision that is not on the page yet.
+    unread: i64,
+    /// The window that is being read, which ends with `unread`.
+    window: Option<Window>,
+}
+
+struct Window {
+    start: i64,
+    position: (i64, u32),
+    page: Page,
+}
+
+impl Pager {
+    pub fn new(query: &Query, readable: Arc<[Span]>, first: i64, last: i64) -> Pager {
+        let last = last.min(query.through);
+        Pager {
+            key: (!query.is_prefix).then(|| query.span.start.clone()),
+            readable,
+            limit: query.limit,
+            first: first.max(1),
+            last,
+            page: query.page(),
+            unread: last,
+            window: None,
+        }
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.unread < self.first || self.page.has_more()
+    }
+
+    /// The number of revisions that have been read.
+    pub fn searched(&self) -> u64 {
+        let in_window = self
+            .window
+            .as_ref()
+            .map(|window| window.position.0 - window.start);
+        (self.last - self.unread + in_window.unwrap_or(0)).unsigned_abs()
+    }
+
+    pub fn into_page(self) -> Page {
+        self.page
+    }
+
+    pub fn step(&mut self, view: &ReadView) -> Result<(), Error> {
+        match self.key.clone() {
+            Some(key) => self.follow(view, &key),
+            None => self.scan(view),
+        }
+    }
+
+    fn follow(&mut self, view: &ReadView, key: &Bytes) -> Result<(), Error> {
+        let (mut budget, mut unread) = (STEP_ROWS, 0);
+        let mut found: Vec<(i64, Option<usize>)> = Vec::new();
+        view.walk_key_changes(key, self.unread, |revision, value_len| {
+            let is_enough = budget == 0 || found.len() > self.limit;
+            // A step ends between revisions.
+            if revision < self.first || (is_enough && found.last().is_some_and(|last| last.0 != revision)) {
+                unread = revision;
+                return ControlFlow::Break(());
+            }
+            budget = budget.saturating_sub(1 + (key.len() + value_len.unwrap_or(0)) / 256);
+            found.push((revision, value_len));
+            ControlFlow::Continue(())
+        })?;
+        let mut older = Page::new(self.limit);
+        for (revision, value_len) in found.into_iter().rev() {
+            older.add(revision, key, value_len);
+        }
+        self.page.prepend(older);
+        self.unread = unread;
+        Ok(())
+    }
+
+    fn scan(&mut self, view: &ReadView) -> Result<(), Error> {
+        let mut window = self.window.take().unwrap_or_else(|| {
+            let length = FIRST_WINDOW.max(self.last - self.unread);
+            let start = (self.unread - length + 1).max(self.first);
+            Window {
+                start,
+                position: (start, 0),
+                page: Page::new(self.limit),
+            }
+        });
+        let mut budget = STEP_ROWS;
+        let next = view.walk_changes(
+            window.position,
+            self.unread,
+            &mut budget,
+            |revision, key, value_len| {
+                let after = self.readable.partition_point(|span| *span.start <= *key);
+                if self.readable[..after]
+                    .last()
+                    .is_some_and(|span| span.contains(key))
+                {
+                    window.page.add(revision, key, value_len);
+                }
+            },
+        )?;
+        match next {
+            Some(position) => self.window = Some(Window { position, ..window }),
+            None => {
+                self.page.prepend(window.page);
+                self.unread = window.start - 1;
+            }
+        }
+        Ok(())
+    }
+}

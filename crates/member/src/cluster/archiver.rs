@@ -1,0 +1,54 @@
+//! What a continuous backup needs from a replica. The backup itself is in `quorate-backup`.
+
+use std::fmt::Debug;
+
+use bytes::Bytes;
+use quorate_base::{Disk, Index, LogRetention, NodeId};
+use quorate_kv::{Command, Response};
+
+use crate::gate::auth::USERS_LEVEL;
+use crate::store::peer_requests::{self, Request};
+use crate::{Error, Unchecked};
+
+/// Follows the state machine on behalf of a backup. The methods run on the node's thread and must be quick.
+pub trait Archiver: Debug + Send + Sync {
+    /// The store was opened at this index and revision.
+    fn opened(&self, disk: &dyn Disk, applied: Index, revision: i64);
+
+    /// The store has applied an entry or installed a snapshot.
+    fn applied(&self, index: Index, revision: i64);
+
+    /// The entries that the log must keep because they are not archived yet.
+    fn log_retention(&self) -> LogRetention;
+
+    /// The archive's position, for members that ask with [`Unchecked::archive_position_at`]. Empty if it is
+    /// unknown.
+    fn encoded_position(&self) -> Bytes;
+}
+
+impl Unchecked {
+    /// The [encoded position](Archiver::encoded_position) that another member knows. `None` if it does not
+    /// answer; versions before 0.1.2 never do.
+    pub async fn archive_position_at(&self, member: NodeId) -> Option<Bytes> {
+        peer_requests::send(self.own_store(), member, &Request::BackupPosition)
+            .await
+            .ok()
+    }
+
+    /// Replicates a [history marker](Command::history_marker), and returns the index of its entry.
+    ///
+    /// # Errors
+    /// [`Error::UpgradeRequired`] while a member runs a version without backups, and those of any write.
+    pub async fn mark_history(&self, id: u64) -> Result<Index, Error> {
+        self.member.check_level(USERS_LEVEL)?;
+        match self
+            .gate
+            .propose_own(&Command::history_marker(id))
+            .await?
+            .response
+        {
+            Response::Auth { index } => Ok(index),
+            _ => Err(Error::mismatched_response()),
+        }
+    }
+}

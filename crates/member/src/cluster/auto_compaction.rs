@@ -1,0 +1,180 @@
+//! Automatic compaction, as in etcd: removes the history that is older than some time, or more than some
+//! number of revisions back. Every member samples the revision, so that a new leader can go on; only the
+//! leader compacts.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_kv::Command;
+
+use crate::Cluster;
+use crate::error::Error;
+
+/// How much history is kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Retention {
+    /// The history of this much time.
+    Time(Duration),
+    /// This many revisions.
+    Revisions(i64),
+}
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// What version 0.1.2 keeps in a store with ZooKeeper or Consul data if nothing is configured.
+const DEFAULT_RETENTION: Duration = Duration::from_secs(600);
+
+/// How often the history is cut, with [`Retention::Revisions`].
+const REVISIONS_EVERY: Duration = Duration::from_secs(300);
+
+/// How many times the revision is sampled between two compactions, with [`Retention::Time`].
+const LOOKS: u32 = 10;
+
+/// Decides what to compact. [`run`] passes it the revision at regular intervals. It reads no clock.
+#[derive(Debug)]
+struct Schedule {
+    retention: Retention,
+    /// The revisions sampled during the retained time, the oldest first.
+    seen: VecDeque<i64>,
+    /// How many samples were taken since the last compaction.
+    since: u32,
+    /// The revision up to which the history was last compacted.
+    last: i64,
+}
+
+impl Schedule {
+    fn new(retention: Retention) -> Schedule {
+        Schedule {
+            retention,
+            seen: VecDeque::new(),
+            since: LOOKS,
+            last: 0,
+        }
+    }
+
+    /// The time between two samples.
+    fn interval(&self) -> Duration {
+        match self.retention {
+            Retention::Time(time) => (time.min(HOUR) / LOOKS).max(Duration::from_millis(1)),
+            Retention::Revisions(_) => REVISIONS_EVERY,
+        }
+    }
+
+    /// Takes a sample. Returns the revision up to which to compact, if a compaction is due.
+    fn look(&mut self, revision: i64) -> Option<i64> {
+        let target = match self.retention {
+            Retention::Revisions(kept) => revision - kept,
+            Retention::Time(time) => {
+                let kept = time.as_millis().div_ceil(self.interval().as_millis());
+                self.seen.push_back(revision);
+                self.since = self.since.saturating_add(1);
+                if self.seen.len() as u128 <= kept || self.since < LOOKS {
+                    return None;
+                }
+                while self.seen.len() as u128 > kept + 1 {
+                    self.seen.pop_front();
+                }
+                self.seen[0]
+            }
+        };
+        (target > self.last).then_some(target)
+    }
+
+    fn compacted(&mut self, revision: i64) {
+        (self.last, self.since) = (revision, 0);
+    }
+}
+
+/// Compacts until the server ends.
+pub(crate) async fn run(cluster: Arc<Cluster>) {
+    let retention = match cluster.options.auto_compaction {
+        Some(retention) => retention,
+        None => {
+            cluster.gate.reserved_keys_in_use().await;
+            Retention::Time(DEFAULT_RETENTION)
+        }
+    };
+    let mut schedule = Schedule::new(retention);
+    loop {
+        tokio::time::sleep(schedule.interval()).await;
+        let Ok(revision) = cluster.node().local(|machine| machine.kv().revision()).await else {
+            continue;
+        };
+        let Some(target) = schedule.look(revision) else {
+            continue;
+        };
+        let is_forced = cluster.options.auto_compaction.is_none();
+        if is_forced && !cluster.gate.shares_history() {
+            return;
+        }
+        if cluster.member.status.borrow().leader != Some(cluster.member.config.id) {
+            continue;
+        }
+        let command = Command::Compact {
+            revision: target,
+            physical: false,
+        };
+        let compaction = async {
+            cluster.gate.adopt_keyspace_rules().await?;
+            cluster.gate.propose_own(&command).await
+        };
+        match compaction.await {
+            Ok(_) if is_forced => tracing::warn!(
+                revision = target,
+                "compacted etcd's history for the sake of ZooKeeper and Consul clients. This ends when the upgrade is \
+                 finalized; set --auto-compaction-retention if you rely on it"
+            ),
+            Ok(_) => tracing::info!(revision = target, "compacted the history automatically"),
+            // A client may have compacted further. After any other error, the next sample tries again.
+            Err(Error::Store(quorate_kv::Error::Compacted | quorate_kv::Error::FutureRevision)) => {}
+            Err(error) => {
+                tracing::warn!(
+                    revision = target,
+                    %error,
+                    "automatic compaction failed"
+                );
+                continue;
+            }
+        }
+        schedule.compacted(target);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_history_of_the_last_hours_is_kept() {
+        let mut schedule = Schedule::new(Retention::Time(2 * HOUR));
+        assert_eq!(schedule.interval(), HOUR / 10);
+        // A revision for each look: after 20 looks two hours have passed.
+        let mut compacted = Vec::new();
+        for revision in 1..=45 {
+            if let Some(target) = schedule.look(revision) {
+                schedule.compacted(target);
+                compacted.push((revision, target));
+            }
+        }
+        assert_eq!(compacted, [(21, 1), (31, 11), (41, 21)]);
+    }
+
+    #[test]
+    fn less_than_an_hour_is_kept_as_exactly() {
+        let mut schedule = Schedule::new(Retention::Time(Duration::from_secs(60)));
+        assert_eq!(schedule.interval(), Duration::from_secs(6));
+        let targets: Vec<_> = (1..=11).filter_map(|revision| schedule.look(revision)).collect();
+        assert_eq!(targets, [1]);
+        // Nobody compacted, since this member does not lead. The next look is as good.
+        assert_eq!(schedule.look(12), Some(2));
+    }
+
+    #[test]
+    fn so_many_revisions_are_kept() {
+        let mut schedule = Schedule::new(Retention::Revisions(1000));
+        assert_eq!((schedule.look(900), schedule.look(1500)), (None, Some(500)));
+        schedule.compacted(500);
+        assert_eq!((schedule.look(1500), schedule.look(1501)), (None, Some(501)));
+    }
+}

@@ -1,0 +1,418 @@
+//! Schedules comparisons of the members' stores: at start, at intervals, after compactions, after a store was copied,
+//! and on request. The node compares the digests and repairs the outliers ([`quorate::Handle::compare_states`]). If an
+//! outlier cannot be repaired, or no majority of independent copies exists, the CORRUPT alarm is raised.
+
+mod key_hash;
+mod leadership;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate::{Absence, Audit, CompareError, Fatal, Verdict};
+use quorate_admin::Missing;
+use quorate_admin::repair::Comparison;
+use quorate_base::NodeId;
+use quorate_kv::{Alarm, AlarmAction, AlarmKind, Command, Kv};
+use tokio::time::Instant;
+
+use super::repair::peers;
+use super::scrub::millis;
+use crate::Cluster;
+use crate::error::Error;
+use crate::store::peer_requests::RepairQuery;
+use crate::{Lifecycle, Root, now_millis};
+pub(crate) use key_hash::{KeyHashes, hash};
+
+/// When members compare their keys. Each comparison reads all of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ConsistencyChecks {
+    /// A member compares before it serves data.
+    pub at_start: bool,
+    /// The leader compares this often.
+    pub every: Option<Duration>,
+    /// The leader looks this often whether there was a compaction, and compares after it.
+    pub after_compactions: Option<Duration>,
+}
+
+/// How often the leader looks whether a periodic comparison is due.
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// A comparison reads the stores of all members, so the pause between two attempts to confirm one doubles up to this.
+const MAX_CONFIRMATION_PAUSE: Duration = Duration::from_secs(600);
+/// The longest pause between two comparisons while no majority agrees.
+const MAX_UNDECIDED_PAUSE: Duration = Duration::from_secs(60);
+
+/// What to do when it is not known which member is right.
+const UNCLEAR: &str = "No majority of independent copies agrees: start the remaining members, or compare the keys with a \
+                       backup and follow \"If no majority agrees\" in the manual";
+
+/// The work that comparisons have in progress.
+#[derive(Debug, Default)]
+pub(crate) struct Hashing {
+    keys: KeyHashes,
+    /// Held during a comparison that a client has requested, since each one scans every member's store.
+    requested: Arc<tokio::sync::Mutex<()>>,
+}
+
+fn has_all_voters(cluster: &Cluster, audit: &Audit) -> bool {
+    let membership = cluster.member.membership();
+    membership.voters.iter().all(|id| audit.digests.contains_key(id))
+}
+
+fn describe(absence: Absence) -> &'static str {
+    match absence {
+        Absence::Damaged => "it is being repaired",
+        Absence::Elsewhere => "it is busy or far behind",
+        Absence::Unsupported => "it runs a version before 0.2.0",
+        _ => "it did not respond",
+    }
+}
+
+/// Compares the members' stores. Tries again for a while if voters are missing and no majority agrees: links between
+/// members may not be up yet.
+async fn compare(cluster: &Cluster) -> Result<Audit, Error> {
+    let until = Instant::now() + cluster.member.cut_off_after();
+    let is_decided = |audit: &Audit| !audit.confirmed.is_empty() || has_all_voters(cluster, audit);
+    let audit = loop {
+        let audit = cluster.node().compare_states().await;
+        if audit.as_ref().is_ok_and(is_decided) || Instant::now() >= until {
+            break audit.map_err(|error| match error {
+                CompareError::Unavailable(why) => Error::NotExecuted(why),
+                other => Error::Internal(other.to_string()),
+            })?;
+        }
+        tokio::time::sleep(cluster.member.config.heartbeat).await;
+    };
+    for (member, absence) in &audit.missing {
+        tracing::info!(
+            member = hex(*member),
+            "consistency check skipped a member: {}",
+            describe(*absence)
+        );
+    }
+    let (index, compared) = (audit.at.index.0, audit.digests.len());
+    match audit.verdict {
+        Verdict::Consistent if !audit.missing.is_empty() => {
+            tracing::warn!(
+                index,
+                compared,
+                "consistency check incomplete: some members were skipped, and the others match"
+            );
+        }
+        Verdict::Consistent => tracing::info!(index, compared, "consistency check passed"),
+        _ => {
+            let digests = audit.digests.iter();
+            let digests: Vec<String> = digests
+                .map(|(id, digest)| format!("{}: {digest}", hex(*id)))
+                .collect();
+            tracing::error!(
+                index,
+                digests = digests.join(", "),
+                "consistency check failed: the members' stores differ"
+            );
+        }
+    }
+    Ok(audit)
+}
+
+/// Compares this member's store with those of the others before it serves. If it is outvoted, a repair begins, which
+/// cancels this. Without a majority, it raises the alarm and tries again.
+///
+/// # Errors
+/// If the store differs from a majority's, and no repair is possible.
+pub(crate) async fn check_at_start(cluster: &Arc<Cluster>) -> Result<(), Fatal> {
+    let (mut pause, mut has_differed, mut is_raised) = (cluster.member.config.election, false, false);
+    loop {
+        match compare(cluster).await {
+            Ok(audit) => match &audit.verdict {
+                Verdict::Outliers(outliers) if outliers.contains(&cluster.id()) => {
+                    if !cluster.can_repair_store() {
+                        return Err(Fatal::Refused(format!(
+                            "its keys differ from those of the other members. {}",
+                            remedy(cluster, cluster.id())
+                        )));
+                    }
+                    has_differed = true;
+                }
+                Verdict::Undecided => {
+                    tracing::error!(
+                        "this member does not serve, because the members' stores differ. {UNCLEAR}"
+                    );
+                    has_differed = true;
+                    is_raised = is_raised || has_all_voters(cluster, &audit) && raise_for_all(cluster).await;
+                }
+                _ if !has_differed || audit.confirmed.contains(&cluster.id()) => return Ok(()),
+                // Once a difference was seen, only a majority ends the wait.
+                _ => {}
+            },
+            Err(error) if !has_differed => {
+                tracing::warn!(%error, "cannot run the initial consistency check");
+                return Ok(());
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(pause).await;
+        pause = MAX_UNDECIDED_PAUSE.min(pause * 2);
+    }
+}
+
+/// Compares until a majority has confirmed this member's store, perhaps after a repair.
+pub(crate) async fn until_confirmed(cluster: &Arc<Cluster>) {
+    let mut pause = cluster.member.config.heartbeat;
+    loop {
+        let mut lifecycle = cluster.gate.lifecycle.clone();
+        let is_ready = lifecycle.wait_for(|now| *now == Lifecycle::Ready).await.is_ok();
+        if is_ready
+            && check(cluster)
+                .await
+                .is_ok_and(|audit| audit.confirmed.contains(&cluster.id()))
+        {
+            return;
+        }
+        tokio::time::sleep(pause).await;
+        pause = MAX_CONFIRMATION_PAUSE.min(pause * 2);
+    }
+}
+
+/// Has the store confirmed when it came from a snapshot, since it cannot help to outvote a member until then, and when
+/// another member accuses it. Never completes.
+async fn confirm_when_in_doubt(cluster: &Arc<Cluster>) {
+    let mut status = cluster.node().watch_repair();
+    loop {
+        let is_accused = quorate_env::select! {
+            () = cluster.repairs().accused.notified() => true,
+            Ok(()) = async { status.wait_for(|now| now.history.is_copy).await.map(drop) } => false,
+        };
+        // A repair or another member's comparison may settle it.
+        let rebuilt = status.borrow().last.clone();
+        tokio::time::sleep(cluster.member.config.election).await;
+        let is_settled =
+            |now: &quorate::RepairStatus| !now.history.is_copy && (!is_accused || now.last != rebuilt);
+        tokio::select! {
+            biased;
+            Ok(()) = async { status.wait_for(is_settled).await.map(drop) } => {}
+            () = until_confirmed(cluster) => {}
+        }
+    }
+}
+
+/// Compares the members' keys at intervals and after compactions, while this member leads.
+pub(crate) async fn run(cluster: Arc<Cluster>) {
+    let checks = cluster.options.consistency;
+    let periodic = async {
+        while let Some(every) = checks.every {
+            tokio::time::sleep(every.min(POLL_INTERVAL)).await;
+            // The time is saved, so restarts do not postpone a comparison.
+            let compared = cluster.repairs().history.read(|saved| saved.compared);
+            if now_millis().abs_diff(compared) >= millis(every) {
+                check_as_leader(&cluster).await;
+            }
+        }
+        std::future::pending().await
+    };
+    let compacted = || async {
+        cluster
+            .read_unchecked(true, Kv::compacted_revision)
+            .await
+            .unwrap_or(-1)
+    };
+    let after_compactions = async {
+        let mut checked = compacted().await;
+        while let Some(every) = checks.after_compactions {
+            tokio::time::sleep(every).await;
+            let now = compacted().await;
+            if now > checked {
+                checked = now;
+                check_as_leader(&cluster).await;
+            }
+        }
+        std::future::pending().await
+    };
+    let mut status = cluster.member.status.clone();
+    quorate_env::select! {
+        () = periodic => {}
+        () = after_compactions => {}
+        () = resolve_undecided(&cluster) => {}
+        () = confirm_when_in_doubt(&cluster) => {}
+        () = leadership::avoid_while_damaged(&cluster) => {}
+        _ = status.wait_for(|now| now.stopping) => {}
+    }
+}
+
+async fn check_as_leader(cluster: &Arc<Cluster>) {
+    if cluster.leader() == Some(cluster.member.config.id)
+        && let Err(error) = check(cluster).await
+    {
+        tracing::warn!(%error, "cannot run the consistency check");
+    }
+}
+
+/// Compares the members' stores, and raises the alarm for differences that are not repaired.
+async fn check(cluster: &Arc<Cluster>) -> Result<Audit, Error> {
+    let audit = compare(cluster).await?;
+    let history = &cluster.repairs().history;
+    history.update(|saved| saved.compared = now_millis());
+    match &audit.verdict {
+        Verdict::Consistent => {}
+        Verdict::Outliers(outliers) => {
+            for &id in outliers {
+                let is_repaired = if id == cluster.id() {
+                    cluster.can_repair_store()
+                } else {
+                    peers::ask(cluster, id, RepairQuery::Diverged).await
+                };
+                if !is_repaired {
+                    let remedy = remedy(cluster, id);
+                    let remedy = format!("{remedy}. The alarm is cleared when the member is removed");
+                    raise(cluster, id, &remedy).await;
+                }
+            }
+        }
+        _ => drop(raise_for_all(cluster).await),
+    }
+    Ok(audit)
+}
+
+impl Cluster {
+    /// Compares the members' stores now, including leases, users and roles. Those that a majority of independent copies
+    /// outvotes are repaired.
+    ///
+    /// # Errors
+    /// If this member cannot hash its own store, which takes a leader.
+    pub async fn compare_keys(self: &Arc<Self>, _root: &Root) -> Result<Comparison, Error> {
+        let turn = self.state.hashing.requested.clone().lock_owned().await;
+        let revision = self.read_unchecked(false, Kv::revision).await?;
+        let cluster = self.clone();
+        // The scans continue if the client leaves, so its turn must, too.
+        let checked = quorate_env::spawn(async move {
+            let _turn = turn;
+            check(&cluster).await
+        });
+        let failed = |error| Error::Internal(format!("etcdserver: the comparison failed: {error}"));
+        let audit = checked.await.map_err(failed)??;
+        let mut comparison = Comparison::default();
+        comparison.revision = revision;
+        comparison.compared = audit.digests.keys().map(|id| self.member_name(*id)).collect();
+        comparison.compared.sort();
+        comparison.different = match audit.verdict {
+            Verdict::Consistent => Vec::new(),
+            Verdict::Outliers(outliers) => outliers.into_iter().map(|id| self.member_name(id)).collect(),
+            _ => comparison.compared.clone(),
+        };
+        let missing = audit.missing.into_iter().map(|(id, absence)| Missing {
+            member: self.member_name(id),
+            error: describe(absence).to_owned(),
+        });
+        comparison.missing = missing.collect();
+        comparison.missing.sort_by(|a, b| a.member.cmp(&b.member));
+        Ok(comparison)
+    }
+}
+
+/// As in etcd, an alarm for this member means the whole cluster.
+const ALL: NodeId = NodeId(0);
+
+/// Raises the CORRUPT alarm because no majority agrees. Returns whether it is raised.
+async fn raise_for_all(cluster: &Cluster) -> bool {
+    let is_raised = raise(cluster, ALL, UNCLEAR).await;
+    // Even after an error, the alarm may have been committed.
+    cluster.repairs().history.update(|saved| saved.undecided = true);
+    is_raised
+}
+
+/// Compares again while an alarm that this member raised for the whole cluster is on: a voter that was down may
+/// return and decide. Clears the alarm once all voters agree. Never completes.
+async fn resolve_undecided(cluster: &Arc<Cluster>) {
+    let (history, mut pause) = (&cluster.repairs().history, cluster.member.cut_off_after());
+    loop {
+        tokio::time::sleep(pause).await;
+        if !history.read(|saved| saved.undecided) {
+            pause = cluster.member.cut_off_after();
+            continue;
+        }
+        pause = MAX_UNDECIDED_PAUSE.min(pause * 2);
+        let is_resolved = match has_alarm(cluster, ALL).await {
+            Ok(true) => {
+                let is_unanimous =
+                    |audit: Audit| audit.verdict == Verdict::Consistent && has_all_voters(cluster, &audit);
+                let agree = check(cluster).await.is_ok_and(is_unanimous);
+                agree && clear_alarm(cluster, ALL).await.is_ok()
+            }
+            Ok(false) => true,
+            Err(_) => false,
+        };
+        if is_resolved {
+            history.update(|saved| saved.undecided = false);
+        }
+    }
+}
+
+/// Whether the CORRUPT alarm is on for a member, by a linearizable read.
+async fn has_alarm(cluster: &Cluster, id: NodeId) -> Result<bool, Error> {
+    let (member, kind) = (id.0, AlarmKind::Corrupt);
+    cluster
+        .read_unchecked(false, move |kv| kv.alarms().contains(&Alarm { member, kind }))
+        .await
+}
+
+/// Clears the CORRUPT alarm for a member, if it is on.
+pub(crate) async fn clear_alarm(cluster: &Cluster, id: NodeId) -> Result<(), Error> {
+    if has_alarm(cluster, id).await? {
+        tracing::info!(
+            member = hex(id),
+            "the damage is repaired: clearing the CORRUPT alarm"
+        );
+        let alarm = Command::Alarm {
+            action: AlarmAction::Deactivate,
+            member: id.0,
+            kind: Some(AlarmKind::Corrupt),
+        };
+        cluster.gate.propose_own(&alarm).await?;
+    }
+    Ok(())
+}
+
+/// Raises the CORRUPT alarm for a member. Returns whether it is raised.
+pub(crate) async fn raise(cluster: &Cluster, id: NodeId, remedy: &str) -> bool {
+    let (member, kind) = (id.0, AlarmKind::Corrupt);
+    let raised = cluster
+        .read_unchecked(true, move |kv| kv.alarms().contains(&Alarm { member, kind }))
+        .await;
+    if raised != Ok(false) {
+        return raised.is_ok();
+    }
+    tracing::error!(
+        member = hex(id),
+        "raising the CORRUPT alarm: writes are refused until `quorate alarm disarm` clears it. {remedy}"
+    );
+    let alarm = Command::Alarm {
+        action: AlarmAction::Activate,
+        member,
+        kind: Some(kind),
+    };
+    let proposed = cluster.gate.propose_own(&alarm).await;
+    proposed
+        .inspect_err(|error| tracing::warn!(%error, "cannot raise the CORRUPT alarm yet"))
+        .is_ok()
+}
+
+fn remedy(cluster: &Cluster, id: NodeId) -> String {
+    let members = cluster.member.membership();
+    let name = members.members.get(&id).map(|member| member.name.clone());
+    // The id stands in for a name that a shell or the option parser would not read as one plain word.
+    let is_plain = |name: &String| {
+        name.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && name
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+    };
+    let name = name.filter(is_plain).unwrap_or_else(|| hex(id));
+    format!(
+        "Stop it and replace it with `quorate member replace {name} --name NEW --peer-urls URL`, or remove \
+         it and add it again with an empty data directory"
+    )
+}
+
+/// An id as `member list` shows it.
+fn hex(id: NodeId) -> String {
+    format!("{:x}", id.0)
+}

@@ -1,0 +1,168 @@
+//! Compacts the history of ZooKeeper's and Consul's keyspaces, whose clients never do. Each keeps its history for a set
+//! time, or for less if that would take too much of the quota. Every member samples; only the leader compacts.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_kv::keyspace::{Command, Keyspace};
+use quorate_kv::{AlarmKind, Kv};
+use tokio::time::Instant;
+
+use crate::store::{batches, blocking_read};
+use crate::{Cluster, Error};
+
+/// A keyspace's history takes about this fraction of the quota at most, or [`MAX_BYTES`].
+const QUOTA_SHARE: u64 = 16;
+const MAX_BYTES: u64 = 1 << 30;
+/// How often the keyspaces are sampled while they are written, and otherwise.
+const BUSY_POLL: Duration = Duration::from_millis(50);
+const IDLE_POLL: Duration = Duration::from_secs(1);
+/// The size of the marks in one command.
+const COMMAND_BYTES: usize = 32 << 10;
+
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    at: Instant,
+    revision: i64,
+    /// See [`Kv::written_bytes`].
+    written: u64,
+}
+
+/// The revisions at which one keyspace may be compacted later. It reads no clock.
+#[derive(Debug, Default)]
+struct Schedule {
+    /// Oldest first.
+    samples: VecDeque<Sample>,
+    last: Option<Sample>,
+}
+
+impl Schedule {
+    /// Takes a sample, and returns the revision at which to compact, if that is due.
+    fn due(&mut self, now: Sample, compacted: i64, retention: Duration, max_bytes: u64) -> Option<i64> {
+        let is_after =
+            |then: &Sample, time, bytes| now.at - then.at >= time || now.written - then.written >= bytes;
+        if self
+            .last
+            .is_none_or(|last| now.written > last.written && is_after(&last, retention / 10, max_bytes / 4))
+        {
+            self.samples.push_back(*self.last.insert(now));
+        }
+        self.samples.retain(|sample| sample.revision > compacted);
+        let due = self
+            .samples
+            .iter()
+            .rposition(|sample| is_after(sample, retention, max_bytes))?;
+        self.samples.drain(..due);
+        Some(self.samples[0].revision)
+    }
+}
+
+/// History gives way as the store approaches its quota.
+fn max_bytes(kv: &Kv, quota: Option<u64>) -> u64 {
+    if kv.alarms().iter().any(|alarm| alarm.kind == AlarmKind::NoSpace) {
+        return 0;
+    }
+    let share = |quota: u64| (quota / QUOTA_SHARE).min(quota.saturating_sub(kv.size().in_use) / 4);
+    quota.map_or(MAX_BYTES, share).min(MAX_BYTES)
+}
+
+/// Runs until the server ends.
+pub(crate) async fn run(cluster: Arc<Cluster>) {
+    cluster.gate.reserved_keys_in_use().await;
+    let (options, mut schedules) = (&cluster.options, [Schedule::default(), Schedule::default()]);
+    let (quota, retentions) = (
+        options.quota,
+        [options.zookeeper_retention, options.consul_retention],
+    );
+    // The last compacted revision that the keyspaces shared. Horizons that version 0.1.2 has restored may be older
+    // when they take effect again, although that history is gone.
+    let mut shared = -1;
+    loop {
+        let state = cluster.node().local(move |machine| {
+            let kv = machine.kv();
+            let written = Keyspace::ALL.map(|keyspace| kv.written_bytes(keyspace));
+            (kv.revision(), kv.horizons(), written, max_bytes(&kv, quota))
+        });
+        let Ok((revision, horizons, written, max_bytes)) = state.await else {
+            tokio::time::sleep(IDLE_POLL).await;
+            continue;
+        };
+        if !horizons.are_separate() {
+            shared = horizons.of(Keyspace::Consul);
+        }
+        let mut pause = if max_bytes == 0 { IDLE_POLL } else { BUSY_POLL };
+        for (at, keyspace) in Keyspace::ALL.into_iter().enumerate() {
+            let now = Sample {
+                at: Instant::now(),
+                revision,
+                written: written[at],
+            };
+            let compacted = horizons.of(keyspace);
+            let due = schedules[at].due(now, compacted, retentions[at], max_bytes);
+            if let Some(revision) = due.max((shared > compacted).then_some(shared))
+                && cluster.leader() == Some(cluster.id())
+                && cluster.gate.has_keyspace_level()
+                && let Err(error) = compact(&cluster, keyspace, revision).await
+            {
+                tracing::warn!(keyspace = keyspace.name(), revision, %error, "automatic compaction failed");
+                pause = IDLE_POLL;
+            }
+        }
+        tokio::time::sleep(pause).await;
+        // A retention also passes without writes.
+        let _ =
+            tokio::time::timeout(IDLE_POLL, cluster.member.store_status.keyspace_written.notified()).await;
+    }
+}
+
+async fn compact(cluster: &Cluster, keyspace: Keyspace, revision: i64) -> Result<(), Error> {
+    cluster.gate.separate_keyspaces().await?;
+    let store = cluster.own_store();
+    if keyspace == Keyspace::Consul {
+        let view = store.read(false, Kv::read_view).await?;
+        let marks = blocking_read(move || view.deletion_marks(revision)).await?;
+        let max_bytes = COMMAND_BYTES.min(cluster.max_request_bytes() / 4);
+        for marks in batches(marks, max_bytes, |mark| mark.prefix.len() + 16) {
+            store.propose(Command::Mark(marks).encode(None)).await?;
+        }
+    }
+    store
+        .propose(Command::Compact(keyspace, revision).encode(None))
+        .await?;
+    tracing::debug!(
+        keyspace = keyspace.name(),
+        revision,
+        "compacted the history automatically"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_ends_by_age_or_by_size_and_a_quiet_keyspace_is_left_alone() {
+        let (start, mut schedule, mut compacted) = (Instant::now(), Schedule::default(), -1);
+        let mut due = |seconds, revision, written| {
+            let now = Sample {
+                at: start + Duration::from_secs(seconds),
+                revision,
+                written,
+            };
+            schedule
+                .due(now, compacted, Duration::from_secs(100), 1000)
+                .inspect(|due| compacted = *due)
+        };
+        assert_eq!([due(0, 5, 0), due(20, 6, 10), due(99, 7, 10)], [None; 3]);
+        assert_eq!(
+            [due(100, 8, 10), due(120, 9, 10), due(900, 10, 10)],
+            [Some(5), Some(6), None]
+        );
+        assert_eq!(
+            [due(901, 11, 300), due(901, 12, 600), due(901, 13, 1400)],
+            [None, None, Some(11)]
+        );
+    }
+}

@@ -1,0 +1,224 @@
+//! The NOSPACE alarm. A member raises it for the cluster when its store has reached the quota; [`full_disk`]
+//! raises it when no majority has disk space. When there is room again, the member clears its alarm. In etcd it
+//! stays until an operator clears it, which works here, too. The leader clears the alarms of removed members.
+
+pub(crate) mod full_disk;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_base::NodeId;
+use quorate_kv::{Alarm, AlarmAction, AlarmKind, Command, Size};
+use tokio::time::Instant;
+
+use crate::Cluster;
+use crate::Lifecycle;
+
+/// The pause before another try to raise or to clear the alarm.
+const RETRY: Duration = Duration::from_secs(1);
+/// There must be room for this long before the alarm ends, so that it does not come and go.
+const SETTLED: Duration = Duration::from_secs(10);
+/// How often the size of a store with a quota is checked.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Within this many bytes of the quota, the size is also checked between flushes. It is more than the store
+/// can grow between two flushes.
+const MARGIN: u64 = 128 << 20;
+/// Near its quota a store gives free space back, at most once in this time.
+const SHRINK_EVERY: Duration = Duration::from_secs(60);
+
+/// When a store was last asked to give free space back.
+#[derive(Clone, Copy, Debug)]
+struct Shrunk {
+    at: Instant,
+    /// The bytes that its content took then.
+    in_use: u64,
+}
+
+/// What this member's quota says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Room {
+    /// No quota, or more than [`MARGIN`] below it.
+    Plenty,
+    Enough,
+    /// No reason to raise the alarm, nor to end it.
+    Little,
+    None,
+}
+
+/// Raises and clears this member's alarm until the server ends.
+pub(crate) async fn run(cluster: Arc<Cluster>) {
+    let mut status = cluster.member.status.clone();
+    // Not before this member has applied its log.
+    while !cluster.lifecycle().is_serving() {
+        cluster.serving().await;
+        if status.borrow().stopping {
+            return;
+        }
+    }
+    // This member clears only an alarm that its quota or its disk has caused. An alarm of its own from before it had
+    // caught up is one, too.
+    let (mut own, mut was_ready) = (false, false);
+    let mut lifecycle = cluster.gate.lifecycle.clone();
+    let mut enough_since = None;
+    let mut shrunk = None;
+    loop {
+        if status.borrow_and_update().stopping {
+            return;
+        }
+        let is_ready = *lifecycle.borrow_and_update() == Lifecycle::Ready;
+        let listed = alarms(&cluster).await;
+        let may_have_alarms = listed != Some(Vec::new());
+        let alarms = listed.unwrap_or_default();
+        clear_alarms_of_removed(&cluster, &alarms).await;
+        let is_raised = alarms.contains(&own_alarm(&cluster));
+        let room = room(&cluster, is_raised, &mut shrunk).await;
+        let is_full = cluster.member.disk_full();
+        let at_quota = matches!(room, Room::Little | Room::None);
+        cluster.gate.disks.store_checked(is_full, at_quota);
+        own |= is_full || is_raised && !was_ready;
+        was_ready |= is_ready;
+        if at_quota || is_full {
+            enough_since = None;
+        }
+        let mut pause = cluster.options.quota.map(|_| LOOK_EVERY);
+        match room {
+            Room::None if !is_raised => {
+                tracing::error!(
+                    "the store has reached --quota-backend-bytes: raising the NOSPACE alarm; writes are refused \
+                     until space is freed"
+                );
+                own = true;
+                // An attempt to give space back before this alarm does not rule out another one now.
+                shrunk = shrunk.map(|shrunk: Shrunk| Shrunk {
+                    in_use: u64::MAX,
+                    ..shrunk
+                });
+                pause = propose(&cluster, AlarmAction::Activate, own_alarm(&cluster))
+                    .await
+                    .or(pause);
+            }
+            Room::Plenty | Room::Enough if own && is_raised && !is_full => {
+                let since = *enough_since.get_or_insert_with(Instant::now);
+                pause = match SETTLED.checked_sub(since.elapsed()) {
+                    Some(left) if !left.is_zero() => Some(left),
+                    _ => {
+                        tracing::info!("space is available again: clearing the NOSPACE alarm");
+                        propose(&cluster, AlarmAction::Deactivate, own_alarm(&cluster))
+                            .await
+                            .or(pause)
+                    }
+                };
+            }
+            _ => {}
+        }
+        // A check costs about as much as a write.
+        let is_tight = room != Room::Plenty || is_full || may_have_alarms;
+        quorate_env::select! {
+            changed = status.changed() => if changed.is_err() { return },
+            Ok(()) = lifecycle.changed() => {}
+            () = cluster.member.store_status.work_done.notified(), if is_tight => {}
+            () = cluster.member.store_status.space_changed.notified() => {}
+            () = tokio::time::sleep(pause.unwrap_or(Duration::MAX)) => {}
+        }
+    }
+}
+
+/// Raises or clears an alarm. Returns when to try again, if that failed.
+async fn propose(cluster: &Cluster, action: AlarmAction, alarm: Alarm) -> Option<Duration> {
+    let Alarm { member, kind } = alarm;
+    let command = Command::Alarm {
+        action,
+        member,
+        kind: Some(kind),
+    };
+    let error = cluster.gate.propose_own(&command).await.err()?;
+    tracing::warn!(%error, ?action, ?kind, "cannot update the alarm: retrying");
+    Some(RETRY)
+}
+
+/// Clears the alarms of removed members, if this one leads. They would refuse writes for good.
+async fn clear_alarms_of_removed(cluster: &Cluster, alarms: &[Alarm]) {
+    if cluster.leader() != Some(cluster.member.config.id) {
+        return;
+    }
+    let membership = cluster.member.membership();
+    for alarm in alarms {
+        if membership.removed.contains(&NodeId(alarm.member)) {
+            tracing::info!(?alarm, "the member was removed: clearing its alarm");
+            propose(cluster, AlarmAction::Deactivate, *alarm).await;
+        }
+    }
+}
+
+/// Checks how much room the quota leaves. If free space in the store's file takes up the quota, the store is told to
+/// give it back to the disk.
+async fn room(cluster: &Cluster, is_raised: bool, shrunk: &mut Option<Shrunk>) -> Room {
+    let Some(quota) = cluster.options.quota else {
+        return Room::Plenty;
+    };
+    let (last, is_full) = (*shrunk, cluster.member.disk_full());
+    let size = cluster.node().local(move |machine| {
+        let kv = machine.kv();
+        let Size { total, in_use } = kv.size();
+        // The store's file keeps free space for later writes. This close to the quota, that space costs the
+        // cluster its writes, or soon will.
+        let would_help = match is_raised {
+            true => {
+                // Before the compaction has ended, a part of what it frees would stay.
+                kv.physically_compacted(kv.compacted_revision())
+                    && total >= percent(quota, 98)
+                    && in_use < percent(quota, 90)
+                    && last.is_none_or(|last| in_use < last.in_use)
+            }
+            false => total >= percent(quota, 90) && in_use < total / 2,
+        };
+        let shrinks = would_help && !is_full && last.is_none_or(|last| last.at.elapsed() >= SHRINK_EVERY);
+        if shrinks {
+            kv.defragment();
+        }
+        (total, shrinks.then_some(in_use))
+    });
+    match size.await {
+        Ok((_, Some(in_use))) => {
+            tracing::info!(
+                "the store is near --quota-backend-bytes and has much unused space: defragmenting"
+            );
+            let at = Instant::now();
+            *shrunk = Some(Shrunk { at, in_use });
+            Room::Little
+        }
+        Ok((total, None)) if total >= quota => Room::None,
+        Ok((total, None)) if total + MARGIN < percent(quota, 98) => Room::Plenty,
+        Ok((total, None)) if total < percent(quota, 98) => Room::Enough,
+        _ => Room::Little,
+    }
+}
+
+fn percent(of: u64, percent: u64) -> u64 {
+    of / 100 * percent
+}
+
+impl Cluster {
+    /// The size up to which a store of this size may grow: its quota, or all that its disk has room for.
+    pub fn largest_size(&self, size: u64) -> Option<u64> {
+        self.options.quota.or_else(|| {
+            let free = quorate_env::fs::free_space(&self.member.config.data_dir).ok()?;
+            Some(size.saturating_add(free))
+        })
+    }
+}
+
+async fn alarms(cluster: &Cluster) -> Option<Vec<Alarm>> {
+    cluster.node().local(|machine| machine.kv().alarms()).await.ok()
+}
+
+fn own_alarm(cluster: &Cluster) -> Alarm {
+    alarm_of(cluster.member.config.id)
+}
+
+fn alarm_of(member: NodeId) -> Alarm {
+    Alarm {
+        member: member.0,
+        kind: AlarmKind::NoSpace,
+    }
+}

@@ -1,0 +1,257 @@
+//! Requests about users and roles, and logins. Changes go through the log, with passwords replaced by their
+//! hashes. `quorate_kv::auth` has the rules.
+
+use std::mem::take;
+
+use quorate_kv::auth::{Auth, AuthChange};
+use quorate_kv::{AuthError, Command, Requester, Response};
+use quorate_proto::authpb::Permission;
+use quorate_proto::quoratepb::Login;
+use quorate_proto::quoratepb::auth_command::Change;
+use tracing::field::display;
+
+use crate::gate::auth::{USERS_LEVEL, stored_hash, tokens};
+use crate::gate::permit::{Permit, Rows};
+use crate::{Caller, Cluster, Error, LoginError, Reply};
+
+/// The state of authentication.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AuthStatus {
+    /// Whether authentication is enabled.
+    pub enabled: bool,
+    /// The revision of users and roles.
+    pub revision: u64,
+}
+
+impl Cluster {
+    /// Changes users, roles or whether authentication is enabled, and logs who did it. Returns the store's
+    /// revision. Passwords in the change are in plain text. Needs the `root` role.
+    ///
+    /// # Errors
+    /// See [`Error`]. Changes that only members make, such as logins, are denied.
+    pub async fn change_auth(&self, caller: &Caller, mut change: AuthChange) -> Result<i64, Error> {
+        let permit = self.gate.admit(caller).await?;
+        self.hash_password(permit, &mut change.0).await?;
+        self.member.check_level(USERS_LEVEL)?;
+        let (what, user, role) = change.describe();
+        let (user, role) = (user.to_owned(), role.to_owned());
+        let applied = permit.propose(&Command::Auth(change)).await?;
+        let by = permit.requester().await.ok().flatten().map(|who| who.user);
+        let named = |name: String| Some(name).filter(|name| !name.is_empty());
+        let (user, role, from) = (named(user), named(role), caller.address.map(display));
+        tracing::info!(user, role, by, from, "{what}");
+        Ok(applied.revision)
+    }
+
+    /// Replaces the password in a change by its hash. Hashing is expensive, so the role is checked first.
+    async fn hash_password(&self, permit: Permit<'_>, change: &mut Change) -> Result<(), Error> {
+        match change {
+            Change::UserAdd(user) => {
+                permit.check_root().await?;
+                let password = take(&mut user.password);
+                user.hashed_password = if user.options.is_some_and(|options| options.no_password) {
+                    String::new()
+                } else {
+                    self.gate.auth.passwords.hash(password).await?
+                };
+            }
+            Change::UserChangePassword(user) => {
+                permit.check_root().await?;
+                let password = take(&mut user.password);
+                user.hashed_password = if password.is_empty() {
+                    self.given_hash(&user.name, &user.hashed_password)?
+                } else {
+                    self.gate.auth.passwords.hash(password).await?
+                };
+            }
+            // A login entry would give the caller a token without the password.
+            Change::Login(_) | Change::HistoryBegin(_) => return Err(AuthError::PermissionDenied.into()),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// The hash that a client has made itself. As in etcd, an invalid hash is ignored for a user without a
+    /// password.
+    fn given_hash(&self, user: &str, encoded: &str) -> Result<String, Error> {
+        stored_hash(encoded).or_else(|error| match self.gate.auth.state().users().get(user) {
+            None => Err(AuthError::UserNotFound.into()),
+            Some(user) if user.no_password => Ok(String::new()),
+            Some(_) => Err(error.into()),
+        })
+    }
+
+    /// Checks a user's password, and returns a token for [`Credentials`](crate::Credentials).
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn login(&self, caller: &Caller, name: String, password: &str) -> Result<Reply<String>, Error> {
+        self.admit(caller).await?;
+        self.sync().await?;
+        self.issue_token(caller, name, password, true).await
+    }
+
+    /// Like [`login`](Cluster::login), but also on a learner and without a leader, so that an operator can look at a
+    /// cluster that is down. Without a leader, the password is checked against this member's copy of the users. The
+    /// token is then valid only here, and only [for reading](crate::Credentials::accepts_local_token).
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn login_operator(
+        &self,
+        caller: &Caller,
+        name: String,
+        password: &str,
+    ) -> Result<String, Error> {
+        let permit = self.gate.admit_local(caller).await?;
+        let replicate = permit.store().sync_if_led().await?;
+        Ok(self.issue_token(caller, name, password, replicate).await?.value)
+    }
+
+    async fn issue_token(
+        &self,
+        caller: &Caller,
+        name: String,
+        password: &str,
+        replicate: bool,
+    ) -> Result<Reply<String>, Error> {
+        loop {
+            let auth = self.gate.auth.state();
+            if !auth.is_enabled() {
+                return Err(AuthError::NotEnabled.into());
+            }
+            let user = auth.users().get(&name).filter(|user| !user.no_password);
+            let hash = user.map(|user| &user.password);
+            if !self
+                .gate
+                .auth
+                .passwords
+                .check(caller.address, &name, password, hash)
+                .await?
+            {
+                return Err(AuthError::Failed.into());
+            }
+            if let Some(jwt) = self.gate.auth.jwt.as_ref().filter(|_| replicate) {
+                let who = Requester {
+                    user: name,
+                    revision: auth.revision(),
+                };
+                return Ok(Reply {
+                    value: jwt.issue(&who).ok_or(LoginError::VerifyOnlyKey)?,
+                    revision: self.revision(),
+                });
+            }
+            let secret = tokens::new_secret();
+            let login = Login {
+                user: name.clone(),
+                token_hash: tokens::hash(&secret),
+                revision: auth.revision(),
+            };
+            if !replicate {
+                self.gate.auth.tokens.add(&auth, &login, tokens::LOCAL_INDEX);
+                return Ok(Reply {
+                    revision: self.revision(),
+                    value: tokens::join(&secret, tokens::LOCAL_INDEX),
+                });
+            }
+            let login = Command::Auth(AuthChange(Change::Login(login)));
+            let applied = match self.gate.propose_own(&login).await {
+                // Users or roles have changed since the password was checked.
+                Err(Error::Store(quorate_kv::Error::Auth(AuthError::OldRevision))) => continue,
+                other => other?,
+            };
+            let Response::Auth { index } = applied.response else {
+                return Err(Error::mismatched_response());
+            };
+            return Ok(Reply {
+                revision: applied.revision,
+                value: tokens::join(&secret, index.0),
+            });
+        }
+    }
+
+    /// Whether authentication is enabled. As in etcd 3.7 anybody may ask, so that clients learn whether they
+    /// must log in.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn auth_status(&self, caller: &Caller) -> Result<Reply<AuthStatus>, Error> {
+        let status = |auth: &Auth, _: Option<&Requester>| {
+            let (enabled, revision) = (auth.is_enabled(), auth.revision());
+            Ok(AuthStatus { enabled, revision })
+        };
+        self.read_auth(caller, status).await
+    }
+
+    /// The names of all users. Needs the `root` role.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn list_users(&self, caller: &Caller) -> Result<Reply<Vec<String>>, Error> {
+        let list = |auth: &Auth, who: Option<&Requester>| {
+            auth.check_root(who)?;
+            Ok(auth.users().keys().cloned().collect())
+        };
+        self.read_auth(caller, list).await
+    }
+
+    /// The names of all roles. Needs the `root` role.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn list_roles(&self, caller: &Caller) -> Result<Reply<Vec<String>>, Error> {
+        let list = |auth: &Auth, who: Option<&Requester>| {
+            auth.check_root(who)?;
+            Ok(auth.roles().cloned().collect())
+        };
+        self.read_auth(caller, list).await
+    }
+
+    /// The roles of a user. Needs the `root` role, except for the caller's own user.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn user_roles(&self, caller: &Caller, name: String) -> Result<Reply<Vec<String>>, Error> {
+        let roles = move |auth: &Auth, who: Option<&Requester>| {
+            if who.map_or("", |who| &who.user) != name {
+                auth.check_root(who)?;
+            }
+            let user = auth.users().get(&name).ok_or(AuthError::UserNotFound)?;
+            Ok(user.roles.iter().cloned().collect())
+        };
+        self.read_auth(caller, roles).await
+    }
+
+    /// The permissions of a role. Needs the `root` role, except for the caller's own roles.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn role_permissions(
+        &self,
+        caller: &Caller,
+        role: String,
+    ) -> Result<Reply<Vec<Permission>>, Error> {
+        let permissions = move |auth: &Auth, who: Option<&Requester>| {
+            let user = who.and_then(|who| auth.users().get(&who.user));
+            if !user.is_some_and(|user| user.roles.contains(&role)) {
+                auth.check_root(who)?;
+            }
+            auth.role(&role)
+        };
+        self.read_auth(caller, permissions).await
+    }
+
+    /// A linearizable read of users and roles.
+    async fn read_auth<R: Send + 'static>(
+        &self,
+        caller: &Caller,
+        read: impl FnOnce(&Auth, Option<&Requester>) -> Result<R, AuthError> + Send + 'static,
+    ) -> Result<Reply<R>, Error> {
+        let permit = self.gate.admit(caller).await?;
+        let found = permit.read(false, Rows::InMemory, move |kv, who| {
+            let (revision, value) = (kv.revision(), read(kv.auth(), who)?);
+            Ok(Reply { revision, value })
+        });
+        found.await
+    }
+}

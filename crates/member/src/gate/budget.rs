@@ -1,0 +1,342 @@
+//! The memory budget of a member. One limit is divided into a baseline, the store's cache, and pools from which
+//! memory is reserved on behalf of clients.
+//!
+//! A request may wait for a pool only while it holds nothing of that pool or of a later one, in the order
+//! requests, views, responses. So waiting cannot deadlock. Whatever is held while a client is awaited is covered
+//! by a [`Transfer`], so that the client cannot hold it indefinitely.
+
+mod link;
+mod message;
+mod pool;
+
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use quorate::MetricsText;
+use quorate_env::HashMap;
+use quorate_kv::ReadView;
+use quorate_kv::watch::{HubOptions, Meter};
+
+pub use crate::error::MemoryError;
+pub use crate::memory_limit::{LimitTooSmall, MemoryLimit};
+pub use link::{Link, Transfer};
+pub use message::{Payload, Received, Upload};
+pub use pool::Reservation;
+pub(crate) use pool::{Lane, Pool};
+
+const MIB: usize = 1 << 20;
+
+/// Requests and responses up to this size are not accounted: they take about as much as their stream itself.
+pub const UNACCOUNTED_BYTES: usize = 4 << 10;
+
+/// Requests that need at most this much memory pass the queue of larger ones.
+const SMALL_REQUEST: usize = 256 << 10;
+
+/// Like quick reads, results that need at most this much memory do not queue behind lists. It allows for one
+/// value of the default maximum size.
+const SMALL_RESULT: usize = 5 * MIB;
+
+/// The pools of one member.
+#[derive(Debug)]
+pub struct Budget {
+    limit: MemoryLimit,
+    cache_bytes: usize,
+    /// What the baseline and the cache leave of the limit.
+    pub(crate) spare_bytes: usize,
+    stall_timeout: Duration,
+    /// What has been received of requests that wait for `requests`.
+    queued: Arc<Pool>,
+    /// Requests that are being received, decoded or replicated.
+    requests: Arc<Pool>,
+    /// The store's in-memory tables that views keep alive.
+    pub(crate) views: Arc<Pool>,
+    /// The reservations in `views`, by the address of their table.
+    pinned: Mutex<HashMap<usize, Weak<Reservation>>>,
+    /// Responses that are being read, encoded or sent.
+    pub(crate) responses: Arc<Pool>,
+    /// Events on their way to watchers. Nothing waits for these: watchers fall back to history instead.
+    pub(crate) events: Meter,
+    pub(crate) event_capacity: usize,
+    refusals: AtomicU64,
+    stalls: AtomicU64,
+}
+
+fn request_lane(bytes: usize) -> Lane {
+    if bytes <= SMALL_REQUEST {
+        Lane::Small
+    } else {
+        Lane::Large
+    }
+}
+
+impl Budget {
+    pub(crate) fn new(limit: MemoryLimit, stall_timeout: Duration) -> Budget {
+        // The process, the log's cache, Raft's queues, the store's in-memory tables and the allocator's slack.
+        let eighth = limit.bytes() / 8;
+        let baseline = 80 * MIB + eighth + eighth.min(48 * MIB);
+        let percent = |share: usize| (limit.bytes() - baseline) / 100 * share;
+        // The shares leave a reserve of at least half the cache's size. The allocator keeps pages that one
+        // thread has read and another has evicted.
+        let cache_bytes = percent(30).saturating_sub(32 * MIB).max(16 * MIB);
+        Budget {
+            limit,
+            cache_bytes,
+            spare_bytes: percent(100) - cache_bytes,
+            stall_timeout,
+            queued: Pool::new(percent(6)),
+            requests: Pool::new(percent(14)),
+            views: Pool::new(percent(7)),
+            pinned: Mutex::default(),
+            responses: Pool::new(percent(20)),
+            events: Meter::default(),
+            event_capacity: percent(8),
+            refusals: AtomicU64::new(0),
+            stalls: AtomicU64::new(0),
+        }
+    }
+
+    /// The limit.
+    pub fn limit(&self) -> MemoryLimit {
+        self.limit
+    }
+
+    /// Fits the store's cache and tables to the limit.
+    pub(crate) fn store_options(&self, options: quorate_kv::Options) -> quorate_kv::Options {
+        let backlog_bytes = options.backlog_bytes.min(self.limit.bytes() / 16);
+        quorate_kv::Options {
+            cache_bytes: self.cache_bytes,
+            flush_bytes: options.flush_bytes.min(backlog_bytes / 2),
+            backlog_bytes,
+            recent_bytes: options.recent_bytes.min(self.limit.bytes() / 32),
+            event_bytes: options.event_bytes.min(self.event_capacity / 2),
+            ..options
+        }
+    }
+
+    /// The part of the baseline for log entries that a lagging member needs. A small limit has none to spare.
+    pub(crate) fn log_overflow(&self) -> usize {
+        (self.limit.bytes().saturating_sub(512 * MIB) / 16).min(64 * MIB)
+    }
+
+    /// Fits the queues of watchers to the limit.
+    pub(crate) fn hub_options(&self, options: HubOptions) -> HubOptions {
+        HubOptions {
+            queue_bytes: options.queue_bytes.min(self.event_capacity / 64),
+            stream_bytes: options.stream_bytes.min(self.event_capacity / 16),
+            history_bytes: options.history_bytes.min(self.event_capacity / 64),
+            ..options
+        }
+    }
+
+    pub(crate) fn events_are_full(&self) -> bool {
+        self.events.bytes() >= self.event_capacity
+    }
+
+    /// Whether new events go to the watchers. They may overdraw their share, which reads of history may not, so watchers
+    /// that keep up do not wait for those that have filled it.
+    pub(crate) fn admits_new_events(&self) -> bool {
+        self.events.bytes() < self.event_capacity / 2 * 3
+    }
+
+    /// How many bytes of a request the transport should accept before the request is admitted.
+    pub fn receive_window(&self) -> usize {
+        (self.queued.capacity() / 128).clamp(64 << 10, MIB)
+    }
+
+    /// Reserves `bytes` for a request. While it waits for them, the transport holds `buffered` bytes of it.
+    ///
+    /// # Errors
+    /// If the request can never fit, or too many are waiting.
+    pub async fn admit(
+        &self,
+        link: &Link,
+        buffered: usize,
+        bytes: usize,
+    ) -> Result<Reservation, MemoryError> {
+        let lane = request_lane(bytes);
+        if let Some(reservation) = self.requests.try_reserve(lane, bytes) {
+            return Ok(reservation);
+        }
+        if bytes > self.max_request() {
+            return Err(self.refuse(MemoryError::Request));
+        }
+        let queued = self
+            .queued
+            .try_reserve(Lane::Small, buffered)
+            .zip(link.queue(buffered));
+        let _queued = queued.ok_or_else(|| self.refuse(MemoryError::Overloaded))?;
+        Ok(self.requests.reserve(lane, bytes).await)
+    }
+
+    /// Grows a connection's reservation for requests to `bytes`, if that needs no waiting.
+    pub fn try_admit(&self, held: &mut Option<Reservation>, bytes: usize) -> bool {
+        let missing = bytes.saturating_sub(held.as_ref().map_or(0, Reservation::bytes));
+        if missing == 0 {
+            return true;
+        }
+        let Some(more) = self.requests.try_reserve(request_lane(bytes), missing) else {
+            return false;
+        };
+        match held {
+            Some(held) => held.merge(more),
+            None => *held = Some(more),
+        }
+        true
+    }
+
+    /// The most memory that one request can get.
+    pub fn max_request(&self) -> usize {
+        self.requests.max(Lane::Large)
+    }
+
+    /// Waits for memory for a small response that is about to be encoded.
+    pub async fn reserve_response(&self, bytes: usize) -> Reservation {
+        self.responses.reserve(Lane::Small, bytes).await
+    }
+
+    /// Waits for memory for a result of known size that is built as a whole.
+    ///
+    /// # Errors
+    /// If slow downloads hold the memory for too long.
+    pub async fn reserve_result(&self, bytes: usize) -> Result<Reservation, MemoryError> {
+        let pool = &self.responses;
+        if bytes <= SMALL_RESULT && pool.admits_quick(bytes) {
+            return Ok(pool.charge(bytes));
+        }
+        // Its client cannot ask for less, so one result at a time may overdraw the pool.
+        let mut memory = if bytes <= SMALL_RESULT {
+            pool.reserve(Lane::Small, bytes.min(pool.capacity() / 8)).await
+        } else {
+            let required = bytes.min(pool.capacity() / 2);
+            self.reserve_whole(required..=required).await?
+        };
+        memory.resize(bytes);
+        Ok(memory)
+    }
+
+    /// Reserves as many of `bytes` as are free, for a response that is built as a whole.
+    pub(crate) async fn reserve_whole(
+        &self,
+        bytes: RangeInclusive<usize>,
+    ) -> Result<Reservation, MemoryError> {
+        // Connections that have stalled are closed within this time. A client that still holds memory then is reading slowly.
+        let max_wait = self.stall_timeout / 3 * 2;
+        let reserved = self.responses.reserve_whole(bytes, max_wait).await;
+        reserved.ok_or_else(|| self.refuse(MemoryError::Overloaded))
+    }
+
+    /// Accounts for bytes of a response that exist already.
+    pub fn charge_response(&self, bytes: usize) -> Reservation {
+        self.responses.charge(bytes)
+    }
+
+    /// Like [`charge_response`](Budget::charge_response), unless the bytes are too few to count.
+    pub fn charge_if_large(&self, bytes: usize) -> Option<Reservation> {
+        (bytes > UNACCOUNTED_BYTES).then(|| self.charge_response(bytes))
+    }
+
+    /// Accounts for the tables that a view keeps alive. Views that share a table share its reservation.
+    #[doc(hidden)]
+    pub fn pin(&self, view: &ReadView) -> Vec<Arc<Reservation>> {
+        let mut pinned = self.pinned.lock().unwrap_or_else(PoisonError::into_inner);
+        pinned.retain(|_, reservation| reservation.strong_count() > 0);
+        let pin = |(address, bytes)| {
+            let shared = pinned.get(&address).and_then(Weak::upgrade);
+            let reservation = shared.unwrap_or_else(|| Arc::new(self.views.charge(bytes)));
+            pinned.insert(address, Arc::downgrade(&reservation));
+            reservation
+        };
+        view.pinned_memory().map(pin).collect()
+    }
+
+    /// Counts a refusal and returns its error.
+    pub(crate) fn refuse(&self, error: fn(MemoryLimit) -> MemoryError) -> MemoryError {
+        self.count_refusals(1);
+        error(self.limit)
+    }
+
+    pub(crate) fn count_refusals(&self, count: usize) {
+        self.refusals.fetch_add(count as u64, Relaxed);
+    }
+
+    /// How many requests were refused and watchers canceled because of the limit.
+    pub fn refusals(&self) -> u64 {
+        self.refusals.load(Relaxed)
+    }
+
+    /// How many connections were closed because they had stalled.
+    pub fn stalled_connections(&self) -> u64 {
+        self.stalls.load(Relaxed)
+    }
+
+    /// Whether any request waits for memory.
+    #[doc(hidden)]
+    pub fn has_waiters(&self) -> bool {
+        let pools = [&self.requests, &self.views, &self.responses];
+        pools.iter().any(|pool| pool.waiting() > 0)
+    }
+
+    fn is_contended(&self) -> bool {
+        self.has_waiters() || self.events_are_full()
+    }
+
+    /// Completes when a transfer on `link` has stalled. The caller must then close the connection.
+    pub async fn stalled(&self, link: &Link) {
+        link.stalled(self.stall_timeout, || self.is_contended()).await;
+        self.stalls.fetch_add(1, Relaxed);
+    }
+
+    #[doc(hidden)]
+    pub fn render(&self, page: &mut MetricsText) {
+        page.gauge(
+            "quorate_memory_limit_bytes",
+            "The memory limit.",
+            self.limit.bytes(),
+        );
+        page.gauge(
+            "quorate_memory_cache_capacity_bytes",
+            "The maximum size of the store's cache.",
+            self.cache_bytes,
+        );
+        let of = |name, pool: &Pool| (name, [pool.capacity(), pool.used(), pool.waiting()]);
+        let pools = [
+            of("queued", &self.queued),
+            of("requests", &self.requests),
+            of("views", &self.views),
+            of("responses", &self.responses),
+            ("events", [self.event_capacity, self.events.bytes(), 0]),
+        ];
+        let families = [
+            (
+                "quorate_memory_pool_capacity_bytes",
+                "The size of each memory pool.",
+            ),
+            (
+                "quorate_memory_pool_used_bytes",
+                "Bytes reserved from each memory pool.",
+            ),
+            (
+                "quorate_memory_pool_waiting",
+                "Requests that wait for each memory pool.",
+            ),
+        ];
+        for (at, (name, help)) in families.into_iter().enumerate() {
+            page.family(name, "gauge", help);
+            for (pool, values) in pools {
+                page.sample(name, &format!("pool=\"{pool}\""), values[at]);
+            }
+        }
+        page.counter(
+            "quorate_memory_refusals_total",
+            "Requests refused and watchers cancelled because of the memory limit.",
+            self.refusals.load(Relaxed),
+        );
+        page.counter(
+            "quorate_stalled_connections_total",
+            "Client connections closed because a request or response made no progress.",
+            self.stalls.load(Relaxed),
+        );
+    }
+}

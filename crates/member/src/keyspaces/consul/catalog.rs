@@ -1,0 +1,187 @@
+//! The requests for Consul's catalog. A caller's token is `USER:PASSWORD`, as for keys.
+
+use std::hash::BuildHasher;
+use std::sync::Arc;
+
+use quorate_base::StateMachine;
+use quorate_env::RandomState;
+use quorate_kv::consul::State;
+use quorate_kv::consul::catalog::{
+    Agent, Command, FEATURE_LEVEL, Id, Kind, Listing, Proposal, Query, Rejection, Report, Resolved, Status,
+    Update, truncated,
+};
+use quorate_kv::reserved::Limit;
+use quorate_kv::{Access, Kv, Requester};
+
+use super::reads::{as_user, read_as, read_consul};
+use super::{Charged, QueryOptions, RESPONSE_COPIES, checks};
+use crate::gate::caller::ANONYMOUS;
+use crate::gate::permit::Permit;
+use crate::{Caller, Code, Consul, Error};
+
+/// Monitored checks may take this fraction of the memory limit.
+const MEMORY_SHARE: usize = 16;
+
+impl Consul {
+    /// Like [`consul_query`](Consul::consul_query), for the catalog.
+    ///
+    /// # Errors
+    /// As for that method.
+    pub async fn catalog_query(
+        &self,
+        caller: &Caller,
+        query: Query,
+        options: QueryOptions,
+    ) -> Result<Charged<Listing>, Error> {
+        let (rows, query) = ((query.index_row(), false), Arc::new(query));
+        let read = move |state: State<'_>, known, limit: &mut Limit| state.catalog(&query, known, limit);
+        self.read_blocking(caller, rows, options, read, |listing| listing.index, |_, _| ())
+            .await
+    }
+
+    /// The records of an agent, with the latest outputs of their checks.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn agent_checks(&self, caller: &Caller, agent: Agent) -> Result<Charged<Listing>, Error> {
+        let mut found = self
+            .catalog_query(caller, Query::Agent(agent), QueryOptions::default())
+            .await?;
+        let permit = self.gate.admit(caller).await?;
+        checks::refresh_outputs(self, permit, &mut found.value, &mut found.memory).await?;
+        Ok(found)
+    }
+
+    /// The instances of a service in this member's state, for DNS, which has no users. Unless the index
+    /// exceeds `known`, the result has nothing else.
+    ///
+    /// # Errors
+    /// If this member does not have the cluster's state.
+    pub async fn public_instances(&self, service: String, known: u64) -> Result<Charged<Listing>, Error> {
+        let (permit, query) = (
+            self.gate.admit_read(&ANONYMOUS, true).await?,
+            Query::Service(service),
+        );
+        let read = move |state: State<'_>, limit: &mut Limit| state.public_catalog(&query, known, limit);
+        read_as(permit, None, true, 2, &read).await
+    }
+
+    /// Finds the instance or check that an agent call means.
+    ///
+    /// # Errors
+    /// See [`Error`]. The caller must have `access` to what is found.
+    pub async fn resolve_in_catalog(
+        &self,
+        caller: &Caller,
+        agent: Agent,
+        id: Id,
+        access: Access,
+    ) -> Result<Resolved, Error> {
+        let read = move |state: State<'_>, limit: &mut Limit| state.resolve(&agent, &id, access, limit);
+        let (found, _) = read_consul(self.gate.admit(caller).await?, false, RESPONSE_COPIES, read).await?;
+        Ok(found.value)
+    }
+
+    /// Changes the catalog.
+    ///
+    /// # Errors
+    /// See [`Error`]. After [`Error::OutcomeUnknown`] the command may have been executed.
+    pub async fn change_catalog(
+        &self,
+        caller: &Caller,
+        mut command: Command,
+    ) -> Result<Result<(), Rejection>, Error> {
+        let permit = self.gate.admit(caller).await?;
+        let has_level = || permit.store().handle.feature_level() >= FEATURE_LEVEL;
+        if !has_level() {
+            permit.store().sync().await?;
+        }
+        if !has_level() {
+            let message = "services can be registered only after 'quorate upgrade finalize'".into();
+            return Err(Error::Refused {
+                code: Code::FailedPrecondition,
+                message,
+            });
+        }
+        match &mut command {
+            Command::Register(register) => {
+                register.max_monitored_bytes = (self.gate.budget.limit().bytes() / MEMORY_SHARE) as u64
+            }
+            // Only the leader's own reports need no permission.
+            Command::Report(report) => report.term = 0,
+            Command::Deregister(_) => {}
+        }
+        let write = |who: Option<Requester>| async {
+            self.gate.auth.state().check_user(who.as_ref())?;
+            if command.takes_space() {
+                self.gate.check_room()?;
+            }
+            self.gate.pace_write().await;
+            propose(permit, who, command.clone()).await
+        };
+        Ok(as_user(permit, write).await?.0)
+    }
+
+    /// Restarts the TTL of a check and sets its status. Only a change of status goes through the log. A check of
+    /// another kind counts as missing.
+    ///
+    /// # Errors
+    /// As for [`change_catalog`](Consul::change_catalog).
+    pub async fn report_check(
+        &self,
+        caller: &Caller,
+        agent: Agent,
+        id: &str,
+        status: Status,
+        output: &str,
+    ) -> Result<Resolved, Error> {
+        // This read confirms the leader, so any later one restarts the TTL after the call has begun.
+        let resolved = self
+            .resolve_in_catalog(caller, agent, Id::Check(id.to_owned()), Access::Write)
+            .await?;
+        let Resolved::Found(record) = &resolved else {
+            return Ok(resolved);
+        };
+        let Some(check) = record
+            .check(id)
+            .filter(|check| check.definition.kind() == Kind::Ttl)
+        else {
+            return Ok(Resolved::Missing);
+        };
+        let update = Update {
+            row: record.row(),
+            check_id: id.to_owned(),
+            status: status.into(),
+            output: truncated(output),
+            ..Update::default()
+        };
+        if check.status() == status && checks::renew(self, self.gate.admit(caller).await?, &update).await? {
+            return Ok(resolved);
+        }
+        let report = Command::Report(Report {
+            term: 0,
+            updates: vec![update],
+        });
+        Ok(self
+            .change_catalog(caller, report)
+            .await?
+            .map_or(Resolved::Missing, |()| resolved))
+    }
+}
+
+pub(super) async fn propose(
+    permit: Permit<'_>,
+    who: Option<Requester>,
+    command: Command,
+) -> Result<Result<(), Rejection>, Error> {
+    let entry = Proposal {
+        id: RandomState::default().hash_one(0),
+        command: Some(command),
+    }
+    .to_entry(who.as_ref());
+    let apply = |kv: &mut Kv, at, entry: &_| (kv.apply(at, entry), Some(kv.take_catalog_rejection()));
+    let (_, rejection) = permit.store().propose_with(entry, apply, |_, _| ()).await?;
+    Ok(rejection
+        .ok_or_else(Error::mismatched_response)?
+        .map_or(Ok(()), Err))
+}

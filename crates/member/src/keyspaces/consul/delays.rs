@@ -1,0 +1,90 @@
+//! Ends lock-delays. The state machine has no clock, so the leader does this, whether or not it listens for Consul
+//! clients. It counts from the time at which it finds a delay, so a change of leader can only prolong one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_env::HashMap;
+use quorate_kv::consul::Command;
+use tokio::time::Instant;
+
+use crate::gate::caller::ANONYMOUS;
+use crate::store::batches;
+use crate::{Consul, Error};
+
+/// How often a follower checks whether it leads, and the pause after an error.
+const RETRY: Duration = Duration::from_millis(250);
+
+/// Each search reads all delays. The pause after it is this many times as long, up to a maximum.
+const PAUSE_FACTOR: u32 = 10;
+const MAX_PAUSE: Duration = Duration::from_secs(1);
+
+/// The size of the keys in one command.
+const COMMAND_BYTES: usize = 32 << 10;
+
+/// When each delay ends, by its key and revision.
+type Deadlines = HashMap<(Bytes, i64), Instant>;
+
+/// Runs until the server ends.
+pub(crate) async fn run(consul: Arc<Consul>) {
+    consul.gate.reserved_keys_in_use().await;
+    let mut deadlines = Deadlines::default();
+    let mut is_failing = false;
+    loop {
+        while consul.leader() != Some(consul.id()) {
+            deadlines.clear();
+            is_failing = false;
+            tokio::time::sleep(RETRY).await;
+        }
+        if let Err(error) = end_due(&consul, &mut deadlines).await {
+            // One warning per series of failures. After a loss of leadership, the successor ends the delays.
+            if !is_failing && consul.leader() == Some(consul.id()) {
+                tracing::warn!(%error, "cannot end Consul lock-delays: retrying");
+            }
+            is_failing = true;
+            tokio::time::sleep(RETRY).await;
+            continue;
+        }
+        is_failing = false;
+        // Followers are notified of new delays too, so this task need not watch for a change of leader.
+        let new_delays = consul.state.waiters.new_delays.notified();
+        match deadlines.values().min() {
+            Some(next) => drop(tokio::time::timeout_at(*next, new_delays).await),
+            None => new_delays.await,
+        }
+    }
+}
+
+async fn end_due(consul: &Consul, deadlines: &mut Deadlines) -> Result<(), Error> {
+    let permit = consul.gate.admit_local(&ANONYMOUS).await?;
+    let search = permit.scan_reserved(|view| {
+        let started = Instant::now();
+        Ok((view.consul(None).delays()?, started.elapsed()))
+    });
+    let (delays, searched) = search.await?;
+    let (now, known) = (Instant::now(), std::mem::take(deadlines));
+    let mut due = Vec::new();
+    for (key, delay) in delays {
+        let id = (key, delay.revision);
+        let deadline = known
+            .get(&id)
+            .copied()
+            .unwrap_or(now + Duration::from_millis(delay.millis));
+        if deadline <= now {
+            due.push(id.clone());
+        }
+        deadlines.insert(id, deadline);
+    }
+    let max_bytes = COMMAND_BYTES.min(consul.max_request_bytes() / 4);
+    for batch in batches(due, max_bytes, |(key, _)| key.len() + 12) {
+        consul
+            .propose_consul(permit, None, Command::EndDelays(batch.clone()))
+            .await?;
+        for id in &batch {
+            deadlines.remove(id);
+        }
+    }
+    tokio::time::sleep_until(now + (searched * PAUSE_FACTOR).min(MAX_PAUSE)).await;
+    Ok(())
+}

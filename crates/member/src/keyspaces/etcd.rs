@@ -1,0 +1,32 @@
+//! etcd's keyspace: keys, leases and watches.
+
+pub(crate) mod hub;
+pub(crate) mod keys;
+pub(crate) mod leases;
+pub(crate) mod watch;
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use crate::Common;
+
+/// The requests of etcd's clients for keys, leases and watches.
+#[derive(Clone)]
+pub struct Etcd {
+    pub(crate) common: Common,
+    pub(crate) state: Arc<Shared>,
+}
+
+impl Deref for Etcd {
+    type Target = Common;
+
+    fn deref(&self) -> &Common {
+        &self.common
+    }
+}
+
+pub(crate) struct Shared {
+    pub hub: hub::HubClient,
+    pub permitted: leases::permitted::Permitted,
+    pub lease_sizes: leases::sizes::Sizes,
+}

@@ -1,0 +1,433 @@
+//! Watch fan-out. One task owns the [`Hub`]. It feeds the hub with applied events and with history, and puts
+//! the hub's responses into the streams' sinks. Applying only puts batches into a channel and never waits
+//! for a watcher. The hub in `quorate-kv` decides which watcher gets which event.
+//!
+//! Memory is bounded. A stream's queue holds a few responses; when it is full, the task adds nothing until
+//! the client has taken one. A watcher whose queue in the hub is full reads history instead.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate::Handle;
+use quorate_kv::keyspace::Horizons;
+use quorate_kv::watch::{Charge, Hub, Portion, StreamId, WatchRequest, WatchResponse};
+use quorate_kv::{Access, Auth, AuthError, EventBatch, History, Requester};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
+
+use crate::Error;
+use crate::gate::auth::WatchOwner;
+use crate::gate::budget::Budget;
+use crate::store::blocking_read;
+use crate::store::machine::KvMachine;
+use progress::ProgressTimers;
+use survey::{Survey, Surveyed};
+
+mod progress;
+pub(crate) mod queue;
+mod survey;
+
+/// Clients' requests that wait for the hub.
+const REQUEST_QUEUE: usize = 1024;
+
+/// Batches of events that the task takes at once.
+const MAX_BATCHES: usize = 128;
+
+/// The pause before history that could not be read is read again.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The pause between two checks whether there is memory for history again.
+const MEMORY_POLL: Duration = Duration::from_millis(20);
+
+/// Without streams, events are taken at most this often. A request takes them at once.
+const UNWATCHED_PAUSE: Duration = Duration::from_millis(50);
+
+/// A batch of events that counts against the budget until the hub has seen it.
+pub(crate) type ChargedBatch = (Arc<EventBatch>, Charge);
+
+/// The hub's end of a stream: a [`WatchSink`](crate::WatchSink) and its queue, whatever the sink produces.
+pub(crate) trait Outlet: Send {
+    /// Queues the responses that `next` returns, as far as there is room. Returns `false` if the stream has been
+    /// dropped.
+    fn fill(&mut self, next: &mut dyn FnMut() -> Option<WatchResponse>) -> bool;
+
+    fn cancel_reason(&self, error: AuthError) -> &'static str;
+
+    /// The revision of a watcher's first event in the queue.
+    fn unread_from(&self, watch_id: i64) -> Option<i64>;
+
+    /// The size of all events in the queue.
+    fn unread_bytes(&self) -> usize;
+
+    /// Ends the stream after the queued responses, with an error if there is one.
+    fn end(self: Box<Self>, error: Option<Error>);
+}
+
+/// What streams ask of the hub's task.
+pub(crate) enum HubRequest {
+    Open {
+        out: Box<dyn Outlet>,
+        address: Option<IpAddr>,
+        reply: oneshot::Sender<StreamId>,
+    },
+    Create(StreamId, WatchRequest, WatchOwner),
+    Cancel(StreamId, i64),
+    Progress(StreamId),
+    End(StreamId, Option<Error>),
+    Survey(Box<Survey>, oneshot::Sender<Surveyed>),
+}
+
+/// Sent by a [`WatchStream`](crate::WatchStream). At most one of each kind is under way for a stream, so the channel needs no
+/// bound.
+pub(crate) enum Signal {
+    /// The stream's queue was full and has room again.
+    Room(StreamId),
+    Close(StreamId),
+}
+
+/// Access to the hub's task.
+#[derive(Clone, Debug)]
+pub struct HubClient {
+    pub(crate) requests: mpsc::Sender<HubRequest>,
+    pub(crate) signals: mpsc::UnboundedSender<Signal>,
+    stream_count: Arc<AtomicUsize>,
+    /// Synced watchers, and those that read older events.
+    watchers: Arc<[AtomicUsize; 2]>,
+}
+
+impl HubClient {
+    /// The numbers of synced watchers and of those that read older events, for the metrics.
+    pub fn watchers(&self) -> (usize, usize) {
+        (self.watchers[0].load(Relaxed), self.watchers[1].load(Relaxed))
+    }
+
+    /// The number of open streams, for the metrics.
+    pub fn streams(&self) -> usize {
+        self.stream_count.load(Relaxed)
+    }
+}
+
+/// The task's end of a client's stream.
+struct OpenStream {
+    /// The user for whom the last watcher was created.
+    owner: Option<String>,
+    address: Option<IpAddr>,
+    out: Box<dyn Outlet>,
+}
+
+/// Why a watcher is canceled that wants more of one revision than fits in memory.
+const TOO_LARGE: &str = "etcdserver: the events of one revision need more memory than --memory-limit allows";
+
+/// The result of a read for watchers that lag.
+enum Read {
+    History(History, Horizons),
+    /// This revision is too large to read for all watchers at once.
+    Oversized(i64),
+    Portion(Portion),
+}
+
+type HistoryRead = Pin<Box<dyn Future<Output = Result<Read, Error>> + Send>>;
+
+/// The task's state.
+pub(crate) struct HubTask {
+    hub: Hub,
+    budget: Arc<Budget>,
+    streams: BTreeMap<StreamId, OpenStream>,
+    history_read: Option<HistoryRead>,
+    handle: Handle<KvMachine>,
+    progress: ProgressTimers,
+    requests: mpsc::Receiver<HubRequest>,
+    signals: mpsc::UnboundedReceiver<Signal>,
+    events: mpsc::UnboundedReceiver<ChargedBatch>,
+    stream_count: Arc<AtomicUsize>,
+    watchers: Arc<[AtomicUsize; 2]>,
+    /// Users and roles, published before the events that follow their change.
+    auth: watch::Receiver<Arc<Auth>>,
+}
+
+/// Connects a hub with the node and the streams. `events` must hold every batch applied since the store was
+/// opened at the hub's revisions.
+pub(crate) fn connect(
+    hub: Hub,
+    budget: Arc<Budget>,
+    handle: Handle<KvMachine>,
+    progress: Duration,
+    events: mpsc::UnboundedReceiver<ChargedBatch>,
+    auth: watch::Receiver<Arc<Auth>>,
+) -> (HubClient, HubTask) {
+    let (requests, requests_in) = mpsc::channel(REQUEST_QUEUE);
+    let (signals, signals_in) = mpsc::unbounded_channel();
+    let (stream_count, watchers) = (Arc::new(AtomicUsize::new(0)), Arc::default());
+    let task = HubTask {
+        hub,
+        budget,
+        streams: BTreeMap::new(),
+        history_read: None,
+        handle,
+        progress: ProgressTimers::new(progress),
+        requests: requests_in,
+        signals: signals_in,
+        events,
+        stream_count: stream_count.clone(),
+        watchers: Arc::clone(&watchers),
+        auth,
+    };
+    (
+        HubClient {
+            requests,
+            signals,
+            stream_count,
+            watchers,
+        },
+        task,
+    )
+}
+
+impl HubTask {
+    /// Runs until the state machine is gone.
+    pub async fn run(mut self) {
+        let mut batches = Vec::with_capacity(MAX_BATCHES);
+        let mut progress_timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
+        let mut paused_until = None;
+        loop {
+            let due = self.progress.next();
+            if let Some(due) = due
+                && due != progress_timer.deadline()
+            {
+                progress_timer.as_mut().reset(due);
+            }
+            let pause = paused_until.take();
+            let events = async {
+                if let Some(until) = pause {
+                    tokio::time::sleep_until(until).await;
+                }
+                self.events.recv_many(&mut batches, MAX_BATCHES).await
+            };
+            quorate_env::select! {
+                taken = events => {
+                    if taken == 0 {
+                        return;
+                    }
+                    self.publish(batches.drain(..));
+                    if self.streams.is_empty() && taken < MAX_BATCHES {
+                        paused_until = Some(Instant::now() + UNWATCHED_PAUSE);
+                    }
+                }
+                Some(request) = self.requests.recv() => {
+                    // The client may know of the events that are here now, and a new watcher gets only later
+                    // ones.
+                    for _ in 0..self.events.len() {
+                        if let Ok(batch) = self.events.try_recv() {
+                            self.publish([batch]);
+                        }
+                    }
+                    self.on_request(request);
+                }
+                Some(signal) = self.signals.recv() => match signal {
+                    Signal::Room(stream) => self.deliver(stream),
+                    Signal::Close(stream) => self.close(stream),
+                },
+                read = finished(&mut self.history_read) => self.on_history(read),
+                () = progress_timer.as_mut(), if due.is_some() => {
+                    while let Some(stream) = self.progress.take(Instant::now()) {
+                        self.hub.notify_progress(stream);
+                    }
+                }
+                Ok(()) = self.auth.changed() => {
+                    self.auth.mark_changed();
+                    self.check_owners();
+                }
+            }
+            for stream in self.hub.take_overrun() {
+                self.end(stream, Some(Error::WatchOverrun));
+            }
+            for stream in self.hub.take_ready() {
+                self.deliver(stream);
+            }
+            self.read_history();
+            let (synced, behind) = self.hub.watchers();
+            self.watchers[0].store(synced, Relaxed);
+            self.watchers[1].store(behind, Relaxed);
+        }
+    }
+
+    fn publish(&mut self, batches: impl IntoIterator<Item = ChargedBatch>) {
+        self.check_owners();
+        batches
+            .into_iter()
+            .for_each(|(batch, _charge)| self.hub.publish(&batch));
+    }
+
+    fn on_request(&mut self, request: HubRequest) {
+        match request {
+            HubRequest::Open { out, address, reply } => {
+                let id = self.hub.open();
+                let owner = None;
+                self.streams.insert(id, OpenStream { owner, address, out });
+                self.progress.schedule(id, Instant::now());
+                self.stream_count.store(self.streams.len(), Relaxed);
+                if reply.send(id).is_err() {
+                    self.close(id);
+                }
+            }
+            HubRequest::Create(stream, request, owner) if self.streams.contains_key(&stream) => {
+                self.create(stream, request, owner)
+            }
+            HubRequest::Cancel(stream, id) if self.streams.contains_key(&stream) => {
+                self.hub.cancel(stream, id)
+            }
+            HubRequest::Progress(stream) if self.streams.contains_key(&stream) => {
+                self.hub.request_progress(stream)
+            }
+            HubRequest::End(stream, error) => self.end(stream, error),
+            // The caller may have given up.
+            HubRequest::Survey(survey, reply) => drop(reply.send(self.survey(survey))),
+            // The stream has been closed in the meantime.
+            HubRequest::Create(..) | HubRequest::Cancel(..) | HubRequest::Progress(..) => {}
+        }
+    }
+
+    /// Creates a watcher if its owner may read the keys.
+    fn create(&mut self, stream: StreamId, request: WatchRequest, owner: WatchOwner) {
+        self.check_owners();
+        let auth = self.auth.borrow().clone();
+        let key = match request.key.is_empty() {
+            true => Bytes::from_static(b"\0"),
+            false => request.key.clone(),
+        };
+        let may = owner.and_then(|owner| {
+            auth.check_keys(owner.as_ref(), Access::Read, &key, &request.range_end)?;
+            Ok(owner)
+        });
+        match may {
+            Ok(owner) => {
+                if let Some(open) = self.streams.get_mut(&stream) {
+                    open.owner = owner.map(|owner| owner.user);
+                }
+                self.hub.create(stream, request);
+            }
+            // etcd refuses such a revision first.
+            Err(_) if request.start_revision < 0 => self.hub.create(stream, request),
+            Err(error) => {
+                let reason = self.streams[&stream].out.cancel_reason(error);
+                self.hub.refuse(stream, reason);
+            }
+        }
+    }
+
+    /// Cancels the watchers whose owners may not read the keys any more. No event that was applied after the
+    /// change is delivered to them, since this runs before each delivery.
+    fn check_owners(&mut self) {
+        if !self.auth.has_changed().unwrap_or(false) {
+            return;
+        }
+        let auth = self.auth.borrow_and_update().clone();
+        if !auth.is_enabled() {
+            return;
+        }
+        let streams = &self.streams;
+        self.hub.cancel_if(|stream, key, range_end| {
+            let open = streams.get(&stream)?;
+            let revision = auth.revision();
+            let owner = open.owner.clone().map(|user| Requester { user, revision });
+            let may = auth.check_keys(owner.as_ref(), Access::Read, key, range_end);
+            may.err().map(|error| open.out.cancel_reason(error))
+        });
+    }
+
+    fn close(&mut self, stream: StreamId) {
+        self.end(stream, None);
+    }
+
+    fn end(&mut self, stream: StreamId, error: Option<Error>) {
+        if let Some(open) = self.streams.remove(&stream) {
+            open.out.end(error);
+            self.progress.forget(stream);
+            self.hub.close(stream);
+            self.stream_count.store(self.streams.len(), Relaxed);
+        }
+    }
+
+    /// Moves the hub's responses for a stream into its queue, as far as there is room.
+    fn deliver(&mut self, stream: StreamId) {
+        let Some(open) = self.streams.get_mut(&stream) else {
+            return;
+        };
+        if !open.out.fill(&mut || self.hub.next(stream)) {
+            self.close(stream);
+        }
+    }
+
+    /// Starts to read history if a watcher wants it and no read is running.
+    fn read_history(&mut self) {
+        if self.history_read.is_none() {
+            self.read_history_after(Duration::ZERO);
+        }
+    }
+
+    fn read_history_after(&mut self, pause: Duration) {
+        self.history_read = self.hub.wants_history().map(|wanted| {
+            let (handle, budget) = (self.handle.clone(), self.budget.clone());
+            let history_read: HistoryRead = Box::pin(async move {
+                if !pause.is_zero() {
+                    tokio::time::sleep(pause).await;
+                }
+                while budget.events_are_full() {
+                    tokio::time::sleep(MEMORY_POLL).await;
+                }
+                // A larger revision is read on another thread, so that it does not delay commands.
+                let revision_bytes = budget.event_capacity.min(4 * wanted.max_bytes);
+                let read = handle.local(move |machine| {
+                    let kv = machine.kv();
+                    let oversized = Read::Oversized(wanted.from.max(kv.compacted_revision()));
+                    Ok(kv
+                        .history_within(wanted, revision_bytes)?
+                        .map_or(oversized, |history| Read::History(history, kv.horizons())))
+                });
+                read.await?
+            });
+            history_read
+        });
+    }
+
+    fn read_portion(&self, revision: i64) -> HistoryRead {
+        let (handle, laggards) = (self.handle.clone(), self.hub.laggards(revision));
+        let max_bytes = self.budget.event_capacity;
+        Box::pin(async move {
+            let view = handle.local(|machine| machine.kv().read_view()).await?;
+            blocking_read(move || view.portion(laggards, max_bytes).map(Read::Portion)).await
+        })
+    }
+
+    fn on_history(&mut self, read: Result<Read, Error>) {
+        self.history_read = None;
+        self.check_owners();
+        match read {
+            Ok(Read::History(history, horizons)) => {
+                self.hub.observe(&horizons);
+                self.hub.history(&history);
+            }
+            Ok(Read::Oversized(revision)) => self.history_read = Some(self.read_portion(revision)),
+            Ok(Read::Portion(portion)) => self.budget.count_refusals(self.hub.portion(&portion, TOO_LARGE)),
+            // The node is busy, restores a snapshot or stops.
+            Err(Error::NotExecuted(_)) => self.read_history_after(RETRY),
+            Err(error) => {
+                tracing::error!(%error, "cannot read history for watchers: retrying");
+                self.read_history_after(RETRY);
+            }
+        }
+    }
+}
+
+/// The result of the running read. Never completes if none is running.
+async fn finished(history_read: &mut Option<HistoryRead>) -> Result<Read, Error> {
+    match history_read {
+        Some(history_read) => history_read.await,
+        None => std::future::pending().await,
+    }
+}

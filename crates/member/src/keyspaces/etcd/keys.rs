@@ -1,0 +1,457 @@
+//! Requests for keys: put, range, delete, transactions and compaction. Each is admitted and validated here,
+//! then goes through the log or reads the store. The store's rules are in `quorate-kv`.
+
+mod download;
+mod estimate;
+mod pages;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+use quorate_kv::{
+    Access, Applied, Command, DeleteRangeRequest, DeleteRangeResponse, KeyValue, Kv, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, ReadView, RequestOp, Response, ResponseOp, TxnRequest, TxnResponse,
+    reserved,
+};
+
+use crate::gate::auth::USERS_LEVEL;
+use crate::gate::budget::{Budget, MemoryError, Reservation, UNACCOUNTED_BYTES};
+use crate::gate::permit::{Permit, Rows};
+use crate::records::activity::{Kind, Served};
+use crate::records::journal::deleted_by;
+use crate::store::Store;
+use crate::{Caller, Error, Etcd};
+use download::{Source, Written};
+
+pub use download::{Chunks, Download, Encoder};
+pub use pages::Page;
+
+/// The response to a request for keys.
+pub enum Answer<T> {
+    /// It is small enough to encode on an async thread. Keep the reservation until then.
+    Ready(T, Option<Reservation>),
+    /// It may be of any size.
+    Large(Box<Download>),
+}
+
+impl<T> Answer<T> {
+    /// The whole response in memory.
+    async fn collect(self, of_kind: fn(ResponseOp) -> Option<T>) -> Result<T, Error> {
+        match self {
+            Answer::Ready(response, _) => Ok(response),
+            Answer::Large(download) => {
+                of_kind(download.collect().await?).ok_or_else(Error::mismatched_response)
+            }
+        }
+    }
+}
+
+/// The result of a quick read.
+enum Looked<Found, Request> {
+    Found(Found, Option<Reservation>, Request),
+    /// The quick read is left to the client's thread.
+    View(ReadView, Request),
+    /// The read takes longer, or there is no memory for its result now.
+    TooLarge(Request),
+}
+
+impl<Found, Request> Looked<Found, Request> {
+    fn new(budget: &Budget, found: Option<Found>, memory: fn(&Found) -> usize, request: Request) -> Self {
+        let Some(found) = found else {
+            return Looked::TooLarge(request);
+        };
+        let bytes = memory(&found);
+        if bytes <= UNACCOUNTED_BYTES {
+            return Looked::Found(found, None, request);
+        }
+        if budget.responses.admits_quick(bytes) {
+            Looked::Found(found, Some(budget.responses.charge(bytes)), request)
+        } else {
+            Looked::TooLarge(request)
+        }
+    }
+}
+
+fn range_memory(range: &RangeResponse) -> usize {
+    range.kvs.iter().map(KeyValue::memory).sum()
+}
+
+fn read_txn_memory(txn: &TxnResponse) -> usize {
+    let of_op = |op: &ResponseOp| match op {
+        ResponseOp::Range(range) => range_memory(range),
+        ResponseOp::Txn(txn) => read_txn_memory(txn),
+        ResponseOp::Put(_) | ResponseOp::DeleteRange(_) => 0,
+    };
+    txn.responses.iter().map(of_op).sum()
+}
+
+/// Whether a transaction reads a range that surrounds other keyspaces.
+fn crosses_reserved(txn: &TxnRequest) -> bool {
+    txn.compare
+        .iter()
+        .any(|compare| reserved::is_crossed(&compare.key, &compare.range_end))
+        || txn.success.iter().chain(&txn.failure).any(|op| match op {
+            RequestOp::Range(range) => reserved::is_crossed(&range.key, &range.range_end),
+            RequestOp::DeleteRange(delete) => {
+                delete.prev_kv && reserved::is_crossed(&delete.key, &delete.range_end)
+            }
+            RequestOp::Txn(nested) => crosses_reserved(nested),
+            _ => false,
+        })
+}
+
+fn has_deleted(response: &Response) -> bool {
+    match response {
+        Response::DeleteRange(delete) => delete.deleted > 0,
+        Response::Txn(txn) => deleted_by(&txn.responses) > 0,
+        _ => false,
+    }
+}
+
+impl Etcd {
+    /// Writes one key.
+    ///
+    /// # Errors
+    /// See [`Error`]. After [`Error::OutcomeUnknown`] the key may have been written.
+    pub async fn put(&self, caller: &Caller, put: PutRequest) -> Result<PutResponse, Error> {
+        let permit = self.gate.admit(caller).await?;
+        put.check()?;
+        permit.check_space().await?;
+        if !self.state.lease_sizes.try_draw(&self.gate, &put) {
+            Box::pin(self.state.lease_sizes.count(&self.gate, permit, &put)).await?;
+        }
+        match self.write(&Command::Put(put), permit).await? {
+            Answer::Ready(Response::Put(response), _) => Ok(response),
+            _ => Err(Error::mismatched_response()),
+        }
+    }
+
+    /// Deletes a range of keys, and returns the whole response in memory.
+    ///
+    /// # Errors
+    /// As for [`put`](Etcd::put).
+    pub async fn delete_range(
+        &self,
+        caller: &Caller,
+        delete: DeleteRangeRequest,
+    ) -> Result<DeleteRangeResponse, Error> {
+        let of_kind = |response| match response {
+            ResponseOp::DeleteRange(response) => Some(response),
+            _ => None,
+        };
+        self.start_delete_range(caller, delete)
+            .await?
+            .collect(of_kind)
+            .await
+    }
+
+    /// Like [`delete_range`](Etcd::delete_range), but leaves a large response to be streamed.
+    ///
+    /// # Errors
+    /// As for [`put`](Etcd::put).
+    pub async fn start_delete_range(
+        &self,
+        caller: &Caller,
+        delete: DeleteRangeRequest,
+    ) -> Result<Answer<DeleteRangeResponse>, Error> {
+        let permit = self.gate.admit(caller).await?;
+        delete.check()?;
+        if !delete.range_end.is_empty() {
+            Box::pin(self.check_deletes(permit, vec![(delete.key.clone(), delete.range_end.clone())]))
+                .await?;
+        }
+        if delete.prev_kv && reserved::is_crossed(&delete.key, &delete.range_end) {
+            self.gate.adopt_keyspace_rules().await?;
+        }
+        match self.write(&Command::DeleteRange(delete), permit).await? {
+            Answer::Ready(Response::DeleteRange(response), memory) => Ok(Answer::Ready(response, memory)),
+            Answer::Ready(..) => Err(Error::mismatched_response()),
+            Answer::Large(download) => Ok(Answer::Large(download)),
+        }
+    }
+
+    /// Reads a range of keys into memory. The read is linearizable unless `serializable` allows a stale result.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn range(
+        &self,
+        caller: &Caller,
+        range: RangeRequest,
+        serializable: bool,
+    ) -> Result<RangeResponse, Error> {
+        let of_kind = |response| match response {
+            ResponseOp::Range(response) => Some(response),
+            _ => None,
+        };
+        self.start_range(caller, range, serializable)
+            .await?
+            .collect(of_kind)
+            .await
+    }
+
+    /// Like [`range`](Etcd::range), but leaves a large response to be streamed.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn start_range(
+        &self,
+        caller: &Caller,
+        range: RangeRequest,
+        serializable: bool,
+    ) -> Result<Answer<RangeResponse>, Error> {
+        self.member.store_status.operations.ranges.fetch_add(1, Relaxed);
+        let permit = self.gate.admit_read(caller, serializable).await?;
+        range.check()?;
+        let ticket = self.begin_request(Kind::Read);
+        // The node's thread must not wait until a client's thread has read from the disk.
+        let on_node = (!permit.store().off_thread).then(|| self.gate.budget.clone());
+        let quick = permit.read(serializable, Rows::InMemory, move |kv, who| {
+            kv.auth()
+                .check_keys(who, Access::Read, &range.key, &range.range_end)?;
+            Ok(match on_node {
+                Some(budget) => Looked::new(&budget, kv.quick_range(&range)?, range_memory, range),
+                None => Looked::View(kv.read_view_for(&range).unwrap_or_else(|| kv.read_view()), range),
+            })
+        });
+        let mut looked = quick.await?;
+        if let Looked::View(view, range) = looked {
+            looked = Looked::new(&self.gate.budget, view.quick_range(&range)?, range_memory, range);
+        }
+        Ok(match looked {
+            Looked::Found(found, memory, range) => {
+                self.record(&ticket, caller, Served::Range(&range, Some(&found)));
+                Answer::Ready(found, memory)
+            }
+            Looked::View(_, range) | Looked::TooLarge(range) => {
+                let meter = self.record_streamed(&ticket, caller, Served::Range(&range, None));
+                Answer::Large(Download::new(self, Source::Range(caller.clone(), range), meter))
+            }
+        })
+    }
+
+    /// Runs a transaction, and returns the whole response in memory. If it only reads, `serializable` allows a stale
+    /// result.
+    ///
+    /// # Errors
+    /// As for [`put`](Etcd::put).
+    pub async fn txn(
+        &self,
+        caller: &Caller,
+        txn: TxnRequest,
+        serializable: bool,
+    ) -> Result<TxnResponse, Error> {
+        let of_kind = |response| match response {
+            ResponseOp::Txn(response) => Some(*response),
+            _ => None,
+        };
+        self.start_txn(caller, txn, serializable)
+            .await?
+            .collect(of_kind)
+            .await
+    }
+
+    /// Like [`txn`](Etcd::txn), but leaves a large response to be streamed.
+    ///
+    /// # Errors
+    /// As for [`put`](Etcd::put).
+    pub async fn start_txn(
+        &self,
+        caller: &Caller,
+        mut txn: TxnRequest,
+        serializable: bool,
+    ) -> Result<Answer<TxnResponse>, Error> {
+        let permit = self.gate.admit(caller).await?;
+        txn.check_with(self.max_txn_ops())?;
+        if txn.is_read_only() {
+            // There is nothing to replicate.
+            let ticket = self.begin_request(Kind::Read);
+            let budget = self.gate.budget.clone();
+            let quick = permit.read(serializable, Rows::OnDisk, move |kv, who| {
+                kv.check_txn(who, &txn)?;
+                Ok(Looked::new(
+                    &budget,
+                    kv.quick_txn_read(&txn)?,
+                    read_txn_memory,
+                    txn,
+                ))
+            });
+            return Ok(match quick.await? {
+                Looked::Found(response, memory, txn) => {
+                    self.record(&ticket, caller, Served::ReadTxn(&txn, Some(&response)));
+                    Answer::Ready(response, memory)
+                }
+                Looked::View(_, txn) | Looked::TooLarge(txn) => {
+                    let meter = self.record_streamed(&ticket, caller, Served::ReadTxn(&txn, None));
+                    Answer::Large(Download::new(
+                        self,
+                        Source::Txn(caller.clone(), Arc::new(txn)),
+                        meter,
+                    ))
+                }
+            });
+        }
+        if txn.has_put() {
+            permit.check_space().await?;
+        }
+        for branch in [&txn.success, &txn.failure] {
+            for put in estimate::leased_puts(branch) {
+                if !self.state.lease_sizes.try_draw(&self.gate, put) {
+                    Box::pin(self.state.lease_sizes.count(&self.gate, permit, put)).await?;
+                }
+            }
+            let deleted = estimate::deleted_ranges(branch);
+            if !deleted.is_empty() {
+                Box::pin(self.check_deletes(permit, deleted)).await?;
+            }
+        }
+        if crosses_reserved(&txn) {
+            self.gate.adopt_keyspace_rules().await?;
+        }
+        settle_negative_revisions(permit.store(), &mut txn).await?;
+        match self.write(&Command::Txn(txn), permit).await? {
+            Answer::Ready(Response::Txn(response), memory) => Ok(Answer::Ready(response, memory)),
+            Answer::Ready(..) => Err(Error::mismatched_response()),
+            Answer::Large(download) => Ok(Answer::Large(download)),
+        }
+    }
+
+    /// Ranges that the caller may not delete are left to the state machine, which refuses them.
+    async fn check_deletes(&self, permit: Permit<'_>, mut ranges: Vec<(Bytes, Bytes)>) -> Result<(), Error> {
+        let (who, auth) = (permit.requester().await?, self.gate.auth.state());
+        ranges.retain(|(key, end)| auth.check_keys(who.as_ref(), Access::Write, key, end).is_ok());
+        if auth.has_reserved_keys() {
+            ranges = ranges
+                .into_iter()
+                .flat_map(|(key, end)| reserved::without(&key, &end))
+                .collect();
+        }
+        permit.check_delete_fits(ranges).await
+    }
+
+    /// Replicates a command whose response may contain keys.
+    async fn write(&self, command: &Command, permit: Permit<'_>) -> Result<Answer<Response>, Error> {
+        let caller = permit.caller;
+        let ticket = self.begin_request(Kind::Write);
+        self.gate.pace_write().await;
+        let max_keys = command.max_response_keys();
+        let mut memory = None;
+        if max_keys > 0 {
+            memory = estimate::reserve_if_idle(&self.gate);
+            if memory.is_none() {
+                memory = Box::pin(estimate::reserve(&self.gate, permit, command)).await?;
+            }
+        }
+        if max_keys <= 1 {
+            let Applied { revision, response } = permit.propose(command).await?;
+            if has_deleted(&response) {
+                self.records.journal.note_client(revision, caller.address);
+            }
+            self.record(&ticket, caller, Served::Write(command, Some(&response)));
+            return Ok(Answer::Ready(response, memory));
+        }
+        let encoded = command.encode_from(permit.requester().await?.as_ref());
+        let budget = self.gate.budget.clone();
+        let apply = move |kv: &mut Kv, at, command: &_| {
+            let (output, complete) = kv.apply_bounded(at, command);
+            (output, complete.map(|response| Written::pin(response, &budget)))
+        };
+        let (journal, client) = (self.records.journal.clone(), caller.address);
+        let note_client = move |applied: &Applied, _: Option<&_>| {
+            if has_deleted(&applied.response) {
+                journal.note_client(applied.revision, client);
+            }
+        };
+        match permit.store().propose_with(encoded, apply, note_client).await? {
+            (applied, None) => {
+                self.record(&ticket, caller, Served::Write(command, Some(&applied.response)));
+                Ok(Answer::Ready(applied.response, memory))
+            }
+            (_, Some(written @ Some(_))) => {
+                let meter = self.record_streamed(&ticket, caller, Served::Write(command, None));
+                Ok(Answer::Large(Download::new(
+                    self,
+                    Source::Written(written),
+                    meter,
+                )))
+            }
+            (_, Some(None)) => Err(self.gate.budget.refuse(MemoryError::Applied).into()),
+        }
+    }
+
+    /// Discards the history before `revision`, and returns the store's current revision. With `physical`, waits
+    /// until the space is freed. Needs the `root` role.
+    ///
+    /// # Errors
+    /// As for [`put`](Etcd::put).
+    pub async fn compact(&self, caller: &Caller, revision: i64, physical: bool) -> Result<i64, Error> {
+        let permit = self.gate.admit_root(caller).await?;
+        self.gate.adopt_keyspace_rules().await?;
+        let applied = permit.propose(&Command::Compact { revision, physical }).await?;
+        if physical {
+            physically_compacted(permit.store(), revision).await?;
+        }
+        Ok(applied.revision)
+    }
+
+    /// Members of version 0.1.0 apply no larger transactions than those of etcd's default.
+    pub fn max_txn_ops(&self) -> usize {
+        match self.member.check_level(USERS_LEVEL) {
+            Ok(()) => self.options.max_txn_ops,
+            Err(_) => self.options.max_txn_ops.min(quorate_kv::check::MAX_TXN_OPS),
+        }
+    }
+}
+
+/// Replaces each negative revision by one that all members, those of earlier releases too, refuse as
+/// compacted where etcd does.
+async fn settle_negative_revisions(store: &Store, txn: &mut TxnRequest) -> Result<(), Error> {
+    let negative = txn.negative_revisions();
+    if negative.is_empty() {
+        return Ok(());
+    }
+    let compacted = store.read(false, Kv::compacted_revision).await?;
+    for revision in negative {
+        if *revision >= compacted {
+            continue;
+        }
+        // No revision is compacted, or only that of the empty store. So there is no such revision to use, and
+        // the transaction is refused even if the branch with the read would not run.
+        if compacted <= 1 {
+            return Err(quorate_kv::Error::Compacted.into());
+        }
+        *revision = 1;
+    }
+    Ok(())
+}
+
+/// Waits until the store has freed what is compacted at `revision`. As in etcd, only the client limits the
+/// wait: the compaction is in the log and goes on in any case.
+async fn physically_compacted(store: &Store, revision: i64) -> Result<(), Error> {
+    let mut status = store.member.status.clone();
+    loop {
+        // This registers before the check, so that no work that ends in between is missed.
+        let work_done = store.member.store_status.work_done.notified();
+        tokio::pin!(work_done);
+        work_done.as_mut().enable();
+        let compacted = store
+            .handle
+            .local(move |machine| machine.kv().physically_compacted(revision));
+        if compacted.await.map_err(after_commit)? {
+            return Ok(());
+        }
+        quorate_env::select! {
+            () = work_done => {}
+            _ = status.wait_for(|now| now.stopping) => return Err(Error::Stopped),
+        }
+    }
+}
+
+/// The compaction is committed, so a failed check for its end must not read as "not executed".
+fn after_commit(error: quorate::ReadError) -> Error {
+    match error.0 {
+        quorate::Reason::Stopped => Error::Stopped,
+        reason => Error::OutcomeUnknown(reason),
+    }
+}

@@ -1,0 +1,50 @@
+//! Lets the leader batch its messages to this member, while the member is busy and no client here watches for
+//! changes. See [`quorate::Handle::allow_lag`]. The permission expires by itself, so nothing lags because a
+//! message or a member was lost.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::Handles;
+use crate::store::peer_requests::{self, Request};
+
+/// How often the member decides whether it may lag, and renews the permission.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// How long the leader keeps a permission.
+pub(crate) const PERMISSION: Duration = Duration::from_secs(2);
+/// With fewer entries per interval, batches would rarely form.
+const BUSY: u64 = 40;
+/// The member does not lag for this many intervals after it has had a watcher. Those of locks come and go.
+const AFTER_WATCHERS: u32 = 60;
+
+pub(crate) async fn run(handles: Arc<Handles>) {
+    let (mut commit, mut allowed, mut watched) = (handles.member.status.borrow().commit, false, 0_u32);
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let before = std::mem::replace(&mut commit, handles.member.status.borrow().commit);
+        let has_tree_clients = handles
+            .zookeeper
+            .state
+            .observer
+            .get()
+            .is_some_and(|tree| tree.has_clients());
+        watched = if handles.etcd.state.hub.streams() > 0
+            || has_tree_clients
+            || handles.consul.blocked_queries() > 0
+        {
+            AFTER_WATCHERS
+        } else {
+            watched.saturating_sub(1)
+        };
+        let allow = watched == 0 && commit.0.saturating_sub(before.0) >= BUSY;
+        let was_allowed = std::mem::replace(&mut allowed, allow);
+        if let Some(leader) = handles.leader().filter(|leader| *leader != handles.id())
+            && (allow || was_allowed)
+        {
+            // Leaders of earlier releases refuse this and never batch.
+            let request = Request::AllowLag(allow);
+            let sent = peer_requests::send::<bytes::Bytes>(handles.own_store(), leader, &request);
+            let _ = tokio::time::timeout(INTERVAL, sent).await;
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! The layers of one member of the replicated key-value store. Each front end gets a *handle* that offers only its
+//! own operations. Methods that take a [`Caller`] apply admission, authorization, validation and the quota
+//! themselves, so a front end only decodes a request, calls one of them and encodes the result.
+//!
+//! A handle holds only the layers below it:
+//!
+//! | Layer | Handle | Job |
+//! | --- | --- | --- |
+//! | `start`, `observers`, `peer_service`, [`recover`] | [`Handles`] | Assemble a member, and connect its layers |
+//! | `keyspaces` | [`Etcd`], [`ZooKeeper`], [`Consul`] | The requests of clients |
+//! | `cluster` | [`Cluster`], [`Unchecked`] | Members, users, upgrades, disk space, compaction and repairs |
+//! | `records` | [`Common`] | Activity, [`events`] and the journal of revisions |
+//! | `gate` | [`Common`] | Lifecycle, authentication, admission and the memory [`budget`]; gives a request its permit |
+//! | `store` | | Proposals, reads, leases and the state [`machine`] |
+//!
+//! Programs use this crate through `quorate-replica`. The store's rules are in `quorate-kv`; Raft's are in
+//! `quorate-raft` and `quorate-node`.
+
+mod clock;
+mod cluster;
+mod common;
+mod error;
+#[doc(hidden)]
+pub mod files;
+mod gate;
+mod handles;
+pub mod ids;
+#[doc(hidden)]
+pub mod internals;
+mod keyspaces;
+mod memory_limit;
+mod observers;
+mod options;
+mod peer_service;
+mod records;
+pub mod recover;
+mod start;
+mod store;
+pub mod supervise;
+mod urls;
+
+pub use clock::now_millis;
+pub use cluster::Cluster;
+pub use cluster::archiver::Archiver;
+pub use cluster::auto_compaction::Retention;
+pub use cluster::consistency::ConsistencyChecks;
+pub use cluster::maintenance::SnapshotView;
+pub use cluster::members::MemberInfo;
+pub use cluster::operator::{Identity, Question, Unanswered};
+pub use cluster::peer_log::{PeerEntry, PeerLog};
+pub use cluster::repair::RepairOptions;
+pub use cluster::scrub::ScrubError;
+pub use cluster::unchecked::Unchecked;
+pub use cluster::users::AuthStatus;
+pub use common::{Common, Reply};
+pub use error::{Code, Error, LoginError, MembershipError, UnpageableRange};
+pub use gate::auth::jwt::{Jwt, JwtError, JwtOptions};
+pub use gate::auth::{AuthOptions, stored_hash};
+pub use gate::budget;
+pub use gate::caller::{Caller, Credentials, Root};
+pub use gate::lifecycle::Lifecycle;
+pub use gate::views::{Latest, PinnedView};
+pub use handles::Handles;
+pub use keyspaces::consul::Consul;
+pub use keyspaces::consul::checks::{Prober, Verdict};
+pub use keyspaces::consul::{Charged, QueryOptions};
+pub use keyspaces::etcd::Etcd;
+pub use keyspaces::etcd::keys::{Answer, Chunks, Download, Encoder, Page};
+pub use keyspaces::etcd::leases::{LeaseRenewer, Renewed};
+pub use keyspaces::etcd::watch::{Unencoded, WatchControl, WatchSink, WatchStream};
+pub use keyspaces::zookeeper::TreeObserver;
+pub use keyspaces::zookeeper::ZooKeeper;
+pub use keyspaces::zookeeper::activity::TreeClient;
+pub use memory_limit::MemoryLimit;
+pub use options::Options;
+pub use records::activity::MAX_ROWS;
+pub use records::events;
+pub use records::journal::cause::{MASS_DELETE, author, deletion_by};
+pub use records::lease_owners::LeaseOwner;
+pub use start::Running;
+pub use store::leases::Remaining;
+pub use store::machine;
+pub use store::machine::KvMachine;
+pub use store::status::alarm_name;
+pub use urls::{Member, peer_address, peer_url};

@@ -1,0 +1,123 @@
+//! Passes what the state machine does to the layers above it. The order of the calls is decided here.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+use quorate_base::{Disk, LogRetention, StateMachine};
+use quorate_kv::{Applied, Command, EventBatch, Kv, Response};
+use tokio::sync::mpsc;
+
+use crate::cluster::archiver::Archiver;
+use crate::cluster::repair::Repairs;
+use crate::gate::auth::Authentication;
+use crate::gate::budget::Budget;
+use crate::keyspaces::etcd::hub::ChargedBatch;
+use crate::keyspaces::{consul, zookeeper};
+use crate::records::Records;
+use crate::records::journal::Recorder;
+use crate::store::observer::Observer;
+
+pub(crate) struct Observers {
+    pub auth: Arc<Authentication>,
+    pub budget: Arc<Budget>,
+    pub records: Records,
+    pub recorder: Recorder,
+    pub repairs: Arc<Repairs>,
+    /// Present if the server keeps an archive.
+    pub backup: Option<Arc<dyn Archiver>>,
+    /// Every batch of events, for the watch hub. Applying must not wait for watchers, so the channel has no bound.
+    /// Instead, a batch that exceeds the budget loses its events, and watchers read them from history.
+    pub hub: mpsc::UnboundedSender<ChargedBatch>,
+    pub consul: Arc<consul::Shared>,
+    pub zookeeper: Arc<zookeeper::Shared>,
+}
+
+impl Observers {
+    fn advance_backup(&self, kv: &Kv) {
+        if let Some(backup) = &self.backup {
+            backup.applied(kv.applied().index, kv.revision());
+        }
+    }
+}
+
+impl Observer for Observers {
+    fn opened(&mut self, disk: Arc<dyn Disk>, kv: &Kv, existed: bool) {
+        let has_run = self.repairs.history.open(disk.clone(), crate::now_millis());
+        self.repairs.lost_store.store(has_run && !existed, Relaxed);
+        if let Some(backup) = &self.backup {
+            backup.opened(&*disk, kv.applied().index, kv.revision());
+        }
+        self.records.events.store_opened(kv);
+        self.records.journal.attach(disk);
+        self.recorder.skip_to(kv.revision());
+    }
+
+    fn applying(&mut self) {
+        self.recorder.begin();
+    }
+
+    fn applied(&mut self, kv: &Kv, command: &Bytes, applied: &Applied) {
+        self.advance_backup(kv);
+        self.records.events.applied(kv, &applied.response);
+        if !kv.zookeeper_effects().is_empty()
+            && let Some(tree) = self.zookeeper.observer.get()
+        {
+            tree.applied(kv.zookeeper_effects());
+        }
+        if self.recorder.applied(command, applied) {
+            self.recorder.report_deletes(kv, command);
+        }
+        if let Response::Auth { index } = applied.response {
+            let command = Command::decode(command).expect("it was just applied");
+            self.auth.applied(kv.auth(), &command, index.0);
+        }
+    }
+
+    fn skipped(&mut self, kv: &Kv) {
+        self.advance_backup(kv);
+    }
+
+    fn state_changed(&self, kv: &Kv) {
+        self.auth.publish(kv.auth());
+    }
+
+    fn batch_ended(&mut self) {
+        self.recorder.end_batch();
+    }
+
+    fn keys_changed(&mut self, mut events: Arc<EventBatch>) {
+        self.consul.waiters.notify(&events);
+        self.consul.monitor.notify(&events);
+        if !self.budget.admits_new_events() {
+            events = Arc::new(events.as_gap());
+        }
+        let charge = self.budget.events.charge(events.bytes());
+        // Fails only while the server stops.
+        let _ = self.hub.send((events, charge));
+    }
+
+    fn batch_published(&mut self) {
+        if let Some(tree) = self.zookeeper.observer.get() {
+            tree.batch_applied();
+        }
+    }
+
+    fn rebuilding(&mut self) {
+        self.repairs.rebuilds.fetch_add(1, Relaxed);
+    }
+
+    fn replaced(&mut self, kv: &Kv) {
+        self.auth.replaced(kv.auth());
+        if let Some(tree) = self.zookeeper.observer.get() {
+            tree.store_replaced();
+        }
+        self.records.events.store_opened(kv);
+        self.advance_backup(kv);
+        self.recorder.skip_to(kv.revision());
+    }
+
+    fn log_retention(&self) -> Option<LogRetention> {
+        self.backup.as_ref().map(|backup| backup.log_retention())
+    }
+}

@@ -1,0 +1,18 @@
+//! What a member records for diagnostics: its activity, its events, and the journal of revisions. The layers above write
+//! here, and no request depends on it.
+
+pub(crate) mod activity;
+pub mod events;
+pub(crate) mod journal;
+pub(crate) mod lease_owners;
+
+use std::sync::Arc;
+
+#[derive(Clone, Default)]
+#[doc(hidden)]
+pub struct Records {
+    pub activity: Arc<activity::Activity>,
+    pub events: Arc<events::EventLog>,
+    pub journal: Arc<journal::Journal>,
+    pub(crate) lease_owners: Arc<lease_owners::Owners>,
+}
