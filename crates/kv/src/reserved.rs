@@ -10,7 +10,6 @@ use std::ops::{Bound, RangeInclusive};
 use bytes::Bytes;
 
 use crate::command::{Applied, Response};
-use crate::error::Error;
 use crate::ranges::interval;
 use crate::rules::list::ListError;
 use crate::types::TxnResponse;
@@ -106,9 +105,4 @@ pub(crate) fn applied(revision: i64, lease_response: Option<Response>) -> Applie
         responses: Vec::new(),
     }));
     Applied { revision, response }
-}
-
-/// Unwraps a read while a command is applied, like [`fatal`](crate::store::view::fatal).
-pub(crate) fn must_read<T>(result: Result<T, Error>) -> T {
-    result.unwrap_or_else(|error| crate::store::view::abandon(error))
 }

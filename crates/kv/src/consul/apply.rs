@@ -17,12 +17,12 @@ use crate::codec::put_bytes;
 use crate::command::{Applied, Response};
 use crate::error::Error;
 use crate::ranges::interval::prefix_end;
-use crate::reserved::{Limit, applied, must_read};
+use crate::reserved::{Limit, applied};
 use crate::rules::apply::{DELETE_BATCH, Writes};
 use crate::rules::kv::Kv;
 use crate::rules::list::ListError;
+use crate::rules::unreadable::{Unreadable, must_read};
 use crate::store::row::{LeaseRow, Leases};
-use crate::store::view::fatal;
 use crate::types::AlarmKind;
 
 impl Kv {
@@ -50,19 +50,19 @@ impl Kv {
             Command::CreateSession(session) => {
                 self.consul(who).check_user()?;
                 let (id, ttl) = (session.id.lease(), session.lease_seconds());
-                let outcome = self.create_consul_session(who, session, LeaseRow::new(ttl, at.index));
+                let outcome = self.create_consul_session(who, session, LeaseRow::new(ttl, at.index))?;
                 lease_response = (outcome == Outcome::Done).then_some(Response::LeaseGrant { id, ttl });
                 outcome
             }
             Command::DestroySession(id) => {
                 if self.consul(who).own_session(*id)?.is_some() {
-                    self.end_consul_session(*id);
+                    self.end_consul_session(*id)?;
                     lease_response = Some(Response::LeaseRevoke { void: false });
                 }
                 Outcome::Done
             }
             Command::EndDelays(delays) => {
-                self.end_delays(delays);
+                self.end_delays(delays)?;
                 Outcome::Done
             }
         };
@@ -100,12 +100,12 @@ impl Kv {
         // Until a key is written there is nothing to delete, and no reason to reserve the prefix.
         let has_effect = self.auth().has_reserved_keys() || overlay.entries.values().any(Option::is_some);
         if result.is_ok() && has_effect {
-            if self.reserved_space_is_occupied() {
+            if self.reserved_space_is_occupied()? {
                 return Ok(Outcome::Occupied);
             }
             let mut writes = Writes::begin(self, held);
-            writes.reserve();
-            writes.commit_consul(overlay, held);
+            writes.reserve()?;
+            writes.commit_consul(overlay, held)?;
             writes.end();
         }
         Ok(Outcome::Txn(result))
@@ -116,95 +116,97 @@ impl Kv {
         who: Option<&Requester>,
         session: &Session,
         lease: LeaseRow,
-    ) -> Outcome {
+    ) -> Result<Outcome, Unreadable> {
         let id = session.id.lease();
-        if self.reserved_space_is_occupied() {
-            return Outcome::Occupied;
+        if self.reserved_space_is_occupied()? {
+            return Ok(Outcome::Occupied);
         }
-        if fatal(self.store.layers().get::<Leases>(&id)).is_some() {
-            return Outcome::IdInUse;
+        if self.store.layers().get::<Leases>(&id)?.is_some() {
+            return Ok(Outcome::IdInUse);
         }
         self.store.active_mut().put::<Leases>(id, lease);
         let mut row = Vec::new();
         session.encode(&mut row);
         put_bytes(&mut row, who.map_or("", |who| &who.user).as_bytes());
         let mut writes = Writes::begin(self, 0);
-        writes.reserve();
-        writes.put_row(session.id.row_key(), row.into(), id);
+        writes.reserve()?;
+        writes.put_row(session.id.row_key(), row.into(), id)?;
         writes.end();
-        Outcome::Done
+        Ok(Outcome::Done)
     }
 
     /// The Consul session that a reserved lease keeps alive.
-    pub(crate) fn consul_session_of(&self, lease: i64) -> Option<SessionId> {
-        let row = fatal(
-            self.reader()
-                .first_attached(lease, Bytes::from_static(SESSION_PREFIX)),
-        )?;
-        SessionId::parse(row.strip_prefix(SESSION_PREFIX)?)
+    pub(crate) fn consul_session_of(&self, lease: i64) -> Result<Option<SessionId>, Unreadable> {
+        let row = self
+            .reader()
+            .first_attached(lease, Bytes::from_static(SESSION_PREFIX))?;
+        Ok(row.and_then(|row| SessionId::parse(row.strip_prefix(SESSION_PREFIX)?)))
     }
 
     /// Ends an existing session, releases or deletes its keys, and begins their delays, in one revision.
-    pub(crate) fn end_consul_session(&mut self, id: SessionId) {
-        let session = must_read(self.consul(None).session(id)).expect("the session exists");
+    pub(crate) fn end_consul_session(&mut self, id: SessionId) -> Result<(), Unreadable> {
+        let session = must_read(self.consul(None).session(id))?.expect("the session exists");
         let delay = Some(session.lock_delay_ms()).filter(|millis| *millis > 0);
         let delay = delay.map(|millis| Bytes::from(millis.to_string()));
-        let rows = fatal(self.attached(id.lease()));
+        let rows = self.attached(id.lease())?;
         let mut writes = Writes::begin(self, 0);
         for row in rows.into_iter().filter(|row| row.starts_with(KEY_PREFIX)) {
             let key = row.slice(KEY_PREFIX.len()..);
             match session.behavior {
-                Behavior::Delete => writes.delete(row),
+                Behavior::Delete => writes.delete(row)?,
                 Behavior::Release => {
                     let entry =
-                        must_read(writes.kv.consul(None).entry(&key)).expect("an attached key exists");
+                        must_read(writes.kv.consul(None).entry(&key))?.expect("an attached key exists");
                     let released = Entry {
                         session: None,
                         ..entry
                     };
-                    writes.put_row(row, released.encode(), 0);
+                    writes.put_row(row, released.encode(), 0)?;
                 }
             }
             if let Some(delay) = &delay {
-                writes.put_row(row_key(DELAY_PREFIX, &key), delay.clone(), 0);
+                writes.put_row(row_key(DELAY_PREFIX, &key), delay.clone(), 0)?;
             }
         }
-        writes.delete(id.row_key());
+        writes.delete(id.row_key())?;
         writes.end();
         self.store.active_mut().delete::<Leases>(id.lease());
+        Ok(())
     }
 
-    fn end_delays(&mut self, delays: &[(Bytes, i64)]) {
+    fn end_delays(&mut self, delays: &[(Bytes, i64)]) -> Result<(), Unreadable> {
         let mut writes = Writes::begin(self, 0);
         for (key, revision) in delays {
-            if must_read(writes.kv.consul(None).delay(key)).is_some_and(|delay| delay.revision == *revision) {
-                writes.delete(row_key(DELAY_PREFIX, key));
+            if must_read(writes.kv.consul(None).delay(key))?.is_some_and(|delay| delay.revision == *revision)
+            {
+                writes.delete(row_key(DELAY_PREFIX, key))?;
             }
         }
         writes.end();
+        Ok(())
     }
 }
 
 impl Writes<'_> {
     /// Writes each changed key once. The values are slices of a buffer of `held` bytes.
-    fn commit_consul(&mut self, overlay: Overlay, held: usize) {
+    fn commit_consul(&mut self, overlay: Overlay, held: usize) -> Result<(), Unreadable> {
         for prefix in &overlay.deleted_trees {
             let start = row_key(KEY_PREFIX, prefix);
             let (end, mut from) = (prefix_end(&start), Some(start));
             while let Some(start) = from {
-                let mut rows = self.keys(&start, &end);
+                let mut rows = self.keys(&start, &end)?;
                 from = if rows.len() > DELETE_BATCH {
                     rows.pop()
                 } else {
                     None
                 };
                 rows.retain(|row| !overlay.entries.contains_key(&row[KEY_PREFIX.len()..]));
-                rows.into_iter().for_each(|row| self.delete(row));
+                rows.into_iter().try_for_each(|row| self.delete(row))?;
             }
         }
         for (key, entry) in overlay.entries {
             let row = row_key(KEY_PREFIX, &key);
-            let latest = self.latest(&row);
+            let latest = self.latest(&row)?;
             match entry {
                 Some(entry) => {
                     let mut value = entry.encode();
@@ -213,11 +215,12 @@ impl Writes<'_> {
                     }
                     // A key that was deleted and written again is a new one.
                     let is_new = entry.create_index == self.main;
-                    self.put_version(row, latest, value, entry.lease(), is_new);
+                    self.put_version(row, latest, value, entry.lease(), is_new)?;
                 }
-                None if latest.is_some_and(|latest| !latest.is_tombstone()) => self.delete(row),
+                None if latest.is_some_and(|latest| !latest.is_tombstone()) => self.delete(row)?,
                 None => {}
             }
         }
+        Ok(())
     }
 }

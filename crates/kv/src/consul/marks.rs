@@ -14,12 +14,13 @@ use super::{KEY_PREFIX, row_key};
 use crate::error::Error;
 use crate::keyspace::Keyspace;
 use crate::keyspace::horizons::rows_with;
-use crate::reserved::{Limit, must_read};
+use crate::reserved::Limit;
 use crate::rules::apply::Writes;
 use crate::rules::kv::Kv;
 use crate::rules::list::ListError;
 use crate::rules::range::Reader;
 use crate::rules::read_view::ReadView;
+use crate::rules::unreadable::{Unreadable, must_read};
 use crate::store::chain::Place;
 use crate::store::row::Keys;
 
@@ -132,18 +133,23 @@ impl ReadView {
 }
 
 impl Kv {
-    pub(crate) fn apply_marks(&mut self, marks: &[Mark]) {
+    pub(crate) fn apply_marks(&mut self, marks: &[Mark]) -> Result<(), Unreadable> {
         let mut writes = Writes::begin(self, 0);
         for mark in marks {
             let row = row_key(MARK_PREFIX, &mark.prefix);
-            let latest = writes.latest(&row).filter(|latest| !latest.is_tombstone());
-            let stored = latest.map(|latest| must_read(writes.kv.reader().mark_at(latest.at)));
+            let latest = writes.latest(&row)?.filter(|latest| !latest.is_tombstone());
+            let stored = must_read(
+                latest
+                    .map(|latest| writes.kv.reader().mark_at(latest.at))
+                    .transpose(),
+            )?;
             if mark.is_obsolete && stored == Some(mark.revision) {
-                writes.delete(row);
+                writes.delete(row)?;
             } else if !mark.is_obsolete && stored < Some(mark.revision) {
-                writes.put_row(row, mark.revision.to_string().into(), 0);
+                writes.put_row(row, mark.revision.to_string().into(), 0)?;
             }
         }
         writes.end();
+        Ok(())
     }
 }

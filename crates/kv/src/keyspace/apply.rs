@@ -10,11 +10,11 @@ use super::{Command, Keyspace, Object, Restore, Restored};
 use crate::auth::AuthError;
 use crate::command::Applied;
 use crate::error::Error;
-use crate::reserved::{applied, must_read};
+use crate::reserved::applied;
 use crate::rules::apply::Writes;
 use crate::rules::kv::Kv;
+use crate::rules::unreadable::{Unreadable, must_read};
 use crate::store::row::Keys;
-use crate::store::view::fatal;
 use crate::types::AlarmKind;
 use crate::zookeeper::transaction::Transaction;
 
@@ -38,12 +38,12 @@ impl Kv {
         // These writes must not cause a compaction, which could take the history from under a running revert.
         let (horizons, mut written) = (self.horizons(), self.written);
         match command {
-            Command::Separate if !self.reserved_space_is_occupied() => {
-                self.set_horizons(Keyspace::ALL.map(|keyspace| Some(horizons.horizon(keyspace))));
+            Command::Separate if !self.reserved_space_is_occupied()? => {
+                self.set_horizons(Keyspace::ALL.map(|keyspace| Some(horizons.horizon(keyspace))))?;
             }
             Command::Separate => return Err(AuthError::PermissionDenied.into()),
             _ if !horizons.are_separate() => return Err(AuthError::PermissionDenied.into()),
-            Command::Mark(marks) => self.apply_marks(&marks),
+            Command::Mark(marks) => self.apply_marks(&marks)?,
             Command::Compact(_, revision) if revision > self.revision() => return Err(Error::FutureRevision),
             Command::Compact(keyspace, revision) => {
                 let (mut own, old) = (horizons.own, horizons.horizon(keyspace));
@@ -51,7 +51,7 @@ impl Kv {
                     compacted: old.compacted.max(revision),
                     ..old
                 });
-                self.set_horizons(own);
+                self.set_horizons(own)?;
             }
             Command::Restore(restore) => {
                 self.auth().check_root(who.as_ref())?;
@@ -64,19 +64,20 @@ impl Kv {
     }
 
     /// Writes the horizons that differ, in one revision.
-    pub(crate) fn set_horizons(&mut self, own: [Option<Horizon>; 2]) {
+    pub(crate) fn set_horizons(&mut self, own: [Option<Horizon>; 2]) -> Result<(), Unreadable> {
         let before = self.meta.own;
         let mut writes = Writes::begin(self, 0);
         for keyspace in Keyspace::ALL {
             if let Some(horizon) =
                 own[keyspace as usize].filter(|new| Some(*new) != before[keyspace as usize])
             {
-                writes.reserve();
-                writes.put_row(Horizon::key(keyspace), horizon.encode(), 0);
+                writes.reserve()?;
+                writes.put_row(Horizon::key(keyspace), horizon.encode(), 0)?;
             }
         }
         writes.end();
         self.meta.own = own;
+        Ok(())
     }
 
     fn restore_objects(&mut self, mut restore: Restore, held: usize) -> Result<Vec<Restored>, Error> {
@@ -93,24 +94,24 @@ impl Kv {
             .writes
             .iter_mut()
             .map(|(name, object)| self.plan(keyspace, since, name, object));
-        let mut results = Vec::from_iter(plans);
+        let mut results = plans.collect::<Result<Vec<_>, _>>()?;
         let is_write = |result: &Restored| !matches!(result, Restored::Unchanged | Restored::Conflict);
         let is_void = |results: &[Restored]| restore.is_atomic && results.contains(&Restored::Conflict);
         if keyspace == Keyspace::ZooKeeper {
             let mut writes = Writes::begin(self, 0);
-            writes.create_built_in_nodes();
+            writes.create_built_in_nodes()?;
             writes.end();
             let mut transaction = Transaction::begin(self);
             for ((path, object), result) in restore.writes.iter().zip(&mut results) {
-                if is_write(result) && !transaction.restore(path, object.as_ref(), restore.time) {
+                if is_write(result) && !transaction.restore(path, object.as_ref(), restore.time)? {
                     *result = Restored::Conflict;
                 }
                 if let (Restored::Conflict, Some(Object::Node(earlier, _))) = (result, object) {
-                    transaction.raise_sequence(path, earlier.sequence);
+                    transaction.raise_sequence(path, earlier.sequence)?;
                 }
             }
             if !is_void(&results) {
-                transaction.commit(held).end();
+                transaction.commit(held)?.end();
             }
         } else if !is_void(&results) {
             let mut writes = Writes::begin(self, held);
@@ -125,8 +126,8 @@ impl Kv {
                         keyspace.row(key),
                         parts::detach(entry.encode(), held),
                         entry.lease(),
-                    ),
-                    _ => writes.delete(keyspace.row(key)),
+                    )?,
+                    _ => writes.delete(keyspace.row(key))?,
                 }
             }
             writes.end();
@@ -135,15 +136,21 @@ impl Kv {
     }
 
     /// Decides about one write, and raises its counters to those of the object that it replaces.
-    fn plan(&self, keyspace: Keyspace, since: i64, name: &Bytes, object: &mut Option<Object>) -> Restored {
+    fn plan(
+        &self,
+        keyspace: Keyspace,
+        since: i64,
+        name: &Bytes,
+        object: &mut Option<Object>,
+    ) -> Result<Restored, Unreadable> {
         let reader = self.reader();
-        let current = must_read(reader.object(keyspace, name, reader.latest));
+        let current = must_read(reader.object(keyspace, name, reader.latest))?;
         if Object::is_restored(current.as_ref(), object.as_ref()) {
-            return Restored::Unchanged;
+            return Ok(Restored::Unchanged);
         }
         // A deletion after `since` is retained on every member. A new ACL changes only the stat row.
-        let latest = fatal(reader.layers.get::<Keys>(&keyspace.row(name)));
-        let previewed = must_read(reader.object(keyspace, name, since));
+        let latest = reader.layers.get::<Keys>(&keyspace.row(name))?;
+        let previewed = must_read(reader.object(keyspace, name, since))?;
         let has_changed = latest.is_some_and(|latest| latest.at.0 > since)
             || !Object::is_restored(current.as_ref(), previewed.as_ref());
         let owner = |object: &Option<Object>| match object.as_ref()? {
@@ -151,15 +158,15 @@ impl Kv {
             Object::Key(entry) => entry.session.map(|session| session.0),
         };
         if has_changed || owner(&current) != owner(object) {
-            return Restored::Conflict;
+            return Ok(Restored::Conflict);
         }
-        match (current, object) {
+        Ok(match (current, object) {
             (_, None) => Restored::Deleted,
             (None, _) => Restored::Created,
             (Some(current), Some(object)) => {
                 object.raise(current.counters());
                 Restored::Updated
             }
-        }
+        })
     }
 }

@@ -18,7 +18,6 @@ use crate::command::{Applied, Response};
 use crate::error::Error;
 use crate::rules::kv::Kv;
 use crate::store::row::{LeaseRow, Leases};
-use crate::store::view::fatal;
 
 /// The feature level from which all members can apply a [`CheckpointCommand`].
 pub const CHECKPOINT_LEVEL: u32 = 5;
@@ -126,7 +125,7 @@ impl Kv {
         match CheckpointCommand::decode(entry).map_err(|error| Error::Malformed(error.to_string()))? {
             CheckpointCommand::Save { term, leases } if term == at.term => {
                 for checkpoint in leases {
-                    if let Some(row) = fatal(self.store.layers().get::<Leases>(&checkpoint.id))
+                    if let Some(row) = self.store.layers().get::<Leases>(&checkpoint.id)?
                         && (row.grant, row.resets) == (checkpoint.grant, checkpoint.resets)
                         && (1..row.ttl).contains(&checkpoint.remaining)
                     {
@@ -139,7 +138,7 @@ impl Kv {
             CheckpointCommand::Save { .. } => {}
             CheckpointCommand::Reset { ids } => {
                 for id in ids {
-                    if let Some(mut row) = fatal(self.store.layers().get::<Leases>(&id)) {
+                    if let Some(mut row) = self.store.layers().get::<Leases>(&id)? {
                         (row.remaining, row.resets) = (0, row.resets.wrapping_add(1));
                         self.store.active_mut().put::<Leases>(id, row);
                     }
@@ -154,13 +153,14 @@ impl Kv {
 
     /// Removes all checkpoints from a store for a new cluster. Clients may have renewed the leases after the
     /// point that it was restored to.
-    pub(crate) fn forget_checkpoints(&mut self) {
-        for (id, row) in crate::reserved::must_read(StoredLeases::read(self)).0 {
+    pub(crate) fn forget_checkpoints(&mut self) -> Result<(), Error> {
+        for (id, row) in StoredLeases::read(self)?.0 {
             let plain = LeaseRow::new(row.ttl, row.grant);
             if row != plain {
                 self.store.active_mut().put::<Leases>(id, plain);
             }
         }
+        Ok(())
     }
 }
 

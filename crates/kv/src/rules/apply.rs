@@ -18,9 +18,9 @@ use crate::rules::list::List;
 use crate::rules::output::Output;
 use crate::rules::range::{Reader, event, key_bounds};
 use crate::rules::txn::{Plan, PlannedOp};
+use crate::rules::unreadable::Unreadable;
 use crate::store::chain::Place;
 use crate::store::row::{Attached, Change, Changes, Keys, Latest, LeaseRow, Leases, Version};
-use crate::store::view::fatal;
 use crate::types::{
     Alarm, AlarmAction, AlarmKind, DeleteRangeRequest, DeleteRangeResponse, KeyValue, PutRequest,
     PutResponse, RangeRequest, RangeResponse, ResponseOp, TxnRequest, TxnResponse,
@@ -115,7 +115,7 @@ impl Kv {
             self.reader().check_put(put)?;
         }
         let mut writes = Writes::begin(self, held);
-        let response = writes.put(put, output);
+        let response = writes.put(put, output)?;
         writes.end();
         Ok(response)
     }
@@ -127,7 +127,7 @@ impl Kv {
     ) -> Result<DeleteRangeResponse, Error> {
         delete.check()?;
         let mut writes = Writes::begin(self, 0);
-        let response = writes.delete_range(delete, output);
+        let response = writes.delete_range(delete, output)?;
         writes.end();
         Ok(response)
     }
@@ -142,7 +142,7 @@ impl Kv {
         let plan = reader.plan(txn)?;
         reader.check_plan(&plan, &mut RangeSet::default())?;
         let mut writes = Writes::begin(self, held);
-        let response = writes.run(&plan, output);
+        let response = writes.run(&plan, output)?;
         writes.end();
         Ok(response)
     }
@@ -169,7 +169,7 @@ impl Kv {
         if ttl > MAX_TTL {
             return Err(Error::LeaseTtlTooLarge);
         }
-        if fatal(self.store.layers().get::<Leases>(&id)).is_some() {
+        if self.store.layers().get::<Leases>(&id)?.is_some() {
             return Err(Error::LeaseExists);
         }
         self.store.active_mut().put::<Leases>(id, granted);
@@ -182,7 +182,7 @@ impl Kv {
         if expiry.is_some_and(|expiry| expiry.term != now) {
             return Ok(true);
         }
-        let Some(granted) = fatal(self.store.layers().get::<Leases>(&id)) else {
+        let Some(granted) = self.store.layers().get::<Leases>(&id)? else {
             return Err(Error::LeaseNotFound);
         };
         // A lease of another grant stays. All unnamed grants have index zero, so they cannot be told apart.
@@ -191,16 +191,16 @@ impl Kv {
             return Ok(true);
         }
         if self.auth().has_reserved_keys() && reserved::is_lease(id) {
-            match self.consul_session_of(id) {
-                Some(session) => self.end_consul_session(session),
-                None => self.end_session(id),
+            match self.consul_session_of(id)? {
+                Some(session) => self.end_consul_session(session)?,
+                None => self.end_session(id)?,
             }
             return Ok(false);
         }
-        let keys = fatal(self.attached(id));
+        let keys = self.attached(id)?;
         let mut writes = Writes::begin(self, 0);
         for key in keys {
-            writes.delete(key);
+            writes.delete(key)?;
         }
         writes.end();
         self.store.active_mut().delete::<Leases>(id);
@@ -233,6 +233,8 @@ impl Kv {
 }
 
 /// The writes of one command. They share one revision, which exists only if there are any.
+///
+/// There is no undo, so a command is checked before its writes begin. After that only the disk can stop it.
 pub(crate) struct Writes<'a> {
     pub(crate) kv: &'a mut Kv,
     /// The revision of the writes.
@@ -270,24 +272,24 @@ impl<'a> Writes<'a> {
         }
     }
 
-    fn run(&mut self, plan: &Plan<'_>, output: &mut Output) -> TxnResponse {
+    fn run(&mut self, plan: &Plan<'_>, output: &mut Output) -> Result<TxnResponse, Unreadable> {
         let mut responses = Vec::with_capacity(plan.ops.len());
         for op in &plan.ops {
             responses.push(match op {
-                PlannedOp::Range(range) => ResponseOp::Range(self.range_in_txn(range, output)),
-                PlannedOp::Put(put) => ResponseOp::Put(self.put(put, output)),
-                PlannedOp::DeleteRange(delete) => ResponseOp::DeleteRange(self.delete_range(delete, output)),
-                PlannedOp::Txn(plan) => ResponseOp::Txn(Box::new(self.run(plan, output))),
+                PlannedOp::Range(range) => ResponseOp::Range(self.range_in_txn(range, output)?),
+                PlannedOp::Put(put) => ResponseOp::Put(self.put(put, output)?),
+                PlannedOp::DeleteRange(delete) => ResponseOp::DeleteRange(self.delete_range(delete, output)?),
+                PlannedOp::Txn(plan) => ResponseOp::Txn(Box::new(self.run(plan, output)?)),
             });
         }
-        TxnResponse {
+        Ok(TxnResponse {
             revision: self.revision(),
             succeeded: plan.succeeded,
             responses,
-        }
+        })
     }
 
-    fn range_in_txn(&self, range: &RangeRequest, output: &mut Output) -> RangeResponse {
+    fn range_in_txn(&self, range: &RangeRequest, output: &mut Output) -> Result<RangeResponse, Unreadable> {
         let reader = self.reader();
         // A deferred read must not see the later writes of this transaction.
         let bound = match self.sub.checked_sub(1) {
@@ -297,18 +299,18 @@ impl<'a> Writes<'a> {
         let found = output.read(
             |work| reader.range(range, None, work),
             || List::range(range, bound, None),
-        );
+        )?;
         output.next_operation();
-        found.unwrap_or_else(|| RangeResponse {
+        Ok(found.unwrap_or_else(|| RangeResponse {
             revision: reader.latest,
             ..RangeResponse::default()
-        })
+        }))
     }
 
     /// Puts a key. The request was checked against the state.
-    fn put(&mut self, put: &PutRequest, output: &mut Output) -> PutResponse {
+    fn put(&mut self, put: &PutRequest, output: &mut Output) -> Result<PutResponse, Unreadable> {
         let (key, value) = self.key_and_value(put);
-        let latest = self.latest(&key);
+        let latest = self.latest(&key)?;
         let existing = latest.as_ref().filter(|latest| !latest.is_tombstone());
         let keeps = put.ignore_value || put.ignore_lease;
         assert!(
@@ -316,19 +318,20 @@ impl<'a> Writes<'a> {
             "what is kept was checked to be there"
         );
         // Reading the previous version is most of the cost of a put, so it happens only on request.
-        let prev_kv = existing.filter(|_| put.prev_kv).and_then(|latest| {
-            output.read(
+        let prev_kv = match existing {
+            Some(latest) if put.prev_kv => output.read(
                 |work| {
                     let before = self.reader().version(latest.at)?;
                     work.read(before.value.len())?;
                     Ok(before.with_key(put.key.clone()))
                 },
                 || List::replaced(self.main, self.sub..self.sub + 1),
-            )
-        });
+            )?,
+            _ => None,
+        };
         output.next_operation();
         let value = match existing {
-            Some(latest) if put.ignore_value => fatal(self.reader().version(latest.at)).value,
+            Some(latest) if put.ignore_value => self.reader().version(latest.at)?.value,
             _ => value,
         };
         let lease_before = existing.map_or(0, |latest| latest.lease);
@@ -341,11 +344,11 @@ impl<'a> Writes<'a> {
             value,
         };
         self.attach(&key, lease_before, lease);
-        self.record(key, Some(version), latest);
-        PutResponse {
+        self.record(key, Some(version), latest)?;
+        Ok(PutResponse {
             revision: self.revision(),
             prev_kv,
-        }
+        })
     }
 
     /// The key and value to store. They are copied if the command's buffer is mostly something else, since a
@@ -363,15 +366,19 @@ impl<'a> Writes<'a> {
     }
 
     /// The latest change of a key, which may be a deletion.
-    pub(crate) fn latest(&self, key: &Bytes) -> Option<Latest> {
-        fatal(self.kv.store.layers().get::<Keys>(key))
+    pub(crate) fn latest(&self, key: &Bytes) -> Result<Option<Latest>, Unreadable> {
+        Ok(self.kv.store.layers().get::<Keys>(key)?)
     }
 
-    fn delete_range(&mut self, delete: &DeleteRangeRequest, output: &mut Output) -> DeleteRangeResponse {
+    fn delete_range(
+        &mut self,
+        delete: &DeleteRangeRequest,
+        output: &mut Output,
+    ) -> Result<DeleteRangeResponse, Unreadable> {
         let first = self.sub;
         let mut from = Some(delete.key.clone());
         while let Some(key) = from {
-            let mut keys = self.keys(&key, &delete.range_end);
+            let mut keys = self.keys(&key, &delete.range_end)?;
             from = if keys.len() > DELETE_BATCH {
                 keys.pop()
             } else {
@@ -383,49 +390,52 @@ impl<'a> Writes<'a> {
                 keys.truncate(first_reserved);
                 from = (!delete.range_end.is_empty()).then(|| Bytes::from_static(reserved::END));
             }
-            keys.into_iter().for_each(|key| self.delete(key));
+            keys.into_iter().try_for_each(|key| self.delete(key))?;
         }
         let mut prev_kvs = Vec::new();
         if delete.prev_kv && first < self.sub {
-            prev_kvs = output.keys(self.reader(), || List::replaced(self.main, first..self.sub));
+            prev_kvs = output.keys(self.reader(), || List::replaced(self.main, first..self.sub))?;
         }
         output.next_operation();
-        DeleteRangeResponse {
+        Ok(DeleteRangeResponse {
             revision: self.revision(),
             deleted: i64::from(self.sub - first),
             prev_kvs,
-        }
+        })
     }
 
     /// The first existing keys of a range: one more than [`DELETE_BATCH`] at most.
-    pub(crate) fn keys(&self, key: &Bytes, range_end: &Bytes) -> Vec<Bytes> {
+    pub(crate) fn keys(&self, key: &Bytes, range_end: &Bytes) -> Result<Vec<Bytes>, Unreadable> {
         let layers = self.kv.store.layers();
         if interval::is_empty(key, range_end) {
-            return Vec::new();
+            return Ok(Vec::new());
         }
         if range_end.is_empty() {
-            let exists = fatal(self.reader().latest(key)).is_some();
-            return exists.then(|| key.clone()).into_iter().collect();
+            let exists = self.reader().latest(key)?.is_some();
+            return Ok(exists.then(|| key.clone()).into_iter().collect());
         }
-        let rows = fatal(layers.range::<Keys>(&key_bounds(key, range_end)));
-        rows.filter_map(|row| {
-            let row = fatal(row);
-            let exists = !fatal(row.value()).is_tombstone();
-            exists.then_some(row.key)
-        })
-        .take(DELETE_BATCH + 1)
-        .collect()
+        let mut keys = Vec::new();
+        for row in layers.range::<Keys>(&key_bounds(key, range_end))? {
+            let row = row?;
+            if !row.value()?.is_tombstone() {
+                keys.push(row.key);
+            }
+            if keys.len() > DELETE_BATCH {
+                break;
+            }
+        }
+        Ok(keys)
     }
 
     /// Deletes an existing key.
-    pub(crate) fn delete(&mut self, key: Bytes) {
-        let latest = self.latest(&key).filter(|latest| !latest.is_tombstone());
+    pub(crate) fn delete(&mut self, key: Bytes) -> Result<(), Unreadable> {
+        let latest = self.latest(&key)?.filter(|latest| !latest.is_tombstone());
         let latest = latest.expect("only keys that were just found are deleted");
         // The key in memory shares a buffer with the value put with it. The copy lets that buffer go.
         let key = Bytes::copy_from_slice(&key);
         self.count_written(&key, 0);
         self.attach(&key, latest.lease, 0);
-        self.record(key, None, Some(latest));
+        self.record(key, None, Some(latest))
     }
 
     /// Moves a key from one lease to another. 0 means no lease.
@@ -442,13 +452,20 @@ impl<'a> Writes<'a> {
     }
 
     /// Writes a change that follows `latest`, and keeps its event for the watchers.
-    pub(super) fn record(&mut self, key: Bytes, put: Option<Version>, latest: Option<Latest>) {
+    pub(super) fn record(
+        &mut self,
+        key: Bytes,
+        put: Option<Version>,
+        latest: Option<Latest>,
+    ) -> Result<(), Unreadable> {
         let place = (self.main, self.sub);
         self.sub = self.sub.checked_add(1).expect("no command makes 2^32 changes");
-        let prev_kv = latest
-            .as_ref()
-            .filter(|latest| self.kv.wants_prev_kv() && !latest.is_tombstone())
-            .and_then(|latest| self.previous(&key, latest.at));
+        let prev_kv = match &latest {
+            Some(latest) if self.kv.wants_prev_kv() && !latest.is_tombstone() => {
+                self.previous(&key, latest.at)?
+            }
+            _ => None,
+        };
         self.kv.record_event(Arc::new(event(
             place.0,
             place.1,
@@ -467,15 +484,16 @@ impl<'a> Writes<'a> {
             },
         );
         active.put::<Changes>(place, Change { key, put, links });
+        Ok(())
     }
 
     /// The previous version that watchers get for a key whose latest put is at `at`. That is the version
     /// before this revision, even if the same transaction wrote the key earlier.
-    fn previous(&self, key: &Bytes, at: Place) -> Option<KeyValue> {
+    fn previous(&self, key: &Bytes, at: Place) -> Result<Option<KeyValue>, Unreadable> {
         if at.0 == self.main {
-            return fatal(self.kv.reader().at(key, self.main - 1));
+            return Ok(self.kv.reader().at(key, self.main - 1)?);
         }
-        let version = fatal(self.kv.reader().version(at));
-        Some(version.with_key(key.clone()))
+        let version = self.kv.reader().version(at)?;
+        Ok(Some(version.with_key(key.clone())))
     }
 }

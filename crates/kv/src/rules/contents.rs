@@ -74,25 +74,29 @@ impl ReadView {
 impl Kv {
     /// Completes a store for a new cluster: sets its users and roles, and makes `at` its last applied entry.
     /// That must be later than every entry applied before. Leases lose their checkpoints.
+    ///
+    /// # Panics
+    /// If the store cannot be read.
     pub fn complete(&mut self, at: LogId, auth: AuthState) {
         assert!(at > self.meta.applied, "{at} was applied already");
         self.meta.applied = at;
         let mut auth = Auth::from_proto(auth);
         auth.set_reserved_keys(self.auth().has_reserved_keys());
         self.meta.auth = Arc::new(auth);
-        self.forget_checkpoints();
+        self.forget_checkpoints().expect("the new store can be read");
     }
 
     /// Raises the latest revision of a store for a new cluster, after its last entry. With `compacts` no
     /// earlier revision can be read any more.
+    ///
+    /// # Panics
+    /// If the store cannot be read.
     pub fn raise_revision(&mut self, by: i64, compacts: bool) {
         self.meta.revision += by;
         if compacts {
-            self.set_horizons(
-                self.meta
-                    .own
-                    .map(|own| own.map(|_| Horizon::at(self.meta.revision))),
-            );
+            let horizon = Horizon::at(self.meta.revision);
+            let own = self.meta.own.map(|own| own.map(|_| horizon));
+            self.set_horizons(own).expect("the new store can be read");
             self.meta.compacted = self.meta.revision;
         }
     }

@@ -21,5 +21,6 @@ pub(crate) mod salvage;
 mod select;
 pub(crate) mod streamed;
 mod txn;
+pub(crate) mod unreadable;
 pub(crate) mod usage;
 pub(crate) mod walk;

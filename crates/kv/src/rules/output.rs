@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use crate::command::Command;
 use crate::rules::list::{List, ListError, Work};
 use crate::rules::range::Reader;
+use crate::rules::unreadable::{Unreadable, must_read};
 use crate::types::{KeyValue, RequestOp, TxnRequest};
 
 /// Reads, skips or defers the keys in the response to one command.
@@ -33,25 +34,31 @@ impl Output {
         &mut self,
         read: impl FnOnce(&mut Work) -> Result<T, ListError>,
         list: impl FnOnce() -> List,
-    ) -> Option<T> {
-        let work = self.work.as_mut()?;
+    ) -> Result<Option<T>, Unreadable> {
+        let Some(work) = &mut self.work else {
+            return Ok(None);
+        };
         if !work.is_used_up() {
             match read(work) {
-                Ok(found) => return Some(found),
+                Ok(found) => return Ok(Some(found)),
                 // The command is checked, so only the disk can fail. The error must not become the response,
                 // since other members may be able to read their disks.
-                Err(ListError::Store(error)) => crate::store::view::abandon(error),
+                Err(ListError::Store(error)) => return must_read(Err(error)),
                 Err(ListError::Interrupted | ListError::TooLarge) => {}
             }
         }
         self.deferred.insert(self.operation, list());
-        None
+        Ok(None)
     }
 
     /// The keys of a list, or none if it is skipped or deferred.
-    pub(crate) fn keys(&mut self, reader: Reader<'_>, list: impl Fn() -> List) -> Vec<KeyValue> {
-        self.read(|work| list().collect(reader, work), &list)
-            .unwrap_or_default()
+    pub(crate) fn keys(
+        &mut self,
+        reader: Reader<'_>,
+        list: impl Fn() -> List,
+    ) -> Result<Vec<KeyValue>, Unreadable> {
+        let keys = self.read(|work| list().collect(reader, work), &list)?;
+        Ok(keys.unwrap_or_default())
     }
 
     pub(crate) fn next_operation(&mut self) {

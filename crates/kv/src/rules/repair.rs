@@ -2,20 +2,16 @@
 //! as a [`quorate_base::Damage`]. One from [`Kv::open`] has no peers to ask, and ends the process.
 
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_base::{Damage, DamageKind, Disk, SnapshotReader};
 
-use crate::command::Applied;
-use crate::error::Error;
 use crate::options::Options;
 use crate::rules::kv::Kv;
 use crate::store::Store;
 use crate::store::rebuild::{as_damage, corrupt};
 use crate::store::scrub::{ScrubPosition, Scrubber};
-use crate::store::view::Unreadable;
 
 /// In this file, version 0.1.2 recorded that a CORRUPT alarm named its member.
 const SUSPECT_MARKER: &str = "store.suspect";
@@ -33,7 +29,7 @@ pub(crate) struct Repairable {
 impl Kv {
     /// Like [`open`](Kv::open), for the state machine of a node. If the store is damaged, or an earlier process
     /// found it so, this [requests a repair](Disk::request_repair) and returns an empty store in memory. If a
-    /// command cannot read the store, its result is [`Error::Storage`], and
+    /// command cannot read the store, its result is [`Error::Storage`](crate::Error::Storage), and
     /// [`failure`](quorate_base::StateMachine::failure) reports the damage.
     ///
     /// # Errors
@@ -91,30 +87,14 @@ impl Kv {
         self.store.scrubber()
     }
 
-    /// Applies a command. Other members may have applied what this disk cannot read, so a failed read must not
-    /// become the command's result: the members would diverge.
-    #[inline]
-    pub(super) fn or_fail(
-        &mut self,
-        apply: impl FnOnce(&mut Kv) -> Result<Applied, Error>,
-    ) -> Result<Applied, Error> {
-        match catch_unwind(AssertUnwindSafe(|| apply(self))) {
-            Ok(Err(Error::Storage(why))) => Err(self.fail(why)),
-            Ok(output) => output,
-            Err(panic) => match panic.downcast::<Unreadable>() {
-                Ok(unreadable) => Err(self.fail(unreadable.0)),
-                Err(panic) => resume_unwind(panic),
-            },
-        }
-    }
-
+    /// Gives up the state after a command could not read it. Other members may have applied that command, so going on
+    /// without it would make the members diverge.
     #[cold]
-    fn fail(&mut self, why: String) -> Error {
+    pub(super) fn fail(&mut self, why: &str) {
         let Some(repairable) = &mut self.repairable else {
             panic!("cannot apply entries because the store cannot be read: {why}");
         };
-        repairable.failure.get_or_insert_with(|| why.clone());
-        Error::Storage(why)
+        repairable.failure.get_or_insert_with(|| why.to_owned());
     }
 }
 

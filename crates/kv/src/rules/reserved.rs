@@ -14,8 +14,8 @@ use crate::keyspace::{self, Keyspace};
 use crate::reserved::{self, END, LEASES, MARKER_VALUE, MARKER_VERSION, PREFIX};
 use crate::rules::apply::Writes;
 use crate::rules::kv::Kv;
+use crate::rules::unreadable::Unreadable;
 use crate::store::row::{Latest, Leases, Version};
-use crate::store::view::fatal;
 use crate::types::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
 impl Kv {
@@ -59,9 +59,9 @@ impl Kv {
     }
 
     /// Whether etcd clients use keys or lease IDs that would become reserved.
-    pub(crate) fn reserved_space_is_occupied(&self) -> bool {
+    pub(crate) fn reserved_space_is_occupied(&self) -> Result<bool, Unreadable> {
         if self.auth().has_reserved_keys() {
-            return false;
+            return Ok(false);
         }
         let layers = self.store.layers();
         let keys = (
@@ -69,16 +69,16 @@ impl Kv {
             Bound::Excluded(Bytes::from_static(END)),
         );
         let mut has_key = false;
-        fatal(layers.scan_keys(&keys, |_, row| {
+        layers.scan_keys::<Unreadable>(&keys, |_, row| {
             has_key = row.version != 0;
             Ok(if has_key {
                 ControlFlow::Break(())
             } else {
                 ControlFlow::Continue(())
             })
-        }));
+        })?;
         let ids = (Bound::Included(*LEASES.start()), Bound::Included(*LEASES.end()));
-        has_key || fatal(fatal(layers.range::<Leases>(&ids)).next().transpose()).is_some()
+        Ok(has_key || layers.range::<Leases>(&ids)?.next().transpose()?.is_some())
     }
 
     /// Refuses a command that names a reserved key or lease. Wider deletions skip the reserved keys instead.
@@ -121,9 +121,9 @@ fn writes_reserved(txn: &TxnRequest) -> bool {
 
 impl Writes<'_> {
     /// Writes the marker unless it exists. The space must not be occupied.
-    pub(crate) fn reserve(&mut self) {
+    pub(crate) fn reserve(&mut self) -> Result<(), Unreadable> {
         if self.kv.auth().has_reserved_keys() {
-            return;
+            return Ok(());
         }
         let key = Bytes::from_static(PREFIX);
         let marker = Version {
@@ -133,9 +133,10 @@ impl Writes<'_> {
             lease: 0,
             value: Bytes::from_static(MARKER_VALUE),
         };
-        let latest = self.latest(&key);
-        self.record(key, Some(marker), latest);
+        let latest = self.latest(&key)?;
+        self.record(key, Some(marker), latest)?;
         Arc::make_mut(&mut self.kv.meta.auth).set_reserved_keys(true);
+        Ok(())
     }
 
     /// See [`Kv::written_bytes`].
@@ -148,14 +149,20 @@ impl Writes<'_> {
     }
 
     /// Puts a reserved key. The lease, if not 0, must exist.
-    pub(crate) fn put_row(&mut self, key: Bytes, value: Bytes, lease: i64) {
-        let latest = self.latest(&key);
-        self.replace_row(key, latest, value, lease);
+    pub(crate) fn put_row(&mut self, key: Bytes, value: Bytes, lease: i64) -> Result<(), Unreadable> {
+        let latest = self.latest(&key)?;
+        self.replace_row(key, latest, value, lease)
     }
 
     /// Like [`put_row`](Writes::put_row), for a caller that has read the key's latest change.
-    pub(crate) fn replace_row(&mut self, key: Bytes, latest: Option<Latest>, value: Bytes, lease: i64) {
-        self.put_version(key, latest, value, lease, false);
+    pub(crate) fn replace_row(
+        &mut self,
+        key: Bytes,
+        latest: Option<Latest>,
+        value: Bytes,
+        lease: i64,
+    ) -> Result<(), Unreadable> {
+        self.put_version(key, latest, value, lease, false)
     }
 
     /// Like [`replace_row`](Writes::replace_row). With `is_new`, an existing key is created again.
@@ -166,7 +173,7 @@ impl Writes<'_> {
         value: Bytes,
         lease: i64,
         is_new: bool,
-    ) {
+    ) -> Result<(), Unreadable> {
         self.count_written(&key, value.len());
         let existing = latest.as_ref().filter(|latest| !latest.is_tombstone());
         let continued = existing.filter(|_| !is_new);
@@ -178,6 +185,6 @@ impl Writes<'_> {
             value,
         };
         self.attach(&key, existing.map_or(0, |latest| latest.lease), lease);
-        self.record(key, Some(version), latest);
+        self.record(key, Some(version), latest)
     }
 }

@@ -76,28 +76,6 @@ impl From<ReadError> for io::Error {
     }
 }
 
-/// Why a command was abandoned. It unwinds to `Kv::or_fail`, through which all commands are applied.
-pub(crate) struct Unreadable(pub String);
-
-/// Abandons the command that is being applied. The replicated state must not depend on one member's disk.
-#[cold]
-pub(crate) fn abandon(error: impl Into<error::Error>) -> ! {
-    let why = match error.into() {
-        error::Error::Storage(why) => why,
-        other => other.to_string(),
-    };
-    // Unlike `panic!`, this prints nothing.
-    std::panic::resume_unwind(Box::new(Unreadable(why)))
-}
-
-/// Unwraps a read in `apply`, or [abandons](abandon) the command.
-pub(crate) fn fatal<T>(result: Result<T, ReadError>) -> T {
-    match result {
-        Ok(value) => value,
-        Err(error) => abandon(error),
-    }
-}
-
 /// A table on disk as of one transaction.
 pub(crate) type RawTable = ReadOnlyTable<&'static [u8], &'static [u8]>;
 /// The bounds of a range of keys.

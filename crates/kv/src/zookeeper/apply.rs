@@ -14,11 +14,11 @@ use super::transaction::Transaction;
 use super::{Attach, Batch, Command, Effect, Refusal, Writer, path};
 use crate::command::{Applied, Response};
 use crate::error::Error;
-use crate::reserved::{applied, must_read};
+use crate::reserved::applied;
 use crate::rules::apply::Writes;
 use crate::rules::kv::Kv;
+use crate::rules::unreadable::{Unreadable, must_read};
 use crate::store::row::{LeaseRow, Leases};
-use crate::store::view::fatal;
 use crate::types::AlarmKind;
 
 /// Copies of the rows of the sessions that have written, by lease. Every batch needs its session, whose row is
@@ -40,65 +40,68 @@ impl Kv {
         }
         let mut lease_response = None;
         match command {
-            Command::Attach(attach) => lease_response = self.attach_session(at, &attach),
-            Command::Fence(writer) => self.fence(writer),
+            Command::Attach(attach) => lease_response = self.attach_session(at, &attach)?,
+            Command::Fence(writer) => self.fence(writer)?,
             Command::Write(batch) => {
-                self.cache_writer(lease_id(batch.writer.session));
-                self.apply_batch(&batch, entry.len(), until);
+                self.cache_writer(lease_id(batch.writer.session))?;
+                self.apply_batch(&batch, entry.len(), until)?;
             }
-            Command::Close(writer) if self.is_current(writer) => {
-                self.end_session(lease_id(writer.session));
+            Command::Close(writer) if self.is_current(writer)? => {
+                self.end_session(lease_id(writer.session))?;
                 lease_response = Some(Response::LeaseRevoke { void: false });
             }
             Command::Close(_) => {}
-            Command::Sweep { time, paths } => self.sweep(time, &paths),
+            Command::Sweep { time, paths } => self.sweep(time, &paths)?,
         }
         Ok(applied(self.meta.revision, lease_response))
     }
 
-    fn cache_writer(&mut self, lease: i64) {
+    fn cache_writer(&mut self, lease: i64) -> Result<(), Unreadable> {
         if !self.writers.contains_key(&lease) {
-            let session = must_read(self.tree().session(lease));
+            let session = must_read(self.tree().session(lease))?;
             self.writers.extend(session.map(|session| (lease, session)));
         }
+        Ok(())
     }
 
-    fn session(&self, id: i64) -> Option<Session> {
-        let cached = self.writers.get(&lease_id(id)).cloned();
-        cached
-            .or_else(|| must_read(self.tree().session(lease_id(id))))
-            .filter(|session| session.id == id)
+    fn session(&self, id: i64) -> Result<Option<Session>, Unreadable> {
+        let session = match self.writers.get(&lease_id(id)) {
+            Some(cached) => Some(cached.clone()),
+            None => must_read(self.tree().session(lease_id(id)))?,
+        };
+        // A lease ID is a hash of the session ID, so the row may belong to another session.
+        Ok(session.filter(|session| session.id == id))
     }
 
-    fn is_current(&self, writer: Writer) -> bool {
-        self.session(writer.session)
-            .is_some_and(|session| (session.connection, session.epoch) == (writer.connection, writer.epoch))
+    fn is_current(&self, writer: Writer) -> Result<bool, Unreadable> {
+        let session = self.session(writer.session)?;
+        Ok(session
+            .is_some_and(|session| (session.connection, session.epoch) == (writer.connection, writer.epoch)))
     }
 
-    fn check_attach(&self, attach: &Attach) -> Result<(), Refusal> {
-        if attach.last_zxid > self.meta.revision {
-            Err(Refusal::FutureZxid)
+    fn refusal_of(&self, attach: &Attach) -> Result<Option<Refusal>, Unreadable> {
+        Ok(if attach.last_zxid > self.meta.revision {
+            Some(Refusal::FutureZxid)
         } else if !attach.is_new {
-            let session = self.session(attach.session);
+            let session = self.session(attach.session)?;
             let is_valid = session.is_some_and(|session| session.password_hash == attach.password_hash);
-            is_valid.then_some(()).ok_or(Refusal::Expired)
-        } else if self.reserved_space_is_occupied() {
-            Err(Refusal::Occupied)
-        } else if fatal(self.store.layers().get::<Leases>(&lease_id(attach.session))).is_some() {
-            Err(Refusal::IdInUse)
+            (!is_valid).then_some(Refusal::Expired)
+        } else if self.reserved_space_is_occupied()? {
+            Some(Refusal::Occupied)
         } else {
-            Ok(())
-        }
+            let lease = self.store.layers().get::<Leases>(&lease_id(attach.session))?;
+            lease.map(|_| Refusal::IdInUse)
+        })
     }
 
     /// The NOSPACE alarm does not refuse sessions, since a client needs one to delete nodes.
-    fn attach_session(&mut self, at: LogId, attach: &Attach) -> Option<Response> {
+    fn attach_session(&mut self, at: LogId, attach: &Attach) -> Result<Option<Response>, Unreadable> {
         let Attach {
             session, connection, ..
         } = *attach;
-        if let Err(reason) = self.check_attach(attach) {
+        if let Some(reason) = self.refusal_of(attach)? {
             self.effects.push(Effect::Refused { connection, reason });
-            return None;
+            return Ok(None);
         }
         // The new grant voids an expiry that the leader has proposed for the old one.
         let (id, ttl) = (lease_id(session), lease_seconds(attach.timeout_ms));
@@ -107,29 +110,29 @@ impl Kv {
             .put::<Leases>(id, LeaseRow::new(ttl, at.index));
         self.writers.remove(&id);
         let mut writes = Writes::begin(self, 0);
-        writes.reserve();
-        writes.create_built_in_nodes();
+        writes.reserve()?;
+        writes.create_built_in_nodes()?;
         let row = Session {
             id: session,
             connection,
             epoch: 0,
             password_hash: attach.password_hash,
         };
-        writes.put_row(rows::session_key(id), row.encode(), id);
+        writes.put_row(rows::session_key(id), row.encode(), id)?;
         writes.end();
         self.effects.push(Effect::Attached { session, connection });
-        Some(Response::LeaseGrant { id, ttl })
+        Ok(Some(Response::LeaseGrant { id, ttl }))
     }
 
-    fn fence(&mut self, writer: Writer) {
+    fn fence(&mut self, writer: Writer) -> Result<(), Unreadable> {
         let Writer {
             connection, epoch, ..
         } = writer;
-        let session = self.session(writer.session);
+        let session = self.session(writer.session)?;
         let Some(session) =
             session.filter(|session| session.connection == connection && session.epoch < epoch)
         else {
-            return;
+            return Ok(());
         };
         let lease = lease_id(session.id);
         self.writers.remove(&lease);
@@ -138,24 +141,25 @@ impl Kv {
             rows::session_key(lease),
             Session { epoch, ..session }.encode(),
             lease,
-        );
+        )?;
         writes.end();
         self.effects.push(Effect::Fenced { connection, epoch });
+        Ok(())
     }
 
-    fn apply_batch(&mut self, batch: &Batch, held: usize, until: i64) {
-        if !self.is_current(batch.writer) {
-            return;
+    fn apply_batch(&mut self, batch: &Batch, held: usize, until: i64) -> Result<(), Unreadable> {
+        if !self.is_current(batch.writer)? {
+            return Ok(());
         }
         let has_space = !self.has_alarm(AlarmKind::NoSpace);
         for ops in &batch.requests {
             if self.meta.revision >= until {
-                return;
+                return Ok(());
             }
             let mut transaction = Transaction::begin(self);
-            let result = transaction.execute_all(ops, batch, has_space);
+            let result = transaction.execute_all(ops, batch, has_space)?;
             if result.is_ok() {
-                transaction.commit(held).end();
+                transaction.commit(held)?.end();
             }
             self.effects.push(Effect::Written {
                 connection: batch.writer.connection,
@@ -163,20 +167,21 @@ impl Kv {
                 result,
             });
         }
+        Ok(())
     }
 
     /// Ends the session that has this lease, and deletes its ephemeral nodes, in one revision.
-    pub(crate) fn end_session(&mut self, lease: i64) {
-        let session = must_read(self.tree().session(lease));
+    pub(crate) fn end_session(&mut self, lease: i64) -> Result<(), Unreadable> {
+        let session = must_read(self.tree().session(lease))?;
         self.writers.remove(&lease);
-        let keys = fatal(self.attached(lease));
+        let keys = self.attached(lease)?;
         let mut transaction = Transaction::begin(self);
         for path in keys.iter().filter_map(|key| rows::path_of(key)) {
-            transaction.remove(&path);
+            transaction.remove(&path)?;
         }
-        let mut writes = transaction.commit(0);
+        let mut writes = transaction.commit(0)?;
         if session.is_some() {
-            writes.delete(rows::session_key(lease));
+            writes.delete(rows::session_key(lease))?;
         }
         writes.end();
         self.store.active_mut().delete::<Leases>(lease);
@@ -185,27 +190,30 @@ impl Kv {
             session: session.id,
             zxid,
         }));
+        Ok(())
     }
 
-    fn sweep(&mut self, time: i64, paths: &[Bytes]) {
+    fn sweep(&mut self, time: i64, paths: &[Bytes]) -> Result<(), Unreadable> {
         let mut transaction = Transaction::begin(self);
         for path in paths {
-            if transaction.node(path).is_some_and(|node| node.has_expired(time)) {
-                transaction.remove(path);
+            if transaction.node(path)?.is_some_and(|node| node.has_expired(time)) {
+                transaction.remove(path)?;
             }
         }
-        transaction.commit(0).end();
+        transaction.commit(0)?.end();
+        Ok(())
     }
 }
 
 impl Writes<'_> {
     /// Creates the nodes that every tree has, unless they exist. The keys must be reserved.
-    pub(crate) fn create_built_in_nodes(&mut self) {
-        if must_read(self.kv.tree().node(path::ROOT)).is_none() {
+    pub(crate) fn create_built_in_nodes(&mut self) -> Result<(), Unreadable> {
+        if must_read(self.kv.tree().node(path::ROOT))?.is_none() {
             for (path, node) in built_in_nodes() {
-                self.put_row(rows::stat_key(path), node.encode(), 0);
-                self.put_row(rows::data_key(path), Bytes::new(), 0);
+                self.put_row(rows::stat_key(path), node.encode(), 0)?;
+                self.put_row(rows::data_key(path), Bytes::new(), 0)?;
             }
         }
+        Ok(())
     }
 }

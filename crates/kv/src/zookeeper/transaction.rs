@@ -4,7 +4,7 @@
 
 mod restore;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map};
 
 use bytes::Bytes;
 use quorate_base::parts;
@@ -15,9 +15,9 @@ use super::tree::StatRow;
 use super::{
     Acl, AclEntry, Batch, Change, ChangeKind, Effect, ErrorCode, Failure, Mode, Node, Op, OpResult, path,
 };
-use crate::reserved::must_read;
 use crate::rules::apply::Writes;
 use crate::rules::kv::Kv;
+use crate::rules::unreadable::{Unreadable, must_read};
 use crate::store::row::Latest;
 
 /// A small operation can make apply check, copy and store a large ACL. So a request fails once its operations have
@@ -49,6 +49,24 @@ struct Entry {
     data: Option<Bytes>,
 }
 
+/// Why an operation ends early.
+enum Stop {
+    Refused(ErrorCode),
+    Unreadable(Unreadable),
+}
+
+impl From<ErrorCode> for Stop {
+    fn from(code: ErrorCode) -> Stop {
+        Stop::Refused(code)
+    }
+}
+
+impl From<Unreadable> for Stop {
+    fn from(error: Unreadable) -> Stop {
+        Stop::Unreadable(error)
+    }
+}
+
 impl<'a> Transaction<'a> {
     pub fn begin(kv: &'a mut Kv) -> Transaction<'a> {
         Transaction {
@@ -60,36 +78,38 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    fn entry(&mut self, path: &Bytes) -> &mut Entry {
-        self.overlay.entry(path.clone()).or_insert_with(|| {
-            let StatRow { key, latest, node } = must_read(self.kv.tree().stat_row(path)).unwrap_or_default();
-            Box::new(Entry {
-                key,
-                latest,
-                stored: node.as_ref().map(|node| node.mode),
-                node,
-                is_changed: false,
-                data: None,
-            })
-        })
+    fn entry(&mut self, path: &Bytes) -> Result<&mut Entry, Unreadable> {
+        let unread = match self.overlay.entry(path.clone()) {
+            btree_map::Entry::Occupied(read) => return Ok(read.into_mut()),
+            btree_map::Entry::Vacant(unread) => unread,
+        };
+        let StatRow { key, latest, node } = must_read(self.kv.tree().stat_row(path))?.unwrap_or_default();
+        Ok(unread.insert(Box::new(Entry {
+            key,
+            latest,
+            stored: node.as_ref().map(|node| node.mode),
+            node,
+            is_changed: false,
+            data: None,
+        })))
     }
 
-    pub fn node(&mut self, path: &Bytes) -> Option<&Node> {
-        self.entry(path).node.as_ref()
+    pub fn node(&mut self, path: &Bytes) -> Result<Option<&Node>, Unreadable> {
+        Ok(self.entry(path)?.node.as_ref())
     }
 
-    fn existing(&mut self, path: &Bytes) -> Result<&Node, ErrorCode> {
-        self.acl_bytes += self.node(path).map_or(0, |node| node.acl.size());
-        self.node(path).ok_or(ErrorCode::NoNode)
+    fn existing(&mut self, path: &Bytes) -> Result<&Node, Stop> {
+        self.acl_bytes += self.node(path)?.map_or(0, |node| node.acl.size());
+        Ok(self.node(path)?.ok_or(ErrorCode::NoNode)?)
     }
 
     /// Changes a node that exists.
-    fn update(&mut self, path: &Bytes, change: impl FnOnce(&mut Node)) -> &Node {
-        let entry = self.entry(path);
+    fn update(&mut self, path: &Bytes, change: impl FnOnce(&mut Node)) -> Result<&Node, Unreadable> {
+        let entry = self.entry(path)?;
         entry.is_changed = true;
         let node = entry.node.as_mut().expect("the node was found, or has a child");
         change(node);
-        node
+        Ok(node)
     }
 
     fn notify(&mut self, kind: ChangeKind, path: &Bytes, acl: Acl) {
@@ -102,26 +122,31 @@ impl<'a> Transaction<'a> {
         });
     }
 
-    /// Executes the operations of one request of a batch.
+    /// Executes the operations of one request of a batch. The inner result is the client's.
     pub fn execute_all(
         &mut self,
         ops: &[Op],
         batch: &Batch,
         has_space: bool,
-    ) -> Result<Vec<OpResult>, Failure> {
+    ) -> Result<Result<Vec<OpResult>, Failure>, Unreadable> {
         let max_acl_bytes = ACL_BYTES + ops.len() * ACL_BYTES_PER_OP;
-        let results = ops.iter().enumerate().map(|(at, op)| {
+        let mut results = Vec::new();
+        for (at, op) in ops.iter().enumerate() {
             let result = if self.acl_bytes > max_acl_bytes {
-                Err(ErrorCode::BadArguments)
+                Err(ErrorCode::BadArguments.into())
             } else {
                 self.execute(op, batch, has_space)
             };
-            result.map_err(|code| Failure { at, code })
-        });
-        results.collect()
+            match result {
+                Ok(result) => results.push(result),
+                Err(Stop::Refused(code)) => return Ok(Err(Failure { at, code })),
+                Err(Stop::Unreadable(error)) => return Err(error),
+            }
+        }
+        Ok(Ok(results))
     }
 
-    fn execute(&mut self, op: &Op, batch: &Batch, has_space: bool) -> Result<OpResult, ErrorCode> {
+    fn execute(&mut self, op: &Op, batch: &Batch, has_space: bool) -> Result<OpResult, Stop> {
         let check_space = || has_space.then_some(()).ok_or(ErrorCode::QuotaExceeded);
         match op {
             Op::Create {
@@ -138,7 +163,7 @@ impl<'a> Transaction<'a> {
                     Mode::Ephemeral(_) => Mode::Ephemeral(batch.writer.session),
                     other => *other,
                 };
-                Ok(self.create(path, data.as_ref(), acl, mode, batch.time))
+                Ok(self.create(path, data.as_ref(), acl, mode, batch.time)?)
             }
             Op::Delete { path, version } => {
                 let parent = parent_in_request(path).filter(|_| !path::is_built_in(path));
@@ -147,9 +172,9 @@ impl<'a> Transaction<'a> {
                 let node = self.existing(path)?;
                 check_version(node.version, *version)?;
                 if node.num_children > 0 {
-                    return Err(ErrorCode::NotEmpty);
+                    return Err(ErrorCode::NotEmpty.into());
                 }
-                self.remove(path);
+                self.remove(path)?;
                 Ok(OpResult::Done)
             }
             Op::SetData { path, data, version } => {
@@ -158,7 +183,7 @@ impl<'a> Transaction<'a> {
                 node.acl.check(WRITE, &batch.identities)?;
                 check_version(node.version, *version)?;
                 check_space()?;
-                Ok(self.set_data(path, data.as_ref(), batch.time))
+                Ok(self.set_data(path, data.as_ref(), batch.time)?)
             }
             Op::SetAcl { path, acl, version } => {
                 check_path(path)?;
@@ -169,7 +194,7 @@ impl<'a> Transaction<'a> {
                 check_space()?;
                 let node = self.update(path, |node| {
                     (node.acl, node.aversion) = (acl, next_version(node.aversion))
-                });
+                })?;
                 Ok(OpResult::Updated(node.stat()))
             }
             Op::Check { path, version } => {
@@ -179,7 +204,7 @@ impl<'a> Transaction<'a> {
                 check_version(node.version, *version)?;
                 Ok(OpResult::Done)
             }
-            Op::Invalid(code) => Err(*code),
+            Op::Invalid(code) => Err(Stop::Refused(*code)),
         }
     }
 
@@ -190,7 +215,7 @@ impl<'a> Transaction<'a> {
         acl: &[AclEntry],
         sequential: bool,
         batch: &Batch,
-    ) -> Result<(Bytes, Acl), ErrorCode> {
+    ) -> Result<(Bytes, Acl), Stop> {
         let parent_path = parent_in_request(path).ok_or(ErrorCode::BadArguments)?;
         let acl = Acl::resolve(acl, &batch.identities)?;
         self.acl_bytes += acl.size();
@@ -205,18 +230,25 @@ impl<'a> Transaction<'a> {
             path.clone()
         };
         check_path(&path)?;
-        if self.node(&path).is_some() {
-            Err(ErrorCode::NodeExists)
+        if self.node(&path)?.is_some() {
+            Err(ErrorCode::NodeExists.into())
         } else if parent_is_ephemeral {
-            Err(ErrorCode::NoChildrenForEphemerals)
+            Err(ErrorCode::NoChildrenForEphemerals.into())
         } else if parent_path == path::QUOTA {
-            Err(ErrorCode::Unimplemented)
+            Err(ErrorCode::Unimplemented.into())
         } else {
             Ok((path, acl))
         }
     }
 
-    fn create(&mut self, path: Bytes, data: Option<&Bytes>, acl: Acl, mode: Mode, time: i64) -> OpResult {
+    fn create(
+        &mut self,
+        path: Bytes,
+        data: Option<&Bytes>,
+        acl: Acl,
+        mode: Mode,
+        time: i64,
+    ) -> Result<OpResult, Unreadable> {
         let node = Node {
             czxid: self.zxid,
             mzxid: self.zxid,
@@ -229,50 +261,51 @@ impl<'a> Transaction<'a> {
             ..Node::default()
         };
         let stat = node.stat();
-        let entry = self.entry(&path);
+        let entry = self.entry(&path)?;
         (entry.node, entry.is_changed) = (Some(node), true);
         entry.data = Some(data.cloned().unwrap_or_default());
         self.notify(ChangeKind::Created, &path, acl);
         self.update_parent(&path, |parent| {
             parent.sequence = parent.sequence.wrapping_add(1);
             parent.num_children += 1;
-        });
-        OpResult::Created(path, stat)
+        })?;
+        Ok(OpResult::Created(path, stat))
     }
 
-    fn set_data(&mut self, path: &Bytes, data: Option<&Bytes>, time: i64) -> OpResult {
+    fn set_data(&mut self, path: &Bytes, data: Option<&Bytes>, time: i64) -> Result<OpResult, Unreadable> {
         let zxid = self.zxid;
         let node = self.update(path, |node| {
             (node.mzxid, node.mtime, node.version) = (zxid, time, next_version(node.version));
             node.data_length = data.map(|data| data.len() as i32);
-        });
+        })?;
         let (stat, acl) = (node.stat(), node.acl.clone());
-        self.entry(path).data = Some(data.cloned().unwrap_or_default());
+        self.entry(path)?.data = Some(data.cloned().unwrap_or_default());
         self.notify(ChangeKind::Data, path, acl);
-        OpResult::Updated(stat)
+        Ok(OpResult::Updated(stat))
     }
 
     /// Deletes a node that exists and has no children.
-    pub fn remove(&mut self, path: &Bytes) {
-        let entry = self.entry(path);
+    pub fn remove(&mut self, path: &Bytes) -> Result<(), Unreadable> {
+        let entry = self.entry(path)?;
         let node = entry.node.take().expect("only existing nodes are removed");
         entry.is_changed = true;
         self.notify(ChangeKind::Deleted, path, node.acl);
-        self.update_parent(path, |parent| parent.num_children -= 1);
+        self.update_parent(path, |parent| parent.num_children -= 1)
     }
 
-    fn update_parent(&mut self, child: &Bytes, change: impl FnOnce(&mut Node)) {
+    fn update_parent(&mut self, child: &Bytes, change: impl FnOnce(&mut Node)) -> Result<(), Unreadable> {
         let (path, zxid) = (parent_in_request(child).expect("the path is valid"), self.zxid);
         let parent = self.update(&path, |parent| {
             parent.pzxid = zxid;
             change(parent);
-        });
+        })?;
         let acl = parent.acl.clone();
         self.notify(ChangeKind::Children, &path, acl);
+        Ok(())
     }
 
     /// Writes the rows. New data is a slice of a buffer of `held` bytes. The caller ends the revision.
-    pub fn commit(self, held: usize) -> Writes<'a> {
+    pub fn commit(self, held: usize) -> Result<Writes<'a>, Unreadable> {
         self.kv.listings.apply(&self.changes);
         self.kv
             .effects
@@ -281,8 +314,8 @@ impl<'a> Transaction<'a> {
         for (path, entry) in self.overlay.into_iter().filter(|(_, entry)| entry.is_changed) {
             let expires = entry.node.as_ref().is_some_and(|node| node.mode.expires());
             match (entry.stored.is_some_and(Mode::expires), expires) {
-                (false, true) => writes.put_row(rows::expiring_key(&path), Bytes::new(), 0),
-                (true, false) => writes.delete(rows::expiring_key(&path)),
+                (false, true) => writes.put_row(rows::expiring_key(&path), Bytes::new(), 0)?,
+                (true, false) => writes.delete(rows::expiring_key(&path))?,
                 _ => {}
             }
             match entry.node {
@@ -292,19 +325,19 @@ impl<'a> Transaction<'a> {
                         entry.latest,
                         node.encode(),
                         node.owner().map_or(0, lease_id),
-                    );
+                    )?;
                     if let Some(data) = entry.data {
-                        writes.put_row(rows::data_key(&path), parts::detach(data, held), 0);
+                        writes.put_row(rows::data_key(&path), parts::detach(data, held), 0)?;
                     }
                 }
                 None if entry.stored.is_some() => {
-                    writes.delete(entry.key);
-                    writes.delete(rows::data_key(&path));
+                    writes.delete(entry.key)?;
+                    writes.delete(rows::data_key(&path))?;
                 }
                 None => {}
             }
         }
-        writes
+        Ok(writes)
     }
 }
 

@@ -53,15 +53,15 @@ impl Kv {
             Err(Stop::Failed(error)) => return Err(error),
             Err(Stop::Rejected(rejection)) => self.catalog_rejection = Some(rejection),
             Ok(rows) if rows.is_empty() => {}
-            Ok(_) if self.reserved_space_is_occupied() => self.catalog_rejection = Some(Rejection::Occupied),
+            Ok(_) if self.reserved_space_is_occupied()? => self.catalog_rejection = Some(Rejection::Occupied),
             Ok(rows) => {
                 let mut writes = Writes::begin(self, 0);
-                writes.reserve();
+                writes.reserve()?;
                 for (row, value) in rows {
                     match value {
-                        Some(value) => writes.put_row(row, value, 0),
-                        None if writes.latest(&row).is_some_and(|latest| !latest.is_tombstone()) => {
-                            writes.delete(row)
+                        Some(value) => writes.put_row(row, value, 0)?,
+                        None if writes.latest(&row)?.is_some_and(|latest| !latest.is_tombstone()) => {
+                            writes.delete(row)?
                         }
                         None => {}
                     }
@@ -85,11 +85,11 @@ fn plan(state: State<'_>, at: LogId, command: Command) -> Result<Rows, Stop> {
             .into_iter()
             .try_for_each(|update| draft.heartbeat(update))?,
         Command::Report(Report { term, updates }) if term == at.term.0 => {
-            updates.into_iter().for_each(|update| draft.report(update))
+            updates.into_iter().try_for_each(|update| draft.report(update))?
         }
         Command::Report(_) => {}
     }
-    Ok(draft.finish().0)
+    Ok(draft.finish()?.0)
 }
 
 fn check_limit(count: usize, max: usize, what: &'static str) -> Result<(), Rejection> {
@@ -115,7 +115,7 @@ impl Draft<'_> {
     /// A record, unless it exists and the user may not change it.
     fn writable(&mut self, row: &Bytes) -> Result<&mut Option<Record>, Error> {
         let state = self.state;
-        let entry = self.entry(row);
+        let entry = self.entry(row)?;
         entry
             .iter()
             .try_for_each(|record| state.check_key(Access::Write, &record.permission_key()))?;
@@ -141,7 +141,7 @@ impl Draft<'_> {
         }
         if !register.origin.is_empty()
             && register.checks.iter().any(|check| check.service_id.is_empty())
-            && let Some(node) = self.entry(&named(rows::NODES, &node))
+            && let Some(node) = self.entry(&named(rows::NODES, &node))?
         {
             node.origin = register.origin;
         }
@@ -157,7 +157,7 @@ impl Draft<'_> {
                 "bytes with all checks",
             )?;
         }
-        let (rows, risen) = self.finish();
+        let (rows, risen) = self.finish()?;
         let risen = |row| risen.get(&row).map_or(0, |count| count.unsigned_abs());
         check_limit(
             risen(named(rows::NODE_BYTES, &node)) as usize,
@@ -174,7 +174,7 @@ impl Draft<'_> {
     fn put_node(&mut self, register: &Register) -> Result<String, Error> {
         let (state, revision) = (self.state, self.revision);
         let node = self
-            .entry(&named(rows::NODES, &register.node))
+            .entry(&named(rows::NODES, &register.node))?
             .get_or_insert_with(|| Record {
                 node: register.node.clone(),
                 create_index: revision,
@@ -198,7 +198,7 @@ impl Draft<'_> {
         self.state
             .check_key(Access::Write, &rows::service_permission(&service.name))?;
         // With another name, the instance moves to another row.
-        let existing = match self.row_with(node, &Id::Service(service.id.clone())) {
+        let existing = match self.row_with(node, &Id::Service(service.id.clone()))? {
             Some(row) => self.writable(&row)?.take(),
             None => None,
         };
@@ -221,7 +221,7 @@ impl Draft<'_> {
             }
             (instance.service, instance.modify_index) = (Some(service), self.revision);
         }
-        Ok(self.entry(&instance.row()).insert(instance))
+        Ok(self.entry(&instance.row())?.insert(instance))
     }
 
     fn put_check(&mut self, node: &str, mut check: Check) -> Result<(), Stop> {
@@ -248,7 +248,7 @@ impl Draft<'_> {
         let row = if check.service_id.is_empty() {
             Some(named(rows::NODES, node))
         } else {
-            self.row_with(node, &Id::Service(check.service_id.clone()))
+            self.row_with(node, &Id::Service(check.service_id.clone()))?
         };
         let unknown = || Rejection::UnknownService(node.to_owned());
         let checks = &mut self
@@ -261,7 +261,7 @@ impl Draft<'_> {
     }
 
     fn take_check(&mut self, node: &str, id: &str) -> Result<Option<Check>, Error> {
-        let Some(row) = self.row_with(node, &Id::Check(id.to_owned())) else {
+        let Some(row) = self.row_with(node, &Id::Check(id.to_owned()))? else {
             return Ok(None);
         };
         let owner = self.writable(&row)?.as_mut();
@@ -277,14 +277,14 @@ impl Draft<'_> {
         }: Deregister,
     ) -> Result<(), Error> {
         if !service_id.is_empty() {
-            if let Some(row) = self.row_with(&node, &Id::Service(service_id)) {
+            if let Some(row) = self.row_with(&node, &Id::Service(service_id))? {
                 *self.writable(&row)? = None;
             }
         } else if !check_id.is_empty() {
             self.take_check(&node, &check_id)?;
         } else if self.writable(&named(rows::NODES, &node))?.take().is_some() {
-            for row in self.instances_on(&node) {
-                *self.entry(&row) = None;
+            for row in self.instances_on(&node)? {
+                *self.entry(&row)? = None;
             }
         }
         Ok(())
@@ -306,13 +306,13 @@ impl Draft<'_> {
         Ok(())
     }
 
-    fn report(&mut self, update: Update) {
+    fn report(&mut self, update: Update) -> Result<(), Error> {
         let revision = self.revision;
-        let entry = self.entry(&update.row);
+        let entry = self.entry(&update.row)?;
         let mut checks = entry.iter_mut().flat_map(|record| &mut record.checks);
         let Some(check) = checks.find(|check| (&check.id, check.epoch) == (&update.check_id, update.epoch))
         else {
-            return;
+            return Ok(());
         };
         if update.deregister {
             entry.take_if(|record| record.service.is_some());
@@ -322,5 +322,6 @@ impl Draft<'_> {
             }
             (check.status, check.output, check.modify_index) = (update.status, update.output, revision);
         }
+        Ok(())
     }
 }

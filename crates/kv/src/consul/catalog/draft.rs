@@ -1,5 +1,6 @@
 //! [`Draft`]: the records that a command changes, and the rows that follow from them.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -8,8 +9,9 @@ use prost::Message;
 use super::rows::{self, key, named};
 use super::{Check, Id, Record};
 use crate::consul::State;
-use crate::reserved::{Limit, must_read};
-use crate::rules::list::ListError;
+use crate::error::Error;
+use crate::reserved::Limit;
+use crate::rules::range::unlimited;
 
 /// The new values of rows. `None` deletes one.
 pub(super) type Rows = BTreeMap<Bytes, Option<Bytes>>;
@@ -31,22 +33,24 @@ impl<'a> Draft<'a> {
         }
     }
 
-    pub fn entry(&mut self, row: &Bytes) -> &mut Option<Record> {
-        let load = || {
-            let stored = must_read(self.state.record(row));
-            [stored.clone(), stored]
+    pub fn entry(&mut self, row: &Bytes) -> Result<&mut Option<Record>, Error> {
+        let [_, new] = match self.records.entry(row.clone()) {
+            Entry::Occupied(read) => read.into_mut(),
+            Entry::Vacant(unread) => {
+                let stored = self.state.record(row)?;
+                unread.insert([stored.clone(), stored])
+            }
         };
-        &mut self.records.entry(row.clone()).or_insert_with(load)[1]
+        Ok(new)
     }
 
     /// The key of the record on the command's only node that has this ID.
-    pub fn row_with(&mut self, node: &str, id: &Id) -> Option<Bytes> {
-        if let Some(row) = must_read(self.state.row_with(node, id)) {
-            self.entry(&row);
+    pub fn row_with(&mut self, node: &str, id: &Id) -> Result<Option<Bytes>, Error> {
+        if let Some(row) = self.state.row_with(node, id)? {
+            self.entry(&row)?;
         }
-        self.records()
-            .find(|record| record.ids().any(|own| own == *id))
-            .map(Record::row)
+        let found = self.records().find(|record| record.ids().any(|own| own == *id));
+        Ok(found.map(Record::row))
     }
 
     /// The records that were read or written, and still exist.
@@ -55,53 +59,46 @@ impl<'a> Draft<'a> {
     }
 
     /// The keys of the stored instances on a node.
-    pub fn instances_on(&self, node: &str) -> Vec<Bytes> {
+    pub fn instances_on(&self, node: &str) -> Result<Vec<Bytes>, Error> {
         self.first_linked(&named(rows::BY_NODE, node), b"", usize::MAX)
     }
 
-    fn first_linked(&self, prefix: &[u8], records: &[u8], max: usize) -> Vec<Bytes> {
-        must_read(
-            match self
-                .state
-                .links(prefix, max, &mut { Limit::NONE }, |row| row.starts_with(records))
-            {
-                Ok(rows) => Ok(rows),
-                Err(ListError::Store(error)) => Err(error),
-                Err(_) => unreachable!("the scan has no limit"),
-            },
-        )
+    fn first_linked(&self, prefix: &[u8], records: &[u8], max: usize) -> Result<Vec<Bytes>, Error> {
+        let is_wanted = |row: &[u8]| row.starts_with(records);
+        unlimited(self.state.links(prefix, max, &mut { Limit::NONE }, is_wanted))
     }
 
     /// The rows to write, and the new values of the counters that rise.
-    pub fn finish(mut self) -> (Rows, BTreeMap<Bytes, i64>) {
-        self.remove_unused_nodes();
+    pub fn finish(mut self) -> Result<(Rows, BTreeMap<Bytes, i64>), Error> {
+        self.remove_unused_nodes()?;
         self.records.retain(|_, [old, new]| old != new);
         let (mut rows, mut risen) = (self.changed_links(), BTreeMap::new());
-        self.mark_shared_ids(&mut rows);
-        for (row, difference) in self.differences() {
-            let count = must_read(self.state.counter(&row)).saturating_add(difference);
+        self.mark_shared_ids(&mut rows)?;
+        for (row, difference) in self.differences()? {
+            let count = self.state.counter(&row)?.saturating_add(difference);
             risen.extend((difference > 0).then(|| (row.clone(), count)));
             rows.insert(row, (count > 0).then(|| count.to_string().into()));
         }
         for (row, [_, new]) in self.records {
             rows.insert(row, new.map(|record| record.encode_to_vec().into()));
         }
-        (rows, risen)
+        Ok((rows, risen))
     }
 
-    fn remove_unused_nodes(&mut self) {
+    fn remove_unused_nodes(&mut self) -> Result<(), Error> {
         let mut added = BTreeMap::<String, i64>::new();
         for (record, sign) in self.records.values().flat_map(signed) {
             *added.entry(record.node.to_ascii_lowercase()).or_default() += sign;
         }
         for (node, added) in added {
             // The node's own record is counted too.
-            if must_read(self.state.counter(&named(rows::NODE_INDEX, &node))) == 1 - added {
-                self.entry(&named(rows::NODES, &node)).take_if(|node| {
+            if self.state.counter(&named(rows::NODE_INDEX, &node))? == 1 - added {
+                self.entry(&named(rows::NODES, &node))?.take_if(|node| {
                     node.checks.is_empty() && node.host.as_ref().is_some_and(|host| host.is_implicit)
                 });
             }
         }
+        Ok(())
     }
 
     fn changed_links(&self) -> Rows {
@@ -125,7 +122,7 @@ impl<'a> Draft<'a> {
         new
     }
 
-    fn mark_shared_ids(&self, rows: &mut Rows) {
+    fn mark_shared_ids(&self, rows: &mut Rows) -> Result<(), Error> {
         // By the counter, the prefix of the links that it counts, and that of their records.
         let mut added = BTreeMap::<[Bytes; 3], i64>::new();
         for (record, sign) in self.records.values().flat_map(signed) {
@@ -145,9 +142,9 @@ impl<'a> Draft<'a> {
             }
         }
         for ([row, links, records], added) in added.into_iter().filter(|(_, added)| *added != 0) {
-            let count = match must_read(self.state.counter(&row)) {
+            let count = match self.state.counter(&row)? {
                 // Without the counter, at most one node has the ID.
-                0 if added > 0 => self.first_linked(&links, &records, 1).len() as i64,
+                0 if added > 0 => self.first_linked(&links, &records, 1)?.len() as i64,
                 count => count,
             };
             if count > 0 {
@@ -155,10 +152,11 @@ impl<'a> Draft<'a> {
                 rows.insert(row, (count > 0).then(|| count.to_string().into()));
             }
         }
+        Ok(())
     }
 
     /// What to add to each counter. An index is written even if that is 0.
-    fn differences(&self) -> BTreeMap<Bytes, i64> {
+    fn differences(&self) -> Result<BTreeMap<Bytes, i64>, Error> {
         let mut sums = BTreeMap::<Bytes, i64>::new();
         for (record, sign) in self.records.values().flat_map(signed) {
             for (row, count) in record.counts() {
@@ -189,7 +187,7 @@ impl<'a> Draft<'a> {
                 if let Some(service) = &record.service {
                     add(named(rows::SERVICE_INDEX, &service.name), sign);
                 } else if sign > 0 {
-                    let instances = self.instances_on(&record.node);
+                    let instances = self.instances_on(&record.node)?;
                     for name in BTreeSet::from_iter(instances.iter().filter_map(|row| rows::service_in(row)))
                     {
                         add(named(rows::SERVICE_INDEX, name), 0);
@@ -197,7 +195,7 @@ impl<'a> Draft<'a> {
                 }
             }
         }
-        sums
+        Ok(sums)
     }
 }
 
