@@ -45,6 +45,33 @@ pub(crate) const CATALOG: u8 = 16;
 /// its default budget of 128, and an empty leaf.
 const MAX_DEPTH: u32 = 130;
 
+/// The decoder, and the rules, that a log entry belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// A [`Command`]. Its decoder also reports what is wrong with an entry of no known kind.
+    Etcd,
+    ZooKeeper,
+    Consul,
+    Checkpoint,
+    Keyspace,
+    Catalog,
+}
+
+impl Kind {
+    #[inline]
+    pub(crate) fn of(entry: &[u8]) -> Kind {
+        match split_tag(entry) {
+            Some((CONSUL, _)) => Kind::Consul,
+            Some((KEYSPACE, _)) => Kind::Keyspace,
+            Some((CATALOG, _)) => Kind::Catalog,
+            // These two never name a user. An entry that does is malformed, and must stay so on every version.
+            Some((tag @ ZOOKEEPER, _)) if entry.starts_with(&[VERSION, tag]) => Kind::ZooKeeper,
+            Some((tag @ LEASE_CHECKPOINT, _)) if entry.starts_with(&[VERSION, tag]) => Kind::Checkpoint,
+            _ => Kind::Etcd,
+        }
+    }
+}
+
 /// Why bytes are not a command.
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum DecodeError {
