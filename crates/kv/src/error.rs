@@ -98,7 +98,7 @@ pub enum Error {
     /// This version does not understand the command in the log. That means a bug or a mixed-version cluster.
     #[error("etcdserver: malformed command: {0}")]
     Malformed(String),
-    /// This node could not read its store. Only reads return this.
+    /// This node could not read its store. From a command, this is no answer: the node's state has failed.
     #[error("etcdserver: store: {0}")]
     Storage(String),
 }

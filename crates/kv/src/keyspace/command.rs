@@ -64,6 +64,11 @@ impl Command {
         matches!(split_tag(entry), Some((KEYSPACE, _)))
     }
 
+    /// Whether a log entry holds a [`Command::Restore`].
+    pub(crate) fn is_restore(entry: &[u8]) -> bool {
+        matches!(split_tag(entry), Some((KEYSPACE, [RESTORE, ..])))
+    }
+
     /// Encodes it for the log.
     pub fn encode(&self, who: Option<&Requester>) -> Bytes {
         let mut bytes = Vec::new();

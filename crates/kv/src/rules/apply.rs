@@ -6,7 +6,6 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use quorate_base::{Index, LogId, Term, parts};
 
-use crate::auth::Requester;
 use crate::command::{Applied, AuthChange, Command, Expiry, Response};
 use crate::error::Error;
 use crate::ranges::RangeSet;
@@ -29,29 +28,29 @@ use crate::types::{
 /// A range is deleted this many keys at a time, so that its keys are not all listed in memory first.
 pub(crate) const DELETE_BATCH: usize = 1024;
 
-/// Checks a transaction without looking at the state.
-pub(crate) type CheckTxn = fn(&TxnRequest) -> Result<(), Error>;
-
 impl Kv {
-    /// Applies one decoded command. Its keys and values are slices of a buffer of `held` bytes. A transaction
-    /// must pass `check`.
-    pub(crate) fn apply_command(
+    /// Applies a [`Command`].
+    pub(super) fn apply_etcd(
         &mut self,
         at: LogId,
-        who: Option<&Requester>,
-        command: &Command,
-        held: usize,
-        check: CheckTxn,
+        entry: &Bytes,
+        checks_txn: bool,
         output: &mut Output,
     ) -> Result<Applied, Error> {
+        // The keys and values are slices of the entry, so each of them holds all its bytes in memory.
+        let (who, command) = &Command::decode_with_requester(entry)?;
+        let held = entry.len();
         self.check_alarms(command)?;
-        self.check_command(who, command)?;
+        self.check_command(who.as_ref(), command)?;
         self.check_reserved(command)?;
         let response = match command {
             Command::Put(put) => Response::Put(self.apply_put(put, held, output)?),
             Command::DeleteRange(delete) => Response::DeleteRange(self.apply_delete(delete, output)?),
             Command::Txn(txn) => {
-                check(txn)?;
+                if checks_txn {
+                    // The number of operations is an option of the member that has proposed the transaction.
+                    txn.check_with(usize::MAX)?;
+                }
                 Response::Txn(self.apply_txn(txn, held, output)?)
             }
             Command::Compact { revision, physical } => {

@@ -1,11 +1,12 @@
-//! The rules of the state machine [`Kv`](kv::Kv). [`apply`] executes commands, [`range`] reads, [`txn`] plans
-//! transactions, [`check`] refuses requests without looking at the state, and [`permission`] those that a
-//! user may not make.
+//! The rules of the state machine [`Kv`](kv::Kv). [`entry`] applies log entries, [`apply`] executes etcd's commands,
+//! [`range`] reads, [`txn`] plans transactions, [`check`] refuses requests without looking at the state, and
+//! [`permission`] those that a user may not make.
 
 pub(crate) mod apply;
 pub(crate) mod changed;
 pub mod check;
 mod contents;
+pub(crate) mod entry;
 pub(crate) mod hash;
 mod history;
 pub(crate) mod kv;
