@@ -1,5 +1,6 @@
 //! A fixed amount of work, to be run under an instruction counter: three whole nodes (core, log, store,
-//! encoding), or three cores alone, in one thread, without clock, chance or system calls. Prints nothing;
+//! encoding), or three cores alone, in one thread, without clock, chance or system calls. The feature
+//! `replica` adds the requests of a whole member. Prints nothing;
 //! `checks/bench/instructions` runs it, compares and judges.
 
 // The core alone: the very work that `checks/bench/core` measures in time, whose program does not run under
@@ -13,6 +14,8 @@ mod cores;
 #[path = "../../../../conformance/src/memory.rs"]
 mod disk;
 mod member;
+#[cfg(feature = "replica")]
+mod replica;
 mod trio;
 mod work;
 
@@ -22,6 +25,12 @@ use crate::work::Scenario;
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
+    #[cfg(feature = "replica")]
+    if let [name, operations] = args.as_slice()
+        && let (Some(request), Ok(operations)) = (replica::Request::named(name), operations.parse())
+    {
+        request.run(operations);
+    }
     let (scenario, operations) = match args.as_slice() {
         [name] if name == "list" => {
             Scenario::ALL

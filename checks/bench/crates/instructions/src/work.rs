@@ -10,7 +10,7 @@ use crate::cores::Cores;
 use crate::trio::Trio;
 
 /// Keys that are written, again and again. All are in the store before anything is counted.
-const KEYS: u64 = 1_024;
+pub const KEYS: u64 = 1_024;
 /// So many puts are flushed at a time where flushing counts. A server flushes more of them at once, and so
 /// pays less for each.
 const FLUSHED: u64 = 1_024;
@@ -140,12 +140,7 @@ fn propose(batch: u64, operations: u64) {
 fn put(trio: &mut Trio, at: At, clients: u64, range: Range<u64>) {
     for first in range.clone().step_by(clients as usize) {
         for number in first..range.end.min(first + clients) {
-            let put = PutRequest {
-                key: key(number),
-                value: Bytes::from(vec![number as u8; VALUE]),
-                ..PutRequest::default()
-            };
-            trio.propose(at, Command::Put(put).encode());
+            trio.propose(at, Command::Put(put_request(number)).encode());
         }
         trio.settle();
     }
@@ -155,11 +150,7 @@ fn put(trio: &mut Trio, at: At, clients: u64, range: Range<u64>) {
 fn read(trio: &mut Trio, at: At, clients: u64, range: Range<u64>) {
     for first in range.clone().step_by(clients as usize) {
         for number in first..range.end.min(first + clients) {
-            let request = RangeRequest {
-                key: key(number),
-                ..RangeRequest::default()
-            };
-            trio.read(at, request);
+            trio.read(at, range_request(number));
         }
         trio.settle();
     }
@@ -169,6 +160,23 @@ fn read(trio: &mut Trio, at: At, clients: u64, range: Range<u64>) {
 fn warm_up(trio: &mut Trio) {
     put(trio, At::Leader, 64, 0..KEYS);
     trio.flush();
+}
+
+/// The put of this number.
+pub fn put_request(number: u64) -> PutRequest {
+    PutRequest {
+        key: key(number),
+        value: Bytes::from(vec![number as u8; VALUE]),
+        ..PutRequest::default()
+    }
+}
+
+/// A read of what the put of this number wrote.
+pub fn range_request(number: u64) -> RangeRequest {
+    RangeRequest {
+        key: key(number),
+        ..RangeRequest::default()
+    }
 }
 
 /// A key out of all, in an order that looks like none: the multiplier has no factor in common with the number
