@@ -1,62 +1,50 @@
 //! The global allocator and its tuning. Serving a request takes many small allocations, and mimalloc does them with
 //! markedly less work than the system's allocator.
+//!
+//! This is the only module in the workspace with `unsafe` code: the `mimalloc` crate has no safe way to set an option.
 
-use std::convert::Infallible;
-use std::ffi::OsStr;
-use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
-use std::process::Command;
-use std::{env, io};
+#![allow(unsafe_code)]
 
-use crate::output;
+use std::ffi::{c_int, c_long};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// For how many milliseconds freed memory is kept. With mimalloc's default of 1000, a burst of large responses exceeds
-/// a small memory limit.
-const PURGE_DELAY: &str = "MIMALLOC_PURGE_DELAY";
+/// `mi_option_purge_delay` in `mimalloc.h`: for how many milliseconds freed memory is kept. `libmimalloc-sys` has no
+/// constant for it.
+const PURGE_DELAY: c_int = 15;
 
-/// Sets the purge delay, unless the operator has. Safe code can do that only through the environment, which mimalloc
-/// reads before `main`. So the process executes itself again, with the same ID. Call this before any other work.
+unsafe extern "C" {
+    /// Sets an option, unless the operator has set it in the environment. It is not thread-safe.
+    fn mi_option_set_default(option: c_int, value: c_long);
+}
+
+/// Keeps a server's resident memory close to what it uses. Call this before any thread is started.
 pub fn tune() {
-    if env::var_os(PURGE_DELAY).is_none() {
-        let Err(error) = execute_again();
-        output::report(&format!(
-            "warning: cannot tune the allocator: {error}; set {PURGE_DELAY}=100"
-        ));
-    }
+    // With mimalloc's default of 1000 ms, a burst of large responses exceeds a small memory limit.
+    // SAFETY: The call only stores an integer in mimalloc's table of options, and no other thread reads that yet.
+    unsafe { mi_option_set_default(PURGE_DELAY, 100) };
+
+    // The feature `no_thp` only keeps mimalloc from asking for huge pages. A kernel that is set to `always` supplies
+    // them anyway, unless the process opts out. mimalloc's option for that is read before `main`, too early for us.
+    // If a sandbox refuses the call, the member only needs more memory.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
-fn execute_again() -> io::Result<Infallible> {
-    let mut args = env::args_os();
-    let name = args.next().unwrap_or_default();
-    Err(Command::new(program(&name)?)
-        .arg0(name)
-        .args(args)
-        .env(PURGE_DELAY, "100")
-        .exec())
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// The path of this program. A link such as `etcd` is preferred, because the process is named after the path.
-fn program(name: &OsStr) -> io::Result<PathBuf> {
-    let own = env::current_exe()?.canonicalize()?;
-    if own
-        .file_name()
-        .is_some_and(|file| file.as_encoded_bytes().starts_with(b"ld-"))
-    {
-        return Err(io::Error::other(
-            "the program was started through the dynamic linker",
-        ));
+    unsafe extern "C" {
+        safe fn mi_option_get(option: c_int) -> c_long;
     }
-    let search_path = env::var_os("PATH").unwrap_or_default();
-    let dirs = if name.as_encoded_bytes().contains(&b'/') {
-        OsStr::new(".")
-    } else {
-        &search_path
-    };
-    let mut paths = env::split_paths(dirs).map(|dir| dir.join(name));
-    Ok(paths
-        .find(|path| path.canonicalize().is_ok_and(|target| target == own))
-        .unwrap_or(own))
+
+    /// Fails if a new mimalloc renumbers its options, since no other has this default.
+    #[test]
+    fn the_option_is_the_purge_delay() {
+        if std::env::var_os("MIMALLOC_PURGE_DELAY").is_none() {
+            assert_eq!(mi_option_get(PURGE_DELAY), 1000);
+        }
+    }
 }

@@ -375,7 +375,7 @@ fn the_scan_finds_whole_words_only() {
 }
 
 #[test]
-fn unsafe_code_is_forbidden_everywhere() {
+fn unsafe_code_is_forbidden_outside_the_allocator() {
     let workspace = std::fs::read_to_string(root().join("Cargo.toml")).expect("Cargo.toml");
     assert!(
         workspace.contains("unsafe_code = \"forbid\""),
@@ -386,12 +386,22 @@ fn unsafe_code_is_forbidden_everywhere() {
         let places = ["crates", "checks"].map(|place| root().join(place).join(folder).join("Cargo.toml"));
         let manifest = places.iter().find(|place| place.exists()).expect("a manifest");
         let text = std::fs::read_to_string(manifest).expect("a manifest");
-        assert!(
-            text.contains("[lints]\nworkspace = true"),
-            "{} takes the workspace's lints",
-            manifest.display()
-        );
+        let lints = match folder {
+            "cli" => "unsafe_code = \"deny\"",
+            _ => "[lints]\nworkspace = true",
+        };
+        assert!(text.contains(lints), "{} lacks {lints}", manifest.display());
     }
+    // Unlike `forbid`, the binary's `deny` can be overridden in any module.
+    let (source, mut files) = (root().join("crates/cli/src"), Vec::new());
+    rust_files(&source, &mut files);
+    files.retain(|file| {
+        names(
+            &std::fs::read_to_string(file).expect("a source file"),
+            "unsafe_code",
+        )
+    });
+    assert_eq!(files, [source.join("allocator.rs")]);
 }
 
 fn rust_files(dir: &Path, found: &mut Vec<PathBuf>) {

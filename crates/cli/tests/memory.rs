@@ -1,4 +1,4 @@
-//! `--memory-limit` on a real process.
+//! The memory of a real process: `--memory-limit` and the allocator's tuning.
 #![cfg(target_os = "linux")]
 
 use std::io::{BufRead, BufReader, Read, Write};
@@ -32,6 +32,15 @@ fn list(address: &str) -> u64 {
     stream.read_exact(&mut status).unwrap();
     assert_eq!(&status, b"HTTP/1.0 200");
     std::io::copy(&mut stream, &mut std::io::sink()).unwrap()
+}
+
+#[tokio::test]
+async fn a_member_opts_out_of_transparent_huge_pages() {
+    let server = single("huge-pages", &[]).await;
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
+    // The flag does not depend on the host's setting. Kernels before 5.0 do not report it.
+    let flag = status.lines().find_map(|line| line.strip_prefix("THP_enabled:"));
+    assert_eq!(flag.map_or("0", str::trim), "0");
 }
 
 #[tokio::test]
