@@ -45,6 +45,11 @@ use client::Failure;
 use flags::Program;
 
 fn main() -> ExitCode {
+    // `run_server` does this too, but by then the parser has touched memory, which stays in huge pages. Other
+    // commands are not tuned, because the programs that they start would inherit the setting.
+    if std::env::args_os().nth(1).is_some_and(|arg| arg == "serve") {
+        allocator::tune();
+    }
     let result = match serve_as_etcd() {
         Some(flags) => flags.and_then(run_as_etcd),
         None => run(parse::parse(std::env::args_os())
