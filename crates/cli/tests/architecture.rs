@@ -204,6 +204,8 @@ const ABSENT: &[(&str, &str)] = &[
     ("std::thread", "threads belong to the runtime"),
     ("thread::spawn", "threads belong to the runtime"),
     ("tokio", "the sans-I/O crates know no runtime"),
+    ("resume_unwind", "a program may abort on panics; return an error"),
+    ("panic_any", "a program may abort on panics; return an error"),
 ];
 
 fn root() -> PathBuf {

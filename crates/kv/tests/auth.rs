@@ -16,20 +16,20 @@ use quorate_proto::quoratepb::Login;
 use quorate_proto::quoratepb::auth_command::Change;
 use quorate_testkit::disk::MemDisk;
 
-struct Store {
-    disk: MemDisk,
-    kv: Kv,
+pub struct Store {
+    pub disk: MemDisk,
+    pub kv: Kv,
 }
 
 impl Store {
-    fn new() -> Store {
+    pub fn new() -> Store {
         let disk = MemDisk::default();
         let kv = Kv::open(Arc::new(disk.clone()), Options::default()).unwrap();
         Store { disk, kv }
     }
 
     /// A store with authentication on, the user `ann` with the role `r`, and these permissions of it.
-    fn of_ann(permissions: &[(Type, &str, &str)]) -> Store {
+    pub fn of_ann(permissions: &[(Type, &str, &str)]) -> Store {
         let mut store = Store::new();
         for change in [
             add_user("root"),

@@ -59,7 +59,7 @@ fn lock(key: &str, id: SessionId) -> Op {
     }
 }
 
-fn session(id: SessionId, behavior: Behavior) -> Command {
+pub fn session(id: SessionId, behavior: Behavior) -> Command {
     Command::CreateSession(Session {
         id,
         name: "s".into(),

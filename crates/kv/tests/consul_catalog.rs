@@ -36,7 +36,7 @@ fn read(kv: &Kv, query: &Query) -> Listing {
     kv.consul(None).catalog(query, 0, &mut { Limit::NONE }).unwrap()
 }
 
-fn registration([node, id, name, tag, check]: [&str; 5]) -> Box<Register> {
+pub fn registration([node, id, name, tag, check]: [&str; 5]) -> Box<Register> {
     let definition = Definition {
         kind: Kind::Ttl.into(),
         interval_ms: 1,
@@ -66,7 +66,7 @@ fn registration([node, id, name, tag, check]: [&str; 5]) -> Box<Register> {
     })
 }
 
-fn removal(node: &str, service_id: &str, check_id: &str) -> Command {
+pub fn removal(node: &str, service_id: &str, check_id: &str) -> Command {
     Command::Deregister(Deregister {
         node: node.into(),
         service_id: service_id.into(),

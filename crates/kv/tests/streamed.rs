@@ -36,7 +36,7 @@ fn collect(response: StreamedResponse, bytes: usize) -> ResponseOp {
 }
 
 /// Precedes a transaction with a read that uses up the allowance of a quick one, so that all else is deferred.
-fn after_large_read(txn: TxnRequest) -> Command {
+pub fn after_large_read(txn: TxnRequest) -> Command {
     let read = RangeRequest {
         key: text("\u{7f}large"),
         ..RangeRequest::default()

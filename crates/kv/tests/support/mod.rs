@@ -1,6 +1,7 @@
 //! What the tests share: commands, jobs, snapshots, and random requests.
 #![allow(missing_docs, reason = "each name says it")]
 
+pub mod entries;
 pub mod strategy;
 
 use bytes::Bytes;
