@@ -8,11 +8,11 @@ use quorate_admin::keyspaces::{
 use quorate_base::StateMachine;
 use quorate_kv::keyspace::{self, Keyspace, Object, Restore, Restored};
 use quorate_kv::zookeeper::{Mode, Node, permission};
-use quorate_kv::{Command, Expiry, Kv, Response, reserved};
+use quorate_kv::{Command, Detail, Expiry, Kv, Response, reserved};
 
 use super::browse::invalid;
 use crate::Diagnostics;
-use quorate_member::internals::Work;
+use quorate_member::internals::{Kept, Work};
 use quorate_member::{Caller, Code, Error, now_millis};
 
 pub(super) fn split(key: &[u8]) -> Result<(Keyspace, &[u8]), Error> {
@@ -185,9 +185,10 @@ impl Diagnostics {
             restore.is_atomic,
         );
         let command = keyspace::Command::Restore(restore).encode(permit.requester().await?.as_ref());
-        let apply = |kv: &mut Kv, at, command: &_| (kv.apply(at, command), Some(kv.take_restored()));
-        let (applied, results) = permit.store().propose_with(command, apply, |_, _| ()).await?;
-        let results = results.ok_or_else(Error::mismatched_response)?;
+        let (applied, detail) = permit.propose_detailed(command, |_, _| ()).await?;
+        let Some(Kept::Small(Detail::Restored(results))) = detail else {
+            return Err(Error::mismatched_response());
+        };
         let is_void = is_atomic && results.contains(&Restored::Conflict);
         let mut total = RestoreResult {
             revision: applied.revision,

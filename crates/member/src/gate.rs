@@ -13,6 +13,7 @@ pub(crate) mod lifecycle;
 pub(crate) mod list_threads;
 mod node_turns;
 pub(crate) mod permit;
+pub(crate) mod results;
 pub(crate) mod views;
 pub(crate) mod workers;
 
@@ -32,6 +33,7 @@ use budget::{Budget, Lane};
 use disks::Disks;
 use flow_control::FlowControl;
 use list_threads::ListThreads;
+use results::Results;
 use workers::Workers;
 
 #[derive(Clone)]
@@ -45,16 +47,18 @@ pub struct Gate {
     pub(crate) disks: Arc<Disks>,
     pub(crate) flow_control: Arc<FlowControl>,
     node_turns: Arc<node_turns::NodeTurns>,
+    results: Arc<Results>,
     pub workers: Arc<Workers>,
     pub(crate) list_threads: ListThreads,
 }
 
 impl Gate {
-    pub fn new(
+    pub(crate) fn new(
         store: Store,
         lifecycle: watch::Receiver<Lifecycle>,
         auth: Arc<Authentication>,
         budget: Arc<Budget>,
+        results: Arc<Results>,
     ) -> Gate {
         Gate {
             member: store.member.clone(),
@@ -65,6 +69,7 @@ impl Gate {
             budget,
             disks: Arc::default(),
             node_turns: Arc::default(),
+            results,
             workers: Arc::new(Workers::new()),
             list_threads: ListThreads::new(),
         }

@@ -3,6 +3,7 @@
 
 pub use crate::gate::Gate;
 pub use crate::gate::permit::{Permit, Rows};
+pub use crate::gate::results::Kept;
 pub use crate::gate::workers::{Work, Workers};
 pub use crate::keyspaces::consul::checks::refresh_outputs;
 pub use crate::keyspaces::consul::reads::read_as;

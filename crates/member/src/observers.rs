@@ -5,13 +5,14 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use quorate_base::{Disk, LogRetention, StateMachine};
-use quorate_kv::{Applied, Command, EventBatch, Kv, Response};
+use quorate_kv::{Applied, Command, Detail, EventBatch, Kv, Response};
 use tokio::sync::mpsc;
 
 use crate::cluster::archiver::Archiver;
 use crate::cluster::repair::Repairs;
 use crate::gate::auth::Authentication;
 use crate::gate::budget::Budget;
+use crate::gate::results::Results;
 use crate::keyspaces::etcd::hub::ChargedBatch;
 use crate::keyspaces::{consul, zookeeper};
 use crate::records::Records;
@@ -21,6 +22,7 @@ use crate::store::observer::Observer;
 pub(crate) struct Observers {
     pub auth: Arc<Authentication>,
     pub budget: Arc<Budget>,
+    pub results: Arc<Results>,
     pub records: Records,
     pub recorder: Recorder,
     pub repairs: Arc<Repairs>,
@@ -72,6 +74,14 @@ impl Observer for Observers {
             let command = Command::decode(command).expect("it was just applied");
             self.auth.applied(kv.auth(), &command, index.0);
         }
+    }
+
+    fn wants_detail(&self, command: &Bytes) -> bool {
+        self.results.is_awaited(command)
+    }
+
+    fn detail(&mut self, command: &Bytes, applied: &Applied, detail: Detail) {
+        self.results.keep(command, applied, detail, &self.budget);
     }
 
     fn skipped(&mut self, kv: &Kv) {

@@ -15,6 +15,7 @@ use crate::cluster::repair::Repairs;
 use crate::cluster::{self, auto_compaction, checkpoints, consistency, space};
 use crate::gate::auth::Authentication;
 use crate::gate::budget::{Budget, MemoryLimit};
+use crate::gate::results::Results;
 use crate::gate::{Gate, flow_control};
 use crate::keyspaces::consul::{self, checks};
 use crate::keyspaces::etcd::{self, hub};
@@ -63,7 +64,9 @@ impl Handles {
             Arc::new(zookeeper::Shared::default()),
             Arc::new(consul::Shared::default()),
         );
+        let results = Arc::new(Results::default());
         let observers = Box::new(Observers {
+            results: results.clone(),
             auth: auth.clone(),
             budget: budget.clone(),
             records: records.clone(),
@@ -87,12 +90,7 @@ impl Handles {
                 let marker = JoiningMarker::open(disk.clone())?;
                 let machine = KvMachine::open(disk, store_options, observers)?;
                 let (revision, compacted) = (machine.kv().revision(), machine.kv().compacted_revision());
-                let shared = (
-                    machine.shared(),
-                    machine.status.clone(),
-                    machine.leases.clone(),
-                    machine.results.clone(),
-                );
+                let shared = (machine.shared(), machine.status.clone(), machine.leases.clone());
                 at_open = Some((revision, compacted, shared, marker));
                 Ok(machine)
             })
@@ -101,7 +99,7 @@ impl Handles {
         // cluster changed.
         let owner = handle.status();
         (config.id, config.cluster) = (owner.id, owner.cluster);
-        let (revision, compacted, (kv, store_status, leases, results), marker) =
+        let (revision, compacted, (kv, store_status, leases), marker) =
             at_open.expect("a node that has started has opened its machine");
         handle.set_cache_overflow(budget.log_overflow());
         let hub_options = HubOptions {
@@ -139,12 +137,11 @@ impl Handles {
             kv,
             off_thread: false,
             leases,
-            results,
         };
         let common = Common {
             options: Arc::new(options),
             member,
-            gate: Gate::new(store.clone(), lifecycle, auth, budget),
+            gate: Gate::new(store.clone(), lifecycle, auth, budget, results),
             records,
         };
         let etcd = etcd::Shared {

@@ -6,7 +6,7 @@ pub mod machine;
 pub(crate) mod member;
 pub(crate) mod observer;
 pub(crate) mod peer_requests;
-pub(crate) mod results;
+
 pub(crate) mod shared_kv;
 pub(crate) mod status;
 mod timings;
@@ -22,7 +22,7 @@ use crate::Error;
 use leases::Leases;
 use machine::KvMachine;
 use member::MemberState;
-use results::Results;
+
 use shared_kv::SharedKv;
 
 /// The replicated store, as one thread uses it.
@@ -34,7 +34,6 @@ pub struct Store {
     /// Whether requests run on a thread other than the node's, and so read `kv` directly.
     pub off_thread: bool,
     pub(crate) leases: Arc<Leases>,
-    pub(crate) results: Arc<Results>,
 }
 
 impl Store {

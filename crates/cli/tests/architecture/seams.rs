@@ -53,7 +53,7 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         &["std::time::Instant"],
     ),
     ("member/src/supervise.rs", &["tokio::task::JoinSet"]),
-    ("member/src/store/results.rs", &["std::thread"]),
+    ("member/src/gate/results.rs", &["std::thread"]),
 ];
 
 /// The code before the tests, without comments and biased selects, and with each imported path written out.

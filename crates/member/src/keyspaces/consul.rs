@@ -33,11 +33,12 @@ use quorate_kv::consul::{
     MAX_WRITE_TXN_READ_BYTES, Op, Outcome, Proposal, Query, Session, SessionId, State, TxnResult, Verb,
 };
 use quorate_kv::reserved::Limit;
-use quorate_kv::{Applied, Kv, ListError, Requester};
+use quorate_kv::{Applied, Detail, Kv, ListError, Requester};
 use tokio::time::Instant;
 
 use crate::gate::budget::Reservation;
 use crate::gate::permit::Permit;
+use crate::gate::results::Kept;
 use crate::records::activity::{Client, ForeignClient, Kind};
 use crate::{Caller, Cluster, Code, Common, Error, MemberInfo};
 use activity::client;
@@ -350,25 +351,21 @@ impl Consul {
     ) -> Result<Outcome, Error> {
         // It makes the command differ from every other, so that each request gets its own outcome.
         let id = RandomState::default().hash_one(0);
-        let apply = |kv: &mut Kv, at, command: &_| {
-            let before = kv.revision();
-            let output = kv.apply(at, command);
-            let has_deleted = kv.revision() > before && kv.just_deleted().next().is_some();
-            (
-                output,
-                kv.take_consul_outcome()
-                    .map(|(_, outcome)| (outcome, has_deleted)),
-            )
-        };
         let (journal, client) = (self.records.journal.clone(), permit.caller.address);
-        let note_client = move |applied: &Applied, detail: Option<&(Outcome, bool)>| {
-            if let Some((_, true)) = detail {
+        let note_client = move |applied: &Applied, detail: Option<&Kept>| {
+            if let Some(Kept::Small(Detail::Consul {
+                has_deleted: true, ..
+            })) = detail
+            {
                 journal.note_client(applied.revision, client);
             }
         };
         let command = Proposal { who, id, command }.encode();
-        let (_, detail) = permit.store().propose_with(command, apply, note_client).await?;
-        match detail.ok_or_else(Error::mismatched_response)?.0 {
+        let (_, detail) = permit.propose_detailed(command, note_client).await?;
+        let Some(Kept::Small(Detail::Consul { outcome, .. })) = detail else {
+            return Err(Error::mismatched_response());
+        };
+        match outcome {
             Outcome::TooLarge => Err(Error::Refused {
                 code: Code::InvalidArgument,
                 message: format!(

@@ -9,12 +9,12 @@ use bytes::Bytes;
 use quorate_base::{
     Damage, DamageKind, Digest, Disk, Index, Job, LogId, LogRetention, SnapshotReader, StateMachine,
 };
-use quorate_kv::{AlarmKind, Applied, Command, Error, Kv, Options};
+use quorate_kv::{AlarmKind, Applied, Command, EntryOutput, Error, Kv, Options, Returning};
 use tokio::time::Instant;
 
 use super::leases::Leases;
 use super::observer::Observer;
-use super::results::Results;
+
 use super::shared_kv::SharedKv;
 use super::status::StoreStatus;
 
@@ -23,7 +23,7 @@ pub struct KvMachine {
     kv: Arc<SharedKv>,
     pub(crate) status: Arc<StoreStatus>,
     pub(crate) leases: Arc<Leases>,
-    pub(crate) results: Arc<Results>,
+
     observer: Box<dyn Observer>,
     /// Why a command was applied only in part. Nothing is published until the store is rebuilt.
     failure: Option<String>,
@@ -45,7 +45,7 @@ impl KvMachine {
             kv: Arc::new(SharedKv::new(kv)),
             status: Arc::default(),
             leases: Arc::default(),
-            results: Arc::default(),
+
             observer,
             failure: None,
             space: (Index::ZERO, 0, false),
@@ -65,16 +65,22 @@ impl KvMachine {
         self.kv.clone()
     }
 
-    /// Applies a command with `apply`, and tells the observers.
-    fn apply_with(
+    /// Applies a command, and tells the observers. Members differ only in `returning`, which cannot change the store.
+    fn apply_returning(
         &mut self,
+        at: LogId,
         command: &Bytes,
-        apply: impl FnOnce(&mut Kv, &Results) -> Result<Applied, Error>,
+        returning: Returning,
     ) -> Result<Applied, Error> {
         let mut kv = self.kv.write();
         let started = Instant::now();
         self.observer.applying();
-        let output = apply(&mut kv, &self.results);
+        let EntryOutput {
+            result: output,
+            detail,
+            ..
+        } = kv.apply_entry(at, command, returning);
+        // A failed read is this member's fault and not the command's result, so no observer may see it.
         if let Err(Error::Storage(why)) = &output {
             self.failure = Some(why.clone());
             return output;
@@ -83,6 +89,9 @@ impl KvMachine {
         timings.applied(command, &output, started);
         match &output {
             Ok(applied) => {
+                if let Some(detail) = detail {
+                    self.observer.detail(command, applied, detail);
+                }
                 self.status.operations.applied(applied);
                 self.leases.applied(&kv, command, applied);
                 self.observer.applied(&kv, command, applied);
@@ -134,12 +143,17 @@ impl StateMachine for KvMachine {
     type Output = Result<Applied, Error>;
 
     fn apply(&mut self, at: LogId, command: &Bytes) -> Self::Output {
-        self.apply_with(command, |kv, results| results.apply(kv, at, command))
+        let returning = if self.observer.wants_detail(command) {
+            Returning::Detail
+        } else {
+            Returning::AllKeys
+        };
+        self.apply_returning(at, command, returning)
     }
 
     fn apply_without_output(&mut self, at: LogId, command: &Bytes) {
         // An error is an output too.
-        let _ = self.apply_with(command, |kv, _| kv.apply_without_keys(at, command));
+        let _ = self.apply_returning(at, command, Returning::NoKeys);
     }
 
     fn conflict_key(command: &Bytes) -> Option<u64> {

@@ -11,12 +11,13 @@ use quorate_kv::consul::catalog::{
     Update, truncated,
 };
 use quorate_kv::reserved::Limit;
-use quorate_kv::{Access, Kv, Requester};
+use quorate_kv::{Access, Detail, Kv, Requester};
 
 use super::reads::{as_user, read_as, read_consul};
 use super::{Charged, QueryOptions, RESPONSE_COPIES, checks};
 use crate::gate::caller::ANONYMOUS;
 use crate::gate::permit::Permit;
+use crate::gate::results::Kept;
 use crate::{Caller, Code, Consul, Error};
 
 /// Monitored checks may take this fraction of the memory limit.
@@ -179,9 +180,8 @@ pub(super) async fn propose(
         command: Some(command),
     }
     .to_entry(who.as_ref());
-    let apply = |kv: &mut Kv, at, entry: &_| (kv.apply(at, entry), Some(kv.take_catalog_rejection()));
-    let (_, rejection) = permit.store().propose_with(entry, apply, |_, _| ()).await?;
-    Ok(rejection
-        .ok_or_else(Error::mismatched_response)?
-        .map_or(Ok(()), Err))
+    match permit.propose_detailed(entry, |_, _| ()).await? {
+        (_, Some(Kept::Small(Detail::Catalog(outcome)))) => Ok(outcome),
+        _ => Err(Error::mismatched_response()),
+    }
 }

@@ -18,11 +18,12 @@ use quorate_kv::{
 use crate::gate::auth::USERS_LEVEL;
 use crate::gate::budget::{Budget, MemoryError, Reservation, UNACCOUNTED_BYTES};
 use crate::gate::permit::{Permit, Rows};
+use crate::gate::results::Kept;
 use crate::records::activity::{Kind, Served};
 use crate::records::journal::deleted_by;
 use crate::store::Store;
 use crate::{Caller, Error, Etcd};
-use download::{Source, Written};
+use download::Source;
 
 pub use download::{Chunks, Download, Encoder};
 pub use pages::Page;
@@ -352,23 +353,18 @@ impl Etcd {
             return Ok(Answer::Ready(response, memory));
         }
         let encoded = command.encode_from(permit.requester().await?.as_ref());
-        let budget = self.gate.budget.clone();
-        let apply = move |kv: &mut Kv, at, command: &_| {
-            let (output, complete) = kv.apply_bounded(at, command);
-            (output, complete.map(|response| Written::pin(response, &budget)))
-        };
         let (journal, client) = (self.records.journal.clone(), caller.address);
         let note_client = move |applied: &Applied, _: Option<&_>| {
             if has_deleted(&applied.response) {
                 journal.note_client(applied.revision, client);
             }
         };
-        match permit.store().propose_with(encoded, apply, note_client).await? {
+        match permit.propose_detailed(encoded, note_client).await? {
             (applied, None) => {
                 self.record(&ticket, caller, Served::Write(command, Some(&applied.response)));
                 Ok(Answer::Ready(applied.response, memory))
             }
-            (_, Some(written @ Some(_))) => {
+            (_, Some(Kept::Written(written @ Some(_)))) => {
                 let meter = self.record_streamed(&ticket, caller, Served::Write(command, None));
                 Ok(Answer::Large(Download::new(
                     self,
@@ -376,7 +372,8 @@ impl Etcd {
                     meter,
                 )))
             }
-            (_, Some(None)) => Err(self.gate.budget.refuse(MemoryError::Applied).into()),
+            (_, Some(Kept::Written(None))) => Err(self.gate.budget.refuse(MemoryError::Applied).into()),
+            (_, Some(Kept::Small(_))) => Err(Error::mismatched_response()),
         }
     }
 

@@ -27,6 +27,7 @@ use crate::gate::Gate;
 use crate::gate::budget::{Budget, Lane, MemoryError, Reservation};
 use crate::gate::list_threads::ListThreads;
 use crate::gate::permit::Rows;
+use crate::gate::results::Written;
 use crate::gate::workers::{Work, Workers};
 use crate::records::activity::Meter;
 use crate::{Caller, Error, Etcd, Lifecycle};
@@ -65,26 +66,6 @@ pub trait Encoder: Send + 'static {
 
     /// Encodes a [`Part::End`].
     fn end(&mut self, more: bool, count: i64, out: &mut Vec<u8>);
-}
-
-/// The complete response to a write.
-#[derive(Clone, Debug)]
-pub(super) struct Written {
-    response: StreamedResponse,
-    /// Accounts for its view.
-    _pins: Vec<Arc<Reservation>>,
-}
-
-impl Written {
-    /// `None` if there is no memory for the response's view.
-    pub fn pin(response: StreamedResponse, budget: &Budget) -> Option<Written> {
-        // Reads alone may fill the pool. They can wait and this cannot, so it may draw on the reserve.
-        let has_room = budget.views.used() < 2 * budget.views.capacity();
-        has_room.then(|| Written {
-            _pins: budget.pin(response.view()),
-            response,
-        })
-    }
 }
 
 pub(super) enum Source {
