@@ -5,10 +5,9 @@ use quorate_admin::keys::{GetRequest, Swapped};
 use quorate_admin::keyspaces::{
     EndSessionRequest, GetObjectRequest, GotObject, PutObjectRequest, RestoreResult,
 };
-use quorate_base::StateMachine;
 use quorate_kv::keyspace::{self, Keyspace, Object, Restore, Restored};
 use quorate_kv::zookeeper::{Mode, Node, permission};
-use quorate_kv::{Command, Detail, Expiry, Kv, Response, reserved};
+use quorate_kv::{Command, Detail, Expiry, Response, reserved};
 
 use super::browse::invalid;
 use crate::Diagnostics;

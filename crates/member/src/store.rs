@@ -1,6 +1,7 @@
 //! The store: proposals, reads, applied changes and leases. It knows no protocol and no users. Requests reach it
 //! through a permit of the gate.
 
+pub(crate) mod leader_job;
 pub(crate) mod leases;
 pub mod machine;
 pub(crate) mod member;

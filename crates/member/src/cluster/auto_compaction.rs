@@ -6,10 +6,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::Term;
 use quorate_kv::Command;
 
 use crate::Cluster;
 use crate::error::Error;
+use crate::store::leader_job::{self, LeaderJob};
 
 /// How much history is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,31 +97,47 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             Retention::Time(DEFAULT_RETENTION)
         }
     };
-    let mut schedule = Schedule::new(retention);
-    loop {
-        tokio::time::sleep(schedule.interval()).await;
-        let Ok(revision) = cluster.node().local(|machine| machine.kv().revision()).await else {
-            continue;
+    let compactor = Compactor {
+        cluster: &cluster,
+        schedule: Schedule::new(retention),
+    };
+    leader_job::run(&cluster.member, compactor).await;
+}
+
+struct Compactor<'a> {
+    cluster: &'a Cluster,
+    schedule: Schedule,
+}
+
+impl Compactor<'_> {
+    /// Takes a sample, and returns the revision to compact if that is due.
+    async fn sample(&mut self) -> Option<i64> {
+        let revision = self.cluster.node().local(|machine| machine.kv().revision()).await;
+        self.schedule.look(revision.ok()?)
+    }
+}
+
+impl LeaderJob for Compactor<'_> {
+    const ACTION: &'static str = "compact the history automatically";
+
+    async fn pause(&mut self) {
+        tokio::time::sleep(self.schedule.interval()).await;
+    }
+
+    async fn lead(&mut self, _: Term) -> Result<(), Error> {
+        let Some(target) = self.sample().await else {
+            return Ok(());
         };
-        let Some(target) = schedule.look(revision) else {
-            continue;
-        };
-        let is_forced = cluster.options.auto_compaction.is_none();
-        if is_forced && !cluster.gate.shares_history() {
-            return;
-        }
-        if cluster.member.status.borrow().leader != Some(cluster.member.config.id) {
-            continue;
+        let (gate, is_forced) = (&self.cluster.gate, self.cluster.options.auto_compaction.is_none());
+        if is_forced && !gate.shares_history() {
+            return Ok(());
         }
         let command = Command::Compact {
             revision: target,
             physical: false,
         };
-        let compaction = async {
-            cluster.gate.adopt_keyspace_rules().await?;
-            cluster.gate.propose_own(&command).await
-        };
-        match compaction.await {
+        gate.adopt_keyspace_rules().await?;
+        match gate.propose_own(&command).await {
             Ok(_) if is_forced => tracing::warn!(
                 revision = target,
                 "compacted etcd's history for the sake of ZooKeeper and Consul clients. This ends when the upgrade is \
@@ -128,16 +146,15 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             Ok(_) => tracing::info!(revision = target, "compacted the history automatically"),
             // A client may have compacted further. After any other error, the next sample tries again.
             Err(Error::Store(quorate_kv::Error::Compacted | quorate_kv::Error::FutureRevision)) => {}
-            Err(error) => {
-                tracing::warn!(
-                    revision = target,
-                    %error,
-                    "automatic compaction failed"
-                );
-                continue;
-            }
+            Err(error) => return Err(error),
         }
-        schedule.compacted(target);
+        self.schedule.compacted(target);
+        Ok(())
+    }
+
+    /// A new leader needs the samples of the whole retention.
+    async fn follow(&mut self) {
+        self.sample().await;
     }
 }
 

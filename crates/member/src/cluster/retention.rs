@@ -5,10 +5,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::Term;
 use quorate_kv::keyspace::{Command, Keyspace};
 use quorate_kv::{AlarmKind, Kv};
 use tokio::time::Instant;
 
+use crate::store::leader_job::{self, LeaderJob};
 use crate::store::{batches, blocking_read};
 use crate::{Cluster, Error};
 
@@ -70,49 +72,91 @@ fn max_bytes(kv: &Kv, quota: Option<u64>) -> u64 {
 /// Runs until the server ends.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     cluster.gate.reserved_keys_in_use().await;
-    let (options, mut schedules) = (&cluster.options, [Schedule::default(), Schedule::default()]);
-    let (quota, retentions) = (
-        options.quota,
-        [options.zookeeper_retention, options.consul_retention],
-    );
-    // The last compacted revision that the keyspaces shared. Horizons that version 0.1.2 has restored may be older
-    // when they take effect again, although that history is gone.
-    let mut shared = -1;
-    loop {
-        let state = cluster.node().local(move |machine| {
+    let compactor = Compactor {
+        cluster: &cluster,
+        schedules: Default::default(),
+        shared: -1,
+        pause: None,
+    };
+    leader_job::run(&cluster.member, compactor).await;
+}
+
+struct Compactor<'a> {
+    cluster: &'a Cluster,
+    schedules: [Schedule; 2],
+    /// The last compacted revision that the keyspaces shared. Horizons that version 0.1.2 has restored may be older
+    /// when they take effect again, although that history is gone.
+    shared: i64,
+    /// `None` before the first step.
+    pause: Option<Duration>,
+}
+
+impl Compactor<'_> {
+    /// Takes a sample, and returns the compactions that are due.
+    async fn sample(&mut self) -> Vec<(Keyspace, i64)> {
+        let options = &self.cluster.options;
+        let (quota, retentions) = (
+            options.quota,
+            [options.zookeeper_retention, options.consul_retention],
+        );
+        let state = self.cluster.node().local(move |machine| {
             let kv = machine.kv();
             let written = Keyspace::ALL.map(|keyspace| kv.written_bytes(keyspace));
             (kv.revision(), kv.horizons(), written, max_bytes(&kv, quota))
         });
         let Ok((revision, horizons, written, max_bytes)) = state.await else {
-            tokio::time::sleep(IDLE_POLL).await;
-            continue;
+            self.pause = Some(IDLE_POLL);
+            return Vec::new();
         };
         if !horizons.are_separate() {
-            shared = horizons.of(Keyspace::Consul);
+            self.shared = horizons.of(Keyspace::Consul);
         }
-        let mut pause = if max_bytes == 0 { IDLE_POLL } else { BUSY_POLL };
-        for (at, keyspace) in Keyspace::ALL.into_iter().enumerate() {
+        self.pause = Some(if max_bytes == 0 { IDLE_POLL } else { BUSY_POLL });
+        let due = |(at, keyspace): (usize, Keyspace)| {
             let now = Sample {
                 at: Instant::now(),
                 revision,
                 written: written[at],
             };
             let compacted = horizons.of(keyspace);
-            let due = schedules[at].due(now, compacted, retentions[at], max_bytes);
-            if let Some(revision) = due.max((shared > compacted).then_some(shared))
-                && cluster.leader() == Some(cluster.id())
-                && cluster.gate.has_keyspace_level()
-                && let Err(error) = compact(&cluster, keyspace, revision).await
+            let due = self.schedules[at].due(now, compacted, retentions[at], max_bytes);
+            Some((
+                keyspace,
+                due.max((self.shared > compacted).then_some(self.shared))?,
+            ))
+        };
+        Keyspace::ALL.into_iter().enumerate().filter_map(due).collect()
+    }
+}
+
+impl LeaderJob for Compactor<'_> {
+    const ACTION: &'static str = "compact the history of ZooKeeper's or Consul's data";
+
+    async fn pause(&mut self) {
+        if let Some(pause) = self.pause {
+            tokio::time::sleep(pause).await;
+            // A retention also passes without writes.
+            let written = self.cluster.member.store_status.keyspace_written.notified();
+            let _ = tokio::time::timeout(IDLE_POLL, written).await;
+        }
+    }
+
+    async fn lead(&mut self, _: Term) -> Result<(), Error> {
+        let mut result = Ok(());
+        for (keyspace, revision) in self.sample().await {
+            // One keyspace's failure must not let the other's history grow.
+            if self.cluster.gate.has_keyspace_level()
+                && let Err(error) = compact(self.cluster, keyspace, revision).await
             {
-                tracing::warn!(keyspace = keyspace.name(), revision, %error, "automatic compaction failed");
-                pause = IDLE_POLL;
+                (result, self.pause) = (Err(error), Some(IDLE_POLL));
             }
         }
-        tokio::time::sleep(pause).await;
-        // A retention also passes without writes.
-        let _ =
-            tokio::time::timeout(IDLE_POLL, cluster.member.store_status.keyspace_written.notified()).await;
+        result
+    }
+
+    /// A new leader needs the samples of the whole retention.
+    async fn follow(&mut self) {
+        self.sample().await;
     }
 }
 

@@ -45,7 +45,7 @@ pub(crate) struct Turn<'a> {
 }
 
 impl Workers {
-    pub fn new() -> Workers {
+    pub(crate) fn new() -> Workers {
         let cores = quorate_env::thread::cores();
         let runtime = Builder::new_current_thread()
             .thread_name("quorate-worker")

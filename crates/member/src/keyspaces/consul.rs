@@ -26,14 +26,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::{NodeId, StateMachine};
+use quorate_base::NodeId;
 use quorate_env::RandomState;
 use quorate_kv::consul::{
     Command, Entry, FEATURE_LEVEL, Failure, Found, MAX_HELD_BYTES, MAX_OVERLAPPING_TREES,
     MAX_WRITE_TXN_READ_BYTES, Op, Outcome, Proposal, Query, Session, SessionId, State, TxnResult, Verb,
 };
 use quorate_kv::reserved::Limit;
-use quorate_kv::{Applied, Detail, Kv, ListError, Requester};
+use quorate_kv::{Applied, Detail, ListError, Requester};
 use tokio::time::Instant;
 
 use crate::gate::budget::Reservation;

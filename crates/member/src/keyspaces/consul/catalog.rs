@@ -3,7 +3,6 @@
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
-use quorate_base::StateMachine;
 use quorate_env::RandomState;
 use quorate_kv::consul::State;
 use quorate_kv::consul::catalog::{
@@ -11,7 +10,7 @@ use quorate_kv::consul::catalog::{
     Update, truncated,
 };
 use quorate_kv::reserved::Limit;
-use quorate_kv::{Access, Detail, Kv, Requester};
+use quorate_kv::{Access, Detail, Requester};
 
 use super::reads::{as_user, read_as, read_consul};
 use super::{Charged, QueryOptions, RESPONSE_COPIES, checks};

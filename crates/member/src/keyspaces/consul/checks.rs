@@ -25,6 +25,7 @@ use tokio::time::Instant;
 
 use crate::gate::caller::ANONYMOUS;
 use crate::gate::permit::Permit;
+use crate::store::leader_job::{self, LeaderJob};
 use crate::{Consul, Error};
 pub use peers::refresh_outputs;
 pub(crate) use peers::{answer, renew};
@@ -154,23 +155,29 @@ pub(crate) fn runtime(consul: &Consul) -> Runtime {
 /// Runs until the server ends.
 pub(crate) async fn run(consul: Arc<Consul>) {
     consul.gate.reserved_keys_in_use().await;
-    let (monitor, mut warned) = (&consul.state.monitor, None);
-    loop {
-        (*lock(&monitor.schedule), *lock(&monitor.changes)) = (None, None);
-        tokio::time::sleep(POLL).await;
-        if let Some(term) = leading_term(&consul)
-            && let Err(error) = lead(&consul, term).await
-            && leading_term(&consul) == Some(term)
-            && warned.replace(term) != Some(term)
-        {
-            tracing::warn!(%error, "cannot run the checks of Consul's services: retrying");
-        }
-    }
+    leader_job::run(&consul.member, Checks(&consul)).await;
 }
 
-fn leading_term(consul: &Consul) -> Option<Term> {
-    let status = consul.member.status.borrow();
-    (status.leader == Some(status.id) && !status.stopping).then_some(status.term)
+struct Checks<'a>(&'a Arc<Consul>);
+
+impl LeaderJob for Checks<'_> {
+    const ACTION: &'static str = "run the checks of Consul's services";
+
+    async fn pause(&mut self) {
+        let monitor = &self.0.state.monitor;
+        (*lock(&monitor.schedule), *lock(&monitor.changes)) = (None, None);
+        tokio::time::sleep(POLL).await;
+    }
+
+    /// Runs until the term ends.
+    async fn lead(&mut self, term: Term) -> Result<(), Error> {
+        let permit = self.0.gate.admit_local(&ANONYMOUS).await?;
+        permit.store().sync().await?;
+        quorate_env::select! {
+            ended = run_timers(self.0, permit, term) => ended,
+            never = write_updates(self.0, permit, term) => never,
+        }
+    }
 }
 
 fn connected_peers(consul: &Consul) -> Vec<bool> {
@@ -184,20 +191,10 @@ fn connected_peers(consul: &Consul) -> Vec<bool> {
         .collect()
 }
 
-/// Runs until the term ends.
-async fn lead(consul: &Arc<Consul>, term: Term) -> Result<(), Error> {
-    let permit = consul.gate.admit_local(&ANONYMOUS).await?;
-    permit.store().sync().await?;
-    quorate_env::select! {
-        ended = run_timers(consul, permit, term) => ended,
-        never = write_updates(consul, permit, term) => never,
-    }
-}
-
 async fn run_timers(consul: &Arc<Consul>, permit: Permit<'_>, term: Term) -> Result<(), Error> {
     let (monitor, mut probes) = (&consul.state.monitor, JoinSet::new());
     let mut connected = connected_peers(consul);
-    while leading_term(consul) == Some(term) {
+    while consul.member.leading_term() == Some(term) {
         let changes = lock(&monitor.changes).replace(BTreeMap::new());
         let Some(changes) = changes else {
             load(consul, permit, term).await?;
@@ -316,7 +313,7 @@ async fn write_updates(consul: &Consul, permit: Permit<'_>, term: Term) -> ! {
             .err();
         if let Some(error) = failure
             .as_ref()
-            .filter(|_| !is_failing && leading_term(consul) == Some(term))
+            .filter(|_| !is_failing && consul.member.leading_term() == Some(term))
         {
             tracing::warn!(%error, "cannot record the status of Consul's checks: retrying");
         }

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_base::Term;
 use quorate_env::HashMap;
 use quorate_kv::consul::Command;
 use tokio::time::Instant;
 
 use crate::gate::caller::ANONYMOUS;
 use crate::store::batches;
+use crate::store::leader_job::{self, LeaderJob};
 use crate::{Consul, Error};
 
 /// How often a follower checks whether it leads, and the pause after an error.
@@ -29,30 +31,44 @@ type Deadlines = HashMap<(Bytes, i64), Instant>;
 /// Runs until the server ends.
 pub(crate) async fn run(consul: Arc<Consul>) {
     consul.gate.reserved_keys_in_use().await;
-    let mut deadlines = Deadlines::default();
-    let mut is_failing = false;
-    loop {
-        while consul.leader() != Some(consul.id()) {
-            deadlines.clear();
-            is_failing = false;
-            tokio::time::sleep(RETRY).await;
+    let delays = Delays {
+        consul: &consul,
+        deadlines: Deadlines::default(),
+        is_current: false,
+    };
+    leader_job::run(&consul.member, delays).await;
+}
+
+struct Delays<'a> {
+    consul: &'a Consul,
+    deadlines: Deadlines,
+    /// Whether the last step has found every delay.
+    is_current: bool,
+}
+
+impl LeaderJob for Delays<'_> {
+    const ACTION: &'static str = "end Consul lock-delays";
+
+    async fn pause(&mut self) {
+        if !std::mem::take(&mut self.is_current) {
+            return tokio::time::sleep(RETRY).await;
         }
-        if let Err(error) = end_due(&consul, &mut deadlines).await {
-            // One warning per series of failures. After a loss of leadership, the successor ends the delays.
-            if !is_failing && consul.leader() == Some(consul.id()) {
-                tracing::warn!(%error, "cannot end Consul lock-delays: retrying");
-            }
-            is_failing = true;
-            tokio::time::sleep(RETRY).await;
-            continue;
-        }
-        is_failing = false;
-        // Followers are notified of new delays too, so this task need not watch for a change of leader.
-        let new_delays = consul.state.waiters.new_delays.notified();
-        match deadlines.values().min() {
+        // Followers are notified of new delays too, so this need not watch for a change of leader.
+        let new_delays = self.consul.state.waiters.new_delays.notified();
+        match self.deadlines.values().min() {
             Some(next) => drop(tokio::time::timeout_at(*next, new_delays).await),
             None => new_delays.await,
         }
+    }
+
+    async fn lead(&mut self, _: Term) -> Result<(), Error> {
+        end_due(self.consul, &mut self.deadlines).await?;
+        self.is_current = true;
+        Ok(())
+    }
+
+    async fn follow(&mut self) {
+        self.deadlines.clear();
     }
 }
 

@@ -10,6 +10,7 @@ use quorate_kv::{Command, Expiry};
 use tokio::time::Instant;
 
 use crate::gate::caller::ANONYMOUS;
+use crate::store::leader_job::{self, LeaderJob};
 use crate::{Consul, Error};
 
 /// A member is gone after this many election timeouts without a response, which allows for a restart.
@@ -19,16 +20,30 @@ const CHECK_EVERY: u32 = 5;
 /// Runs until the server ends.
 pub(crate) async fn run(consul: Arc<Consul>) {
     consul.gate.reserved_keys_in_use().await;
-    let election = consul.member.config.election;
-    let mut silent = HashMap::default();
-    loop {
-        tokio::time::sleep(CHECK_EVERY * election).await;
-        if consul.leader() == Some(consul.id())
-            && let Err(error) = check(&consul, &mut silent, GONE_AFTER * election).await
-        {
-            silent.clear();
-            tracing::debug!(%error, "cannot check the nodes of Consul's sessions");
-        }
+    let checks = NodeChecks {
+        consul: &consul,
+        silent: HashMap::default(),
+    };
+    leader_job::run(&consul.member, checks).await;
+}
+
+struct NodeChecks<'a> {
+    consul: &'a Consul,
+    silent: HashMap<(Term, i64), Instant>,
+}
+
+impl LeaderJob for NodeChecks<'_> {
+    const ACTION: &'static str = "check the nodes of Consul's sessions";
+
+    async fn pause(&mut self) {
+        tokio::time::sleep(CHECK_EVERY * self.consul.member.config.election).await;
+    }
+
+    async fn lead(&mut self, _: Term) -> Result<(), Error> {
+        let limit = GONE_AFTER * self.consul.member.config.election;
+        // After a failed check, nobody knows whether a node was silent throughout.
+        let checked = check(self.consul, &mut self.silent, limit).await;
+        checked.inspect_err(|_| self.silent.clear())
     }
 }
 

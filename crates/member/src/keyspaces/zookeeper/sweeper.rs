@@ -4,11 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::Term;
 use quorate_kv::zookeeper::Command;
 use tokio::time::Instant;
 
 use crate::gate::caller::ANONYMOUS;
 use crate::store::batches;
+use crate::store::leader_job::{self, LeaderJob};
 use crate::{Error, ZooKeeper, now_millis};
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -25,16 +27,28 @@ const SEARCH_BYTES: usize = 4 << 20;
 /// Runs until the server ends.
 pub(crate) async fn run(zookeeper: Arc<ZooKeeper>) {
     zookeeper.gate.reserved_keys_in_use().await;
-    let mut pause = INTERVAL;
-    loop {
-        tokio::time::sleep(pause).await;
-        if zookeeper.leader() != Some(zookeeper.id()) {
-            continue;
-        }
-        pause = sweep(&zookeeper).await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot delete unused ZooKeeper containers and TTL nodes: retrying");
-            INTERVAL
-        });
+    let sweeper = Sweeper {
+        zookeeper: &zookeeper,
+        pause: INTERVAL,
+    };
+    leader_job::run(&zookeeper.member, sweeper).await;
+}
+
+struct Sweeper<'a> {
+    zookeeper: &'a ZooKeeper,
+    pause: Duration,
+}
+
+impl LeaderJob for Sweeper<'_> {
+    const ACTION: &'static str = "delete unused ZooKeeper containers and TTL nodes";
+
+    async fn pause(&mut self) {
+        tokio::time::sleep(std::mem::replace(&mut self.pause, INTERVAL)).await;
+    }
+
+    async fn lead(&mut self, _: Term) -> Result<(), Error> {
+        self.pause = sweep(self.zookeeper).await?;
+        Ok(())
     }
 }
 

@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use quorate::{ProposeError, Reason};
+use quorate_base::Term;
 use quorate_kv::lease::{CHECKPOINT_LEVEL, Renewal};
 
+use crate::Error;
 use crate::store::Store;
+use crate::store::leader_job::{self, LeaderJob};
 use crate::store::peer_requests::Refusal;
 
 /// The most checkpoints in one entry, as in etcd.
@@ -15,19 +18,34 @@ const TICK: Duration = Duration::from_millis(100);
 
 /// Takes checkpoints whenever this member leads.
 pub(crate) async fn run(store: &Store, has_room: impl Fn() -> bool) {
-    let mut term = store.leases.term.subscribe();
-    while term.wait_for(Option::is_some).await.is_ok() {
+    leader_job::run(&store.member, Checkpoints { store, has_room }).await;
+}
+
+struct Checkpoints<'a, F> {
+    store: &'a Store,
+    has_room: F,
+}
+
+impl<F: Fn() -> bool> LeaderJob for Checkpoints<'_, F> {
+    const ACTION: &'static str = "store lease checkpoints";
+
+    async fn pause(&mut self) {
+        tokio::time::sleep(TICK).await;
+        // A follower need not wake up at all. The store keeps the sender, so this cannot fail.
+        let _ = self.store.leases.term.subscribe().wait_for(Option::is_some).await;
+    }
+
+    async fn lead(&mut self, _: Term) -> Result<(), Error> {
+        let store = self.store;
         // Under NOSPACE, what is left of the disks is for deletions.
-        if store.handle.feature_level() >= CHECKPOINT_LEVEL && has_room() {
+        if store.handle.feature_level() >= CHECKPOINT_LEVEL && (self.has_room)() {
             let now = store.leases.now();
             let due = store.leases.lock().checkpoints(now, MAX_AT_ONCE);
-            if let Some(command) = due
-                && let Err(error) = store.handle.propose(command.encode()).await
-            {
-                tracing::debug!(%error, "lease checkpoints may not have been stored");
+            if let Some(command) = due {
+                store.propose(command.encode()).await?;
             }
         }
-        tokio::time::sleep(TICK).await;
+        Ok(())
     }
 }
 

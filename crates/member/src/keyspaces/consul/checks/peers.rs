@@ -10,7 +10,7 @@ use prost::{Message, Oneof};
 use quorate_kv::consul::catalog::{Listing, Probe, Report, Status, Update};
 use tokio::time::Instant;
 
-use super::{Verdict, leading_term};
+use super::Verdict;
 use crate::gate::budget::Reservation;
 use crate::gate::caller::ANONYMOUS;
 use crate::gate::permit::Permit;
@@ -91,7 +91,7 @@ pub(crate) async fn answer(consul: &Arc<Consul>, question: &[u8]) -> Result<Byte
 }
 
 fn answer_as_leader(consul: &Consul, question: &Question) -> Result<Bytes, Refusal> {
-    let term = leading_term(consul).ok_or(Refusal::NotLeader)?;
+    let term = consul.member.leading_term().ok_or(Refusal::NotLeader)?;
     let answer = consul.state.monitor.with(term, |schedule| match question {
         Question::Renew(update) => vec![schedule.renew(update, Instant::now()).into()],
         Question::Outputs(Report { updates, .. }) => {
