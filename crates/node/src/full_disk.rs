@@ -14,7 +14,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_base::{Index, NodeId};
+use quorate_base::{Backoff, Index, NodeId};
 use quorate_marks::reached;
 use quorate_raft::{Body, Message, Priority, Raft, RoleKind};
 
@@ -35,8 +35,8 @@ pub enum Space {
     Out,
 }
 
-/// The pause between two attempts to transfer leadership doubles at most this many times.
-const MAX_DOUBLINGS: u32 = 6;
+/// The first and the longest pause between two attempts to transfer leadership, in election timeouts.
+const PAUSES: (Nanos, Nanos) = (2, 128);
 
 /// A member without room takes no commands while this many bytes are not durable yet. The driver reports
 /// [`Space::Out`] only after a write, and the last reserve is no larger than what a leader may have in flight.
@@ -55,10 +55,8 @@ pub(crate) struct FullDisk {
     /// Peers that last answered with more than the lowest priority, so they have room. Noted only while this
     /// member has none.
     with_room: BTreeSet<NodeId>,
-    /// The pause after the first attempt to transfer leadership. It doubles with each attempt, since a leader
-    /// takes no proposals meanwhile.
-    pause: Nanos,
-    attempts: u32,
+    /// The pauses between attempts to transfer leadership. They grow, since a leader takes no proposals during one.
+    backoff: Backoff<Nanos>,
     next_attempt: Nanos,
     /// With its reserve used up, this node has tried to transfer leadership to any voter.
     tried_any: bool,
@@ -72,8 +70,7 @@ impl FullDisk {
             space: Space::Ok,
             connected: BTreeSet::new(),
             with_room: BTreeSet::new(),
-            pause: 2 * election,
-            attempts: 0,
+            backoff: Backoff::new(PAUSES.0 * election, PAUSES.1 * election),
             next_attempt: 0,
             tried_any: false,
             snapshot_failed_at: None,
@@ -85,7 +82,8 @@ impl FullDisk {
         self.space = space;
         self.tried_any &= space == Space::Out;
         if space == Space::Ok {
-            (self.attempts, self.next_attempt) = (0, 0);
+            self.backoff.reset();
+            self.next_attempt = 0;
             self.with_room.clear();
         }
     }
@@ -200,8 +198,7 @@ impl FullDisk {
         match with_room.max_by_key(|(_, matched)| matched) {
             Some((successor, _)) if now >= self.next_attempt => {
                 reached!("node.full.hands_over");
-                self.next_attempt = now + (self.pause << self.attempts);
-                self.attempts = (self.attempts + 1).min(MAX_DOUBLINGS);
+                self.next_attempt = now + self.backoff.advance();
                 Some(Some(*successor))
             }
             None if self.is_out() && !connected_voters.is_empty() && !self.tried_any => {

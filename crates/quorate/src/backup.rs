@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_base::{Disk, LogId, SnapshotReader, StateMachine};
+use quorate_base::{Backoff, Disk, LogId, SnapshotReader, StateMachine};
 use thiserror::Error;
 
 use crate::config::Config;
@@ -23,8 +23,8 @@ const BATCH_ENTRIES: u64 = 1024;
 /// A restore asks for at least this many urgent jobs before it gives up, however long they take.
 const MIN_FLUSHES: usize = 16;
 
-/// The longest pause between two of these requests.
-const MAX_PAUSE: Duration = Duration::from_millis(100);
+/// The pauses between these requests.
+const BACKOFF: Backoff<Duration> = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
 
 /// A consistent view of the state, in the format that [`StateMachine::restore`] takes. Reading it may block, so
 /// do that outside of asynchronous tasks. The node continues meanwhile.
@@ -174,7 +174,7 @@ pub(crate) fn replay(machine: &mut impl StateMachine, at: LogId, command: Option
 pub(crate) fn flush(machine: &mut impl StateMachine, patience: Duration) -> io::Result<()> {
     machine.batch_applied();
     let (mut durable, mut progressed) = (machine.durable(), Instant::now());
-    let (mut attempts, mut pause) = (0, Duration::from_millis(1));
+    let (mut attempts, mut backoff) = (0, BACKOFF);
     loop {
         if let Some(job) = machine.job(true) {
             job()?;
@@ -192,8 +192,7 @@ pub(crate) fn flush(machine: &mut impl StateMachine, patience: Duration) -> io::
                  may be full"
             )));
         }
-        std::thread::sleep(pause);
-        pause = MAX_PAUSE.min(2 * pause);
+        std::thread::sleep(backoff.advance());
     }
 }
 

@@ -5,6 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_base::Backoff;
 use quorate_client::{WatchError, follow};
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use tokio::sync::Notify;
@@ -116,10 +117,11 @@ impl<'a> Following<'a> {
     /// Applies all changes of the old cluster. If one member fails or lags behind, the next one is watched.
     /// Returns only when the copy cannot go on.
     pub async fn watch(&self) -> Error {
-        let mut patience = LIMIT;
+        // A member may take arbitrarily long to find the first changes in its history.
+        let mut backoff = Backoff::new(LIMIT, Duration::MAX / 2);
         let never = Notify::new();
         for member in self.old.members.iter().cycle() {
-            let before = self.revision();
+            let (before, patience) = (self.revision(), backoff.advance());
             let request = WatchCreateRequest {
                 key: "\0".into(),
                 range_end: "\0".into(),
@@ -144,12 +146,9 @@ impl<'a> Following<'a> {
                 }
                 () = self.left_behind(patience) => {}
             }
-            // A member may take long to find the first changes in its history.
-            patience = if self.revision() > before {
-                LIMIT
-            } else {
-                patience * 2
-            };
+            if self.revision() > before {
+                backoff.reset();
+            }
         }
         unreachable!("there is a member")
     }

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
+use quorate_base::Backoff;
 use quorate_client::{Call, Cluster, Connection, Fault, metric};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
@@ -49,6 +50,7 @@ fn mark(config: &Target) -> u32 {
 /// member, since all may be slow.
 pub const LIMIT: Duration = Duration::from_secs(1);
 const LONGEST_LIMIT: Duration = Duration::from_secs(60);
+const LIMITS: Backoff<Duration> = Backoff::new(LIMIT, LONGEST_LIMIT);
 
 /// The limit in the checks before the copy. No write waits for them, and they include the first login.
 const CHECK_LIMIT: Duration = Duration::from_secs(15);
@@ -80,7 +82,7 @@ pub struct SourceCluster {
 pub struct Member {
     pub endpoint: String,
     pub cluster: Cluster,
-    limit: Cell<Duration>,
+    limit: Cell<Backoff<Duration>>,
     /// The member id in the alarm that pauses the old cluster.
     alarm: u64,
 }
@@ -116,7 +118,7 @@ impl SourceCluster {
         let member = |endpoint: &String| Member {
             endpoint: endpoint.clone(),
             cluster: cluster.at(std::slice::from_ref(endpoint)),
-            limit: Cell::new(LIMIT),
+            limit: Cell::new(LIMITS),
             alarm: PAUSED | target.map_or(0, |target| mark(target).into()),
         };
         SourceCluster {
@@ -187,14 +189,14 @@ impl Member {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let limit = self.limit.get();
-        match timeout(limit, self.ask_patiently(call)).await {
+        let mut limit = self.limit.get();
+        match timeout(limit.advance(), self.ask_patiently(call)).await {
             Ok(answer) => {
-                self.limit.set(LIMIT);
+                self.limit.set(LIMITS);
                 answer
             }
             Err(_) => {
-                self.limit.set((limit * 2).min(LONGEST_LIMIT));
+                self.limit.set(limit);
                 Err(Fault::NoAnswer.into_error(Call::Read, &self.endpoint).into())
             }
         }
@@ -218,9 +220,9 @@ impl Member {
 
     /// Runs `check` with the longer time limit of the checks before the copy.
     pub async fn before_copy<T>(&self, check: impl AsyncFn(&Member) -> T) -> T {
-        self.limit.set(CHECK_LIMIT);
+        self.limit.set(Backoff::new(CHECK_LIMIT, LONGEST_LIMIT));
         let result = check(self).await;
-        self.limit.set(LIMIT);
+        self.limit.set(LIMITS);
         result
     }
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use quorate_base::{Index, LogId, NodeId, Term};
+use quorate_base::{Backoff, Index, LogId, NodeId, Term};
 use quorate_marks::reached;
 use quorate_raft::{Input, Log, Raft, RoleKind, SnapMeta};
 
@@ -32,7 +32,7 @@ pub(crate) struct Outgoing {
     streams: BTreeMap<StreamId, Stream>,
     last: StreamId,
     /// The pause before the next transfer, for each follower to which one failed.
-    backoffs: BTreeMap<NodeId, Backoff>,
+    backoffs: BTreeMap<NodeId, Failures>,
     budget: Budget,
     /// The stream that sent the last piece. The streams after it come first.
     last_sender: StreamId,
@@ -44,11 +44,11 @@ pub(crate) struct Outgoing {
     pub(crate) takes_turns: bool,
 }
 
-/// The pause after failed transfers to a follower.
-#[derive(Debug, Default)]
-struct Backoff {
-    /// How long the last pause is, and when it ends.
-    pause: Nanos,
+/// The failed transfers to a follower.
+#[derive(Debug)]
+struct Failures {
+    backoff: Backoff<Nanos>,
+    /// When the pause after the last one ends.
     until: Nanos,
     /// The most bytes that a failed transfer got staged.
     reached: u64,
@@ -120,7 +120,7 @@ impl Outgoing {
         let backoff_until = self
             .backoffs
             .get(&to)
-            .map(|backoff| backoff.until)
+            .map(|failures| failures.until)
             .filter(|until| *until > now);
         reached!("node.send_snapshot.after_a_rest", backoff_until.is_some());
         let stream = Stream::new(to, term, backoff_until, now + self.timeout);
@@ -208,17 +208,19 @@ impl Outgoing {
         if stream.is_for_repair() {
             return self.close(id, out);
         }
-        let backoff = self.backoffs.entry(stream.to).or_default();
-        let further = stream.acked > backoff.reached;
-        backoff.reached = backoff.reached.max(stream.acked);
-        backoff.pause = match backoff.pause {
-            0 => self.timeout,
-            _ if further => self.timeout,
-            pause => (pause * 2).min(self.timeout * LONGEST_PAUSE),
-        };
+        let failures = self.backoffs.entry(stream.to).or_insert(Failures {
+            backoff: Backoff::new(self.timeout, self.timeout * LONGEST_PAUSE),
+            until: 0,
+            reached: 0,
+        });
+        if stream.acked > failures.reached {
+            failures.reached = stream.acked;
+            failures.backoff.reset();
+        }
+        let pause = failures.backoff.advance();
         reached!("node.send_snapshot.fails");
-        reached!("node.send_snapshot.fails_again", backoff.pause > self.timeout);
-        backoff.until = now + backoff.pause;
+        reached!("node.send_snapshot.fails_again", pause > self.timeout);
+        failures.until = now + pause;
         out.inputs.push(Input::SnapshotSent {
             to: stream.to,
             last: None,

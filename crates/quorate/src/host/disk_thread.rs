@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::{Disk, GroupId, Index};
+use quorate_base::{Backoff, Disk, GroupId, Index};
 use quorate_node::event::{Event, LogOp, StageOp};
 use quorate_wal::{GroupOp, Record, Wal};
 use tokio::sync::{Notify, oneshot};
@@ -33,10 +33,8 @@ use groups::{Backlog, Client, Gathered, GroupWork};
 pub(crate) use groups::{GroupLog, HostLog};
 use repair::{Published, Read, Repairs, Scrub};
 
-/// The first and the longest pause before a full disk is tried again. Each attempt may write a whole segment,
-/// so the pauses grow.
-const FIRST_RETRY: Duration = Duration::from_secs(1);
-const LAST_RETRY: Duration = Duration::from_secs(4);
+/// The pauses before a full disk is tried again. They grow, because each attempt may write a whole segment.
+const RETRY: Backoff<Duration> = Backoff::new(Duration::from_secs(1), Duration::from_secs(4));
 /// If a full disk has less than this reserved for the log, the node refuses proposals.
 const LAST_RESERVE: u64 = 8 << 20;
 /// With less than this reserved, the thread makes the next segment without waiting until it is idle.
@@ -215,7 +213,7 @@ impl DiskThread {
             staging: Staging::new(disk),
             metrics,
             space: Space::Ok,
-            retry: FIRST_RETRY,
+            retry: RETRY,
             maintained: Instant::now(),
             probation: probation.clone(),
             reports: reports.clone(),
@@ -313,7 +311,7 @@ struct Worker {
     metrics: Arc<Metrics>,
     space: Space,
     /// The pause before the next attempt on a full disk.
-    retry: Duration,
+    retry: Backoff<Duration>,
     /// When the log was last maintained.
     maintained: Instant,
     probation: Arc<AtomicU32>,
@@ -371,7 +369,7 @@ impl Worker {
     /// disk that is so after each pause: otherwise a busy thread would not notice that there is space again.
     fn maintenance_is_due(&self, maintained: Instant) -> bool {
         match self.wal.is_stuck() {
-            true => maintained.elapsed() >= self.retry,
+            true => maintained.elapsed() >= self.retry.peek(),
             false => self.wal.needs_maintenance() && self.wal.reserved() < LOW_RESERVE,
         }
     }
@@ -382,7 +380,7 @@ impl Worker {
             _ if self.backlog.has_reads() => Some(Duration::ZERO),
             (false, _) => None,
             (true, false) => Some(Duration::ZERO),
-            (true, true) => Some(self.retry),
+            (true, true) => Some(self.retry.peek()),
         }
     }
 
@@ -477,8 +475,8 @@ impl Worker {
     fn maintain(&mut self) -> Result<(), Fatal> {
         let space = self.wal.maintain();
         match space.map_err(|error| Fatal::Log(error.to_string()))? {
-            quorate_wal::Space::Low => self.retry = LAST_RETRY.min(2 * self.retry),
-            quorate_wal::Space::Ok if self.wal.space() == quorate_wal::Space::Ok => self.retry = FIRST_RETRY,
+            quorate_wal::Space::Low => _ = self.retry.advance(),
+            quorate_wal::Space::Ok if self.wal.space() == quorate_wal::Space::Ok => self.retry.reset(),
             quorate_wal::Space::Ok => {}
         }
         Ok(())

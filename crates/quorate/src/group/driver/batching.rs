@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_base::{Index, NodeId};
+use quorate_base::{Backoff, Index, NodeId};
 use quorate_node::PeerMessage;
 use quorate_node::event::Nanos;
 use quorate_raft::{Body, Membership};
@@ -43,7 +43,7 @@ pub(crate) struct Batching {
     /// When to ask all voters, unless the target has been reached.
     hedge: Option<(Nanos, Target)>,
     /// How long the next missed target suspends the choice of voters, and until when it is suspended.
-    pause: Nanos,
+    backoff: Option<Backoff<Nanos>>,
     paused_until: Nanos,
 }
 
@@ -82,7 +82,7 @@ impl Batching {
             may_lag: BTreeMap::new(),
             latest: Target::default(),
             hedge: None,
-            pause: 0,
+            backoff: None,
             paused_until: 0,
         }
     }
@@ -198,7 +198,7 @@ impl Batching {
             return false;
         };
         if self.is_reached(target, leading) {
-            self.pause = 0;
+            self.backoff = None;
             let is_open = !self.is_reached(self.latest, leading);
             self.hedge = is_open.then_some((now + HEDGE_AFTER, self.latest));
             return false;
@@ -211,8 +211,10 @@ impl Batching {
             .values_mut()
             .filter(is_behind)
             .for_each(|peer| peer.missed_at = now);
-        (self.hedge, self.paused_until) = (None, now + self.pause);
-        self.pause = (2 * self.pause).clamp(HEDGE_AFTER, MAX_PAUSE);
+        // A single miss causes no pause.
+        let pause = self.backoff.as_mut().map_or(0, Backoff::advance);
+        self.backoff.get_or_insert(Backoff::new(HEDGE_AFTER, MAX_PAUSE));
+        (self.hedge, self.paused_until) = (None, now + pause);
         true
     }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::StateMachine;
+use quorate_base::{Backoff, StateMachine};
 use quorate_env::RandomState;
 use quorate_node::groups::RESHAPE_LEVEL;
 use quorate_node::session::{Answer, SessionCommand, SessionId};
@@ -19,10 +19,8 @@ use crate::group::handle::Handle;
 /// The default limit of sessions in one state.
 const LIMIT: u32 = 10_000;
 
-/// The first pause before a command is proposed again. Each further pause is twice as long.
-const FIRST_PAUSE: Duration = Duration::from_millis(10);
-/// The longest pause.
-const LONGEST_PAUSE: Duration = Duration::from_millis(640);
+/// The pauses before a command is proposed again.
+const BACKOFF: Backoff<Duration> = Backoff::new(Duration::from_millis(10), Duration::from_millis(640));
 
 /// Why a session has no answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -234,7 +232,7 @@ async fn propose_until_answered<S: StateMachine<Output = Answer>>(
     command: Bytes,
     maybe_done: &mut bool,
 ) -> Result<Answer, SessionError> {
-    let mut pause = FIRST_PAUSE;
+    let mut backoff = BACKOFF;
     loop {
         let before = std::mem::replace(maybe_done, true);
         let why = match handle.propose(command.clone()).await {
@@ -256,7 +254,6 @@ async fn propose_until_answered<S: StateMachine<Output = Answer>>(
             Reason::TooLarge | Reason::Stopped | Reason::NoSpace => return Err(SessionError::NotDone(why)),
             Reason::NoLeader | Reason::LeaderChanged | Reason::LinkDown | Reason::Timeout | Reason::Busy => {}
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        tokio::time::sleep(backoff.advance()).await;
     }
 }

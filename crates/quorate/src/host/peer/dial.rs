@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate_base::NodeId;
+use quorate_base::{Backoff, NodeId};
 use quorate_node::event::Event;
 use quorate_node::handshake::{Answer, Refusal, Verdict};
 use quorate_node::repair::RepairEvent;
@@ -38,8 +38,8 @@ const GONE_AFTER: Duration = Duration::from_millis(250);
 const GREETING_LIMIT: Duration = Duration::from_secs(2);
 /// The pause between two questions for the addresses of an unreachable peer.
 const ASK_EVERY: Duration = Duration::from_secs(3);
-/// The shortest and the longest pause between two attempts.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(2), Duration::from_secs(1));
+/// The pauses between attempts.
+const BACKOFF: Backoff<Duration> = Backoff::new(Duration::from_millis(2), Duration::from_secs(1));
 /// A connection that lasted this long is replaced without a pause: it may be the leader's, and a pause could
 /// cost an election.
 const PROVEN: Duration = Duration::from_millis(50);
@@ -110,7 +110,7 @@ impl Dialer {
     pub(crate) async fn run_control(mut self) {
         let lane_lock = self.lane_lock.clone();
         let _lane_lock = lane_lock.lock().await;
-        let mut pause = PAUSES.0;
+        let mut backoff = BACKOFF;
         let mut said = String::new();
         // Whether there was a connection before.
         let mut lost = false;
@@ -139,7 +139,7 @@ impl Dialer {
                     lost = true;
                     // After a shorter one there is a pause: it may break at once again and again.
                     if since.elapsed() >= PROVEN {
-                        pause = PAUSES.0;
+                        backoff.reset();
                         continue;
                     }
                 }
@@ -156,7 +156,7 @@ impl Dialer {
                 self.shared.links.ask_for_addresses(self.peer, &self.shared);
             }
             let hint = self.hint.clone();
-            let pausing = self.jitter.around(pause);
+            let pausing = self.jitter.around(backoff.advance());
             tokio::select! {
                 biased;
                 () = self.peer_removed() => return,
@@ -164,7 +164,6 @@ impl Dialer {
                 _ = addresses.changed() => {}
                 () = tokio::time::sleep(pausing) => {}
             }
-            pause = (pause * 2).min(PAUSES.1);
         }
     }
 

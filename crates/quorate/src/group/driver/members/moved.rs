@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use quorate_base::StateMachine;
+use quorate_base::{Backoff, StateMachine};
 
 use crate::error::{ChangeError, ChangeRefusal};
 use crate::group::driver::Driver;
@@ -13,9 +13,8 @@ use crate::group::membership::{Member, MemberChange};
 use crate::host::peer::Links;
 use crate::host::peer::own_addresses::OwnAddresses;
 
-/// The first and the longest pause after a failed attempt. A cluster may stay for long at a feature level
-/// without descriptions.
-const RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// The pauses after failed attempts. A cluster may stay for long at a feature level without descriptions.
+const BACKOFF: Backoff<Duration> = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// For this long after a correction the member checks that it persists. A description is always replaced as a
 /// whole. So a concurrent change of another part of it may write the old address again.
 const RECHECK_WITHIN: Duration = Duration::from_secs(10);
@@ -64,7 +63,7 @@ async fn correct<S: StateMachine>(handle: Handle<S>, links: Links, own_addresses
         return;
     }
     let mut status = handle.subscribe();
-    let mut pause = RETRY_PAUSES.0;
+    let mut backoff = BACKOFF;
     loop {
         let led = status.wait_for(|now| now.stopping || now.leader.is_some()).await;
         if led.is_ok_and(|now| now.stopping) {
@@ -83,8 +82,7 @@ async fn correct<S: StateMachine>(handle: Handle<S>, links: Links, own_addresses
             }
             Err(why) => {
                 tracing::debug!(%why, "cannot update this member's peer address in the membership yet");
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(RETRY_PAUSES.1);
+                tokio::time::sleep(backoff.advance()).await;
             }
         }
     }
