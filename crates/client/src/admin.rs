@@ -11,8 +11,8 @@ use quorate_admin::{Call as _, Kind};
 use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 
-use crate::login::{AUTH_NOT_ENABLED, is_refused_token};
-use crate::{Attempts, Call, Cluster, Connection, Error, Fault, Login, Token};
+use crate::login::is_refused_token;
+use crate::{Attempts, Call, Cluster, Connection, Error, Fault, Login, ServerError, Token};
 
 /// Receives the progress of a long call.
 pub type OnProgress<'a> = &'a (dyn Fn(Progress) + Sync);
@@ -158,7 +158,9 @@ impl Cluster {
 async fn log_in(connection: Connection, request: GrpcRequest) -> Result<Token, Status> {
     let login: quorate_admin::session::Login =
         match exchange(connection, request, Duration::MAX, &|_| ()).await {
-            Err(status) if status.message() == AUTH_NOT_ENABLED => return Ok(Token(None)),
+            Err(status) if ServerError::of(&status) == Some(ServerError::AuthNotEnabled) => {
+                return Ok(Token(None));
+            }
             response => decode(&response?)?,
         };
     let token = login.token.parse();

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
+use crate::ServerError;
 use crate::dial::Dialer;
 use crate::fault::{Attempts, Error, Fault};
 use crate::login::{self, Connection, Login, Token};
@@ -184,7 +185,7 @@ impl Cluster {
     /// A learner refuses logins, but accepts the tokens that other members issue.
     async fn sign_in_anywhere(&self, channel: &Channel, refused: Option<&Token>) -> Result<Token, Fault> {
         match self.sign_in(channel, refused).await {
-            Err(Fault::Status(status)) if status.message() == crate::fault::LEARNER => {
+            Err(Fault::Status(status)) if ServerError::of(&status) == Some(ServerError::Learner) => {
                 self.token(refused).await.map_err(|error| match error {
                     Error::Rejected(why) => Fault::Status(why),
                     _ => Fault::Status(status),

@@ -6,28 +6,13 @@ use std::fmt;
 use tonic::{Code, Status};
 
 use crate::Call;
-
-/// Errors with the code Unavailable that a server returns only if it has not done the write and never will.
-const NOT_DONE: [&str; 2] = [
-    "etcdserver: unhealthy cluster",
-    "etcdserver: another membership change is under way",
-];
-
-/// Errors that also mean that nothing was done, but another member, or the same one a moment later, may do
-/// the write.
-const NOT_NOW: [&str; 3] = [
-    "etcdserver: no leader",
-    "etcdserver: leader changed",
-    "etcdserver: member has not caught up with the cluster yet",
-];
+use crate::ServerError::{self, ChangeInProgress, LeaderChanged, Learner, NoLeader, NotCaughtUp, Unhealthy};
 
 /// Why a member has not executed a request that another member can serve, if that is the case. The message of
 /// such a status may be one that is meant for etcd's own client.
 fn refusal(status: &Status) -> Option<&str> {
     status.metadata().get("quorate-refusal")?.to_str().ok()
 }
-
-pub(crate) const LEARNER: &str = "etcdserver: rpc not supported for learner";
 
 /// Why a call at one endpoint failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -58,10 +43,19 @@ impl Fault {
             (Fault::NotSent(_) | Fault::NotSignedIn(_), _) | (Fault::NoAnswer, Call::Read) => true,
             (Fault::NoAnswer, Call::Write) => false,
             // A learner refuses nearly all calls, and has not executed this one.
-            (Fault::Status(status), _) if status.message() == LEARNER || refusal(status).is_some() => true,
+            (Fault::Status(status), _)
+                if ServerError::of(status) == Some(Learner) || refusal(status).is_some() =>
+            {
+                true
+            }
             (Fault::Status(status), Call::Read) => status.code() == Code::Unavailable,
+            // After these errors nothing was done, and another member, or this one a moment later, may do the write.
             (Fault::Status(status), Call::Write) => {
-                status.code() == Code::Unavailable && NOT_NOW.contains(&status.message())
+                status.code() == Code::Unavailable
+                    && matches!(
+                        ServerError::of(status),
+                        Some(NoLeader | LeaderChanged | NotCaughtUp)
+                    )
             }
         }
     }
@@ -70,8 +64,10 @@ impl Fault {
     pub fn into_error(self, kind: Call, endpoint: &str) -> Error {
         let endpoint = endpoint.to_owned();
         match self {
+            // These two have the code Unavailable, but the server has not done the write and never will.
             Fault::Status(status)
-                if status.code() != Code::Unavailable || NOT_DONE.contains(&status.message()) =>
+                if status.code() != Code::Unavailable
+                    || matches!(ServerError::of(&status), Some(Unhealthy | ChangeInProgress)) =>
             {
                 Error::Rejected(status)
             }
@@ -176,10 +172,20 @@ mod tests {
             let error = fault.into_error(Call::Write, "http://a:1");
             assert!(matches!(error, Error::Unavailable { .. }), "{error:?}");
         }
-        for refusal in NOT_NOW.map(status) {
+        for refusal in [
+            "etcdserver: leader changed",
+            "etcdserver: member has not caught up with the cluster yet",
+        ]
+        .map(status)
+        {
             assert!(refusal.may_try_elsewhere(Call::Write), "{refusal:?}");
         }
-        for refusal in NOT_DONE.map(status) {
+        for refusal in [
+            "etcdserver: unhealthy cluster",
+            "etcdserver: another membership change is under way",
+        ]
+        .map(status)
+        {
             assert!(!refusal.may_try_elsewhere(Call::Write), "{refusal:?}");
             let error = refusal.into_error(Call::Write, "http://a:1");
             assert!(matches!(error, Error::Rejected(_)), "{error:?}");

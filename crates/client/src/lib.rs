@@ -8,6 +8,7 @@
 //! | [`Dialer`] | TCP, Unix socket and TLS connections |
 //! | [`Login`] | credentials and the current token |
 //! | [`Fault`], [`Error`] | why a request failed at one endpoint, and overall |
+//! | [`ServerError`] | which of etcd's errors a status reports |
 //! | [`follow()`] | a watch that resumes at another endpoint |
 //! | [`metric`] | one value from a server's `/metrics` |
 //! | [`liveness`] | a server's `/livez` check |
@@ -21,6 +22,7 @@ mod follow;
 mod login;
 mod metrics;
 pub mod proxy;
+mod server_error;
 
 pub use admin::OnProgress;
 pub use cluster::{Call, Cluster, Keepalive, Options, Trace};
@@ -29,3 +31,4 @@ pub use fault::{Attempts, Error, Fault};
 pub use follow::{WatchError, follow};
 pub use login::{Connection, Login, Token, is_refused_token};
 pub use metrics::{MetricError, liveness, metric, metrics_page};
+pub use server_error::{ServerError, parse_alarm};

@@ -11,7 +11,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-pub(crate) const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
+use crate::ServerError;
 
 /// A connection whose calls carry a token.
 pub type Connection = InterceptedService<Channel, Token>;
@@ -95,7 +95,7 @@ impl Login {
                 let token = answer.into_inner().token.parse();
                 Some(token.map_err(|_| Status::internal("the server sent a token that is not ASCII"))?)
             }
-            Err(status) if status.message() == AUTH_NOT_ENABLED => None,
+            Err(status) if ServerError::of(&status) == Some(ServerError::AuthNotEnabled) => None,
             Err(status) => return Err(status),
         };
         Ok(current.insert(Token(token)).clone())
@@ -104,13 +104,10 @@ impl Login {
 
 /// Whether a call was refused for its token alone. The server has then done nothing.
 pub fn is_refused_token(code: Code, message: &str) -> bool {
-    match code {
-        Code::Unauthenticated => message == "etcdserver: invalid auth token",
+    match ServerError::from_message(message) {
+        Some(ServerError::InvalidToken) => code == Code::Unauthenticated,
         // Users were changed, or switched on, since the token was given.
-        Code::InvalidArgument => {
-            message == "etcdserver: revision of auth store is old"
-                || message == "etcdserver: user name is empty"
-        }
+        Some(ServerError::AuthOldRevision | ServerError::UserEmpty) => code == Code::InvalidArgument,
         _ => false,
     }
 }

@@ -9,7 +9,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
 use quorate_base::Backoff;
-use quorate_client::{Call, Cluster, Connection, Fault, metric};
+use quorate_client::ServerError::{self, Compacted, FutureRevision};
+use quorate_client::{Call, Cluster, Connection, Fault, metric, parse_alarm};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
@@ -314,7 +315,9 @@ impl Member {
         let call = |channel| async move {
             let request = HashKvRequest { revision: asked };
             let answer = match MaintenanceClient::new(channel).hash_kv(request).await {
-                Err(status) if status.message().contains("required revision") => return Ok(None),
+                Err(status) if matches!(ServerError::of(&status), Some(Compacted | FutureRevision)) => {
+                    return Ok(None);
+                }
                 answer => answer?.into_inner(),
             };
             let latest = answer.header.map_or(0, |header| header.revision);
@@ -405,14 +408,11 @@ impl Member {
     }
 }
 
-/// A status has the alarms as text: `memberID:10276657743932975437 alarm:CORRUPT`.
+/// The state that the errors in a member's status show.
 fn state(errors: &[String], own: u64) -> State {
-    let corrupt = errors.iter().filter(|error| error.contains("CORRUPT"));
-    let member = |error: &String| -> Option<u64> {
-        let id = error.trim_start().strip_prefix("memberID:")?;
-        id.split_whitespace().next()?.parse().ok()
-    };
-    let members: Vec<Option<u64>> = corrupt.map(member).collect();
+    let alarms = errors.iter().filter_map(|error| parse_alarm(error));
+    let corrupt = alarms.filter(|(_, kind)| *kind == AlarmType::Corrupt.as_str_name());
+    let members: Vec<Option<u64>> = corrupt.map(|(member, _)| member).collect();
     let is_pause = |id: &Option<u64>| id.is_some_and(|id| id >> 32 == PAUSED >> 32);
     match members.is_empty() {
         true => State::Serving,

@@ -1,6 +1,6 @@
 //! Turns errors into messages and exit codes: [`Fault`] for one endpoint, and [`Failure`] for a whole command.
 
-use quorate_client::{Error, MetricError};
+use quorate_client::{Error, MetricError, ServerError};
 use quorate_kv::reserved;
 use tonic::Code;
 
@@ -16,6 +16,8 @@ pub struct Failure {
     pub message: String,
     /// The exit code under etcdctl's name, where it does not follow from the other one.
     pub etcdctls_code: Option<u8>,
+    /// The error with which a server rejected the request, if it is a known one.
+    pub cause: Option<ServerError>,
 }
 
 impl Failure {
@@ -24,6 +26,7 @@ impl Failure {
             code,
             message: message.into(),
             etcdctls_code: None,
+            cause: None,
         }
     }
 
@@ -89,18 +92,16 @@ impl Failure {
     }
 }
 
-const WRONG_PASSWORD: &str = "etcdserver: authentication failed, invalid user ID or password";
-
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let Error::Rejected(status) = error else {
             return Failure::unreachable(error.to_string());
         };
-        let failure = Failure::refused(with_advice(status.message()));
-        if status.message() == WRONG_PASSWORD {
-            failure.or_in_etcdctl(2)
-        } else {
-            failure
+        let cause = ServerError::of(&status);
+        Failure {
+            cause,
+            etcdctls_code: (cause == Some(ServerError::AuthFailed)).then_some(2),
+            ..Failure::refused(with_advice(status.message()))
         }
     }
 }
@@ -173,6 +174,7 @@ mod tests {
             codes(Status::unavailable("etcdserver: unhealthy cluster")),
             (1, None)
         );
-        assert_eq!(codes(Status::invalid_argument(WRONG_PASSWORD)), (1, Some(2)));
+        let wrong_password = quorate_kv::AuthError::Failed.to_string();
+        assert_eq!(codes(Status::invalid_argument(wrong_password)), (1, Some(2)));
     }
 }

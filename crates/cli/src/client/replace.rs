@@ -19,6 +19,7 @@ mod observed;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use quorate_client::ServerError;
 use quorate_proto::etcdserverpb::Member;
 use serde_json::json;
 
@@ -38,17 +39,15 @@ const OBSERVE_EVERY: Duration = Duration::from_millis(500);
 /// decides for itself.
 const CAUGHT_UP: u64 = 1000;
 
-/// These errors say that the cluster has changed since it was observed. Another client changes it, or an
-/// earlier attempt of this command did the step although its answer was lost.
-pub(super) const CLUSTER_CHANGED: [&str; 4] = [
-    "Peer URLs already exists",
-    "can only promote a learner member",
-    "member not found",
-    "another membership change is under way",
-];
-
-/// This error says that the leader hears from too few voters. That happens to every new leader for a moment.
-pub(super) const UNHEALTHY: &str = "unhealthy cluster";
+/// Whether the cluster has changed since it was observed. Another client changes it, or an earlier attempt of this
+/// command did the step although its answer was lost.
+pub(super) fn has_cluster_changed(failure: &Failure) -> bool {
+    use ServerError::{ChangeInProgress, MemberNotFound, MemberNotLearner, PeerUrlExists};
+    matches!(
+        failure.cause,
+        Some(PeerUrlExists | MemberNotLearner | MemberNotFound | ChangeInProgress)
+    )
+}
 
 /// `quorate member replace`
 pub async fn replace(args: ReplaceArgs) -> Result<(), Failure> {
@@ -123,7 +122,8 @@ impl Job {
                     self.progress
                         .show(&format!("{}, retrying", failure.message), None);
                 }
-                Err(failure) if failure.message.contains(UNHEALTHY) => {
+                // Every new leader hears from too few voters for a moment.
+                Err(failure) if failure.cause == Some(ServerError::Unhealthy) => {
                     let why = format!(
                         "the leader rejected the next step ({}): too few voters would be reachable \
                          afterwards",
@@ -134,7 +134,7 @@ impl Job {
                         "waiting for the leader to reach more members",
                     )?;
                 }
-                Err(failure) if CLUSTER_CHANGED.iter().any(|said| failure.message.contains(said)) => {
+                Err(failure) if has_cluster_changed(&failure) => {
                     self.wait_after_refusal(failure, "the membership has changed, retrying")?;
                 }
                 Err(failure) => return Err(failure),
@@ -284,7 +284,7 @@ impl Job {
                 Ok(())
             }
             // The leader is stricter than `CAUGHT_UP`.
-            Err(failure) if failure.message.contains("in sync with leader") => Ok(()),
+            Err(failure) if failure.cause == Some(ServerError::LearnerNotReady) => Ok(()),
             Err(failure) => Err(failure),
         }
     }

@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_client::ServerError;
 use quorate_proto::etcdserverpb::Member;
 use serde_json::json;
 
 use super::membership::{self, describe};
 use super::progress::Progress;
-use super::replace::{CLUSTER_CHANGED, UNHEALTHY};
+use super::replace::has_cluster_changed;
 use super::{Cluster, Failure, members};
 use crate::args::cluster::SyncArgs;
 use crate::args::{Form, WriteOut};
@@ -19,9 +20,6 @@ use crate::output;
 
 /// The pause before the cluster is observed again.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
-
-/// Further errors that pass: when the members added so far have started, and a second after a removal.
-const TOO_EARLY: [&str; 2] = ["not enough started members", "member ID already exist"];
 
 /// Peer URLs by member name.
 type Desired = BTreeMap<String, Vec<String>>;
@@ -192,8 +190,11 @@ impl Job {
 }
 
 fn is_transient(failure: &Failure) -> bool {
-    let mut errors = CLUSTER_CHANGED.iter().chain(&TOO_EARLY).chain([&UNHEALTHY]);
-    failure.is_unreachable() || errors.any(|error| failure.message.contains(error))
+    use ServerError::{MemberExists, NotEnoughStarted, Unhealthy};
+    // These pass when the leader hears from the voters, when the members added so far have started, and a second after
+    // a removal.
+    let is_too_early = matches!(failure.cause, Some(Unhealthy | NotEnoughStarted | MemberExists));
+    failure.is_unreachable() || is_too_early || has_cluster_changed(failure)
 }
 
 fn say(form: Form, event: &str, member: Option<u64>, text: &str) {

@@ -1,5 +1,6 @@
 //! `user …` and `auth …`: who may use the cluster.
 
+use quorate_client::ServerError;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest, AuthUserAddRequest,
@@ -267,13 +268,13 @@ async fn enable(args: EnableArgs) -> Result<(), Failure> {
     }
     let call = async |mut auth: Auth| auth.auth_enable(AuthEnableRequest {}).await;
     let answer = match ask(&cluster, Call::Write, call).await {
-        Err(failure) if failure.message.contains("root user does not have root role") => {
+        Err(failure) if failure.cause == Some(ServerError::RootRoleNotGranted) => {
             let request = AuthRoleAddRequest {
                 name: ROOT.to_owned(),
             };
             let add = async |mut auth: Auth| auth.role_add(request.clone()).await;
             match ask(&cluster, Call::Write, add).await {
-                Err(failure) if !failure.message.contains("role name already exists") => return Err(failure),
+                Err(failure) if failure.cause != Some(ServerError::RoleExists) => return Err(failure),
                 _ => {}
             }
             call_grant_role(&cluster, ROOT, ROOT).await?;
@@ -307,7 +308,7 @@ async fn create_root(cluster: &Cluster, password: String) -> Result<(), Failure>
     };
     let add = async |mut auth: Auth| auth.user_add(request.clone()).await;
     match ask(cluster, Call::Write, add).await {
-        Err(failure) if failure.message.contains("user name already exists") => {
+        Err(failure) if failure.cause == Some(ServerError::UserExists) => {
             let request = AuthUserChangePasswordRequest {
                 name: ROOT.to_owned(),
                 password,

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use quorate_client::ServerError;
 use quorate_proto::etcdserverpb::{AlarmMember, RangeRequest};
 use tokio::task::JoinSet;
 
@@ -57,7 +58,7 @@ async fn health_at(cluster: &Cluster, endpoint: &str) -> Health {
             ..RangeRequest::default()
         };
         match keys::kv(channel).range(request).await {
-            Err(status) if status.message() == "etcdserver: permission denied" => Ok(()),
+            Err(status) if ServerError::of(&status) == Some(ServerError::PermissionDenied) => Ok(()),
             answer => answer.map(|_| ()),
         }
     };

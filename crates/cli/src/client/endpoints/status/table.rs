@@ -15,10 +15,10 @@ const HEADINGS: [&str; 8] = [
 ];
 const QUOTA: usize = 4;
 
-/// The member and the kind of an alarm, which a server gives as `memberID:6234764781676093978 alarm:NOSPACE`.
+/// The member and the kind of an alarm that names a member.
 fn alarm(error: &str) -> Option<(u64, &str)> {
-    let (member, kind) = error.trim().strip_prefix("memberID:")?.split_once(" alarm:")?;
-    Some((member.parse().ok()?, kind))
+    let (member, kind) = quorate_client::parse_alarm(error)?;
+    Some((member?, kind))
 }
 
 /// A member's name, or its ID if the name is unknown.
