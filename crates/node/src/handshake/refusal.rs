@@ -176,8 +176,7 @@ const REMEDY: &str = "remove the member from the cluster, empty its data directo
     member with a new ID. That needs a quorum: if most members are rejected, as after restoring volume \
     snapshots, keep their data and recover the cluster from the member with the newest log";
 
-/// How the refusals of a copied data directory begin. This is part of the protocol: they have no verdict of their own,
-/// because released versions retry after a verdict that they do not know.
+/// How the refusals of a copied data directory begin. Version 0.2.0 recognizes them by this, so it must not change.
 const COPY: &str = "the data directory of member";
 
 /// In which respect a data directory is older than it was.
@@ -232,8 +231,8 @@ impl Refusal {
         )
     }
 
-    /// Whether `why` is the text of [`Refusal::OlderData`] or [`Refusal::Duplicate`]. Its sender has a record of the
-    /// dialer's random incarnation, so it is not left over from another cluster with the same ID.
+    /// Whether `why` is the text of [`Refusal::OlderData`] or [`Refusal::Duplicate`]. Releases up to 0.2.0 send no code
+    /// for these. No other text of a peer is interpreted.
     pub fn reports_a_copy(why: &str) -> bool {
         why.starts_with(COPY)
     }

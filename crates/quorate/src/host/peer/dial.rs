@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_base::{Backoff, NodeId};
 use quorate_node::event::Event;
-use quorate_node::handshake::{Answer, Refusal, Verdict};
+use quorate_node::handshake::{Answer, Stranger, Verdict};
 use quorate_node::repair::RepairEvent;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Notify, watch};
@@ -91,6 +91,8 @@ enum Failed {
     Nobody(String),
     /// The peer has refused this node for good.
     ForGood(String),
+    /// The same, because its data directory is a copy.
+    Copy(String),
     /// This node was removed from the cluster.
     Removed,
 }
@@ -143,7 +145,7 @@ impl Dialer {
                         continue;
                     }
                 }
-                Err(end @ (Failed::ForGood(_) | Failed::Removed)) => {
+                Err(end @ (Failed::ForGood(_) | Failed::Copy(_) | Failed::Removed)) => {
                     if self.must_end(&end) {
                         return self.end_node(end);
                     }
@@ -192,7 +194,7 @@ impl Dialer {
     fn must_end(&self, failed: &Failed) -> bool {
         match failed {
             // An old copy does not know the members that have joined since, so the peer need not be listed.
-            Failed::ForGood(why) if Refusal::reports_a_copy(why) => true,
+            Failed::Copy(_) => true,
             Failed::ForGood(_) | Failed::Removed => self.shared.links.must_end(self.peer),
             Failed::Now(_) | Failed::Nobody(_) => false,
         }
@@ -204,7 +206,7 @@ impl Dialer {
         let peer = self.peer.0;
         (self.shared.reports)(match end {
             Failed::Removed => Report::Failed(Fatal::Removed),
-            Failed::ForGood(why) | Failed::Now(why) | Failed::Nobody(why) => {
+            Failed::ForGood(why) | Failed::Copy(why) | Failed::Now(why) | Failed::Nobody(why) => {
                 Report::Failed(Fatal::Refused(format!("member {peer:x} rejected it: {why}")))
             }
         });
@@ -438,14 +440,17 @@ impl Greeter {
             })?;
             self.answered.store(true, Ordering::Relaxed);
             let _one = timeout(GREETING_LIMIT, self.greeting.lock()).await;
-            let (answer, stranger) = exchange(&mut stream, greeting).await.map_err(Failed::Now)?;
-            if let Some(stranger) = stranger {
+            let (answer, head) = exchange(&mut stream, greeting).await.map_err(Failed::Now)?;
+            if let Some(stranger) = Stranger::decode(&head) {
                 (self.shared.reports)(Report::History(RepairEvent::Conflict(
                     self.peer,
                     stranger.relation(),
                 )));
             }
-            Ok((stream, answer))
+            match (answer.refuses_a_copy(&head), answer) {
+                (true, Answer::Refused { why, .. }) => Err(Failed::Copy(why)),
+                (_, answer) => Ok((stream, answer)),
+            }
         };
         let answered = timeout(TIMEOUT, answered).await;
         answered.unwrap_or_else(|_| Err(Failed::Now("no response".to_owned())))

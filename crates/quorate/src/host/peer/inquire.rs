@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_node::handshake::{ANSWER_HEAD, Answer, Hello, Stranger, Welcome, answer_len};
+use quorate_node::handshake::{ANSWER_HEAD, Answer, Hello, Welcome, answer_len};
 use quorate_node::rejoin::{Question, Reply};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
@@ -92,14 +92,14 @@ pub(super) fn why_gone(error: &io::Error, hung_up: &str) -> String {
     }
 }
 
-/// Sends a greeting and reads the answer, which may say that the histories conflict.
+/// Sends a greeting and reads the answer. Its head tells some kinds of refusal apart.
 pub(super) async fn exchange(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     greeting: &[u8],
-) -> Result<(Answer, Option<Stranger>), String> {
+) -> Result<(Answer, [u8; ANSWER_HEAD]), String> {
     let (head, body) = round_trip(stream, greeting).await?;
     let answer = Answer::decode(&head, body).map_err(|error| error.to_string())?;
-    Ok((answer, Stranger::decode(&head)))
+    Ok((answer, head))
 }
 
 /// Sends a greeting and reads the head and the body of the answer.

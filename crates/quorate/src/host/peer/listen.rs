@@ -297,7 +297,11 @@ impl Listener {
         {
             *verdict = Verdict::Retry;
         }
-        let written = write_answer(stream, &answer).await;
+        let bytes = match (&hello, &answered) {
+            (Ok(hello), Err(refusal)) => answer.encode_refusal(refusal, hello.features),
+            _ => answer.encode(),
+        };
+        let written = write_flushed(stream, &bytes).await;
         match (hello, answered) {
             (_, Err(Refusal::WrongMember { ours, meant })) if !self.is_listed_elsewhere(meant, ours) => {
                 tracing::debug!(meant = %format_args!("{:x}", meant.0), "a peer dialed a former member at this address");
