@@ -16,6 +16,7 @@ mod common;
 mod consistency;
 mod damaged_survivor;
 mod demo;
+mod error_texts;
 mod etcdctl;
 mod faults;
 mod full_disk;
