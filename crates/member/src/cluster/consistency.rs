@@ -11,7 +11,7 @@ use std::time::Duration;
 use quorate::{Absence, Audit, CompareError, Fatal, Verdict};
 use quorate_admin::Missing;
 use quorate_admin::repair::Comparison;
-use quorate_base::NodeId;
+use quorate_base::{Backoff, NodeId};
 use quorate_kv::{Alarm, AlarmAction, AlarmKind, Command, Kv};
 use tokio::time::Instant;
 
@@ -120,7 +120,8 @@ async fn compare(cluster: &Cluster) -> Result<Audit, Error> {
 /// # Errors
 /// If the store differs from a majority's, and no repair is possible.
 pub(crate) async fn check_at_start(cluster: &Arc<Cluster>) -> Result<(), Fatal> {
-    let (mut pause, mut has_differed, mut is_raised) = (cluster.member.config.election, false, false);
+    let mut backoff = Backoff::new(cluster.member.config.election, MAX_UNDECIDED_PAUSE);
+    let (mut has_differed, mut is_raised) = (false, false);
     loop {
         match compare(cluster).await {
             Ok(audit) => match &audit.verdict {
@@ -150,14 +151,13 @@ pub(crate) async fn check_at_start(cluster: &Arc<Cluster>) -> Result<(), Fatal> 
             }
             Err(_) => {}
         }
-        tokio::time::sleep(pause).await;
-        pause = MAX_UNDECIDED_PAUSE.min(pause * 2);
+        tokio::time::sleep(backoff.advance()).await;
     }
 }
 
 /// Compares until a majority has confirmed this member's store, perhaps after a repair.
 pub(crate) async fn until_confirmed(cluster: &Arc<Cluster>) {
-    let mut pause = cluster.member.config.heartbeat;
+    let mut backoff = Backoff::new(cluster.member.config.heartbeat, MAX_CONFIRMATION_PAUSE);
     loop {
         let mut lifecycle = cluster.gate.lifecycle.clone();
         let is_ready = lifecycle.wait_for(|now| *now == Lifecycle::Ready).await.is_ok();
@@ -168,8 +168,7 @@ pub(crate) async fn until_confirmed(cluster: &Arc<Cluster>) {
         {
             return;
         }
-        tokio::time::sleep(pause).await;
-        pause = MAX_CONFIRMATION_PAUSE.min(pause * 2);
+        tokio::time::sleep(backoff.advance()).await;
     }
 }
 
@@ -322,14 +321,14 @@ async fn raise_for_all(cluster: &Cluster) -> bool {
 /// Compares again while an alarm that this member raised for the whole cluster is on: a voter that was down may
 /// return and decide. Clears the alarm once all voters agree. Never completes.
 async fn resolve_undecided(cluster: &Arc<Cluster>) {
-    let (history, mut pause) = (&cluster.repairs().history, cluster.member.cut_off_after());
+    let history = &cluster.repairs().history;
+    let mut backoff = Backoff::new(cluster.member.cut_off_after(), MAX_UNDECIDED_PAUSE);
     loop {
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(backoff.advance()).await;
         if !history.read(|saved| saved.undecided) {
-            pause = cluster.member.cut_off_after();
+            backoff.reset();
             continue;
         }
-        pause = MAX_UNDECIDED_PAUSE.min(pause * 2);
         let is_resolved = match has_alarm(cluster, ALL).await {
             Ok(true) => {
                 let is_unanimous =

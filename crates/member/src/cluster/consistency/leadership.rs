@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use quorate_base::Backoff;
 use quorate_env::fs;
 use quorate_kv::{Alarm, AlarmKind};
 use tokio::time::Instant;
@@ -85,14 +86,14 @@ async fn is_named_by_alarm(cluster: &Cluster) -> Result<bool, Error> {
 /// No comparison has cleared this member yet.
 struct Suspicion {
     next_comparison: Instant,
-    pause: Duration,
+    backoff: Backoff<Duration>,
 }
 
 impl Suspicion {
     fn new() -> Suspicion {
         Suspicion {
             next_comparison: Instant::now(),
-            pause: POLL_INTERVAL,
+            backoff: Backoff::new(2 * POLL_INTERVAL, MAX_COMPARISON_PAUSE),
         }
     }
 
@@ -105,8 +106,7 @@ impl Suspicion {
         let Ok(audit) = cluster.node().compare_states().await else {
             return false;
         };
-        self.pause = (self.pause * 2).min(MAX_COMPARISON_PAUSE);
-        self.next_comparison = Instant::now() + self.pause;
+        self.next_comparison = Instant::now() + self.backoff.advance();
         audit.confirmed.contains(&cluster.id())
     }
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
+use quorate_base::Backoff;
 use tokio::sync::{Mutex, MutexGuard, Notify};
 use tokio::time::timeout;
 
@@ -17,8 +18,7 @@ use tokio::time::timeout;
 const MAX_BLOCKING: Duration = Duration::from_secs(1);
 
 /// How long a large request holds up the small lane at first, and at most. It waits ten times as long in between.
-const MIN_PAUSE: Duration = Duration::from_millis(100);
-const MAX_PAUSE: Duration = Duration::from_millis(1600);
+const PAUSES: Backoff<Duration> = Backoff::new(Duration::from_millis(100), Duration::from_millis(1600));
 
 /// The index of the side queue, after those of the lanes. It has no order.
 const SIDE: usize = 2;
@@ -177,11 +177,11 @@ impl Pool {
             return reservation;
         }
         let _head = self.queues[lane as usize].head().await;
-        let mut pause = MIN_PAUSE;
+        let mut backoff = PAUSES;
         match lane {
             Lane::Small => self.when_free(lane, &(bytes..=bytes)).await,
             Lane::Large => loop {
-                if let Some(reserved) = self.next_large(&(bytes..=bytes), &mut pause).await {
+                if let Some(reserved) = self.next_large(&(bytes..=bytes), &mut backoff).await {
                     return reserved;
                 }
             },
@@ -189,19 +189,19 @@ impl Pool {
     }
 
     /// One attempt of the first in the large lane. If only a stream of small requests is in its way, it holds them up for
-    /// `pause`, which then doubles.
+    /// the next pause of `backoff`.
     async fn next_large(
         self: &Arc<Self>,
         bytes: &RangeInclusive<usize>,
-        pause: &mut Duration,
+        backoff: &mut Backoff<Duration>,
     ) -> Option<Reservation> {
-        if let Ok(reserved) = timeout(10 * *pause, self.when_free(Lane::Large, bytes)).await {
+        if let Ok(reserved) = timeout(10 * backoff.peek(), self.when_free(Lane::Large, bytes)).await {
             return Some(reserved);
         }
         if self.large.load(SeqCst) + bytes.start() > self.max(Lane::Large) {
             return None;
         }
-        let pause = std::mem::replace(pause, MAX_PAUSE.min(2 * *pause));
+        let pause = backoff.advance();
         let ahead_of_small = async {
             let _head = self.queues[Lane::Small as usize].head().await;
             timeout(pause, self.when_free(Lane::Large, bytes)).await.ok()
@@ -221,7 +221,7 @@ impl Pool {
         let mut is_draining = side.is_empty();
         while is_draining {
             let before = self.used();
-            if let Some(reserved) = self.next_large(&bytes, &mut { MIN_PAUSE }).await {
+            if let Some(reserved) = self.next_large(&bytes, &mut { PAUSES }).await {
                 return Some(reserved);
             }
             is_draining = self.used() + self.capacity / 16 < before;
