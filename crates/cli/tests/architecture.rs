@@ -1,7 +1,7 @@
 //! Checks the dependencies between the crates, and what the architecture forbids in them, against the
 //! sources.
 
-mod replica;
+mod layers;
 mod seams;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,6 @@
 //! Everything that makes two runs of a member differ: tasks, threads, files, the time of day and random numbers.
 //!
-//! `quorate` and `quorate-replica` reach these only through this crate, and read the monotonic clock only through
+//! `quorate` and the crates of a member reach these only through this crate, and read the monotonic clock only through
 //! [`tokio::time`]. So a simulator can run their unchanged code from one seed. Without the feature `simulation`,
 //! which no shipped program has, each function only calls the standard library, tokio or the operating system.
 //!

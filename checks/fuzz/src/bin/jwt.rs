@@ -5,7 +5,7 @@
 #![no_main]
 
 #[allow(dead_code)]
-#[path = "../../../../crates/replica/src/gate/auth/jwt.rs"]
+#[path = "../../../../crates/member/src/gate/auth/jwt.rs"]
 mod jwt;
 
 use std::fs;
@@ -23,7 +23,7 @@ use ring::hmac;
 use serde_json::Value;
 
 const SECRET: &str = "secret";
-const ETCD_TOKENS: &str = include_str!("../../../../crates/replica/src/gate/auth/fixtures/etcd-tokens");
+const ETCD_TOKENS: &str = include_str!("../../../../crates/member/src/gate/auth/fixtures/etcd-tokens");
 
 static HS256: LazyLock<Jwt> = LazyLock::new(|| load("HS256", SECRET));
 /// For one method of each family: a verifier, and the only token that its key is known to have signed.

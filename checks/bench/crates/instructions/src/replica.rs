@@ -54,13 +54,23 @@ impl Request {
         let (replica, running) = Replica::start(node, options).await.expect("the member starts");
         let caller = Caller::default();
         for number in 0..KEYS {
-            replica.put(&caller, put_request(number)).await.expect("a put");
+            replica
+                .etcd()
+                .put(&caller, put_request(number))
+                .await
+                .expect("a put");
         }
         for number in KEYS..KEYS + operations {
             match self {
-                Request::Put => drop(replica.put(&caller, put_request(number)).await.expect("a put")),
+                Request::Put => drop(
+                    replica
+                        .etcd()
+                        .put(&caller, put_request(number))
+                        .await
+                        .expect("a put"),
+                ),
                 Request::Read => {
-                    let found = replica.range(&caller, range_request(number), false).await;
+                    let found = replica.etcd().range(&caller, range_request(number), false).await;
                     assert_eq!(found.expect("a read").kvs.len(), 1, "the key exists");
                 }
             }

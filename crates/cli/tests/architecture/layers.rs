@@ -1,5 +1,5 @@
-//! The layers inside `quorate-replica`. A file may use only lower layers and its own: by path, through the crate's
-//! re-exports, and through the methods and fields of `Replica`.
+//! What the compiler cannot check inside `quorate-member`. It keeps a handle from calling the methods of a higher
+//! layer, but not a module from importing one.
 
 use std::collections::BTreeMap;
 
@@ -18,45 +18,40 @@ const LAYERS: &[&[&str]] = &[
     ],
     &["store"],
     &["gate"],
-    &["forwarding", "options", "replica"],
-    &["records"],
+    &["common", "options", "records"],
     &["cluster"],
     KEYSPACES,
-    &["keyspaces"],
-    &["diagnostics"],
-    &["lib", "observers", "peer_service", "recover", "start"],
+    &["handles", "keyspaces"],
+    &[
+        "internals",
+        "lib",
+        "observers",
+        "peer_service",
+        "recover",
+        "start",
+    ],
 ];
 
 /// These must not use each other.
 const KEYSPACES: &[&str] = &["keyspaces::consul", "keyspaces::etcd", "keyspaces::zookeeper"];
 
-/// These hold the settings and the state of all layers.
-const HOLDERS: &[&str] = &["options", "replica"];
-
-const FIELDS: &[(&str, &str)] = &[
-    ("records", "records"),
-    ("cluster", "cluster"),
-    ("etcd", "keyspaces::etcd"),
-    ("zookeeper", "keyspaces::zookeeper"),
-    ("consul", "keyspaces::consul"),
-    ("diagnostics", "diagnostics"),
-];
+/// This has the settings of all layers.
+const HOLDERS: &[&str] = &["options"];
 
 /// The modules of the keyspaces and diagnostics that need no permit: they report on the member itself, in any state.
 const WITHOUT_PERMIT: &[&str] = &[
-    "diagnostics::inspect",
-    "diagnostics::inspect::history",
-    "diagnostics::metrics",
-    "diagnostics::operator",
-    "diagnostics::raft_state",
+    "inspect",
+    "inspect::history",
+    "metrics",
+    "raft_state",
     "keyspaces::lag",
 ];
 
 /// The code of each module, without comments and tests.
 type Modules = BTreeMap<String, String>;
 
-fn modules() -> Modules {
-    let (sources, mut files) = (root().join("crates/replica/src"), Vec::new());
+fn modules(krate: &str) -> Modules {
+    let (sources, mut files) = (root().join("crates").join(krate).join("src"), Vec::new());
     rust_files(&sources, &mut files);
     files.retain(|file| !file.ends_with("tests.rs"));
     let read = |file: &std::path::PathBuf| {
@@ -102,19 +97,8 @@ fn paths_after(code: &str, prefix: &str) -> Vec<String> {
     code.split(prefix).skip(1).flat_map(expand).collect()
 }
 
-fn replica_blocks(code: &str) -> impl Iterator<Item = &str> {
-    code.split("impl Replica {")
-        .skip(1)
-        .filter_map(|rest| rest.split("\n}").next())
-}
-
 fn violations(modules: &Modules) -> Vec<String> {
     let exported = paths_after(&modules["lib"], "pub use ");
-    let mut members = BTreeMap::from_iter(FIELDS.iter().copied());
-    for (module, code) in modules {
-        let methods = replica_blocks(code).flat_map(|block| block.split("fn ").skip(1));
-        members.extend(methods.map(|method| (path_at(method), module.as_str())));
-    }
     let mut found = Vec::new();
     for (module, code) in modules
         .iter()
@@ -136,11 +120,6 @@ fn violations(modules: &Modules) -> Vec<String> {
                     .map(|path| format!("{parent}::{path}")),
             );
         }
-        let own = replica_blocks(code).flat_map(|block| block.split("self").skip(1));
-        for rest in own.chain(code.split("replica").skip(1)) {
-            let name = rest.trim_start().strip_prefix('.').map_or("", path_at);
-            used.extend(members.get(name).map(|owner| format!("{owner}::{name}")));
-        }
         let (level, layer) = layer_of(module);
         for path in used {
             let (other_level, other) = layer_of(&path);
@@ -148,39 +127,40 @@ fn violations(modules: &Modules) -> Vec<String> {
                 found.push(format!("{module} uses {path}"));
             }
         }
-        let needs_permit = layer.starts_with("keyspaces") || layer == "diagnostics";
-        if needs_permit && !WITHOUT_PERMIT.contains(&module.as_str()) {
-            let bypasses = ["own_store", "propose_own", "read_unchecked", "node()"].into_iter();
-            found.extend(
-                bypasses
-                    .filter(|it| names(code, it))
-                    .map(|it| format!("{module} calls {it}")),
-            );
-        }
     }
     found
 }
 
 #[test]
-fn layers_use_only_those_below_and_requests_have_a_permit() {
-    assert_eq!(violations(&modules()), [""; 0]);
+fn layers_import_only_those_below() {
+    assert_eq!(violations(&modules("member")), [""; 0]);
 }
 
 #[test]
-fn each_kind_of_violation_is_found() {
+fn each_kind_of_import_is_found() {
     for (module, code) in [
         ("store::new", "use crate::gate::Gate;"),
-        ("gate::new", "use crate::{Error, Replica};"),
+        ("gate::new", "use crate::{Error, Cluster};"),
         ("keyspaces::consul", "use super::etcd::hub;"),
-        (
-            "keyspaces::consul::new",
-            "impl Replica { fn new() { self\n.put() }\n}",
-        ),
-        ("cluster::new", "replica.diagnostics"),
-        ("keyspaces::etcd::new", "replica.own_store()"),
     ] {
-        let mut modules = modules();
+        let mut modules = modules("member");
         modules.insert(module.into(), code.into());
         assert_eq!(violations(&modules).len(), 1, "{module}: {code}");
+    }
+}
+
+#[test]
+fn requests_reach_the_store_only_with_a_permit() {
+    let mut requests = modules("member");
+    requests.retain(|module, _| module.starts_with("keyspaces"));
+    requests.extend(modules("diagnostics"));
+    for (module, code) in &requests {
+        let bypasses = ["own_store", "propose_own", "read_unchecked", "node()"];
+        let bypass = bypasses.into_iter().find(|it| names(code, it));
+        assert_eq!(
+            bypass.is_some(),
+            WITHOUT_PERMIT.contains(&module.as_str()),
+            "{module}: {bypass:?}"
+        );
     }
 }
