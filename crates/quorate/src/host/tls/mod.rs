@@ -13,6 +13,8 @@
 //! | connections between members | `transport`: [`TlsTransport`] |
 
 mod certificate;
+#[cfg(test)]
+mod chains;
 mod config;
 mod crypto;
 mod explain;
