@@ -52,10 +52,24 @@ impl Purpose {
     }
 }
 
-impl ExtendedKeyUsageValidator for Purpose {
+/// How many certificates the search for a path may visit. Go gives up after as many candidates. webpki allows
+/// 200,000 and parses all intermediates again for each, before it has checked any signature.
+const MAX_SEARCH_STEPS: u32 = 100;
+
+/// Checks the extended key usage. webpki does that once in each step of its search, so this also limits the steps.
+struct Search {
+    purpose: Purpose,
+    steps: Cell<u32>,
+}
+
+impl ExtendedKeyUsageValidator for Search {
     fn validate(&self, usages: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
+        if self.steps.replace(self.steps.get() + 1) > MAX_SEARCH_STEPS {
+            // Unlike most errors, this one ends the search.
+            return Err(webpki::Error::MaximumPathBuildCallsExceeded);
+        }
         let usages = usages.collect::<Result<Vec<_>, _>>()?;
-        let allowed = self.usages().map(KeyPurposeId::new);
+        let allowed = self.purpose.usages().map(KeyPurposeId::new);
         if usages.is_empty() || usages.iter().any(|usage| allowed.contains(usage)) {
             return Ok(());
         }
@@ -246,7 +260,10 @@ impl TrustStore {
             &self.anchors,
             &intermediates,
             now,
-            purpose,
+            Search {
+                purpose,
+                steps: Cell::new(0),
+            },
             revocation,
             Some(&check_path),
         );

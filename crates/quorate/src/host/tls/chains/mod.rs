@@ -314,7 +314,6 @@ fn record_the_verdicts_of_etcd() {
 
 /// webpki checks signatures only once a path has reached a trusted CA, so these certificates need no valid ones.
 #[test]
-#[ignore = "fails: path building has no limit of its own yet"]
 fn a_chain_with_very_many_paths_is_refused_early() {
     let mut chain = Chain::new(vec![forms::leaf(), forms::root()]);
     chain.certs[0].issuer = name("0");
