@@ -10,6 +10,8 @@ use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{ExtendedKeyUsage, SubjectAltName};
 use x509_cert::{Certificate, Version};
 
+use super::x509::{self, Fields};
+
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 const SERVERS: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
 const CLIENTS: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.2");
@@ -53,12 +55,18 @@ fn host(name: &GeneralName) -> Option<String> {
 
 /// The common name of a certificate's subject.
 pub fn common_name(cert: &CertificateDer<'_>) -> Option<String> {
-    Contents::of(cert)?.common_name
+    let attributes = x509::attributes(Fields::parse(cert)?.subject())?;
+    // Of several common names Go, and so etcd, takes the last. `x509_cert` would sort those of one set.
+    let (_, name) = attributes
+        .into_iter()
+        .rfind(|(oid, _)| *oid == COMMON_NAME.as_bytes())?;
+    Some(name)
 }
 
 impl Contents {
     /// `None` for a certificate of a form that only the TLS library understands.
     pub fn of(cert: &CertificateDer<'_>) -> Option<Contents> {
+        let common_name = common_name(cert);
         let cert = parse(cert)?.tbs_certificate;
         let names = cert.get::<SubjectAltName>().ok().flatten();
         let names = names.map_or_else(Vec::new, |(_, names)| names.0);
@@ -73,13 +81,8 @@ impl Contents {
             Some((_, purposes)) => purposes.0.contains(&SERVERS),
             None => cert.version == Version::V3,
         };
-        let attributes = cert.subject.0.iter().flat_map(|part| part.0.iter());
-        // Of several common names Go, and so etcd, takes the last.
-        let mut common = attributes.filter(|attribute| attribute.oid == COMMON_NAME);
-        let common = common.next_back();
-        let common = common.map(|attribute| attribute.value.value());
         Some(Contents {
-            common_name: common.map(|name| String::from_utf8_lossy(name).into_owned()),
+            common_name,
             hosts: names.iter().filter_map(host).collect(),
             not_before: cert.validity.not_before.to_system_time(),
             not_after: cert.validity.not_after.to_system_time(),

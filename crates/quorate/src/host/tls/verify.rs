@@ -10,7 +10,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use webpki::EndEntityCert;
 
-use super::certificate::Contents;
+use super::certificate::{Contents, common_name};
 use super::crypto::ALGORITHMS;
 use super::rejection::{self, Rejection};
 use super::trust::{Normalized, Purpose, TrustStore};
@@ -31,12 +31,8 @@ impl AllowedNames {
             return Ok(());
         }
         let is_allowed = |name: &String| self.wildcards.iter().any(|one| one.eq_ignore_ascii_case(name));
-        let is_listed = Contents::of(cert).is_some_and(|contents| {
-            contents
-                .common_name
-                .is_some_and(|name| self.common.contains(&name))
-                || contents.hosts.iter().any(is_allowed)
-        });
+        let is_listed = common_name(cert).is_some_and(|name| self.common.contains(&name))
+            || Contents::of(cert).is_some_and(|contents| contents.hosts.iter().any(is_allowed));
         if is_listed || self.hosts.iter().any(|host| verify_name(cert, host).is_ok()) {
             Ok(())
         } else {

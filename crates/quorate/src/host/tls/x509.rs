@@ -69,6 +69,84 @@ pub(super) fn elements(sequence: &[u8]) -> Option<Vec<&[u8]>> {
     Some(elements)
 }
 
+/// The encoded tags that [`values`] returns and [`first`] takes.
+pub(super) mod tag {
+    pub const OID: u8 = 6;
+    pub const SEQUENCE: u8 = 0x30;
+    pub const SET: u8 = 0x31;
+}
+
+/// The tag and the contents of each DER value in `bytes`.
+pub(super) fn values(bytes: &[u8]) -> Option<Vec<(u8, &[u8])>> {
+    let mut reader = SliceReader::new(bytes).ok()?;
+    let mut values = Vec::new();
+    while !reader.is_finished() {
+        let any = AnyRef::decode(&mut reader).ok()?;
+        values.push((any.tag().octet(), any.value()));
+    }
+    Some(values)
+}
+
+/// The contents of the first DER value in `bytes`, if it has this tag. Like Go, this ignores what follows.
+pub(super) fn first(tag: u8, bytes: &[u8]) -> Option<&[u8]> {
+    let any = AnyRef::decode(&mut SliceReader::new(bytes).ok()?).ok()?;
+    (any.tag().octet() == tag).then(|| any.value())
+}
+
+/// The contents of each element of a sequence, all of which must have this tag.
+pub(super) fn sequence_of(tag: u8, sequence: &[u8]) -> Option<Vec<&[u8]>> {
+    let values = values(first(tag::SEQUENCE, sequence)?)?.into_iter();
+    values
+        .map(|(found, value)| (found == tag).then_some(value))
+        .collect()
+}
+
+/// The object identifier and the text of each attribute of a distinguished name, in their encoded order.
+pub(super) fn attributes(name: &[u8]) -> Option<Vec<(&[u8], String)>> {
+    let mut attributes = Vec::new();
+    for set in sequence_of(tag::SET, name)? {
+        for (outer, attribute) in values(set)? {
+            let (tag::SEQUENCE, &[(tag::OID, oid), (kind, bytes), ..]) = (outer, &values(attribute)?[..])
+            else {
+                return None;
+            };
+            attributes.push((oid, text(Tag::try_from(kind).ok()?, bytes)?));
+        }
+    }
+    Some(attributes)
+}
+
+/// Decodes the string types that Go knows.
+fn text(kind: Tag, bytes: &[u8]) -> Option<String> {
+    let is_valid = match kind {
+        Tag::Utf8String => return String::from_utf8(bytes.to_vec()).ok(),
+        Tag::BmpString => {
+            let (units, []) = bytes.strip_suffix(&[0, 0]).unwrap_or(bytes).as_chunks() else {
+                return None;
+            };
+            let units = units.iter().map(|unit| u32::from(u16::from_be_bytes(*unit)));
+            let is_character = |unit: &u32| !matches!(unit, 0xfdd0..=0xfdef | 0xfffe..);
+            return units
+                .map(|unit| char::from_u32(unit).filter(|_| is_character(&unit)))
+                .collect();
+        }
+        // Read as Latin-1.
+        Tag::TeletexString => true,
+        Tag::Ia5String => bytes.is_ascii(),
+        Tag::PrintableString => is_made_of(bytes, b" &'()*+,-./:=?"),
+        Tag::NumericString => bytes.iter().all(|byte| matches!(byte, b' ' | b'0'..=b'9')),
+        _ => false,
+    };
+    is_valid.then(|| bytes.iter().copied().map(char::from).collect())
+}
+
+/// Whether `text` has only ASCII letters, digits and these `others`.
+pub(super) fn is_made_of(text: impl AsRef<[u8]>, others: &[u8]) -> bool {
+    text.as_ref()
+        .iter()
+        .all(|byte| byte.is_ascii_alphanumeric() || others.contains(byte))
+}
+
 /// A DER value with these contents.
 pub(super) fn encode(tag: Tag, parts: &[&[u8]]) -> Option<Vec<u8>> {
     AnyRef::new(tag, &parts.concat()).ok()?.to_der().ok()
