@@ -39,6 +39,10 @@ pub(super) enum Rejection {
         "or its chain has the unsupported critical extension {0}: reissue it without that, or with it marked non-critical"
     )]
     CriticalExtension(String),
+    #[error("or its chain has an invalid {0}: reissue it")]
+    Malformed(&'static str),
+    #[error("or its chain has an invalid extension {0}: reissue it")]
+    MalformedExtension(String),
     #[error("or its chain has a {0}-bit RSA key, which is insecure: use a key of at least 2048 bits")]
     ShortRsaKey(usize),
     #[error("or its chain is signed with {0}, which is insecure: reissue it with SHA-256 or stronger")]
@@ -72,7 +76,7 @@ pub(super) fn classify(error: webpki::Error, involved: &[Fields<'_>]) -> Certifi
         E::CertNotValidYet { .. } => return CertificateError::NotValidYet,
         E::CertRevoked | E::CertDistrusted => return CertificateError::Revoked,
         E::UnknownIssuer => return CertificateError::UnknownIssuer,
-        #[allow(deprecated, reason = "`Purpose` returns it")]
+        #[allow(deprecated, reason = "`Search` returns it")]
         E::RequiredEkuNotFound | E::EmptyEkuExtension => return CertificateError::InvalidPurpose,
         E::CertNotValidForName(names) => {
             return CertificateError::NotValidForNameContext {
@@ -129,7 +133,7 @@ fn unsupported_extension(cert: &Fields<'_>) -> Option<String> {
     ];
     let mut critical = cert.extensions.iter().filter(|extension| extension.critical);
     let found = critical.find(|extension| !SUPPORTED.contains(&extension.oid))?;
-    Some(ObjectIdentifier::from_bytes(found.oid).ok()?.to_string())
+    Some(found.name())
 }
 
 /// The broken hash function with which a certificate is signed, if any.

@@ -24,6 +24,7 @@ use x509_cert::der::Tag;
 
 use super::crypto::ALGORITHMS;
 use super::rejection::{self, Rejection};
+use super::syntax;
 use super::x509::{self, Fields, oid};
 
 /// What a certificate is presented for.
@@ -93,7 +94,7 @@ impl<'a> Normalized<'a> {
     /// A version 1 certificate has no basic constraints, and neither has its copy: webpki refuses that as an
     /// intermediate CA.
     fn new(cert: &'a [u8], is_leaf: bool) -> Option<Normalized<'a>> {
-        let original = Fields::parse(cert)?;
+        let original = Fields::parse(cert).filter(|cert| !cert.has_other_fields)?;
         let is_ca_leaf = is_leaf && original.ca_constraints().is_some();
         let der = original.as_version_3(|extension| match extension.oid {
             oid::BASIC_CONSTRAINTS => !is_ca_leaf,
@@ -136,6 +137,8 @@ pub(super) struct TrustStore {
     certificates: Vec<CertificateDer<'static>>,
     /// One for each of `certificates`, in the same order.
     anchors: Vec<TrustAnchor<'static>>,
+    /// The certificates that were skipped, for [`unusable`](TrustStore::unusable).
+    malformed: Vec<CertificateDer<'static>>,
     revocation_lists: Vec<CertRevocationList<'static>>,
 }
 
@@ -150,12 +153,14 @@ impl TrustStore {
             ..TrustStore::default()
         };
         for cert in certificates {
-            let anchor = Fields::parse(&cert).and_then(|_| webpki::anchor_from_trusted_cert(&cert).ok());
+            let fields =
+                Fields::parse(&cert).filter(|cert| !cert.has_other_fields && syntax::check(cert).is_ok());
+            let anchor = fields.and_then(|_| webpki::anchor_from_trusted_cert(&cert).ok());
             if let Some(anchor) = anchor {
                 store.anchors.push(anchor.to_owned());
                 store.certificates.push(cert);
             } else {
-                tracing::debug!("skipping a malformed CA certificate");
+                store.malformed.push(cert);
             }
         }
         store
@@ -178,6 +183,9 @@ impl TrustStore {
             if !cert.may_sign_certificates() {
                 return Some("its key usage lacks keyCertSign");
             }
+            if syntax::check_critical(cert).is_err() {
+                return Some("it has an unsupported critical extension");
+            }
             let mut errors = purposes.iter().map(|purpose| check_usable(cert, *purpose, now));
             Some(match errors.find_map(Result::err)? {
                 CertificateError::Expired => "it has expired",
@@ -187,7 +195,8 @@ impl TrustStore {
             })
         };
         let certificates = self.certificates.iter();
-        certificates.filter_map(move |cert| Some((cert, why_not(&Fields::parse(cert)?)?)))
+        let unusable = certificates.filter_map(move |cert| Some((cert, why_not(&Fields::parse(cert)?)?)));
+        unusable.chain(self.malformed.iter().map(|cert| (cert, "it is malformed")))
     }
 
     /// The names of the trusted certificates.
@@ -206,7 +215,12 @@ impl TrustStore {
         purpose: Purpose,
         now: UnixTime,
     ) -> Result<(), CertificateError> {
+        // As in Go, this includes certificates that no path uses.
+        for cert in intermediates.iter().chain([cert]) {
+            syntax::check(&Fields::parse(cert).ok_or(CertificateError::BadEncoding)?)?;
+        }
         let mut presented = vec![Normalized::leaf(cert)?];
+        syntax::check_critical(&presented[0].original)?;
         presented.extend(
             intermediates
                 .iter()
@@ -297,11 +311,15 @@ impl TrustStore {
                 return Err(Rejection::PathTooLong);
             }
         }
-        let may_sign = |cert: &webpki::Cert<'_>| {
-            Fields::parse(&cert.der()).is_some_and(|cert| cert.may_sign_certificates())
-        };
-        if !root.may_sign_certificates() || !path.intermediate_certificates().all(may_sign) {
-            return Err(Rejection::IssuerNotCa);
+        let copies: Vec<_> = path.intermediate_certificates().map(webpki::Cert::der).collect();
+        let issuers = copies
+            .iter()
+            .map(|cert| Fields::parse(cert).expect("`Normalized` has encoded it"));
+        for issuer in issuers.chain([root.clone()]) {
+            syntax::check_critical(&issuer)?;
+            if !issuer.may_sign_certificates() {
+                return Err(Rejection::IssuerNotCa);
+            }
         }
         check_usable(&root, purpose, now).map_err(|error| match error {
             CertificateError::InvalidPurpose => Rejection::CaPurpose,

@@ -3,21 +3,29 @@
 //! Verification compares and copies these fields byte for byte. Decoding a whole certificate and encoding it
 //! again would not preserve them, and would refuse certificates over fields that nobody looks at.
 
+use std::time::Duration;
+
 use rustls::pki_types::{CertificateDer, UnixTime, alg_id};
 use x509_cert::der::asn1::{AnyRef, BitStringRef, UintRef};
-use x509_cert::der::{Decode, Encode, Reader, SliceReader, Tag, TagNumber, Tagged};
+use x509_cert::der::oid::ObjectIdentifier;
+use x509_cert::der::{DateTime, Decode, Encode, Reader, SliceReader, Tag, TagNumber, Tagged};
 use x509_cert::ext::pkix::BasicConstraints;
-use x509_cert::time::Time;
 
 /// The encoded object identifiers of extensions.
 pub(super) mod oid {
+    pub const SUBJECT_KEY_ID: &[u8] = &[0x55, 0x1d, 14];
     pub const KEY_USAGE: &[u8] = &[0x55, 0x1d, 15];
     pub const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 17];
     pub const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 19];
     pub const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 30];
     pub const CRL_DISTRIBUTION_POINTS: &[u8] = &[0x55, 0x1d, 31];
     pub const CERTIFICATE_POLICIES: &[u8] = &[0x55, 0x1d, 32];
+    pub const POLICY_MAPPINGS: &[u8] = &[0x55, 0x1d, 33];
+    pub const AUTHORITY_KEY_ID: &[u8] = &[0x55, 0x1d, 35];
+    pub const POLICY_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 36];
     pub const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 37];
+    pub const INHIBIT_ANY_POLICY: &[u8] = &[0x55, 0x1d, 54];
+    pub const AUTHORITY_INFO_ACCESS: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 1, 1];
 }
 
 /// RSA keys with fewer bits are refused.
@@ -37,6 +45,8 @@ pub(super) struct Fields<'a> {
     /// The part that the issuer has signed: `tbsCertificate`.
     pub signed: &'a [u8],
     pub is_version_1: bool,
+    /// It is of version 2, or has fields that are not used, such as unique identifiers.
+    pub has_other_fields: bool,
     /// From the serial number to the public key.
     required: [&'a [u8]; 6],
     pub extensions: Vec<Extension<'a>>,
@@ -49,7 +59,7 @@ pub(super) struct Fields<'a> {
 pub(super) struct Extension<'a> {
     pub oid: &'a [u8],
     pub critical: bool,
-    value: &'a [u8],
+    pub value: &'a [u8],
     encoded: &'a [u8],
 }
 
@@ -71,6 +81,10 @@ pub(super) fn elements(sequence: &[u8]) -> Option<Vec<&[u8]>> {
 
 /// The encoded tags that [`values`] returns and [`first`] takes.
 pub(super) mod tag {
+    pub const BOOLEAN: u8 = 1;
+    pub const INTEGER: u8 = 2;
+    pub const BIT_STRING: u8 = 3;
+    pub const OCTET_STRING: u8 = 4;
     pub const OID: u8 = 6;
     pub const SEQUENCE: u8 = 0x30;
     pub const SET: u8 = 0x31;
@@ -147,6 +161,45 @@ pub(super) fn is_made_of(text: impl AsRef<[u8]>, others: &[u8]) -> bool {
         .all(|byte| byte.is_ascii_alphanumeric() || others.contains(byte))
 }
 
+/// Decodes a time in the forms that Go accepts: also with a time zone, and a `UTCTime` without seconds.
+fn time((kind, text): (u8, &[u8])) -> Option<UnixTime> {
+    let pairs = |digits: &[u8]| {
+        let pair = |pair: &[u8]| match *pair {
+            [tens @ b'0'..=b'9', ones @ b'0'..=b'9'] => Some((tens - b'0') * 10 + (ones - b'0')),
+            _ => None,
+        };
+        digits.chunks(2).map(pair).collect::<Option<Vec<_>>>()
+    };
+    let (digits, zone) = text.split_at(text.iter().position(|byte| !byte.is_ascii_digit())?);
+    let offset = match (zone[0], &pairs(&zone[1..])?[..]) {
+        (b'Z', []) => 0,
+        (sign @ (b'+' | b'-'), &[hours @ ..=24, minutes @ ..60]) if hours + minutes > 0 => {
+            (i64::from(hours) * 3600 + i64::from(minutes) * 60) * if sign == b'+' { 1 } else { -1 }
+        }
+        _ => return None,
+    };
+    let mut pairs = pairs(digits)?;
+    match (Tag::try_from(kind).ok()?, pairs.len()) {
+        (Tag::UtcTime, 5 | 6) => pairs.insert(0, if pairs[0] < 50 { 20 } else { 19 }),
+        (Tag::GeneralizedTime, 7) => {}
+        _ => return None,
+    }
+    pairs.resize(7, 0);
+    let [century, year, month, day, hour, minute, second] = pairs.try_into().ok()?;
+    let year = u16::from(century) * 100 + u16::from(year);
+    let in_year = |year| DateTime::new(year, month, day, hour, minute, second).ok();
+    // `DateTime` begins in 1970, and Go programs that set no start date write the year 1. The calendar repeats
+    // every 400 years.
+    let seconds = match year {
+        ..1970 => in_year(2000 + year % 400).map(|_| 0)?,
+        _ => in_year(year)?
+            .unix_duration()
+            .as_secs()
+            .saturating_add_signed(-offset),
+    };
+    Some(UnixTime::since_unix_epoch(Duration::from_secs(seconds)))
+}
+
 /// A DER value with these contents.
 pub(super) fn encode(tag: Tag, parts: &[&[u8]]) -> Option<Vec<u8>> {
     AnyRef::new(tag, &parts.concat()).ok()?.to_der().ok()
@@ -173,6 +226,12 @@ pub(super) fn short_rsa_bits(public_key: &[u8]) -> Option<usize> {
 }
 
 impl<'a> Extension<'a> {
+    /// The dotted identifier, for messages.
+    pub fn name(&self) -> String {
+        let dotted = ObjectIdentifier::from_bytes(self.oid);
+        dotted.map_or_else(|_| format!("{:02x?}", self.oid), |oid| oid.to_string())
+    }
+
     fn parse(encoded: &'a [u8]) -> Option<Extension<'a>> {
         let (oid, critical, value) = match elements(encoded)?[..] {
             [oid, value] => (oid, false, value),
@@ -189,26 +248,27 @@ impl<'a> Extension<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// `None` unless this is a well-formed certificate of version 1 or 3.
+    /// `None` unless this has the structure of a certificate. `syntax` checks what the fields contain.
     pub fn parse(cert: &'a [u8]) -> Option<Fields<'a>> {
-        let [signed, signature_algorithm, signature] = elements(cert)?[..] else {
+        let [signed, signature_algorithm, signature, ref trailing @ ..] = elements(cert)?[..] else {
             return None;
         };
         let all = elements(signed)?;
-        let (is_version_1, rest) = match &all[..] {
-            [VERSION_3, rest @ ..] => (false, rest),
-            rest => (true, rest),
+        let (version, rest) = match all[..] {
+            [&[0xa0, 3, 2, 1, version @ 0..=2], ref rest @ ..] => (Some(version + 1), rest),
+            ref rest => (None, rest),
         };
         let (required, optional) = rest.split_first_chunk::<6>()?;
         contents(Tag::Integer, required[0])?;
-        let extensions = match optional {
-            [] => Vec::new(),
-            [extensions] if !is_version_1 => elements(contents(EXTENSIONS, extensions)?)?,
-            _ => return None,
-        };
+        let extensions = optional.iter().find_map(|field| contents(EXTENSIONS, field));
+        let extensions = extensions.filter(|_| version == Some(3));
+        let has_other_fields = matches!(version, Some(1 | 2))
+            || optional.len() + trailing.len() > usize::from(extensions.is_some());
+        let extensions = extensions.map_or(Some(Vec::new()), elements)?;
         Some(Fields {
             signed,
-            is_version_1,
+            is_version_1: version.is_none(),
+            has_other_fields,
             required: *required,
             extensions: extensions
                 .into_iter()
@@ -222,6 +282,11 @@ impl<'a> Fields<'a> {
     /// The serial number, without tag and length.
     pub fn serial(&self) -> &'a [u8] {
         contents(Tag::Integer, self.required[0]).expect("`parse` has checked the serial number")
+    }
+
+    /// The signature algorithm that the signed part names.
+    pub fn signed_algorithm(&self) -> &'a [u8] {
+        self.required[1]
     }
 
     pub fn issuer(&self) -> &'a [u8] {
@@ -239,13 +304,10 @@ impl<'a> Fields<'a> {
 
     /// The first and the last second of validity.
     pub fn validity(&self) -> Option<(UnixTime, UnixTime)> {
-        let [not_before, not_after] = elements(self.required[3])?[..] else {
+        let [not_before, not_after, ..] = values(first(tag::SEQUENCE, self.required[3])?)?[..] else {
             return None;
         };
-        let time = |der| Time::from_der(der).ok().map(|time| time.to_unix_duration());
-        // The parser has no dates before 1970. Go programs that set no start date write the year 1.
-        let times = [time(not_before).unwrap_or_default(), time(not_after)?];
-        Some(times.map(UnixTime::since_unix_epoch).into())
+        Some((time(not_before)?, time(not_after)?))
     }
 
     /// The value of an extension.
