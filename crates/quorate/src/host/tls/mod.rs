@@ -7,7 +7,7 @@
 //! | the options, and the rustls configurations made from them | `config`: [`TlsOptions`] |
 //! | the CAs of the operating system | `system` |
 //! | which certificates are accepted | `verify`; `trust` checks chains, with the fields that `x509` finds |
-//! | what Go checks and webpki does not | `syntax`, `names` |
+//! | what Go checks and webpki does not | `syntax`, `names`, `policy` |
 //! | signature algorithms, keys and key exchange | `crypto` |
 //! | the handshakes, with certificates that are renewed | `handshake`: [`Tls`]; `thread` runs them |
 //! | errors of a handshake in words for operators | `explain`: [`explain`]; `rejection` |
@@ -22,6 +22,7 @@ mod explain;
 mod files;
 mod handshake;
 mod names;
+mod policy;
 mod rejection;
 mod syntax;
 mod system;

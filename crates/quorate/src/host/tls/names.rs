@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use super::x509::{first, is_made_of, tag, values};
+use super::x509::{Fields, first, is_made_of, oid, tag, values};
 
 /// The tag and the contents of a `GeneralName`.
 pub(super) type Name<'a> = (u8, &'a [u8]);
@@ -56,6 +56,28 @@ pub(super) fn constraints(extension: &[u8]) -> Option<Vec<Name<'_>>> {
         _ => true,
     };
     (!names.is_empty() && names.iter().all(is_valid)).then_some(names)
+}
+
+/// Whether a path, from the leaf upwards, has no name below a constraint that lacks a valid domain. Go demands
+/// that of each name, even if only other types of name are constrained.
+pub(super) fn are_comparable(path: &[Fields<'_>]) -> bool {
+    let constrains = |cert: &Fields<'_>| {
+        let names = cert.extension(oid::NAME_CONSTRAINTS).and_then(constraints);
+        names.is_some_and(|names| names.iter().any(is_known))
+    };
+    let is_host = |host: &str| {
+        !host.is_empty() && is_domain(host) && !host.contains([':', '[']) && host.parse::<IpAddr>().is_err()
+    };
+    let below = &path[..path.iter().rposition(constrains).unwrap_or(0)];
+    let names = below
+        .iter()
+        .filter_map(|cert| alternative(cert.extension(oid::SUBJECT_ALT_NAME)?));
+    names.flatten().all(|(kind, name)| match kind {
+        EMAIL => ascii(name).is_some_and(is_mailbox),
+        DNS => ascii(name).is_some_and(is_domain),
+        URI => ascii(name).and_then(uri_host).is_some_and(is_host),
+        _ => true,
+    })
 }
 
 fn ascii(bytes: &[u8]) -> Option<&str> {

@@ -36,6 +36,14 @@ pub(super) enum Rejection {
     )]
     NameNotComparable,
     #[error(
+        "or its chain lacks a certificate policy that a CA requires, or maps `anyPolicy`: reissue it with the policy of its CA"
+    )]
+    Policy,
+    #[error(
+        "or its chain has the same subject, key and names as its trusted CA: add that certificate itself to the local CA file"
+    )]
+    SameAsCa,
+    #[error(
         "or its chain has the unsupported critical extension {0}: reissue it without that, or with it marked non-critical"
     )]
     CriticalExtension(String),

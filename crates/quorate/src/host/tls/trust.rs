@@ -7,6 +7,11 @@
 //!   copy of each certificate, while signatures are checked against the original bytes.
 //! - It takes only a name and a key from a trusted certificate. Go also checks that this certificate is valid
 //!   and may issue others, and accepts a leaf that is itself trusted. Those checks are made here.
+//! - It ignores certificate policies, and fields that it does not need. [`policy`], [`syntax`] and [`names`]
+//!   check those.
+//!
+//! Two certificates can have the same copy, and then the signature of one vouches for both. So whatever decides
+//! about an intermediate CA must be read from its copy, never from the original.
 
 use std::cell::Cell;
 use std::ptr;
@@ -24,8 +29,8 @@ use x509_cert::der::Tag;
 
 use super::crypto::ALGORITHMS;
 use super::rejection::{self, Rejection};
-use super::syntax;
 use super::x509::{self, Fields, oid};
+use super::{names, policy, syntax};
 
 /// What a certificate is presented for.
 #[derive(Clone, Copy, Debug)]
@@ -96,12 +101,8 @@ impl<'a> Normalized<'a> {
     fn new(cert: &'a [u8], is_leaf: bool) -> Option<Normalized<'a>> {
         let original = Fields::parse(cert).filter(|cert| !cert.has_other_fields)?;
         let is_ca_leaf = is_leaf && original.ca_constraints().is_some();
-        let der = original.as_version_3(|extension| match extension.oid {
-            oid::BASIC_CONSTRAINTS => !is_ca_leaf,
-            // Any policy is acceptable here. A critical `policyConstraints`, which would demand one, is refused.
-            oid::CERTIFICATE_POLICIES => false,
-            _ => true,
-        })?;
+        let der =
+            original.as_version_3(|extension| !(is_ca_leaf && extension.oid == oid::BASIC_CONSTRAINTS))?;
         Some(Normalized { original, der })
     }
 }
@@ -311,15 +312,30 @@ impl TrustStore {
                 return Err(Rejection::PathTooLong);
             }
         }
-        let copies: Vec<_> = path.intermediate_certificates().map(webpki::Cert::der).collect();
-        let issuers = copies
-            .iter()
-            .map(|cert| Fields::parse(cert).expect("`Normalized` has encoded it"));
-        for issuer in issuers.chain([root.clone()]) {
-            syntax::check_critical(&issuer)?;
+        let mut copies = vec![path.end_entity().der()];
+        copies.extend(path.intermediate_certificates().map(webpki::Cert::der));
+        let parse = |copy| Fields::parse(copy).expect("`Normalized` has encoded it");
+        let mut chain: Vec<_> = copies.iter().map(|copy| parse(copy)).collect();
+        // webpki looks for such loops only among the presented certificates.
+        let is_root = |cert: &Fields<'_>| {
+            (cert.subject(), cert.public_key()) == (root.subject(), root.public_key())
+                && cert.extension(oid::SUBJECT_ALT_NAME) == root.extension(oid::SUBJECT_ALT_NAME)
+        };
+        if chain.iter().any(is_root) {
+            return Err(Rejection::SameAsCa);
+        }
+        if !policy::is_satisfied(&chain) {
+            return Err(Rejection::Policy);
+        }
+        chain.push(root.clone());
+        for issuer in &chain[1..] {
+            syntax::check_critical(issuer)?;
             if !issuer.may_sign_certificates() {
                 return Err(Rejection::IssuerNotCa);
             }
+        }
+        if !names::are_comparable(&chain) {
+            return Err(Rejection::NameNotComparable);
         }
         check_usable(&root, purpose, now).map_err(|error| match error {
             CertificateError::InvalidPurpose => Rejection::CaPurpose,
@@ -381,7 +397,7 @@ mod tests {
 
     use super::*;
 
-    /// A store, and two of its certificates that differ only in their critical policies.
+    /// A store, and two of its certificates that differ only in whether their policies are critical.
     fn certificates() -> (TrustStore, [CertificateDer<'static>; 2]) {
         let mut params = CertificateParams::new([]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -389,11 +405,10 @@ mod tests {
         let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
         params.distinguished_name.push(rcgen::DnType::CommonName, "leaf");
         let key = KeyPair::generate().unwrap();
-        let plain = params.signed_by(&key, &ca).unwrap();
         let policies = vec![0x30, 7, 0x30, 5, 6, 3, 0x2a, 3, 4];
-        let mut policies = CustomExtension::from_oid_content(&[2, 5, 29, 32], policies);
-        policies.set_criticality(true);
-        params.custom_extensions.push(policies);
+        params.custom_extensions = vec![CustomExtension::from_oid_content(&[2, 5, 29, 32], policies)];
+        let plain = params.signed_by(&key, &ca).unwrap();
+        params.custom_extensions[0].set_criticality(true);
         let with_policies = params.signed_by(&key, &ca).unwrap();
         let store = TrustStore::new(vec![ca.der().clone()], Vec::new());
         (store, [plain.into(), with_policies.into()])

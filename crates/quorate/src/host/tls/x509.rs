@@ -330,15 +330,21 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// Encodes the same fields as a version 3 certificate with only the extensions to `keep`. The signature
-    /// is copied, so it still belongs to [`signed`](Fields::signed).
+    /// Encodes the same fields as a version 3 certificate with only the extensions to `keep`, and with policies
+    /// that are not critical. The signature is copied, so it still belongs to [`signed`](Fields::signed).
     pub fn as_version_3(&self, keep: impl Fn(&Extension<'_>) -> bool) -> Option<CertificateDer<'static>> {
+        let copy = |extension: &Extension<'_>| match elements(extension.encoded)?[..] {
+            [id, _critical, value] if extension.oid == oid::CERTIFICATE_POLICIES => {
+                encode(Tag::Sequence, &[id, value])
+            }
+            _ => Some(extension.encoded.to_vec()),
+        };
         let kept = self.extensions.iter().filter(|extension| keep(extension));
-        let kept: Vec<&[u8]> = kept.map(|extension| extension.encoded).collect();
+        let kept = kept.map(copy).collect::<Option<Vec<_>>>()?.concat();
         let extensions = if kept.is_empty() {
             Vec::new()
         } else {
-            encode(EXTENSIONS, &[&encode(Tag::Sequence, &kept)?])?
+            encode(EXTENSIONS, &[&encode(Tag::Sequence, &[&kept])?])?
         };
         let signed = encode(Tag::Sequence, &[VERSION_3, &self.required.concat(), &extensions])?;
         encode(

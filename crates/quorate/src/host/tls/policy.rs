@@ -1,0 +1,80 @@
+//! Certificate policies (RFC 5280, section 6.1). etcd demands no particular policy, but a CA can demand that the
+//! certificates below it have one in common.
+//!
+//! The RFC builds a tree of policies. Whether it ends up empty depends only on its lowest level, so only that
+//! level is kept.
+
+use std::collections::BTreeSet;
+
+use super::syntax::natural;
+use super::x509::{Fields, first, oid, sequence_of, tag, values};
+
+const ANY_POLICY: &[u8] = &[0x55, 0x1d, 32, 0];
+
+/// Whether a path meets the policy constraints in it. It begins with the leaf and excludes the trusted certificate,
+/// whose policies and constraints do not count. `syntax` must have checked each certificate.
+pub(super) fn is_satisfied(path: &[Fields<'_>]) -> bool {
+    // How many more certificates may go without a policy, may map policies, and may use `anyPolicy`.
+    let [mut explicit_policy, mut policy_mapping, mut inhibit_any_policy] = [usize::MAX; 3];
+    let mut expected = BTreeSet::from([ANY_POLICY]);
+    let mut all_have_policies = true;
+    for (at, cert) in path.iter().enumerate().rev() {
+        let entries = |oid| {
+            cert.extension(oid)
+                .and_then(|list| sequence_of(tag::SEQUENCE, list))
+                .unwrap_or_default()
+        };
+        let constraint = |kind| {
+            let fields = values(first(tag::SEQUENCE, cert.extension(oid::POLICY_CONSTRAINTS)?)?)?;
+            natural(fields.iter().find(|field| field.0 == kind)?.1)
+        };
+        let (require_explicit_policy, inhibit_policy_mapping) = (constraint(0x80), constraint(0x81));
+        let is_self_issued_ca = at > 0 && cert.issuer() == cert.subject();
+        let allows = |set: &BTreeSet<_>, policy| set.contains(policy) || set.contains(ANY_POLICY);
+
+        let policies = entries(oid::CERTIFICATE_POLICIES);
+        all_have_policies &= !policies.is_empty();
+        let mut valid = BTreeSet::new();
+        for policy in policies.iter().filter_map(|entry| first(tag::OID, entry)) {
+            if policy != ANY_POLICY {
+                valid.extend(allows(&expected, policy).then_some(policy));
+            } else if inhibit_any_policy > 0 || is_self_issued_ca {
+                valid.extend(&expected);
+            }
+        }
+        if at == 0 {
+            return !valid.is_empty() || (explicit_policy > 1 && require_explicit_policy != Some(0));
+        }
+
+        expected = valid.clone();
+        let mut mapped = Vec::new();
+        for mapping in entries(oid::POLICY_MAPPINGS).into_iter().filter_map(values) {
+            let [(_, from), (_, to), ..] = mapping[..] else {
+                return false;
+            };
+            expected.remove(from);
+            if policy_mapping > 0 {
+                // Go does not look at mappings below a certificate without policies.
+                if all_have_policies && [from, to].contains(&ANY_POLICY) {
+                    return false;
+                }
+                mapped.extend(allows(&valid, from).then_some(to));
+            }
+        }
+        expected.extend(mapped);
+
+        let inhibit_any = cert
+            .extension(oid::INHIBIT_ANY_POLICY)
+            .and_then(|count| natural(first(tag::INTEGER, count)?));
+        for (counter, limit) in [
+            (&mut explicit_policy, require_explicit_policy),
+            (&mut policy_mapping, inhibit_policy_mapping),
+            (&mut inhibit_any_policy, inhibit_any),
+        ] {
+            *counter = counter
+                .saturating_sub(usize::from(!is_self_issued_ca))
+                .min(limit.unwrap_or(usize::MAX));
+        }
+    }
+    true
+}
