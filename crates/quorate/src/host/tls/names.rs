@@ -3,14 +3,14 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use super::x509::{Fields, first, is_made_of, oid, tag, values};
+use super::x509::{Fields, first, is_made_of, oid, split, tag, values};
 
 /// The tag and the contents of a `GeneralName`.
 pub(super) type Name<'a> = (u8, &'a [u8]);
 
 const EMAIL: u8 = 0x81;
 const DNS: u8 = 0x82;
-const URI: u8 = 0x86;
+pub(super) const URI: u8 = 0x86;
 const IP: u8 = 0x87;
 
 /// Whether Go knows this type of name.
@@ -36,11 +36,9 @@ pub(super) fn constraints(extension: &[u8]) -> Option<Vec<Name<'_>>> {
         [(0xa0 | 0xa1, either)] => values(either)?,
         _ => return None,
     };
-    let base = |(kind, subtree)| {
-        values(subtree)?
-            .first()
-            .copied()
-            .filter(|_| kind == tag::SEQUENCE)
+    let base = |(outer, subtree)| {
+        let (kind, name, _distances) = split(subtree).filter(|_| outer == tag::SEQUENCE)?;
+        Some((kind, name))
     };
     let names = subtrees.into_iter().map(base).collect::<Option<Vec<_>>>()?;
     let is_suffix = |name: &str| name != "." && is_domain(name.strip_prefix('.').unwrap_or(name));

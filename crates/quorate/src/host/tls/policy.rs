@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::syntax::natural;
-use super::x509::{Fields, first, oid, sequence_of, tag, values};
+use super::x509::{Fields, first, leading, oid, sequence_of, tag};
 
 const ANY_POLICY: &[u8] = &[0x55, 0x1d, 32, 0];
 
@@ -24,11 +24,10 @@ pub(super) fn is_satisfied(path: &[Fields<'_>]) -> bool {
                 .and_then(|list| sequence_of(tag::SEQUENCE, list))
                 .unwrap_or_default()
         };
-        let constraint = |kind| {
-            let fields = values(first(tag::SEQUENCE, cert.extension(oid::POLICY_CONSTRAINTS)?)?)?;
-            natural(fields.iter().find(|field| field.0 == kind)?.1)
-        };
-        let (require_explicit_policy, inhibit_policy_mapping) = (constraint(0x80), constraint(0x81));
+        let constraints = cert.extension(oid::POLICY_CONSTRAINTS);
+        let constraints = constraints.and_then(|fields| leading([0x80, 0x81], first(tag::SEQUENCE, fields)?));
+        let [require_explicit_policy, inhibit_policy_mapping] =
+            constraints.unwrap_or_default().map(|count| natural(count?));
         let is_self_issued_ca = at > 0 && cert.issuer() == cert.subject();
         let allows = |set: &BTreeSet<_>, policy| set.contains(policy) || set.contains(ANY_POLICY);
 
@@ -48,8 +47,8 @@ pub(super) fn is_satisfied(path: &[Fields<'_>]) -> bool {
 
         expected = valid.clone();
         let mut mapped = Vec::new();
-        for mapping in entries(oid::POLICY_MAPPINGS).into_iter().filter_map(values) {
-            let [(_, from), (_, to), ..] = mapping[..] else {
+        for mapping in entries(oid::POLICY_MAPPINGS) {
+            let Some([Some(from), Some(to)]) = leading([tag::OID; 2], mapping) else {
                 return false;
             };
             expected.remove(from);

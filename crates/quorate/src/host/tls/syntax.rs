@@ -10,21 +10,27 @@ use rustls::pki_types::alg_id;
 
 use super::names;
 use super::rejection::Rejection;
-use super::x509::{self, Extension, Fields, first, oid, sequence_of, tag, values};
+use super::x509::{self, Extension, Fields, first, leading, oid, sequence_of, tag};
 
 /// Go refuses larger keys in a handshake, since they are expensive to use.
 const MAX_RSA_BITS: usize = 8192;
 
+/// An elliptic curve key on P-224, which Go parses. Nothing here can use it.
+const ECDSA_P224: &[u8] = &[
+    6, 7, 0x2a, 0x86, 0x48, 0xce, 0x3d, 2, 1, 6, 5, 0x2b, 0x81, 4, 0, 33,
+];
+
 /// Checks the fields of a certificate, and names the first that is malformed.
 pub(super) fn check(cert: &Fields<'_>) -> Result<(), Rejection> {
     let is_name = |name| x509::attributes(name).is_some_and(|all| all.iter().all(|(oid, _)| is_oid(oid)));
-    let algorithm = first(tag::SEQUENCE, cert.signature_algorithm).and_then(|id| first(tag::OID, id));
-    let is_algorithm = algorithm.is_some_and(is_oid) && cert.signature_algorithm == cert.signed_algorithm();
+    let is_signed = first(tag::SEQUENCE, cert.signature_algorithm).is_some_and(is_algorithm)
+        && cert.signature_algorithm == cert.signed_algorithm()
+        && first(tag::BIT_STRING, cert.signature).is_some_and(is_bit_string);
     let mut seen = BTreeSet::new();
     let is_new = |extension: &Extension<'_>| is_oid(extension.oid) && seen.insert(extension.oid.to_vec());
     let fields = [
         ("serial number", natural(cert.serial()).is_some()),
-        ("signature algorithm", is_algorithm),
+        ("signature field", is_signed),
         ("issuer", is_name(cert.issuer())),
         ("validity period", cert.validity().is_some()),
         ("subject", is_name(cert.subject())),
@@ -94,20 +100,37 @@ fn is_policy(contents: &[u8]) -> bool {
     matches!(contents, [.., ..0x80]) && arcs.all(|arc| arc[0] != 0x80)
 }
 
-/// The cryptography checks the value of a key when it uses it.
+fn is_bit_string(contents: &[u8]) -> bool {
+    match contents {
+        [unused @ ..8, .., last] => last.trailing_zeros() >= u32::from(*unused),
+        _ => contents == [0],
+    }
+}
+
+fn is_algorithm(contents: &[u8]) -> bool {
+    matches!(x509::split(contents), Some((tag::OID, id, parameters))
+        if is_oid(id) && (parameters.is_empty() || x509::split(parameters).is_some()))
+}
+
 fn is_key(info: &[u8]) -> Option<bool> {
-    let [(tag::SEQUENCE, algorithm), (tag::BIT_STRING, [_, key @ ..]), ..] =
-        values(first(tag::SEQUENCE, info)?)?[..]
-    else {
-        return None;
-    };
-    let id = first(tag::OID, algorithm).filter(|id| is_oid(id))?;
-    let is = |known: &[u8]| first(tag::OID, known) == Some(id);
+    let [algorithm, bits] = leading([tag::SEQUENCE, tag::BIT_STRING], first(tag::SEQUENCE, info)?)?;
+    let algorithm = algorithm.filter(|algorithm| is_algorithm(algorithm))?;
+    let key = &bits.filter(|bits| is_bit_string(bits))?[1..];
+    let is = |known: &[u8]| first(tag::OID, known) == first(tag::OID, algorithm);
     Some(if is(&alg_id::RSA_ENCRYPTION) {
-        algorithm == &*alg_id::RSA_ENCRYPTION && x509::rsa_bits(key)? <= MAX_RSA_BITS
+        let [modulus, exponent] = leading([tag::INTEGER; 2], first(tag::SEQUENCE, key)?)?;
+        algorithm.starts_with(&alg_id::RSA_ENCRYPTION)
+            && natural(modulus?)? > 0
+            && (1..usize::MAX).contains(&natural(exponent?)?)
+            && modulus?.strip_prefix(&[0]).or(modulus)?.len() <= MAX_RSA_BITS / 8
     } else if is(&alg_id::ECDSA_P256) {
-        // On any curve, the point must be uncompressed.
+        let is_on = |curve: &[u8]| algorithm.starts_with(curve);
+        // The point must be uncompressed.
         key.starts_with(&[4])
+            && (is_on(ECDSA_P224)
+                || (is_on(&alg_id::ECDSA_P256) && p256::PublicKey::from_sec1_bytes(key).is_ok())
+                || (is_on(&alg_id::ECDSA_P384) && p384::PublicKey::from_sec1_bytes(key).is_ok())
+                || (is_on(&alg_id::ECDSA_P521) && p521::PublicKey::from_sec1_bytes(key).is_ok()))
     } else {
         !is(&alg_id::ED25519) || (algorithm == &*alg_id::ED25519 && key.len() == 32)
     })
@@ -119,45 +142,47 @@ fn is_valid(
         oid, critical, value, ..
     }: &Extension<'_>,
 ) -> Option<bool> {
-    let fields = || values(first(tag::SEQUENCE, value)?);
-    let entries = || sequence_of(tag::SEQUENCE, value);
+    let fields = || first(tag::SEQUENCE, value);
+    let each = |is_valid: fn(&[u8]) -> Option<bool>| {
+        Some(
+            sequence_of(tag::SEQUENCE, value)?
+                .into_iter()
+                .all(|entry| is_valid(entry) == Some(true)),
+        )
+    };
     let is_count = |contents: &[u8]| is_integer(contents) && contents.len() <= 8;
     Some(match oid {
         oid::SUBJECT_KEY_ID => !critical && first(tag::OCTET_STRING, value).is_some(),
-        oid::AUTHORITY_KEY_ID => !critical && fields().is_some(),
+        oid::AUTHORITY_KEY_ID => !critical && leading([0x80], fields()?).is_some(),
         oid::AUTHORITY_INFO_ACCESS => {
-            !critical
-                && entries()?
-                    .iter()
-                    .all(|entry| first(tag::OID, entry).is_some_and(is_oid))
+            !critical && each(|entry| leading([tag::OID, names::URI], entry)?[0].map(is_oid))?
         }
-        oid::KEY_USAGE => match first(tag::BIT_STRING, value)? {
-            [unused @ ..8, .., last] => last.trailing_zeros() >= u32::from(*unused),
-            bits => bits == [0],
-        },
+        oid::KEY_USAGE => is_bit_string(first(tag::BIT_STRING, value)?),
         oid::EXTENDED_KEY_USAGE => sequence_of(tag::OID, value)?.into_iter().all(is_oid),
-        oid::BASIC_CONSTRAINTS => fields()?.iter().all(|&(kind, contents)| match kind {
-            tag::BOOLEAN => matches!(contents, [0 | 0xff]),
-            tag::INTEGER => is_count(contents) && natural(contents).is_some(),
-            _ => true,
-        }),
+        oid::BASIC_CONSTRAINTS => {
+            let [is_ca, length] = leading([tag::BOOLEAN, tag::INTEGER], fields()?)?;
+            matches!(is_ca, None | Some([0 | 0xff]))
+                && length.is_none_or(|length| is_count(length) && natural(length).is_some())
+        }
         oid::SUBJECT_ALT_NAME => names::alternative(value).is_some(),
         oid::NAME_CONSTRAINTS => names::constraints(value).is_some(),
-        oid::CRL_DISTRIBUTION_POINTS => entries()?.iter().all(|point| {
-            // A point's name, if it has one, must be a full name.
-            !point.starts_with(&[0xa0]) || first(0xa0, point).and_then(|name| first(0xa0, name)).is_some()
-        }),
+        // A point's name, if it has one, must be a full name.
+        oid::CRL_DISTRIBUTION_POINTS => each(|point| match leading([0xa0], point)? {
+            [Some(name)] => Some(leading([names::URI], first(0xa0, name)?).is_some()),
+            [None] => Some(true),
+        })?,
         oid::CERTIFICATE_POLICIES => {
             let mut seen = BTreeSet::new();
-            let mut ids = entries()?.into_iter().map(|entry| first(tag::OID, entry));
+            let mut ids = sequence_of(tag::SEQUENCE, value)?
+                .into_iter()
+                .map(|entry| first(tag::OID, entry));
             ids.all(|id| id.is_some_and(|id| is_policy(id) && seen.insert(id)))
         }
-        oid::POLICY_MAPPINGS => entries()?
-            .iter()
-            .all(|entry| matches!(values(entry).as_deref(), Some([(tag::OID, _), (tag::OID, _), ..]))),
-        oid::POLICY_CONSTRAINTS => fields()?
-            .iter()
-            .all(|(kind, count)| !matches!(kind, 0x80 | 0x81) || is_count(count)),
+        oid::POLICY_MAPPINGS => each(|mapping| Some(leading([tag::OID; 2], mapping)?[1].is_some()))?,
+        oid::POLICY_CONSTRAINTS => leading([0x80, 0x81], fields()?)?
+            .into_iter()
+            .flatten()
+            .all(is_count),
         oid::INHIBIT_ANY_POLICY => is_count(first(tag::INTEGER, value)?),
         _ => true,
     })

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rustls::pki_types::{CertificateDer, UnixTime, alg_id};
 use x509_cert::der::asn1::{AnyRef, BitStringRef, UintRef};
 use x509_cert::der::oid::ObjectIdentifier;
-use x509_cert::der::{DateTime, Decode, Encode, Reader, SliceReader, Tag, TagNumber, Tagged};
+use x509_cert::der::{DateTime, Decode, Encode, Length, Reader, SliceReader, Tag, TagNumber, Tagged};
 use x509_cert::ext::pkix::BasicConstraints;
 
 /// The encoded object identifiers of extensions.
@@ -51,7 +51,7 @@ pub(super) struct Fields<'a> {
     required: [&'a [u8]; 6],
     pub extensions: Vec<Extension<'a>>,
     pub signature_algorithm: &'a [u8],
-    signature: &'a [u8],
+    pub signature: &'a [u8],
 }
 
 /// An extension of a certificate.
@@ -90,21 +90,43 @@ pub(super) mod tag {
     pub const SET: u8 = 0x31;
 }
 
-/// The tag and the contents of each DER value in `bytes`.
-pub(super) fn values(bytes: &[u8]) -> Option<Vec<(u8, &[u8])>> {
+/// The tag and the contents of the first DER value in `bytes`, and what follows it. Unlike `der`, this takes any tag
+/// that fits into one byte.
+pub(super) fn split(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
+    let (&tag, bytes) = bytes.split_first().filter(|(tag, _)| *tag & 0x1f != 0x1f)?;
     let mut reader = SliceReader::new(bytes).ok()?;
+    let length = Length::decode(&mut reader).ok()?;
+    let contents = reader.read_slice(length).ok()?;
+    Some((tag, contents, reader.read_slice(reader.remaining_len()).ok()?))
+}
+
+/// The tag and the contents of each DER value in `bytes`.
+pub(super) fn values(mut bytes: &[u8]) -> Option<Vec<(u8, &[u8])>> {
     let mut values = Vec::new();
-    while !reader.is_finished() {
-        let any = AnyRef::decode(&mut reader).ok()?;
-        values.push((any.tag().octet(), any.value()));
+    while !bytes.is_empty() {
+        let (tag, contents, rest) = split(bytes)?;
+        values.push((tag, contents));
+        bytes = rest;
     }
     Some(values)
 }
 
-/// The contents of the first DER value in `bytes`, if it has this tag. Like Go, this ignores what follows.
+/// The contents of the first DER values in `bytes`, if they have these tags. Each is optional. Like Go, this
+/// ignores what follows.
+pub(super) fn leading<const N: usize>(tags: [u8; N], mut bytes: &[u8]) -> Option<[Option<&[u8]>; N]> {
+    let mut found = [None; N];
+    for (tag, found) in tags.iter().zip(&mut found) {
+        if bytes.first() == Some(tag) {
+            let (_, contents, rest) = split(bytes)?;
+            (*found, bytes) = (Some(contents), rest);
+        }
+    }
+    Some(found)
+}
+
+/// The contents of the first DER value in `bytes`, if it has this tag.
 pub(super) fn first(tag: u8, bytes: &[u8]) -> Option<&[u8]> {
-    let any = AnyRef::decode(&mut SliceReader::new(bytes).ok()?).ok()?;
-    (any.tag().octet() == tag).then(|| any.value())
+    leading([tag], bytes)?[0]
 }
 
 /// The contents of each element of a sequence, all of which must have this tag.
@@ -120,10 +142,10 @@ pub(super) fn attributes(name: &[u8]) -> Option<Vec<(&[u8], String)>> {
     let mut attributes = Vec::new();
     for set in sequence_of(tag::SET, name)? {
         for (outer, attribute) in values(set)? {
-            let (tag::SEQUENCE, &[(tag::OID, oid), (kind, bytes), ..]) = (outer, &values(attribute)?[..])
-            else {
+            let (tag::SEQUENCE, (tag::OID, oid, value)) = (outer, split(attribute)?) else {
                 return None;
             };
+            let (kind, bytes, _) = split(value)?;
             attributes.push((oid, text(Tag::try_from(kind).ok()?, bytes)?));
         }
     }
