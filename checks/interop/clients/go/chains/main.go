@@ -7,7 +7,9 @@ package main
 
 import (
 	"crypto/ed25519"
+	"crypto/rand"
 	"crypto/tls"
+	"crypto/x509"
 	"encoding/hex"
 	"encoding/json"
 	"encoding/pem"
@@ -20,7 +22,6 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
-	"go.uber.org/zap"
 )
 
 // Certificates and the seed of the leaf's Ed25519 key are in hexadecimal.
@@ -79,6 +80,7 @@ func verdict(listener net.Listener, info transport.TLSInfo, c chain) string {
 	}
 	presenter := &tls.Config{
 		InsecureSkipVerify:   true,
+		CurvePreferences:     []tls.CurveID{tls.X25519},
 		GetCertificate:       func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return identity, nil },
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return identity, nil },
 	}
@@ -95,12 +97,24 @@ func verdict(listener net.Listener, info transport.TLSInfo, c chain) string {
 	return "-"
 }
 
+// ownIdentity writes the certificate and key of the verifying side. etcd's SelfCert would use P-521, which is slow.
+func ownIdentity(dir string) (string, string) {
+	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
+	write := func(kind string, der []byte) string {
+		path := filepath.Join(dir, kind)
+		check(os.WriteFile(path, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), 0o600))
+		return path
+	}
+	template := &x509.Certificate{}
+	cert := must(x509.CreateCertificate(rand.Reader, template, template, key.Public(), key))
+	return write("CERTIFICATE", cert), write("PRIVATE KEY", must(x509.MarshalPKCS8PrivateKey(key)))
+}
+
 func main() {
 	dir := must(os.MkdirTemp("", "chains"))
 	defer os.RemoveAll(dir)
-	info := must(transport.SelfCert(zap.NewNop(), dir, []string{"127.0.0.1:0"}, 1))
-	// The result of SelfCert does not verify servers, so only its files are used.
-	info = transport.TLSInfo{CertFile: info.CertFile, KeyFile: info.KeyFile, TrustedCAFile: filepath.Join(dir, "trusted")}
+	info := transport.TLSInfo{TrustedCAFile: filepath.Join(dir, "trusted")}
+	info.CertFile, info.KeyFile = ownIdentity(dir)
 	listener := must(net.Listen("tcp", "127.0.0.1:0"))
 	var chains []chain
 	check(json.NewDecoder(os.Stdin).Decode(&chains))

@@ -80,6 +80,9 @@ impl Defects {
         self.cert("bad signature", |cert| {
             cert.damage = |der| *der.last_mut().unwrap() ^= 1
         });
+        self.cert("signature that is no bit string", |cert| {
+            cert.damage = |der| *der.iter_mut().nth_back(66).unwrap() = 4
+        });
         self.cert("signed by another key", |cert| cert.signer = Key::Ed25519(8));
         self.cert("wrong issuer name", |cert| cert.issuer = name("nobody"));
         self.cert("serial changed after signing", |cert| {
@@ -323,6 +326,35 @@ impl Defects {
             false,
             policies(&[POLICY_A, POLICY_A]),
         );
+        // Go stops reading after the fields that it knows.
+        let padded = sequence(&[&der(0x80, [1]), &[0x1c, 9]]);
+        self.extension(
+            "authority key identifier, then garbage",
+            AUTHORITY_KEY_ID,
+            false,
+            padded,
+        );
+        self.extension("empty policies", POLICIES, false, sequence(&[]));
+        let notice = sequence(&[&sequence(&[
+            &der(6, [0x2b, 6, 1, 5, 5, 7, 2, 1]),
+            &der(0x16, "a"),
+        ])]);
+        self.extension(
+            "policy with a qualifier",
+            POLICIES,
+            false,
+            sequence(&[&sequence(&[POLICY_A, &notice])]),
+        );
+        let by_serial = sequence(&[&der(0xa1, der(0xa4, name("root"))), &der(0x82, [1])]);
+        self.extension(
+            "authority named by its serial",
+            AUTHORITY_KEY_ID,
+            false,
+            by_serial,
+        );
+        self.cert("extension with a UUID as identifier", |cert| {
+            cert.add(&[&[0x69][..], &[0x81; 17], &[1]].concat(), false, NULL.into())
+        });
         self.cert("no policies", |cert| cert.remove(POLICIES));
         let access = sequence(&[&sequence(&[&der(6, [0x2b, 6, 1, 5, 5, 7, 48, 2]), &url])]);
         for (name, critical, value) in [
@@ -373,6 +405,8 @@ impl Defects {
             "nobody",
             "a..b@members.test",
             "a@b.",
+            "a+b\\ c@members.test",
+            "\"a@members.test",
         ];
         let uris = [
             "spiffe://members.test/a%20b?%",
@@ -385,6 +419,12 @@ impl Defects {
             "https://a:port/",
             "https://a/%zz",
             ":a",
+            "spiffe://members.test/ns/a",
+            "https://a b@members.test/",
+            "https://members.test/#%",
+            "https://[a]/",
+            "members.test/a b",
+            "1:a",
         ];
         let others = mailboxes
             .map(|text| (0x81, text))
@@ -510,6 +550,14 @@ impl Defects {
             (
                 "beside an unused RSA key of over 8192 bits",
                 rsa(&alg_id::RSA_ENCRYPTION, 1025),
+            ),
+            (
+                "beside an unused key on secp256k1",
+                raw(&alg_id::ECDSA_P256K1, &[4; 65]),
+            ),
+            (
+                "beside an unused key that is not on its curve",
+                raw(&alg_id::ECDSA_P256, &[4; 65]),
             ),
             ("beside an unused key of an unknown type", raw(POLICY_A, &[1])),
             (

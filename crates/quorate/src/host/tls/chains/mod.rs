@@ -8,6 +8,8 @@
 //! cargo test -p quorate --lib record_the_verdicts_of_etcd -- --ignored
 //! ```
 //!
+//! Quorate must accept nothing that etcd refuses. `stricter.txt` lists exactly what only etcd accepts.
+//!
 //! `tests/certificate_forms.rs` covers whole handshakes, revocation and error messages, with certificates from
 //! OpenSSL.
 
@@ -19,6 +21,7 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
+use std::time::Duration;
 
 use ring::digest::{Context, SHA256};
 use rustls::client::danger::ServerCertVerifier;
@@ -27,11 +30,11 @@ use rustls::server::danger::ClientCertVerifier;
 
 use self::builder::*;
 use self::defects::Defects;
-use super::trust::TrustStore;
+use super::trust::{Purpose, TrustStore};
 use super::verify::{Accepted, AllowedNames, Clients, Servers};
 
-/// The rows in which Quorate may refuse a chain that etcd accepts.
-const STRICTER: &[&str] = &[];
+/// The time of all verifications, in 2030. etcd gives the same verdicts at any time from 2022 to 2048.
+const NOW: UnixTime = UnixTime::since_unix_epoch(Duration::from_secs(1_900_000_000));
 
 struct Case {
     column: String,
@@ -74,16 +77,22 @@ impl Case {
             accepted: Accepted::By(trust),
             names,
         };
-        let (presented, host, now) = (
-            certificates(&self.presented),
-            HOST.try_into().unwrap(),
-            UnixTime::now(),
-        );
+        let (presented, host) = (certificates(&self.presented), HOST.try_into().unwrap());
         let (leaf, rest) = presented.split_first().unwrap();
         [
-            clients.verify_client_cert(leaf, rest, now).map(drop),
-            servers.verify_server_cert(leaf, rest, &host, &[], now).map(drop),
+            clients.verify_client_cert(leaf, rest, NOW).map(drop),
+            servers.verify_server_cert(leaf, rest, &host, &[], NOW).map(drop),
         ]
+    }
+
+    /// Both verdicts, in the notation of `etcd.txt`.
+    fn verdict(&self) -> char {
+        match self.verify() {
+            [Ok(()), Ok(())] => 'b',
+            [Ok(()), Err(_)] => 'c',
+            [Err(_), Ok(())] => 's',
+            [Err(_), Err(_)] => '-',
+        }
     }
 }
 
@@ -216,13 +225,16 @@ fn digest(rows: &[Row]) -> String {
     format!("digest {}", hex(digest.finish()))
 }
 
+/// The lines of a file, without comments.
+fn entries(file: &str) -> impl Iterator<Item = &str> {
+    file.lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+}
+
 #[test]
-#[ignore = "etcd.txt is not recorded yet"]
 fn generated_chains_are_verified_as_in_etcd() {
     let rows = rows();
-    let mut lines = include_str!("etcd.txt")
-        .lines()
-        .filter(|line| !line.starts_with('#'));
+    let mut lines = entries(include_str!("etcd.txt"));
     assert_eq!(
         lines.next(),
         Some(&*digest(&rows)),
@@ -240,33 +252,33 @@ fn generated_chains_are_verified_as_in_etcd() {
         "etcd accepts each form without a defect"
     );
 
-    let mut failures = Vec::new();
-    for (row, (verdicts, _)) in rows.iter().zip(lines) {
-        let (may_refuse, mut has_refused) = (STRICTER.contains(&&*row.name), false);
-        for (case, etcd) in row.cases.iter().zip(verdicts.chars()) {
-            let Some(case) = case else { continue };
-            for (role, ours) in ["client", "server"].into_iter().zip(case.verify()) {
-                let failure = match (ours, etcd == 'b' || role.starts_with(etcd)) {
-                    (Ok(()), false) => "accepted".to_owned(),
-                    (Err(_), true) if may_refuse => {
-                        has_refused = true;
-                        continue;
-                    }
-                    (Err(error), true) => format!("refused ({error})"),
-                    _ => continue,
-                };
-                failures.push(format!("{} | {} | {role} | {failure}", row.name, case.column));
+    let (mut differences, mut accepted) = (Vec::new(), String::new());
+    for (row, (etcd, name)) in rows.iter().zip(lines) {
+        assert_eq!(etcd.len(), row.cases.len(), "{name}");
+        let mut ours = String::new();
+        for (case, etcd) in row.cases.iter().zip(etcd.chars()) {
+            let verdict = case.as_ref().map_or('.', Case::verdict);
+            if let Some(case) = case
+                && !(verdict == etcd || verdict == '-' || etcd == 'b')
+            {
+                writeln!(accepted, "{name} | {}", case.column).unwrap();
             }
+            ours.push(verdict);
         }
-        if may_refuse && !has_refused {
-            failures.push(format!("{} | no longer stricter than etcd", row.name));
+        if ours != etcd {
+            differences.push(format!("{ours} {name}"));
         }
     }
+    let listed: Vec<_> = entries(include_str!("stricter.txt")).map(str::to_owned).collect();
+    let without = |all: &[String], others: &[String]| {
+        let rest = all.iter().filter(|line| !others.contains(line));
+        rest.map(|line| format!("{line}\n")).collect::<String>()
+    };
+    let (missing, stale) = (without(&differences, &listed), without(&listed, &differences));
     assert!(
-        failures.is_empty(),
-        "{} verdicts differ from etcd's:\n{}",
-        failures.len(),
-        failures.join("\n")
+        accepted.is_empty() && missing.is_empty() && stale.is_empty(),
+        "accepted, but refused by etcd:\n{accepted}different from etcd, but not in stricter.txt:\n{missing}\
+         in stricter.txt, but no longer true:\n{stale}"
     );
 }
 
@@ -339,4 +351,21 @@ fn a_chain_with_very_many_paths_is_refused_early() {
             "{verdict:?}"
         );
     }
+}
+
+#[test]
+fn a_trusted_certificate_that_etcd_refuses_is_reported() {
+    let mut negative = forms::root();
+    negative.serial = der(2, [0x80]);
+    let critical = forms::root().with(UNKNOWN, true, NULL.into());
+    let roots = [forms::root(), critical, negative].map(|cert| cert.encode().into());
+    let store = TrustStore::new(roots.into(), Vec::new());
+    let reasons: Vec<_> = store
+        .unusable(&[Purpose::Client], NOW)
+        .map(|(_, why)| why)
+        .collect();
+    assert_eq!(
+        reasons,
+        ["it has an unsupported critical extension", "it is malformed"]
+    );
 }
