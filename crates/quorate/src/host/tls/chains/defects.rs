@@ -170,7 +170,7 @@ impl Defects {
             ),
             (
                 "common name, then another",
-                [set(&[own.clone()]), set(&[other.clone()])].concat(),
+                [der(0x31, &own), der(0x31, &other)].concat(),
             ),
             (
                 "common name, then another in one set",
