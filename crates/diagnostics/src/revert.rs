@@ -7,12 +7,12 @@
 //! It never writes a key that has or had a lease, nor a [reserved](quorate_kv::reserved) key. Such a key may stand
 //! for ownership, and its owner would not learn that it has lost a lock, or holds one again.
 //!
-//! [`preview`] and [`apply`] are the engine. A [`Backend`] gives it the two states and the cluster: `live` does
-//! so inside a member, and the command line does so for a backup, through the calls in `requests`.
-//! [`objects`] is the engine for ZooKeeper's nodes and Consul's keys.
+//! `engine` plans, batches and reports every revert. [`preview`] and [`apply`] run it with the rules for etcd keys,
+//! and [`objects`] with those for ZooKeeper's nodes and Consul's keys. A [`Backend`] supplies the two states and the
+//! cluster: `live` does so inside a member, and the command line for a backup, through the calls in `requests`.
 
-mod batch;
 mod engine;
+mod keys;
 mod live;
 pub mod objects;
 mod requests;
@@ -27,7 +27,7 @@ use quorate_proto::etcdserverpb::TxnRequest;
 use super::scan::Span;
 use quorate_member::{Code, Error};
 
-pub use engine::{apply, preview};
+pub use keys::{apply, preview};
 
 /// One step reads this many rows, or about 1 MiB.
 const STEP_ROWS: usize = 4096;

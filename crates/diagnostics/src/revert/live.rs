@@ -11,7 +11,7 @@ use quorate_kv::{AuthError, convert};
 use quorate_proto::etcdserverpb::TxnRequest;
 
 use super::requests::{check_preview, refused};
-use super::{Backend, Content, Pair, STEP_ROWS, TARGET_COMPACTED, apply, objects, preview, remainder};
+use super::{Backend, Content, Pair, STEP_ROWS, TARGET_COMPACTED, keys, objects, remainder};
 use crate::scan::{Length, Scan};
 use crate::{Diagnostics, Reporter};
 use quorate_member::{Caller, Code, Error, now_millis};
@@ -23,13 +23,6 @@ pub(super) struct Live<'a> {
     pub scan: Scan,
     pub progress: &'a Reporter,
     pub has_written: AtomicBool,
-}
-
-impl Live<'_> {
-    fn is_of_objects(&self) -> bool {
-        self.diagnostics.gate.auth.state().has_reserved_keys()
-            && Keyspace::split(&self.revert.prefix).is_some()
-    }
 }
 
 impl Backend for Live<'_> {
@@ -151,21 +144,7 @@ impl Diagnostics {
             preview_revision: request.preview_revision.unwrap_or(scan.revision),
             atomic: false,
         };
-        check_revisions(&scan, &revert)?;
-        let live = Live {
-            diagnostics: self,
-            caller,
-            revert: &revert,
-            scan,
-            progress,
-            has_written: AtomicBool::new(false),
-        };
-        let preview = if live.is_of_objects() {
-            self.check_finalized()?;
-            objects::run(&live, &revert, false).await?.0
-        } else {
-            preview(&live, &revert).await?
-        };
+        let (preview, _) = self.run_revert(caller, &revert, scan, progress, false).await?;
         Ok(Preview {
             to_time: self.records.journal.time_of(to_revision),
             ..preview
@@ -184,6 +163,18 @@ impl Diagnostics {
         progress: &Reporter,
     ) -> Result<Reverted, Error> {
         let scan = self.scan_for_revert(caller, &revert.prefix, Length::Long).await?;
+        Ok(self.run_revert(caller, revert, scan, progress, true).await?.1)
+    }
+
+    /// Runs the engine with the rules of the prefix's keyspace.
+    async fn run_revert(
+        &self,
+        caller: &Caller,
+        revert: &RevertRequest,
+        scan: Scan,
+        progress: &Reporter,
+        writes: bool,
+    ) -> Result<(Preview, Reverted), Error> {
         check_revisions(&scan, revert)?;
         let live = Live {
             diagnostics: self,
@@ -193,10 +184,15 @@ impl Diagnostics {
             progress,
             has_written: AtomicBool::new(false),
         };
-        let result = if live.is_of_objects() {
-            objects::run(&live, revert, true).await.map(|(_, result)| result)
+        let is_of_objects =
+            self.gate.auth.state().has_reserved_keys() && Keyspace::split(&revert.prefix).is_some();
+        let result = if is_of_objects {
+            if !writes {
+                self.check_finalized()?;
+            }
+            objects::run(&live, revert, writes).await
         } else {
-            apply(&live, revert).await
+            keys::run(&live, revert, writes).await
         };
         match result {
             Err(error) if live.has_written.load(Relaxed) => Err(partly_applied(&error)),

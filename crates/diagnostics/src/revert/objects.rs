@@ -1,5 +1,5 @@
-//! Reverts a ZooKeeper subtree or a Consul prefix. This merges the two states in the order of their names and cuts the
-//! difference into batches. The state machine guards each write, so repeating an interrupted revert is safe.
+//! The rules for a ZooKeeper subtree or a Consul prefix. The scan merges the two states in the order of their names.
+//! The state machine guards each write, so repeating an interrupted revert is safe.
 //!
 //! A parent precedes its children in that order, which suits creations. A deletion is held back until the node's
 //! descendants have passed, and is dropped if one of them stays.
@@ -14,7 +14,7 @@ use quorate_admin::keyspaces::RestoreResult;
 use quorate_kv::keyspace::{Keyspace, Object, ObjectPage};
 use quorate_kv::zookeeper::{Mode, path};
 
-use super::engine::{difference, has_room, skip};
+use super::engine::{self, Plan, Rules, skip};
 use super::{Content, Pair};
 
 const MAX_BATCH_OBJECTS: usize = 1000;
@@ -25,6 +25,7 @@ const SEMAPHORE: u64 = 0xe0f6_9a2b_aa41_4de0;
 
 /// Names, each with its new content or `None` to delete it.
 pub type Batch = Vec<(Bytes, Option<Object>)>;
+type Write = (Bytes, Option<Object>);
 
 /// One of the two states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,49 +76,24 @@ pub async fn run<B: Backend>(
     writes: bool,
 ) -> Result<(Preview, Reverted), B::Error> {
     let (keyspace, name) = Keyspace::split(&revert.prefix).expect("the caller has checked the prefix");
-    let mut run = Run {
+    let prefix = match keyspace {
+        Keyspace::ZooKeeper => [name.strip_suffix(b"/").unwrap_or(name), b"/"].concat().into(),
+        _ => Bytes::copy_from_slice(name),
+    };
+    let mut rules = ObjectRules {
         backend,
         keyspace,
-        writes,
-        preview: Preview {
-            to_revision: revert.to_revision,
-            preview_revision: revert.preview_revision,
-            atomic: true,
-            ..Preview::default()
-        },
-        result: Reverted {
-            revision: revert.preview_revision,
-            ..Reverted::default()
-        },
+        plan: Plan::new(revert, revert.preview_revision),
+        earlier: Cursor::new(Side::Earlier, &prefix),
+        previewed: Cursor::new(Side::Previewed, &prefix),
+        compared: 0,
         deletions: Vec::new(),
         blocked: Vec::new(),
-        batch: Vec::new(),
-        batch_bytes: 0,
     };
-    let mut prefix = Bytes::copy_from_slice(name);
     if keyspace == Keyspace::ZooKeeper {
-        prefix = [name.strip_suffix(b"/").unwrap_or(name), b"/"].concat().into();
-        run.compare_lineage(&prefix).await?;
+        rules.compare_lineage(&prefix).await?;
     }
-    let [mut earlier, mut previewed] =
-        [Side::Earlier, Side::Previewed].map(|side| Cursor::new(side, &prefix));
-    for compared in 0.. {
-        let names = [earlier.peek(backend).await?, previewed.peek(backend).await?];
-        let Some(name) = names.into_iter().flatten().min() else {
-            break;
-        };
-        run.compare(&name, earlier.take(&name), previewed.take(&name))
-            .await?;
-        if compared % 1024 == 0 {
-            backend.progress(compared);
-        }
-    }
-    while let Some((name, node)) = run.deletions.pop() {
-        run.push(name, None, Some(node)).await?;
-    }
-    run.flush().await?;
-    (run.result.atomic, run.result.leased) = (run.preview.atomic, run.preview.leased.clone());
-    Ok((run.preview, run.result))
+    engine::run(rules, writes).await
 }
 
 fn is_below(name: &[u8], path: &[u8]) -> bool {
@@ -165,21 +141,80 @@ impl Cursor {
     }
 }
 
-struct Run<'a, B> {
+struct ObjectRules<'a, B> {
     backend: &'a B,
     keyspace: Keyspace,
-    writes: bool,
-    preview: Preview,
-    result: Reverted,
+    plan: Plan<Write>,
+    earlier: Cursor,
+    previewed: Cursor,
+    compared: u64,
     /// The nodes to delete whose descendants may still follow, in order.
     deletions: Vec<(Bytes, Object)>,
     /// Nodes that had children, and are ephemeral now.
     blocked: Vec<Bytes>,
-    batch: Batch,
-    batch_bytes: usize,
 }
 
-impl<B: Backend> Run<'_, B> {
+impl<B: Backend> Rules for ObjectRules<'_, B> {
+    type Write = Write;
+    type Error = B::Error;
+
+    fn plan(&mut self) -> &mut Plan<Write> {
+        &mut self.plan
+    }
+
+    async fn scan(&mut self) -> Result<bool, B::Error> {
+        let earlier = self.earlier.peek(self.backend).await?;
+        let previewed = self.previewed.peek(self.backend).await?;
+        let Some(name) = earlier.into_iter().chain(previewed).min() else {
+            while let Some((name, node)) = self.deletions.pop() {
+                self.push(name, None, Some(node));
+            }
+            return Ok(false);
+        };
+        let (earlier, previewed) = (self.earlier.take(&name), self.previewed.take(&name));
+        self.compare(&name, earlier, previewed);
+        if self.compared.is_multiple_of(1024) {
+            self.backend.progress(self.compared);
+        }
+        self.compared += 1;
+        Ok(true)
+    }
+
+    fn limits(&self) -> (usize, usize) {
+        let max_bytes = MAX_BATCH_BYTES.min(self.backend.max_request_bytes() / 2);
+        (MAX_BATCH_OBJECTS, max_bytes)
+    }
+
+    fn cut(&mut self) -> Batch {
+        let (fitting, next) = self.plan.fitting();
+        // The leader deletes an empty container, so it stays with its first child.
+        let awaits_child = |(path, object): &&Write| {
+            next.is_some_and(|(name, _)| is_below(name, path))
+                && matches!(object, Some(Object::Node(node, data)) if node.mode == Mode::Container && data.is_empty())
+        };
+        let count = fitting.len();
+        // The first write is never held, so that the batch is not empty.
+        let held = fitting.skip(1).rev().take_while(awaits_child).count();
+        self.plan.take(count - held, held)
+    }
+
+    async fn write(&mut self, batch: Batch) -> Result<(), B::Error> {
+        let result = &mut self.plan.result;
+        let done = self.backend.write(batch, result.atomic).await?;
+        result.revision = done.revision;
+        result.created += done.created;
+        result.updated += done.updated;
+        result.deleted += done.deleted;
+        result.already_restored += done.already_restored;
+        result.transactions += u64::from(done.created + done.updated + done.deleted > 0);
+        for name in done.conflicts {
+            skip(&mut result.conflicts, self.keyspace.row(&name));
+        }
+        Ok(())
+    }
+}
+
+impl<B: Backend> ObjectRules<'_, B> {
     async fn get(&self, side: Side, name: &Bytes) -> Result<Option<Object>, B::Error> {
         let (objects, _) = self.backend.page(side, name.clone(), Bytes::new()).await?;
         Ok(objects
@@ -203,27 +238,23 @@ impl<B: Backend> Run<'_, B> {
                 kept.raise(earlier.counters());
                 *earlier = kept;
             }
-            self.compare(&ancestor, earlier, previewed).await?;
+            self.compare(&ancestor, earlier, previewed);
         }
         let previewed = self.get(Side::Previewed, &top).await?;
-        self.compare(&top, earlier_top, previewed).await
+        self.compare(&top, earlier_top, previewed);
+        Ok(())
     }
 
-    async fn compare(
-        &mut self,
-        name: &Bytes,
-        earlier: Option<Object>,
-        previewed: Option<Object>,
-    ) -> Result<(), B::Error> {
+    fn compare(&mut self, name: &Bytes, earlier: Option<Object>, previewed: Option<Object>) {
         while let Some((passed, node)) = self.deletions.pop_if(|(path, _)| has_passed(name, path)) {
-            self.push(passed, None, Some(node)).await?;
+            self.push(passed, None, Some(node));
         }
         let is_node = self.keyspace == Keyspace::ZooKeeper;
         let is_built_in =
             is_node && [path::ROOT, path::SYSTEM, path::QUOTA, path::CONFIG].contains(&&name[..]);
         let is_fixed = is_built_in && (name != path::ROOT || earlier.is_none() || previewed.is_none());
         if is_fixed || Object::is_restored(previewed.as_ref(), earlier.as_ref()) {
-            return Ok(());
+            return;
         }
         self.blocked.retain(|path| !has_passed(name, path));
         if earlier.iter().chain(&previewed).any(is_owned)
@@ -237,79 +268,27 @@ impl<B: Backend> Run<'_, B> {
                 .extract_if(.., |(path, _)| is_below(name, path))
                 .map(|(path, _)| path);
             for kept in ancestors.chain([name.clone()]) {
-                skip(&mut self.preview.leased, self.keyspace.row(&kept));
+                skip(&mut self.plan.preview.leased, self.keyspace.row(&kept));
             }
-            return Ok(());
+            return;
         }
         match previewed {
             Some(node) if is_node && earlier.is_none() => self.deletions.push((name.clone(), node)),
-            previewed => self.push(name.clone(), earlier, previewed).await?,
+            previewed => self.push(name.clone(), earlier, previewed),
         }
-        Ok(())
     }
 
-    async fn push(
-        &mut self,
-        name: Bytes,
-        earlier: Option<Object>,
-        previewed: Option<Object>,
-    ) -> Result<(), B::Error> {
-        match (&earlier, &previewed) {
-            (None, _) => self.preview.deletes += 1,
-            (_, None) => self.preview.creates += 1,
-            _ => self.preview.updates += 1,
-        }
-        if has_room(self.preview.sample.iter().map(|difference| &difference.key)) {
-            let content = |object: &Object| Content {
-                value: object.value().clone(),
-                lease: 0,
-            };
-            self.preview.sample.push(difference(&Pair {
-                key: self.keyspace.row(&name),
-                earlier: earlier.as_ref().map(content),
-                previewed: previewed.map(|object| (0, content(&object))),
-            }));
-        }
+    fn push(&mut self, name: Bytes, earlier: Option<Object>, previewed: Option<Object>) {
+        let content = |object: &Object| Content {
+            value: object.value().clone(),
+            lease: 0,
+        };
+        let pair = Pair {
+            key: self.keyspace.row(&name),
+            earlier: earlier.as_ref().map(content),
+            previewed: previewed.map(|object| (0, content(&object))),
+        };
         let bytes = name.len() + earlier.as_ref().map_or(0, |object| object.encode().len());
-        if self.batch.len() == MAX_BATCH_OBJECTS
-            || (!self.batch.is_empty()
-                && self.batch_bytes + bytes > MAX_BATCH_BYTES.min(self.backend.max_request_bytes() / 2))
-        {
-            self.preview.atomic = false;
-            // The leader deletes an empty container, so it stays with its first child.
-            let awaits_child = |(path, object): &&(Bytes, Option<Object>)| {
-                is_below(&name, path)
-                    && matches!(object, Some(Object::Node(node, data)) if node.mode == Mode::Container && data.is_empty())
-            };
-            let held = self.batch[1..].iter().rev().take_while(awaits_child).count();
-            let held = self.batch.split_off(self.batch.len() - held);
-            self.flush().await?;
-            self.batch = held;
-        }
-        self.batch_bytes += bytes;
-        self.batch.push((name, earlier));
-        Ok(())
-    }
-
-    async fn flush(&mut self) -> Result<(), B::Error> {
-        let batch = std::mem::take(&mut self.batch);
-        self.batch_bytes = 0;
-        if !self.writes || batch.is_empty() {
-            return Ok(());
-        }
-        let (done, result) = (
-            self.backend.write(batch, self.preview.atomic).await?,
-            &mut self.result,
-        );
-        result.revision = done.revision;
-        result.created += done.created;
-        result.updated += done.updated;
-        result.deleted += done.deleted;
-        result.already_restored += done.already_restored;
-        result.transactions += u64::from(done.created + done.updated + done.deleted > 0);
-        for name in done.conflicts {
-            skip(&mut result.conflicts, self.keyspace.row(&name));
-        }
-        Ok(())
+        self.plan.push(&pair, (name, earlier), bytes);
     }
 }

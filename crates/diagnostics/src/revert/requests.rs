@@ -5,7 +5,7 @@ use quorate_admin::history::{Changed, Check, CheckRequest, Keys, KeysRequest, St
 use quorate_admin::{Blob, Id};
 use quorate_kv::{Access, KeyValue, Kv, Requester, reserved};
 
-use super::engine::digest;
+use super::keys::write::digest;
 use super::{PREVIEW_COMPACTED, read_keys};
 use crate::Diagnostics;
 use crate::scan::{Length, Scan, Span};

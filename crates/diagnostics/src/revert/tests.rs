@@ -10,7 +10,7 @@ use quorate_admin::history::{Changed, RevertRequest, Skipped};
 use quorate_kv::{CompareTarget, RequestOp, convert};
 use quorate_testkit::Random;
 
-use super::engine::digest;
+use super::keys::write::digest;
 use super::*;
 
 const KEYS: u64 = 12;
