@@ -509,6 +509,23 @@ mod tests {
         );
     }
 
+    /// prost's kinds of errors are private, so this fails if it rewords the one that we recognize.
+    #[test]
+    fn prost_still_names_its_recursion_limit() {
+        use quorate_proto::etcdserverpb::{RequestOp, TxnRequest, request_op};
+
+        let mut txn = TxnRequest::default();
+        for _ in 0..60 {
+            let request = Some(request_op::Request::RequestTxn(txn));
+            txn = TxnRequest {
+                success: vec![RequestOp { request }],
+                ..TxnRequest::default()
+            };
+        }
+        let error = TxnRequest::decode(&txn.encode_to_vec()[..]).expect_err("it is too deep");
+        assert!(nested_too_deep(&error.to_string()).is_some(), "{error}");
+    }
+
     #[test]
     fn only_the_common_calls_of_the_kv_service_are_served_here() {
         let request = |path: &str| Request::post(format!("http://a{path}"));

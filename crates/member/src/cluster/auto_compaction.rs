@@ -136,8 +136,11 @@ impl LeaderJob for Compactor<'_> {
             revision: target,
             physical: false,
         };
-        gate.adopt_keyspace_rules().await?;
-        match gate.propose_own(&command).await {
+        let compaction = async {
+            gate.adopt_keyspace_rules().await?;
+            gate.propose_own(&command).await
+        };
+        match compaction.await {
             Ok(_) if is_forced => tracing::warn!(
                 revision = target,
                 "compacted etcd's history for the sake of ZooKeeper and Consul clients. This ends when the upgrade is \
@@ -146,7 +149,11 @@ impl LeaderJob for Compactor<'_> {
             Ok(_) => tracing::info!(revision = target, "compacted the history automatically"),
             // A client may have compacted further. After any other error, the next sample tries again.
             Err(Error::Store(quorate_kv::Error::Compacted | quorate_kv::Error::FutureRevision)) => {}
-            Err(error) => return Err(error),
+            // The history grows meanwhile, so every failure is reported.
+            Err(error) => {
+                tracing::warn!(revision = target, %error, "automatic compaction failed");
+                return Ok(());
+            }
         }
         self.schedule.compacted(target);
         Ok(())

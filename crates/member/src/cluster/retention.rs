@@ -141,17 +141,18 @@ impl LeaderJob for Compactor<'_> {
         }
     }
 
-    async fn lead(&mut self, _: Term) -> Result<(), Error> {
-        let mut result = Ok(());
+    async fn lead(&mut self, term: Term) -> Result<(), Error> {
         for (keyspace, revision) in self.sample().await {
-            // One keyspace's failure must not let the other's history grow.
-            if self.cluster.gate.has_keyspace_level()
+            if self.cluster.member.leading_term() == Some(term)
+                && self.cluster.gate.has_keyspace_level()
                 && let Err(error) = compact(self.cluster, keyspace, revision).await
             {
-                (result, self.pause) = (Err(error), Some(IDLE_POLL));
+                // The history grows meanwhile, so every failure is reported, and the other keyspace is still compacted.
+                tracing::warn!(keyspace = keyspace.name(), revision, %error, "automatic compaction failed");
+                self.pause = Some(IDLE_POLL);
             }
         }
-        result
+        Ok(())
     }
 
     /// A new leader needs the samples of the whole retention.

@@ -16,7 +16,7 @@ pub(crate) trait LeaderJob {
     /// Waits until the next step is due. This precedes every step, also on a follower.
     async fn pause(&mut self);
 
-    /// One step on the leader.
+    /// One step on the leader. A series of errors gets one warning; a job that needs more reports them itself.
     async fn lead(&mut self, term: Term) -> Result<(), Error>;
 
     /// One step on any other member, for a job that must be prepared to take over.

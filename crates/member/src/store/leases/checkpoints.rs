@@ -41,8 +41,11 @@ impl<F: Fn() -> bool> LeaderJob for Checkpoints<'_, F> {
         if store.handle.feature_level() >= CHECKPOINT_LEVEL && (self.has_room)() {
             let now = store.leases.now();
             let due = store.leases.lock().checkpoints(now, MAX_AT_ONCE);
-            if let Some(command) = due {
-                store.propose(command.encode()).await?;
+            // A lost checkpoint only lets a lease live longer, and the next one replaces it, so this needs no warning.
+            if let Some(command) = due
+                && let Err(error) = store.handle.propose(command.encode()).await
+            {
+                tracing::debug!(%error, "lease checkpoints may not have been stored");
             }
         }
         Ok(())
