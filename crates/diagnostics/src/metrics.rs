@@ -72,7 +72,7 @@ impl KeyCounter {
 }
 
 impl Diagnostics {
-    /// Adds the series of the store and its watchers. Those of the node come from [`node`](Diagnostics::node).
+    /// Adds the series of the store and its watchers. The node has its own.
     pub async fn render_metrics(&self, page: &mut MetricsText) {
         render_store(page, self).await;
         self.handles.cluster.render_repairs(page);

@@ -110,7 +110,7 @@ impl Diagnostics {
     /// Replaces the value of a node or a Consul key, unless it has changed.
     ///
     /// # Errors
-    /// If the caller is not `root`, and as for [`put`](Diagnostics::put).
+    /// If the caller is not `root`, and as for [`put`](quorate_member::Etcd::put).
     pub async fn put_object(&self, caller: &Caller, request: PutObjectRequest) -> Result<Swapped, Error> {
         let read = || {
             self.read_object(

@@ -46,7 +46,7 @@ impl Diagnostics {
     /// Writes a key if its `mod_revision` is still the given one. An existing key keeps its lease.
     ///
     /// # Errors
-    /// As for [`txn`](Diagnostics::txn). The caller must be allowed to read and to write the key.
+    /// As for [`txn`](quorate_member::Etcd::txn). The caller must be allowed to read and to write the key.
     pub async fn swap_key(&self, caller: &Caller, request: keys::PutRequest) -> Result<Swapped, Error> {
         self.swap_with_lease(caller, request, 0).await
     }
@@ -134,7 +134,7 @@ impl Diagnostics {
     /// Deletes a key or a prefix in one revision, unless one of its keys was written after `unchanged_since`.
     ///
     /// # Errors
-    /// As for [`txn`](Diagnostics::txn). The caller must be allowed to read and to write the whole range, and a dry
+    /// As for [`txn`](quorate_member::Etcd::txn). The caller must be allowed to read and to write the whole range, and a dry
     /// run checks that too.
     pub async fn delete_keys(&self, caller: &Caller, request: DeleteRequest) -> Result<Deleted, Error> {
         let key = request.key.0;

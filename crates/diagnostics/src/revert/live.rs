@@ -154,7 +154,7 @@ impl Diagnostics {
     /// Writes the difference that a preview has shown. Repeating the call after an error continues it.
     ///
     /// # Errors
-    /// As for [`preview_revert`](Diagnostics::preview_revert) and [`txn`](Diagnostics::txn). After the first
+    /// As for [`preview_revert`](Diagnostics::preview_revert) and [`txn`](quorate_member::Etcd::txn). After the first
     /// transaction, every error says that the revert was partly applied.
     pub async fn revert(
         &self,

@@ -149,7 +149,7 @@ impl ZooKeeper {
         long.await
     }
 
-    /// Like [`sync`](ZooKeeper::sync). Returns a revision whose effects the observer has seen.
+    /// Like [`sync`](crate::Common::sync). Returns a revision whose effects the observer has seen.
     ///
     /// # Errors
     /// If no majority confirms the leader in time.

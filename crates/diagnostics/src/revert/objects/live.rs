@@ -124,7 +124,7 @@ impl Diagnostics {
     /// Writes one batch of a revert.
     ///
     /// # Errors
-    /// As for [`revert_objects`](Diagnostics::revert_objects) and [`put`](Diagnostics::put).
+    /// As for [`revert_objects`](Diagnostics::revert_objects) and [`put`](quorate_member::Etcd::put).
     pub async fn restore_objects(
         &self,
         caller: &Caller,

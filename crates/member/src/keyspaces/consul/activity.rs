@@ -43,7 +43,7 @@ impl Consul {
         self.record_foreign(client, KEY_PREFIX, kind, touches);
     }
 
-    /// Like [`record_failure`](Consul::record_failure), for a Consul client.
+    /// Like [`record_failure`](crate::Common::record_failure), for a Consul client.
     pub fn record_consul_failure(&self, caller: &Caller, error: &dyn Display, key: Option<&[u8]>) {
         self.records.activity.add_failure(error, || {
             let client = Client::new(caller.address, self.verified_user(caller));

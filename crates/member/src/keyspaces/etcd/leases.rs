@@ -128,7 +128,7 @@ impl Etcd {
         reserved::is_lease(id) && self.gate.auth.state().has_reserved_keys()
     }
 
-    /// Admits a stream of lease renewals. It should end at the next [`interruption`](Etcd::interruption).
+    /// Admits a stream of lease renewals. It should end at the next [`interruption`](crate::Common::interruption).
     ///
     /// # Errors
     /// If this member does not serve the request.
