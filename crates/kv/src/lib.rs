@@ -41,6 +41,7 @@ pub use options::Options;
 pub use ranges::interval::prefix_end;
 pub use rules::changed::ChangeCursor;
 pub use rules::check;
+pub use rules::delete::DeletedKeys;
 pub use rules::entry::{Detail, EntryOutput, Returning};
 pub use rules::hash::HashKv;
 pub use rules::kv::{Kv, Size};

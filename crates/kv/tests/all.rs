@@ -13,6 +13,7 @@ mod damage;
 mod entries;
 mod expiry;
 mod formats;
+mod large_deletes;
 mod model;
 mod rules;
 mod space;

@@ -53,9 +53,14 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn options() -> Options {
+/// With the smallest flush size, every delete of several keys is a bulk delete, and compaction stops after each change.
+fn flush_bytes() -> impl Strategy<Value = usize> {
+    prop_oneof![Just(1), Just(3000)]
+}
+
+fn options(flush_bytes: usize) -> Options {
     Options {
-        flush_bytes: 3000,
+        flush_bytes,
         cache_bytes: 1 << 20,
         compact_chunk: 3,
         recent_share: 1,
@@ -65,6 +70,7 @@ fn options() -> Options {
 }
 
 struct World {
+    options: Options,
     disk: MemDisk,
     kv: Kv,
     job: Option<Job>,
@@ -80,11 +86,12 @@ struct World {
 }
 
 impl World {
-    fn new() -> World {
+    fn new(options: Options) -> World {
         let disk = MemDisk::default();
-        let kv = Kv::open(Arc::new(disk.clone()), options()).unwrap();
+        let kv = Kv::open(Arc::new(disk.clone()), options.clone()).unwrap();
         let twin = Kv::open(Arc::new(MemDisk::default()), Options::default()).unwrap();
         World {
+            options,
             disk,
             kv,
             job: None,
@@ -172,7 +179,10 @@ impl World {
             Step::Read(range) => {
                 assert_eq!(self.kv.range(range), self.model.range(range));
                 assert_eq!(self.twin.range(range), self.model.range(range));
-                let view = self.kv.read_view_for(range).expect("there are few keys");
+                let view = self
+                    .kv
+                    .read_view_for(range)
+                    .unwrap_or_else(|| self.kv.read_view());
                 assert_eq!(view.range(range), self.model.range(range));
             }
             Step::Job { urgent } => {
@@ -201,12 +211,12 @@ impl World {
     fn reopen(&mut self) {
         self.job = None;
         let durable = self.kv.durable();
-        self.kv = Kv::open(Arc::new(self.disk.after_random_crash(7)), options()).unwrap();
+        self.kv = Kv::open(Arc::new(self.disk.after_random_crash(7)), self.options.clone()).unwrap();
         assert_eq!(self.kv.applied().index, self.kv.durable());
         assert!(self.kv.durable() >= durable);
         // From now on the disk is the one after the crash.
         self.disk = self.disk.after_random_crash(7);
-        self.kv = Kv::open(Arc::new(self.disk.clone()), options()).unwrap();
+        self.kv = Kv::open(Arc::new(self.disk.clone()), self.options.clone()).unwrap();
         for (at, bytes) in self.log.iter().skip(self.kv.durable().get() as usize) {
             let _ = self.kv.apply(*at, bytes);
         }
@@ -229,7 +239,7 @@ impl World {
             stream.extend_from_slice(&part);
         }
         let disk = MemDisk::default();
-        let mut other = Kv::open(Arc::new(disk.clone()), options()).unwrap();
+        let mut other = Kv::open(Arc::new(disk.clone()), self.options.clone()).unwrap();
         other.restore(at, &mut stream.as_slice()).unwrap();
         other.restore(at, &mut stream.as_slice()).unwrap();
         assert_eq!(other.hash().unwrap(), hash);
@@ -311,11 +321,11 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: short_or_full(60, 300), max_shrink_iters: 2000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: short_or_full(120, 600), max_shrink_iters: 2000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn kv_does_what_the_model_does(steps in proptest::collection::vec(step(), 1..100)) {
-        let mut world = World::new();
+    fn kv_does_what_the_model_does(steps in proptest::collection::vec(step(), 1..100), flush_bytes in flush_bytes()) {
+        let mut world = World::new(options(flush_bytes));
         for step in &steps {
             world.step(step);
             world.events();

@@ -3,6 +3,8 @@
 //! The [`Response`] of a command only tells the leader's lessor about grants and revocations. Clients are answered
 //! from the [`Outcome`].
 
+use std::ops::Bound;
+
 use bytes::Bytes;
 use quorate_base::{LogId, parts};
 
@@ -18,10 +20,11 @@ use crate::command::{Applied, Response};
 use crate::error::Error;
 use crate::ranges::interval::prefix_end;
 use crate::reserved::{Limit, applied};
-use crate::rules::apply::{DELETE_BATCH, Writes};
+use crate::rules::apply::Writes;
 use crate::rules::kv::Kv;
 use crate::rules::list::ListError;
 use crate::rules::unreadable::{Unreadable, must_read};
+use crate::store::bulk_delete::Scope;
 use crate::store::row::{LeaseRow, Leases};
 use crate::types::AlarmKind;
 
@@ -192,17 +195,12 @@ impl Writes<'_> {
     fn commit_consul(&mut self, overlay: Overlay, held: usize) -> Result<(), Unreadable> {
         for prefix in &overlay.deleted_trees {
             let start = row_key(KEY_PREFIX, prefix);
-            let (end, mut from) = (prefix_end(&start), Some(start));
-            while let Some(start) = from {
-                let mut rows = self.keys(&start, &end)?;
-                from = if rows.len() > DELETE_BATCH {
-                    rows.pop()
-                } else {
-                    None
-                };
-                rows.retain(|row| !overlay.entries.contains_key(&row[KEY_PREFIX.len()..]));
-                rows.into_iter().try_for_each(|row| self.delete(row))?;
-            }
+            let end = prefix_end(&start);
+            let written = overlay.entries.keys().filter(|key| key.starts_with(prefix));
+            self.delete_all(Scope::Range {
+                bounds: (Bound::Included(start), Bound::Excluded(end)),
+                except: written.map(|key| row_key(KEY_PREFIX, key)).collect(),
+            })?;
         }
         for (key, entry) in overlay.entries {
             let row = row_key(KEY_PREFIX, &key);

@@ -9,24 +9,22 @@ use quorate_base::{Index, LogId, Term, parts};
 use crate::command::{Applied, AuthChange, Command, Expiry, Response};
 use crate::error::Error;
 use crate::ranges::RangeSet;
-use crate::ranges::interval;
 use crate::reserved;
 use crate::rules::check::MAX_TTL;
 use crate::rules::kv::Kv;
 use crate::rules::list::List;
 use crate::rules::output::Output;
-use crate::rules::range::{Reader, event, key_bounds};
+use crate::rules::range::{Reader, event};
+use crate::rules::reserved::count_written;
 use crate::rules::txn::{Plan, PlannedOp};
 use crate::rules::unreadable::Unreadable;
+use crate::store::bulk_delete::Scope;
 use crate::store::chain::Place;
-use crate::store::row::{Attached, Change, Changes, Keys, Latest, LeaseRow, Leases, Version};
+use crate::store::row::{Keys, Latest, LeaseRow, Leases, Version};
 use crate::types::{
     Alarm, AlarmAction, AlarmKind, DeleteRangeRequest, DeleteRangeResponse, KeyValue, PutRequest,
     PutResponse, RangeRequest, RangeResponse, ResponseOp, TxnRequest, TxnResponse,
 };
-
-/// A range is deleted this many keys at a time, so that its keys are not all listed in memory first.
-pub(crate) const DELETE_BATCH: usize = 1024;
 
 impl Kv {
     /// Applies a [`Command`].
@@ -196,11 +194,8 @@ impl Kv {
             }
             return Ok(false);
         }
-        let keys = self.attached(id)?;
         let mut writes = Writes::begin(self, 0);
-        for key in keys {
-            writes.delete(key)?;
-        }
+        writes.delete_all(Scope::Lease(id))?;
         writes.end();
         self.store.active_mut().delete::<Leases>(id);
         Ok(false)
@@ -242,12 +237,15 @@ pub(crate) struct Writes<'a> {
     sub: u32,
     /// The size of the buffer of which the command's keys and values are slices.
     held: usize,
+    /// The size of the memory table before the first write.
+    pub(super) table_bytes: usize,
 }
 
 impl<'a> Writes<'a> {
     pub(crate) fn begin(kv: &'a mut Kv, held: usize) -> Writes<'a> {
         let main = kv.meta.revision + 1;
         Writes {
+            table_bytes: kv.store.active().bytes(),
             kv,
             main,
             sub: 0,
@@ -342,7 +340,7 @@ impl<'a> Writes<'a> {
             lease,
             value,
         };
-        self.attach(&key, lease_before, lease);
+        self.kv.store.active_mut().attach(&key, lease_before, lease);
         self.record(key, Some(version), latest)?;
         Ok(PutResponse {
             revision: self.revision(),
@@ -375,22 +373,7 @@ impl<'a> Writes<'a> {
         output: &mut Output,
     ) -> Result<DeleteRangeResponse, Unreadable> {
         let first = self.sub;
-        let mut from = Some(delete.key.clone());
-        while let Some(key) = from {
-            let mut keys = self.keys(&key, &delete.range_end)?;
-            from = if keys.len() > DELETE_BATCH {
-                keys.pop()
-            } else {
-                None
-            };
-            if self.kv.auth().has_reserved_keys()
-                && let Some(first_reserved) = keys.iter().position(|key| reserved::is_key(key))
-            {
-                keys.truncate(first_reserved);
-                from = (!delete.range_end.is_empty()).then(|| Bytes::from_static(reserved::END));
-            }
-            keys.into_iter().try_for_each(|key| self.delete(key))?;
-        }
+        self.delete_keys(&delete.key, &delete.range_end)?;
         let mut prev_kvs = Vec::new();
         if delete.prev_kv && first < self.sub {
             prev_kvs = output.keys(self.reader(), || List::replaced(self.main, first..self.sub))?;
@@ -403,51 +386,30 @@ impl<'a> Writes<'a> {
         })
     }
 
-    /// The first existing keys of a range: one more than [`DELETE_BATCH`] at most.
-    pub(crate) fn keys(&self, key: &Bytes, range_end: &Bytes) -> Result<Vec<Bytes>, Unreadable> {
-        let layers = self.kv.store.layers();
-        if interval::is_empty(key, range_end) {
-            return Ok(Vec::new());
-        }
-        if range_end.is_empty() {
-            let exists = self.reader().latest(key)?.is_some();
-            return Ok(exists.then(|| key.clone()).into_iter().collect());
-        }
-        let mut keys = Vec::new();
-        for row in layers.range::<Keys>(&key_bounds(key, range_end))? {
-            let row = row?;
-            if !row.value()?.is_tombstone() {
-                keys.push(row.key);
-            }
-            if keys.len() > DELETE_BATCH {
-                break;
-            }
-        }
-        Ok(keys)
-    }
-
     /// Deletes an existing key.
     pub(crate) fn delete(&mut self, key: Bytes) -> Result<(), Unreadable> {
         let latest = self.latest(&key)?.filter(|latest| !latest.is_tombstone());
         let latest = latest.expect("only keys that were just found are deleted");
+        self.delete_existing(&key, latest)
+    }
+
+    /// Like [`delete`](Writes::delete), for a caller that has read the key's latest change.
+    pub(super) fn delete_existing(&mut self, key: &[u8], latest: Latest) -> Result<(), Unreadable> {
         // The key in memory shares a buffer with the value put with it. The copy lets that buffer go.
-        let key = Bytes::copy_from_slice(&key);
-        self.count_written(&key, 0);
-        self.attach(&key, latest.lease, 0);
+        let key = Bytes::copy_from_slice(key);
+        count_written(&mut self.kv.written, &key, 0);
+        self.kv.store.active_mut().attach(&key, latest.lease, 0);
         self.record(key, None, Some(latest))
     }
 
-    /// Moves a key from one lease to another. 0 means no lease.
-    pub(super) fn attach(&mut self, key: &Bytes, from: i64, to: i64) {
-        if from == to {
-            return;
-        }
-        if from != 0 {
-            self.kv.store.active_mut().delete::<Attached>((from, key.clone()));
-        }
-        if to != 0 {
-            self.kv.store.active_mut().put::<Attached>((to, key.clone()), ());
-        }
+    /// Returns the first of the next `count` places.
+    pub(super) fn take_places(&mut self, count: u32) -> Place {
+        let first = (self.main, self.sub);
+        self.sub = self
+            .sub
+            .checked_add(count)
+            .expect("no command makes 2^32 changes");
+        first
     }
 
     /// Writes a change that follows `latest`, and keeps its event for the watchers.
@@ -457,8 +419,7 @@ impl<'a> Writes<'a> {
         put: Option<Version>,
         latest: Option<Latest>,
     ) -> Result<(), Unreadable> {
-        let place = (self.main, self.sub);
-        self.sub = self.sub.checked_add(1).expect("no command makes 2^32 changes");
+        let place = self.take_places(1);
         let prev_kv = match &latest {
             Some(latest) if self.kv.wants_prev_kv() && !latest.is_tombstone() => {
                 self.previous(&key, latest.at)?
@@ -472,17 +433,7 @@ impl<'a> Writes<'a> {
             put.clone(),
             prev_kv,
         )));
-        let active = self.kv.store.active_mut();
-        let existed = latest.as_ref().is_some_and(|latest| active.exists_below(latest));
-        let (chain, links) = Latest::follow(latest, place);
-        active.put::<Keys>(
-            key.clone(),
-            Latest {
-                existed,
-                ..Latest::of(place, put.as_ref(), chain)
-            },
-        );
-        active.put::<Changes>(place, Change { key, put, links });
+        self.kv.store.active_mut().put_change(place, key, put, latest);
         Ok(())
     }
 

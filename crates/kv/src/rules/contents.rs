@@ -122,6 +122,6 @@ impl Kv {
         contents: &Contents,
         events: &mut dyn Iterator<Item = io::Result<Event>>,
     ) -> io::Result<()> {
-        File::create(disk, options, |file| build(file, contents, events))
+        File::create(disk, options, |file| build(file, options, contents, events))
     }
 }

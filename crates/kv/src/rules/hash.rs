@@ -70,7 +70,9 @@ impl Kv {
         let mut kept = events
             .filter(|event| event.as_ref().map_or(true, keep))
             .map(|event| event.map_err(io::Error::other));
-        self.store.replace(|file| build(file, &contents, &mut kept))?;
+        let options = self.store.options().clone();
+        self.store
+            .replace(|file| build(file, &options, &contents, &mut kept))?;
         self.load_reservation()
     }
 }
@@ -128,11 +130,17 @@ pub(crate) fn current(
         if row.key.0 < compacted {
             // Up to the compacted revision, compaction keeps only the last put of each key. Other rows may be
             // on disk still, but do not count.
+            if change.put.is_none() {
+                continue;
+            }
             let latest = reader.layers.get::<Keys>(&change.key)?;
             let latest = latest.map(|latest| latest.at);
-            let last = reader.last_change(latest, (compacted, u32::MAX), &mut 0)?;
-            let superseded = last.is_none_or(|(place, _)| place > row.key);
-            if superseded || change.put.is_none() {
+            // Most rows are the latest of their keys, and need not be read again.
+            let superseded = latest != Some(row.key)
+                && reader
+                    .last_change(latest, (compacted, u32::MAX), &mut 0)?
+                    .is_none_or(|(place, _)| place > row.key);
+            if superseded {
                 continue;
             }
         }

@@ -6,6 +6,7 @@ pub(crate) mod apply;
 pub(crate) mod changed;
 pub mod check;
 mod contents;
+pub(crate) mod delete;
 pub(crate) mod entry;
 pub(crate) mod hash;
 mod history;

@@ -50,6 +50,10 @@ const READ_TOGETHER: usize = 64;
 /// takes a small part of a look-up.
 const MAX_PASSED: i64 = 8;
 
+/// A look-up costs about as much as passing over rows with this many bytes. A row counts at least as the second.
+const LOOKUP_BYTES: usize = 2048;
+const MIN_ROW_BYTES: usize = LOOKUP_BYTES / 2 / MAX_PASSED as usize;
+
 /// A worker reads this many values at a time.
 const SHARE: usize = 64 * READ_TOGETHER;
 
@@ -132,7 +136,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn attached(&self, lease: i64) -> Result<Vec<Bytes>, ReadError> {
         let rows = self
             .layers
-            .range::<Attached>(&attached_bounds(lease, Bytes::new()))?;
+            .range::<Attached>(&Attached::bounds(lease, Bytes::new()))?;
         rows.map(|row| Ok(row?.key.1)).collect()
     }
 
@@ -140,7 +144,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn first_attached(&self, lease: i64, from: Bytes) -> Result<Option<Bytes>, ReadError> {
         let first = self
             .layers
-            .range::<Attached>(&attached_bounds(lease, from))?
+            .range::<Attached>(&Attached::bounds(lease, from))?
             .next();
         first.map(|row| Ok(row?.key.1)).transpose()
     }
@@ -283,8 +287,9 @@ impl<'a> Reader<'a> {
                 let rows = self
                     .layers
                     .range::<Changes>(&(Bound::Included(first), Bound::Included(last)))?;
-                // A revision may have many changes.
-                for row in rows.take(2 * MAX_PASSED as usize * READ_TOGETHER) {
+                // A revision may have many changes, so the scan ends as soon as look-ups would have been cheaper.
+                let mut credit = 4 * LOOKUP_BYTES;
+                for row in rows {
                     let row = row?;
                     if let Some(((place, _), after)) = rest.split_first()
                         && *place == row.key
@@ -294,7 +299,11 @@ impl<'a> Reader<'a> {
                             return Ok(None);
                         }
                         versions.push(version);
-                        rest = after;
+                        (rest, credit) = (after, credit + LOOKUP_BYTES);
+                    } else if let Some(left) = credit.checked_sub(row.bytes_read().max(MIN_ROW_BYTES)) {
+                        credit = left;
+                    } else {
+                        break;
                     }
                 }
             }
@@ -419,13 +428,4 @@ pub(crate) fn event(
         kv,
         prev_kv,
     }
-}
-
-/// The bounds of a lease's rows in the table `attached`, from the key `from` on.
-fn attached_bounds(lease: i64, from: Bytes) -> Bounds<(i64, Bytes)> {
-    let end = match lease.checked_add(1) {
-        Some(next) => Bound::Excluded((next, Bytes::new())),
-        None => Bound::Unbounded,
-    };
-    (Bound::Included((lease, from)), end)
 }

@@ -119,6 +119,15 @@ fn writes_reserved(txn: &TxnRequest) -> bool {
     })
 }
 
+/// Adds a change to the [`Kv::written_bytes`] of its keyspace.
+pub(super) fn count_written(written: &mut [u64; 2], key: &[u8], value_bytes: usize) {
+    /// What the store needs for a change, besides its value and two copies of its key.
+    const OVERHEAD: usize = 64;
+    if let Some(keyspace) = Keyspace::of(key) {
+        written[keyspace as usize] += (OVERHEAD + 2 * key.len() + value_bytes) as u64;
+    }
+}
+
 impl Writes<'_> {
     /// Writes the marker unless it exists. The space must not be occupied.
     pub(crate) fn reserve(&mut self) -> Result<(), Unreadable> {
@@ -137,15 +146,6 @@ impl Writes<'_> {
         self.record(key, Some(marker), latest)?;
         Arc::make_mut(&mut self.kv.meta.auth).set_reserved_keys(true);
         Ok(())
-    }
-
-    /// See [`Kv::written_bytes`].
-    pub(super) fn count_written(&mut self, key: &[u8], value_bytes: usize) {
-        /// What the store needs for a change, besides its value and two copies of its key.
-        const OVERHEAD: usize = 64;
-        if let Some(keyspace) = Keyspace::of(key) {
-            self.kv.written[keyspace as usize] += (OVERHEAD + 2 * key.len() + value_bytes) as u64;
-        }
     }
 
     /// Puts a reserved key. The lease, if not 0, must exist.
@@ -174,7 +174,7 @@ impl Writes<'_> {
         lease: i64,
         is_new: bool,
     ) -> Result<(), Unreadable> {
-        self.count_written(&key, value.len());
+        count_written(&mut self.kv.written, &key, value.len());
         let existing = latest.as_ref().filter(|latest| !latest.is_tombstone());
         let continued = existing.filter(|_| !is_new);
         let version = Version {
@@ -184,7 +184,10 @@ impl Writes<'_> {
             lease,
             value,
         };
-        self.attach(&key, existing.map_or(0, |latest| latest.lease), lease);
+        self.kv
+            .store
+            .active_mut()
+            .attach(&key, existing.map_or(0, |latest| latest.lease), lease);
         self.record(key, Some(version), latest)
     }
 }

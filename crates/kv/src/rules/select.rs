@@ -90,12 +90,14 @@ impl Selection {
                     uncounted = Some(Bytes::copy_from_slice(key));
                     return Ok(Break(()));
                 }
+                self.count += i64::from(exists(reader, work, row, self.bound)?);
+                return Ok(Continue(()));
             }
             let Some(row) = visible(reader, work, row, self.bound)? else {
                 return Ok::<_, ListError>(Continue(()));
             };
             if self.left == 0 {
-                self.more = self.more || !self.request.count_only && passes(&self.request, &row);
+                self.more = passes(&self.request, &row);
                 if self.more && self.known_count.is_some() {
                     return Ok(Break(()));
                 }
@@ -118,7 +120,7 @@ impl Selection {
             .flat_map(|key| reader.parts(key, &self.request.range_end))
             .flatten()
         {
-            let exists = |row| visible(reader, work, row, self.bound).map(|row| row.is_some());
+            let exists = |row| exists(reader, work, row, self.bound);
             self.count += reader.layers.count_keys(&part, exists)?;
         }
         match resume {
@@ -270,7 +272,20 @@ fn visible(
     if row.at <= bound {
         return Ok((row.version != 0).then_some(row));
     }
+    if row.is_first {
+        return Ok(None);
+    }
     earlier(reader, work, row.at, bound)
+}
+
+/// Whether a key existed at `bound`. Its row usually tells, without its earlier versions.
+#[inline]
+fn exists(reader: Reader<'_>, work: &mut Work, mut row: Summary, bound: Place) -> Result<bool, ListError> {
+    // A key that exists now has existed since its creation, so it counts as unchanged.
+    if row.version != 0 && (row.create, u32::MAX) <= bound {
+        row.at = bound;
+    }
+    Ok(visible(reader, work, row, bound)?.is_some())
 }
 
 fn earlier(
@@ -291,6 +306,7 @@ fn earlier(
         create: put.create,
         version: put.version,
         lease: put.lease,
+        is_first: false,
     }))
 }
 

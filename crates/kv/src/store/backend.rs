@@ -114,6 +114,11 @@ impl Backend {
         self.sync_after.store(after, Ordering::Relaxed);
     }
 
+    /// From now on nobody waits for the log.
+    pub(crate) fn sync_rarely(&self) {
+        self.sync_after.store(MAX_SYNC_BYTES, Ordering::Relaxed);
+    }
+
     /// Syncs if enough has been written since the last sync.
     fn sync_if_due(&self, written: usize) -> io::Result<()> {
         // Only one thread writes, so relaxed ordering is enough.

@@ -1,29 +1,29 @@
 //! Builds a store from changes in their order: from a member's [snapshot](crate::store::snapshot), or from
 //! [`Contents`] that come from elsewhere.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use quorate_base::LogId;
 use quorate_proto::quoratepb::AuthState;
-use redb::WriteTransaction;
 
 use crate::auth::Auth;
 use crate::codec::DecodeError;
+use crate::options::Options;
 use crate::store::chain::Place;
-use crate::store::file::{File, begin, engine};
+use crate::store::file::{COMMIT_BYTES, File, engine};
 use crate::store::meta::{Flushed, Meta};
 use crate::store::row::{Attached, Change, Changes, Keys, Latest, LeaseRow, Leases, Row, Version};
+use crate::store::table::Table;
+use crate::store::table_writer::TableWriter;
+use crate::store::view::{Layers, View};
 use crate::store::wire;
-use crate::store::writer::Writer;
 use crate::types::{Alarm, Event, EventKind, Lease};
 
-/// Rows are committed after this many bytes.
-const COMMIT_BYTES: i64 = 32 << 20;
-/// They are also committed after this many distinct keys, since each is remembered until the commit.
-const COMMIT_KEYS: usize = 100_000;
+/// Rows of `keys` wait over several commits until they take this much, so that more of them share a page.
+const KEYS_BYTES: usize = 8 << 20;
 
 /// What a store holds besides its keys.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -63,160 +63,165 @@ impl Contents {
 /// Writes contents into an empty store. `events` are its changes, in order. Returns the state of the store.
 pub(crate) fn build(
     file: &File,
+    options: &Options,
     contents: &Contents,
     events: &mut dyn Iterator<Item = io::Result<Event>>,
 ) -> io::Result<Flushed> {
-    let mut state = contents.flushed();
-    // The keys that have a lease at the end.
-    let mut leased = BTreeMap::new();
-    let mut events = events.peekable();
-    while events.peek().is_some() {
-        state.stored += in_transaction(file, |rows| {
-            while !rows.is_full()
-                && let Some(event) = events.next()
-            {
-                let event = event?;
-                match event.kv.lease {
-                    0 => leased.remove(&event.kv.key),
-                    lease => leased.insert(Bytes::copy_from_slice(&event.kv.key), lease),
-                };
-                rows.add_change(&event)?;
-            }
-            Ok(())
-        })?;
+    let mut builder = Builder::new(file, options)?;
+    for event in events {
+        builder.add_event(event?)?;
+        builder.commit_if_due()?;
     }
-    state.stored += in_transaction(file, |rows| {
-        for lease in &contents.leases {
-            let (ttl, grant) = (lease.ttl, lease.grant);
-            rows.leases
-                .set::<Leases>(&lease.id, Some(&LeaseRow::new(ttl, grant)))?;
-        }
-        for (key, lease) in leased {
-            rows.attached.set::<Attached>(&(lease, key), Some(&()))?;
-        }
-        Ok(())
-    })?;
-    Ok(state)
+    for lease in &contents.leases {
+        let row = LeaseRow::new(lease.ttl, lease.grant);
+        builder.rows.put::<Leases>(lease.id, row);
+        builder.commit_if_due()?;
+    }
+    builder.finish(contents.flushed())
 }
 
-/// Writes rows in a transaction of their own. Returns the bytes gained.
-fn in_transaction(
-    file: &File,
-    write: impl FnOnce(&mut StoreWriter<'_>) -> io::Result<()>,
-) -> io::Result<i64> {
-    let txn = begin(&file.db)?;
-    let mut rows = StoreWriter::open(&txn)?;
-    write(&mut rows)?;
-    let gained = rows.finish()?;
-    txn.commit().map_err(engine)?;
-    file.ensure_written(None)?;
-    Ok(gained)
+/// Fills an empty store in the way of a series of flushes. It derives the table `keys` from the changes.
+pub(crate) struct Builder<'a> {
+    file: &'a File,
+    options: Options,
+    /// What is committed. It has no compacted revision, so every row is written.
+    state: Flushed,
+    /// `None` after an error.
+    view: Option<View>,
+    /// The uncommitted rows of `keys`, and those of the other tables.
+    keys: Table,
+    rows: Table,
+    /// The bytes of the keys in `rows`, which a table expects to share with its own rows of `keys`.
+    key_bytes: usize,
 }
 
-/// Writes the rows of one transaction. It derives the table `keys` from the changes, collects its rows, and
-/// writes them in order.
-pub(crate) struct StoreWriter<'txn> {
-    keys: Writer<'txn>,
-    changes: Writer<'txn>,
-    leases: Writer<'txn>,
-    attached: Writer<'txn>,
-    latest: BTreeMap<Bytes, Latest>,
-    bytes: Vec<u8>,
-    /// Bytes of the rows received.
-    gained: i64,
-}
-
-impl<'txn> StoreWriter<'txn> {
-    pub(crate) fn open(txn: &'txn WriteTransaction) -> io::Result<StoreWriter<'txn>> {
-        Ok(StoreWriter {
-            keys: Writer::open::<Keys>(txn)?,
-            changes: Writer::open::<Changes>(txn)?,
-            leases: Writer::open::<Leases>(txn)?,
-            attached: Writer::open::<Attached>(txn)?,
-            latest: BTreeMap::new(),
-            bytes: Vec::new(),
-            gained: 0,
+impl<'a> Builder<'a> {
+    pub(crate) fn new(file: &'a File, options: &Options) -> io::Result<Builder<'a>> {
+        let state = Flushed::default();
+        // No client waits for the log of a member whose store is being built.
+        file.backend.sync_rarely();
+        Ok(Builder {
+            file,
+            options: Options {
+                recent_share: 1,
+                ..options.clone()
+            },
+            view: Some(View::new(file, &state)?),
+            state,
+            keys: Table::default(),
+            rows: Table::default(),
+            key_bytes: 0,
         })
     }
 
-    /// Whether it is time to commit.
-    pub(crate) fn is_full(&self) -> bool {
-        self.gained >= COMMIT_BYTES || self.latest.len() >= COMMIT_KEYS
-    }
-
-    /// Adds a received row.
+    /// Adds a row of a snapshot.
     pub(crate) fn add_row(&mut self, tag: u8, key: &[u8], value: &[u8]) -> io::Result<()> {
         match tag {
-            wire::EVENTS => self.add_event(key, value)?,
-            wire::LEASES => put_as_is::<Leases>(&mut self.leases, key, value)?,
-            wire::ATTACHED => put_as_is::<Attached>(&mut self.attached, key, value)?,
+            wire::EVENTS => {
+                let (place, key, put) = wire::get_event(key, value).map_err(undecodable)?;
+                self.add_change(place, key, put)?;
+            }
+            wire::LEASES => self.add_as_is::<Leases>(key, value)?,
+            wire::ATTACHED => self.add_as_is::<Attached>(key, value)?,
             // Only the first release sends these rows. They repeat what the events say.
-            _ => return Ok(()),
+            _ => {}
         }
-        self.gained += (key.len() + value.len()) as i64;
+        self.commit_if_due()
+    }
+
+    fn add_as_is<R: Row>(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        let key = R::get_key(key).map_err(undecodable)?;
+        self.rows.put::<R>(key, R::get_value(value).map_err(undecodable)?);
         Ok(())
     }
 
-    fn add_event(&mut self, at: &[u8], value: &[u8]) -> io::Result<()> {
-        let (place, key, put) = wire::get_event(at, value).map_err(undecodable)?;
-        self.add(at, place, key, put)
-    }
-
-    fn add_change(&mut self, event: &Event) -> io::Result<()> {
-        let kv = &event.kv;
+    /// Adds a change, and derives the rows of `attached` from it too.
+    fn add_event(&mut self, Event { kind, sub, kv, .. }: Event) -> io::Result<()> {
         // The row format has no encoding for such a put, so the store could not be read.
-        if event.kind == EventKind::Put && kv.create_revision <= 0 {
+        if kind == EventKind::Put && kv.create_revision <= 0 {
             return Err(invalid(&format!(
                 "the put at revision {} has no create revision",
                 kv.mod_revision
             )));
         }
-        let put = (event.kind == EventKind::Put).then(|| Version {
+        // The event's key and value may be slices of a large buffer.
+        let key = Bytes::copy_from_slice(&kv.key);
+        let put = (kind == EventKind::Put).then(|| Version {
             create: kv.create_revision,
             modified: kv.mod_revision,
             version: kv.version,
             lease: kv.lease,
-            value: kv.value.clone(),
+            value: Bytes::copy_from_slice(&kv.value),
         });
-        let place = (kv.mod_revision, event.sub);
-        let mut at = Vec::with_capacity(12);
-        Changes::put_key(&place, &mut at);
-        self.gained += (at.len() + kv.key.len() + kv.value.len()) as i64;
-        self.add(&at, place, kv.key.clone(), put)
+        let lease = put.as_ref().map_or(0, |put| put.lease);
+        let lease_before = self.add_change((kv.mod_revision, sub), key.clone(), put)?;
+        self.rows.attach(&key, lease_before, lease);
+        Ok(())
     }
 
-    /// Adds a change, whose encoded place is `at`.
-    fn add(&mut self, at: &[u8], place: Place, key: Bytes, put: Option<Version>) -> io::Result<()> {
-        let latest = match self.latest.remove(&key) {
-            None => self.keys.get::<Keys>(&key)?,
-            latest => latest,
+    /// Returns the lease that the key had before.
+    fn add_change(&mut self, place: Place, key: Bytes, put: Option<Version>) -> io::Result<i64> {
+        let layers = Layers {
+            active: &self.keys,
+            frozen: None,
+            view: self.view.as_ref().expect("a builder is not used after an error"),
         };
+        let latest = layers.get::<Keys>(&key)?;
         if latest.as_ref().is_some_and(|latest| latest.at >= place) {
             return Err(invalid("its changes are out of order"));
         }
+        let lease_before = latest.as_ref().map_or(0, |latest| latest.lease);
         let (chain, links) = Latest::follow(latest, place);
-        // The received key shares its buffer with the value, and would keep that in memory.
-        let kept = Bytes::copy_from_slice(&key);
-        self.latest.insert(kept, Latest::of(place, put.as_ref(), chain));
-        self.bytes.clear();
-        Changes::put_value(&Change { key, put, links }, &mut self.bytes);
-        self.changes.put_raw(at, &self.bytes)
+        self.key_bytes += key.len();
+        self.keys
+            .put::<Keys>(key.clone(), Latest::of(place, put.as_ref(), chain));
+        self.rows.put::<Changes>(place, Change { key, put, links });
+        Ok(lease_before)
     }
 
-    /// Writes the collected rows of `keys`. Returns the bytes that all tables gained.
-    pub(crate) fn finish(mut self) -> io::Result<i64> {
-        for (key, latest) in &self.latest {
-            self.keys.set::<Keys>(key, Some(latest))?;
+    fn commit_if_due(&mut self) -> io::Result<()> {
+        if self.rows.bytes() + self.key_bytes >= COMMIT_BYTES {
+            self.commit(false)?;
         }
-        Ok(self.keys.gained + self.changes.gained + self.leases.gained + self.attached.gained)
+        Ok(())
     }
-}
 
-/// Writes a received row unchanged if it decodes.
-fn put_as_is<R: Row>(table: &mut Writer<'_>, key: &[u8], value: &[u8]) -> io::Result<()> {
-    R::get_key(key).map_err(undecodable)?;
-    R::get_value(value).map_err(undecodable)?;
-    table.put_raw(key, value)
+    fn commit(&mut self, is_last: bool) -> io::Result<()> {
+        // An open view would keep redb from reusing the pages that this transaction replaces.
+        self.view = None;
+        // A crash discards the file, so the commit need not prepare for one.
+        let txn = self.file.db.begin_write().map_err(engine)?;
+        let mut writer = TableWriter {
+            txn: &txn,
+            copy: None,
+            options: &self.options,
+            horizons: self.state.meta.horizons(),
+            state: &mut self.state,
+            inserted: &AtomicU64::new(0),
+            left_out: 0,
+        };
+        writer.write_all_but_keys(&std::mem::take(&mut self.rows))?;
+        self.key_bytes = 0;
+        if is_last {
+            writer.write_keys_at_once(&self.keys.keys)?;
+        } else if self.keys.bytes() >= KEYS_BYTES {
+            writer.write_keys(&std::mem::take(&mut self.keys).keys)?;
+        }
+        txn.commit().map_err(engine)?;
+        self.file.ensure_written(None)?;
+        self.view = Some(View::new(self.file, &self.state)?);
+        Ok(())
+    }
+
+    /// Writes the remaining rows. Returns `state` with what it has to say about them.
+    pub(crate) fn finish(mut self, state: Flushed) -> io::Result<Flushed> {
+        self.commit(true)?;
+        Ok(Flushed {
+            stored: self.state.stored,
+            extended: self.state.extended,
+            ..state
+        })
+    }
 }
 
 pub(crate) fn undecodable(error: DecodeError) -> io::Error {

@@ -81,6 +81,17 @@ impl Links {
 }
 
 impl Chain {
+    /// Whether the chain has a single change.
+    pub(crate) fn is_single(&self) -> bool {
+        self.number == 1
+    }
+
+    /// The same for the encoded chain with which `bytes` begin.
+    #[inline]
+    pub(crate) fn encodes_single(bytes: &[u8]) -> bool {
+        bytes.first() == Some(&1)
+    }
+
     /// Adds the change at `place`, which follows the one at `before` if the chain is not empty. Returns the
     /// new change's links.
     pub(crate) fn add(&mut self, before: Option<Place>, place: Place) -> Links {

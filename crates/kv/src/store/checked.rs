@@ -52,8 +52,6 @@ pub(crate) struct ChecksummedFile {
     generation: u64,
     /// The file is new, and redb has not written its header yet.
     no_header: AtomicBool,
-    /// Reads bypass the operating system's cache.
-    is_uncached: bool,
     groups: RwLock<BTreeMap<u64, Group>>,
     damage: FirstDamage,
 }
@@ -131,17 +129,8 @@ impl ChecksummedFile {
             file,
             generation: 0,
             no_header: AtomicBool::new(false),
-            is_uncached: false,
             groups: RwLock::default(),
             damage: FirstDamage::default(),
-        }
-    }
-
-    /// The same file, read from the disk instead of the operating system's cache where that is possible.
-    pub(crate) fn uncached(self) -> ChecksummedFile {
-        ChecksummedFile {
-            is_uncached: true,
-            ..self
         }
     }
 
@@ -175,12 +164,6 @@ impl ChecksummedFile {
     /// Reads without verification. An early end of the file is damage, and so is an unreadable sector.
     fn read(&self, at: u64, out: &mut [u8]) -> io::Result<()> {
         let bytes = at..at + out.len() as u64;
-        if self.is_uncached {
-            // If this fails, the cached copy is verified, as by any other read.
-            let _ = self
-                .file
-                .drop_cache(at, (out.len() as u64).next_multiple_of(BLOCK));
-        }
         self.file.read_at(at, out).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => self.damaged(bytes, "unexpected end of file"),
             _ if error.raw_os_error() == Some(EIO) => self.damaged(bytes, &error.to_string()),

@@ -2,17 +2,21 @@
 
 use std::io;
 
+use bytes::Bytes;
 use redb::{ReadableTable, ReadableTableMetadata, WriteTransaction};
 
 use crate::codec::Reader;
 use crate::keyspace::Keyspace;
-use crate::store::chain::Place;
+use crate::store::chain::{Links, Place};
 use crate::store::file::engine;
-use crate::store::meta::Flushed;
+use crate::store::meta::{Flushed, Unfinished};
 use crate::store::pieces::{self, Pieces};
 use crate::store::rewrite::CopyTxn;
 use crate::store::row::{Change, Changes, Keys, Row};
 use crate::store::writer::Writer;
+
+/// What a change counts besides the bytes of its row.
+const ROW_COST: usize = 128;
 
 /// Compacts the next revisions of a keyspace physically; `None` is etcd's.
 ///
@@ -24,13 +28,15 @@ use crate::store::writer::Writer;
 /// What they superseded is removed together with what the revision before superseded. With `all` this removes
 /// it even if compaction has passed that revision, since an earlier release has left it.
 ///
+/// A revision may have millions of changes, so this stops once those that it has read have `max_bytes`.
+///
 /// Returns how many changes it removed.
 pub(super) fn compact(
     txn: &WriteTransaction,
     copy: Option<&CopyTxn<'_>>,
     after: &mut Flushed,
     keyspace: Option<Keyspace>,
-    revisions: i64,
+    (revisions, max_bytes): (i64, usize),
     all: bool,
 ) -> io::Result<u64> {
     let (done, last) = (after.progress(keyspace), after.compaction_target(keyspace));
@@ -46,7 +52,12 @@ pub(super) fn compact(
     let mut garbage = Vec::new();
     let mut deleted = Vec::new();
     let (mut from, mut to) = (Vec::new(), Vec::new());
-    Changes::put_key(&(done + 1, 0), &mut from);
+    // A pass over the compacted revision has left the deletions, which a later compaction must come back to.
+    let unfinished = after.unfinished[Flushed::slot(keyspace)].take();
+    let resumed = unfinished.filter(|stop| stop.target == last || stop.next.0 <= stop.target);
+    let first = resumed.map_or((0, 0), |stop| stop.next).max((done + 1, 0));
+    let (mut bytes, mut stopped) = (0, None);
+    Changes::put_key(&first.min((through + 1, 0)), &mut from);
     Changes::put_key(&(through + 1, 0), &mut to);
     for row in changes
         .table
@@ -54,39 +65,51 @@ pub(super) fn compact(
         .map_err(engine)?
     {
         let (at, change) = row.map_err(engine)?;
-        let key = Reader(change.value()).slice("key").map_err(io::Error::other)?;
+        let at = Changes::get_key(at.value()).map_err(io::Error::other)?;
+        if bytes > max_bytes {
+            stopped = Some(at);
+            break;
+        }
+        bytes += ROW_COST + change.value().len();
+        let mut row = Reader(change.value());
+        let key = row.slice("key").map_err(io::Error::other)?;
         if horizons.owner(key) != keyspace {
             continue;
         }
-        let at = Changes::get_key(at.value()).map_err(io::Error::other)?;
-        let change = Changes::get_value(change.value()).map_err(io::Error::other)?;
-        garbage.extend(change.links.before.filter(|before| before.0 <= target));
-        if change.put.is_none() && at.0 <= target {
+        let links = Links::get(&mut row).map_err(io::Error::other)?;
+        garbage.extend(links.before.filter(|before| before.0 <= target));
+        // The row of a deletion ends after its links.
+        if row.0.is_empty() && at.0 <= target {
             garbage.push(at);
-            deleted.push((change.key, at));
+            deleted.push((Bytes::copy_from_slice(key), at));
         }
     }
     // Deletes in table order are faster. An earlier compaction may have removed a change already, and two
     // changes may name the same one.
     garbage.sort_unstable();
+    garbage.dedup();
     let mut long = Writer::with_copy::<Pieces>(txn, copy)?;
-    let none_is_long = long.table.is_empty().map_err(engine)?;
-    for at in garbage {
-        if !none_is_long {
-            remove_pieces(&changes, &mut long, &at)?;
-        }
-        changes.set::<Changes>(&at, None)?;
+    if !long.table.is_empty().map_err(engine)? {
+        garbage
+            .iter()
+            .try_for_each(|at| remove_pieces(&changes, &mut long, at))?;
     }
+    changes.change::<Changes>(garbage.iter().map(|at| (at, None)))?;
     deleted.sort_unstable();
-    for (key, at) in deleted {
-        if keys.get::<Keys>(&key)?.is_some_and(|latest| latest.at == at) {
-            keys.set::<Keys>(&key, None)?;
+    let mut tombstones = Vec::new();
+    for (key, at) in &deleted {
+        if keys.get::<Keys>(key)?.is_some_and(|latest| latest.at == *at) {
+            tombstones.push(key);
         }
     }
+    keys.change::<Keys>(tombstones.into_iter().map(|key| (key, None)))?;
     after.stored += keys.gained + changes.gained + long.gained;
+    after.unfinished[Flushed::slot(keyspace)] = stopped.map(|next| Unfinished { next, target: last });
+    // Reaching `last` would mean that the pass over the compacted revision is complete too.
+    let reached = stopped.map_or(target, |next| (next.0.min(last) - 1).max(done));
     match keyspace {
-        Some(keyspace) => after.swept[keyspace as usize] = target,
-        None => after.physically_compacted = target,
+        Some(keyspace) => after.swept[keyspace as usize] = reached,
+        None => after.physically_compacted = reached,
     }
     Ok(changes.removed)
 }

@@ -30,6 +30,10 @@ pub(crate) const NEW_FILE: &str = "store.new";
 /// The maximum cache of an unfinished store. The current store keeps its own cache meanwhile.
 const BUILD_CACHE_BYTES: usize = 24 << 20;
 
+/// An unfinished store commits after this many bytes. redb would write the pages of a larger transaction twice, since
+/// they do not fit in its cache.
+pub(crate) const COMMIT_BYTES: usize = BUILD_CACHE_BYTES / 4;
+
 /// It holds all pages of an ordinary flush.
 const MAX_WRITE_BUFFER: usize = 12 << 20;
 

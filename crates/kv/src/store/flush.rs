@@ -2,34 +2,26 @@
 //! one, removes a portion of compacted history, and records the applied entry. It runs as a background job,
 //! so `apply` does not wait for it.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 use quorate_base::Index;
-use redb::{Database, ReadableTableMetadata, WriteTransaction};
+use redb::Database;
 
-use crate::codec::put_bytes;
 use crate::options::Options;
 use crate::store::backend::Backend;
-use crate::store::chain::{Links, Place};
 use crate::store::compaction::compact;
-use crate::store::file::{File, begin, commit, engine};
+use crate::store::file::{File, begin, commit};
 use crate::store::lock::lock;
 use crate::store::meta::{Flushed, Meta};
-use crate::store::pieces::{self, Pieces};
-use crate::store::recent::{self, Parts, Rows};
 use crate::store::reserve::Reserve;
-use crate::store::rewrite::{self, CopyTxn, Rewrite, SharedRewrite};
-use crate::store::row::{Attached, Changes, Keys, Layer, Leases, Row};
+use crate::store::rewrite::{self, Rewrite, SharedRewrite};
 use crate::store::table::Table;
+use crate::store::table_writer::TableWriter;
+use crate::store::view::View;
 use crate::store::write_errors::RecordingDisk;
-use crate::store::writer::Writer;
-
-/// Rows of `changes` are handed to redb in batches of about this size.
-const BATCH_BYTES: usize = 256 << 10;
 
 /// A table that takes no more writes, and the state after them.
 #[derive(Debug)]
@@ -42,8 +34,6 @@ pub(crate) struct Frozen {
     expected: u64,
     /// Bytes of the table that the running job has inserted into redb. redb writes most of them at the end.
     inserted: AtomicU64,
-    /// How many changes a compaction made garbage before the job wrote them. The job leaves them out.
-    left_out: AtomicU64,
 }
 
 impl Frozen {
@@ -53,7 +43,6 @@ impl Frozen {
             written_before,
             expected: (table.bytes() as u64 * amplification / 100).max(1),
             inserted: AtomicU64::new(0),
-            left_out: AtomicU64::new(0),
             table,
             meta,
         }
@@ -156,13 +145,13 @@ impl Shared {
 
 /// The work of one job.
 pub(crate) struct Flush {
+    /// What is on disk before the job.
+    pub(crate) view: Arc<View>,
     pub(crate) db: Arc<Database>,
     pub(crate) backend: Backend,
     pub(crate) shared: Arc<Shared>,
     pub(crate) frozen: Option<Arc<Frozen>>,
     pub(crate) before: Flushed,
-    /// How many revisions to compact physically at most.
-    pub(crate) compact_chunk: i64,
     pub(crate) disk: RecordingDisk,
     pub(crate) options: Options,
     /// The rewrite under way.
@@ -247,19 +236,33 @@ impl Flush {
             _ => None,
         };
         let mut after = self.before.clone();
+        let mut removed = 0;
         if let Some(frozen) = &self.frozen {
             let rows = frozen.table.changes.len().max(1);
-            self.backend.expect_rows_of(frozen.table.bytes() / rows);
-            after.stored += write_table(&txn, copy.as_ref(), frozen, &mut after.extended)?;
-            after.stored += write_keys(&txn, copy.as_ref(), &frozen.table.keys, &mut after, &self.options)?;
+            self.backend.expect_rows_of(frozen.table.own_bytes() / rows);
+            // This counts the bytes of one transaction.
+            frozen.inserted.store(0, Ordering::Relaxed);
+            let mut writer = TableWriter {
+                txn: &txn,
+                copy: copy.as_ref(),
+                options: &self.options,
+                state: &mut after,
+                horizons: frozen.meta.horizons(),
+                inserted: &frozen.inserted,
+                left_out: 0,
+            };
+            writer.write_table(&frozen.table, &self.view)?;
+            removed = writer.left_out;
             after.meta = frozen.meta.clone();
         }
-        let mut removed = 0;
+        // Compaction reads more than the flush has written, so that it keeps up under any load.
+        let written = self.frozen.as_ref().map_or(0, |frozen| frozen.table.bytes());
+        let chunk = (
+            self.options.compact_chunk,
+            2 * self.options.flush_bytes.max(written),
+        );
         for keyspace in after.keyspaces() {
-            removed += compact(&txn, copy.as_ref(), &mut after, keyspace, self.compact_chunk, all)?;
-        }
-        if let Some(frozen) = &self.frozen {
-            removed += frozen.left_out.load(Ordering::Relaxed);
+            removed += compact(&txn, copy.as_ref(), &mut after, keyspace, chunk, all)?;
         }
         commit(txn, &after)?;
         self.shared.compacted.fetch_add(removed, Ordering::Relaxed);
@@ -270,150 +273,4 @@ impl Flush {
         }
         Ok(after)
     }
-}
-
-/// Writes all rows of a frozen table but those of `keys`, in order. Returns the bytes gained.
-fn write_table(
-    txn: &WriteTransaction,
-    copy: Option<&CopyTxn<'_>>,
-    frozen: &Frozen,
-    extended: &mut bool,
-) -> io::Result<i64> {
-    let table = &frozen.table;
-    // This counts the bytes of one transaction.
-    frozen.inserted.store(0, Ordering::Relaxed);
-    Ok(write_changes(txn, copy, frozen, extended)?
-        + write_rows::<Leases>(txn, copy, table)?
-        + write_rows::<Attached>(txn, copy, table)?)
-}
-
-fn write_rows<R: Row>(txn: &WriteTransaction, copy: Option<&CopyTxn<'_>>, table: &Table) -> io::Result<i64> {
-    let mut writer = Writer::with_copy::<R>(txn, copy)?;
-    for (key, value) in R::layer(table) {
-        writer.set::<R>(key, value.as_ref())?;
-    }
-    Ok(writer.gained)
-}
-
-/// Writes rows of `keys`, or keeps them for later: see [`recent`](crate::store::recent). Returns the bytes
-/// gained.
-fn write_keys(
-    txn: &WriteTransaction,
-    copy: Option<&CopyTxn<'_>>,
-    new: &Layer<Keys>,
-    after: &mut Flushed,
-    options: &Options,
-) -> io::Result<i64> {
-    if new.is_empty() {
-        return Ok(0);
-    }
-    let mut keys = Writer::with_copy::<Keys>(txn, copy)?;
-    let rows = keys.table.len().map_err(engine)? as usize;
-    let max_rows = (rows / options.recent_share).max(options.recent_from.saturating_mul(2));
-    let worthwhile = rows >= options.recent_from && max_rows >= new.len();
-    if after.recent.is_empty() && !worthwhile {
-        keys.put_sorted(&Vec::from_iter(Rows(&recent::encode(new))))?;
-        return Ok(keys.gained);
-    }
-    // When it is not worthwhile any more, the rows that wait go to the table too.
-    let max_rows = if worthwhile { max_rows } else { 0 };
-    let step = after.recent.add(new, max_rows, options.recent_bytes);
-    let mut due = Vec::new();
-    for (key, value) in step.due() {
-        // Compaction may have passed a deletion before its row reached the table. Then the row is not needed.
-        let latest = Keys::get_value(value).map_err(io::Error::other)?;
-        let is_garbage =
-            latest.is_tombstone() && latest.at.0 <= after.progress(after.meta.horizons().owner(key));
-        if is_garbage {
-            keys.set_raw(key, None)?;
-        } else {
-            due.push((key, value));
-        }
-    }
-    // The sweep may have wrapped around.
-    due.chunk_by(|a, b| a.0 < b.0)
-        .try_for_each(|rows| keys.put_sorted(rows))?;
-    let mut parts = Writer::with_copy::<Parts>(txn, copy)?;
-    for (number, part) in &step.added {
-        parts.set_raw(&number.to_be_bytes(), Some(part))?;
-    }
-    for number in &step.removed {
-        parts.set_raw(&number.to_be_bytes(), None)?;
-    }
-    after.extended |= !step.added.is_empty();
-    after.recent = step.after;
-    Ok(keys.gained + parts.gained)
-}
-
-/// Writes the changes, except those that a compaction has made garbage already. On a full disk they might
-/// find no room, and then neither would the deletions after them. The change that superseded such a change
-/// links to the last one on disk, so that [`compact`] removes it.
-fn write_changes(
-    txn: &WriteTransaction,
-    copy: Option<&CopyTxn<'_>>,
-    frozen: &Frozen,
-    extended: &mut bool,
-) -> io::Result<i64> {
-    let (changes, horizons) = (Changes::layer(&frozen.table), frozen.meta.horizons());
-    let before = |place: &Place| changes.get(place)?.as_ref()?.links.before;
-    let superseded = changes
-        .range(..(horizons.newest() + 1, 0))
-        .filter_map(|(place, change)| {
-            let change = change.as_ref()?;
-            let compacted = horizons.of_key(&change.key);
-            change
-                .links
-                .before
-                .filter(|before| place.0 <= compacted && before.0 < compacted)
-        });
-    let garbage: BTreeSet<Place> = superseded.filter(|place| changes.contains_key(place)).collect();
-    frozen.left_out.store(garbage.len() as u64, Ordering::Relaxed);
-    let mut writer = Writer::with_copy::<Changes>(txn, copy)?;
-    let mut long = Writer::with_copy::<Pieces>(txn, copy)?;
-    let (mut key, mut row) = (Vec::new(), Vec::new());
-    let (mut batch, mut batch_pieces, mut batch_bytes) = (Vec::new(), Vec::new(), 0);
-    let mut live = changes
-        .iter()
-        .filter(|(place, _)| !garbage.contains(place))
-        .peekable();
-    while let Some((place, change)) = live.next() {
-        let mut last = before(place);
-        while let Some(skipped) = last.filter(|place| garbage.contains(place)) {
-            last = before(&skipped);
-        }
-        let change = change
-            .as_ref()
-            .expect("only a compaction removes rows of `changes`");
-        let relinked = (change.links.before != last).then(|| Links::to(last));
-        let value = change.put.as_ref().map_or(&[][..], |version| &version.value);
-        let (pieces, rest) = pieces::cut(value);
-        for (number, piece) in (0..).zip(&pieces) {
-            key.clear();
-            pieces::put_key(place, number, &mut key);
-            batch_pieces.push((key.clone(), *piece));
-            *extended = true;
-        }
-        key.clear();
-        row.clear();
-        Changes::put_key(place, &mut key);
-        change.put_with(
-            &mut row,
-            relinked.as_ref().unwrap_or(&change.links),
-            pieces.len() as u32,
-            rest,
-        );
-        put_bytes(&mut batch, &key);
-        put_bytes(&mut batch, &row);
-        batch_bytes += value.len() - rest.len() + row.len();
-        if batch_bytes >= BATCH_BYTES || live.peek().is_none() {
-            long.put_sorted(&batch_pieces)?;
-            writer.put_sorted(&Vec::from_iter(Rows(&batch)))?;
-            frozen
-                .inserted
-                .fetch_add(std::mem::take(&mut batch_bytes) as u64, Ordering::Relaxed);
-            batch_pieces.clear();
-            batch.clear();
-        }
-    }
-    Ok(writer.gained + long.gained)
 }

@@ -10,6 +10,7 @@ use crate::auth::Auth;
 use crate::codec::{DecodeError, Reader, put_bytes, put_int, put_varint};
 use crate::keyspace::horizons::Horizon;
 use crate::keyspace::{Horizons, Keyspace};
+use crate::store::chain::Place;
 use crate::store::recent::Recent;
 use crate::store::row::Definition;
 use crate::types::{Alarm, AlarmKind};
@@ -91,6 +92,9 @@ pub(crate) struct Flushed {
     pub(crate) physically_compacted: i64,
     /// The same for each keyspace with a horizon of its own.
     pub(crate) swept: [i64; 2],
+    /// Where physical compaction continues if it has stopped inside a revision: for etcd's keys, then for each other
+    /// keyspace. This is not stored, so after a restart it begins that revision again.
+    pub(crate) unfinished: [Option<Unfinished>; 3],
     /// Bytes of keys and values in all tables.
     pub(crate) stored: i64,
     /// Whether there ever were rows in the table `recent` or `pieces`.
@@ -99,7 +103,28 @@ pub(crate) struct Flushed {
     pub(crate) recent: Recent,
 }
 
+/// A revision that physical compaction has begun.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Unfinished {
+    /// The first change that it has not looked at.
+    pub(crate) next: Place,
+    /// The [target](Flushed::compaction_target) at that time.
+    pub(crate) target: i64,
+}
+
 impl Flushed {
+    /// The index of a keyspace in [`unfinished`](Flushed::unfinished).
+    pub(crate) fn slot(keyspace: Option<Keyspace>) -> usize {
+        keyspace.map_or(0, |keyspace| keyspace as usize + 1)
+    }
+
+    /// Whether physical compaction has removed the deletion at this place.
+    pub(crate) fn has_compacted(&self, keyspace: Option<Keyspace>, deletion: Place) -> bool {
+        deletion.0 <= self.progress(keyspace)
+            || self.unfinished[Flushed::slot(keyspace)]
+                .is_some_and(|stop| deletion < stop.next && deletion.0 <= stop.target)
+    }
+
     /// The last revision for which physical compaction may run now. Clients may still watch the changes *at*
     /// the compacted revision, so these stay until the next compaction.
     pub(crate) fn compaction_target(&self, keyspace: Option<Keyspace>) -> i64 {
@@ -212,6 +237,7 @@ impl Flushed {
             extended: value == Format::ExtendedStore as u64,
             recent: Recent::default(),
             swept: [0; 2],
+            unfinished: [None; 3],
         })
     }
 }

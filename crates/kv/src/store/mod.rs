@@ -3,8 +3,8 @@
 //!
 //! | | |
 //! | --- | --- |
-//! | rows | their definition in [`row`], [`table`] in memory, [`view`] of the disk, [`recent`] ones on their way to the table `keys`, long values in [`pieces`], [`chain`] of a key's changes, counts of keys in [`spans`], [`meta`] about the whole |
-//! | writing | [`flush`] of a table through a [`writer`], [`compaction`] of history, [`rewrite`] of the whole file, [`snapshot`] and its rows on the [`wire`] |
+//! | rows | their definition in [`row`], [`table`] in memory, a [`bulk_delete`] in it, [`view`] of the disk, [`recent`] ones on their way to the table `keys`, long values in [`pieces`], [`chain`] of a key's changes, counts of keys in [`spans`], [`meta`] about the whole |
+//! | writing | [`flush`] of a table through a [`table_writer`] and a [`writer`], [`compaction`] of history, [`rewrite`] of the whole file, [`snapshot`] and its rows on the [`wire`] |
 //! | the file | [`file`], redb's [`buffered`] [`backend`], [`checked`] blocks and their [`layout`], [`reserve`] of disk space, [`write_errors`] |
 //! | damage | [`scrub`], [`rebuild`] and its [`placeholder`], [`damage_marker`], the rows that are still [`readable`] |
 
@@ -12,6 +12,7 @@ pub(crate) mod backend;
 
 mod buffered;
 pub(crate) mod build;
+pub(crate) mod bulk_delete;
 pub(crate) mod chain;
 pub(crate) mod checked;
 mod compaction;
@@ -33,6 +34,7 @@ pub(crate) mod scrub;
 pub(crate) mod snapshot;
 mod spans;
 pub(crate) mod table;
+mod table_writer;
 pub(crate) mod view;
 pub(crate) mod wire;
 mod write_errors;
@@ -372,8 +374,9 @@ impl Store {
         let unflushed = *meta != self.flushed.meta;
         let held_back = !retry && unflushed && !self.has_room_for(meta);
         if !retry {
-            let full =
-                self.active.bytes() >= self.options.flush_bytes || self.log_bytes >= self.options.log_bytes;
+            let full = self.active.bytes() >= self.options.flush_bytes
+                || self.active.bulk_delete.is_some()
+                || self.log_bytes >= self.options.log_bytes;
             // A rewrite must contain every compaction that came before its request.
             let due = self
                 .rewrite
@@ -392,12 +395,12 @@ impl Store {
         }
         self.running = true;
         let flush = Flush {
+            view: self.view.clone(),
             db: self.file.db.clone(),
             backend: self.file.backend.clone(),
             shared: self.shared.clone(),
             frozen: self.frozen.clone(),
             before: self.flushed.clone(),
-            compact_chunk: self.options.compact_chunk,
             disk: self.disk.clone(),
             options: self.options.clone(),
             rewrite: self.rewrite.clone(),
@@ -445,7 +448,7 @@ impl Store {
         !self.space_low()
             || self.log_is_out_of_room
             || meta.has_compacted_since(&self.flushed.meta)
-            || self.reserve.suffices(self.active.bytes() as u64)
+            || self.reserve.suffices(self.active.row_bytes())
     }
 
     /// Takes the result of a finished job. The view then shows what the job wrote, and the frozen table is
@@ -492,9 +495,11 @@ impl Store {
     /// The frozen table is on disk. `file` is the new file if a rewrite has ended.
     fn finish_flush(&mut self, file: Option<File>, flushed: Flushed) -> io::Result<()> {
         (self.running, self.waits_for_room) = (false, false);
-        // A small table says little about the next large one.
-        let is_large = |frozen: &&Arc<Frozen>| frozen.table.bytes() >= self.options.flush_bytes / 2;
-        if let Some(frozen) = self.frozen.as_ref().filter(is_large) {
+        // A small table, or one with a bulk delete, says little about the next large one.
+        let is_typical = |frozen: &&Arc<Frozen>| {
+            frozen.table.bytes() >= self.options.flush_bytes / 2 && frozen.table.bulk_delete.is_none()
+        };
+        if let Some(frozen) = self.frozen.as_ref().filter(is_typical) {
             self.amplification = frozen.amplification(self.file.backend.written());
         }
         self.views.retain(|view| view.strong_count() > 0);

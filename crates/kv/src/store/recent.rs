@@ -207,6 +207,20 @@ impl Recent {
         Rows(&rows.bytes[from..to])
     }
 
+    /// Makes all rows due.
+    pub(crate) fn drain(&self) -> Step {
+        self.all_due(self.0.rows.bytes.clone())
+    }
+
+    fn all_due(&self, due: Vec<u8>) -> Step {
+        Step {
+            after: Recent::default(),
+            due,
+            added: Vec::new(),
+            removed: self.0.parts.iter().map(|part| part.number).collect(),
+        }
+    }
+
     /// Adds the rows of a flush. Afterwards there are at most `max_rows` with `max_bytes`, as far as
     /// [`MAX_SWEEP_FACTOR`] allows.
     pub(crate) fn add(&self, new: &Layer<Keys>, max_rows: usize, max_bytes: usize) -> Step {
@@ -240,12 +254,7 @@ impl Recent {
             },
         };
         if left == 0 {
-            return Step {
-                after: Recent::default(),
-                due: all,
-                added: Vec::new(),
-                removed: parts.iter().map(|part| part.number).collect(),
-            };
+            return self.all_due(all);
         }
         let (tail, head) = (
             (start + swept).min(all.len()),

@@ -13,12 +13,14 @@ use quorate_base::Disk;
 use quorate_base::disk::is_full;
 use redb::{Database, ReadableDatabase, WriteTransaction};
 
+use crate::codec::put_bytes;
 use crate::options::Options;
-use crate::store::file::{DiskTable, File, NEW_FILE, engine, open_if_there, remove_if_there};
+use crate::store::file::{COMMIT_BYTES, DiskTable, File, NEW_FILE, engine, open_if_there, remove_if_there};
 use crate::store::lock::lock;
 use crate::store::meta::Flushed;
 use crate::store::reserve::Reserve;
 use crate::store::row::{OnDisk, TABLES};
+use crate::store::writer::{BATCH_BYTES, Writer};
 
 /// A step copies this many times the bytes of the flush beside it, or of `Options::flush_bytes` if that is
 /// more. So the copy ends under any load.
@@ -91,6 +93,16 @@ impl Copy {
 
     /// Copies about `max_bytes` more bytes from `store`. Returns whether the copy is complete.
     fn step(&mut self, store: &Database, max_bytes: usize) -> io::Result<bool> {
+        let commits = max_bytes.div_ceil(COMMIT_BYTES);
+        for _ in 0..commits {
+            if self.copy_and_commit(store, max_bytes / commits)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn copy_and_commit(&mut self, store: &Database, max_bytes: usize) -> io::Result<bool> {
         let from = store.begin_read().map_err(engine)?;
         let txn = self.file.db.begin_write().map_err(engine)?;
         let mut copied = 0;
@@ -101,24 +113,29 @@ impl Copy {
                 self.table += 1;
                 continue;
             };
-            let mut table = txn.open_table(*definition).map_err(engine)?;
+            let mut table = Writer::of(&txn, *definition)?;
             let after = match &self.copied_to {
                 Some(copied_to) => std::ops::Bound::Excluded(copied_to.as_slice()),
                 None => std::ops::Bound::Unbounded,
             };
-            let mut last = None;
+            let (mut last, mut batch) = (None, Vec::new());
             for row in rows
                 .range::<&[u8]>((after, std::ops::Bound::Unbounded))
                 .map_err(engine)?
             {
                 let (key, value) = row.map_err(engine)?;
-                table.insert(key.value(), value.value()).map_err(engine)?;
+                put_bytes(&mut batch, key.value());
+                put_bytes(&mut batch, value.value());
+                if batch.len() >= BATCH_BYTES {
+                    table.put_batch(&mut batch)?;
+                }
                 copied += key.value().len() + value.value().len();
                 if copied >= max_bytes {
                     last = Some(key.value().to_vec());
                     break;
                 }
             }
+            table.put_batch(&mut batch)?;
             if last.is_none() {
                 self.table += 1;
             }

@@ -16,6 +16,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::ops::Bound;
 
 use bytes::{BufMut, Bytes};
 use quorate_base::Index;
@@ -26,7 +27,7 @@ use crate::store::chain::{Chain, Links, Place, get_place, put_place};
 use crate::store::pieces::Pieces;
 use crate::store::recent::Parts;
 use crate::store::table::Table;
-use crate::store::view::{ReadError, View};
+use crate::store::view::{Bounds, Deleted, DerivedRows, ReadError, View};
 use crate::types::KeyValue;
 
 /// One table in memory. `None` marks a row as deleted that may exist in a lower layer.
@@ -72,6 +73,13 @@ pub(crate) trait Row: OnDisk {
     fn read_value(_: &Self::Key, bytes: &[u8], _: &View) -> Result<Self::Value, ReadError> {
         Self::get_value(bytes).map_err(ReadError::row::<Self>)
     }
+    /// The rows within the bounds after a bulk delete.
+    fn derive<'a>(
+        deleted: Deleted<'a>,
+        bounds: &Bounds<Self::Key>,
+    ) -> Result<DerivedRows<'a, Self>, ReadError>
+    where
+        Self: Sized;
     /// The memory that a row takes beyond its fixed part.
     fn weight(key: &Self::Key, value: Option<&Self::Value>) -> usize;
 
@@ -183,6 +191,8 @@ pub(crate) struct Summary {
     /// 0 if the key is deleted.
     pub version: i64,
     pub lease: i64,
+    /// Whether the key has no earlier change that a read can reach.
+    pub is_first: bool,
 }
 
 impl Summary {
@@ -204,6 +214,7 @@ impl Summary {
             create,
             version,
             lease,
+            is_first: Chain::encodes_single(input.0),
         })
     }
 }
@@ -215,6 +226,7 @@ impl From<&Latest> for Summary {
             create: latest.create,
             version: latest.version,
             lease: latest.lease,
+            is_first: latest.chain.is_single(),
         }
     }
 }
@@ -256,6 +268,7 @@ impl Row for Keys {
             create,
             version,
             lease,
+            ..
         } = Summary::get(&mut input)?;
         let chain = Chain::get(&mut input)?;
         input.end()?;
@@ -271,6 +284,10 @@ impl Row for Keys {
 
     fn weight(key: &Bytes, latest: Option<&Latest>) -> usize {
         key.len() + latest.map_or(0, |latest| latest.chain.weight())
+    }
+
+    fn derive<'a>(deleted: Deleted<'a>, bounds: &Bounds<Bytes>) -> Result<DerivedRows<'a, Self>, ReadError> {
+        deleted.keys(bounds)
     }
 
     fn layer(table: &Table) -> &Layer<Self> {
@@ -338,6 +355,10 @@ impl Row for Changes {
             let value = change.put.as_ref().map_or(0, |version| version.value.len());
             value + change.links.weight()
         })
+    }
+
+    fn derive<'a>(deleted: Deleted<'a>, bounds: &Bounds<Place>) -> Result<DerivedRows<'a, Self>, ReadError> {
+        deleted.changes(bounds)
     }
 
     fn layer(table: &Table) -> &Layer<Self> {
@@ -474,6 +495,10 @@ impl Row for Leases {
         0
     }
 
+    fn derive<'a>(deleted: Deleted<'a>, bounds: &Bounds<i64>) -> Result<DerivedRows<'a, Self>, ReadError> {
+        deleted.leases(bounds)
+    }
+
     fn layer(table: &Table) -> &Layer<Self> {
         &table.leases
     }
@@ -485,6 +510,17 @@ impl Row for Leases {
 
 /// Table `attached`: the keys of each lease.
 pub(crate) enum Attached {}
+
+impl Attached {
+    /// The bounds of a lease's rows, from the key `from` on.
+    pub(crate) fn bounds(lease: i64, from: Bytes) -> Bounds<(i64, Bytes)> {
+        let end = match lease.checked_add(1) {
+            Some(next) => Bound::Excluded((next, Bytes::new())),
+            None => Bound::Unbounded,
+        };
+        (Bound::Included((lease, from)), end)
+    }
+}
 
 impl OnDisk for Attached {
     const TABLE: Definition = TableDefinition::new("attached");
@@ -513,6 +549,13 @@ impl Row for Attached {
 
     fn weight(key: &(i64, Bytes), _: Option<&()>) -> usize {
         key.1.len()
+    }
+
+    fn derive<'a>(
+        deleted: Deleted<'a>,
+        bounds: &Bounds<(i64, Bytes)>,
+    ) -> Result<DerivedRows<'a, Self>, ReadError> {
+        deleted.attached(bounds)
     }
 
     fn layer(table: &Table) -> &Layer<Self> {

@@ -10,12 +10,13 @@ use std::io::{self, Read};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use quorate_base::{LogId, SnapshotReader};
 
 use crate::codec::put_varint;
-use crate::store::build::{StoreWriter, invalid, undecodable};
-use crate::store::file::{File, begin, engine};
+use crate::options::Options;
+use crate::store::build::{Builder, invalid, undecodable};
+use crate::store::file::File;
 use crate::store::flush::Frozen;
 use crate::store::meta::{Flushed, Format};
 use crate::store::row::{Attached, Changes, Leases, Row};
@@ -173,53 +174,46 @@ impl SnapshotReader for Stream {
 }
 
 /// Builds a store from a stream. Returns the state that it holds.
-pub(crate) fn receive(file: &File, at: LogId, source: &mut dyn Read) -> io::Result<Flushed> {
+pub(crate) fn receive(
+    file: &File,
+    options: &Options,
+    at: LogId,
+    source: &mut dyn Read,
+) -> io::Result<Flushed> {
     let mut input = Input {
         source: io::BufReader::with_capacity(STEP, source),
         crc: 0,
+        key: Vec::new(),
+        value: Vec::new(),
     };
     let mut magic = [0; MAGIC.len()];
     input.fill(&mut magic)?;
     if magic != MAGIC {
         return Err(invalid("not a snapshot, or an unsupported format version"));
     }
-    let (tag, _, state) = input.record()?;
-    if tag != STATE {
+    if input.record()? != STATE {
         return Err(invalid("the state record is missing"));
     }
-    let mut state = Flushed::decode(&state, &[Format::Snapshot]).map_err(undecodable)?;
+    let state = Flushed::decode(&input.value, &[Format::Snapshot]).map_err(undecodable)?;
     if state.meta.applied != at {
         return Err(invalid(&format!(
             "taken at entry {}, expected entry {at}",
             state.meta.applied
         )));
     }
+    let mut builder = Builder::new(file, options)?;
     let mut rows = 0u64;
     loop {
-        let txn = begin(&file.db)?;
-        let mut writer = StoreWriter::open(&txn)?;
-        let mut trailer = None;
-        while !writer.is_full() && trailer.is_none() {
-            let crc = input.crc;
-            let (tag, key, value) = input.record()?;
-            match tag {
-                wire::CURRENT..=wire::ATTACHED => {
-                    writer.add_row(tag, &key, &value)?;
-                    rows += 1;
-                }
-                END => trailer = Some((crc, key, value)),
-                other => return Err(invalid(&format!("unknown record {other}"))),
+        let crc = input.crc;
+        match input.record()? {
+            tag @ wire::CURRENT..=wire::ATTACHED => builder.add_row(tag, &input.key, &input.value)?,
+            END if input.key == rows.to_be_bytes() && input.value == crc.to_be_bytes() => {
+                return builder.finish(state);
             }
+            END => return Err(invalid("checksum mismatch")),
+            other => return Err(invalid(&format!("unknown record {other}"))),
         }
-        state.stored += writer.finish()?;
-        txn.commit().map_err(engine)?;
-        file.ensure_written(None)?;
-        if let Some((crc, key, value)) = trailer {
-            if key != rows.to_be_bytes() || value != crc.to_be_bytes() {
-                return Err(invalid("checksum mismatch"));
-            }
-            return Ok(state);
-        }
+        rows += 1;
     }
 }
 
@@ -227,6 +221,9 @@ pub(crate) fn receive(file: &File, at: LogId, source: &mut dyn Read) -> io::Resu
 struct Input<R> {
     source: R,
     crc: u32,
+    /// The fields of the last record.
+    key: Vec<u8>,
+    value: Vec<u8>,
 }
 
 impl<R: Read> Input<R> {
@@ -249,25 +246,23 @@ impl<R: Read> Input<R> {
         Err(invalid("a length is out of bounds"))
     }
 
-    fn record(&mut self) -> io::Result<(u8, Vec<u8>, Vec<u8>)> {
+    /// Reads the next record into `key` and `value`, and returns its tag.
+    fn record(&mut self) -> io::Result<u8> {
         let mut tag = [0];
         self.fill(&mut tag)?;
-        let (key, value) = (self.varint()?, self.varint()?);
-        Ok((tag[0], self.field(key)?, self.field(value)?))
-    }
-
-    /// Allocates only as bytes arrive, so that a damaged length takes no more memory than the stream has
-    /// bytes.
-    fn field(&mut self, len: u64) -> io::Result<Vec<u8>> {
-        if len > MAX_FIELD {
-            return Err(invalid("a length is out of bounds"));
+        let lengths = [self.varint()?, self.varint()?];
+        for (field, len) in [&mut self.key, &mut self.value].into_iter().zip(lengths) {
+            if len > MAX_FIELD {
+                return Err(invalid("a length is out of bounds"));
+            }
+            // The buffer grows only as bytes arrive, so a damaged length takes no more memory than the stream has
+            // bytes.
+            field.clear();
+            if (&mut self.source).take(len).read_to_end(field)? as u64 != len {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            self.crc = crc32c::crc32c_append(self.crc, field);
         }
-        let mut out = Vec::new();
-        let read = (&mut self.source).take(len).read_to_end(&mut out)?;
-        if read as u64 != len {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        self.crc = crc32c::crc32c_append(self.crc, out.as_slice().chunk());
-        Ok(out)
+        Ok(tag[0])
     }
 }

@@ -1,9 +1,13 @@
 //! The in-memory table: what is applied and not yet on disk. `apply` writes to the active table only. A job
 //! flushes the frozen one, which readers still need.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
-use crate::store::row::{Attached, Changes, Keys, Latest, Layer, Leases, Row};
+use crate::store::bulk_delete::BulkDelete;
+use crate::store::chain::Place;
+use crate::store::row::{Attached, Change, Changes, Keys, Latest, Layer, Leases, Row, Version};
 use crate::store::view::Bounds;
 
 /// A row takes this much memory beyond its bytes: map nodes, reference counts, fixed fields.
@@ -16,6 +20,9 @@ pub(crate) struct Table {
     pub(crate) changes: Layer<Changes>,
     pub(crate) leases: Layer<Leases>,
     pub(crate) attached: Layer<Attached>,
+    /// The last bulk delete. The rows above came after it, and it holds those before it.
+    pub(crate) bulk_delete: Option<Arc<BulkDelete>>,
+    /// The memory of all this, with that of the bulk delete.
     bytes: usize,
 }
 
@@ -37,8 +44,60 @@ impl Table {
         R::layer_mut(self).insert(key, value);
     }
 
+    /// Writes the change at `place` of a key whose latest change was `latest`. `put` is `None` for a deletion.
+    pub(crate) fn put_change(
+        &mut self,
+        place: Place,
+        key: Bytes,
+        put: Option<Version>,
+        latest: Option<Latest>,
+    ) {
+        let existed = latest.as_ref().is_some_and(|latest| self.exists_below(latest));
+        let (chain, links) = Latest::follow(latest, place);
+        let latest = Latest {
+            existed,
+            ..Latest::of(place, put.as_ref(), chain)
+        };
+        self.put::<Keys>(key.clone(), latest);
+        self.put::<Changes>(place, Change { key, put, links });
+    }
+
+    /// Moves a key from one lease to another. 0 means no lease.
+    pub(crate) fn attach(&mut self, key: &Bytes, from: i64, to: i64) {
+        if from == to {
+            return;
+        }
+        if from != 0 {
+            self.delete::<Attached>((from, key.clone()));
+        }
+        if to != 0 {
+            self.put::<Attached>((to, key.clone()), ());
+        }
+    }
+
+    /// Moves all rows beneath a new bulk delete.
+    pub(crate) fn seal(&mut self, delete: impl FnOnce(Table) -> BulkDelete) {
+        let bulk = delete(std::mem::take(self));
+        self.bytes = bulk.below.bytes + bulk.keys.bytes();
+        self.bulk_delete = Some(Arc::new(bulk));
+    }
+
+    /// The bulk deletes, newest first.
+    pub(crate) fn bulk_deletes(&self) -> impl Iterator<Item = &BulkDelete> {
+        std::iter::successors(self.bulk_delete.as_deref(), |bulk| {
+            bulk.below.bulk_delete.as_deref()
+        })
+    }
+
+    /// This table and those beneath its bulk deletes, newest first.
+    pub(crate) fn stack(&self) -> impl Iterator<Item = &Table> {
+        [self]
+            .into_iter()
+            .chain(self.bulk_deletes().map(|bulk| &bulk.below))
+    }
+
     /// Whether the key with this latest change exists in the layers below this table, which is the active one.
-    pub(crate) fn exists_below(&self, latest: &Latest) -> bool {
+    fn exists_below(&self, latest: &Latest) -> bool {
         match self.changes.first_key_value() {
             Some((first, _)) if *first <= latest.at => latest.existed,
             _ => !latest.is_tombstone(),
@@ -46,8 +105,11 @@ impl Table {
     }
 
     /// The keys within the bounds, each with its changes back to the one that was the latest at `revision`.
-    /// `None` if these are more than `most` rows.
+    /// `None` if these are more than `most` rows, or if there is a bulk delete.
     pub(crate) fn part(&self, bounds: &Bounds<Bytes>, revision: i64, most: usize) -> Option<Table> {
+        if self.bulk_delete.is_some() {
+            return None;
+        }
         let mut part = Table::default();
         for (key, latest) in self
             .keys
@@ -75,5 +137,16 @@ impl Table {
     /// The approximate memory that the table takes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// The same without the bulk delete and what is beneath it.
+    pub(crate) fn own_bytes(&self) -> usize {
+        let bulk = self.bulk_delete.as_ref();
+        self.bytes - bulk.map_or(0, |bulk| bulk.below.bytes + bulk.keys.bytes())
+    }
+
+    /// The approximate size of the rows that a flush writes.
+    pub(crate) fn row_bytes(&self) -> u64 {
+        self.bytes as u64 + self.bulk_deletes().map(|bulk| bulk.keys.row_bytes()).sum::<u64>()
     }
 }

@@ -1,9 +1,11 @@
 //! Reads the store. A [`View`] is a consistent read transaction of the tables on disk; the [`Recent`] rows of
 //! `keys` override those in that table. [`Layers`] shows the two memory tables and a view as one: the active
-//! table overrides the frozen one, which overrides the view.
+//! table overrides the frozen one, which overrides the view. Either table may lie on a bulk delete, whose rows are
+//! [derived](deleted).
 
 mod changes;
 mod count;
+mod deleted;
 mod keys;
 
 use std::cmp::Ordering;
@@ -26,9 +28,11 @@ use crate::store::file::{File, open_if_there};
 use crate::store::meta::Flushed;
 use crate::store::pieces::{self, Pieces};
 use crate::store::recent::{self, Recent};
-use crate::store::row::{Attached, Change, Changes, Keys, Leases, OnDisk, Row, Version};
+use crate::store::row::{Attached, Change, Changes, Keys, Leases, OnDisk, Row, Summary, Version};
 use crate::store::spans::Spans;
 use crate::store::table::Table;
+use deleted::Tombstones;
+pub(crate) use deleted::{Deleted, DerivedRows};
 
 /// Why the store could not be read.
 #[derive(Debug, Error)]
@@ -282,6 +286,9 @@ pub(crate) struct Layers<'a> {
 impl<'a> Layers<'a> {
     /// Reads one row.
     pub(crate) fn get<R: Row>(self, key: &R::Key) -> Result<Option<R::Value>, ReadError> {
+        if self.has_bulk_delete() {
+            return self.find::<R>(key)?.map(|row| row.value()).transpose();
+        }
         for table in [Some(self.active), self.frozen].into_iter().flatten() {
             if let Some(value) = R::layer(table).get(key) {
                 return Ok(value.clone());
@@ -292,6 +299,9 @@ impl<'a> Layers<'a> {
 
     /// What the change at `place` wrote. `None` if there is none, or if it was a deletion.
     pub(crate) fn put(self, place: &Place) -> Result<Option<Version>, ReadError> {
+        if self.has_bulk_delete() {
+            return self.find::<Changes>(place)?.map_or(Ok(None), |row| row.put());
+        }
         for table in [Some(self.active), self.frozen].into_iter().flatten() {
             if let Some(change) = Changes::layer(table).get(place) {
                 return Ok(change.as_ref().and_then(|change| change.put.clone()));
@@ -301,17 +311,45 @@ impl<'a> Layers<'a> {
         Ok(self.view.get_with::<Changes, _>(place, read)?.flatten())
     }
 
+    #[inline]
+    fn has_bulk_delete(self) -> bool {
+        self.active.bulk_delete.is_some() || self.frozen.is_some_and(|table| table.bulk_delete.is_some())
+    }
+
+    /// Reads one row as a range, which is slower than a look-up but also finds derived rows.
+    #[cold]
+    fn find<R: Row>(self, key: &R::Key) -> Result<Option<Found<'a, R>>, ReadError> {
+        let key = Bound::Included(key.clone());
+        self.range::<R>(&(key.clone(), key))?.next().transpose()
+    }
+
     /// The rows within the bounds, in order. The bounds must not be reversed.
     pub(crate) fn range<R: Row>(self, bounds: &Bounds<R::Key>) -> Result<Rows<'a, R>, ReadError> {
+        self.rows(bounds, Tombstones::Exact)
+    }
+
+    fn rows<R: Row>(self, bounds: &Bounds<R::Key>, tombstones: Tombstones) -> Result<Rows<'a, R>, ReadError> {
+        let (frozen, lower) = match self.after_bulk_delete() {
+            None => (self.frozen, Lower::Disk(self.view.range::<R>(bounds)?, self.view)),
+            Some((deleted, frozen)) => {
+                let rows = R::derive(
+                    Deleted {
+                        tombstones,
+                        ..deleted
+                    },
+                    bounds,
+                )?;
+                (frozen, Lower::Derived(rows))
+            }
+        };
         let memory = |table: &'a Table| {
             let bounds = (bounds.0.as_ref(), bounds.1.as_ref());
             R::layer(table).range::<R::Key, _>(bounds).peekable()
         };
         Ok(Rows {
             active: memory(self.active),
-            frozen: self.frozen.map(memory),
-            disk: self.view.range::<R>(bounds)?.peekable(),
-            view: self.view,
+            frozen: frozen.map(memory),
+            lower: lower.peekable(),
         })
     }
 }
@@ -322,8 +360,28 @@ type MemoryRange<'a, R> = Peekable<btree_map::Range<'a, <R as Row>::Key, Option<
 pub(crate) struct Rows<'a, R: Row> {
     active: MemoryRange<'a, R>,
     frozen: Option<MemoryRange<'a, R>>,
-    disk: Peekable<DiskRange<'a, R>>,
-    view: &'a View,
+    lower: Peekable<Lower<'a, R>>,
+}
+
+/// The rows below those of the memory tables.
+#[expect(clippy::large_enum_variant, reason = "the large variant is the usual one")]
+enum Lower<'a, R: Row> {
+    Disk(DiskRange<'a, R>, &'a View),
+    Derived(DerivedRows<'a, R>),
+}
+
+impl<'a, R: Row> Iterator for Lower<'a, R> {
+    type Item = Result<Found<'a, R>, ReadError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        match self {
+            Lower::Disk(rows, view) => Some(rows.next()?.map(|(key, value)| Found {
+                key,
+                value: Slot::Disk(value, view),
+            })),
+            Lower::Derived(rows) => rows.next(),
+        }
+    }
 }
 
 /// A row. Its value is decoded only when asked for.
@@ -335,6 +393,7 @@ pub(crate) struct Found<'a, R: Row> {
 enum Slot<'a, R: Row> {
     Memory(&'a R::Value),
     Disk(Value<'a>, &'a View),
+    Derived(Box<R::Value>),
 }
 
 impl<R: Row> Found<'_, R> {
@@ -342,7 +401,19 @@ impl<R: Row> Found<'_, R> {
     pub(crate) fn value(&self) -> Result<R::Value, ReadError> {
         match &self.value {
             Slot::Memory(value) => Ok((*value).clone()),
+            Slot::Derived(value) => Ok((**value).clone()),
             Slot::Disk(value, view) => R::read_value(&self.key, value.bytes(), view),
+        }
+    }
+}
+
+impl Found<'_, Keys> {
+    /// The row without its chain.
+    fn summary(&self) -> Result<Summary, ReadError> {
+        match &self.value {
+            Slot::Memory(latest) => Ok(Summary::from(*latest)),
+            Slot::Derived(latest) => Ok(Summary::from(&**latest)),
+            Slot::Disk(row, _) => Summary::decode(row.bytes()).map_err(ReadError::row::<Keys>),
         }
     }
 }
@@ -352,6 +423,7 @@ impl Found<'_, Changes> {
     pub(crate) fn put(&self) -> Result<Option<Version>, ReadError> {
         match &self.value {
             Slot::Memory(change) => Ok(change.put.clone()),
+            Slot::Derived(change) => Ok(change.put.clone()),
             Slot::Disk(row, view) => view.read_put(&self.key, row.bytes()),
         }
     }
@@ -362,41 +434,37 @@ impl<'a, R: Row> Iterator for Rows<'a, R> {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            if let Some(Err(_)) = self.disk.peek() {
-                let Some(Err(e)) = self.disk.next() else {
-                    unreachable!("peeked an error")
-                };
-                return Some(Err(e));
-            }
-            let on_disk = self
-                .disk
-                .peek()
-                .and_then(|row| row.as_ref().ok())
-                .map(|(key, _)| key);
+            let lower = match self.lower.peek() {
+                Some(Ok(row)) => Some(&row.key),
+                Some(Err(_)) => return self.lower.next(),
+                None => None,
+            };
             let frozen = self
                 .frozen
                 .as_mut()
                 .and_then(|range| range.peek())
                 .map(|(key, _)| *key);
             let active = self.active.peek().map(|(key, _)| *key);
-            let key = [active, frozen, on_disk].into_iter().flatten().min()?.clone();
+            let key = match [active, frozen].into_iter().flatten().min() {
+                Some(key) if lower.is_none_or(|lower| key <= lower) => key,
+                _ => return self.lower.next(),
+            };
 
             // The topmost layer that has the key decides. The others skip the key.
-            let mut found = None;
-            if on_disk == Some(&key)
-                && let Some(Ok((_, value))) = self.disk.next()
-            {
-                found = Some(Slot::Disk(value, self.view));
+            if lower == Some(key) {
+                self.lower.next();
             }
+            let mut found = None;
             if let Some(range) = &mut self.frozen
-                && let Some((_, value)) = range.next_if(|(frozen, _)| **frozen == key)
+                && let Some((_, value)) = range.next_if(|(frozen, _)| *frozen == key)
             {
                 found = value.as_ref().map(Slot::Memory);
             }
-            if let Some((_, value)) = self.active.next_if(|(active, _)| **active == key) {
+            if let Some((_, value)) = self.active.next_if(|(active, _)| *active == key) {
                 found = value.as_ref().map(Slot::Memory);
             }
             if let Some(value) = found {
+                let key = key.clone();
                 return Some(Ok(Found { key, value }));
             }
         }

@@ -5,14 +5,24 @@ use std::ops::Bound;
 
 use redb::{CursorError, ReadableTable, WriteTransaction};
 
+use crate::codec::put_bytes;
 use crate::store::file::{DiskTable, engine};
+use crate::store::recent::Rows;
 use crate::store::rewrite::{CopiedTable, CopyTxn};
-use crate::store::row::{OnDisk, Row};
+use crate::store::row::{Definition, OnDisk, Row};
+
+/// Rows are handed to redb in batches of about this size.
+pub(super) const BATCH_BYTES: usize = 256 << 10;
 
 /// A cursor pays off for at least this many rows that fall between the same two existing ones.
 const MIN_RUN: usize = 16;
 /// A cursor copies each row once more, which for longer rows costs more than it saves.
 const MAX_CURSOR_ROW: usize = 32 << 10;
+
+/// A range that is replaced as a whole has this many changed rows at most.
+const DENSE_ROWS: usize = 1024;
+/// For each changed row it may have two other rows, with this many bytes together.
+const DENSE_CREDIT: usize = 256;
 
 /// A table in a transaction. It counts the bytes that the table gains.
 pub(crate) struct Writer<'txn> {
@@ -20,7 +30,6 @@ pub(crate) struct Writer<'txn> {
     /// The same table of an unfinished copy, which gets the same writes.
     copy: Option<CopiedTable<'txn>>,
     key: Vec<u8>,
-    value: Vec<u8>,
     pub(crate) gained: i64,
     /// Rows that were removed.
     pub(super) removed: u64,
@@ -28,11 +37,14 @@ pub(crate) struct Writer<'txn> {
 
 impl<'txn> Writer<'txn> {
     pub(crate) fn open<T: OnDisk>(txn: &'txn WriteTransaction) -> io::Result<Writer<'txn>> {
+        Writer::of(txn, T::TABLE)
+    }
+
+    pub(super) fn of(txn: &'txn WriteTransaction, table: Definition) -> io::Result<Writer<'txn>> {
         Ok(Writer {
-            table: txn.open_table(T::TABLE).map_err(engine)?,
+            table: txn.open_table(table).map_err(engine)?,
             copy: None,
             key: Vec::new(),
-            value: Vec::new(),
             gained: 0,
             removed: 0,
         })
@@ -47,21 +59,6 @@ impl<'txn> Writer<'txn> {
             copy,
             ..Writer::open::<T>(txn)?
         })
-    }
-
-    /// Writes or removes a row.
-    pub(crate) fn set<R: Row>(&mut self, key: &R::Key, value: Option<&R::Value>) -> io::Result<()> {
-        let (mut bytes, mut value_bytes) = (std::mem::take(&mut self.key), std::mem::take(&mut self.value));
-        bytes.clear();
-        R::put_key(key, &mut bytes);
-        value_bytes.clear();
-        let value = value.map(|value| {
-            R::put_value(value, &mut value_bytes);
-            value_bytes.as_slice()
-        });
-        let done = self.set_raw(&bytes, value);
-        (self.key, self.value) = (bytes, value_bytes);
-        done
     }
 
     /// Writes or removes a row that is already encoded.
@@ -82,13 +79,6 @@ impl<'txn> Writer<'txn> {
             }
             .map_err(engine)?;
         }
-        Ok(())
-    }
-
-    /// Inserts a new row that is already encoded.
-    pub(crate) fn put_raw(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        self.table.insert(key, value).map_err(engine)?;
-        self.gained += (key.len() + value.len()) as i64;
         Ok(())
     }
 
@@ -113,6 +103,78 @@ impl<'txn> Writer<'txn> {
             }
             rows = &rows[written..];
         }
+        Ok(())
+    }
+
+    /// Writes or removes rows in ascending order. redb takes long to change one row in a page of many, so where these
+    /// make up most of a range, the whole range is replaced.
+    pub(super) fn change<'r, R: Row>(
+        &mut self,
+        rows: impl Iterator<Item = (&'r R::Key, Option<&'r R::Value>)>,
+    ) -> io::Result<()> {
+        let mut encoded = rows.map(|(key, value)| {
+            let mut bytes = Vec::new();
+            R::put_key(key, &mut bytes);
+            let value = value.map(|value| {
+                let mut bytes = Vec::new();
+                R::put_value(value, &mut bytes);
+                bytes
+            });
+            (bytes, value)
+        });
+        loop {
+            let rows = Vec::from_iter(encoded.by_ref().take(DENSE_ROWS));
+            if rows.is_empty() {
+                return Ok(());
+            }
+            if self.copy.is_some() || rows.len() < MIN_RUN || !self.replace_range(&rows)? {
+                rows.iter()
+                    .try_for_each(|(key, value)| self.set_raw(key, value.as_deref()))?;
+            }
+        }
+    }
+
+    /// Does nothing, and returns false, if too much else lies between these rows.
+    fn replace_range(&mut self, rows: &[(Vec<u8>, Option<Vec<u8>>)]) -> io::Result<bool> {
+        let range = &rows[0].0[..]..=&rows[rows.len() - 1].0[..];
+        let (mut merged, mut new) = (Vec::new(), rows.iter().peekable());
+        let mut keep = |key: &[u8], value: Option<&[u8]>| {
+            if let Some(value) = value {
+                put_bytes(&mut merged, key);
+                put_bytes(&mut merged, value);
+            }
+        };
+        let (mut old_bytes, mut removed, mut credit) = (0, 0, DENSE_CREDIT * MIN_RUN);
+        for row in self.table.range(range.clone()).map_err(engine)? {
+            let (key, value) = row.map_err(engine)?;
+            let (key, value) = (key.value(), value.value());
+            old_bytes += key.len() + value.len();
+            while let Some((before, value)) = new.next_if(|(new, _)| &new[..] < key) {
+                keep(before, value.as_deref());
+            }
+            if let Some((_, value)) = new.next_if(|(new, _)| new == key) {
+                keep(key, value.as_deref());
+                removed += u64::from(value.is_none());
+                credit += DENSE_CREDIT;
+            } else if let Some(left) = credit.checked_sub((key.len() + value.len()).max(DENSE_CREDIT / 2)) {
+                keep(key, Some(value));
+                credit = left;
+            } else {
+                return Ok(false);
+            }
+        }
+        new.for_each(|(key, value)| keep(key, value.as_deref()));
+        self.table.retain_in(range, |_, _| false).map_err(engine)?;
+        self.gained -= old_bytes as i64;
+        self.removed += removed;
+        self.put_batch(&mut merged)?;
+        Ok(true)
+    }
+
+    /// Like [`put_sorted`](Writer::put_sorted), for a buffer of [`Rows`], which this empties.
+    pub(super) fn put_batch(&mut self, batch: &mut Vec<u8>) -> io::Result<()> {
+        self.put_sorted(&Vec::from_iter(Rows(batch)))?;
+        batch.clear();
         Ok(())
     }
 

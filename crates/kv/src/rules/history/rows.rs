@@ -7,7 +7,6 @@ use bytes::Bytes;
 
 use crate::consul;
 use crate::error::Error;
-use crate::rules::kv::Kv;
 use crate::rules::range::Reader;
 use crate::rules::read_view::ReadView;
 use crate::store::chain::Place;
@@ -171,17 +170,5 @@ impl ReadView {
         };
         let change = reader.change_as_of(latest, through)?;
         Ok(change.and_then(|(place, change)| (place.0 > after).then(|| key_value(change))))
-    }
-}
-
-impl Kv {
-    /// The keys that the latest revision deleted. Call this directly after the command that made the revision:
-    /// it reads only memory, and finds nothing once a flush has begun.
-    pub fn just_deleted(&self) -> impl Iterator<Item = &[u8]> {
-        let changes = self.store.active().changes.range((self.meta.revision, 0)..);
-        let changes = changes.filter_map(|(_, change)| change.as_ref());
-        changes
-            .filter(|change| change.put.is_none())
-            .map(|change| &change.key[..])
     }
 }

@@ -17,6 +17,9 @@ const SPAN_ROWS: usize = 512;
 impl View {
     /// Takes over the spans of the previous view, from which this one differs by the table `flushed`.
     pub(crate) fn inherit_counts(&self, previous: &View, flushed: Option<&Table>) {
+        if flushed.is_some_and(|table| table.bulk_delete.is_some()) {
+            return;
+        }
         let mut spans = std::mem::take(&mut *lock(&previous.spans));
         for (key, latest) in flushed
             .filter(|_| !spans.is_empty())
@@ -78,10 +81,11 @@ impl View {
 }
 
 impl Layers<'_> {
-    /// Whether only the active table has changes after `bound`, as [`count_keys`](Layers::count_keys) requires.
+    /// Whether only the active table has changes after `bound`, and all rows of the memory tables are in memory, as
+    /// [`count_keys`](Layers::count_keys) requires.
     pub(crate) fn can_count_at(self, bound: Place) -> bool {
         let frozen = self.frozen.and_then(|table| table.changes.last_key_value());
-        bound >= frozen.map_or((self.view.revision, u32::MAX), |(place, _)| *place)
+        !self.has_bulk_delete() && bound >= frozen.map_or((self.view.revision, u32::MAX), |(place, _)| *place)
     }
 
     /// The number of keys within the bounds. `exists` says whether the key of a row exists at the bound of the read.

@@ -58,6 +58,15 @@ impl<'a> Layers<'a> {
         bounds: &Bounds<Bytes>,
         mut visit: impl FnMut(&[u8], Summary) -> Result<ControlFlow<()>, E>,
     ) -> Result<(), E> {
+        if self.has_bulk_delete() {
+            for row in self.range::<Keys>(bounds)? {
+                let row = row?;
+                if visit(&row.key, row.summary()?)?.is_break() {
+                    break;
+                }
+            }
+            return Ok(());
+        }
         let slices = (
             bounds.0.as_ref().map(|key| &key[..]),
             bounds.1.as_ref().map(|key| &key[..]),

@@ -5,6 +5,8 @@
 //!
 //! `cargo run --release -p quorate-kv --example load -- --dir /tmp/load --puts 500000 --keys 100000 --fill`
 
+mod whole;
+
 use std::error::Error;
 use std::fs;
 use std::io::{self, IoSlice};
@@ -23,8 +25,9 @@ use quorate_testkit::Random;
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 const USAGE: &str =
-    "load --dir DIR [--puts N] [--keys N] [--value BYTES] [--batch N] [--reads N] [--cache MIB] [--flush MIB] [--fill] [--abort]
+    "load --dir DIR [--puts N] [--keys N] [--value BYTES] [--batch N] [--reads N] [--cache MIB] [--flush MIB] [--fill] [--whole] [--abort]
   --fill   put every key once, in random order, before counting begins
+  --whole  afterwards, measure operations on the whole store; they delete all keys
   --abort  die without closing the store, for measuring what opening it again then takes (--puts 0)";
 
 /// The arguments; see [`USAGE`].
@@ -37,6 +40,7 @@ struct Args {
     reads: u64,
     options: Options,
     fill: bool,
+    whole: bool,
     abort: bool,
 }
 
@@ -51,6 +55,7 @@ impl Args {
             reads: 100_000,
             options: Options::default(),
             fill: false,
+            whole: false,
             abort: false,
         };
         let mut given = std::env::args().skip(1);
@@ -66,6 +71,7 @@ impl Args {
                 "--cache" => args.options.cache_bytes = next()?.parse::<usize>()? << 20,
                 "--flush" => args.options.flush_bytes = next()?.parse::<usize>()? << 20,
                 "--fill" => args.fill = true,
+                "--whole" => args.whole = true,
                 "--abort" => args.abort = true,
                 _ => return Err(USAGE.into()),
             }
@@ -360,6 +366,9 @@ fn main() -> Result<()> {
         std::process::abort();
     }
     load.run_jobs(true)?;
+    if load.args.whole {
+        load.whole_store()?;
+    }
     let Load { kv, args, .. } = load;
     drop(kv);
     open(&args.dir, &counts, &args.options)?;

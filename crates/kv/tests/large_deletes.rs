@@ -1,0 +1,288 @@
+//! A delete of many keys takes bounded memory, and has the same effect as on a member that deletes each key singly.
+
+use bytes::Bytes;
+use proptest::collection::vec;
+use proptest::prelude::*;
+use quorate_base::{LogId, StateMachine};
+use quorate_kv::keyspace::Keyspace;
+use quorate_kv::*;
+use quorate_testkit::campaign::short_or_full;
+use quorate_testkit::disk::{Fault, MemDisk};
+
+use crate::support::entries::entry;
+use crate::support::{all_keys, jobs, put, snapshot, text};
+
+const KEYS: usize = 6000;
+const FLUSH_BYTES: usize = 32 << 10;
+
+fn options(flush_bytes: usize) -> Options {
+    Options {
+        flush_bytes,
+        recent_share: 1,
+        recent_from: 0,
+        ..Options::default()
+    }
+}
+
+/// A member whose deletes are large, and one for which none is.
+struct Pair {
+    disk: MemDisk,
+    small: Kv,
+    large: Kv,
+    log: Vec<Bytes>,
+}
+
+impl Pair {
+    fn new(flush_bytes: usize) -> Pair {
+        let disk = MemDisk::default();
+        Pair {
+            small: Kv::open(disk.shared(), options(flush_bytes)).unwrap(),
+            large: Kv::open(MemDisk::default().shared(), options(1 << 30)).unwrap(),
+            disk,
+            log: Vec::new(),
+        }
+    }
+
+    /// Has keys on disk, in `recent` and in memory, with three leases, and with tombstones between them.
+    fn filled() -> Pair {
+        let mut pair = Pair::new(FLUSH_BYTES);
+        (1..3).for_each(|id| pair.run(&Command::grant(id, 60)));
+        for n in (0..KEYS).map(|n| n * 1237 % KEYS) {
+            pair.run(&Command::Put(PutRequest {
+                lease: n as i64 % 3,
+                ..put(key(n), format!("{n}"))
+            }));
+            let ops = vec![consul_op(consul::Verb::Set, key(n))];
+            pair.apply(consul_txn(ops));
+            if n % 7 == 0 {
+                pair.run(&Command::DeleteRange(deletion(key(n), Bytes::new())));
+            }
+            jobs(&mut pair.small, false);
+        }
+        pair
+    }
+
+    fn run(&mut self, command: &Command) {
+        assert!(self.apply(command.encode()), "{command:?}");
+    }
+
+    fn apply(&mut self, entry: Bytes) -> bool {
+        let at = LogId::new(1, self.log.len() as u64 + 1);
+        let [small, large] = [&mut self.small, &mut self.large].map(|kv| {
+            let result = kv.apply(at, &entry);
+            let deleted: u64 = kv.just_deleted_ranges().map(|keys| keys.count).sum();
+            let is_new = kv
+                .take_events()
+                .is_some_and(|batch| batch.gap || !batch.events.is_empty());
+            (result, kv.take_consul_outcome(), is_new.then_some(deleted))
+        });
+        assert!(small == large, "the results of entry {at} differ");
+        self.log.push(entry);
+        small.0.is_ok()
+    }
+
+    /// Compares everything that can be read, also about the revision before the last.
+    fn compare(&self) {
+        let last = self.large.revision();
+        let [small, large] = [&self.small, &self.large].map(|kv| {
+            let ranges = [last - 1, last].map(|revision| {
+                let page = RangeRequest {
+                    key: key(KEYS / 3),
+                    limit: 10,
+                    revision,
+                    ..all_keys()
+                };
+                let all = RangeRequest {
+                    revision,
+                    ..all_keys()
+                };
+                (kv.range(&page), kv.range(&all))
+            });
+            let events = kv.history(last - 1, usize::MAX, true).unwrap().events;
+            let singly = (0..KEYS)
+                .step_by(97)
+                .map(|n| kv.read_view().change_between(&key(n), last - 1, last));
+            let leased = [1, 2].map(|id| kv.lease_keys(id));
+            (ranges, events, Vec::from_iter(singly), leased, kv.hash())
+        });
+        assert!(small == large, "the states differ at revision {last}");
+    }
+
+    /// Restarts the small member from this disk.
+    fn restart(&mut self, disk: MemDisk) {
+        self.small = Kv::open(disk.shared(), options(FLUSH_BYTES)).unwrap();
+        self.disk = disk;
+        for (index, entry) in (1..).zip(&self.log).skip(self.small.durable().get() as usize) {
+            self.small.apply_without_output(LogId::new(1, index), entry);
+        }
+        self.small.take_events();
+    }
+
+    fn memory(&self) -> usize {
+        // The third part is that of the recent rows.
+        let view = self.small.read_view();
+        let mut tables = Vec::from_iter(view.pinned_memory());
+        tables.pop();
+        tables.iter().map(|(_, bytes)| bytes).sum()
+    }
+}
+
+fn key(n: usize) -> Bytes {
+    format!("k/{n:05}").into()
+}
+
+fn deletion(key: Bytes, range_end: Bytes) -> DeleteRangeRequest {
+    DeleteRangeRequest {
+        key,
+        range_end,
+        prev_kv: true,
+    }
+}
+
+fn consul_op(verb: consul::Verb, key: Bytes) -> consul::Op {
+    consul::Op {
+        verb,
+        key,
+        value: text("value"),
+        flags: 0,
+        index: 0,
+        session: Bytes::new(),
+    }
+}
+
+fn consul_txn(ops: Vec<consul::Op>) -> Bytes {
+    let elapsed_delay = 0;
+    let command = consul::Command::Txn { ops, elapsed_delay };
+    let (who, id) = (None, 1);
+    consul::Proposal { who, id, command }.encode()
+}
+
+/// One large delete of each kind.
+fn deletes() -> Vec<Bytes> {
+    // These overlap, and have puts and reads between them.
+    let nested = (1..=20).flat_map(|part| {
+        [
+            RequestOp::DeleteRange(deletion(key(KEYS / 2 - part * 140), key(KEYS / 2 + part * 140))),
+            RequestOp::Put(put(format!("new/{part}"), "")),
+            RequestOp::Range(RangeRequest {
+                count_only: true,
+                ..all_keys()
+            }),
+        ]
+    });
+    vec![
+        Command::DeleteRange(deletion(text("\0"), text("\0"))).encode(),
+        Command::LeaseRevoke { id: 1, expiry: None }.encode(),
+        consul_txn(vec![
+            consul_op(consul::Verb::DeleteTree, text("k/")),
+            consul_op(consul::Verb::Set, key(KEYS / 2)),
+        ]),
+        Command::Txn(TxnRequest {
+            success: nested.collect(),
+            ..TxnRequest::default()
+        })
+        .encode(),
+    ]
+}
+
+#[test]
+fn a_large_delete_takes_little_memory_and_has_the_same_effect() {
+    for delete in deletes() {
+        let mut pair = Pair::filled();
+        assert!(pair.apply(delete));
+        // The rows of the smallest of these deletes would take 600 KiB.
+        assert!(pair.memory() < 10 * FLUSH_BYTES, "{} bytes", pair.memory());
+        assert_eq!(
+            Keyspace::ALL.map(|keyspace| pair.small.written_bytes(keyspace)),
+            Keyspace::ALL.map(|keyspace| pair.large.written_bytes(keyspace))
+        );
+        pair.compare();
+        let mut copy = Kv::open(MemDisk::default().shared(), Options::default()).unwrap();
+        copy.restore(pair.small.applied(), &mut &snapshot(&pair.small)[..])
+            .unwrap();
+        assert_eq!(copy.hash(), pair.large.hash());
+
+        // While it is being flushed, some keys return, and another delete follows.
+        let flush = pair.small.job(false).expect("a bulk delete is flushed at once");
+        for n in (0..KEYS).step_by(11) {
+            pair.run(&Command::Put(put(key(n), "again")));
+        }
+        pair.run(&Command::DeleteRange(deletion(key(100), key(KEYS - 100))));
+        pair.compare();
+        flush().unwrap();
+        jobs(&mut pair.small, true);
+        pair.compare();
+    }
+}
+
+#[test]
+fn a_crash_leaves_all_of_a_large_delete_or_nothing() {
+    let mut pair = Pair::filled();
+    jobs(&mut pair.small, true);
+    let count = |kv: &Kv| kv.range(&all_keys()).unwrap().count;
+    let (before, keys) = (pair.disk.copy(), count(&pair.small));
+    pair.run(&Command::DeleteRange(deletion(text("\0"), text("\0"))));
+    for calls in 0.. {
+        pair.restart(before.copy());
+        pair.disk.fail_at(calls, Fault::Crash);
+        let is_flushed = pair.small.job(true).unwrap()().is_ok();
+        let crashed = pair.disk.after_random_crash(calls);
+        let found = Kv::open(crashed.copy().shared(), options(FLUSH_BYTES)).unwrap();
+        let has_delete = found.applied() == pair.large.applied();
+        assert_eq!(count(&found), if has_delete { 0 } else { keys });
+        if is_flushed {
+            assert!(has_delete && calls > 2);
+            pair.restart(crashed);
+            return pair.compare();
+        }
+    }
+}
+
+#[test]
+fn a_large_delete_is_compacted_in_steps_that_survive_restarts() {
+    let mut pair = Pair::filled();
+    pair.small.defragment();
+    pair.run(&Command::DeleteRange(deletion(text("\0"), text("\0"))));
+    // The first compaction keeps the deletions, and the second one begins before it has ended.
+    for steps in [3, 9] {
+        let (revision, physical) = (pair.large.revision(), true);
+        pair.run(&Command::Compact { revision, physical });
+        pair.run(&Command::Put(put("last", "")));
+        for _ in 0..steps {
+            pair.small.job(true).unwrap()().unwrap();
+        }
+        assert!(!pair.small.physically_compacted(revision));
+        pair.compare();
+    }
+    pair.restart(pair.disk.after_random_crash(1));
+    pair.compare();
+    for kv in [&mut pair.small, &mut pair.large] {
+        jobs(kv, true);
+        let mut budget = usize::MAX;
+        let (start, end) = (text("k/"), text("k0"));
+        let rows = kv
+            .read_view()
+            .walk_keys(&start, Some(&end), &mut budget, |_| unreachable!());
+        assert_eq!((rows, budget), (Ok(None), usize::MAX), "no tombstone is left");
+    }
+    assert!(snapshot(&pair.small) == snapshot(&pair.large));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(short_or_full(48, 1000)))]
+
+    /// With this flush size, every delete of several keys is a large one.
+    #[test]
+    fn entries_of_every_kind_have_the_same_effect(entries in vec((entry(), 0..16), 0..150)) {
+        let (mut pair, mut job) = (Pair::new(1), None);
+        for (entry, next) in entries {
+            pair.apply(entry.bytes);
+            match next {
+                0 if job.is_none() => job = pair.small.job(true),
+                1 => job.take().map_or(Ok(()), |job| job()).unwrap(),
+                _ => {}
+            }
+            prop_assert_eq!(pair.small.hash(), pair.large.hash());
+        }
+    }
+}
