@@ -70,7 +70,7 @@ fn of_replica(error: &ReplicaError) -> (StatusCode, String) {
             format!("{text}; the write may or may not have taken effect"),
         ),
         ReplicaError::NotExecuted(Reason::TooLarge)
-        | ReplicaError::Memory(MemoryError::Request(_) | MemoryError::Delete(_))
+        | ReplicaError::Memory(MemoryError::Request(_))
         | ReplicaError::Refused {
             code: Code::InvalidArgument,
             ..

@@ -6,7 +6,6 @@ pub(crate) mod auth;
 pub mod budget;
 pub(crate) mod caller;
 pub(crate) mod capacity;
-pub(crate) mod deletes;
 pub(crate) mod disks;
 pub(crate) mod flow_control;
 pub(crate) mod lifecycle;

@@ -147,7 +147,6 @@ impl Handles {
         let etcd = etcd::Shared {
             hub,
             permitted: Default::default(),
-            lease_sizes: Default::default(),
         };
         let handles = Arc::new(Handles::new(
             common,

@@ -276,7 +276,7 @@ async fn a_long_poll_reports_only_readable_keys_under_its_prefix() {
 }
 
 #[tokio::test]
-async fn a_delete_that_can_never_fit_is_refused_and_works_in_parts() {
+async fn a_delete_whose_rows_exceed_the_memory_limit_is_served() {
     use quorate_kv::{DeleteRangeRequest, RequestOp, TxnRequest};
     let (one, caller) = (One::start("large-delete").await, Caller::default());
     let txn = |success| {
@@ -298,29 +298,12 @@ async fn a_delete_that_can_never_fit_is_refused_and_works_in_parts() {
         };
         txn((0..125).map(put).collect()).await.unwrap();
     }
-    let up_to = |end: &'static str| DeleteRangeRequest {
+    let delete = DeleteRangeRequest {
         key: "0".into(),
-        range_end: end.into(),
+        range_end: "2".into(),
         prev_kv: false,
     };
-    let refused = one
-        .replica
-        .etcd()
-        .delete_range(&caller, up_to("2"))
-        .await
-        .unwrap_err();
-    assert!(refused.to_string().contains("delete fewer keys"), "{refused}");
-    assert_eq!(txn(vec![RequestOp::DeleteRange(up_to("2"))]).await, Err(refused));
-    for end in ["0260", "2"] {
-        assert_eq!(
-            one.replica
-                .etcd()
-                .delete_range(&caller, up_to(end))
-                .await
-                .unwrap()
-                .deleted,
-            32_500
-        );
-    }
+    let response = one.replica.etcd().delete_range(&caller, delete).await.unwrap();
+    assert_eq!((response.deleted, response.revision), (65_000, 522));
     one.stop().await;
 }

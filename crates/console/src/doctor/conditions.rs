@@ -206,7 +206,6 @@ const CONDITIONS: &[Condition] = &[
     (
         &[
             "`the request needs more memory`",
-            "`the delete needs more memory`",
             "`the write was applied, but its response needs more memory`",
             "`too many requests are waiting for memory`",
         ],

@@ -21,12 +21,12 @@ pub enum MemoryError {
         "etcdserver: the write was applied, but its response needs more memory than --memory-limit={0} allows"
     )]
     Applied(MemoryLimit),
-    /// The delete has too many keys. It was not executed.
+    /// Only version 0.2.0 refuses a delete for its size.
     #[error(
         "etcdserver: the delete needs more memory than --memory-limit={0} allows; delete fewer keys at a time"
     )]
     Delete(MemoryLimit),
-    /// The end of the put's lease would be such a delete. The put was not executed.
+    /// Only version 0.2.0 refuses a put for the size of its lease.
     #[error("etcdserver: the lease has more keys than --memory-limit={0} allows; use several leases")]
     Lease(MemoryLimit),
 }

@@ -43,8 +43,6 @@ const SMALL_RESULT: usize = 5 * MIB;
 pub struct Budget {
     limit: MemoryLimit,
     cache_bytes: usize,
-    /// What the baseline and the cache leave of the limit.
-    pub(crate) spare_bytes: usize,
     stall_timeout: Duration,
     /// What has been received of requests that wait for `requests`.
     queued: Arc<Pool>,
@@ -83,7 +81,6 @@ impl Budget {
         Budget {
             limit,
             cache_bytes,
-            spare_bytes: percent(100) - cache_bytes,
             stall_timeout,
             queued: Pool::new(percent(6)),
             requests: Pool::new(percent(14)),

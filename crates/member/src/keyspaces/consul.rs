@@ -30,7 +30,7 @@ use quorate_base::NodeId;
 use quorate_env::RandomState;
 use quorate_kv::consul::{
     Command, Entry, FEATURE_LEVEL, Failure, Found, MAX_HELD_BYTES, MAX_OVERLAPPING_TREES,
-    MAX_WRITE_TXN_READ_BYTES, Op, Outcome, Proposal, Query, Session, SessionId, State, TxnResult, Verb,
+    MAX_WRITE_TXN_READ_BYTES, Op, Outcome, Proposal, Query, Session, SessionId, State, TxnResult,
 };
 use quorate_kv::reserved::Limit;
 use quorate_kv::{Applied, Detail, ListError, Requester};
@@ -330,12 +330,6 @@ impl Consul {
             self.adopt_session_rules().await?;
             if command.takes_space() {
                 self.gate.check_room()?;
-            }
-            if let Command::Txn { ops, .. } = &command
-                && ops.iter().any(|op| op.verb == Verb::DeleteTree)
-            {
-                let rows = results::deleted_rows(ops, &self.gate.auth.state(), who.as_ref());
-                Box::pin(permit.check_delete_fits(rows)).await?;
             }
             self.gate.pace_write().await;
             self.propose_consul(permit, who, command.clone()).await

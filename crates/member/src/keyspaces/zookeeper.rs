@@ -2,7 +2,6 @@
 //! effects of every applied entry. The tree has its own ACLs, so etcd's users and roles do not apply here.
 
 pub(crate) mod activity;
-mod ephemerals;
 pub(crate) mod sweeper;
 
 use std::net::IpAddr;
@@ -55,7 +54,6 @@ impl Deref for ZooKeeper {
 pub(crate) struct Shared {
     /// Set if the server listens for ZooKeeper clients.
     pub observer: OnceLock<Arc<dyn TreeObserver>>,
-    allowances: ephemerals::Allowances,
 }
 
 impl ZooKeeper {
@@ -104,11 +102,6 @@ impl ZooKeeper {
         let permit = self.gate.admit_local(&ANONYMOUS).await?;
         self.member.check_level(FEATURE_LEVEL)?;
         self.gate.pace_write().await;
-        let command = self
-            .state
-            .allowances
-            .enforce(permit, &self.gate.budget, command)
-            .await?;
         permit.store().propose(command).await?;
         Ok(())
     }

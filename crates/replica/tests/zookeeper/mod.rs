@@ -123,25 +123,14 @@ async fn a_cluster_below_the_feature_level_refuses_sessions() {
 }
 
 #[tokio::test]
-async fn a_session_gets_only_as_many_ephemeral_nodes_as_its_end_has_memory_for() {
+async fn the_memory_limit_does_not_limit_the_ephemeral_nodes_of_a_session() {
     let one = One::start("ephemerals").await;
     one.plant_tree().await;
     let path = |n| format!("/{n:04}{}", "x".repeat(10_000));
     let succeeds =
         async |op| one.replica.zookeeper().sync_tree().await.unwrap() < one.write(vec![vec![op]]).await;
-    let mut created = 0;
-    while created < 1000 && succeeds(create(&path(created), Mode::Ephemeral(0))).await {
-        created += 1;
+    for n in 0..400 {
+        assert!(succeeds(create(&path(n), Mode::Ephemeral(0))).await, "node {n}");
     }
-    assert!((250..350).contains(&created), "{created}");
-    assert!(succeeds(create(&path(2000), Mode::Persistent)).await);
-    assert!(
-        succeeds(Op::Delete {
-            path: path(0).into(),
-            version: -1
-        })
-        .await
-    );
-    assert!(succeeds(create(&path(created), Mode::Ephemeral(0))).await);
     one.stop().await;
 }

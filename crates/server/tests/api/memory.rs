@@ -552,27 +552,16 @@ async fn a_revision_that_is_too_large_cancels_only_the_watchers_that_want_all_of
 }
 
 #[tokio::test]
-async fn a_lease_takes_no_more_keys_than_its_expiry_has_memory_for() {
+async fn the_memory_limit_does_not_limit_the_keys_of_a_lease() {
     let one = start(NEVER).await;
     for id in [1, 2] {
         ok(one.lease().lease_grant(pb::LeaseGrantRequest { id, ttl: 3600 })).await;
     }
     let long = |n: usize, lease| with_lease(lease, put(&format!("a{n}{}", "k".repeat(MIB / 4)), ""));
-    let mut keys = 0;
-    let (code, text) = loop {
-        match one.kv().txn(transaction(vec![put_op(long(keys, 1))])).await {
-            Ok(_) => keys += 1,
-            error => break refused(error),
-        }
-        assert!(keys < 220, "the limit leaves 48 MiB");
-    };
-    assert!(
-        keys > 180 && code == Code::ResourceExhausted && text.contains("several leases"),
-        "{keys}: {text}"
-    );
-    assert_eq!(refused(one.kv().put(long(keys, 1)).await).0, code);
-    ok(one.kv().put(long(keys, 2))).await;
-    ok(one.kv().put(long(0, 1))).await;
+    for n in 0..240 {
+        ok(one.kv().put(long(n, 1))).await;
+    }
+    ok(one.kv().put(long(240, 2))).await;
     ok(one.lease().lease_revoke(pb::LeaseRevokeRequest { id: 1 })).await;
     assert_eq!(ok(one.kv().range(all())).await.count, 1);
 }

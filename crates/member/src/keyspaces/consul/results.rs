@@ -3,10 +3,9 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use quorate_kv::consul::{MAX_WRITE_TXN_READ_BYTES, Op, Query, State, Verb};
+use quorate_kv::ListError;
+use quorate_kv::consul::{MAX_WRITE_TXN_READ_BYTES, Op, State, Verb};
 use quorate_kv::reserved::Limit;
-use quorate_kv::{Access, Auth, ListError, Requester, prefix_end};
 
 use super::RESPONSE_COPIES;
 use super::reads::read_consul;
@@ -50,21 +49,4 @@ fn estimate(state: State<'_>, ops: &[Op], mut limit: Limit) -> Result<usize, Lis
         Err(ListError::Store(quorate_kv::Error::Auth(_))) => Ok(0),
         Err(error) => Err(error),
     }
-}
-
-/// The ranges of rows of the trees that a transaction deletes. The state machine refuses the trees of others.
-pub(super) fn deleted_rows(ops: &[Op], auth: &Auth, who: Option<&Requester>) -> Vec<(Bytes, Bytes)> {
-    let is_permitted = |op: &&Op| {
-        let start = op.key.clone().max(Bytes::from_static(&[0]));
-        auth.check_keys(who, Access::Write, &start, &prefix_end(&op.key))
-            .is_ok()
-    };
-    let trees = ops
-        .iter()
-        .filter(|op| op.verb == Verb::DeleteTree)
-        .filter(is_permitted);
-    let prefixes = trees.map(|op| Query::Tree(op.key.clone()).rows().0);
-    prefixes
-        .map(|prefix| (prefix.clone(), prefix_end(&prefix)))
-        .collect()
 }

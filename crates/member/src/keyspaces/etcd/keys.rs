@@ -8,7 +8,6 @@ mod pages;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use bytes::Bytes;
 use quorate_kv::{
     Access, Applied, Command, DeleteRangeRequest, DeleteRangeResponse, KeyValue, Kv, PutRequest, PutResponse,
     RangeRequest, RangeResponse, ReadView, RequestOp, Response, ResponseOp, TxnRequest, TxnResponse,
@@ -119,9 +118,6 @@ impl Etcd {
         let permit = self.gate.admit(caller).await?;
         put.check()?;
         permit.check_space().await?;
-        if !self.state.lease_sizes.try_draw(&self.gate, &put) {
-            Box::pin(self.state.lease_sizes.count(&self.gate, permit, &put)).await?;
-        }
         match self.write(&Command::Put(put), permit).await? {
             Answer::Ready(Response::Put(response), _) => Ok(response),
             _ => Err(Error::mismatched_response()),
@@ -158,10 +154,6 @@ impl Etcd {
     ) -> Result<Answer<DeleteRangeResponse>, Error> {
         let permit = self.gate.admit(caller).await?;
         delete.check()?;
-        if !delete.range_end.is_empty() {
-            Box::pin(self.check_deletes(permit, vec![(delete.key.clone(), delete.range_end.clone())]))
-                .await?;
-        }
         if delete.prev_kv && reserved::is_crossed(&delete.key, &delete.range_end) {
             self.gate.adopt_keyspace_rules().await?;
         }
@@ -296,17 +288,6 @@ impl Etcd {
         if txn.has_put() {
             permit.check_space().await?;
         }
-        for branch in [&txn.success, &txn.failure] {
-            for put in estimate::leased_puts(branch) {
-                if !self.state.lease_sizes.try_draw(&self.gate, put) {
-                    Box::pin(self.state.lease_sizes.count(&self.gate, permit, put)).await?;
-                }
-            }
-            let deleted = estimate::deleted_ranges(branch);
-            if !deleted.is_empty() {
-                Box::pin(self.check_deletes(permit, deleted)).await?;
-            }
-        }
         if crosses_reserved(&txn) {
             self.gate.adopt_keyspace_rules().await?;
         }
@@ -316,19 +297,6 @@ impl Etcd {
             Answer::Ready(..) => Err(Error::mismatched_response()),
             Answer::Large(download) => Ok(Answer::Large(download)),
         }
-    }
-
-    /// Ranges that the caller may not delete are left to the state machine, which refuses them.
-    async fn check_deletes(&self, permit: Permit<'_>, mut ranges: Vec<(Bytes, Bytes)>) -> Result<(), Error> {
-        let (who, auth) = (permit.requester().await?, self.gate.auth.state());
-        ranges.retain(|(key, end)| auth.check_keys(who.as_ref(), Access::Write, key, end).is_ok());
-        if auth.has_reserved_keys() {
-            ranges = ranges
-                .into_iter()
-                .flat_map(|(key, end)| reserved::without(&key, &end))
-                .collect();
-        }
-        permit.check_delete_fits(ranges).await
     }
 
     /// Replicates a command whose response may contain keys.

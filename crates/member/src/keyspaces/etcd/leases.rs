@@ -2,7 +2,6 @@
 //! remaining times.
 
 pub(crate) mod permitted;
-pub(crate) mod sizes;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

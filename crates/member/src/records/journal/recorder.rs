@@ -146,7 +146,12 @@ impl Recorder {
         let is_bookkeeping = |key: &[u8]| {
             Keyspace::of(key).is_some() && Keyspace::split(key).is_none() && kv.auth().has_reserved_keys()
         };
-        let Some((count, prefix)) = mass_delete(kv.just_deleted().filter(|key| !is_bookkeeping(key))) else {
+        // The lowest and the highest key of a range have the common prefix of all.
+        let ranges = kv
+            .just_deleted_ranges()
+            .filter(|keys| !is_bookkeeping(keys.first));
+        let keys = ranges.flat_map(|keys| [(keys.first, keys.count), (keys.last, 0)]);
+        let Some((count, prefix)) = mass_delete(keys) else {
             return;
         };
         let (revision, user) = (self.revision, escaped(&self.user));
@@ -170,7 +175,7 @@ impl Recorder {
         });
         let session_ended = matches!(effects.last(), Some(Effect::Ended { .. }));
         for changes in Vec::from_iter(deleted).chunk_by(|a, b| a.zxid == b.zxid) {
-            if let Some((count, prefix)) = mass_delete(changes.iter().map(|change| &change.path[..])) {
+            if let Some((count, prefix)) = mass_delete(changes.iter().map(|change| (&change.path[..], 1))) {
                 let revision = changes[0].zxid;
                 tracing::warn!(revision, count, %prefix, session_ended, "mass delete of ZooKeeper nodes");
                 let cause = if session_ended { " with their session" } else { "" };
@@ -186,11 +191,11 @@ impl Recorder {
     }
 }
 
-/// The number of these names and their escaped common prefix, if they are enough for a mass delete.
-fn mass_delete<'a>(mut names: impl Iterator<Item = &'a [u8]>) -> Option<(u64, String)> {
-    let first = names.next()?;
-    let narrow = |(count, prefix): (u64, _), name| (count + 1, common_length(&first[..prefix], name));
-    let (count, length) = names.fold((1, first.len()), narrow);
+/// The sum of these counts and the escaped common prefix of the names, if that is enough for a mass delete.
+fn mass_delete<'a>(mut names: impl Iterator<Item = (&'a [u8], u64)>) -> Option<(u64, String)> {
+    let (first, count) = names.next()?;
+    let narrow = |(sum, prefix), (name, count)| (sum + count, common_length(&first[..prefix], name));
+    let (count, length) = names.fold((count, first.len()), narrow);
     (count >= MASS_DELETE).then(|| (count, escaped(&first[..length])))
 }
 

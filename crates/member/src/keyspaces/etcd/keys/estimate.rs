@@ -2,7 +2,7 @@
 //! from this member's state.
 
 use bytes::Bytes;
-use quorate_kv::{Access, Command, PutRequest, RangeRequest, RequestOp};
+use quorate_kv::{Access, Command, RangeRequest, RequestOp};
 
 use super::range_memory;
 use crate::Error;
@@ -59,31 +59,6 @@ pub(super) async fn reserve(
     }
     let memory = gate.budget.reserve_result(COPIES * size);
     Ok(Some(gate.member.unless_stopping(memory).await??))
-}
-
-pub(super) fn leased_puts(branch: &[RequestOp]) -> Vec<&PutRequest> {
-    let mut puts = Vec::new();
-    visit(branch, &mut |op| {
-        if let RequestOp::Put(put) = op
-            && put.lease != 0
-        {
-            puts.push(put);
-        }
-    });
-    puts
-}
-
-/// The ranges, other than single keys, that a branch deletes.
-pub(super) fn deleted_ranges(branch: &[RequestOp]) -> Vec<(Bytes, Bytes)> {
-    let mut ranges = Vec::new();
-    visit(branch, &mut |op| {
-        if let RequestOp::DeleteRange(delete) = op
-            && !delete.range_end.is_empty()
-        {
-            ranges.push((delete.key.clone(), delete.range_end.clone()));
-        }
-    });
-    ranges
 }
 
 fn returned_ranges(command: &Command) -> Vec<RangeRequest> {
