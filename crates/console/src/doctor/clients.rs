@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 
 use quorate_admin::doctor::Severity::{Info, Warning};
 
-use super::{Check, Evidence, counted, duration, grade};
+use super::{Check, Evidence, counted, duration, grade, size};
 use crate::Counts;
 
 /// The codes that the alert `QuorateFailedCalls` counts.
@@ -119,7 +119,26 @@ pub(super) fn memory(evidence: &Evidence, check: &mut Check) {
             check.add(Warning, message, fix);
         }
     }
+    compare_memory_limits(evidence, check);
     check.pass("No request was refused or held up for memory recently.");
+}
+
+/// The default limit follows the machine's memory, so small differences are normal.
+fn compare_memory_limits(evidence: &Evidence, check: &mut Check) {
+    let members = evidence.cluster.members.iter();
+    let limits =
+        members.filter_map(|member| Some((evidence.vitals.get(&member.id)?.memory_limit?, &member.name)));
+    if let (Some((low, smallest)), Some((high, largest))) = (limits.clone().min(), limits.max())
+        && low < high / 10 * 9
+    {
+        let message = format!(
+            "{smallest} has a memory limit of {}, but {largest} has {}. After a failover, {smallest} may refuse \
+             requests that {largest} serves.",
+            size(low),
+            size(high)
+        );
+        check.add(Info, message, "Give all members the same `--memory-limit`.");
+    }
 }
 
 pub(super) fn files(evidence: &Evidence, check: &mut Check) {

@@ -31,6 +31,7 @@ fn healthy_vitals() -> Vitals {
         corrupt_block: Some(false),
         suspect: Some(false),
         repairs: Some(super::repairs::tests::healthy()),
+        memory_limit: Some(1000),
         recent: Some(Counts::default()),
         files: Some(OpenFiles {
             limit: 1000,
@@ -266,6 +267,10 @@ fn a_rate_needs_enough_failures() {
 fn memory_and_open_files() {
     expect_of_scene("memory", &[(9_999, Ok), (10_000, Warning)], |it, time| {
         it.vitals.memory_wait_ms = time
+    });
+    let limits = [(899, Info), (900, Ok), (1100, Ok), (2000, Info)];
+    expect_of_scene("memory", &limits, |it, limit| {
+        it.vitals.memory_limit = Some(limit)
     });
     expect_of_scene("files", &[(800, Ok), (801, Warning)], |it, open| {
         it.files().open = open

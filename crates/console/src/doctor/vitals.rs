@@ -42,6 +42,7 @@ pub(crate) struct Vitals {
     pub leaderless_ms: u64,
     /// For how long there have always been requests that wait for memory.
     pub memory_wait_ms: u64,
+    pub memory_limit: Option<u64>,
     pub recent: Option<Counts>,
     pub files: Option<OpenFiles>,
     /// The backup timeline with the data that the cluster had before it started empty, if the member knows one.
@@ -75,6 +76,7 @@ impl Question for VitalsQuestion {
             crashes: events.iter().filter(|it| it.is_start_after_crash()).count() as u64,
             leaderless_ms: sampled.leaderless.as_millis() as u64,
             memory_wait_ms: sampled.memory_wait.as_millis() as u64,
+            memory_limit: Some(handles.budget().limit().bytes() as u64),
             recent: console.environment.recent_counts(),
             files: files.ok().flatten(),
             abandoned_timeline: console.environment.backup().and_then(|it| it.health().abandoned),
