@@ -218,6 +218,7 @@ impl Settings {
         let auto_compaction = errors.or_nothing(auto_compaction(values));
         let backup = errors.or_nothing(backup(values));
         let auth = errors.or_nothing(auth::options(values));
+        let repair = errors.or_nothing(consistency::repair(values));
         let consistency = errors.or_nothing(consistency::checks(values));
         let mut tls = |side: Side, needed_by: Option<&str>| {
             let options = side.options(values, &data_dir, needed_by);
@@ -279,7 +280,7 @@ impl Settings {
             lease_reads: values.is_true("lease-reads"),
             lease_checkpoints: consistency::lease_checkpoints(values),
             consistency,
-            repair: consistency::repair(values),
+            repair,
             strict_reconfig_check: values.is_true("strict-reconfig-check"),
             max_learners,
             max_txn_ops: usize::try_from(values.number("max-txn-ops")).unwrap_or(usize::MAX),

@@ -84,7 +84,9 @@ impl Handles {
         if let Some((entries, bytes)) = options.log_retention {
             builder = builder.log_retention(entries, bytes);
         }
-        let builder = builder.repair_limit(options.repair.store_limit, crate::cluster::repair::LIMIT_PERIOD);
+        let builder = builder
+            .snapshot_rate(options.repair.copy_rate)
+            .repair_limit(options.repair.store_limit, crate::cluster::repair::LIMIT_PERIOD);
         let (handle, node) = builder
             .start(|disk| {
                 let marker = JoiningMarker::open(disk.clone())?;

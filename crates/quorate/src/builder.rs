@@ -36,6 +36,8 @@ pub(crate) struct Tuning {
     pub finalize_after: Option<Duration>,
     pub repair_limit: RepairLimit,
     pub replace_after: Option<Duration>,
+    /// Bytes per second.
+    pub snapshot_rate: Option<u64>,
 }
 
 /// Configures and starts a node.
@@ -78,6 +80,7 @@ impl Builder {
             finalize_after: Some(Duration::from_nanos(quorate_node::FINALIZE_AFTER)),
             repair_limit: RepairLimit::new(3, 3600),
             replace_after: None,
+            snapshot_rate: None,
         };
         Builder {
             config,
@@ -209,6 +212,13 @@ impl Builder {
     /// With [many groups](Builder::start_groups), the limit applies to each replica, and the catalog is not repaired.
     pub fn repair_limit(mut self, count: u32, period: Duration) -> Builder {
         self.tuning.repair_limit = RepairLimit::new(count, period.as_secs());
+        self
+    }
+
+    /// The bytes per second of all snapshots that this member sends, or each of its groups if it has
+    /// [many](Builder::start_groups). The default is 64 MiB.
+    pub fn snapshot_rate(mut self, bytes_per_second: u64) -> Builder {
+        self.tuning.snapshot_rate = Some(bytes_per_second);
         self
     }
 

@@ -122,6 +122,7 @@ pub(crate) fn node_config(config: &Config, tuning: Tuning, defaults: NodeConfig)
         max_proposal: config.max_proposal,
         keep_entries: kept.0,
         keep_bytes: kept.1,
+        snapshot_rate: tuning.snapshot_rate.unwrap_or(defaults.snapshot_rate),
         ..defaults
     }
 }

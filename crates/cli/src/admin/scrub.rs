@@ -11,7 +11,7 @@ use crate::{admin, output};
 /// `quorate scrub`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Every member reads its log and store from the disk, at up to 64 MiB/s, and
+Every member reads its log and store from the disk, at its --store-copy-rate, and
 verifies their checksums. Then the members compare their stores. A member with
 damage repairs itself from the intact members; `quorate status` shows that.
 

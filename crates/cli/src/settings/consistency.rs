@@ -53,12 +53,13 @@ pub(super) fn checks(values: &Values) -> Result<ConsistencyChecks> {
     })
 }
 
-/// When to scrub, and how often to repair.
-pub(super) fn repair(values: &Values) -> RepairOptions {
+/// When to scrub, and how often and how fast to repair.
+pub(super) fn repair(values: &Values) -> Result<RepairOptions> {
     let mut options = RepairOptions::default();
     options.scrub_interval = Some(values.duration("scrub-interval")).filter(|interval| !interval.is_zero());
     options.store_limit = u32::try_from(values.number("store-repair-limit")).unwrap_or(u32::MAX);
-    options
+    options.copy_rate = super::limits::copy_rate(values)?;
+    Ok(options)
 }
 
 /// Whether the leader takes lease checkpoints. They are always persisted, as in etcd 3.6, so either of etcd's two

@@ -100,11 +100,7 @@ pub(super) fn retention(values: &Values, flag: &'static str) -> Result<Duration>
 }
 
 /// A whole number with an optional unit. Kubernetes' units, such as `Mi` and `G`, are accepted too.
-pub(super) fn memory_limit(values: &Values) -> Result<Option<MemoryLimit>> {
-    let given = values.get("memory-limit");
-    if given.is_empty() {
-        return Ok(None);
-    }
+fn size(given: &str) -> Option<u64> {
     let (number, unit) = given.split_at(given.find(|c: char| !c.is_ascii_digit()).unwrap_or(given.len()));
     let unit = unit.trim_start().to_ascii_lowercase();
     let unit = unit.strip_suffix('b').unwrap_or(&unit);
@@ -116,8 +112,26 @@ pub(super) fn memory_limit(values: &Values) -> Result<Option<MemoryLimit>> {
         .into_iter()
         .zip(0..)
         .find(|(known, _)| *known == prefix);
-    let bytes = factor.and_then(|(_, power)| number.parse::<u64>().ok()?.checked_mul(u64::pow(base, power)));
-    match bytes.map(MemoryLimit::new) {
+    factor.and_then(|(_, power)| number.parse::<u64>().ok()?.checked_mul(u64::pow(base, power)))
+}
+
+/// Bytes per second.
+pub(super) fn copy_rate(values: &Values) -> Result<u64> {
+    let given = values.get("store-copy-rate");
+    match size(given) {
+        Some(rate) if rate >= 1 << 20 => Ok(rate),
+        _ => wrong(format!(
+            "--store-copy-rate: expected a size of at least 1MiB, such as 500MiB or 1GB; found {given:?}"
+        )),
+    }
+}
+
+pub(super) fn memory_limit(values: &Values) -> Result<Option<MemoryLimit>> {
+    let given = values.get("memory-limit");
+    if given.is_empty() {
+        return Ok(None);
+    }
+    match size(given).map(MemoryLimit::new) {
         Some(Ok(limit)) => Ok(Some(limit)),
         Some(Err(_)) => wrong(format!(
             "--memory-limit={given} must be at least {}",
@@ -255,6 +269,16 @@ mod tests {
             settings(&["--quota-backend-bytes=8589934592"]).unwrap().quota,
             Some(8 << 30)
         );
+    }
+
+    #[test]
+    fn the_copy_rate_is_a_size_of_at_least_a_mebibyte() {
+        let rate = |args| settings(args).unwrap().repair.copy_rate;
+        assert_eq!(rate(&[]), quorate_replica::RepairOptions::default().copy_rate);
+        assert_eq!(rate(&["--store-copy-rate=1GB"]), 1_000_000_000);
+        for wrong in ["0", "256", "fast", "-1"] {
+            assert!(refusal(&[&format!("--store-copy-rate={wrong}")]).contains("at least 1MiB"));
+        }
     }
 
     #[test]

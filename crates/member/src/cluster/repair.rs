@@ -39,6 +39,8 @@ pub struct RepairOptions {
     pub store_limit: u32,
     /// Every block of the log and the store is verified within this time. `None`: only on request.
     pub scrub_interval: Option<Duration>,
+    /// The most bytes per second with which this member sends its store to others, or scrubs it.
+    pub copy_rate: u64,
 }
 
 impl Default for RepairOptions {
@@ -46,6 +48,7 @@ impl Default for RepairOptions {
         RepairOptions {
             store_limit: 3,
             scrub_interval: Some(Duration::from_secs(24 * 3600)),
+            copy_rate: 256 << 20,
         }
     }
 }

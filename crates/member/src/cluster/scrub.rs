@@ -22,9 +22,10 @@ use crate::{Cluster, Error, Root, now_millis};
 
 /// Bytes per second. A background scrub is as slow as its interval allows, and a requested one has the highest rate.
 const MIN_RATE: u64 = 1 << 20;
-const MAX_RATE: u64 = 64 << 20;
 /// A step reads at most about this much.
 const STEP_BYTES: u64 = 4 << 20;
+/// The same for the store. Its steps first open the file, which takes longer the larger it is.
+const STORE_STEP_BYTES: u64 = 32 << 20;
 /// Flushes wait for a step of the store, so it ends after this time on a slow disk.
 const STEP_TIME: Duration = Duration::from_millis(50);
 /// How often the schedule is checked. It follows the time of day, which may jump.
@@ -172,9 +173,9 @@ async fn in_background(cluster: &Cluster) {
 }
 
 /// Bytes per second, to verify `total` bytes `within` this time if the limits allow it.
-fn rate(total: u64, within: Duration) -> u64 {
+fn rate(total: u64, within: Duration, max: u64) -> u64 {
     let needed = total.saturating_mul(1000).checked_div(millis(within));
-    needed.unwrap_or(MAX_RATE).clamp(MIN_RATE, MAX_RATE)
+    needed.unwrap_or(max).max(MIN_RATE).min(max.max(1))
 }
 
 /// One scrub.
@@ -251,7 +252,9 @@ impl<'a> Pass<'a> {
         loop {
             let rebuilds = repairs.rebuilds.load(Relaxed);
             let (scrubber, began, from) = (self.scrubber().await?, Instant::now(), position.clone());
-            let step = quorate_env::spawn_blocking(move || step(&scrubber, &from)).await;
+            // A slow scrub takes small steps, so that its position is saved often.
+            let max_bytes = self.rate().clamp(STEP_BYTES, STORE_STEP_BYTES);
+            let step = quorate_env::spawn_blocking(move || step(&scrubber, &from, max_bytes)).await;
             match step.unwrap_or_else(|panic| Err(io::Error::other(panic))) {
                 // A snapshot has replaced the store.
                 Ok(None) => {}
@@ -295,6 +298,11 @@ impl<'a> Pass<'a> {
         }
     }
 
+    fn rate(&self) -> u64 {
+        let max = self.cluster.options.repair.copy_rate;
+        rate(self.log_bytes + self.store_bytes, self.within, max)
+    }
+
     /// Counts a step, and pauses to keep the rate. The pause is at least as long as the step, which leaves a slow disk
     /// to the member's other work for half of the time.
     async fn pace(&self, bytes: u64, began: Instant) {
@@ -304,14 +312,14 @@ impl<'a> Pass<'a> {
         repairs
             .history
             .update(|saved| saved.scrub_bytes = saved.scrub_bytes.saturating_add(bytes));
-        let allowed = Duration::from_secs_f64(bytes as f64 / rate(total, self.within) as f64);
+        let allowed = Duration::from_secs_f64(bytes as f64 / self.rate() as f64);
         let took = began.elapsed();
         sleep(allowed.saturating_sub(took).max(took.min(STEP_TIME * 4))).await;
     }
 }
 
 /// One step of the store. It reads for at least as long as it took to begin, so that it gets ahead on any disk.
-fn step(scrubber: &Scrubber, from: &ScrubPosition) -> io::Result<Option<ScrubStep>> {
+fn step(scrubber: &Scrubber, from: &ScrubPosition, max_bytes: u64) -> io::Result<Option<ScrubStep>> {
     let (called, mut deadline, mut last) = (Instant::now(), None, 0);
     scrubber.step(from, |bytes| {
         // Most rows share their block with the previous one.
@@ -319,7 +327,7 @@ fn step(scrubber: &Scrubber, from: &ScrubPosition) -> io::Result<Option<ScrubSte
             return false;
         }
         let now = Instant::now();
-        bytes >= STEP_BYTES || now >= *deadline.get_or_insert(now + STEP_TIME.max(now - called))
+        bytes >= max_bytes || now >= *deadline.get_or_insert(now + STEP_TIME.max(now - called))
     })
 }
 
@@ -329,6 +337,8 @@ mod tests {
 
     #[test]
     fn the_rate_meets_the_interval_within_its_limits() {
+        const MAX_RATE: u64 = 64 << 20;
+        let rate = |total, within| rate(total, within, MAX_RATE);
         let (gigabyte, hour) = (1 << 30, Duration::from_secs(3600));
         assert_eq!(rate(gigabyte, 6 * hour), MIN_RATE);
         assert_eq!(rate(36 * gigabyte, hour), gigabyte / 100);
