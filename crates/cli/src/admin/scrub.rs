@@ -11,9 +11,9 @@ use crate::{admin, output};
 /// `quorate scrub`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Every member reads its log and store from the disk, at its --store-copy-rate, and
-verifies their checksums. Then the members compare their stores. A member with
-damage repairs itself from the intact members; `quorate status` shows that.
+Every member reads its log and store from the disk, at its --store-copy-rate,
+and verifies their checksums. Then the members compare their stores. A member
+with damage repairs itself from the intact members; `quorate status` shows that.
 
 Exits with code 1 if damage was found or a member was not checked. With
 authentication, the command needs the root role.")]
