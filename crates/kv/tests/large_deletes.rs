@@ -268,6 +268,45 @@ fn a_large_delete_is_compacted_in_steps_that_survive_restarts() {
     assert!(snapshot(&pair.small) == snapshot(&pair.large));
 }
 
+#[test]
+fn reads_do_not_pass_the_deleted_keys_again_and_again() {
+    let mut pair = Pair::filled();
+    let revision = pair.large.revision();
+    pair.run(&Command::Compact {
+        revision,
+        physical: true,
+    });
+    jobs(&mut pair.small, true);
+    let uncached = Options {
+        cache_bytes: 0,
+        ..options(FLUSH_BYTES)
+    };
+    pair.small = Kv::open(pair.disk.shared(), uncached).unwrap();
+    let reads = |pair: &Pair| {
+        let (kv, count_only) = (&pair.small, true);
+        let count = || {
+            drop(kv.range(&RangeRequest {
+                revision,
+                count_only,
+                ..all_keys()
+            }))
+        };
+        let work: [&dyn Fn(); 3] = [&count, &|| drop(kv.hash_kv(revision)), &|| drop(kv.lease_keys(1))];
+        work.map(|work| {
+            let before = pair.disk.looks();
+            work();
+            pair.disk.looks() - before
+        })
+    };
+    let [count, hash, lease] = reads(&pair);
+    pair.run(&Command::LeaseRevoke { id: 1, expiry: None });
+    let after = reads(&pair);
+    assert!(
+        after[0] <= count && after[1] <= hash && after[2] < lease / 2,
+        "{after:?} after {count}, {hash}, {lease}"
+    );
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(short_or_full(48, 1000)))]
 

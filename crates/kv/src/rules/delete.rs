@@ -15,8 +15,9 @@ use crate::rules::reserved::count_written;
 use crate::rules::unreadable::Unreadable;
 use crate::store::bulk_delete::{BulkDelete, Census, Scope};
 
-/// Keys are listed this many at a time, or fewer if they have this fraction of the size of a flush.
+/// Keys are listed this many at a time.
 const BATCH_KEYS: usize = 64;
+/// A batch of long keys ends earlier, at the size of a flush divided by this.
 const BATCH_SHARE: usize = 128;
 
 /// A read recurses through the bulk deletes of both memory tables, so their number is limited.

@@ -133,8 +133,11 @@ pub(crate) fn current(
             if change.put.is_none() {
                 continue;
             }
-            let latest = reader.layers.get::<Keys>(&change.key)?;
-            let latest = latest.map(|latest| latest.at);
+            let layers = reader.layers.as_of((compacted, u32::MAX));
+            let (reader, latest) = (
+                Reader { layers, ..reader },
+                layers.approximate_place(&change.key)?,
+            );
             // Most rows are the latest of their keys, and need not be read again.
             let superseded = latest != Some(row.key)
                 && reader

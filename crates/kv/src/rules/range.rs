@@ -50,8 +50,9 @@ const READ_TOGETHER: usize = 64;
 /// takes a small part of a look-up.
 const MAX_PASSED: i64 = 8;
 
-/// A look-up costs about as much as passing over rows with this many bytes. A row counts at least as the second.
+/// A look-up costs about as much as passing over rows with this many bytes.
 const LOOKUP_BYTES: usize = 2048;
+/// Passing over a shorter row costs as much as one of this size.
 const MIN_ROW_BYTES: usize = LOOKUP_BYTES / 2 / MAX_PASSED as usize;
 
 /// A worker reads this many values at a time.
@@ -179,10 +180,12 @@ impl<'a> Reader<'a> {
         if interval::is_empty(&request.key, &request.range_end) {
             return Ok(page);
         }
-        for row in self.rows(&request.key, &request.range_end)? {
+        let layers = self.layers.as_of((revision, u32::MAX));
+        let reader = Reader { layers, ..*self };
+        for row in reader.rows(&request.key, &request.range_end)? {
             let row = row?;
             let latest = row.value()?.at;
-            let change = self.last_change(Some(latest), (revision, u32::MAX), &mut 0)?;
+            let change = reader.last_change(Some(latest), (revision, u32::MAX), &mut 0)?;
             let Some((
                 _,
                 Change {

@@ -67,6 +67,8 @@ impl Selection {
         work: &mut Work,
         max_bytes: usize,
     ) -> Result<Vec<Entry>, ListError> {
+        let layers = reader.layers.as_of(self.bound);
+        let reader = Reader { layers, ..reader };
         if self.is_sorted() {
             self.next_sorted(reader, work, max_bytes)
         } else {

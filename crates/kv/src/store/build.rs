@@ -213,7 +213,7 @@ impl<'a> Builder<'a> {
         Ok(())
     }
 
-    /// Writes the remaining rows. Returns `state` with what it has to say about them.
+    /// Writes the remaining rows. Returns `state` with the size and the format of the new store.
     pub(crate) fn finish(mut self, state: Flushed) -> io::Result<Flushed> {
         self.commit(true)?;
         Ok(Flushed {

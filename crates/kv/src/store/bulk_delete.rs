@@ -16,7 +16,7 @@ use crate::store::row::Attached;
 use crate::store::table::Table;
 use crate::store::view::{Bounds, Layers, ReadError};
 
-/// The index has a key for every so many rows, or for more if it would become too large.
+/// At first the index has one key in this many rows. The stride doubles whenever the index becomes too large.
 const MIN_STRIDE: usize = 32;
 /// What the rows of a deleted key take on disk, besides two copies of the key.
 const ROW_BYTES: u64 = 48;
@@ -40,6 +40,21 @@ impl Scope {
             Scope::Range { bounds, except } => bounds.contains(key) && !except.contains(key),
             Scope::Lease(id) => lease == *id,
         }
+    }
+
+    /// The first row of `attached` after this included one that may be outside the scope.
+    pub(crate) fn next_attached(&self, lease: i64, key: &Bytes) -> Option<(i64, Bytes)> {
+        let key = match self {
+            Scope::Range { bounds, except } => match (except.range::<Bytes, _>(key..).next(), &bounds.1) {
+                (Some(kept), _) if bounds.contains(kept) => Some(kept.clone()),
+                (_, Bound::Excluded(end)) => Some(end.clone()),
+                (_, Bound::Included(last)) => Some([last, &[0][..]].concat().into()),
+                (_, Bound::Unbounded) => None,
+            },
+            Scope::Lease(_) => None,
+        };
+        key.map(|key| (lease, key))
+            .or_else(|| Some((lease.checked_add(1)?, Bytes::new())))
     }
 
     /// Visits in order the rows that a search for the keys has to pass, from the key `from` or from the beginning.

@@ -28,7 +28,8 @@ const ROW_COST: usize = 128;
 /// What they superseded is removed together with what the revision before superseded. With `all` this removes
 /// it even if compaction has passed that revision, since an earlier release has left it.
 ///
-/// A revision may have millions of changes, so this stops once those that it has read have `max_bytes`.
+/// A revision may have millions of changes, so this stops once those that it has read have `max_bytes`. The next call
+/// continues there, but what `all` has left waits for the next compaction.
 ///
 /// Returns how many changes it removed.
 pub(super) fn compact(
@@ -52,7 +53,8 @@ pub(super) fn compact(
     let mut garbage = Vec::new();
     let mut deleted = Vec::new();
     let (mut from, mut to) = (Vec::new(), Vec::new());
-    // A pass over the compacted revision has left the deletions, which a later compaction must come back to.
+    // A stop inside the compacted revision is void after another compaction: that pass has kept the deletions, and
+    // this one must remove them.
     let unfinished = after.unfinished[Flushed::slot(keyspace)].take();
     let resumed = unfinished.filter(|stop| stop.target == last || stop.next.0 <= stop.target);
     let first = resumed.map_or((0, 0), |stop| stop.next).max((done + 1, 0));

@@ -118,11 +118,11 @@ impl Flushed {
         keyspace.map_or(0, |keyspace| keyspace as usize + 1)
     }
 
-    /// Whether physical compaction has removed the deletion at this place.
-    pub(crate) fn has_compacted(&self, keyspace: Option<Keyspace>, deletion: Place) -> bool {
-        deletion.0 <= self.progress(keyspace)
-            || self.unfinished[Flushed::slot(keyspace)]
-                .is_some_and(|stop| deletion < stop.next && deletion.0 <= stop.target)
+    /// Whether physical compaction may have removed deletions of this revision. It may have stopped inside the one
+    /// after its progress.
+    pub(crate) fn has_begun_to_compact(&self, keyspace: Option<Keyspace>, revision: i64) -> bool {
+        let progress = self.progress(keyspace);
+        revision <= progress || revision == progress + 1 && revision <= self.compaction_target(keyspace)
     }
 
     /// The last revision for which physical compaction may run now. Clients may still watch the changes *at*

@@ -301,7 +301,7 @@ impl Store {
     }
 
     /// Bytes that wait to be written. The number falls while a job writes, so clients are slowed to the speed
-    /// of the disk and never stopped.
+    /// of the disk and not stopped. The rows of a bulk delete are not in memory, and do not count.
     pub(crate) fn pending_bytes(&self) -> usize {
         let written = self.file.backend.written();
         let frozen = self.frozen.as_ref();

@@ -2,10 +2,10 @@
 //! delete anything there, since a deletion is a write too. The log keeps what is not flushed, so a successful
 //! flush makes room in the log as well.
 //!
-//! The reserve grows with the store, up to what the largest flush may take, since a flush that finds no room
-//! holds up all later ones. Free space in the store's file counts as reserve too. So less is kept outside,
-//! and the log can use the difference. The disk counts as full when half of the wanted reserve is gone and
-//! cannot be replaced.
+//! The reserve grows with the store, up to what the largest flush without a bulk delete may take, since a flush that
+//! finds no room holds up all later ones. Free space in the store's file counts as reserve too. So less is kept
+//! outside, and the log can use the difference. The disk counts as full when half of the wanted reserve is gone
+//! and cannot be replaced.
 
 use std::io;
 use std::sync::Mutex;

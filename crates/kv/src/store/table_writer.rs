@@ -44,12 +44,19 @@ impl TableWriter<'_> {
         for active in Vec::from_iter(table.stack()).into_iter().rev() {
             let frozen = None;
             if let Some((deleted, _)) = (Layers { active, frozen, view }).after_bulk_delete() {
+                let bulk = deleted.bulk;
+                // Adding to the rows that wait copies them all. Writing them out may cost a page for each. The first
+                // is cheaper for few portions, and the second for many.
+                let is_direct = bulk.keys.row_bytes() / 4 >= self.state.recent.memory().1 as u64;
                 for portion in deleted.portions()? {
                     let portion = portion?;
                     self.write_all_but_keys(&portion)?;
-                    // These rows are next to each other, so waiting would save no writes.
-                    self.drain_recent()?;
-                    self.write_rows::<Keys>(&portion)?;
+                    if is_direct {
+                        self.drain_recent()?;
+                        self.write_rows::<Keys>(&portion)?;
+                    } else {
+                        self.write_keys(&portion.keys)?;
+                    }
                 }
             }
             self.write_all_but_keys(active)?;
@@ -112,7 +119,7 @@ impl TableWriter<'_> {
         for (key, value) in step.due() {
             // Compaction may have passed a deletion before its row reached the table. Then the row is not needed.
             let row = Summary::decode(value).map_err(io::Error::other)?;
-            if row.version == 0 && self.state.has_compacted(horizons.owner(key), row.at) {
+            if row.version == 0 && self.state.has_begun_to_compact(horizons.owner(key), row.at.0) {
                 keys.set_raw(key, None)?;
             } else {
                 // The sweep may have wrapped around.

@@ -30,13 +30,38 @@ pub(crate) enum Tombstones {
 /// The state directly after a bulk delete.
 #[derive(Clone, Copy)]
 pub(crate) struct Deleted<'a> {
-    pub(super) bulk: &'a BulkDelete,
+    pub(crate) bulk: &'a BulkDelete,
     /// The state before it.
     pub(super) below: Layers<'a>,
     pub(super) tombstones: Tombstones,
 }
 
 impl<'a> Layers<'a> {
+    /// Layers with the same state at `bound`, but without the bulk deletes that came after it. A read of many keys
+    /// would otherwise have to find the position of each in the delete.
+    #[inline]
+    pub(crate) fn as_of(mut self, bound: Place) -> Layers<'a> {
+        while let Some((deleted, _)) = self.after_bulk_delete()
+            && deleted.bulk.first > bound
+        {
+            self = deleted.below;
+        }
+        self
+    }
+
+    /// The place of a key's latest change. For a key that a bulk delete has removed, it is the first place of that
+    /// delete, which is much quicker to find.
+    pub(crate) fn approximate_place(self, key: &Bytes) -> Result<Option<Place>, ReadError> {
+        if !self.has_bulk_delete() {
+            return Ok(self.get::<Keys>(key)?.map(|latest| latest.at));
+        }
+        let key = Bound::Included(key.clone());
+        let row = self
+            .rows::<Keys>(&(key.clone(), key), Tombstones::Unplaced)?
+            .next();
+        row.map(|row| Ok(row?.summary()?.at)).transpose()
+    }
+
     /// The state after the newest bulk delete, if there is one, and the frozen table if that has rows above it.
     #[inline]
     pub(crate) fn after_bulk_delete(self) -> Option<(Deleted<'a>, Option<&'a Table>)> {
@@ -133,11 +158,25 @@ impl<'a> Deleted<'a> {
         self,
         bounds: &Bounds<(i64, Bytes)>,
     ) -> Result<DerivedRows<'a, Attached>, ReadError> {
-        let is_deleted = |row: &Found<'_, Attached>| self.bulk.scope.includes(&row.key.1, row.key.0);
-        let rows = self.below.range::<Attached>(bounds)?;
-        Ok(Box::new(
-            rows.filter(move |row| !row.as_ref().is_ok_and(is_deleted)),
-        ))
+        let (mut rows, end) = (Some(self.below.range::<Attached>(bounds)?), bounds.1.clone());
+        let mut next = move || {
+            while let Some(row) = rows.as_mut().and_then(Iterator::next).transpose()? {
+                let (lease, key) = &row.key;
+                if !self.bulk.scope.includes(key, *lease) {
+                    return Ok(Some(row));
+                }
+                // Millions of deleted rows may follow.
+                let from = self.bulk.scope.next_attached(*lease, key);
+                let from = from.filter(|from| (Bound::Unbounded, end.as_ref()).contains(from));
+                let rest = from.map(|from| {
+                    self.below
+                        .range::<Attached>(&(Bound::Included(from), end.clone()))
+                });
+                rows = rest.transpose()?;
+            }
+            Ok(None)
+        };
+        Ok(Box::new(std::iter::from_fn(move || next().transpose())))
     }
 
     fn place(self, number: u32) -> Place {
