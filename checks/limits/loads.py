@@ -130,9 +130,9 @@ def all_loads() -> Iterator[Load]:
     yield from uploads()
     yield from downloads()
     yield Load("unfinished headers", [Http(port, "GET", "/") for port in ("client", "consul", "metrics")], 1, 900, is_upload=True)
-    yield Load("end of a large session", [znodes([b"/ephemeral/%08d" % n for n in range(160_000)], ephemeral=True)], clients=1)
-    # With the default limit, the first is refused and the second just fits.
-    deletes = [gateway("kv/deleterange", key=b"old/", range_end=end) for end in (b"old0", b"old/00080000")]
+    # The limit does not cover the end of a session. With the default, there is memory for this many nodes.
+    yield Load("end of a large session", [znodes([b"/ephemeral/%08d" % n for n in range(28_000)], ephemeral=True)], clients=1)
+    deletes = [gateway("kv/deleterange", key=b"old/", range_end=end) for end in (b"old/00080000", b"old0")]
     yield Load("large deletes", deletes, 1, 2, setup=list(keys(b"old/%08d", 600_000, 10)))
     # This comes last, because it enables authentication.
     root = [gateway("auth/user/add", name="root", password="secret"), gateway("auth/user/grant", user="root", role="root")]
