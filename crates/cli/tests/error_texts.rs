@@ -29,7 +29,8 @@ fn tests_text(line: &str) -> bool {
 fn sources(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(dir).expect("a source folder") {
         let path = entry.expect("an entry").path();
-        if path.file_stem().is_some_and(|name| name == "tests") {
+        // `chains` generates certificates for tests.
+        if path.file_stem().is_some_and(|name| name == "tests" || name == "chains") {
             continue;
         }
         if path.is_dir() {

@@ -282,12 +282,15 @@ async fn a_member_with_a_full_disk_withdraws_and_resumes_from_a_snapshot() {
     second.start();
     put_all(first, 240..241).await;
 
-    // The snapshot (60 MiB) fits now, but the store that is built from it (120 MiB) does not. The old store,
-    // its reserve and the log may take part of the freed space first.
+    // The snapshot and the store that is built from it have 60 MiB each, and only the snapshot is to fit. The old
+    // store, its reserve and the log may take part of the freed space first, so each failed transfer frees more.
     let taken = ballast.metadata().expect("its size").len();
-    ballast.set_len(taken - (160 << 20)).expect("space is freed");
+    let failures = |full: &Server| full.log_text().matches("cannot stage a snapshot").count() as u64;
+    let earlier = failures(full);
     wait_for("the restore to wait for space", async || {
         assert!(full.ended().is_none(), "{}", full.log_text());
+        let freed = (80 + 15 * (failures(full) - earlier)) << 20;
+        ballast.set_len(taken.saturating_sub(freed)).expect("space is freed");
         full.log_text()
             .contains("retrying until the disk has space")
             .then_some(())

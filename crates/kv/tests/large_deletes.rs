@@ -98,7 +98,11 @@ impl Pair {
                     revision,
                     ..all_keys()
                 };
-                (kv.range(&page), kv.range(&all))
+                let count = RangeRequest {
+                    count_only: true,
+                    ..all.clone()
+                };
+                [page, all, count].map(|request| kv.range(&request))
             });
             let events = kv.history(last - 1, usize::MAX, true).unwrap().events;
             let singly = (0..KEYS)
@@ -241,12 +245,24 @@ fn a_crash_leaves_all_of_a_large_delete_or_nothing() {
 }
 
 #[test]
-fn a_large_delete_is_compacted_in_steps_that_survive_restarts() {
+fn a_large_delete_is_compacted_in_steps() {
+    compact_in_steps(false);
+}
+
+#[test]
+fn the_compaction_of_a_large_delete_survives_a_restart() {
+    compact_in_steps(true);
+}
+
+fn compact_in_steps(restarts: bool) {
     let mut pair = Pair::filled();
+    let (revision, physical) = (pair.large.revision(), true);
+    pair.run(&Command::Compact { revision, physical });
+    jobs(&mut pair.small, true);
     pair.small.defragment();
     pair.run(&Command::DeleteRange(deletion(text("\0"), text("\0"))));
     // The first compaction keeps the deletions, and the second one begins before it has ended.
-    for steps in [3, 9] {
+    for steps in [3, 5] {
         let (revision, physical) = (pair.large.revision(), true);
         pair.run(&Command::Compact { revision, physical });
         pair.run(&Command::Put(put("last", "")));
@@ -256,8 +272,10 @@ fn a_large_delete_is_compacted_in_steps_that_survive_restarts() {
         assert!(!pair.small.physically_compacted(revision));
         pair.compare();
     }
-    pair.restart(pair.disk.after_random_crash(1));
-    pair.compare();
+    if restarts {
+        pair.restart(pair.disk.after_random_crash(1));
+        pair.compare();
+    }
     for kv in [&mut pair.small, &mut pair.large] {
         jobs(kv, true);
         let mut budget = usize::MAX;
@@ -311,7 +329,7 @@ fn reads_do_not_pass_the_deleted_keys_again_and_again() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(short_or_full(48, 1000)))]
+    #![proptest_config(ProptestConfig { cases: short_or_full(48, 1000), failure_persistence: None, ..ProptestConfig::default() })]
 
     /// With this flush size, every delete of several keys is a large one.
     #[test]
