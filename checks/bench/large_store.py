@@ -30,6 +30,7 @@ PODS, PODS_PER_NODE, POD_BYTES, POD_DIGITS = b"/bench/registry/pods/", 500, 4096
 # The steady load has keys of its own.
 STEADY_KEYS, PUTS_PER_SECOND = 5000, 200
 KEYS_PER_TXN, CONSUL_KEYS_PER_TXN = 2000, 128
+COMPACTED = "required revision has been compacted"
 # No step may take longer.
 STEP_SECONDS = 3600
 
@@ -125,10 +126,12 @@ class Run:
         self.results.add(f"{name}: put p99, ms", self.name, put["latency_ms"]["p99"])
         self.results.add(f"{name}: slowest put, ms", self.name, put["latency_ms"]["max"])
         self.results.add(f"{name}: peak resident MiB", self.name, peak)
+        # A compaction between two pages ends a list, on any server.
+        errors = {text: count for text, count in (put["errors"] | listed["errors"]).items() if not text.endswith(COMPACTED)}
         problems = {
             "an election": call(first, "maintenance/status")["raftTerm"] != term,
             f"{peak:.0f} MiB": self.is_quorate and peak > limit_mib,
-            f"failed requests: {put.get('errors')} {listed.get('errors')}": put["failed"] or listed["failed"],
+            f"failed requests: {errors}": bool(errors),
         }
         for problem in (problem for problem, has_happened in problems.items() if has_happened):
             print(f"{self.name}: {name}: {problem}", file=sys.stderr)
