@@ -30,7 +30,10 @@ fn sources(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(dir).expect("a source folder") {
         let path = entry.expect("an entry").path();
         // `chains` generates certificates for tests.
-        if path.file_stem().is_some_and(|name| name == "tests" || name == "chains") {
+        if path
+            .file_stem()
+            .is_some_and(|name| name == "tests" || name == "chains")
+        {
             continue;
         }
         if path.is_dir() {

@@ -290,7 +290,9 @@ async fn a_member_with_a_full_disk_withdraws_and_resumes_from_a_snapshot() {
     wait_for("the restore to wait for space", async || {
         assert!(full.ended().is_none(), "{}", full.log_text());
         let freed = (80 + 15 * (failures(full) - earlier)) << 20;
-        ballast.set_len(taken.saturating_sub(freed)).expect("space is freed");
+        ballast
+            .set_len(taken.saturating_sub(freed))
+            .expect("space is freed");
         full.log_text()
             .contains("retrying until the disk has space")
             .then_some(())
