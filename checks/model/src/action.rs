@@ -55,6 +55,10 @@ pub enum Stimulus {
     SnapshotLost(NodeId),
     /// The payloads of the oldest waiting Append have been read from the log.
     Fill(NodeId),
+    /// A leader that has read this version of the witness's record writes a cover. The members are bits.
+    Cover(ParcelId, u8),
+    /// A leader with a witness campaigns for the next term.
+    Renew,
 }
 
 /// How a node's driver reacts to a stimulus.
@@ -106,6 +110,14 @@ pub(crate) const TIMERS: [Timer; 7] = [
 ];
 
 impl Stimulus {
+    /// The parcel that the node gets.
+    pub(crate) fn parcel(self) -> Option<ParcelId> {
+        match self {
+            Stimulus::Deliver(id) | Stimulus::Cover(id, _) => Some(id),
+            _ => None,
+        }
+    }
+
     /// The stimulus in words. `parcel` describes the delivered one.
     pub(crate) fn words(&self, parcel: impl FnOnce(ParcelId) -> String) -> String {
         match self {
@@ -126,6 +138,8 @@ impl Stimulus {
             Stimulus::NotSent(to, first) => format!("did not send n{to} from {first} on"),
             Stimulus::SnapshotLost(to) => format!("loses the snapshot to n{to}"),
             Stimulus::Fill(to) => format!("reads the log for n{to}"),
+            Stimulus::Cover(id, bits) => format!("covers {bits:b} after {}", parcel(*id)),
+            Stimulus::Renew => "renews its term".into(),
         }
     }
 }

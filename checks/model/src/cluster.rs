@@ -32,7 +32,8 @@ use stateright::{Model, Property};
 use self::choices::{possible, spend};
 use crate::action::{Action, How, ParcelId, Stimulus};
 use crate::ghost::{Ghost, check_matching};
-use crate::node::{Node, Rules};
+use crate::node::{Event, Node, Rules};
+use crate::parcel::{Parcel, What};
 use crate::state::{Bounds, MOST, NOBODY, State};
 use crate::symmetry::{Permutation, canonical, original_action};
 use crate::tables::{Known, Reaction, Tables, catch_violation};
@@ -73,13 +74,14 @@ impl Cluster {
             *slot = tables.nodes.number(Node::join(&rules, id, knows).node);
         }
         let ghost = tables.ghosts.number(Ghost::founded(config.clone()));
-        let first = State {
+        let mut first = State {
             nodes,
             ghost,
             network: Arc::new([]),
             left: Bounds::ANY,
             violation: None,
         };
+        update_witness_parcels(&mut tables, &mut first);
         Cluster {
             rules,
             first,
@@ -191,14 +193,14 @@ impl Cluster {
     }
 
     /// All parcels on the network.
-    pub fn network(&self, state: &State) -> Vec<(ParcelId, Arc<crate::parcel::Parcel>)> {
+    pub fn network(&self, state: &State) -> Vec<(ParcelId, Arc<Parcel>)> {
         let tables = self.tables();
         let parcel = |id: &ParcelId| (*id, Arc::clone(tables.parcels.get(*id)));
         state.network.iter().map(parcel).collect()
     }
 
     /// A parcel by its number.
-    pub(crate) fn parcel(&self, id: ParcelId) -> Arc<crate::parcel::Parcel> {
+    pub(crate) fn parcel(&self, id: ParcelId) -> Arc<Parcel> {
         Arc::clone(self.tables().parcels.get(id))
     }
 
@@ -227,10 +229,12 @@ impl Cluster {
 
     /// The same state with an empty network, so all messages are lost for good.
     pub fn without_network(&self, state: &State) -> State {
-        State {
+        let mut state = State {
             network: Arc::new([]),
             ..state.clone()
-        }
+        };
+        update_witness_parcels(&mut self.tables(), &mut state);
+        state
     }
 
     /// The parcels that a node sends in this action, in order.
@@ -293,6 +297,13 @@ impl Cluster {
         }
         if let Some(network) = update_network(tables, state, &next, &reaction) {
             next.network = network;
+        }
+        if reaction
+            .events
+            .iter()
+            .any(|event| matches!(event, Event::Swaps(_)))
+        {
+            update_witness_parcels(tables, &mut next);
         }
         (!next.is_like(state) || next.violation.is_some()).then_some(next)
     }
@@ -398,6 +409,7 @@ fn update_network(
     let lives = |id: &ParcelId| {
         let parcel = tables.parcels.get(*id);
         receiver(parcel.to).is_some_and(|receiver| !parcel.is_dead(&receiver.image))
+            && !is_failed_swap(tables, next, parcel)
     };
     let is_new = |id: &&ParcelId| state.network.binary_search(id).is_err() && lives(id);
     let new: BTreeSet<ParcelId> = reaction.sent.iter().filter(is_new).copied().collect();
@@ -414,6 +426,23 @@ fn update_network(
     let mut all: Vec<ParcelId> = state.network.iter().copied().chain(new).collect();
     all.sort_unstable();
     Some(all.into())
+}
+
+/// Whether this is a write that can no longer replace the version from which it was computed.
+fn is_failed_swap(tables: &Tables, state: &State, parcel: &Parcel) -> bool {
+    let versions = &tables.ghosts.get(state.ghost).witnesses;
+    matches!(&parcel.what, What::Swap(next) if !versions.iter().any(|current| next.follows(current)))
+}
+
+/// Offers the current versions of the witness's records to all nodes, and drops the writes that they make fail.
+fn update_witness_parcels(tables: &mut Tables, state: &mut State) {
+    let mut network: BTreeSet<ParcelId> = state.network.iter().copied().collect();
+    network.retain(|id| !is_failed_swap(tables, state, tables.parcels.get(*id)));
+    let size = state.nodes.iter().filter(|number| **number != NOBODY).count();
+    for version in &Arc::clone(tables.ghosts.get(state.ghost)).witnesses {
+        network.extend(version.parcels(size).map(|parcel| tables.parcels.number(parcel)));
+    }
+    state.network = network.into_iter().collect();
 }
 
 /// The rules of most models. Each Append has one entry, so that a loss can fall between any two.

@@ -8,6 +8,7 @@ use quorate_testkit::raft::{Record, acknowledged, check_match};
 
 use crate::node::{Event, Node};
 use crate::parcel::Parcel;
+use crate::witness::Version;
 
 /// The record, and the last numbers used.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -18,12 +19,15 @@ pub struct Ghost {
     pub proposed: u8,
     /// The number of the last read.
     pub asked: u8,
+    /// The current versions of the witness's records, if the model has them.
+    pub witnesses: Vec<Version>,
 }
 
 impl Ghost {
     /// The record of a new cluster with this configuration.
     pub fn founded(config: Membership) -> Ghost {
         Ghost {
+            witnesses: config.witness().map(|_| Version::initial()).unwrap_or_default(),
             record: Record::founded(config),
             ..Ghost::default()
         }
@@ -57,6 +61,11 @@ impl Ghost {
             }
             Event::Answers(token, index) => record.read_answered(id, u64::from(*token), *index),
             Event::Crashes => record.crashed(id),
+            Event::Swaps(next) => {
+                if let Some(current) = self.witnesses.iter_mut().find(|current| next.follows(current)) {
+                    *current = next.clone();
+                }
+            }
             Event::Sent(parcel, held) => check_sent(nodes, parcel, held.map(|held| held.term)),
             Event::Reconfigures(at, was) => record.check_change(&node.raft, *at, was),
         }

@@ -1,4 +1,4 @@
-//! The three models: their clusters, and their bounds at each level of a search.
+//! The models: their clusters, and their bounds at each level of a search.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,6 +9,7 @@ use quorate_raft::{Change, Membership, Promote};
 use crate::cluster::{Cluster, usual_rules};
 use crate::node::Rules;
 use crate::state::{Bounds, State};
+use crate::witness;
 
 /// One of the models.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -20,16 +21,18 @@ pub enum Kind {
     Membership,
     /// Three voters that compact their logs.
     Snapshots,
+    /// Two voters with a witness, and a node that can join. With five nodes, there are four voters.
+    Witness,
 }
 
 impl Kind {
     /// All of them.
-    pub const ALL: [Kind; 3] = [Kind::Static, Kind::Membership, Kind::Snapshots];
+    pub const ALL: [Kind; 4] = [Kind::Static, Kind::Membership, Kind::Snapshots, Kind::Witness];
 
     /// The number of nodes, members or not.
     pub fn size(self) -> usize {
         match self {
-            Kind::Static | Kind::Snapshots => 3,
+            Kind::Static | Kind::Snapshots | Kind::Witness => 3,
             Kind::Membership => 6,
         }
     }
@@ -40,7 +43,7 @@ impl Kind {
         match self {
             Kind::Static => {}
             Kind::Membership => rules.menu = menu(),
-            Kind::Snapshots => {}
+            Kind::Snapshots | Kind::Witness => {}
         }
         rules
     }
@@ -57,6 +60,11 @@ impl Kind {
     /// A new cluster with other rules.
     pub fn cluster_by(self, size: Option<usize>, rules: Rules) -> Cluster {
         let voters = match self {
+            Kind::Witness => {
+                let size = size.unwrap_or(self.size());
+                let menu = witness::menu(size);
+                return Cluster::new(size, &witness::config(size - 1), Rules { menu, ..rules });
+            }
             Kind::Membership => 3,
             Kind::Static | Kind::Snapshots => size.unwrap_or(3),
         };
@@ -65,9 +73,9 @@ impl Kind {
     }
 
     /// A new cluster with lease reads on, which merges states that differ only by a permutation of the node
-    /// ids. `None` for the model whose membership changes.
+    /// ids. `None` for the models whose membership changes.
     pub fn nameless(self) -> Option<Cluster> {
-        if self == Kind::Membership {
+        if matches!(self, Kind::Membership | Kind::Witness) {
             return None;
         }
         let mut cluster = self.cluster_by(None, self.leasing());
@@ -85,7 +93,7 @@ impl Kind {
 
     /// The bounds at `level`, from 1 on, for a start with a leader. Each level allows all that the one before
     /// does. The first allows what the model is about: an election; a change of the membership; or a command,
-    /// a compaction and the heartbeat that shows who needs a snapshot.
+    /// a compaction and the heartbeat that shows who needs a snapshot; or an election and a cover.
     pub fn bounds(self, level: u8) -> Bounds {
         // One from level `first` on, and one more every `every` levels.
         let from = |first: u8, every: u8| match level.checked_sub(first) {
@@ -119,6 +127,12 @@ impl Kind {
                 compactions: from(2, 3).max(1),
                 ticks: common.ticks.max(1),
                 flushes: from(4, 3),
+                ..common
+            },
+            Kind::Witness => Bounds {
+                campaigns: common.campaigns.max(1),
+                covers: from(1, 2),
+                changes: from(3, 2),
                 ..common
             },
         }
@@ -165,13 +179,14 @@ impl fmt::Display for Kind {
             Kind::Static => "static",
             Kind::Membership => "membership",
             Kind::Snapshots => "snapshots",
+            Kind::Witness => "witness",
         })
     }
 }
 
 /// There is no such model.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no model is called {0:?}: there are static, membership and snapshots")]
+#[error("no model is called {0:?}: there are static, membership, snapshots and witness")]
 pub struct NoSuchModel(String);
 
 impl FromStr for Kind {

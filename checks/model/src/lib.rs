@@ -28,3 +28,4 @@ mod symmetry;
 mod tables;
 pub mod view;
 pub mod walk;
+pub mod witness;

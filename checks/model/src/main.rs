@@ -61,7 +61,7 @@ struct Walk {
 
 #[derive(Debug, clap::Args)]
 struct Check {
-    /// static, membership or snapshots; all of them if not given.
+    /// static, membership, snapshots or witness; all of them if not given.
     #[arg(long)]
     model: Option<Kind>,
     /// initial (empty logs), nameless (the same with lease reads on and symmetry among the nodes), told

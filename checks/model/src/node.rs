@@ -12,6 +12,7 @@ use quorate_testkit::raft::{FilledWrite, Image, Machine, Payload};
 use crate::action::{How, Stimulus, TIMERS};
 use crate::parcel::Parcel;
 use crate::step::Step;
+use crate::witness::Version;
 
 /// The settings of a model, equal for all its nodes and states.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,6 +88,8 @@ pub enum Event {
     Answers(u8, Option<Index>),
     /// It crashes, which ends all its requests.
     Crashes,
+    /// Its write reaches the witness's store.
+    Swaps(Version),
 }
 
 /// The result of a stimulus.

@@ -6,6 +6,8 @@ use quorate_base::{LogId, NodeId, Term};
 use quorate_raft::{Body, Message, SnapMeta};
 use quorate_testkit::raft::{Image, Machine, Payload, body, config};
 
+use crate::witness::Version;
+
 /// A message or a snapshot on the network.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Parcel {
@@ -38,6 +40,10 @@ pub enum What {
         /// The last entry covered; `None` if there was nothing to send.
         last: Option<LogId>,
     },
+    /// A version of the witness's record, as read.
+    Record(Version),
+    /// A conditional write of the record. It is addressed to its sender, so that its arrival is an action of a node.
+    Swap(Version),
 }
 
 impl Parcel {
@@ -78,7 +84,7 @@ impl Parcel {
                 | Body::TimeoutNow => false,
             },
             What::SnapshotDone { term, .. } => *term < durable,
-            What::Message(..) | What::Snapshot { .. } => false,
+            What::Message(..) | What::Snapshot { .. } | What::Record(_) | What::Swap(_) => false,
         }
     }
 }
@@ -102,6 +108,8 @@ impl fmt::Display for Parcel {
                 last: Some(last),
             } => write!(f, "[{term}] (got the snapshot {last})"),
             What::SnapshotDone { term, last: None } => write!(f, "[{term}] (no snapshot to send)"),
+            What::Record(version) => write!(f, "{version}"),
+            What::Swap(version) => write!(f, "(the store gets {version})"),
         }
     }
 }

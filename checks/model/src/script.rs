@@ -3,11 +3,11 @@
 //! empty logs, with all invariants checked. A script survives changes of the code as long as its actions
 //! remain possible. An impossible action, or an unexpected state, is an error.
 //!
-//! A script begins with a comment on its purpose, then `model static|membership|snapshots`. Options may
+//! A script begins with a comment on its purpose, then `model static|membership|snapshots|witness`. Options may
 //! follow: `nodes=5`, `append=100` (the bytes in one Append; the usual 17 are one entry) and `leases=1`
 //! (lease reads on). A line that starts with a node, `n1 ...`, is one action as the checker prints it. A
 //! message that the script loses may still arrive in the search that starts from it, unless the script says
-//! `forget`.
+//! `forget`. `cover 1 2` makes n1 write a cover of both nodes, and `witness 1` completes n1's requests to the witness.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
@@ -21,7 +21,9 @@ use crate::action::{Action, How, ParcelId, Stimulus, TIMERS, timer_name};
 use crate::cluster::Cluster;
 use crate::kind::Kind;
 use crate::node::{Node, Rules};
+use crate::parcel::What;
 use crate::state::{MOST, State};
+use crate::witness::Version;
 
 /// Why a script cannot be played.
 #[derive(Debug, thiserror::Error)]
@@ -36,7 +38,7 @@ pub enum ScriptError {
     #[error("line {0}, {1:?}: violation: {2}")]
     Violation(usize, String, Arc<str>),
     /// The script does not name its model.
-    #[error("the first command must be: model static|membership|snapshots")]
+    #[error("the first command must be: model static|membership|snapshots|witness")]
     NoModel,
 }
 
@@ -249,6 +251,13 @@ impl Player<'_> {
                 self.act(node(0)?, Stimulus::Read(next))?;
             }
             "transfer" => self.act(node(0)?, Stimulus::Transfer(Some(node(1)?)))?,
+            "witness" => self.ask_witness(node(0)?)?,
+            "cover" => {
+                let members = (0..rest.len()).map(small).collect::<Result<Vec<_>, _>>()?;
+                let bits = members.iter().fold(0, |bits, id| bits | 1 << id);
+                self.act(node(0)?, Stimulus::Cover(self.current_record(node(0)?)?, bits))?;
+            }
+            "renew" => self.act(node(0)?, Stimulus::Renew)?,
             "hint" => self.act(node(0)?, Stimulus::Hint)?,
             "stall" => self.act(node(0)?, Stimulus::Stall)?,
             "reach" => self.act(node(0)?, Stimulus::Reachable(node(1)?))?,
@@ -382,8 +391,31 @@ impl Player<'_> {
         }
     }
 
+    /// The current version of the record in this node's configuration.
+    fn current_record(&self, at: NodeId) -> Result<ParcelId, String> {
+        let (id, ghost) = (
+            self.node(at)?.raft.config().witness_id(),
+            self.cluster.ghost(&self.state),
+        );
+        let is_current = |version: &Version| Some(version.1.id) == id && ghost.witnesses.contains(version);
+        let mut network = self.cluster.network(&self.state).into_iter();
+        let found =
+            network.find(|(_, it)| it.to == at && matches!(&it.what, What::Record(it) if is_current(it)));
+        Ok(found.ok_or("it has no witness")?.0)
+    }
+
+    /// Lets a node's writes reach the witness, and the node read the record, until that changes nothing.
+    fn ask_witness(&mut self, at: NodeId) -> Result<(), String> {
+        loop {
+            self.run(|from, to| from == at && to == at)?;
+            if !self.happen(at, Stimulus::Deliver(self.current_record(at)?))? {
+                return Ok(());
+            }
+        }
+    }
+
     fn isolate(&mut self, id: NodeId) {
-        for other in (1..=MOST as u64).map(NodeId) {
+        for other in (1..=MOST as u64).map(NodeId).filter(|other| *other != id) {
             self.cut.extend([(id, other), (other, id)]);
         }
     }

@@ -88,6 +88,8 @@ bounds! {
     flushes,
     /// Changes of the membership.
     changes,
+    /// Covers that a leader sends to the witness.
+    covers,
     /// Transfers of leadership.
     transfers,
     /// Reports of the driver, true or not: Append not sent, snapshot lost, leader dead, peer reachable, disk

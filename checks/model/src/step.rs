@@ -13,6 +13,7 @@ use crate::action::{How, Stimulus};
 use crate::cause::Cause;
 use crate::node::{Event, Node, Outcome, Rules};
 use crate::parcel::{Parcel, What};
+use crate::witness::{self, Version};
 
 /// A stimulus being processed.
 pub(crate) struct Step<'a> {
@@ -108,6 +109,17 @@ impl Step<'_> {
             Stimulus::NotSent(to, first) => self.step(Input::NotSent { to, first }),
             Stimulus::SnapshotLost(to) => self.step(Input::SnapshotSent { to, last: None }),
             Stimulus::Fill(to) => self.fill_oldest(to)?,
+            Stimulus::Cover(_, bits) => {
+                let What::Record(Version(number, record)) = &parcel?.what else {
+                    return None;
+                };
+                let next = self
+                    .node
+                    .raft
+                    .record_with_cover(record, &witness::members(bits))?;
+                self.post(self.node.id(), What::Swap(Version(number + 1, next)));
+            }
+            Stimulus::Renew => self.act(&Cause::Other, Raft::renew_term),
         }
         Some(())
     }
@@ -207,6 +219,13 @@ impl Step<'_> {
                     },
                 );
             }
+            What::Record(Version(number, record)) => {
+                self.act(&Cause::Other, |raft| raft.step_witness(record));
+                if let Some(next) = self.node.raft.record_with_vote(record) {
+                    self.post(self.node.id(), What::Swap(Version(number + 1, next)));
+                }
+            }
+            What::Swap(version) => self.events.push(Event::Swaps(version.clone())),
             What::SnapshotDone { term, last } => {
                 if *term == self.node.raft.term() {
                     let to = from;

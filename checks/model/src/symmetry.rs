@@ -148,6 +148,8 @@ pub(crate) fn original_action(
         | Stimulus::Change(_)
         | Stimulus::Flush
         | Stimulus::Stall
+        | Stimulus::Cover(..)
+        | Stimulus::Renew
         | Stimulus::Hint) => same,
     };
     Action {

@@ -84,10 +84,7 @@ impl Tables {
 
     fn compute(&mut self, rules: &Rules, number: u32, stimulus: Stimulus, how: How) -> Known {
         let before = self.nodes.get(number).clone();
-        let parcel = match stimulus {
-            Stimulus::Deliver(id) => Some(self.parcels.get(id).clone()),
-            _ => None,
-        };
+        let parcel = stimulus.parcel().map(|id| self.parcels.get(id).clone());
         let Outcome { node, events } =
             match catch_violation(|| before.react(rules, stimulus, parcel.as_deref(), how)) {
                 Ok(Some(outcome)) => outcome,
@@ -140,6 +137,7 @@ impl Tables {
                 Event::Answers(_, Some(_)) => "serves a read",
                 Event::Answers(_, None) => "refuses a read",
                 Event::Crashes => "restarts",
+                Event::Swaps(_) => "writes to the witness",
             });
         }
         let base = |node: &Node| node.raft.log().base().last.index;
@@ -147,6 +145,9 @@ impl Tables {
             count("installs a snapshot");
         } else if base(after) > base(before) {
             count("compacts");
+        }
+        if after.raft.cover().is_some() && after.raft.commit() > before.raft.commit() {
+            count("commits under a cover");
         }
         if after.writes.len() > 1 {
             count("has two writes on their way");

@@ -8,7 +8,6 @@
 //! [`shorten`](crate::shorten) does the shortening.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use quorate_base::NodeId;
 use quorate_raft::Timer;
@@ -18,6 +17,7 @@ use stateright::Model;
 use crate::action::{Action, How, ParcelId, Stimulus};
 use crate::cluster::Cluster;
 use crate::kind::Kind;
+use crate::parcel::What;
 use crate::script::{Played, Script, ScriptError};
 use crate::situation::{self, Situation};
 use crate::state::State;
@@ -40,6 +40,8 @@ enum Group {
     Changes,
     Transfers,
     Reports,
+    Witness,
+    Covers,
 }
 
 /// The profile of a walk.
@@ -74,6 +76,13 @@ impl Profile {
                 (Group::Changes, random.pick(&[1, 4, 10])),
                 (Group::Compacts, random.pick(&[0, 0, 0, 1])),
             ],
+            Kind::Witness => {
+                weights.insert(Group::Witness, random.pick(&[10, 30]));
+                [
+                    (Group::Covers, random.pick(&[3, 10])),
+                    (Group::Changes, random.pick(&[0, 0, 2, 6])),
+                ]
+            }
             Kind::Snapshots => [
                 (Group::Compacts, random.pick(&[2, 5, 10])),
                 (Group::Flushes, random.pick(&[0, 1])),
@@ -195,6 +204,9 @@ impl<'a> Walk<'a> {
         match what {
             Stimulus::Deliver(id) => {
                 let parcel = self.cluster.parcel(id);
+                if matches!(parcel.what, What::Record(_) | What::Swap(_)) {
+                    return Group::Witness;
+                }
                 let lost = self.cut.contains(&parcel.from) || self.cut.contains(&parcel.to);
                 if lost {
                     self.late.insert(id);
@@ -204,7 +216,8 @@ impl<'a> Walk<'a> {
                     false => Group::Arrives,
                 }
             }
-            Stimulus::Fire(Timer::Election) => Group::Campaigns,
+            Stimulus::Cover(..) => Group::Covers,
+            Stimulus::Fire(Timer::Election) | Stimulus::Renew => Group::Campaigns,
             Stimulus::Fire(_) => Group::Ticks,
             Stimulus::Persist(_) => Group::Persists,
             Stimulus::Fill(_) => Group::Fills,
@@ -286,10 +299,7 @@ pub fn marks(cluster: &Cluster, state: &State, action: Action) -> BTreeSet<&'sta
     let Some(node) = cluster.node(state, action.at) else {
         return BTreeSet::new();
     };
-    let parcel: Option<Arc<_>> = match action.what {
-        Stimulus::Deliver(id) => Some(cluster.parcel(id)),
-        _ => None,
-    };
+    let parcel = action.what.parcel().map(|id| cluster.parcel(id));
     quorate_marks::take();
     node.react(cluster.rules(), action.what, parcel.as_deref(), action.how);
     quorate_marks::take().into_keys().collect()

@@ -36,7 +36,7 @@ fn must_hold(kind: Kind, name: &str, level: u8, report: &Report) {
 /// Searches the first level of each model completely, and checks that it contains what the model is about.
 #[test]
 fn the_invariants_hold_on_the_first_level_of_each_model() {
-    let first_levels: [(&str, usize, &[&str]); 3] = [
+    let first_levels: [(&str, usize, &[&str]); 4] = [
         ("initial", 5_000, &["leads", "commits", "applies"]),
         (
             "elected-to-change",
@@ -47,6 +47,11 @@ fn the_invariants_hold_on_the_first_level_of_each_model() {
             "elected-to-compact",
             10_000,
             &["compacts", "sends a snapshot", "installs a snapshot"],
+        ),
+        (
+            "witness-elected",
+            500,
+            &["writes to the witness", "commits under a cover"],
         ),
     ];
     for (kind, (name, least, contained)) in Kind::ALL.into_iter().zip(first_levels) {
@@ -132,7 +137,7 @@ fn the_invariants_hold_from_each_handwritten_state() {
     let (seen, kinds) = hold_from_each(stories, [(2, 14_000), (7, 8_000)], 8_000);
     println!("{kinds:?} {seen:?}");
     assert!(
-        kinds.values().sum::<usize>() >= 30 && kinds.len() == 3,
+        kinds.values().sum::<usize>() >= 30 && kinds.len() == 4,
         "{kinds:?}"
     );
     if !is_full() {

@@ -2,8 +2,9 @@
 //! action and not before. A few walks find some of them again.
 
 use quorate_model::hunt::{Walks, hunt};
+use quorate_model::kind::Kind;
 use quorate_model::script::walks;
-use quorate_model::walk::Goal;
+use quorate_model::walk::{Goal, Walk};
 use quorate_testkit::campaign::short_or_full;
 
 #[test]
@@ -29,6 +30,30 @@ fn every_script_of_a_walk_reaches_its_goal_with_its_last_action() {
         let about = goal.about();
         assert!(script.text.contains(&about), "{} says: {about}", script.name);
     }
+}
+
+/// Walks go much deeper than the searches: through several covers, terms and changes of the membership.
+#[test]
+fn the_invariants_hold_on_walks_with_a_witness() {
+    let mut covered_commits = 0;
+    for nodes in [3, 5] {
+        for seed in 0..short_or_full(150, 5_000) {
+            let cluster = Kind::Witness.cluster(Some(nodes), None);
+            let mut walk = Walk::new(&cluster, Kind::Witness, seed);
+            let mut path = Vec::new();
+            while path.len() < 200
+                && let Some((_, action)) = walk.step()
+            {
+                path.push(action);
+            }
+            if let Some(violation) = &walk.state().violation {
+                let lines: Vec<_> = path.iter().map(|action| cluster.write(action)).collect();
+                panic!("# {violation}\nmodel witness nodes={nodes}\n{}", lines.join("\n"));
+            }
+            covered_commits += u32::from(cluster.seen().contains_key("commits under a cover"));
+        }
+    }
+    assert!(covered_commits >= 30, "only {covered_commits} walks used a cover");
 }
 
 #[test]

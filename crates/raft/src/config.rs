@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::NodeId;
 
+use crate::witness;
+
 /// When a learner becomes a voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Promote {
@@ -26,7 +28,8 @@ pub struct Membership {
     pub learners: BTreeMap<NodeId, Promote>,
     /// Former members. Their ids are never used again, so an old server cannot pass for a new one.
     pub removed: BTreeSet<NodeId>,
-    /// What the driver must know of each member, such as its address. The algorithm never looks at it.
+    /// What the driver must know of each member, such as its address. The algorithm never looks at it, except
+    /// that ID 0 describes the [witness](Membership::witness).
     pub about: BTreeMap<NodeId, Box<[u8]>>,
     /// The feature level: what every member understands. It never falls. Entries get a new form or meaning
     /// only at a level that includes it.
@@ -131,6 +134,10 @@ impl Membership {
         if to.voters.is_empty() {
             return Err(BadChange::NoVoters);
         }
+        let (old, new) = (self.witness_id(), to.witness_id());
+        if old != new && (old.and(new).is_some() || self.voters != to.voters) {
+            return Err(BadChange::AlreadyMember(witness::SLOT));
+        }
         if to == *self {
             return Err(BadChange::Nothing);
         }
@@ -168,7 +175,9 @@ impl Membership {
                 self.removed.insert(*id);
             }
             Change::Describe { id, about } => {
-                listed(self, *id)?;
+                if !change.is_of_witness() {
+                    listed(self, *id)?;
+                }
                 self.about.insert(*id, about.clone());
             }
             Change::RaiseLevel(level) => {

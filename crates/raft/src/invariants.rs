@@ -172,6 +172,9 @@ fn check_roles(before: &Raft, after: &Raft) {
     match (before.role.kind(), after.role.kind()) {
         (Candidate, Leader) => assert!(same_term, "a candidate wins in its own term"),
         (Follower | PreCandidate, Leader) => panic!("nobody leads without an election"),
+        (Leader, Candidate) if after.config().witness().is_some() => {
+            assert!(!same_term, "it renews its term")
+        }
         (Leader, Candidate | PreCandidate) => panic!("a leader steps down before it campaigns"),
         (Leader, Leader) => assert!(same_term, "no second term without an election"),
         (Follower | PreCandidate, Candidate) => assert!(!same_term, "an election starts a new term"),

@@ -23,6 +23,7 @@
 //! | what a peer has, pipelining (§10.2.1) | `progress` |
 //! | persist before answering (§3.8) | `durability` |
 //! | majorities, joint too (§4.3) | [`quorum`] |
+//! | a witness for an even number of voters | [`witness`] |
 //! | linearizable reads, by rounds and by lease (§6.4) | `read` |
 //! | InstallSnapshot (§5.3) | `snapshot` |
 //! | the log's terms and configurations (§3.5, §4.1) | [`log`] |
@@ -56,6 +57,7 @@ mod renumber;
 mod role;
 mod snapshot;
 mod status;
+pub mod witness;
 
 #[allow(deprecated)]
 pub use crate::config::Config;

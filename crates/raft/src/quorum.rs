@@ -1,4 +1,5 @@
-//! Majorities in plain and joint configurations (§4.3). The core makes every quorum decision here.
+//! Majorities in plain and joint configurations (§4.3), with and without a [witness](crate::witness).
+//! The core makes every quorum decision here.
 
 use std::collections::BTreeSet;
 
@@ -20,8 +21,9 @@ pub enum Tally {
 
 /// The largest value that a majority of `voters` has reached. That is the median, or the lower of the two
 /// middle values if the number of voters is even. Without voters it is `u64::MAX`, so that the absent old
-/// half of a plain configuration sets no limit.
-fn majority_reached(voters: &BTreeSet<NodeId>, value: &impl Fn(NodeId) -> u64) -> u64 {
+/// half of a plain configuration sets no limit. A `witness` with a value above 0 can complete exactly half of
+/// the voters to a majority.
+fn majority_reached(voters: &BTreeSet<NodeId>, value: &impl Fn(NodeId) -> u64, witness: u64) -> u64 {
     if voters.is_empty() {
         return u64::MAX;
     }
@@ -40,7 +42,10 @@ fn majority_reached(voters: &BTreeSet<NodeId>, value: &impl Fn(NodeId) -> u64) -
     }
     values.sort_unstable();
     // A majority, n/2+1 of n values, is at or above this one.
-    values[(values.len() - 1) / 2]
+    let majority = values[(values.len() - 1) / 2];
+    // With an odd number of voters, this is the same value.
+    let half = values[values.len() / 2];
+    majority.max(half.min(witness))
 }
 
 /// Up to this many voters are counted without an allocation, since every acknowledgement is counted.
@@ -49,15 +54,39 @@ const FEW: usize = 9;
 /// The largest value that a quorum of `config` has reached. A joint configuration needs both majorities.
 /// Commitment uses this with match indexes, and reads use it with confirmation rounds.
 pub fn reached(config: &Membership, value: impl Fn(NodeId) -> u64) -> u64 {
+    reached_with_witness(config, value, 0)
+}
+
+/// Like [`reached`], if the witness of `config` has reached the value `witness`.
+pub(crate) fn reached_with_witness(config: &Membership, value: impl Fn(NodeId) -> u64, witness: u64) -> u64 {
     if config.voters.is_empty() {
         return 0; // A cluster without voters decides nothing.
     }
-    majority_reached(&config.voters, &value).min(majority_reached(&config.outgoing, &value))
+    majority_reached(&config.voters, &value, witness).min(majority_reached(&config.outgoing, &value, witness))
 }
 
 /// Whether the members for which `yes` holds are a quorum of `config`.
 pub fn has_quorum(config: &Membership, yes: impl Fn(NodeId) -> bool) -> bool {
     reached(config, |id| u64::from(yes(id))) == 1
+}
+
+/// Whether these members are a quorum of `config` if its witness joins them. Without a witness, this is [`has_quorum`].
+pub fn has_quorum_with_witness(config: &Membership, yes: impl Fn(NodeId) -> bool) -> bool {
+    let witness = u64::from(config.witness_id().is_some());
+    reached_with_witness(config, |id| u64::from(yes(id)), witness) == 1
+}
+
+/// Like [`tally`]. A witness never says no, so it keeps the vote open for half of the voters.
+pub(crate) fn tally_with_witness(
+    config: &Membership,
+    vote: impl Fn(NodeId) -> Option<bool>,
+    has_witness_vote: bool,
+) -> Tally {
+    match tally(config, &vote) {
+        _ if has_witness_vote && has_quorum_with_witness(config, |id| vote(id) == Some(true)) => Tally::Won,
+        Tally::Lost if has_quorum_with_witness(config, |id| vote(id) != Some(false)) => Tally::Open,
+        tally => tally,
+    }
 }
 
 /// The state of a vote, given each member's answer so far. The two halves of a joint configuration are
@@ -101,6 +130,32 @@ mod tests {
                     let expected = voters != 0 && majority(voters) && (outgoing == 0 || majority(outgoing));
                     assert_eq!(has_quorum(&config, |id| yes >> id.0 & 1 == 1), expected);
                 }
+            }
+        }
+    }
+
+    #[test]
+    fn a_witness_counts_as_one_more_voter_of_each_even_half() {
+        let witness = crate::witness::Witness {
+            location: "there",
+            id: Some(7),
+        };
+        let added = Membership::of([NodeId(1)])
+            .after(&[crate::Change::witness(Some(witness))])
+            .unwrap();
+        let ids = |set: u64| (1..=5).filter(|i| set >> (i - 1) & 1 == 1).collect::<Vec<u64>>();
+        for (voters, outgoing) in subsets(5).flat_map(|voters| subsets(5).map(move |old| (voters, old))) {
+            let config = Membership {
+                about: added.about.clone(),
+                ..config(&ids(voters), &ids(outgoing))
+            };
+            for yes in subsets(5) {
+                let half = |set: u64| 2 * (set & yes).count_ones() >= set.count_ones();
+                let expected = voters != 0 && half(voters) && half(outgoing);
+                assert_eq!(
+                    has_quorum_with_witness(&config, |id| ids(yes).contains(&id.0)),
+                    expected
+                );
             }
         }
     }

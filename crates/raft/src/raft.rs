@@ -18,14 +18,14 @@ use crate::snapshot;
 
 /// Messages of this term and later ones are ignored. No cluster lives that long, and counting on would
 /// overflow.
-const ABSURD_TERM: Term = Term(u64::MAX / 2);
+pub(crate) const ABSURD_TERM: Term = Term(u64::MAX / 2);
 
 /// The Raft algorithm of one node. Deterministic: the same inputs give the same effects.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Raft {
     pub(crate) core: Core,
     pub(crate) role: Role,
-    stepped: bool,
+    pub(crate) stepped: bool,
 }
 
 impl Raft {
@@ -133,7 +133,7 @@ impl Raft {
     }
 
     /// The one place where the role changes.
-    fn transition(&mut self, mut next: Option<Next>) {
+    pub(crate) fn transition(&mut self, mut next: Option<Next>) {
         while let Some(to) = next.take() {
             let core = &mut self.core;
             let held = core.leases && election::heard_leader_recently(&self.role);

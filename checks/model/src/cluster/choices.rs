@@ -9,8 +9,10 @@ use super::Cluster;
 use crate::action::{Action, How, Stimulus};
 use crate::ghost::Ghost;
 use crate::node::{Node, Rules};
+use crate::parcel::{Parcel, What};
 use crate::state::{Bounds, NOBODY, State};
 use crate::tables::{Known, Tables};
+use crate::witness;
 
 impl Cluster {
     /// Adds the actions that a stimulus allows within the bounds, one for each way in which the driver can
@@ -61,7 +63,7 @@ pub(super) fn spend(tables: &Tables, left: Bounds, what: Stimulus, how: How) -> 
         // Each of these begins a round, so unbounded they could go on for ever.
         Stimulus::Deliver(id) if tables.parcels.get(id).asks_for_a_read() => take(|b| &mut b.reads)?,
         Stimulus::Deliver(_) | Stimulus::Persist(_) | Stimulus::Fill(_) => {}
-        Stimulus::Fire(Timer::Election) => take(|b| &mut b.campaigns)?,
+        Stimulus::Fire(Timer::Election) | Stimulus::Renew => take(|b| &mut b.campaigns)?,
         Stimulus::Fire(_) => take(|b| &mut b.ticks)?,
         Stimulus::Propose(_) => take(|b| &mut b.proposals)?,
         Stimulus::Read(_) => take(|b| &mut b.reads)?,
@@ -69,6 +71,7 @@ pub(super) fn spend(tables: &Tables, left: Bounds, what: Stimulus, how: How) -> 
         Stimulus::Compact(_) => take(|b| &mut b.compactions)?,
         Stimulus::Flush => take(|b| &mut b.flushes)?,
         Stimulus::Change(_) => take(|b| &mut b.changes)?,
+        Stimulus::Cover(..) => take(|b| &mut b.covers)?,
         Stimulus::Transfer(_) => take(|b| &mut b.transfers)?,
         Stimulus::Stall
         | Stimulus::Hint
@@ -150,7 +153,19 @@ pub(super) fn possible(tables: &Tables, rules: &Rules, state: &State) -> Vec<(u3
             .iter()
             .filter(|id| tables.parcels.get(**id).to == at);
         let arriving = arriving.map(|id| Stimulus::Deliver(*id));
-        let own = stimuli(node, &others, ghost, rules);
+        let mut own = stimuli(node, &others, ghost, rules);
+        if node.raft.role() == RoleKind::Leader && !ghost.witnesses.is_empty() {
+            own.push(Stimulus::Renew);
+            // A write that was computed from an earlier version can have no effect.
+            let is_current = |parcel: &Parcel| matches!(&parcel.what, What::Record(it) if parcel.to == at && ghost.witnesses.contains(it));
+            for id in state
+                .network
+                .iter()
+                .filter(|id| is_current(tables.parcels.get(**id)))
+            {
+                own.extend(witness::covers(&node.raft).map(|bits| Stimulus::Cover(*id, bits)));
+            }
+        }
         all.extend(arriving.chain(own).map(|what| (*number, at, what)));
     }
     all

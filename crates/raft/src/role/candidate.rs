@@ -17,6 +17,7 @@ use crate::role::Next;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PreCandidate {
     pub(crate) votes: BTreeMap<NodeId, bool>,
+    has_witness_vote: bool,
 }
 
 impl PreCandidate {
@@ -24,6 +25,7 @@ impl PreCandidate {
     pub fn enter(core: &mut Core) -> (PreCandidate, Option<Next>) {
         let role = PreCandidate {
             votes: BTreeMap::from([(core.id, true)]),
+            has_witness_vote: false,
         };
         core.arm(Timer::Election, Arm::Set);
         core.note(None, NoteKind::PreVoteBegun);
@@ -72,8 +74,15 @@ impl PreCandidate {
         self.count(core)
     }
 
+    /// The witness would vote for this node.
+    pub fn on_witness_vote(&mut self, core: &Core) -> Option<Next> {
+        self.has_witness_vote = true;
+        self.count(core)
+    }
+
     fn count(&self, core: &Core) -> Option<Next> {
-        match quorum::tally(core.log.config(), |id| self.votes.get(&id).copied()) {
+        let vote = |id| self.votes.get(&id).copied();
+        match quorum::tally_with_witness(core.log.config(), vote, self.has_witness_vote) {
             Tally::Won => Some(Next::Candidate { transfer: false }),
             Tally::Lost => {
                 reached!("raft.pre_vote.lost");
@@ -91,6 +100,7 @@ impl PreCandidate {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Candidate {
     pub(crate) votes: BTreeMap<NodeId, bool>,
+    has_witness_vote: bool,
     /// The leader asked for it (§3.10).
     transfer: bool,
 }
@@ -110,6 +120,7 @@ impl Candidate {
         fast_election::pause(core);
         Candidate {
             votes: BTreeMap::new(),
+            has_witness_vote: false,
             transfer,
         }
     }
@@ -139,8 +150,15 @@ impl Candidate {
         self.count(core)
     }
 
+    /// The witness has voted for this node.
+    pub fn on_witness_vote(&mut self, core: &Core) -> Option<Next> {
+        self.has_witness_vote = true;
+        self.count(core)
+    }
+
     fn count(&self, core: &Core) -> Option<Next> {
-        match quorum::tally(core.log.config(), |id| self.votes.get(&id).copied()) {
+        let vote = |id| self.votes.get(&id).copied();
+        match quorum::tally_with_witness(core.log.config(), vote, self.has_witness_vote) {
             Tally::Won => Some(Next::Leader),
             Tally::Lost => {
                 reached!("raft.vote.lost");

@@ -2,11 +2,12 @@
 //! (§6.4). Membership changes are in [`membership`](super::membership), handing over is in
 //! [`transfer`](super::transfer).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::{Index, LogId, NodeId};
 use quorate_marks::reached;
 
+use crate::config::Membership;
 use crate::core::Core;
 use crate::effects::{Arm, Outgoing, Placed, Refused, Timer};
 use crate::fast_election;
@@ -34,6 +35,8 @@ pub struct Leader {
     reads: ReadQueue,
     pub(super) handover: Handover,
     pub(super) change: Changing,
+    /// The members of this term's [cover](crate::witness::Cover), once it is known to be in the record.
+    pub(crate) cover: Option<BTreeSet<NodeId>>,
 }
 
 impl Leader {
@@ -69,6 +72,7 @@ impl Leader {
             reads: ReadQueue::default(),
             handover: Handover::default(),
             change: Changing::new(at.index),
+            cover: None,
         }
     }
 
@@ -279,7 +283,7 @@ impl Leader {
             }
             Timer::Quorum => {
                 let alive = |id| id == core.id || self.peers.get(&id).is_some_and(|peer| peer.active);
-                if !quorum::has_quorum(core.log.config(), alive) {
+                if self.reached(core.log.config(), |id| u64::from(alive(id))) == 0 {
                     reached!("raft.quorum.lost");
                     core.note(None, NoteKind::SteppedDown(StepDown::QuorumLost));
                     return Some(Next::Follower {
@@ -300,24 +304,31 @@ impl Leader {
         None
     }
 
-    /// Commits what a quorum holds durably, if it is of this term (§3.6.2). The leader counts itself like the
-    /// others, only for what its own disk has.
+    /// The largest value that a quorum has reached. Under a cover, the witness has what all members of the cover have.
+    pub(super) fn reached(&self, config: &Membership, value: impl Fn(NodeId) -> u64) -> u64 {
+        let witness = self.cover.iter().flatten().map(|id| value(*id)).min();
+        quorum::reached_with_witness(config, value, witness.unwrap_or(0))
+    }
+
+    /// A member durably has this leader's log up to here. The leader counts itself like the others, only for what its
+    /// own disk has.
+    pub fn held(&self, core: &Core, id: NodeId) -> Index {
+        if id == core.id {
+            core.durability.durable()
+        } else {
+            self.peers.get(&id).map_or(Index::ZERO, |p| p.matched)
+        }
+    }
+
+    /// Commits what a quorum holds durably, if it is of this term (§3.6.2).
     pub fn advance_commit(&mut self, core: &mut Core) {
-        let durable = core.durability.durable();
-        let held = |id| {
-            if id == core.id {
-                durable
-            } else {
-                self.peers.get(&id).map_or(Index::ZERO, |p| p.matched)
-            }
-        };
-        let index = Index(quorum::reached(core.log.config(), |id| held(id).0));
+        let index = Index(self.reached(core.log.config(), |id| self.held(core, id).0));
         reached!(
             "raft.commit.not_of_own_term",
             index > core.commit && core.log.term_at(index) != Some(core.term)
         );
         if index > core.commit && core.log.term_at(index) == Some(core.term) {
-            reached!("raft.commit.without_own_disk", durable < index);
+            reached!("raft.commit.without_own_disk", core.durability.durable() < index);
             core.commit_to(index);
             self.reads.commit_known(index, self.round);
         }
@@ -348,7 +359,7 @@ impl Leader {
                 self.peers.get(&id).map_or(0, |p| p.round)
             }
         };
-        quorum::reached(core.log.config(), answered)
+        self.reached(core.log.config(), answered)
     }
 
     /// Sends what has gathered since the effects were last taken, in batches.
@@ -427,6 +438,10 @@ impl Leader {
             "every member is replicated to"
         );
         self.check_membership(core);
+        assert!(
+            self.cover.is_none() || core.log.config().witness_id().is_some(),
+            "only a witness has a cover"
+        );
         assert!(
             core.log.last().term == core.term,
             "a leader's log ends in its own term"

@@ -112,7 +112,8 @@ impl Leader {
         }
         let to = config.after(changes).map_err(ChangeRefused::Bad)?;
         reached!("raft.change.forced", force && to.voters != config.voters);
-        if force || to.voters == config.voters {
+        let keeps_witness = to.witness_id() == config.witness_id();
+        if force || (to.voters == config.voters && keeps_witness) {
             return Ok(to);
         }
         let mut promoted = to.voters.difference(&config.voters);
@@ -121,7 +122,8 @@ impl Leader {
             return Err(ChangeRefused::NotCaughtUp(*id));
         }
         let alive = |id| id == core.id || self.peers.get(&id).is_some_and(Progress::is_alive);
-        if !quorum::has_quorum(&to, alive) {
+        let is_covered = keeps_witness && self.reached(&to, |id| u64::from(alive(id))) == 1;
+        if !quorum::has_quorum(&to, alive) && !is_covered {
             reached!("raft.change.would_lose_quorum");
             return Err(ChangeRefused::WouldLoseQuorum);
         }
@@ -140,6 +142,9 @@ impl Leader {
 
     /// Appends a configuration, which is in force from that moment on (§4.1).
     fn append_config(&mut self, core: &mut Core, config: Membership) {
+        if config.witness_id() != core.log.config().witness_id() {
+            self.cover = None;
+        }
         let at = core.append(core.term, config.size(), Some(config.clone()));
         for id in config.members() {
             self.change.leaving.remove(&id);
