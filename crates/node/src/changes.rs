@@ -17,6 +17,7 @@ use crate::message::{PeerMessage, RequestId};
 use crate::outbox::Outbox;
 use crate::seen::Seen;
 use crate::upgrade::Levels;
+use crate::witness::WITNESS_LEVEL;
 
 /// The feature level from which on the members understand membership changes.
 pub const MEMBERSHIP_LEVEL: u32 = 2;
@@ -38,8 +39,8 @@ pub(crate) struct Changes {
     retry_at: Option<Nanos>,
     seen: Seen,
     pub(crate) levels: Levels,
-    /// The leader does not try to raise the level before this time.
-    raise_at: Nanos,
+    /// The leader begins no change of its own before this time.
+    own_at: Nanos,
     /// The configuration that the driver has.
     reported: Option<Membership>,
     /// The log's epoch and the configuration's index when the driver's copy was last compared.
@@ -74,7 +75,8 @@ enum State {
 enum Requester {
     Own(u64),
     Peer(NodeId, RequestId),
-    Level,
+    /// The leader itself.
+    Node,
 }
 
 impl Changes {
@@ -91,7 +93,7 @@ impl Changes {
             retry_at: None,
             seen: Seen::default(),
             levels: Levels::new(config),
-            raise_at: 0,
+            own_at: 0,
             reported: None,
             compared_at: None,
             removal_reported: false,
@@ -128,6 +130,11 @@ impl Changes {
             .live
             .get_mut(&id)
             .expect("a change is known until it is answered");
+        let committed = raft.log().config_at(raft.commit());
+        if committed.level < WITNESS_LEVEL && pending.changes.iter().any(Change::is_of_witness) {
+            reached!("node.witness.level_too_low");
+            return self.finish(id, Err(ChangeError::NotDone(ChangeRefusal::Level)), out);
+        }
         // A leader of an earlier release would not check this.
         if let Some(member) = self.levels.locked_out_by(raft, &pending.changes) {
             reached!("node.level.would_lock_out");
@@ -158,6 +165,14 @@ impl Changes {
                     force,
                 },
             );
+        }
+    }
+
+    /// Begins a change that this leader has decided on, unless its last one was refused a moment ago.
+    pub(crate) fn begin_own(&mut self, now: Nanos, change: Change, out: &mut Outbox) {
+        let is_own = |requester: &Requester| matches!(requester, Requester::Node);
+        if now >= self.own_at && !self.in_core.values().any(is_own) {
+            self.give_to_core(Requester::Node, vec![change], false, out);
         }
     }
 
@@ -214,10 +229,10 @@ impl Changes {
         match requester {
             Requester::Own(id) => self.settle(now, raft, id, end, out),
             Requester::Peer(from, request) => out.send(from, PeerMessage::Reconfigured { request, end }),
-            Requester::Level if matches!(end, ChangeEnd::Done(_)) => {}
-            Requester::Level => {
+            Requester::Node if matches!(end, ChangeEnd::Done(_)) => {}
+            Requester::Node => {
                 reached!("node.level.raise_refused");
-                self.raise_at = now + self.retry_after;
+                self.own_at = now + self.retry_after;
             }
         }
     }
@@ -341,15 +356,12 @@ impl Changes {
     }
 
     fn raise_level(&mut self, now: Nanos, raft: &Raft, out: &mut Outbox) {
-        if raft.role() != RoleKind::Leader || self.features <= raft.config().level || now < self.raise_at {
+        if raft.role() != RoleKind::Leader || self.features <= raft.config().level {
             return;
         }
-        let is_level = |requester: &Requester| matches!(requester, Requester::Level);
-        if let Some(level) = self.levels.due(now, raft)
-            && !self.in_core.values().any(is_level)
-        {
+        if let Some(level) = self.levels.due(now, raft) {
             reached!("node.level.raises");
-            self.give_to_core(Requester::Level, vec![Change::RaiseLevel(level)], false, out);
+            self.begin_own(now, Change::RaiseLevel(level), out);
         }
     }
 

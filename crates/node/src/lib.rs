@@ -25,6 +25,7 @@
 //! | sampled hashes of the members' states | [`divergence`] |
 //! | comparing the members' states, and rebuilding a damaged one | [`repair`] |
 //! | which history the entries belong to; what may be deleted | [`history`]; [`displaced`] |
+//! | when to turn to a witness | [`witness`] |
 //! | many groups on one host | [`groups`] |
 
 pub mod about;
@@ -66,6 +67,7 @@ mod tail;
 mod timers;
 mod upgrade;
 pub mod wire;
+pub mod witness;
 mod writes;
 
 pub use about::About;

@@ -6,6 +6,7 @@ mod levels;
 mod log_repair;
 mod repair;
 mod sharing;
+mod witness;
 
 use std::collections::BTreeSet;
 
@@ -36,6 +37,7 @@ use crate::stalled_machine::StalledMachine;
 use crate::status::Status;
 use crate::tail::Tail;
 use crate::timers::Timers;
+use crate::witness::client::Client;
 use crate::writes::Writes;
 use repair::{Repairs, UNDER_REPAIR};
 
@@ -68,6 +70,9 @@ pub struct Node {
     repairs: Repairs,
     /// `None` unless the driver has [enabled](Node::enable_history) it.
     history: Option<Box<Tracker>>,
+    /// `None` unless the configuration has a witness.
+    witness: Option<Box<Client>>,
+    initial_witness: Option<String>,
     /// See [`Event::AvoidLeading`].
     avoids_leading: bool,
     /// The state machine keeps everything up to here in a crash.
@@ -121,6 +126,8 @@ impl Node {
             outgoing: outgoing::Outgoing::new(&config),
             repairs: Repairs::default(),
             history: None,
+            witness: None,
+            initial_witness: None,
             avoids_leading: false,
             machine_durable: start.durable,
             retention: None,
@@ -145,6 +152,7 @@ impl Node {
             Event::Wake => self.on_wake(),
             Event::Peer { from, message } => {
                 self.changes.levels.heard_from(from);
+                self.note_reach(from, &message);
                 if self.full_disk.has_room() {
                     self.on_peer(from, message);
                     self.compare_disks();
@@ -160,6 +168,7 @@ impl Node {
             }
             Event::LinkUp(peer) => {
                 self.note_connection(&event);
+                self.note_gone(peer, false);
                 self.disconnected.remove(&peer);
                 self.changes.levels.set_connected(peer, true);
                 self.full_disk.link_up(peer);
@@ -301,6 +310,9 @@ impl Node {
             return Effects::default();
         }
         self.drain_core();
+        if self.witness.is_some() || self.initial_witness.is_some() || self.out.effects.membership.is_some() {
+            self.update_witness();
+        }
         let peers = self.raft.peers().map(|(_, peer)| peer.matched);
         self.tail
             .evict_behind(self.raft.durable(), peers.chain([self.applier.handed()]));
@@ -324,6 +336,7 @@ impl Node {
             self.hanging.due(&self.writes, &self.raft),
             self.outgoing.next_deadline(),
             self.repairs.deadline,
+            self.witness.as_ref().and_then(|client| client.deadline),
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -504,6 +517,10 @@ impl Node {
     fn on_wake(&mut self) {
         self.drain_core();
         while let Some(timer) = self.timers.pop_due(self.now) {
+            if self.witness_postpones(timer) {
+                self.timers.arm(self.now, timer, raft::Arm::Set);
+                continue;
+            }
             self.raft.step(Input::Fired(timer));
             self.drain_core();
         }
@@ -704,8 +721,9 @@ impl Node {
         }
     }
 
-    /// The process of `peer` has probably ended. This matters only if `peer` is the leader.
+    /// The process of `peer` has probably ended. This matters if `peer` is the leader, or there is a witness.
     fn on_gone(&mut self, peer: NodeId) {
+        self.note_gone(peer, true);
         let (leader, term) = (peer, self.raft.term());
         reached!("node.gone.no_leader_of_ours", self.raft.leader() != Some(peer));
         if self.raft.leader() == Some(peer) {

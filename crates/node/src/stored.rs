@@ -198,6 +198,14 @@ fn describe_config(config: &Membership) -> String {
     if !config.learners.is_empty() {
         let _ = write!(said, " learners [{}]", list(&mut config.learners.keys()));
     }
+    if let Some(witness) = config.witness() {
+        let _ = write!(
+            said,
+            " witness {:x} at {:?}",
+            witness.id.unwrap_or(0),
+            witness.location
+        );
+    }
     said
 }
 

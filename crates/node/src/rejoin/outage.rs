@@ -1,7 +1,7 @@
 //! What a process can tell an operator about a cluster without a leader, and when it may recover one.
 
 use quorate_base::{LogId, NodeId};
-use quorate_raft::quorum::has_quorum;
+use quorate_raft::quorum::{has_quorum, has_quorum_with_witness};
 
 use super::ids::describe;
 use super::{Applicant, Data, Reply, View, is_successor, place_of};
@@ -42,7 +42,7 @@ impl Outage {
                 let mut lost = applicants().filter(|applicant| applicant.data != Data::Intact);
                 lost.any(|applicant| place_of(&newest.config, &applicant.addresses) == Ok(id))
             };
-            is_permanent = !has_quorum(&newest.config, |id| !has_lost(id));
+            is_permanent = !has_quorum_with_witness(&newest.config, |id| !has_lost(id));
         }
         let running = views().map(|view| (view.last, describe(&view.config, view.member).name, view.cluster));
         let waiting =
@@ -59,7 +59,7 @@ impl Outage {
 /// Whether the stopped member `own`, which an operator has named, recovers its cluster. `None`: not known yet.
 ///
 /// Silence proves nothing, since the others may be a working majority behind a partition. So it recovers only when
-/// so many voters reply that they are not running that the rest is no quorum. `can_start` is false if its data
+/// so many voters reply that they are not running that the rest is no quorum, even with a witness. `can_start` is false if its data
 /// was rejected.
 pub fn should_recover(own: &View, can_start: bool, replies: &[Reply]) -> Option<bool> {
     let views = || replies.iter().filter_map(Reply::view);
@@ -83,7 +83,7 @@ pub fn should_recover(own: &View, can_start: bool, replies: &[Reply]) -> Option<
             _ => false,
         })
     };
-    (!has_quorum(&own.config, |id| id != own.member && !waits(id))).then_some(true)
+    (!has_quorum_with_witness(&own.config, |id| id != own.member && !waits(id))).then_some(true)
 }
 
 /// The member with the newest log among those that await a recovery from `own`, if that log is newer than its own.

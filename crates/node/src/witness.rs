@@ -1,0 +1,95 @@
+//! When a node turns to its [witness](quorate_raft::witness), and what it asks of the record's store. The core has the
+//! safety rules. Nothing here can break them, except by handing the core a record that the store never had.
+//!
+//! | Situation | Decision |
+//! | --- | --- |
+//! | A leader has only half of the voters: the others have exited, are silent for T/2, or lag by 2T | It writes a cover. |
+//! | A candidate has half of the votes, and has had no leader for T or the others have exited | It asks for the vote. |
+//! | A majority has kept up with a covered leader for a while | The leader renews its term. |
+//! | The record is missing, replaced or rolled back | This node never uses it again. A leader with a majority creates another. |
+//! | Otherwise | Every member reads the record once a minute. |
+//!
+//! T is the election timeout. A leader acts sooner than a candidate, so it keeps leading if the halves lose each other.
+
+pub(crate) mod client;
+mod format;
+mod reach;
+
+use std::collections::BTreeSet;
+
+use quorate_base::NodeId;
+use thiserror::Error;
+
+pub use format::Stored;
+
+/// From this feature level on, a cluster can have a witness.
+pub const WITNESS_LEVEL: u32 = 6;
+
+/// A request to the store. The driver must answer it with [`Node::step_witness`](crate::Node::step_witness) within a few
+/// seconds, unless a later request has replaced it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Request {
+    /// Identifies the reply.
+    pub number: u64,
+    /// Where the record is.
+    pub location: String,
+    /// What to do.
+    pub operation: Operation,
+}
+
+/// What a [`Request`] asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// A linearizable read.
+    Read,
+    /// Writes the record, if the stored one has this version.
+    Replace(Stored, String),
+    /// Writes a record with a new identity for the cluster with this history ID, and verifies that the store honors
+    /// conditions.
+    Create(u64),
+}
+
+/// The outcome of a [`Request`]: the record that was read or written, and the store's name for that version.
+pub type Reply = Result<(Stored, String), Problem>;
+
+/// Why the witness cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum Problem {
+    /// A request has failed. If it was a write, it may still take effect.
+    #[error("{0}")]
+    Unreachable(String),
+    /// A write has found another version than it expected.
+    #[error("the record is being changed by someone else")]
+    Conflict,
+    /// There is no record.
+    #[error("the record has been deleted")]
+    Missing,
+    /// Something else is stored there.
+    #[error("the location holds other data, or another cluster's record")]
+    Foreign,
+    /// The record is older than one that this member has seen.
+    #[error("the record has been rolled back to an earlier version")]
+    RolledBack,
+    /// The store has accepted a write whose condition was false.
+    #[error("the store ignores conditional writes, so both halves of the cluster could win")]
+    Unconditional,
+}
+
+/// What a member knows about its cluster's witness.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WitnessStatus {
+    /// Where the record is.
+    pub location: String,
+    /// This member has written the record, and its last request has succeeded.
+    pub is_ready: bool,
+    /// Why it is not ready. `None` until the first attempt has ended.
+    pub problem: Option<Problem>,
+    /// The members that a write needs, while this member leads and that is less than a majority of an even number of
+    /// voters, or only itself.
+    pub copies: Option<BTreeSet<NodeId>>,
+    /// The members that have gone on without this one, if the witness refuses it its vote for that reason.
+    pub outdated_by: Option<BTreeSet<NodeId>>,
+}
