@@ -25,6 +25,7 @@ use crate::host::transport::Transport;
 use crate::join::Joined;
 use crate::opened::Opened;
 use crate::start::{Connections, Extension, Resources, Running, Site, identity_in, plain};
+use crate::witness::WitnessStore;
 
 /// The settings that [`Config`] lacks.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +39,12 @@ pub(crate) struct Tuning {
     pub replace_after: Option<Duration>,
     /// Bytes per second.
     pub snapshot_rate: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+struct WitnessOptions {
+    store: Option<Arc<dyn WitnessStore>>,
+    initial: Option<String>,
 }
 
 /// Configures and starts a node.
@@ -61,6 +68,7 @@ pub struct Builder {
     pub(crate) config: Config,
     pub(crate) resources: Resources,
     tuning: Tuning,
+    witness: WitnessOptions,
     #[cfg(feature = "tls")]
     pub(crate) tls: Option<TlsOptions>,
 }
@@ -86,6 +94,7 @@ impl Builder {
             config,
             resources,
             tuning,
+            witness: WitnessOptions::default(),
             #[cfg(feature = "tls")]
             tls: None,
         }
@@ -222,6 +231,19 @@ impl Builder {
         self
     }
 
+    /// How this node reaches the cluster's [witness](Handle::add_witness). It is not used while there is none.
+    pub fn witness_store(mut self, store: Arc<dyn WitnessStore>) -> Builder {
+        self.witness.store = Some(store);
+        self
+    }
+
+    /// Makes this node, if it leads, add a witness at this location of its [store](Builder::witness_store), unless the
+    /// cluster has or has had one. [`Handle::witness`] shows the outcome.
+    pub fn initial_witness(mut self, location: impl Into<String>) -> Builder {
+        self.witness.initial = Some(location.into());
+        self
+    }
+
     /// For [`start_groups`](Builder::start_groups): the memory that all groups together may use for requests and
     /// for entries on their way to the disk, the followers and the state machines. Requests beyond it fail with
     /// [`Reason::Busy`](crate::Reason::Busy). The groups' states and their fixed cost are not included. The default
@@ -250,16 +272,16 @@ impl Builder {
     /// # Errors
     /// If the node cannot start; nothing is left running then.
     pub async fn start<S: StateMachine>(
-        self,
+        mut self,
         open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
     ) -> Result<(Handle<S>, Running), StartError> {
-        let span = self.span();
+        let (span, witness) = (self.span(), std::mem::take(&mut self.witness));
         let start = async {
             let mut site = self.prepare(span.clone()).await?;
             let opened = site
                 .open(Kind::OneGroup, |disk| std::future::ready(open(disk)))
                 .await?;
-            launch(site, *opened)
+            launch(site, *opened, witness)
         };
         start.instrument(span.clone()).await
     }
@@ -270,14 +292,14 @@ impl Builder {
     /// # Errors
     /// As [`start`](Builder::start).
     pub async fn start_in_background<S: StateMachine>(
-        self,
+        mut self,
         open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S> + Send + 'static,
     ) -> Result<(Handle<S>, Running), StartError> {
-        let span = self.span();
+        let (span, witness) = (self.span(), std::mem::take(&mut self.witness));
         let start = async {
             let mut site = self.prepare(span.clone()).await?;
             let opened = site.open(Kind::OneGroup, site.in_background(open)).await?;
-            launch(site, *opened)
+            launch(site, *opened, witness)
         };
         start.instrument(span.clone()).await
     }
@@ -295,6 +317,11 @@ impl Builder {
         self,
         open: impl Fn(GroupId, Arc<dyn Disk>) -> io::Result<S> + Send + Sync + 'static,
     ) -> Result<(Groups<S>, Running), StartError> {
+        if self.witness.store.is_some() || self.witness.initial.is_some() {
+            return Err(StartError::Config(
+                "a host with many groups cannot have a witness".into(),
+            ));
+        }
         let span = self.span();
         let start = async { groups::start::start(self.prepare(span.clone()).await?, Box::new(open)).await };
         start.instrument(span.clone()).await
@@ -317,8 +344,18 @@ impl Builder {
     }
 }
 
-fn launch<S: StateMachine>(site: Site, opened: Opened<S>) -> Result<(Handle<S>, Running), StartError> {
+fn launch<S: StateMachine>(
+    site: Site,
+    mut opened: Opened<S>,
+    witness: WitnessOptions,
+) -> Result<(Handle<S>, Running), StartError> {
     let (shared, links) = site.share(&opened);
+    if let Some(store) = witness.store {
+        shared.witness.store.get_or_init(|| store);
+    }
+    if let Some(location) = witness.initial {
+        opened.node.set_initial_witness(location);
+    }
     let launched = site.launch(opened, (shared.clone(), links), Extension::default())?;
     let (handle, runtime) = (Handle::new(shared), Runtime::current());
     let handle = match runtime.runtime_flavor() {

@@ -57,6 +57,7 @@
 //! | following committed entries | [`Handle::committed_entries`] |
 //! | a new cluster that begins with a backup | [`backup`], [`found`] |
 //! | who belongs to the cluster | [`Handle::change_membership`], [`Membership`] |
+//! | two or four voters that survive the loss of half | [`Handle::add_witness`], [`WitnessStore`] |
 //! | who leads, and what is connected | [`Handle::subscribe`], [`Status`] |
 //! | why the leader changed; the log and the followers in detail | [`Handle::events`]; [`Handle::raft_state`] |
 //! | metrics | [`Handle::metrics`], [`Handle::prometheus`] |
@@ -92,6 +93,7 @@ mod start;
 mod testing;
 #[cfg(feature = "serde")]
 pub mod typed;
+mod witness;
 
 pub use builder::Builder;
 pub use checkpoint::{Checkpointed, Frozen, State};
@@ -102,7 +104,9 @@ pub use error::{
     StartError, TransferError,
 };
 pub use found::{found, is_unfinished};
-pub use group::events::{ElectionCause, Event, EventKind, Events, StepDownCause, TransferReason};
+pub use group::events::{
+    ElectionCause, Event, EventKind, Events, StepDownCause, TransferReason, WitnessEvent,
+};
 pub use group::handle::Handle;
 pub use group::log_reader::{CommittedEntry, LogReadError, LogReader};
 pub use group::log_scrub::{LogDamage, LogRepairs, LogScrubError, LogScrubPosition, LogScrubStep};
@@ -144,6 +148,7 @@ pub use quorate_node::history::{HistoryStatus, Relation};
 pub use quorate_raft::{Priority, Promote};
 pub use repair::{Absence, Audit, CompareError, Repair, RepairObstacle, RepairPhase, RepairStatus, Verdict};
 pub use start::{Owner, Resources, Running, awaits_founding, owner, rename_owner, start, start_with};
+pub use witness::{WitnessError, WitnessProblem, WitnessRequest, WitnessStatus, WitnessStore};
 
 /// The former name of [`PeerRequest`].
 #[deprecated = "renamed to `PeerRequest`"]
@@ -174,6 +179,8 @@ mod guide {
     struct Backup;
     #[doc = include_str!("../../../docs/library/membership.md")]
     struct Membership;
+    #[doc = include_str!("../../../docs/library/witness.md")]
+    struct Witness;
     #[doc = include_str!("../../../docs/library/groups.md")]
     struct Groups;
     #[doc = include_str!("../../../docs/library/groups-recovery.md")]

@@ -185,6 +185,12 @@ pub struct Metrics {
     pub repairing: Gauge,
     /// 1 while that repair cannot make progress.
     pub repair_blocked: Gauge,
+    /// 1 while this member cannot use the cluster's witness.
+    pub witness_unusable: Gauge,
+    /// 1 while this member leads, and commits on fewer [copies](crate::WitnessStatus::copies) than usual.
+    pub witness_in_use: Gauge,
+    /// 1 while the witness refuses this member its vote, because others have gone on without it.
+    pub witness_outdated: Gauge,
     peers: Mutex<BTreeMap<NodeId, Arc<PeerMetrics>>>,
 }
 

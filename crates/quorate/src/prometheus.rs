@@ -264,6 +264,9 @@ impl MetricsText {
         );
         self.one("quorate_state_repair_in_progress", metrics.repairing.get());
         self.one("quorate_state_repair_blocked", metrics.repair_blocked.get());
+        self.one("quorate_witness_unusable", metrics.witness_unusable.get());
+        self.one("quorate_witness_in_use", metrics.witness_in_use.get());
+        self.one("quorate_witness_member_outdated", metrics.witness_outdated.get());
         self.histogram("quorate_commit_latency_seconds", &metrics.commit_latency);
         self.describe("quorate_peer_connected");
         for (id, peer) in &status.peers {

@@ -92,6 +92,26 @@ pub enum EventKind {
         /// How long the repair took.
         took: Duration,
     },
+    /// The [witness's status](crate::Handle::witness) has changed.
+    Witness(WitnessEvent),
+}
+
+/// What has happened with the witness.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum WitnessEvent {
+    /// This leader has added it.
+    Added,
+    /// This leader has removed it.
+    Removed,
+    /// This member cannot reach or use it.
+    Unusable,
+    /// It can again.
+    Usable,
+    /// This leader commits on fewer copies than usual.
+    InUse,
+    /// It refuses this member its vote, because others have gone on without it.
+    Outdated,
 }
 
 impl EventKind {
@@ -112,6 +132,7 @@ impl EventKind {
             | EventKind::MemberMoved(_)
             | EventKind::RepairStarted(_)
             | EventKind::RepairBlocked(_)
+            | EventKind::Witness(_)
             | EventKind::SnapshotInstalled(_) => None,
         };
         if let Some(id) = id {
@@ -124,7 +145,7 @@ impl EventKind {
 impl ElectionCause {
     fn member(&mut self) -> Option<&mut NodeId> {
         match self {
-            ElectionCause::Startup => None,
+            ElectionCause::Startup | ElectionCause::Renewal => None,
             ElectionCause::Transfer(id)
             | ElectionCause::LeaderExited(id)
             | ElectionCause::LeaderResigned(id)
@@ -138,7 +159,10 @@ impl StepDownCause {
     fn member(&mut self) -> Option<&mut NodeId> {
         match self {
             StepDownCause::Transfer { to: id, .. } | StepDownCause::HigherTerm(id) => Some(id),
-            StepDownCause::QuorumLost | StepDownCause::StalledDisk | StepDownCause::Removed => None,
+            StepDownCause::QuorumLost
+            | StepDownCause::StalledDisk
+            | StepDownCause::Removed
+            | StepDownCause::Witness => None,
         }
     }
 }
@@ -165,6 +189,8 @@ pub enum ElectionCause {
     },
     /// This node was the last leader that it knows of, and had stepped down.
     SteppedDown(StepDownCause),
+    /// This node led with the witness's help, and the voters that it can count on have changed.
+    Renewal,
 }
 
 /// Why a leader stepped down.
@@ -187,6 +213,8 @@ pub enum StepDownCause {
     StalledDisk,
     /// It is no longer a voter.
     Removed,
+    /// The witness has voted in a higher term.
+    Witness,
 }
 
 /// Why a leader transfers leadership.

@@ -31,6 +31,7 @@ use crate::host::work::Reports;
 use crate::metrics::Metrics;
 use crate::prometheus::MetricsText;
 use crate::repair::RepairState;
+use crate::witness::WitnessState;
 
 /// The state that handles, driver, threads and connections share.
 pub(crate) struct Shared<S: StateMachine> {
@@ -49,6 +50,7 @@ pub(crate) struct Shared<S: StateMachine> {
     pub mailboxes: Mutex<Vec<Arc<Mailbox<S>>>>,
     pub log: Arc<LogAccess>,
     pub repair: RepairState,
+    pub witness: WitnessState,
     /// `None` for group 0.
     pub hosting: Option<Hosting>,
 }
@@ -96,6 +98,7 @@ impl<S: StateMachine> Shared<S> {
             mailboxes: Mutex::default(),
             log: Arc::default(),
             repair: RepairState::default(),
+            witness: WitnessState::default(),
             hosting,
         })
     }

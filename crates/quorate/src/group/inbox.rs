@@ -132,6 +132,8 @@ pub(crate) enum Done<S: StateMachine> {
     Flushed(Flushed<S>),
     /// The host allows this outgoing snapshot to begin.
     Permit(StreamId, OwnedSemaphorePermit),
+    /// The witness's store has replied to the request with this number.
+    Witness(u64, Box<quorate_node::witness::Reply>),
     /// The state machine is damaged.
     Damage(Damage),
     /// The digest of a view is computed.

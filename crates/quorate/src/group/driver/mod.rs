@@ -29,6 +29,7 @@ mod status;
 mod stop;
 mod timer;
 mod watchdog;
+mod witness;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -68,6 +69,7 @@ pub(crate) use slice::Slice;
 use status::LocalState;
 use stop::Stop;
 use watchdog::Watchdog;
+use witness::Witnessing;
 
 /// The most rounds of effects in one turn. A peer that refuses everything at once must not keep the driver
 /// from the others.
@@ -105,6 +107,7 @@ pub(crate) struct Driver<S: StateMachine> {
     watchdog: Watchdog,
     hashes: StateHashes,
     repairing: Repairing,
+    witnessing: Witnessing,
     /// The last turn left effects for the next one.
     again: bool,
     _closing: Closing<S>,
@@ -162,6 +165,7 @@ impl<S: StateMachine> Driver<S> {
             watchdog: Watchdog::new(nanos(config.election) / 2),
             hashes: StateHashes::default(),
             repairing: Repairing::default(),
+            witnessing: Witnessing::default(),
             again: false,
         });
         driver.publish_level();
@@ -289,6 +293,7 @@ impl<S: StateMachine> Driver<S> {
         self.carry_out_all(now)?;
         self.node.update_history(now);
         self.continue_repair()?;
+        self.continue_witness();
         self.send_held(now);
         self.end_hosted_turn(now);
         self.continue_stopping(now);
@@ -391,6 +396,7 @@ impl<S: StateMachine> Driver<S> {
                 result.or_else(|error| self.machine_failed(&error, error.to_string()))?;
                 self.machine.job_done();
             }
+            Done::Witness(number, reply) => self.node.step_witness(now, number, *reply),
             Done::Damage(damage) => self.take_damage(damage)?,
             Done::Digest(stream, digest) => {
                 let digest = self.machine.snapshots.digested(stream, digest);

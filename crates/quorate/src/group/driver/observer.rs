@@ -13,7 +13,7 @@ use quorate_raft::{self as raft, Body, Note, NoteKind};
 
 use super::Driver;
 use crate::config::Config;
-use crate::group::events::{Event, EventKind, TransferReason};
+use crate::group::events::{Event, EventKind, TransferReason, WitnessEvent};
 use crate::group::membership::Membership;
 use crate::group::raft_state::{Progress, RaftState, Replication, term_starts};
 use crate::group::status::Space;
@@ -160,11 +160,20 @@ impl<S: StateMachine> Driver<S> {
     pub(super) fn publish(&self, term: Term, kind: EventKind) {
         let kind = kind.translate(|id| self.attachment.public_id(id));
         let memberships = [&self.observer.committed, &*self.members.membership];
-        let message = self.observer.names.describe(memberships, term, kind);
+        let message = self
+            .observer
+            .names
+            .describe(memberships, self.node.witness_status(), term, kind);
         match kind {
-            EventKind::Diverged { .. } | EventKind::RepairBlocked(_) => {
+            EventKind::Diverged { .. }
+            | EventKind::RepairBlocked(_)
+            | EventKind::Witness(WitnessEvent::Outdated) => {
                 tracing::error!(term = term.0, "{message}")
             }
+            EventKind::Witness(WitnessEvent::Unusable | WitnessEvent::InUse) => {
+                tracing::warn!(term = term.0, "{message}")
+            }
+            EventKind::Witness(_) => tracing::info!(term = term.0, "{message}"),
             EventKind::SnapshotFailed(to)
                 if self.is_connected(to)
                     && self.attachment.seat().is_some_and(|seat| seat.router.may_warn()) =>

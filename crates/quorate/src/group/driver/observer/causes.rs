@@ -99,7 +99,11 @@ impl Causes {
                 (is_news && cause != ElectionCause::Startup).then_some(EventKind::LeaderLost(cause))
             }
             NoteKind::ElectionBegun { transfer: true } => {
-                self.cause = Some(ElectionCause::Transfer(self.contact?.leader));
+                // A leader has heard from no other leader since its election.
+                self.cause = Some(
+                    self.contact
+                        .map_or(ElectionCause::Renewal, |it| ElectionCause::Transfer(it.leader)),
+                );
                 self.reported = true;
                 None
             }
@@ -140,7 +144,7 @@ impl Causes {
             (StepDown::NewerTerm, Some((to, reason))) if peer == Some(to) => {
                 StepDownCause::Transfer { to, reason }
             }
-            (StepDown::NewerTerm, _) => StepDownCause::HigherTerm(peer?),
+            (StepDown::NewerTerm, _) => peer.map_or(StepDownCause::Witness, StepDownCause::HigherTerm),
             (StepDown::QuorumLost, _) => StepDownCause::QuorumLost,
             (StepDown::DiskStalled, _) => StepDownCause::StalledDisk,
             (StepDown::Removed, _) => StepDownCause::Removed,

@@ -1,13 +1,14 @@
 //! Describes events in sentences that name the members, for the log and for operators.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::{NodeId, Term};
 
 use crate::config::Config;
-use crate::group::events::{ElectionCause, EventKind, StepDownCause, TransferReason};
+use crate::group::events::{ElectionCause, EventKind, StepDownCause, TransferReason, WitnessEvent};
 use crate::group::membership::{Member, Membership};
 use crate::repair::RepairObstacle;
+use crate::witness::WitnessStatus;
 
 /// Descriptions of members that the current membership may lack.
 pub(super) struct Names {
@@ -32,10 +33,21 @@ impl Names {
         self.previous = previous.members.clone();
     }
 
-    pub(super) fn describe(&self, current: [&Membership; 2], term: Term, kind: EventKind) -> String {
+    pub(super) fn describe(
+        &self,
+        current: [&Membership; 2],
+        witness: Option<&WitnessStatus>,
+        term: Term,
+        kind: EventKind,
+    ) -> String {
         let [first, second] = current;
         let sources = [&first.members, &second.members, &self.previous, &self.configured];
-        Describer { names: self, sources }.event(term, kind)
+        Describer {
+            names: self,
+            sources,
+            witness,
+        }
+        .event(term, kind)
     }
 }
 
@@ -43,6 +55,7 @@ struct Describer<'a> {
     names: &'a Names,
     /// In order of preference.
     sources: [&'a BTreeMap<NodeId, Member>; 4],
+    witness: Option<&'a WitnessStatus>,
 }
 
 impl Describer<'_> {
@@ -117,10 +130,36 @@ impl Describer<'_> {
                     (self.name(source), bytes as f64 / 1_048_576.0, took.as_secs_f64());
                 format!("{this} rebuilt its state from {source}: {mebibytes:.1} MiB in {seconds:.1} s")
             }
+            EventKind::Witness(event) => self.witness(&this, event),
             EventKind::Diverged { member, index } => {
                 format!(
                     "the states of {this} and {} differ after entry {index}",
                     self.name(member)
+                )
+            }
+        }
+    }
+
+    fn witness(&self, this: &str, event: WitnessEvent) -> String {
+        let status = self.witness.cloned().unwrap_or_default();
+        let names = |ids: Option<BTreeSet<NodeId>>| {
+            let names: Vec<_> = ids.into_iter().flatten().map(|id| self.name(id)).collect();
+            names.join(" and ")
+        };
+        match event {
+            WitnessEvent::Added => format!("a witness was added at {}", status.location.escape_debug()),
+            WitnessEvent::Removed => "the witness was removed".to_owned(),
+            WitnessEvent::Unusable => {
+                let why = status.problem.map(|problem| problem.to_string());
+                format!("{this} cannot use the witness: {}", why.unwrap_or_default())
+            }
+            WitnessEvent::Usable => format!("{this} can use the witness again"),
+            WitnessEvent::InUse => format!("new writes are stored only on {}", names(status.copies)),
+            WitnessEvent::Outdated => {
+                let others = names(status.outdated_by);
+                format!(
+                    "{this} cannot lead: the witness says that {others} went on without it. Start {others}; a \
+                     recovery from {this} would lose every write since they lost contact"
                 )
             }
         }
@@ -143,6 +182,9 @@ impl Describer<'_> {
                     silence.as_millis()
                 )
             }
+            ElectionCause::Renewal => {
+                "other voters have caught up since it took over with the witness".to_owned()
+            }
             ElectionCause::SteppedDown(cause) => format!("it had stepped down ({})", self.step_down(cause)),
         }
     }
@@ -154,6 +196,7 @@ impl Describer<'_> {
             }
             StepDownCause::QuorumLost => "lost contact with a majority".to_owned(),
             StepDownCause::HigherTerm(peer) => format!("saw a higher term from {}", self.name(peer)),
+            StepDownCause::Witness => "the witness has voted for another member".to_owned(),
             StepDownCause::StalledDisk => transfer(TransferReason::StalledDisk).to_owned(),
             StepDownCause::Removed => transfer(TransferReason::Removed).to_owned(),
         }
