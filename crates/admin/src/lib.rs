@@ -55,6 +55,7 @@ pub mod services;
 pub mod session;
 pub mod upgrade;
 pub mod wire;
+pub mod witness;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -11,7 +11,7 @@ mod member;
 mod objects;
 mod peers;
 mod restore;
-mod s3;
+pub(crate) mod s3;
 mod state;
 mod status;
 mod transfer;

@@ -10,6 +10,7 @@
 //! | `tree_check`, `consul_check` | Refuse a ZooKeeper tree or Consul rows that etcd has changed |
 //! | `live`, `hash` | Copy a cluster that still takes writes, and verify the copy |
 //! | [`migrate`] | Migration from a running etcd cluster |
+//! | [`witness`] | Keeps a witness's record in an object store or on an etcd server |
 //! | [`zookeeper`] | Import from ZooKeeper's snapshots and transaction logs |
 
 use std::io;
@@ -28,6 +29,7 @@ pub mod migrate;
 mod recover;
 mod replay;
 mod tree_check;
+pub mod witness;
 pub mod zookeeper;
 
 pub use export::{Part, export};

@@ -12,6 +12,7 @@ pub mod scrub;
 pub mod services;
 pub mod top;
 pub mod upgrade;
+pub mod witness;
 
 use std::sync::{Mutex, PoisonError};
 
@@ -37,6 +38,9 @@ const NEED_ROOT: &[&str] = &[
     "top",
     "upgrade",
     "upgrade/finalize",
+    "witness",
+    "witness/add",
+    "witness/remove",
 ];
 
 /// Makes a call. The progress of a long one goes to standard error.
@@ -74,6 +78,7 @@ pub fn unsupported(call: &str) -> String {
     let version = match call {
         "repairs" | "scrub" | "services" | "upgrade" | "upgrade/finalize" => "0.2.0",
         "keyspaces/end-session" | "revert/objects" | "revert/restore" => "0.2.0",
+        "witness" | "witness/add" | "witness/remove" => "0.3.0",
         _ => "0.1.2",
     };
     format!("this server does not support the request; it needs Quorate {version} or later")

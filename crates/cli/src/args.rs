@@ -214,6 +214,12 @@ unchanged. Leases are not copied.")]
         #[command(subcommand)]
         command: AlarmCommand,
     },
+    /// Manage the witness of two or four members
+    Witness {
+        /// What to do.
+        #[command(subcommand)]
+        command: admin::witness::Command,
+    },
     /// Show or finalize a rolling upgrade
     Upgrade {
         /// What to do.

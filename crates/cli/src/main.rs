@@ -133,6 +133,7 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::MakeMirror(args) => block_on(client::mirror::mirror(args)),
         Command::Defrag(args) => block_on(client::maintenance::defrag(args)),
         Command::Alarm { command } => block_on(client::maintenance::alarm(command)),
+        Command::Witness { command } => block_on(admin::witness::run(command)),
         Command::Upgrade { command } => block_on(admin::upgrade::run(command)),
         Command::Downgrade { command } => block_on(client::maintenance::downgrade(command)),
         Command::Check { command } => block_on(bench::check::check(command)),

@@ -390,6 +390,8 @@ impl Process<'_> {
         options.finalize_after = settings.finalize_after;
         [options.zookeeper_retention, options.consul_retention] = settings.retentions;
         options.repair = settings.repair;
+        options.initial_witness = settings.initial_witness.clone();
+        options.witness_credentials = settings.witness_credentials.clone();
         options.lease_checkpoints = settings.lease_checkpoints;
         options.console = values.is_true("enable-console");
         options.zookeeper_ports = settings.zookeeper_ports.clone();

@@ -9,6 +9,7 @@ mod consistency;
 mod consul;
 mod limits;
 mod members;
+mod witness;
 mod zookeeper;
 
 use std::collections::BTreeMap;
@@ -126,6 +127,8 @@ pub struct Settings {
     pub memory_limit: Option<MemoryLimit>,
     /// `None`: upgrades are finalized only on request.
     pub finalize_after: Option<Duration>,
+    pub initial_witness: Option<String>,
+    pub witness_credentials: quorate_server::backup::witness::Credentials,
     /// How long ZooKeeper's and Consul's history is kept.
     pub retentions: [Duration; 2],
 }
@@ -215,6 +218,8 @@ impl Settings {
         let retentions = ["zookeeper-retention", "consul-retention"]
             .map(|flag| errors.or_nothing(limits::retention(values, flag)));
         let finalize_after = errors.or_nothing(finalize_after(values));
+        let initial_witness = errors.or_nothing(witness::initial(values));
+        let witness_credentials = errors.or_nothing(witness::credentials(values));
         let auto_compaction = errors.or_nothing(auto_compaction(values));
         let backup = errors.or_nothing(backup(values));
         let auth = errors.or_nothing(auth::options(values));
@@ -291,6 +296,8 @@ impl Settings {
             client_threads,
             memory_limit,
             finalize_after,
+            initial_witness,
+            witness_credentials,
         })
     }
 }

@@ -152,6 +152,50 @@ fn the_printed_consul_url_reaches_a_consul_port() {
 }
 
 #[test]
+fn with_a_witness_one_of_two_nodes_is_killed_and_the_other_serves() {
+    let (dir, base) = (fresh_dir("demo-witness"), free_pairs(2));
+    let mut demo = Demo::start(&dir, base, &["--witness", "--restart-after=3600"]);
+    let pids = pids(&demo.all_serve(2));
+    let second = format!("127.0.0.1:{}", base + 100);
+    let deadline = Instant::now() + WAIT_LIMIT;
+    let until_success = |words: &[&str], wanted: &str| loop {
+        let output = quorate(&[words, &["--endpoints", &second]].concat(), None);
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        if output.status.success() && text.contains(wanted) {
+            return text;
+        }
+        assert!(Instant::now() < deadline, "{output:?}");
+        std::thread::sleep(Duration::from_millis(100));
+    };
+    until_success(&["witness", "status"], "is ready");
+    let own = quorate(
+        &[
+            "witness",
+            "add",
+            &format!("http://{second}/key"),
+            "--endpoints",
+            &second,
+        ],
+        None,
+    );
+    ends(&own, 1, &["its own witness"]);
+
+    kill_process(Pid::from_raw(pids["n1"]).expect("an id"), Signal::KILL).expect("it runs");
+    until_success(&["put", "greeting", "hello"], "OK");
+    says(
+        &until_success(&["witness", "status"], "stands in"),
+        &["Running on one copy", "n1 does not respond"],
+    );
+    ends(
+        &quorate(&["witness", "remove", "--endpoints", &second], None),
+        1,
+        &["no majority"],
+    );
+    drop(demo);
+    wait_until_gone(&pids);
+}
+
+#[test]
 fn three_nodes_come_up_one_is_killed_and_comes_back_and_ctrl_c_ends_all() {
     let dir = fresh_dir("demo");
     let base = free_pairs(3);

@@ -16,6 +16,7 @@ use crate::transfer::{Payload, Received};
 use crate::{Console, Context, Error};
 use crate::{
     activity, backups, cluster, doctor, events, history, keys, keyspaces, leases, repairs, session, upgrade,
+    witness,
 };
 
 /// How often a long call reports its progress.
@@ -79,6 +80,9 @@ calls! {
     admin::cluster::EventsRequest => events::events,
     admin::upgrade::UpgradeRequest => upgrade::upgrade,
     admin::upgrade::FinalizeRequest => upgrade::finalize,
+    admin::witness::WitnessRequest => witness::witness,
+    admin::witness::AddWitnessRequest => witness::add,
+    admin::witness::RemoveWitnessRequest => witness::remove,
     admin::cluster::BackupsRequest => backups::backups,
     admin::repair::RepairsRequest => repairs::repairs,
     admin::repair::ScrubRequest => repairs::scrub,

@@ -26,11 +26,14 @@ pub(crate) async fn member(ctx: &Context, _: MemberRequest) -> Result<MemberRepo
 pub(crate) async fn cluster(ctx: &Context, _: ClusterRequest) -> Result<Cluster, Error> {
     let (root, handles) = (ctx.root().await?, ctx.handles());
     let members = handles.cluster.known_members(&root).into_iter();
-    let members = join_all(members.map(|member| ask_for_report(&ctx.console, &root, member))).await;
+    let members = join_all(members.map(|member| ask_for_report(&ctx.console, &root, member)));
+    let (members, witness) = tokio::join!(members, crate::witness::witness(ctx, Default::default()));
+    let is_covered = witness.is_ok_and(|it| it.members.iter().any(|view| !view.copies.is_empty()));
     Ok(health::assess(
         Id(handles.cluster_id()),
         Id(handles.id().0),
         members,
+        is_covered,
     ))
 }
 

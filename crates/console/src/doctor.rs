@@ -24,6 +24,7 @@ use quorate_admin::Id;
 use quorate_admin::cluster::{Cluster, ClusterRequest, Member};
 use quorate_admin::doctor::{Diagnosis, DoctorRequest, Finding, Severity};
 use quorate_admin::upgrade::{Upgrade, UpgradeRequest};
+use quorate_admin::witness::{Witness, WitnessRequest};
 
 use crate::cluster::health::{names, reports};
 use crate::{Context, Error};
@@ -38,6 +39,7 @@ struct Evidence {
     vitals: BTreeMap<Id, Vitals>,
     history: History,
     upgrade: Option<Upgrade>,
+    witness: Witness,
     is_auth_enabled: bool,
 }
 
@@ -53,6 +55,7 @@ type Rule = fn(&Evidence, &mut Check);
 
 const CHECKS: &[(&str, Rule)] = &[
     ("quorum", consensus::quorum),
+    ("witness", consensus::witness),
     ("elections", stability::elections),
     ("restarts", stability::restarts),
     ("connections", |it, check| {
@@ -100,10 +103,11 @@ const CHECKS: &[(&str, Rule)] = &[
 
 pub(crate) async fn doctor(ctx: &Context, _: DoctorRequest) -> Result<Diagnosis, Error> {
     let root = ctx.root().await?;
-    let (cluster, vitals, upgrade) = tokio::join!(
+    let (cluster, vitals, upgrade, witness) = tokio::join!(
         crate::cluster::cluster(ctx, ClusterRequest {}),
         ctx.console.ask_all(&root, VitalsQuestion {}),
         crate::upgrade::upgrade(ctx, UpgradeRequest {}),
+        crate::witness::witness(ctx, WitnessRequest {}),
     );
     let cluster = cluster?;
     let answers = vitals.answers.into_iter();
@@ -116,6 +120,7 @@ pub(crate) async fn doctor(ctx: &Context, _: DoctorRequest) -> Result<Diagnosis,
         vitals,
         history,
         upgrade: upgrade.ok(),
+        witness: witness?,
         is_auth_enabled: crate::session::session(ctx, Default::default())
             .await?
             .auth_enabled,

@@ -33,6 +33,7 @@ mod repairs;
 mod session;
 mod transfer;
 mod upgrade;
+mod witness;
 
 use std::sync::Arc;
 

@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 
-use crate::{Console, Error, activity, cluster, doctor, events, history, leases, repairs, upgrade};
+use crate::{Console, Error, activity, cluster, doctor, events, history, leases, repairs, upgrade, witness};
 
 /// Something that each member knows only about itself.
 pub(crate) trait Question: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
@@ -121,6 +121,7 @@ impl Console {
             cluster::MemberQuestion::NAME => self.answer_as::<cluster::MemberQuestion>(root, json).await,
             cluster::TransferQuestion::NAME => self.answer_as::<cluster::TransferQuestion>(root, json).await,
             upgrade::UpgradeQuestion::NAME => self.answer_as::<upgrade::UpgradeQuestion>(root, json).await,
+            witness::WitnessQuestion::NAME => self.answer_as::<witness::WitnessQuestion>(root, json).await,
             doctor::VitalsQuestion::NAME => self.answer_as::<doctor::VitalsQuestion>(root, json).await,
             events::EventsQuestion::NAME => self.answer_as::<events::EventsQuestion>(root, json).await,
             activity::TopQuestion::NAME => self.answer_as::<activity::TopQuestion>(root, json).await,

@@ -40,6 +40,7 @@ export interface Calls {
   "leader/transfer": [{ to: Id }, Empty];
   backups: [Empty, Backups];
   doctor: [Empty, Diagnosis];
+  witness: [Empty, Witness];
   repairs: [Empty, Repairs];
   scrub: [Empty, Scrubbed];
   // `quorate ui` and `quorate demo` serve these below /local/v1/.
@@ -511,6 +512,13 @@ export interface Finding {
   fix: string | null;
 }
 
+// witness.rs
+
+export interface Witness {
+  url: string | null;
+  findings: Finding[];
+}
+
 // repair.rs
 
 export type RepairState = "healthy" | "damaged" | "waiting" | "blocked" | "rebuilding" | "verifying" | "other";
@@ -575,5 +583,6 @@ export interface DemoMember {
   restart_in_seconds: number | null;
   /** What was done to its files, until that is repaired. */
   damage: "corrupted" | "wiped" | null;
+  is_witness: boolean;
   report: MemberReport | null;
 }

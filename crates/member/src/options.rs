@@ -49,6 +49,10 @@ pub struct Options {
     pub stall_timeout: Duration,
     /// How long all members must have run this version before the upgrade is finalized. `None`: only on request.
     pub finalize_after: Option<Duration>,
+    /// How this member reaches the cluster's witness. `None`: it cannot.
+    pub witness_store: Option<Arc<dyn quorate::WitnessStore>>,
+    /// Where this member, if it leads, adds a witness to a cluster that has never had one.
+    pub initial_witness: Option<String>,
     /// The entries and bytes of the log that are kept for lagging members. Tests lower them to cause snapshots.
     #[doc(hidden)]
     pub log_retention: Option<(u64, u64)>,
@@ -76,6 +80,8 @@ impl Default for Options {
             memory_limit: None,
             stall_timeout: Duration::from_secs(30),
             finalize_after: Some(Duration::from_secs(24 * 3600)),
+            witness_store: None,
+            initial_witness: None,
             log_retention: None,
         }
     }

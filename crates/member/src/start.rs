@@ -84,6 +84,12 @@ impl Handles {
         if let Some((entries, bytes)) = options.log_retention {
             builder = builder.log_retention(entries, bytes);
         }
+        if let Some(store) = &options.witness_store {
+            builder = builder.witness_store(store.clone());
+        }
+        if let Some(location) = &options.initial_witness {
+            builder = builder.initial_witness(location);
+        }
         let builder = builder
             .snapshot_rate(options.repair.copy_rate)
             .repair_limit(options.repair.store_limit, crate::cluster::repair::LIMIT_PERIOD);

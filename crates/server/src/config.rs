@@ -189,6 +189,10 @@ pub struct ServerOptions {
     pub consul_retention: Duration,
     /// Whether the leader records the remaining TTL of leases, so that the next one does not restart them.
     pub lease_checkpoints: bool,
+    /// The [URL](quorate_backup::witness::Location) of a witness for a cluster that has never had one.
+    pub initial_witness: Option<String>,
+    /// How this member authenticates to the witness.
+    pub witness_credentials: quorate_backup::witness::Credentials,
 }
 
 impl Default for ServerOptions {
@@ -202,6 +206,8 @@ impl Default for ServerOptions {
             consul_retention: replica.consul_retention,
             lease_checkpoints: replica.lease_checkpoints,
             repair: replica.repair,
+            initial_witness: None,
+            witness_credentials: Default::default(),
             console: true,
             zookeeper_ports: Vec::new(),
             zookeeper: ZooKeeperOptions::default(),

@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use quorate::{Executor, Fatal, Handle, StartError};
 use quorate_backup::NodeConfigSource;
 use quorate_backup::archive::Backup;
+use quorate_backup::witness;
 use quorate_consul::NetworkProber;
 use quorate_etcd::Frontend;
 use quorate_replica::supervise::{first_panic, supervise};
@@ -193,6 +194,8 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
     options.consul_retention = extra.consul_retention;
     options.lease_checkpoints = extra.lease_checkpoints;
     options.repair = extra.repair;
+    options.initial_witness = extra.initial_witness.clone();
+    options.witness_store = Some(Arc::new(witness::Stores::new(extra.witness_credentials.clone())));
     if max_probes > 0 {
         let runtime = runtimes.add("quorate-checks").map_err(no_threads)?;
         options.prober = Some(Arc::new(NetworkProber::new(

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use hyper::Uri;
 use hyper::header::HeaderValue;
+use object_store::RetryConfig;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
 use reqwest::tls::Certificate;
 use thiserror::Error;
@@ -15,7 +16,7 @@ const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 
 /// An invalid setting. Messages never repeat a credential.
 #[derive(Debug, Error)]
-pub(super) enum SettingError {
+pub(crate) enum SettingError {
     #[error("{0:?} is not a valid bucket name")]
     Bucket(String),
     #[error("{name}={value:?} is not a URL that begins with http:// or https://")]
@@ -33,7 +34,7 @@ pub(super) enum SettingError {
 }
 
 /// The `AWS_*` variables. Empty ones count as unset.
-pub(super) fn environment() -> Vec<(String, String)> {
+pub(crate) fn environment() -> Vec<(String, String)> {
     let all = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     all.filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty())
@@ -49,6 +50,26 @@ pub(super) struct Bucket {
 }
 
 pub(super) fn open(bucket: &str, variables: &[(String, String)]) -> Result<Bucket, SettingError> {
+    let builder = configure(bucket, variables)?;
+    Ok(Bucket {
+        single_deletes: builder.clone().with_disable_bulk_delete(true).build()?,
+        client: builder.build()?,
+    })
+}
+
+/// For callers that must learn of a failure at once.
+pub(crate) fn open_without_retries(
+    bucket: &str,
+    variables: &[(String, String)],
+) -> Result<AmazonS3, SettingError> {
+    let retries = RetryConfig {
+        max_retries: 0,
+        ..RetryConfig::default()
+    };
+    Ok(configure(bucket, variables)?.with_retry(retries).build()?)
+}
+
+fn configure(bucket: &str, variables: &[(String, String)]) -> Result<AmazonS3Builder, SettingError> {
     if !is_name(bucket) {
         return Err(SettingError::Bucket(bucket.to_owned()));
     }
@@ -68,15 +89,11 @@ pub(super) fn open(bucket: &str, variables: &[(String, String)]) -> Result<Bucke
             builder = builder.with_config(key, value);
         }
     }
-    let builder = builder
+    Ok(builder
         .with_bucket_name(bucket)
         // Counts only where the address begins with http://.
         .with_allow_http(true)
-        .with_http_connector(Connector { roots });
-    Ok(Bucket {
-        single_deletes: builder.clone().with_disable_bulk_delete(true).build()?,
-        client: builder.build()?,
-    })
+        .with_http_connector(Connector { roots }))
 }
 
 fn is_name(text: &str) -> bool {

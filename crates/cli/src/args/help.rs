@@ -27,6 +27,7 @@ pub const GROUPS: [(&str, &[&str]); 9] = [
         &[
             "endpoint",
             "member",
+            "witness",
             "move-leader",
             "upgrade",
             "compaction",

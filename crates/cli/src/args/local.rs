@@ -117,8 +117,11 @@ run reuses the data in --data-dir.
 The demo prints the address of a web console, whose buttons kill, pause, isolate and restart nodes.")]
 pub struct DemoArgs {
     /// Number of nodes
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
+    #[arg(long, default_value_t = 3, default_value_if("witness", "true", "2"), value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
+    /// Run two nodes, or an even --nodes, with a witness on --base-port + 4
+    #[arg(long)]
+    pub witness: bool,
     /// Directory for the nodes' data and logs
     #[arg(long, value_name = "DIR", default_value = "quorate-demo.data")]
     pub data_dir: PathBuf,

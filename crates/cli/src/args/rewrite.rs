@@ -132,7 +132,7 @@ fn split_prefix(words: &mut Vec<OsString>, is_implied: bool) {
 }
 
 /// Commands that etcdctl does not have. They must not make one of its abbreviations ambiguous.
-const NOT_IN_ETCDCTL: [&str; 26] = [
+const NOT_IN_ETCDCTL: [&str; 27] = [
     "backup",
     "bench",
     "cert",
@@ -157,6 +157,7 @@ const NOT_IN_ETCDCTL: [&str; 26] = [
     "top",
     "ui",
     "upgrade",
+    "witness",
     "member replace",
     "member sync",
 ];

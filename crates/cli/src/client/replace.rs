@@ -19,6 +19,7 @@ mod observed;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use quorate_admin::witness::WitnessRequest;
 use quorate_client::ServerError;
 use quorate_proto::etcdserverpb::Member;
 use serde_json::json;
@@ -182,7 +183,10 @@ impl Job {
         let new = members
             .iter()
             .find(|member| member.peer_ur_ls.iter().any(|url| self.urls.contains(url)));
+        let witness = self.cluster.client().admin(&WitnessRequest {}, &|_| ()).await;
         let observed = Observed {
+            // Neither etcd nor an earlier version has this call.
+            has_witness: witness.is_ok_and(|witness| witness.has_vote),
             cluster: membership::cluster_id(&listed.header),
             old: membership::pick(&members, &self.args.old)?.cloned(),
             new: new.cloned(),

@@ -65,6 +65,7 @@ pub struct Process {
     report: Option<MemberReport>,
     /// What was done to its files, until that is repaired.
     damage: Option<Damage>,
+    is_witness: bool,
     #[serde(skip)]
     url: String,
 }
@@ -85,6 +86,7 @@ impl Process {
                 .map(|since| restart_after.saturating_sub(since.elapsed()).as_secs()),
             report: None,
             damage: None,
+            is_witness: node.plan().is_witness,
             url: node.plan().client_url.clone(),
         }
     }
@@ -130,7 +132,7 @@ impl Controls {
     async fn state(&self, cluster: &Cluster) -> Value {
         let processes = self.processes.borrow().clone();
         let with_report = |mut process: Process| async move {
-            if ["running", "isolated"].contains(&process.state) {
+            if ["running", "isolated"].contains(&process.state) && !process.is_witness {
                 let member = cluster.at(std::slice::from_ref(&process.url));
                 let report = tokio::time::timeout(REPORT_TIMEOUT, member.admin(&MemberRequest {}, &|_| ()));
                 process.report = report.await.ok().and_then(Result::ok);
@@ -158,11 +160,12 @@ impl Controls {
             _ => return self.order(order).await,
         };
         let (member, repairs) = (order.member.clone(), repairs(cluster, REPAIRS_TIMEOUT).await?);
+        let has_witness = self.processes.borrow().iter().any(|process| process.is_witness);
         let added = self
             .unrepaired
             .lock()
             .await
-            .add(&member, damage, now_millis(), &repairs);
+            .add(&member, damage, now_millis(), &repairs, has_witness);
         added.map_err(|refusal| failure(Code::FailedPrecondition, refusal.to_string()))?;
         let outcome = self.order(order).await;
         if outcome.is_err() {
@@ -207,6 +210,9 @@ pub async fn obey(order: &Order, nodes: &mut [Node]) -> Result<(), Failure> {
     let node = nodes.iter_mut().find(|node| node.plan().name == order.member);
     let node = node.ok_or_else(|| failure(Code::NotFound, "the demo has no member of this name"))?;
     let done = match order.action {
+        Action::Corrupt | Action::Wipe | Action::Isolate if node.plan().is_witness => Err(
+            std::io::Error::other("it can only be killed, paused and restarted"),
+        ),
         Action::Kill => node.kill().await,
         Action::Pause => node.set_paused(true),
         Action::Resume => node.set_paused(false),

@@ -88,6 +88,7 @@ impl Unrepaired {
         damage: Damage,
         now: Millis,
         repairs: &Repairs,
+        has_witness: bool,
     ) -> Result<(), Refusal> {
         self.update(repairs);
         let is_intact =
@@ -95,7 +96,11 @@ impl Unrepaired {
         let (own, others): (Vec<_>, Vec<_>) =
             repairs.members.iter().partition(|report| report.name == member);
         let members = repairs.members.len() + repairs.missing.len();
-        let needed = members / 2 + 1;
+        let needed = if has_witness {
+            members.div_ceil(2)
+        } else {
+            members / 2 + 1
+        };
         let intact = others.into_iter().filter(|report| is_intact(report)).count();
         let member = member.to_owned();
         if self.of(&member).is_some() || !own.into_iter().all(is_intact) {

@@ -38,9 +38,13 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node's port for ZooKeeper clients follows those for etcd clients, peers and the console.
 const ZOOKEEPER_OFFSET: u16 = 3;
 
+/// The server with the witness's record uses the next two ports after those of the first node.
+const WITNESS_OFFSET: u16 = 4;
+
 /// Runs the demo until Ctrl-C.
 pub async fn run(args: DemoArgs) -> Result<(), Failure> {
     let plans = plan(&args)?;
+    let members = &plans[..args.nodes.into()];
     prepare_directory(&args)?;
     if let Some(certs) = Certs::of(&args) {
         let made = certs.make(plans.iter().map(|plan| plan.name.as_str()));
@@ -49,14 +53,14 @@ pub async fn run(args: DemoArgs) -> Result<(), Failure> {
     let (listener, console) = listen_for_console(&args).await?;
     let (orders, ordered) = mpsc::channel(16);
     let (processes, published) = watch::channel(Vec::new());
-    let cluster = node::cluster_of(&plans, DIAL_TIMEOUT, None)?;
+    let cluster = node::cluster_of(members, DIAL_TIMEOUT, None)?;
     let gateway = Gateway::new(&cluster, Mode::Demo(Controls::new(orders, published)));
     let gateway = tokio::spawn(gateway.serve(listener));
     let mut nodes = Vec::new();
     for plan in &plans {
         nodes.push(Node::start(plan.clone()).map_err(|error| cannot_start(plan, &error))?);
     }
-    let mut view = View::new(&args, &plans, &console);
+    let mut view = View::new(&args, members, &console);
     let result = run_until_signal(&args, &mut nodes, &mut view, ordered, &processes).await;
     gateway.abort();
     view.ending();
@@ -145,6 +149,7 @@ fn plan(args: &DemoArgs) -> Result<Vec<Plan>, Failure> {
     let cluster: Vec<String> = (0..args.nodes)
         .map(|k| format!("n{}={}", k + 1, peer_url(k)))
         .collect();
+    let witness_port = args.base_port + WITNESS_OFFSET;
     let mut plans = Vec::new();
     for k in 0..args.nodes {
         let name = format!("n{}", k + 1);
@@ -170,6 +175,30 @@ fn plan(args: &DemoArgs) -> Result<Vec<Plan>, Failure> {
             log: args.data_dir.join(format!("{name}.log")),
             certs: Certs::of(args),
             name,
+            witness: args.witness.then(|| format!("{}/witness", url(witness_port))),
+            is_witness: false,
+        });
+    }
+    if args.witness {
+        if args.nodes % 2 == 1 {
+            return Err(Failure::usage("demo: --witness needs an even number of --nodes"));
+        }
+        for port in [witness_port, witness_port + 1] {
+            check_port(port, "the witness needs it", args)?;
+        }
+        plans.push(Plan {
+            name: "witness".to_owned(),
+            client_url: url(witness_port),
+            peer_url: url(witness_port + 1),
+            peer_port: witness_port + 1,
+            zookeeper_address: None,
+            consul_url: None,
+            cluster: format!("witness={}", url(witness_port + 1)),
+            data_dir: args.data_dir.join("witness"),
+            log: args.data_dir.join("witness.log"),
+            certs: Certs::of(args),
+            witness: None,
+            is_witness: true,
         });
     }
     Ok(plans)
@@ -206,7 +235,11 @@ fn prepare_directory(args: &DemoArgs) -> Result<(), Failure> {
     let dir = &args.data_dir;
     let failed = |error: std::io::Error| Failure::refused(format!("demo: {}: {error}", dir.display()));
     let tls = if args.tls { " --tls" } else { "" };
-    let shape = format!("--nodes {} --base-port {}{tls}\n", args.nodes, args.base_port);
+    let witness = if args.witness { " --witness" } else { "" };
+    let shape = format!(
+        "--nodes {} --base-port {}{tls}{witness}\n",
+        args.nodes, args.base_port
+    );
     let marker = dir.join("demo");
     if is_used(dir).map_err(failed)? {
         match std::fs::read_to_string(&marker) {

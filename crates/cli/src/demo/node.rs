@@ -51,6 +51,10 @@ pub struct Plan {
     pub log: PathBuf,
     /// With TLS, the certificates.
     pub certs: Option<Certs>,
+    /// `--initial-witness`.
+    pub witness: Option<String>,
+    /// It is no member, but the server that has the witness's record.
+    pub is_witness: bool,
 }
 
 impl Plan {
@@ -360,6 +364,7 @@ fn spawn(plan: &Plan, blocked: &str) -> io::Result<Child> {
         .arg(format!("--initial-cluster={}", plan.cluster))
         .arg("--initial-cluster-token=quorate-demo")
         .args(repair_flags(plan))
+        .args(witness_flags(plan))
         .args(plan.certs.iter().flat_map(|certs| certs.of_server(&plan.name)))
         .args(zookeeper)
         .args(
@@ -395,6 +400,21 @@ fn repair_flags(plan: &Plan) -> Vec<String> {
         "--store-repair-limit=1000000".to_owned(),
         format!("--scrub-interval={}ms", damage::SCRUB_INTERVAL_MS),
     ]
+}
+
+fn witness_flags(plan: &Plan) -> Vec<String> {
+    let Some(url) = &plan.witness else {
+        return Vec::new();
+    };
+    let tls = plan.certs.as_ref().map(Certs::of_client).unwrap_or_default();
+    let files = [("trusted-ca", tls.cacert), ("cert", tls.cert), ("key", tls.key)];
+    let flag =
+        |(name, file): (_, Option<PathBuf>)| Some(format!("--witness-{name}-file={}", file?.display()));
+    files
+        .into_iter()
+        .filter_map(flag)
+        .chain([format!("--initial-witness={url}")])
+        .collect()
 }
 
 /// The last lines of a file.

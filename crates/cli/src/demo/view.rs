@@ -102,6 +102,7 @@ impl View {
             }
             (None, _) if node.condition() == "paused" => ("paused".to_owned(), None),
             (None, None) => ("no answer".to_owned(), None),
+            (None, Some(_)) if node.plan().is_witness => ("witness".to_owned(), None),
             (None, Some(status)) if node.isolated => (format!("isolated, {}", role(status)), Some(status)),
             (None, Some(status)) => (role(status).to_owned(), Some(status)),
         };
@@ -128,6 +129,7 @@ impl View {
             let (role, numbers) = match (node.down_since(), node.status()) {
                 (Some(_), _) => (format!("down ({})", node.how_it_ended()), String::new()),
                 (None, None) => (format!("pid {pid} no answer"), String::new()),
+                (None, Some(_)) if node.plan().is_witness => (format!("pid {pid} running"), String::new()),
                 (None, Some(s)) => (
                     format!("pid {pid} {} term {}", role(s), s.raft_term),
                     format!(" commit {} applied {}", s.raft_index, s.raft_applied_index),
@@ -183,7 +185,9 @@ fn rows_taken(lengths: &[usize], width: usize) -> usize {
 }
 
 fn is_leader(node: &Node) -> bool {
-    node.pid().is_some() && node.status().is_some_and(|status| role(status) == "leader")
+    !node.plan().is_witness
+        && node.pid().is_some()
+        && node.status().is_some_and(|status| role(status) == "leader")
 }
 
 /// Breaks a line of the introduction after commas, or else slashes. A command, which is indented, can still be
@@ -243,10 +247,11 @@ fn introduction(args: &DemoArgs, plans: &[Plan], console: &str) -> String {
         .map(|(name, file)| format!(" \\\n    --{name} {file}"))
         .collect();
     let (path, program) = invocation();
+    let witness = if args.witness { " and a witness" } else { "" };
     let (zookeeper, zookeeper_example) = zookeeper_lines(plans, args.tls);
     let (consul, consul_example) = consul_lines(plans, &options);
     format!(
-        "Running a cluster of {}.\n\
+        "Running a cluster of {}{witness}.\n\
          Directory: {}\n\
          Endpoints: {endpoints}\n{zookeeper}{consul}\
          Console:   {console}\n\n\

@@ -26,6 +26,7 @@ pub enum Section {
     Member,
     Network,
     Cluster,
+    Witness,
     Raft,
     Limits,
     Storage,
@@ -46,6 +47,7 @@ impl Section {
             Section::Member => "Member",
             Section::Network => "Network",
             Section::Cluster => "Bootstrap and membership",
+            Section::Witness => "Witness",
             Section::Raft => "Raft",
             Section::Limits => "Limits and watches",
             Section::Storage => "Compaction and backup",
@@ -199,6 +201,12 @@ pub const TABLE: &[Flag] = &[
     as_etcd(Section::Cluster, "auto-rejoin", Bool, "false", "If this member's data is lost, corrupt or outdated, replace its ID and catch up from the other members. A new cluster then forms only when all initial members are running."),
     as_etcd(Section::Cluster, "auto-rejoin-limit", Uint, "3", "Maximum number of new IDs that --auto-rejoin gives this member in 24 hours."),
     as_etcd(Section::Cluster, "recover-from", Text, "", "NAME/CLUSTER_ID: after permanent loss of quorum, create a new cluster from member NAME, which the other members then rejoin. Writes missing from its log are lost. Set it on all members. Implies --auto-rejoin; has no other effect once the cluster ID has changed."),
+    as_etcd(Section::Witness, "initial-witness", Text, "", "Witness to add if the cluster has never had one: s3://BUCKET/PATH (configured with the AWS_* variables), or http[s]://HOST:PORT/KEY on a server with etcd's API. With it, two or four members survive the loss of half."),
+    as_etcd(Section::Witness, "witness-user", Text, "", "User name for a witness with etcd's API."),
+    as_etcd(Section::Witness, "witness-password-file", Text, "", "File whose first line is the password of --witness-user."),
+    as_etcd(Section::Witness, "witness-trusted-ca-file", Text, "", "CA certificates for verifying an https:// witness. If unset, the system's CAs are trusted."),
+    as_etcd(Section::Witness, "witness-cert-file", Text, "", "Client certificate for an https:// witness."),
+    as_etcd(Section::Witness, "witness-key-file", Text, "", "Private key for --witness-cert-file."),
     as_etcd(Section::Raft, "heartbeat-interval", Uint, "100", "Interval between the leader's heartbeats, in milliseconds."),
     as_etcd(Section::Raft, "election-timeout", Uint, "1000", "Time without a leader before an election starts, in milliseconds. At least 5 heartbeat intervals and at most 50000."),
     as_etcd(Section::Raft, "election-priority", Word(&["low", "normal", "high"]), "normal", "Election priority: low, normal or high. Leadership moves to an up-to-date member with the highest priority. Priority never affects how members vote."),
@@ -414,7 +422,10 @@ mod tests {
                 "store-copy-rate",
             ]
             .contains(&flag.name)
-                || matches!(flag.section, Section::ZooKeeper | Section::Consul);
+                || matches!(
+                    flag.section,
+                    Section::Witness | Section::ZooKeeper | Section::Consul
+                );
             assert!(
                 ours || names.contains(&flag.name),
                 "--{} is not a flag of etcd",

@@ -5,7 +5,8 @@ use quorate_admin::Id;
 use quorate_admin::cluster::{Cluster, Contact, Member, MemberReport, Role};
 
 /// Puts the members' answers together. A member stays [`Contact::Indirect`] only if another is connected to it.
-pub(crate) fn assess(id: Id, responder: Id, mut members: Vec<Member>) -> Cluster {
+/// `is_covered` says that the leader counts the witness in its quorums.
+pub(crate) fn assess(id: Id, responder: Id, mut members: Vec<Member>, is_covered: bool) -> Cluster {
     let reported = members.iter().filter_map(|member| member.report.as_ref());
     let others = reported.filter(|report| report.id != responder);
     let connected: Vec<Id> = others.flat_map(|it| it.raft.connected.clone()).collect();
@@ -22,7 +23,7 @@ pub(crate) fn assess(id: Id, responder: Id, mut members: Vec<Member>) -> Cluster
         ..Cluster::default()
     };
     cluster.leader = leader(&cluster);
-    cluster.has_quorum = has_quorum(&cluster);
+    cluster.has_quorum = has_quorum(&cluster, is_covered);
     cluster.summary = summary(&cluster);
     cluster
 }
@@ -105,8 +106,9 @@ pub(crate) fn margin_without(cluster: &Cluster, is_excluded: impl Fn(Id) -> bool
     margins.min().unwrap_or(-1)
 }
 
-fn has_quorum(cluster: &Cluster) -> bool {
-    cluster.leader.is_some_and(|leader| is_running(cluster, leader)) && margin(cluster) >= 0
+fn has_quorum(cluster: &Cluster, is_covered: bool) -> bool {
+    cluster.leader.is_some_and(|leader| is_running(cluster, leader))
+        && margin(cluster) + isize::from(is_covered) >= 0
 }
 
 /// The cluster's alarms, as the leader knows them. A follower's may be out of date.
@@ -207,7 +209,7 @@ pub(crate) mod tests {
     }
 
     fn verdict(members: &[Member], responder: u64) -> (Option<u64>, bool, String) {
-        let cluster = assess(Id(7), Id(responder), members.to_vec());
+        let cluster = assess(Id(7), Id(responder), members.to_vec(), false);
         (cluster.leader.map(|id| id.0), cluster.has_quorum, cluster.summary)
     }
 

@@ -54,6 +54,15 @@ const CONDITIONS: &[Condition] = &[
             leader(it).raft.outgoing_voters = vec![Id(1), Id(2)];
         },
     ),
+    (&["QuorateWitnessUnusable"], "witness", Warning, |it| {
+        it.with_witness().problem = Some("no response".into())
+    }),
+    (&["QuorateRunningOnWitness"], "witness", Critical, |it| {
+        it.with_witness().copies = vec!["n1".into()]
+    }),
+    (&["QuorateMemberOutdated"], "witness", Critical, |it| {
+        it.with_witness().outdated_by = vec!["n2".into()]
+    }),
     (&["QuorateNoLeader"], "elections", Critical, |it| {
         it.vitals.leaderless_ms = 60_000
     }),
@@ -398,10 +407,13 @@ fn every_alert_and_every_documented_condition_has_a_check() {
 fn every_condition_is_found_by_its_check() {
     for &(names, check, severity, provoke) in CONDITIONS {
         let mut scene = Scene::healthy();
-        let before = scene.worst(check);
+        let before = scene.findings(check);
         provoke(&mut scene);
         let after = scene.worst(check);
-        assert!(before.severity < severity, "{names:?}: {before:?}");
+        assert!(
+            before.iter().all(|it| it.severity < severity),
+            "{names:?}: {before:?}"
+        );
         assert_eq!(after.severity, severity, "{names:?}: {after:?}");
     }
 }

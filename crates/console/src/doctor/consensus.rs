@@ -34,7 +34,8 @@ pub(super) fn quorum(evidence: &Evidence, check: &mut Check) {
     let votes = |member: &Member| sets.iter().any(|voters| voters.contains(&member.id));
     let voters = sets[0].len();
     let full = names(cluster, |it| evidence.is_disk_full(it.id) && votes(it));
-    let margin = margin_without(cluster, |id| evidence.is_disk_full(id));
+    let margin =
+        margin_without(cluster, |id| evidence.is_disk_full(id)) + isize::from(evidence.witness.has_vote);
     let tolerated = match margin {
         ..0 => "Puts need a majority of the voters with disk space".to_owned(),
         0 if full.is_some() => "One more failure stops puts".to_owned(),
@@ -65,9 +66,9 @@ pub(super) fn quorum(evidence: &Evidence, check: &mut Check) {
     } else if voters == 1 {
         let fix = "For fault tolerance, add two members with `quorate member add`.";
         check.add(Info, "The cluster has one voter and tolerates no failure.", fix);
-    } else if voters.is_multiple_of(2) {
+    } else if voters.is_multiple_of(2) && evidence.witness.url.is_none() {
         let message = format!("{voters} voters tolerate no more failures than {}.", voters - 1);
-        let fix = "Use an odd number of voters: see `quorate member add` and `quorate member remove`.";
+        let fix = "Use an odd number of voters, or add a witness: see `quorate member add` and `quorate witness add`.";
         check.add(Info, message, fix);
     }
     if let Some(down) = names(cluster, |it| it.contact == Contact::None && !votes(it)) {
@@ -80,6 +81,22 @@ pub(super) fn quorum(evidence: &Evidence, check: &mut Check) {
     check.pass(format!(
         "{voters} voters are running; the cluster tolerates {failures}."
     ));
+}
+
+/// A cluster without a witness gets no finding.
+pub(super) fn witness(evidence: &Evidence, check: &mut Check) {
+    let witness = &evidence.witness;
+    if witness.url.is_some() {
+        check.findings.clone_from(&witness.findings);
+        let has_tried = |id| {
+            witness
+                .members
+                .iter()
+                .any(|it| it.id == id && (it.ready || it.problem.is_some()))
+        };
+        check.unchecked = names(&evidence.cluster, |member| !has_tried(member.id));
+        check.pass(&witness.summary);
+    }
 }
 
 pub(super) fn connections(cluster: &Cluster, check: &mut Check) {

@@ -14,6 +14,7 @@ use super::{CHECKS, Evidence, diagnose};
 use crate::cluster::health::assess;
 use crate::cluster::health::tests::{NOW, healthy, report, silence};
 use crate::{Counts, OpenFiles};
+use quorate_admin::witness::WitnessView;
 
 const DAY: u64 = 86_400_000;
 
@@ -24,6 +25,8 @@ pub(super) struct Scene {
     pub vitals: Vitals,
     pub history: History,
     pub upgrade: Upgrade,
+    /// The members' views, if there is a witness.
+    pub witness: Vec<WitnessView>,
 }
 
 fn healthy_vitals() -> Vitals {
@@ -48,6 +51,7 @@ impl Scene {
             members: members.to_vec(),
             vitals: healthy_vitals(),
             history: History::Small,
+            witness: Vec::new(),
             upgrade: Upgrade {
                 state: UpgradeState::Finalized,
                 ..Upgrade::default()
@@ -57,6 +61,19 @@ impl Scene {
 
     pub fn healthy() -> Scene {
         Scene::of(&healthy(3))
+    }
+
+    /// Makes this a healthy cluster of two members with a witness, and returns the view of n1.
+    pub fn with_witness(&mut self) -> &mut WitnessView {
+        self.members = healthy(2);
+        let view = |member: &Member| WitnessView {
+            id: member.id,
+            name: member.name.clone(),
+            ready: true,
+            ..WitnessView::default()
+        };
+        self.witness = self.members.iter().map(view).collect();
+        &mut self.witness[0]
     }
 
     pub fn recent(&mut self) -> &mut Counts {
@@ -78,7 +95,17 @@ impl Scene {
         let reporting = self.members.iter().filter(|it| it.report.is_some());
         Evidence {
             is_auth_enabled: true,
-            cluster: assess(Id(7), Id(1), self.members.clone()),
+            cluster: assess(
+                Id(7),
+                Id(1),
+                self.members.clone(),
+                self.witness.iter().any(|it| !it.copies.is_empty()),
+            ),
+            witness: crate::witness::assess(
+                self.witness.first().map(|_| "s3://b/w".into()),
+                self.members.len(),
+                self.witness.clone(),
+            ),
             vitals: reporting.map(|it| (it.id, vitals(it.id))).collect(),
             history: self.history.clone(),
             upgrade: Some(self.upgrade.clone()),
@@ -645,4 +672,26 @@ fn a_changed_default_is_not_a_difference() {
         }
         assert_eq!(worst("settings", &members).severity, severity, "{old}, {new}");
     }
+}
+
+#[test]
+fn a_witness_counts_in_the_margin_only_while_it_can_vote() {
+    let mut scene = Scene::healthy();
+    scene.with_witness();
+    assert!(scene.worst("quorum").message.ends_with("tolerates 1 failure."));
+    assert_eq!(scene.worst("witness").severity, Severity::Ok);
+
+    let view = scene.with_witness();
+    (view.ready, view.problem) = (false, Some("no response".into()));
+    assert!(scene.worst("quorum").message.ends_with("tolerates 0 failures."));
+
+    scene.with_witness().copies = vec!["n1".into()];
+    silence(&mut scene.members, 2, Contact::None);
+    assert!(
+        scene
+            .worst("quorum")
+            .message
+            .ends_with("One more failure stops the cluster.")
+    );
+    assert!(scene.worst("witness").message.starts_with("Running on one copy"));
 }

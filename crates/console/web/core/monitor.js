@@ -6,7 +6,7 @@ import { poll } from "./poll.js";
 import { currentRoute } from "./route.js";
 import { addSample } from "./samples.js";
 import { session } from "./session.js";
-/** @import { Cluster, Demo, Id, Member, MemberRepairs, MemberReport, Repairs } from "../api.js" */
+/** @import { Cluster, Demo, Id, Member, MemberRepairs, MemberReport, Repairs, Witness } from "../api.js" */
 
 /** The data is marked as stale when a poll takes this long. */
 const LATE_MS = 4000;
@@ -26,6 +26,11 @@ export const monitor = {
    * @type {MemberRepairs[]}
    */
   repairs: [],
+  /**
+   * What needs attention about the witness, the most severe first.
+   * @type {Witness["findings"]}
+   */
+  witnessProblems: [],
   /** @type {Demo | null} */
   demo: null,
   /**
@@ -65,9 +70,10 @@ export function refreshMonitor() {
 export function startMonitor(signal) {
   monitor.unhealthy = session.is_root ? null : [];
   monitor.repairs = [];
+  monitor.witnessProblems = [];
   refreshers.push(poll(signal, pollCluster));
   poll(signal, loadName);
-  if (session.is_root) refreshers.push(poll(signal, pollRepairs));
+  if (session.is_root) refreshers.push(poll(signal, pollRepairs), poll(signal, pollWitness));
   if (session.gateway === "demo" && session.is_root) refreshers.push(poll(signal, pollDemo));
 }
 
@@ -113,6 +119,16 @@ async function pollCluster(signal) {
   }
   notify();
   return session.is_root ? interval() : 3000;
+}
+
+/** @param {AbortSignal} signal */
+async function pollWitness(signal) {
+  const result = await attempt(call("witness", {}, { signal }));
+  if (signal.aborted) return 0;
+  const findings = result instanceof ApiError ? [] : result.findings;
+  monitor.witnessProblems = findings.filter(({ severity }) => severity === "warning" || severity === "critical");
+  notify();
+  return result instanceof ApiError || result.url !== null ? 2000 : 30_000;
 }
 
 /** @param {AbortSignal} signal */

@@ -90,7 +90,7 @@ function healthSummary(cluster) {
   const problems = historyProblems(monitor.repairs);
   const repairs = monitor.unhealthy?.map(repairSummary) ?? ["The repair status is unknown."];
   repairs.push(...problems.map(({ text }) => text));
-  const needsAttention = isDegraded || monitor.unhealthy?.length || problems.length > 0;
+  const needsAttention = isDegraded || monitor.unhealthy?.length || problems.length + monitor.witnessProblems.length > 0;
   const quorumTone = needsAttention ? "warning" : monitor.unhealthy ? "ok" : "neutral";
   const isCritical = !cluster.has_quorum || problems.some(({ tone }) => tone === "critical");
   const tone = monitor.error ? "neutral" : isCritical ? "critical" : quorumTone;

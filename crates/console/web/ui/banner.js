@@ -1,11 +1,11 @@
-// The banner above every page when the server is lost or the cluster has no quorum.
+// The banner above every page when the server is lost, the cluster has no quorum, or its witness needs attention.
 
 import { Code } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { clock, sentence } from "../core/format.js";
 import { monitor, nameOf } from "../core/monitor.js";
 import { session } from "../core/session.js";
-import { notice } from "./widgets.js";
+import { notice, withCode } from "./widgets.js";
 
 /** An ordinary election is over by then. A banner for it would only make the page jump. */
 const ELECTION_MS = 2000;
@@ -24,11 +24,14 @@ export function banner() {
       links.length > 0 && h("p", "links", "Open the console of another member:", links),
     );
   }
-  if (quorumLost !== null && updated - quorumLost >= ELECTION_MS) {
+  const [witness] = monitor.witnessProblems;
+  if (quorumLost !== null && updated - quorumLost >= ELECTION_MS && witness?.severity !== "critical") {
     const consequence = "Writes fail until a majority has elected a leader. What you read may be out of date.";
     return notice("critical", h("strong", null, "No quorum. "), consequence);
   }
-  return null;
+  if (!witness) return null;
+  const tone = witness.severity === "critical" ? "critical" : "warning";
+  return notice(tone, h("strong", null, `${witness.message} `), withCode(witness.fix ?? ""));
 }
 
 function otherConsoles() {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_admin::cluster::{Member, MemberReport};
 use quorate_admin::upgrade::Upgrade;
+use quorate_admin::witness::Witness;
 use quorate_proto::etcdserverpb::StatusResponse;
 use serde_json::json;
 
@@ -36,6 +37,7 @@ struct Status {
     /// All members of the cluster, if they are known.
     members: Arc<[Member]>,
     upgrade: Option<Upgrade>,
+    witness: Option<Witness>,
 }
 
 /// `quorate endpoint status`, and `quorate status`.
@@ -57,6 +59,7 @@ pub async fn status(args: EndpointArgs) -> Result<(), Failure> {
             behind: 0,
             members: Arc::default(),
             upgrade: None,
+            witness: None,
         })
     })
     .await;
@@ -73,10 +76,11 @@ pub async fn status(args: EndpointArgs) -> Result<(), Failure> {
             // The list of members came from only one of the given endpoints.
             compared.add_endpoints(given.endpoints());
         }
-        let (members, upgrade, comparison);
-        (members, upgrade, repairs, comparison) = tokio::join!(
+        let (members, upgrade, witness, comparison);
+        (members, upgrade, witness, repairs, comparison) = tokio::join!(
             details::members(&responding),
             details::upgrade(&responding),
+            details::witness(&responding),
             repairs::describe(&responding),
             compare(&compared)
         );
@@ -91,6 +95,7 @@ pub async fn status(args: EndpointArgs) -> Result<(), Failure> {
                     .into()
             };
             status.upgrade.clone_from(&upgrade);
+            status.witness.clone_from(&witness);
         }
     }
     if args.cluster && form == Form::People {
@@ -247,6 +252,9 @@ impl EndpointAnswer for Status {
         if let Some(upgrade) = &self.upgrade {
             json += &format!(",\"Upgrade\":{}", json!(upgrade));
         }
+        if let Some(witness) = &self.witness {
+            json += &format!(",\"Witness\":{}", json!(witness));
+        }
         json + "}"
     }
 }
@@ -278,6 +286,7 @@ mod tests {
             behind: 0,
             members: Arc::default(),
             upgrade: None,
+            witness: None,
         });
         let ask_again = async |endpoint: &str| match endpoint {
             "leader" => Some(answer(30, 29)),

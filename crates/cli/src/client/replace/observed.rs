@@ -13,6 +13,8 @@ use crate::output::counted;
 pub struct Observed {
     /// The cluster's id.
     pub cluster: u64,
+    /// Whether a witness completes half of the voters to a quorum.
+    pub has_witness: bool,
     /// All members, with the learners.
     pub members: Vec<Member>,
     /// The member to remove, while it is listed.
@@ -98,7 +100,7 @@ impl Observed {
         }
         match stages
             .into_iter()
-            .find(|(voters, answering)| *answering <= voters / 2)
+            .find(|(voters, answering)| 2 * answering + usize::from(self.has_witness) <= *voters)
         {
             None => Ok(()),
             Some((voters, answering)) => {
@@ -173,6 +175,7 @@ mod tests {
             .collect();
         let find = |id| members.iter().find(|member| member.id == id).cloned();
         Observed {
+            has_witness: false,
             cluster: 7,
             old: find(1),
             new: find(9),

@@ -33,7 +33,7 @@ function loadButton(isRunning) {
 }
 
 /** @param {DemoMember} member */
-function controls({ name, pid, state, restart_in_seconds: restartIn, damage }) {
+function controls({ name, pid, state, restart_in_seconds: restartIn, damage, is_witness: isWitness }) {
   /**
    * @param {DemoAction} action
    * @param {boolean} isEnabled
@@ -54,16 +54,17 @@ function controls({ name, pid, state, restart_in_seconds: restartIn, damage }) {
       "actions",
       control("kill", state !== "down"),
       state === "paused" ? control("resume", true) : control("pause", state === "running"),
-      state === "isolated" ? control("reconnect", true) : control("isolate", state === "running"),
+      !isWitness && (state === "isolated" ? control("reconnect", true) : control("isolate", state === "running")),
       control("restart", true),
     ),
-    h(
-      "div",
-      "actions",
-      control("corrupt", damage === null),
-      control("wipe", damage === null, "Wipe disk"),
-      damage && badge("critical", capitalized(damage)),
-    ),
+    !isWitness &&
+      h(
+        "div",
+        "actions",
+        control("corrupt", damage === null),
+        control("wipe", damage === null, "Wipe disk"),
+        damage && badge("critical", capitalized(damage)),
+      ),
   );
 }
 

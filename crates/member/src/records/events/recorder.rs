@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use quorate::{ElectionCause, EventKind as NodeEvent, StepDownCause, TransferReason};
+use quorate::{ElectionCause, EventKind as NodeEvent, StepDownCause, TransferReason, WitnessEvent};
 use quorate_admin::Millis;
 use quorate_admin::cluster::{Event, EventKind};
 use quorate_base::NodeId;
@@ -172,7 +172,9 @@ impl Recorder<'_> {
             }
             NodeEvent::Elected(cause) => {
                 let mark = match cause {
-                    ElectionCause::Startup | ElectionCause::Transfer(_) => "elected/",
+                    ElectionCause::Startup | ElectionCause::Transfer(_) | ElectionCause::Renewal => {
+                        "elected/"
+                    }
                     _ => FAILOVER,
                 };
                 self.add_and_share(format!("{mark}{}", event.term.0), of_kind(EventKind::Election));
@@ -198,6 +200,10 @@ impl Recorder<'_> {
             }
             // `repair` records these, including those that precede this task.
             NodeEvent::RepairStarted(_) | NodeEvent::RepairBlocked(_) | NodeEvent::RepairFinished { .. } => {}
+            NodeEvent::Witness(WitnessEvent::Added | WitnessEvent::Removed) => {
+                log.add(None, of_kind(EventKind::Membership))
+            }
+            NodeEvent::Witness(_) => log.add(None, of_kind(EventKind::Alarm)),
             _ => log.add(None, of_kind(EventKind::Other)),
         }
     }

@@ -179,6 +179,8 @@ async fn a_token_from_a_login_without_a_leader_changes_nothing_when_the_leader_i
         "revert/restore",
         "scrub",
         "upgrade/finalize",
+        "witness/add",
+        "witness/remove",
     ] {
         let name = format!("admin {call}");
         let route = routes.iter().find(|route| route.name == name).expect("a route");

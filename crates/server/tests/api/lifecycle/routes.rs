@@ -249,7 +249,7 @@ fn grpc_extras() -> Vec<Route> {
 }
 
 #[rustfmt::skip]
-const ADMIN: [(&str, Access, &str); 37] = [
+const ADMIN: [(&str, Access, &str); 40] = [
     ("session", Anybody, NONE),
     ("login", Anybody, r#"{"user":"ann","password":"ann's password"}"#),
     ("users", Restricted, NONE),
@@ -279,6 +279,9 @@ const ADMIN: [(&str, Access, &str); 37] = [
     ("events", Restricted, NONE),
     ("upgrade", Restricted, NONE),
     ("upgrade/finalize", Restricted, NONE),
+    ("witness", Restricted, NONE),
+    ("witness/add", Restricted, NONE),
+    ("witness/remove", Restricted, NONE),
     ("leader/transfer", Restricted, r#"{"to":"1"}"#),
     ("backups", Restricted, NONE),
     ("repairs", Restricted, NONE),

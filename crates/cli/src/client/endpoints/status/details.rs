@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use quorate_admin::Id;
 use quorate_admin::cluster::{ClusterRequest, Member, MemberReport};
 use quorate_admin::upgrade::{Upgrade, UpgradeRequest};
+use quorate_admin::witness::{Witness, WitnessRequest};
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::timeout;
 
@@ -33,6 +34,12 @@ pub(super) async fn members(cluster: &Cluster) -> Vec<Member> {
         ..Member::default()
     };
     listed.members.into_iter().map(member).collect()
+}
+
+/// The witness, if the cluster has one.
+pub(super) async fn witness(cluster: &Cluster) -> Option<Witness> {
+    let asked = timeout(TIMEOUT, cluster.client().admin(&WitnessRequest {}, &|_| ())).await;
+    asked.ok()?.ok().filter(|witness| witness.url.is_some())
 }
 
 /// The state of the upgrade, from any endpoint that knows it. During a rolling upgrade, some do not.

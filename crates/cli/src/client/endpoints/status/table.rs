@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_admin::cluster::Member;
+use quorate_admin::doctor::Severity;
 use quorate_admin::upgrade::UpgradeState;
 
 use super::{Status, details};
@@ -90,6 +91,14 @@ pub(super) fn describe(answers: &[Status], room: usize) -> String {
     if let Some(backup) = details::backup(members) {
         text += &paragraph("Backup: ", &backup);
     }
+    if let Some(witness) = answers.first().and_then(|status| status.witness.as_ref()) {
+        text += &paragraph("", &witness.summary);
+        let problems = witness
+            .findings
+            .iter()
+            .filter(|finding| finding.severity >= Severity::Warning);
+        text.extend(problems.map(|finding| paragraph("PROBLEM: ", &finding.message)));
+    }
     let upgrade = answers.first().and_then(|status| status.upgrade.as_ref());
     if let Some(upgrade) = upgrade.filter(|upgrade| upgrade.state != UpgradeState::Finalized) {
         text += &paragraph("", &upgrade.summary);
@@ -114,6 +123,7 @@ mod tests {
             url: format!("http://{host}"),
             written: String::new(),
             upgrade: None,
+            witness: None,
             answer: StatusResponse {
                 header: Some(ResponseHeader {
                     member_id: 17,

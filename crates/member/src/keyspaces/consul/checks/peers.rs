@@ -188,13 +188,16 @@ async fn second_opinion(consul: &Consul, probe: &Probe, mut own: Verdict) -> Opt
     for voter in voters.iter().filter(|voter| **voter != consul.id()) {
         answers.push(send::<Bytes>(store, *voter, request));
     }
+    // With a witness, half of the voters may be all that serve.
+    let copies = store.handle.witness().and_then(|witness| witness.copies);
+    let quorum = copies.map_or(voters.len() / 2 + 1, |copies| copies.len());
     let mut tried = 1;
     loop {
         // A missing member may be the only one that is allowed to connect.
         let needed = if matches!(own, Verdict::Forbidden(_)) {
             voters.len()
         } else {
-            voters.len() / 2 + 1
+            quorum
         };
         // A member that hangs must not delay every failure.
         let next = if tried >= needed {

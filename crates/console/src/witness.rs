@@ -1,0 +1,186 @@
+//! The calls about the witness, and what follows from the members' views of it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_admin::Id;
+use quorate_admin::doctor::Finding;
+use quorate_admin::doctor::Severity::{self, Critical, Info, Warning};
+use quorate_admin::witness::{AddWitnessRequest, RemoveWitnessRequest, Witness, WitnessRequest, WitnessView};
+use quorate_backup::witness::Location;
+use quorate_base::NodeId;
+use quorate_replica::Root;
+use serde::{Deserialize, Serialize};
+
+use crate::peers::Question;
+use crate::{Console, Context, Error};
+
+/// After adding a witness, the response waits this many times this long for every member to try it.
+const FIRST_CHECKS: (u32, Duration) = (50, Duration::from_millis(100));
+
+pub(crate) async fn witness(ctx: &Context, _: WitnessRequest) -> Result<Witness, Error> {
+    let (root, cluster) = (ctx.root().await?, &ctx.handles().cluster);
+    let Some(own) = cluster.witness(&root) else {
+        return Ok(assess(None, 0, Vec::new()));
+    };
+    let asked = ctx.console.ask_all(&root, WitnessQuestion {}).await;
+    let missing = asked.missing();
+    let views = asked.answers.into_iter().map(|(_, view)| view).collect();
+    let voters = ctx.handles().diagnostics.raft_state(&root).await?.voters.len();
+    Ok(Witness {
+        missing,
+        ..assess(Some(own.location), voters, views)
+    })
+}
+
+pub(crate) async fn add(ctx: &Context, request: AddWitnessRequest) -> Result<Witness, Error> {
+    let (root, cluster) = (ctx.root().await?, &ctx.handles().cluster);
+    let location = request.url.parse::<Location>();
+    if let Location::Key { endpoint, .. } = location.map_err(|error| Error::Invalid(error.to_string()))? {
+        let mut urls = cluster
+            .known_members(&root)
+            .into_iter()
+            .flat_map(|it| it.client_urls);
+        if urls.any(|url| url.trim_end_matches('/').eq_ignore_ascii_case(&endpoint)) {
+            return Err(Error::Invalid("a cluster cannot be its own witness".into()));
+        }
+    }
+    cluster.add_witness(&ctx.caller, &request.url).await?;
+    let deadline = tokio::time::Instant::now() + FIRST_CHECKS.0 * FIRST_CHECKS.1;
+    loop {
+        tokio::time::sleep(FIRST_CHECKS.1).await;
+        let witness = witness(ctx, WitnessRequest {}).await?;
+        let has_tried = |view: &WitnessView| view.ready || view.problem.is_some();
+        if witness.members.iter().all(has_tried) || tokio::time::Instant::now() >= deadline {
+            return Ok(witness);
+        }
+    }
+}
+
+pub(crate) async fn remove(ctx: &Context, _: RemoveWitnessRequest) -> Result<Witness, Error> {
+    ctx.root().await?;
+    ctx.handles().cluster.remove_witness(&ctx.caller).await?;
+    Ok(assess(None, 0, Vec::new()))
+}
+
+/// Puts the members' views together.
+pub(crate) fn assess(url: Option<String>, voters: usize, mut members: Vec<WitnessView>) -> Witness {
+    let Some(at) = &url else {
+        let summary = "The cluster has no witness.".to_owned();
+        return Witness {
+            summary,
+            ..Witness::default()
+        };
+    };
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    let mut findings: Vec<_> = members.iter().flat_map(|view| findings_of(view, at)).collect();
+    let is_even = voters.is_multiple_of(2);
+    let is_in_use = members.iter().any(|view| !view.copies.is_empty());
+    let is_refusing = members.iter().any(|view| !view.outdated_by.is_empty());
+    let has_vote = is_even && (is_in_use || (!is_refusing && members.iter().all(|view| view.ready)));
+    let state = if !is_even {
+        if !is_in_use {
+            let fix = "Add or remove a voter, or use `quorate witness remove`.";
+            findings.push(finding(
+                Info,
+                format!("The witness has no vote among {voters} voters."),
+                fix,
+            ));
+        }
+        "has no vote, because the number of voters is odd"
+    } else if is_in_use {
+        "stands in for the missing voters"
+    } else if is_refusing {
+        "refuses its vote"
+    } else if has_vote {
+        "is ready"
+    } else {
+        "is not ready"
+    };
+    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+    Witness {
+        summary: format!("The witness at {at} {state}."),
+        url,
+        has_vote,
+        findings,
+        members,
+        missing: Vec::new(),
+    }
+}
+
+fn findings_of(view: &WitnessView, url: &str) -> Vec<Finding> {
+    let (name, mut findings) = (&view.name, Vec::new());
+    if !view.outdated_by.is_empty() {
+        let others = view.outdated_by.join(" and ");
+        let message = format!("{name} is outdated and does not serve: {others} went on without it.");
+        let fix = format!(
+            "Start {others}. If that data is lost for good, `quorate recover` on {name} continues from its last write \
+             (revision {} or a little later), and loses every write that was accepted since.",
+            view.revision
+        );
+        findings.push(finding(Critical, message, &fix));
+    }
+    if !view.copies.is_empty() {
+        let copies = if view.copies.len() == 1 {
+            "one copy"
+        } else {
+            "half of the voters"
+        };
+        let message = format!(
+            "Running on {copies}: new writes are stored only on {}.",
+            view.copies.join(" and ")
+        );
+        let fix = "Bring the other voters back, and restart nothing else meanwhile. This ends shortly after they have caught up.";
+        findings.push(finding(Critical, message, fix));
+    }
+    if let Some(problem) = &view.problem {
+        let message = format!("The witness is unreachable or unusable from {name}: {problem}.");
+        let fix = format!(
+            "Check the store at {url}, and the credentials of {name}. Until then, {name} cannot take over. A leader with a \
+             majority replaces a deleted record by itself; delete another cluster's record only if that cluster is gone."
+        );
+        findings.push(finding(Warning, message, &fix));
+    }
+    findings
+}
+
+fn finding(severity: Severity, message: String, fix: &str) -> Finding {
+    Finding {
+        check: "witness".to_owned(),
+        severity,
+        message,
+        fix: Some(fix.to_owned()),
+    }
+}
+
+/// Asks a member for its view of the witness.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct WitnessQuestion {}
+
+impl Question for WitnessQuestion {
+    const NAME: &'static str = "witness";
+    type Answer = WitnessView;
+
+    async fn answer(self, console: &Console, root: &Root) -> Result<WitnessView, Error> {
+        let handles = &console.handles;
+        let status = handles.cluster.witness(root).unwrap_or_default();
+        let names = |ids: Option<BTreeSet<NodeId>>| {
+            let mut names: Vec<_> = ids
+                .into_iter()
+                .flatten()
+                .map(|id| handles.cluster.member_name(id))
+                .collect();
+            names.sort();
+            names
+        };
+        Ok(WitnessView {
+            id: Id(handles.id().0),
+            name: handles.name().to_owned(),
+            ready: status.is_ready,
+            problem: status.problem.map(|problem| problem.to_string()),
+            copies: names(status.copies),
+            outdated_by: names(status.outdated_by),
+            revision: handles.diagnostics.store_state(root).await.revision,
+        })
+    }
+}

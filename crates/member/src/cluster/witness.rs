@@ -1,0 +1,47 @@
+//! Requests that show, add and remove the cluster's witness.
+
+use quorate::{ChangeError, ChangeRefusal, WitnessError, WitnessStatus};
+
+use super::changes;
+use crate::{Caller, Cluster, Code, Error, Root};
+
+impl Cluster {
+    /// What this member knows about the witness. `None` if the cluster has none.
+    pub fn witness(&self, _root: &Root) -> Option<WitnessStatus> {
+        self.node().witness()
+    }
+
+    /// Adds a witness at this location of the members' [store](crate::Options::witness_store).
+    ///
+    /// # Errors
+    /// If the caller is not `root`, there is a witness, the upgrade is not finalized, or the store is unfit.
+    pub async fn add_witness(&self, caller: &Caller, location: &str) -> Result<(), Error> {
+        self.gate.admit_local(caller).await?.confirm_root().await?;
+        self.node().add_witness(location).await.map_err(of_witness)
+    }
+
+    /// Removes the witness.
+    ///
+    /// # Errors
+    /// If the caller is not `root`, there is no witness, or the cluster depends on it.
+    pub async fn remove_witness(&self, caller: &Caller) -> Result<(), Error> {
+        self.gate.admit_local(caller).await?.confirm_root().await?;
+        self.node().remove_witness().await.map_err(of_witness)
+    }
+}
+
+fn of_witness(error: WitnessError) -> Error {
+    let message = match error {
+        WitnessError::Change(ChangeError::NotDone(ChangeRefusal::WouldLoseQuorum)) => {
+            "the voters that are running are no majority: start or remove the others first".to_owned()
+        }
+        WitnessError::Change(ChangeError::NotDone(ChangeRefusal::AlreadyMember(_))) => {
+            "another witness has been added meanwhile".to_owned()
+        }
+        WitnessError::Change(error) => return changes::of_change(error),
+        WitnessError::NotFinalized => format!("{error}; see `quorate upgrade status`"),
+        error => error.to_string(),
+    };
+    let code = Code::FailedPrecondition;
+    Error::Refused { code, message }
+}
