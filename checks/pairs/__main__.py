@@ -27,13 +27,14 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python3 -m checks.pairs", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("quorate", type=os.path.abspath)
     parser.add_argument("--released", type=os.path.abspath, help="the binary of the previous release; without it, no upgrades are sampled")
+    parser.add_argument("--witness", action="store_true", help="sample clusters of two voters and a witness, without upgrades")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--count", type=int, default=100)
     parser.add_argument("--only", type=Case.parse, action="append", metavar="CASE", help="run this case instead of a sample; repeatable")
     parser.add_argument("--jobs", type=int, default=3, help="clusters at a time")
     parser.add_argument("--logs", type=Path, metavar="DIR", help="keep the logs here; by default they are kept only after a failure")
     args = parser.parse_args()
-    cases: list[Case] = args.only or sample(args.seed, args.count, bool(args.released))
+    cases: list[Case] = args.only or sample(args.seed, args.count, bool(args.released) and not args.witness, args.witness)
     if not args.released and any(case.has(*UPGRADES) for case in cases):
         parser.error("an upgrade needs --released")
     if IN_NAMESPACE not in os.environ:

@@ -12,6 +12,8 @@ TARGETS = ["leader", "follower", "learner", "majority"]
 # The second fault comes after the first one's repair, just after that repair has begun, or while the first fault still lasts.
 TIMINGS = ["after", "repairing", "overlapping"]
 POLICIES = ["auto", "manual"]
+# A policy with this suffix has two voters and a witness instead of three voters.
+WITNESS = "+witness"
 
 
 @dataclass(frozen=True)
@@ -32,19 +34,28 @@ class Case:
     def parse(cls, name: str) -> Self:
         first, first_target, timing, second, second_target, policy, seed = name.split(".")
         is_known = {first, second} <= {*FAULTS, *UPGRADES} and {first_target, second_target} <= {*TARGETS}
-        if not is_known or timing not in TIMINGS or policy not in POLICIES:
+        if not is_known or timing not in TIMINGS or policy.removesuffix(WITNESS) not in POLICIES:
             raise ValueError(name)
         return cls(first, first_target, timing, second, second_target, policy, int(seed))
+
+    @property
+    def rejoins(self) -> bool:
+        return self.policy.startswith("auto")
+
+    @property
+    def has_witness(self) -> bool:
+        return self.policy.endswith(WITNESS)
 
     def has(self, *words: str) -> bool:
         return not {self.first, self.first_target, self.second, self.second_target}.isdisjoint(words)
 
 
-def sample(seed: int, count: int, with_upgrades: bool) -> list[Case]:
+def sample(seed: int, count: int, with_upgrades: bool, with_witness: bool) -> list[Case]:
     """No ordered pair of faults occurs twice before all have occurred."""
     rng, faults = random.Random(seed), FAULTS + UPGRADES if with_upgrades else FAULTS
     pairs = [(first, second) for first in faults for second in faults]
     rng.shuffle(pairs)
     pick = rng.choice
     chosen = (pairs[k % len(pairs)] for k in range(count))
-    return [Case(first, pick(TARGETS), pick(TIMINGS), second, pick(TARGETS), pick(POLICIES), rng.randrange(1000)) for first, second in chosen]
+    return [Case(first, pick(TARGETS), pick(TIMINGS), second, pick(TARGETS), pick(POLICIES) + WITNESS * with_witness, rng.randrange(1000))
+            for first, second in chosen]

@@ -57,6 +57,7 @@ class Faults:
         site = self.site
         for member in site.members:
             member.set_flag("--initial-cluster-token", token)
+        site.set_witness(label)
         site.bootstrap()
         # Its writes are on no disk of the site yet. They count from the fault that brings them there.
         before = set(self.ledger.acknowledged)
@@ -184,8 +185,8 @@ class Faults:
         self.site.start(victims)
 
     def recovery(self, victims: list[Member]) -> None:
-        """A recovery that was not needed, from the victim. For a majority, from the remaining voter."""
-        source = victims[0] if len(victims) == 1 else next(member for member in self.site.voters if member not in victims)
+        """A recovery that was not needed, from the victim. For a majority, from the remaining voter if there is one."""
+        source = victims[0] if len(victims) == 1 else min(self.site.voters, key=victims.__contains__)
         if refusal := recover(self.site, source):
             self.missed.append(refusal)
             self.site.start(self.site.members)

@@ -120,9 +120,12 @@ class Operator:
                 if any(twin.running() and twin.place.peer_url == member.place.peer_url for twin in site.twins):
                     yield "stop the process at a member's address", partial(evict_twins, site)
         start = r"Start (each member|the members|any voter) that (is|are) down|start the other members|start or add one|waiting for n\d"
+        start += r"|Bring the other voters back|FIX: Start n\d"
         if re.search(start, everything, re.I) or not site.running():
             if down := [member for member, log in logs.items() if member.killed or re.search("No space left|already in use|responded", log)]:
                 yield "start the members that are down", partial(site.start, down)
+        if site.store and (key := re.search(r"another cluster's record\. FIX: Check the store at http://[^/]+(/\w+)", doctor)):
+            yield "delete the former cluster's record", partial(site.cli, "del", key[1], at=site.store)
         for member, log in logs.items():
             name = member.name
             if re.search("move it away|use another data directory|restart it with an empty data directory", log) or re.search(
@@ -137,6 +140,8 @@ class Operator:
         for member, log in logs.items():
             if not member.running() and "lost, start it with `--auto-rejoin`" in doctor:
                 yield f"start {member.name} with --auto-rejoin", partial(rejoin, site, member)
+        if outdated := re.search(r"`quorate recover` on (n\d) continues", doctor):
+            yield f"recover from {outdated[1]}", partial(recover, site, next(it for it in site.members if it.name == outdated[1]))
         if "run `quorate recover` on a member with an intact store" in doctor or "The CORRUPT alarm is active" in doctor:
             yield "recover from an intact store", partial(self.recover_from_intact, doctor)
 

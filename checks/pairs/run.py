@@ -1,6 +1,5 @@
 """Runs one case: bootstrap, the two faults with writes between them, the repair, and the checks."""
 
-import random
 import shutil
 import time
 import traceback
@@ -33,7 +32,7 @@ class Outcome:
 class Run:
     def __init__(self, case: Case, dir: Path, current: str, released: str | None) -> None:
         initial = released if released and case.has(*UPGRADES) else current
-        self.case, self.site = case, Site(dir, current, initial, case.has("learner"), case.policy == "auto", random.Random(case.seed))
+        self.case, self.site = case, Site(dir, current, initial, case)
         self.ledger = Ledger(self.site)
         self.faults, self.operator = Faults(self.site, self.ledger), Operator(self.site, self.ledger)
 
@@ -44,6 +43,7 @@ class Run:
             self.faults.prepare_other_cluster("foreign", site.rng.choice([None, "another"]))
         if self.case.has("twin"):
             self.faults.prepare_other_cluster("twin", None)
+        site.set_witness("own")
         site.bootstrap()
         wait_for("the first writes", lambda: put(site.voters[0], b"canary", b"".join(CANARY_SECTIONS)) and put(site.voters[0], b"pivot", PIVOT * 3))
         self.ledger.acknowledged.add(PIVOT)
@@ -55,7 +55,7 @@ class Run:
     def victims(self, target: str) -> list[Member]:
         """Without a leader, any voter takes its place."""
         site = self.site
-        voters, leader = site.rng.sample(site.voters, 3), site.leader()
+        voters, leader = site.rng.sample(site.voters, len(site.voters)), site.leader()
         ranked = sorted(voters, key=lambda member: member is not leader)
         return {"leader": ranked[:1], "follower": ranked[-1:], "learner": site.learners, "majority": voters[:2]}[target]
 
@@ -82,7 +82,7 @@ class Run:
         # The flags of a remedy do not apply to later starts.
         for member in self.site.members:
             member.set_flag("--recover-from", None)
-            member.set_flag("--auto-rejoin", str(self.case.policy == "auto").lower())
+            member.set_flag("--auto-rejoin", str(self.case.rejoins).lower())
 
     def play(self) -> None:
         case = self.case

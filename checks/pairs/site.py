@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from checks.harness import Failed, Member, Place, environment, member_flags, wait_for
+from checks.pairs.cases import Case
 
 Json = dict[str, Any]
 # `doctor` warns about less than 1 GB of free space. A tmpfs takes memory only for what is written.
@@ -52,22 +53,35 @@ def mount(*words: str | Path) -> None:
 
 
 class Site:
-    """Three voters and perhaps a learner, each with a tmpfs as its disk. `close` ends all processes and unmounts the disks."""
+    """The voters and perhaps a learner, each with a tmpfs as its disk. `close` ends all processes and unmounts the disks."""
 
-    def __init__(self, dir: Path, current: str, initial: str, has_learner: bool, rejoins: bool, rng: random.Random) -> None:
-        self.dir, self.current, self.rng, self.cleanup = dir, current, rng, ExitStack()
+    def __init__(self, dir: Path, current: str, initial: str, case: Case) -> None:
+        self.dir, self.current, self.rng, self.cleanup = dir, current, random.Random(case.seed), ExitStack()
         # Clones, and the members of a twin cluster.
         self.clones: list[Member] = []
         self.twins: list[Member] = []
         self.began, self.processes = time.monotonic(), list[Member]()
-        places = [(f"n{k}", Place.local(f"{dir}/disks/n{k}/data")) for k in range(1, 4 + has_learner)]
+        voters = 2 if case.has_witness else 3
+        places = [(f"n{k}", Place.local(f"{dir}/disks/n{k}/data")) for k in [*range(1, voters + 1), *[4] * case.has("learner")]]
         self.members = []
         for name, place in places:
             is_learner = name == "n4"
-            flags = member_flags(name, place, places if is_learner else places[:3])
-            flags += [f"--initial-cluster-state={'existing' if is_learner else 'new'}", f"--auto-rejoin={str(rejoins).lower()}"]
+            flags = member_flags(name, place, places if is_learner else places[:voters])
+            flags += [f"--initial-cluster-state={'existing' if is_learner else 'new'}", f"--auto-rejoin={str(case.rejoins).lower()}"]
             self.members.append(self.process(name, place, [initial, "serve", "--exit-with-parent", *flags, *TIMERS], name))
-        self.voters, self.learners = self.members[:3], self.members[3:]
+        self.voters, self.learners = self.members[:voters], self.members[voters:]
+        # The server that has the witness's record.
+        self.store = None
+        if case.has_witness:
+            place = Place.local(f"{dir}/disks/store")
+            self.store = self.process("store", place, [current, "serve", "--exit-with-parent", *member_flags("store", place)], "store")
+
+    def set_witness(self, key: str) -> None:
+        """Each cluster that is bootstrapped here needs a record of its own."""
+        if self.store:
+            self.start([self.store])
+            for member in self.members:
+                member.set_flag("--initial-witness", f"{self.store.place.client_url}/{key}")
 
     def process(self, name: str, place: Place, command: list[str], log: str) -> Member:
         member = Member(name, place, command, self.dir / f"{log}.log", stdin=subprocess.PIPE)
@@ -125,6 +139,8 @@ class Site:
         self.start(self.voters)
         for member in self.voters:
             wait_for(f"{member.name} to serve", lambda: read(member) is not None)
+        if self.store:
+            wait_for("the witness", lambda: '"has_vote":true' in self.cli("witness", "status", "-o", "json", at=self.voters[0]).stdout.replace(" ", ""))
         for member in self.learners:
             wait_for("the learner's addition", lambda: call(self.voters[0], "cluster/member/add", {"peerURLs": [member.place.peer_url], "isLearner": True}, 20))
             member.start()

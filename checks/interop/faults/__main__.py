@@ -32,11 +32,17 @@ from checks.interop.faults import (
     on_links,
     on_members,
     on_network,
+    on_patroni,
     on_processes,
+    on_witness,
     proof,
+    witness_stores,
 )
 from checks.interop.faults.cluster import Programs
 from checks.interop.faults.stage import Stage
+
+# These take minutes. They run if they are named, or with QUORATE_TEST_FULL.
+LONG = {"witness-sites", "witness-fails", "witness-patroni"}
 
 
 def scenarios(client):
@@ -59,6 +65,11 @@ def scenarios(client):
         ("from-plain-to-tls", on_certificates.from_plain, nothing, False),
         ("renewals", on_certificates.renewals, network.missing, True),
         ("chaos", on_everything.chaos, lambda: fuse() or network.missing(), True),
+        ("witness-s3", on_witness.on_s3, lambda: network.missing() or witness_stores.missing("s3"), False),
+        ("witness-etcd", on_witness.on_etcd, lambda: network.missing() or witness_stores.missing("etcd"), False),
+        ("witness-sites", on_witness.two_sites, network.missing, False),
+        ("witness-fails", on_witness.store_fails, lambda: network.missing() or witness_stores.missing("s3"), False),
+        ("witness-patroni", on_patroni.failover, lambda: network.missing() or on_patroni.missing(), False),
         ("stale-reads", proof.stale_reads, nothing, False),
         ("lying-disk", proof.lying_disk, lambda: fuse() or injection.missing(), False),
     ]
@@ -113,6 +124,8 @@ def main():
     known = scenarios(client)
     if wanted - {name for name, *_ in known}:
         sys.exit(f"no such scenario: {wanted - {name for name, *_ in known}}")
+    if not wanted and "QUORATE_TEST_FULL" not in os.environ:
+        known = [scenario for scenario in known if scenario[0] not in LONG]
     passed = failed = 0
     reasons = {name: missing() for name, _, missing, _ in known if not wanted or name in wanted}
     for name, reason in reasons.items():

@@ -10,14 +10,15 @@ mod operator;
 #[cfg(test)]
 mod scripts;
 mod serve;
+mod witness;
 
 use std::time::Duration;
 
 pub use case::{Case, Fault, Target};
 pub use operator::Remedy;
 
-use crate::world::{Run, World, beside};
-use cluster::{Cluster, HOME, VOTERS, machines};
+use crate::world::{Access, Run, World, beside};
+use cluster::{Cluster, HOME, machines};
 use faults::Faults;
 use serve::Flags;
 
@@ -40,16 +41,23 @@ pub fn run(case: Case, seed: u64) -> Run<Vec<Remedy>> {
                 CURRENT_LEVEL
             },
             has_short_log: world.rng().chance(700_000),
+            voters: case.voters,
+            witness: case.has_witness().then(|| Access(world.bucket())),
             ..Flags::default()
         };
         let has_learner = case.faults.iter().any(|(_, target)| *target == Target::Learner);
         let cluster = Cluster::new(
             world,
-            machines(world, HOME, VOTERS + usize::from(has_learner), &flags),
+            machines(world, HOME, case.voters + usize::from(has_learner), &flags),
         );
         cluster.bootstrap(&cluster.members).await?;
         let scenario = async {
-            strike(&cluster, case).await?;
+            if case.has_witness() {
+                beside(strike(&cluster, case), cluster.disturb()).await?;
+                cluster.calm();
+            } else {
+                strike(&cluster, case).await?;
+            }
             heal(&cluster).await
         };
         beside(scenario, beside(cluster.client(), cluster.client())).await

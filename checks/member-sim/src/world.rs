@@ -1,6 +1,7 @@
 //! The simulated world: processes, disks, a network and a clock, all determined by one seed. It knows nothing of what
 //! the processes do.
 
+mod bucket;
 mod journal;
 mod mount;
 mod network;
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 use quorate_test_cluster::parts::rng::Rng;
 
+pub use bucket::{Access, Bucket, Condition};
 pub use journal::Journal;
 pub use network::{Network, Port, Site};
 pub use process::Process;
@@ -154,6 +156,10 @@ impl World {
         if self.coin() {
             self.pause(1..50).await;
         }
+    }
+
+    pub fn bucket(&self) -> Arc<Bucket> {
+        Arc::new(Bucket::new(self.rng().fork(), self.journal.clone()))
     }
 
     pub fn volume(&self) -> Volume {

@@ -26,6 +26,7 @@ mod servers {
             faults,
             overlaps,
             auto_rejoin: true,
+            voters: 3,
         };
         seeds
             .into_iter()
@@ -38,6 +39,15 @@ mod servers {
         for seed in Seeds::new(0, short_or_full(14, Case::PAIRS)).all() {
             println!("cargo run -p quorate-member-sim -- servers {seed} 1");
             passed(server::run(Case::of(seed), seed), Case::of(seed), seed);
+        }
+    }
+
+    #[test]
+    fn pairs_of_faults_with_a_witness() {
+        for seed in Seeds::new(0, short_or_full(10, Case::PAIRS)).all() {
+            println!("cargo run -p quorate-member-sim -- witness {seed} 1");
+            let case = Case::with_witness(seed);
+            passed(server::run(case, seed), case, seed);
         }
     }
 

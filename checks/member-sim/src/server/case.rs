@@ -4,6 +4,8 @@ use std::fmt;
 
 use quorate_test_cluster::parts::rng::mix;
 
+use super::cluster::VOTERS;
+
 /// What happens to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
@@ -78,7 +80,7 @@ pub enum Target {
     Follower,
     /// The learner. Only such cases have one.
     Learner,
-    /// Two of the three voters, or sometimes all.
+    /// Two voters, or sometimes three.
     Majority,
     /// The members that the first fault has struck.
     Same,
@@ -103,6 +105,8 @@ pub struct Case {
     pub overlaps: bool,
     /// Whether the members have `--auto-rejoin`.
     pub auto_rejoin: bool,
+    /// The number of voters. An even number has a witness, whose store and whose network are disturbed meanwhile.
+    pub voters: usize,
 }
 
 impl Case {
@@ -126,7 +130,20 @@ impl Case {
             ],
             overlaps: variant / 20 % 2 == 1,
             auto_rejoin: variant / 40 == 1,
+            voters: VOTERS,
         }
+    }
+
+    /// The case of a seed with two or four voters.
+    pub fn with_witness(seed: u64) -> Case {
+        Case {
+            voters: if mix(seed).is_multiple_of(3) { 4 } else { 2 },
+            ..Case::of(seed)
+        }
+    }
+
+    pub(super) fn has_witness(&self) -> bool {
+        self.voters.is_multiple_of(2)
     }
 
     pub(super) fn has(&self, fault: Fault) -> bool {
@@ -141,7 +158,8 @@ impl fmt::Display for Case {
         let flag = if self.auto_rejoin { "with" } else { "without" };
         write!(
             f,
-            "{first:?}({on:?}), {when} {second:?}({then_on:?}), {flag} --auto-rejoin"
+            "{first:?}({on:?}), {when} {second:?}({then_on:?}), {flag} --auto-rejoin, {} voters",
+            self.voters
         )
     }
 }

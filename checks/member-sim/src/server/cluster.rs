@@ -12,12 +12,14 @@ use tokio::time::{Instant, sleep};
 use super::clients::{Ledger, Read};
 use super::machine::Machine;
 use super::serve::Flags;
+use super::witness;
 use crate::marker::Markers;
 use crate::world::{Site, Tree, World};
 
 pub const HOME: Site = 0;
 /// The site of a second cluster with the same addresses.
 pub const AWAY: Site = 1;
+/// The voters of a cluster without a witness.
 pub const VOTERS: usize = 3;
 /// How long a request may take.
 pub const PATIENCE: Duration = Duration::from_millis(700);
@@ -47,8 +49,8 @@ fn address(number: usize) -> String {
 /// The machines of a new cluster. `flags` apply to all.
 pub fn machines<'a>(world: &'a World, site: Site, count: usize, flags: &Flags) -> Machines<'a> {
     let machine = |number: usize| {
-        let members = (1..=number.max(VOTERS)).map(|other| (format!("n{other}"), address(other)));
-        let (name, joins) = (format!("n{number}"), number > VOTERS);
+        let members = (1..=number.max(flags.voters)).map(|other| (format!("n{other}"), address(other)));
+        let (name, joins) = (format!("n{number}"), number > flags.voters);
         let label = if site == HOME {
             name.clone()
         } else {
@@ -80,7 +82,7 @@ impl<'a> Cluster<'a> {
     }
 
     pub fn voters(&self) -> &[Rc<Machine<'a>>] {
-        &self.members[..VOTERS]
+        &self.members[..self.members[0].flags.borrow().voters]
     }
 
     pub fn all_machines(&self) -> Machines<'a> {
@@ -112,7 +114,7 @@ impl<'a> Cluster<'a> {
 
     /// Starts the voters of a new cluster, and adds its learner.
     pub async fn bootstrap(&self, machines: &[Rc<Machine<'a>>]) -> Result<(), String> {
-        let (voters, learners) = machines.split_at(VOTERS);
+        let (voters, learners) = machines.split_at(self.voters().len());
         self.start(voters).await;
         self.wait_until_healthy(voters, Duration::from_secs(30)).await?;
         for learner in learners {
@@ -197,7 +199,10 @@ impl<'a> Cluster<'a> {
                 )));
             }
             // A learner becomes a voter if the cluster is recovered from it.
-            let (is_voter, was_voter) = (status.membership.is_voter(status.id), number < VOTERS);
+            let (is_voter, was_voter) = (
+                status.membership.is_voter(status.id),
+                number < self.voters().len(),
+            );
             if is_voter != was_voter && (was_voter || self.is_lossless.get()) {
                 return Err(problem(if is_voter {
                     "has become a voter"
@@ -212,6 +217,7 @@ impl<'a> Cluster<'a> {
                     report.state, report.detail, report.conflicts
                 )));
             }
+            witness::health(machine).map_err(|what| problem(&what))?;
             statuses.insert(status.id, status);
         }
         let views = statuses.values().map(|status| (status.cluster, status.leader));
@@ -222,7 +228,7 @@ impl<'a> Cluster<'a> {
         {
             return Err("the members do not list exactly each other".into());
         }
-        for machine in &machines[..VOTERS] {
+        for machine in &machines[..self.voters().len()] {
             self.write(machine)
                 .await
                 .map_err(|error| format!("a write to {} fails: {error}", machine.label))?;

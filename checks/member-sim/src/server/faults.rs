@@ -15,10 +15,10 @@ use tokio::time::sleep;
 
 use super::case::{Fault, Target};
 use super::clients::{all_keys, number_of, put};
-use super::cluster::{AWAY, Cluster, HOME, Machines, VOTERS, machines};
+use super::cluster::{AWAY, Cluster, HOME, Machines, machines};
 use super::machine::Machine;
 use super::serve::{DATA, Flags};
-use crate::world::{Countdown, Tree, Volume};
+use crate::world::{Access, Countdown, Tree, Volume};
 
 /// The value that a diverged store has in place of a marker.
 pub const WRONG: &str = "wrong value";
@@ -50,6 +50,7 @@ impl<'a, 'b> Faults<'a, 'b> {
         let cluster = self.cluster;
         let mut flags = cluster.members[0].flags.borrow().clone();
         flags.token += if has_same_token { "" } else { "-other" };
+        flags.witness = flags.witness.map(|_| Access(cluster.world.bucket()));
         let strangers = machines(cluster.world, AWAY, cluster.members.len(), &flags);
         cluster.strangers.replace(strangers.clone());
         cluster.bootstrap(&strangers).await
@@ -68,8 +69,13 @@ impl<'a, 'b> Faults<'a, 'b> {
         match target {
             Target::Leader => voters.into_iter().max_by_key(leads).into_iter().collect(),
             Target::Follower => voters.into_iter().min_by_key(leads).into_iter().collect(),
-            Target::Learner => cluster.members[VOTERS..].to_vec(),
-            Target::Majority => voters[..if rng.chance(200_000) { 3 } else { 2 }].to_vec(),
+            Target::Learner => cluster.members[voters.len()..].to_vec(),
+            Target::Majority => voters[..if rng.chance(200_000) {
+                voters.len().min(3)
+            } else {
+                2
+            }]
+                .to_vec(),
             Target::Same => first.clone(),
         }
     }
@@ -88,7 +94,9 @@ impl<'a, 'b> Faults<'a, 'b> {
             ),
         );
         if fault.loses_data() {
-            let voters = targets.iter().filter(|machine| self.number(machine) < VOTERS);
+            let voters = targets
+                .iter()
+                .filter(|machine| self.number(machine) < cluster.voters().len());
             self.forgetful
                 .borrow_mut()
                 .extend(voters.map(|machine| machine.name()));

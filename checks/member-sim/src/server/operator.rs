@@ -5,13 +5,14 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
+use quorate::WitnessProblem;
 use quorate::recover::Recovery;
 use quorate_admin::repair::{ConflictKind, RepairState};
 use quorate_kv::{AlarmAction, AlarmKind};
 use quorate_replica::{Caller, Lifecycle, recover};
 use tokio::time::sleep;
 
-use super::cluster::{Cluster, Machines, PATIENCE, VOTERS, report};
+use super::cluster::{Cluster, Machines, PATIENCE, report};
 use super::machine::Machine;
 use super::serve::{DATA, Flags};
 
@@ -24,6 +25,8 @@ pub enum Remedy {
     FreeSpace,
     /// Correct the DNS, mount the right volumes, and stop clones.
     CheckEnvironment,
+    /// Delete the witness's record, which is of the cluster from before a recovery.
+    DeleteRecord,
     /// Restart a member with `--auto-rejoin`.
     Rejoin,
     /// Move a member's directory away, and restart it with `--auto-rejoin`.
@@ -118,6 +121,10 @@ async fn diagnose(machine: &Machine<'_>) -> Vec<Remedy> {
                 .filter(|it| it.kind == ConflictKind::Unrelated)
                 .map(|_| Remedy::CheckEnvironment),
         );
+    }
+    if let Some(witness) = machine.replica().and_then(|replica| replica.node().witness()) {
+        remedies.extend((witness.problem == Some(WitnessProblem::Foreign)).then_some(Remedy::DeleteRecord));
+        remedies.extend(witness.outdated_by.map(|_| Remedy::RecoverFromAnother));
     }
     let findings = machine.call(PATIENCE, |replica| async move {
         let (caller, mut remedies) = (Caller::default(), Vec::new());
@@ -215,7 +222,7 @@ impl<'a> Cluster<'a> {
         match remedy {
             Remedy::FreeSpace => machine.volume.is_filled(),
             Remedy::Rejoin => !machine.flags.borrow().auto_rejoin,
-            Remedy::DiscardStranger | Remedy::AddAgain => self.leader().is_some(),
+            Remedy::DiscardStranger | Remedy::AddAgain | Remedy::DeleteRecord => self.leader().is_some(),
             Remedy::RecoverFrom(..) => self.leader().is_none(),
             Remedy::RestoreBackup => !self.members.iter().any(|machine| is_serving(machine)),
             _ => true,
@@ -226,6 +233,7 @@ impl<'a> Cluster<'a> {
         match remedy {
             Remedy::Start => self.start(machines).await,
             Remedy::FreeSpace => machines.iter().for_each(|machine| machine.volume.fill(None)),
+            Remedy::DeleteRecord => self.bucket().replace(None),
             Remedy::CheckEnvironment => {
                 self.clones.borrow().iter().for_each(|clone| clone.kill());
                 self.members
@@ -247,7 +255,7 @@ impl<'a> Cluster<'a> {
                 // A member is added only while the others are connected, and the clone may have led.
                 sleep(Duration::from_secs(8)).await;
                 let leader = self.leader().ok_or("there is no leader")?;
-                let is_learner = self.members[VOTERS..]
+                let is_learner = self.members[self.voters().len()..]
                     .iter()
                     .any(|learner| Rc::ptr_eq(learner, machine));
                 self.add(&leader, machine, is_learner).await?;

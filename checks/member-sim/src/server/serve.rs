@@ -11,7 +11,7 @@ use quorate::{Config, Fatal, JoinError, Joined, Member, NodeId, StartError, Tran
 use quorate_replica::{MemoryLimit, Options, Replica, files, ids, peer_url, recover};
 use tokio::sync::Notify;
 
-use crate::world::lock;
+use crate::world::{Access, lock};
 
 /// The data directory on every machine.
 pub const DATA: &str = "/data";
@@ -33,6 +33,10 @@ pub struct Flags {
     pub features: u32,
     /// It keeps so few entries that a lagging member needs a snapshot.
     pub has_short_log: bool,
+    /// The number of members that found the cluster.
+    pub voters: usize,
+    /// The store of `--initial-witness`.
+    pub witness: Option<Access>,
 }
 
 impl Default for Flags {
@@ -46,6 +50,8 @@ impl Default for Flags {
             recover_from: None,
             features: super::CURRENT_LEVEL,
             has_short_log: false,
+            voters: super::cluster::VOTERS,
+            witness: None,
         }
     }
 }
@@ -105,6 +111,10 @@ impl Flags {
         let mut options = Options::default();
         options.memory_limit = Some(MemoryLimit::MIN);
         options.log_retention = self.has_short_log.then_some((4, 1 << 10));
+        if let Some(access) = &self.witness {
+            options.witness_store = Some(Arc::new(access.clone()));
+            options.initial_witness = Some("bucket".into());
+        }
         options
     }
 

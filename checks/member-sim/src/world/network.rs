@@ -3,7 +3,7 @@
 //! Addresses are unique within a *site*, so that two clusters can have the same flags. A route lets a site's address
 //! lead to another site, as stale DNS does.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, ErrorKind};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -35,6 +35,8 @@ pub struct Network {
     journal: Arc<Journal>,
     ports: Mutex<BTreeMap<(Site, String), Weak<Port>>>,
     routes: Mutex<BTreeMap<(Site, String), Site>>,
+    /// The addresses on one side of a partition.
+    apart: Mutex<BTreeSet<String>>,
 }
 
 /// A process's [`Transport`].
@@ -44,8 +46,8 @@ pub struct Port {
     address: String,
     life: Arc<Life>,
     is_isolated: AtomicBool,
-    /// The connections that it has made or accepted.
-    pipes: Mutex<Vec<Weak<Mutex<Pipe>>>>,
+    /// The connections that it has made or accepted, each with the address of the other end.
+    pipes: Mutex<Vec<(String, Weak<Mutex<Pipe>>)>>,
     arrivals: mpsc::Sender<Accepted>,
     backlog: tokio::sync::Mutex<mpsc::Receiver<Accepted>>,
 }
@@ -88,6 +90,7 @@ impl Network {
             journal,
             ports: Mutex::default(),
             routes: Mutex::default(),
+            apart: Mutex::default(),
         }
     }
 
@@ -111,6 +114,19 @@ impl Network {
     /// Makes new connections from `site` to `address` arrive at the site `to`.
     pub fn route(&self, site: Site, address: &str, to: Site) {
         lock(&self.routes).insert((site, address.to_owned()), to);
+    }
+
+    /// Drops all traffic between these addresses and the others. An empty set ends the partition.
+    pub fn partition(&self, apart: BTreeSet<String>) {
+        *lock(&self.apart) = apart;
+        for port in lock(&self.ports).values().filter_map(Weak::upgrade) {
+            port.disconnect_from(DEAD_AFTER, |other| self.separates(&port.address, other));
+        }
+    }
+
+    fn separates(&self, one: &str, other: &str) -> bool {
+        let apart = lock(&self.apart);
+        apart.contains(one) != apart.contains(other)
     }
 
     fn find(&self, site: Site, address: &str) -> Option<Arc<Port>> {
@@ -142,14 +158,24 @@ impl Port {
 
     /// Its connections carry nothing more, and fail after this time.
     pub fn disconnect(&self, after: Duration) {
-        let pipes = std::mem::take(&mut *lock(&self.pipes));
-        for pipe in pipes.iter().filter_map(Weak::upgrade) {
+        self.disconnect_from(after, |_| true);
+    }
+
+    fn disconnect_from(&self, after: Duration, is_cut: impl Fn(&str) -> bool) {
+        let pipes = Vec::from_iter(lock(&self.pipes).extract_if(.., |(other, _)| is_cut(other)));
+        for pipe in pipes.iter().filter_map(|(_, pipe)| pipe.upgrade()) {
             lock(&pipe).end(after, Some(ErrorKind::ConnectionReset));
         }
     }
 
-    fn connection(&self, incoming: &Arc<Mutex<Pipe>>, outgoing: &Arc<Mutex<Pipe>>) -> Box<dyn Stream> {
-        lock(&self.pipes).extend([incoming, outgoing].map(Arc::downgrade));
+    fn connection(
+        &self,
+        other: &Port,
+        incoming: &Arc<Mutex<Pipe>>,
+        outgoing: &Arc<Mutex<Pipe>>,
+    ) -> Box<dyn Stream> {
+        lock(&self.pipes)
+            .extend([incoming, outgoing].map(|pipe| (other.address.clone(), Arc::downgrade(pipe))));
         Box::new(Connection {
             network: self.network.clone(),
             life: self.life.clone(),
@@ -175,7 +201,8 @@ impl Transport for Port {
         Box::pin(async move {
             sleep(self.network.delay()).await;
             let target = self.network.find(self.site, address);
-            if self.is_silent() || target.as_ref().is_some_and(|target| target.is_silent()) {
+            let is_cut = self.is_silent() || self.network.separates(&self.address, address);
+            if is_cut || target.as_ref().is_some_and(|target| target.is_silent()) {
                 sleep(DEAD_AFTER).await;
                 return Err(ErrorKind::TimedOut.into());
             }
@@ -184,14 +211,14 @@ impl Transport for Port {
                 .ok_or(ErrorKind::ConnectionRefused)?;
             let (there, back) = (Arc::default(), Arc::default());
             let accepted = Accepted {
-                stream: target.connection(&there, &back),
+                stream: target.connection(self, &there, &back),
                 from: self.address.clone(),
             };
             target
                 .arrivals
                 .try_send(accepted)
                 .map_err(|_| ErrorKind::TimedOut)?;
-            Ok(self.connection(&back, &there))
+            Ok(self.connection(&target, &back, &there))
         })
     }
 

@@ -1,0 +1,375 @@
+//! What the manual promises for a cluster with a witness. Times are simulated.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use quorate::{WitnessError, WitnessProblem, WitnessStatus};
+use quorate_replica::Caller;
+use tokio::time::{Instant, sleep};
+
+use crate::server::clients::Read;
+use crate::server::cluster::{Cluster, HOME, Machines, machines};
+use crate::server::faults::Faults;
+use crate::server::machine::Machine;
+use crate::server::serve::{DATA, Flags};
+use crate::server::{CURRENT_LEVEL, Fault, PREVIOUS_LEVEL, SETTLING};
+use crate::world::{Access, Bucket, Condition, World, beside};
+
+const ELECTION: Duration = Duration::from_secs(1);
+/// Long enough for the members' next check of the record, and for its replacement.
+const CHECK: Duration = Duration::from_secs(75);
+
+type Script = Result<(), String>;
+
+/// Runs a script beside a client. Afterwards the cluster must become healthy by itself, with every write.
+fn with_flags(seed: u64, flags: Flags, script: impl AsyncFnOnce(&Cluster<'_>) -> Script) {
+    let voters = flags.voters;
+    let run = World::run(seed, async |world| {
+        let witness = Some(Access(world.bucket()));
+        let cluster = Cluster::new(world, machines(world, HOME, voters, &Flags { witness, ..flags }));
+        cluster.bootstrap(&cluster.members).await?;
+        let scenario = async {
+            script(&cluster).await?;
+            cluster.check().await?;
+            cluster.calm();
+            cluster.start(&cluster.members).await;
+            cluster.wait_until_healthy(&cluster.members, CHECK).await?;
+            cluster.check_end(true).await
+        };
+        beside(scenario, cluster.client()).await
+    });
+    run.expect_success(format!("{voters} voters, seed {seed}"));
+}
+
+fn on_cluster(seed: u64, voters: usize, script: impl AsyncFnOnce(&Cluster<'_>) -> Script) {
+    let flags = Flags {
+        voters,
+        auto_rejoin: true,
+        ..Flags::default()
+    };
+    with_flags(seed, flags, script);
+}
+
+/// The half with the leader, which comes first, and the other.
+fn halves<'a>(cluster: &Cluster<'a>) -> [Machines<'a>; 2] {
+    let (leader, mut voters) = (cluster.leader().unwrap(), cluster.voters().to_vec());
+    voters.sort_by_key(|machine| !Rc::ptr_eq(machine, &leader));
+    let other = voters.split_off(voters.len() / 2);
+    [voters, other]
+}
+
+fn status(machine: &Machine<'_>) -> WitnessStatus {
+    machine.replica().unwrap().node().witness().unwrap()
+}
+
+fn term(machine: &Machine<'_>) -> u64 {
+    machine.replica().unwrap().node().status().term.0
+}
+
+/// The time until a write succeeds on this machine.
+async fn outage(cluster: &Cluster<'_>, machine: &Machine<'_>) -> Duration {
+    let began = Instant::now();
+    while cluster.write(machine).await.is_err() {
+        assert!(began.elapsed() < SETTLING, "{} takes no writes", machine.label);
+        sleep(Duration::from_millis(10)).await;
+    }
+    began.elapsed()
+}
+
+async fn assert_serves_nothing(cluster: &Cluster<'_>, machines: &[Rc<Machine<'_>>]) {
+    for _ in 0..8 {
+        for machine in machines {
+            assert!(cluster.write(machine).await.is_err());
+            assert!(cluster.ledger.read(machine, Read::Linearizable).await.is_none());
+        }
+        sleep(ELECTION).await;
+    }
+}
+
+#[test]
+fn writes_resume_after_the_loss_of_either_half() {
+    for (seed, voters) in [2, 4].into_iter().enumerate() {
+        on_cluster(seed as u64, voters, async |cluster| {
+            for (lost, is_silent) in [(0, false), (1, false), (0, true), (1, true)] {
+                let halves = halves(cluster);
+                halves[lost]
+                    .iter()
+                    .for_each(|it| if is_silent { it.lose_power() } else { it.kill() });
+                // Two election timeouts, three requests, and the delays of the network and the disks.
+                let limit = if is_silent { 2 * ELECTION } else { Duration::ZERO } + ELECTION / 2;
+                let outage = outage(cluster, &halves[1 - lost][0]).await;
+                assert!(outage < limit, "{outage:?} without half {lost} of {voters}");
+                assert_eq!(
+                    status(&cluster.leader().unwrap()).copies.unwrap().len(),
+                    voters / 2
+                );
+                cluster.check().await?;
+                cluster.start(&halves[lost]).await;
+                cluster.wait_until_healthy(&cluster.members, CHECK).await?;
+            }
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn the_leaders_half_serves_if_the_halves_lose_each_other() {
+    for voters in [2, 4] {
+        on_cluster(0, voters, async |cluster| {
+            let [leading, other] = halves(cluster);
+            let before = term(&leading[0]);
+            cluster.partition(&other);
+            assert!(outage(cluster, &leading[0]).await < ELECTION);
+            assert_serves_nothing(cluster, &other).await;
+            assert_eq!((term(&leading[0]), term(&other[0])), (before, before));
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_store_that_is_slower_than_an_election_still_elects() {
+    on_cluster(0, 2, async |cluster| {
+        let [leading, other] = halves(cluster);
+        cluster.bucket().set(Condition::Steady(1200));
+        leading[0].lose_power();
+        outage(cluster, &other[0]).await;
+        Ok(())
+    });
+}
+
+#[test]
+fn healthy_members_do_not_wait_for_the_store() {
+    on_cluster(0, 2, async |cluster| {
+        let (leader, before) = (cluster.leader().unwrap(), cluster.bucket().requests());
+        let first_term = term(&leader);
+        cluster.bucket().set(Condition::Silent);
+        for _ in 0..CHECK.as_secs() {
+            assert!(outage(cluster, &leader).await < ELECTION / 2);
+            sleep(ELECTION).await;
+        }
+        assert!(matches!(
+            status(&leader).problem,
+            Some(WitnessProblem::Unreachable(_))
+        ));
+        assert!(cluster.bucket().requests() - before < 12);
+        assert_eq!(term(&leader), first_term);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_deleted_or_rolled_back_record_is_replaced() {
+    for is_deleted in [true, false] {
+        on_cluster(0, 2, async |cluster| {
+            let id = |bucket: &Bucket| {
+                bucket
+                    .content()
+                    .and_then(|it| Some(str::from_utf8(&it).ok()?.lines().nth(2)?.to_owned()))
+            };
+            let (bucket, [_, other]) = (cluster.bucket(), halves(cluster));
+            let (old, old_id) = (bucket.content(), id(&bucket));
+            other[0].kill();
+            outage(cluster, &cluster.leader().unwrap()).await;
+            other[0].start();
+            bucket.replace(old.filter(|_| !is_deleted));
+            sleep(CHECK).await;
+            assert!(id(&bucket).is_some() && id(&bucket) != old_id);
+            let [leading, other] = halves(cluster);
+            leading[0].kill();
+            outage(cluster, &other[0]).await;
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_covered_leader_does_not_need_the_store() {
+    on_cluster(0, 2, async |cluster| {
+        let [leading, other] = halves(cluster);
+        leading[0].kill();
+        outage(cluster, &other[0]).await;
+        for fails in [
+            |it: &Bucket| it.set(Condition::Silent),
+            |it: &Bucket| {
+                it.set(Bucket::HEALTHY);
+                it.replace(None)
+            },
+        ] {
+            fails(&cluster.bucket());
+            sleep(CHECK).await;
+            assert!(status(&other[0]).problem.is_some());
+            cluster.write(&other[0]).await?;
+        }
+        // Without the record, the member that returns cannot know what it has missed.
+        other[0].kill();
+        leading[0].start();
+        assert_serves_nothing(cluster, &leading).await;
+        Ok(())
+    });
+}
+
+#[test]
+fn an_outdated_half_refuses_to_serve_and_names_the_other() {
+    for voters in [2, 4] {
+        on_cluster(0, voters, async |cluster| {
+            let [leading, other] = halves(cluster);
+            let ids = other
+                .iter()
+                .map(|it| it.replica().unwrap().common().id())
+                .collect();
+            leading.iter().for_each(|machine| machine.kill());
+            outage(cluster, &other[0]).await;
+            other.iter().for_each(|machine| machine.kill());
+            cluster.start(&leading).await;
+            assert_serves_nothing(cluster, &leading).await;
+            assert!(
+                leading
+                    .iter()
+                    .any(|it| status(it).outdated_by.as_ref() == Some(&ids))
+            );
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_survivor_that_was_restored_from_an_older_copy_refuses_to_serve() {
+    on_cluster(0, 2, async |cluster| {
+        let [leading, other] = halves(cluster);
+        let copy = other[0].volume.copy(DATA);
+        leading[0].kill();
+        outage(cluster, &other[0]).await;
+        other[0].kill();
+        let newest = other[0].replace_data(copy);
+        other[0].start();
+        assert_serves_nothing(cluster, &other).await;
+        other[0].kill();
+        other[0].replace_data(newest);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_covered_leader_turns_to_another_half() {
+    on_cluster(0, 4, async |cluster| {
+        let [leading, other] = halves(cluster);
+        other.iter().for_each(|machine| machine.kill());
+        outage(cluster, &leading[0]).await;
+        other[0].start();
+        sleep(ELECTION / 2).await;
+        leading[1].kill();
+        outage(cluster, &leading[0]).await;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_flapping_link_causes_fewer_and_fewer_elections() {
+    on_cluster(0, 2, async |cluster| {
+        let [leading, other] = halves(cluster);
+        let before = term(&leading[0]);
+        for _ in 0..12 {
+            cluster.partition(&other);
+            sleep(2 * ELECTION).await;
+            cluster.partition(&[]);
+            sleep(6 * ELECTION).await;
+        }
+        let elections = term(&leading[0]) - before;
+        assert!((1..=4).contains(&elections), "{elections} elections");
+        Ok(())
+    });
+}
+
+#[test]
+fn either_member_is_repaired_from_the_other() {
+    for (seed, fault) in [Fault::Wiped, Fault::CorruptStore, Fault::CorruptLog]
+        .into_iter()
+        .enumerate()
+    {
+        for half in 0..2 {
+            on_cluster(seed as u64, 2, async |cluster| {
+                Faults::new(cluster).inject(fault, &halves(cluster)[half]).await;
+                cluster.scrub().await;
+                Ok(())
+            });
+        }
+    }
+}
+
+async fn add(machine: &Machine<'_>) -> Result<(), WitnessError> {
+    machine
+        .call(
+            SETTLING,
+            |it| async move { it.node().add_witness("bucket").await },
+        )
+        .await
+        .unwrap()
+}
+
+async fn remove(machine: &Machine<'_>) -> Result<(), WitnessError> {
+    machine
+        .call(SETTLING, |it| async move { it.node().remove_witness().await })
+        .await
+        .unwrap()
+}
+
+#[test]
+fn a_witness_is_removed_and_added_only_when_that_is_safe() {
+    on_cluster(0, 2, async |cluster| {
+        let (bucket, [leading, other]) = (cluster.bucket(), halves(cluster));
+        assert_eq!(add(&other[0]).await, Err(WitnessError::Exists("bucket".into())));
+        other[0].kill();
+        outage(cluster, &leading[0]).await;
+        assert!(matches!(remove(&leading[0]).await, Err(WitnessError::Change(_))));
+        other[0].start();
+        cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        assert_eq!(remove(&other[0]).await, Ok(()));
+        assert_eq!(remove(&leading[0]).await, Err(WitnessError::Absent));
+
+        // `--initial-witness` does not bring it back, and nothing asks the store any more.
+        let requests = bucket.requests();
+        sleep(CHECK).await;
+        assert_eq!(bucket.requests(), requests);
+
+        let own = bucket.content();
+        let other_history = quorate_node::witness::Stored::new(1, 1).to_string();
+        for foreign in ["someone's data".into(), other_history] {
+            bucket.replace(Some(foreign.clone().into()));
+            assert_eq!(add(&other[0]).await, Err(WitnessProblem::Foreign.into()));
+            assert_eq!(bucket.content(), Some(foreign.into()));
+        }
+        bucket.replace(own);
+        bucket.set(Condition::Unconditional);
+        assert_eq!(add(&other[0]).await, Err(WitnessProblem::Unconditional.into()));
+        bucket.set(Bucket::HEALTHY);
+        assert_eq!(add(&other[0]).await, Ok(()));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_witness_waits_for_finalization() {
+    let flags = Flags {
+        voters: 2,
+        features: PREVIOUS_LEVEL,
+        ..Flags::default()
+    };
+    with_flags(0, flags, async |cluster| {
+        for machine in &cluster.members {
+            machine.stop().await;
+            machine.flags.borrow_mut().features = CURRENT_LEVEL;
+            machine.start();
+            cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        }
+        assert_eq!(add(&cluster.members[0]).await, Err(WitnessError::NotFinalized));
+        assert_eq!(cluster.bucket().requests(), 0);
+        let finalized = cluster.members[0].call(SETTLING, |it| async move {
+            it.cluster().finalize_upgrade(&Caller::default()).await.map(drop)
+        });
+        finalized.await.unwrap().unwrap();
+        cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        assert!(status(&cluster.members[0]).is_ready);
+        Ok(())
+    });
+}
