@@ -6,7 +6,11 @@ from checks.kubernetes.release import Release
 from checks.kubernetes.support import CHART, REPOSITORY, attempt, refused, require, run
 
 MISTAKES = {
-    "replicas=2": "replicas",
+    "replicas=6": "replicas",
+    "replicas=2": "needs witness.url",
+    "witness.url=s3://bucket": "url",
+    "witness.clientCert=true": "needs witness.tlsSecret",
+    "witness.credentialsSecret=a,backup.credentialsSecret=b": "must be the same",
     "replica=5": "replica",
     "tls.enabled=true": "enabled",
     "spread.zones=yes": "zones",
@@ -31,7 +35,8 @@ MISTAKES = {
 
 # Values that no scenario runs with.
 OTHERS = {
-    "replicas": 5,
+    "replicas": 4,
+    "witness": {"url": "https://witness.example:2379/a", "loginSecret": "login", "tlsSecret": "witness", "clientCert": True},
     "fullnameOverride": "a" * 45,
     "image": {"repository": "registry.example/quorate", "tag": "1.0", "pullSecrets": ["registry"]},
     "storage": {"size": "1Gi", "className": "fast"},
@@ -60,6 +65,7 @@ def values(release: Release) -> None:
     run("helm", "template", "quorate", CHART, "--set=recoverFrom=quorate-1/8f3a")
     rendered = run("helm", "template", "other", CHART, "--values=-", stdin=json.dumps(OTHERS))
     created = release.kubectl("create", "--dry-run=server", "--warnings-as-errors", "--filename=-", "--output=json", stdin=rendered)
-    for part in ('"--at=2000000017"', '"--bump-revision=1000000000"', '"memory": "256Mi"', '"secretRef"', '"fast"', '"ssd"', '"dedicated"'):
+    for part in ('"--at=2000000017"', '"--bump-revision=1000000000"', '"memory": "256Mi"', '"secretRef"', '"fast"', '"ssd"', '"dedicated"',
+                 '"ETCD_INITIAL_WITNESS"', '"/witness-login"', '"/witness-tls/tls.key"'):
         require(part in created, f"{part} is missing from {created}")
     release.passed("the API server accepts the other values")

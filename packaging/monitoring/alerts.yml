@@ -17,6 +17,7 @@ groups:
         expr: >
           sum by (job, cluster) (up{job=~".*quorate.*"})
           <= count by (job, cluster) (up{job=~".*quorate.*"}) / 2
+          unless max by (job, cluster) (quorate_witness_in_use{job=~".*quorate.*"}) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -30,6 +31,30 @@ groups:
         annotations:
           summary: A member knows no leader.
           description: "{{ $labels.instance }} has known no leader for a minute. It answers stale reads only."
+
+      - alert: QuorateWitnessUnusable
+        expr: quorate_witness_unusable{job=~".*quorate.*"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The witness is unreachable.
+          description: "{{ $labels.instance }} cannot use the witness, so it cannot take over. See `quorate witness status`."
+
+      - alert: QuorateRunningOnWitness
+        expr: max by (job, cluster) (quorate_witness_in_use{job=~".*quorate.*"}) == 1
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: The cluster runs on one copy, or on one site.
+          description: "Half of the voters of {{ $labels.job }} are missing. Losing the other half would lose writes."
+
+      - alert: QuorateMemberOutdated
+        expr: quorate_witness_member_outdated{job=~".*quorate.*"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: A member lacks committed writes and does not serve.
+          description: "The other half went on without {{ $labels.instance }}. Start or reconnect it; see `quorate doctor`."
 
       - alert: QuorateLeaderChanges
         expr: >

@@ -93,6 +93,39 @@ tests:
               description: Only 2 members of quorate answer. Nothing can be written.
 
   - interval: 1m
+    name: one member of two runs with the witness, which then fails, and then only the other member runs
+    input_series:
+      - {series: 'up{job="quorate", instance="n1"}', values: "1x15 0x14"}
+      - {series: 'up{job="quorate", instance="n2"}', values: "0x15 1x14"}
+      - {series: 'quorate_witness_in_use{job="quorate", instance="n1"}', values: "1x15 stale"}
+      - {series: 'quorate_witness_unusable{job="quorate", instance="n1"}', values: "0x5 1x9 stale"}
+      - {series: 'quorate_witness_member_outdated{job="quorate", instance="n2"}', values: "_x16 1x14"}
+    alert_rule_test:
+      - {alertname: QuorateNoMajority, eval_time: 10m}
+      - {alertname: QuorateWitnessUnusable, eval_time: 10m}
+      - alertname: QuorateRunningOnWitness
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate}
+            exp_annotations:
+              summary: The cluster runs on one copy, or on one site.
+              description: Half of the voters of quorate are missing. Losing the other half would lose writes.
+      - alertname: QuorateWitnessUnusable
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: n1}
+            exp_annotations:
+              summary: The witness is unreachable.
+              description: n1 cannot use the witness, so it cannot take over. See `quorate witness status`.
+      - alertname: QuorateMemberOutdated
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: quorate, instance: n2}
+            exp_annotations:
+              summary: A member lacks committed writes and does not serve.
+              description: The other half went on without n2. Start or reconnect it; see `quorate doctor`.
+
+  - interval: 1m
     name: a member lags, while a cluster beside it does not count
     input_series:
       - {series: 'quorate_commit_index{job="quorate", cluster="a", instance="n1"}', values: "50000x30"}

@@ -1,7 +1,19 @@
 # The manual is docs/operations/kubernetes.md. values.schema.json rejects unknown keys and invalid values.
 
-# Number of members: 1, 3 or 5. Change it with `helm upgrade`, not with `kubectl scale`.
+# Number of members: 1, 3 or 5, or 2 or 4 with a witness. Change it with `helm upgrade`, not with `kubectl scale`.
 replicas: 3
+
+# Lets 2 or 4 members survive the loss of half. It is added once; change it with `quorate witness`.
+witness:
+  # s3://BUCKET/PATH, or http[s]://HOST:PORT/KEY on a server with etcd's API. It must not depend on the members' nodes.
+  url: ""
+  # A Secret with the AWS_* variables. Backups use the same variables.
+  credentialsSecret: ""
+  # For etcd's API: a Secret with the keys "username" and "password".
+  loginSecret: ""
+  # For https: a Secret with ca.crt, and with tls.crt and tls.key if clientCert is set.
+  tlsSecret: ""
+  clientCert: false
 
 # Name of the StatefulSet and the client Service. Default: the release name, plus "-quorate" unless it contains that.
 fullnameOverride: ""

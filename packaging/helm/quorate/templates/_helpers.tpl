@@ -123,7 +123,7 @@ resources:
   {{- toYaml (dict $key $value) | nindent 2 }}
   {{- end }}
   {{- end }}
-{{- with .Values.backup.credentialsSecret }}
+{{- with .Values.backup.credentialsSecret | default (.Values.witness | default dict).credentialsSecret }}
 envFrom:
   - secretRef: {name: {{ . }}}
 {{- end }}

@@ -6,6 +6,17 @@
 {{- if gt (len $name) 45 }}
 {{- fail (printf "the name %s is longer than 45 characters: set fullnameOverride" $name) }}
 {{- end }}
+{{- /* `helm upgrade --reuse-values` from an earlier chart has no such values. */}}
+{{- $witness := $values.witness | default dict }}
+{{- if and (eq (mod $replicas 2) 0) (not $witness.url) }}
+{{- fail "an even number of replicas needs witness.url" }}
+{{- end }}
+{{- if and $witness.clientCert (not $witness.tlsSecret) }}
+{{- fail "witness.clientCert needs witness.tlsSecret" }}
+{{- end }}
+{{- if and $witness.credentialsSecret $values.backup.credentialsSecret (ne $witness.credentialsSecret $values.backup.credentialsSecret) }}
+{{- fail "witness.credentialsSecret and backup.credentialsSecret must be the same, since both set the AWS_* variables" }}
+{{- end }}
 {{- if and $values.tls.secretName $values.tls.certManager.issuerRef }}
 {{- fail "set either tls.secretName or tls.certManager.issuerRef, not both" }}
 {{- end }}
@@ -38,7 +49,7 @@
 {{- end }}
 
 {{- range $values.extraEnv }}
-{{- if regexMatch "^ETCD_(NAME|DATA_DIR|CONFIG_FILE|FORCE_NEW_CLUSTER|AUTO_REJOIN|RECOVER_FROM|REFUSE_EMPTY_START|BACKUP_(TO|RETENTION)|INITIAL_CLUSTER.*|.*_URLS)$" .name }}
+{{- if regexMatch "^ETCD_(NAME|DATA_DIR|CONFIG_FILE|FORCE_NEW_CLUSTER|AUTO_REJOIN|RECOVER_FROM|REFUSE_EMPTY_START|BACKUP_(TO|RETENTION)|INITIAL_CLUSTER.*|INITIAL_WITNESS|.*_URLS)$" .name }}
 {{- fail (printf "extraEnv must not set %s, which the chart controls" .name) }}
 {{- end }}
 {{- end }}
@@ -57,7 +68,8 @@
 
 {{- /* The number of pods that the StatefulSet has now, and the ordinals of those that are ready. */}}
 {{- $pods := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 | int }}
-{{- $majority := add1 (div $pods 2) }}
+{{- /* A witness completes half of an even number. */}}
+{{- $majority := ternary (div (add1 $pods) 2) (add1 (div $pods 2)) (and (gt $pods 0) (not (empty $witness.url))) }}
 {{- $ready := list }}
 {{- range $i := until $pods }}
 {{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name $i) }}

@@ -1,6 +1,7 @@
 {{- $name := include "quorate.name" . }}
 {{- $scheme := include "quorate.scheme" . }}
 {{- $tls := include "quorate.tlsSecret" . }}
+{{- $witness := .Values.witness | default dict }}
 {{- /* The kubelet and Prometheus have no client certificate, so with TLS they use a plain port. */}}
 {{- $probePort := ternary "metrics" "client" (ne $tls "") -}}
 apiVersion: apps/v1
@@ -127,6 +128,22 @@ spec:
             - {name: ETCD_BACKUP_TO, value: {{ quote . }}}
             - {name: ETCD_BACKUP_RETENTION, value: {{ quote $.Values.backup.retention }}}
             {{- end }}
+            {{- with $witness.url }}
+            - {name: ETCD_INITIAL_WITNESS, value: {{ quote . }}}
+            {{- end }}
+            {{- with $witness.loginSecret }}
+            - name: ETCD_WITNESS_USER
+              valueFrom:
+                secretKeyRef: {name: {{ . }}, key: username}
+            - {name: ETCD_WITNESS_PASSWORD_FILE, value: /witness-login/password}
+            {{- end }}
+            {{- if $witness.tlsSecret }}
+            - {name: ETCD_WITNESS_TRUSTED_CA_FILE, value: /witness-tls/ca.crt}
+            {{- end }}
+            {{- if $witness.clientCert }}
+            - {name: ETCD_WITNESS_CERT_FILE, value: /witness-tls/tls.crt}
+            - {name: ETCD_WITNESS_KEY_FILE, value: /witness-tls/tls.key}
+            {{- end }}
             {{- if .Values.zookeeper.enabled }}
             - {name: ETCD_LISTEN_ZOOKEEPER_URLS, value: "{{ if $tls }}tls{{ else }}tcp{{ end }}://0.0.0.0:2181"}
             {{- end }}
@@ -171,6 +188,11 @@ spec:
             {{- if $tls }}
             - {name: tls, mountPath: /tls, readOnly: true}
             {{- end }}
+            {{- range $kind, $secret := dict "login" $witness.loginSecret "tls" $witness.tlsSecret }}
+            {{- if $secret }}
+            - {name: witness-{{ $kind }}, mountPath: /witness-{{ $kind }}, readOnly: true}
+            {{- end }}
+            {{- end }}
       volumes:
         # `quorate backup verify` restores a copy of the store here. The server does not use it.
         - name: tmp
@@ -178,6 +200,12 @@ spec:
         {{- with $tls }}
         - name: tls
           secret: {secretName: {{ . }}, defaultMode: 288} # 0440
+        {{- end }}
+        {{- range $kind, $secret := dict "login" $witness.loginSecret "tls" $witness.tlsSecret }}
+        {{- if $secret }}
+        - name: witness-{{ $kind }}
+          secret: {secretName: {{ $secret }}, defaultMode: 288}
+        {{- end }}
         {{- end }}
         {{- with .Values.backup.existingClaim }}
         - name: backup
