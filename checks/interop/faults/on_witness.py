@@ -35,12 +35,17 @@ def enter(space: str) -> None:
             raise OSError(ctypes.get_errno(), f"cannot enter {space}")
 
 
-def put(member: Member) -> float | None:
-    """The time at which the member has acknowledged a write."""
+def write(member: Member) -> float | None:
+    """The time at which the member has acknowledged a write. It deletes nothing, since the load must explain every revision."""
     with suppress(OSError), closing(http.client.HTTPConnection(member.place.client_url.removeprefix("http://"), timeout=1)) as connection:
-        connection.request("POST", "/v3/kv/put", json.dumps({"key": "cHJvYmU="}))
+        connection.request("POST", "/v3/kv/deleterange", json.dumps({"key": "cHJvYmU="}))
         return time.monotonic() if connection.getresponse().status == 200 else None
     return None
+
+
+def kill(members: list[Member]) -> None:
+    for member in members:
+        member.kill()
 
 
 @dataclass
@@ -85,11 +90,11 @@ class Scene:
 
     def outage(self, survivor: Member, fault: Callable[[], object]) -> float:
         """The seconds from the end of the fault's injection until the survivor acknowledges a write."""
-        with ThreadPoolExecutor(64, initializer=enter, initargs=[self.network.hub]) as pool:
+        with ThreadPoolExecutor(64, initializer=enter, initargs=(self.network.hub,)) as pool:
             attempts: list[Future[float | None]] = []
 
             def acknowledged() -> list[float]:
-                attempts.append(pool.submit(put, survivor))
+                attempts.append(pool.submit(write, survivor))
                 return [at for it in attempts if it.done() and (at := it.result())]
 
             fault()
@@ -120,7 +125,7 @@ def scene(stage: Stage, kind: str, voters: int, is_initial: bool) -> Iterator[Sc
 
 def lose_each_half(it: Scene) -> None:
     faults: dict[str, Callable[[list[Member]], object]] = {
-        "killed": lambda half: [member.kill() for member in half],
+        "killed": kill,
         "paused": lambda half: [stop(member) for member in half],
         "cut off": lambda half: it.separate(half, from_store=True),
     }
@@ -154,14 +159,13 @@ def separate_halves(it: Scene) -> None:
 
 def lose_the_survivor(it: Scene) -> None:
     outdated, survivors = it.halves()
-    it.outage(survivors[0], lambda: [member.kill() for member in outdated])
+    it.outage(survivors[0], lambda: kill(outdated))
     it.store.process.send_signal(signal.SIGSTOP)
     it.load.go_on(200, "without half of the members and the witness")
     if "Running on" not in it.cli("status", at=survivors[0]):
         raise Failed("`status` does not say that copies are missing")
     it.store.process.send_signal(signal.SIGCONT)
-    for member in survivors:
-        member.kill()
+    kill(survivors)
     for member in outdated:
         member.start()
     wait_for("the outdated half to say so", lambda: it.says("`quorate recover` on", at=outdated[0]))

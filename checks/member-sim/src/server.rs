@@ -33,6 +33,7 @@ const MAX_REMEDIES: usize = 10;
 /// Runs a case. The result has the remedies that were needed.
 pub fn run(case: Case, seed: u64) -> Run<Vec<Remedy>> {
     World::run(seed, async |world| {
+        let witness = case.has_witness().then(|| Access(world.bucket()));
         let flags = Flags {
             auto_rejoin: case.auto_rejoin,
             features: if case.has(Fault::Upgrade) {
@@ -42,7 +43,7 @@ pub fn run(case: Case, seed: u64) -> Run<Vec<Remedy>> {
             },
             has_short_log: world.rng().chance(700_000),
             voters: case.voters,
-            witness: case.has_witness().then(|| Access(world.bucket())),
+            witness,
             ..Flags::default()
         };
         let has_learner = case.faults.iter().any(|(_, target)| *target == Target::Learner);
@@ -52,11 +53,17 @@ pub fn run(case: Case, seed: u64) -> Run<Vec<Remedy>> {
         );
         cluster.bootstrap(&cluster.members).await?;
         let scenario = async {
+            let faults = Faults::new(&cluster);
+            if case.has(Fault::Twin) || case.has(Fault::Foreign) {
+                faults
+                    .start_strangers(case.has(Fault::Twin) || world.coin())
+                    .await?;
+            }
             if case.has_witness() {
-                beside(strike(&cluster, case), cluster.disturb()).await?;
+                beside(strike(&cluster, &faults, case), cluster.disturb()).await?;
                 cluster.calm();
             } else {
-                strike(&cluster, case).await?;
+                strike(&cluster, &faults, case).await?;
             }
             heal(&cluster).await
         };
@@ -64,13 +71,8 @@ pub fn run(case: Case, seed: u64) -> Run<Vec<Remedy>> {
     })
 }
 
-async fn strike(cluster: &Cluster<'_>, case: Case) -> Result<(), String> {
-    let (world, faults) = (cluster.world, Faults::new(cluster));
-    if case.has(Fault::Twin) || case.has(Fault::Foreign) {
-        faults
-            .start_strangers(case.has(Fault::Twin) || world.coin())
-            .await?;
-    }
+async fn strike<'a>(cluster: &Cluster<'a>, faults: &Faults<'a, '_>, case: Case) -> Result<(), String> {
+    let world = cluster.world;
     world.pause(1000..4000).await;
     let [(first, target), (second, second_target)] = case.faults;
     let struck = faults.choose(target, &Vec::new());

@@ -6,7 +6,8 @@
 //! | A leader has only half of the voters: the others have exited, are silent for T/2, or lag by 2T | It writes a cover. |
 //! | A candidate has half of the votes, and has had no leader for T or the others have exited | It asks for the vote. |
 //! | A majority has kept up with a covered leader for a while | The leader renews its term. |
-//! | The record is missing, replaced or rolled back | This node never uses it again. A leader with a majority creates another. |
+//! | The record is missing or replaced | A leader with a majority creates another. |
+//! | The record was rolled back | This node retires it, by erasing its identity. |
 //! | Otherwise | Every member reads the record once a minute. |
 //!
 //! T is the election timeout. A leader acts sooner than a candidate, so it keeps leading if the halves lose each other.

@@ -178,7 +178,14 @@ impl<'a> Cluster<'a> {
             }
         }
         named.retain(|(remedy, machine)| {
-            !tried.contains(&(remedy.clone(), machine.name())) && self.applies(remedy, machine)
+            // If both of two stores have diverged, only the first recovery yields an intact one: from the log.
+            let limit = if *remedy == Remedy::ChooseStore && self.voters().len() == 2 {
+                2
+            } else {
+                1
+            };
+            let attempt = (remedy.clone(), machine.name());
+            tried.iter().filter(|it| **it == attempt).count() < limit && self.applies(remedy, machine)
         });
         let remedy = named.iter().map(|(remedy, _)| remedy).min()?.clone();
         named.retain(|(other, _)| *other == remedy);

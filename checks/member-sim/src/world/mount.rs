@@ -71,6 +71,10 @@ impl Mount {
             .ok()
             .and_then(|inode| medium.files.get(&inode));
         let mut markers = displaced.map(marker::find).unwrap_or_default();
+        // A process can still work in a directory that a fault has deleted.
+        if !markers.is_empty() {
+            markers = &markers & &medium.markers();
+        }
         medium.journal.note(name.as_bytes());
         medium.change(edits);
         if !markers.is_empty() {

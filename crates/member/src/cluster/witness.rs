@@ -33,7 +33,7 @@ impl Cluster {
 fn of_witness(error: WitnessError) -> Error {
     let message = match error {
         WitnessError::Change(ChangeError::NotDone(ChangeRefusal::WouldLoseQuorum)) => {
-            "the voters that are running are no majority: start or remove the others first".to_owned()
+            "without the witness, the voters have no majority: start or remove the missing ones, and wait until it is ready".to_owned()
         }
         WitnessError::Change(ChangeError::NotDone(ChangeRefusal::AlreadyMember(_))) => {
             "another witness has been added meanwhile".to_owned()

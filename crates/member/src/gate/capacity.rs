@@ -35,13 +35,13 @@ pub(crate) enum Capacity {
 }
 
 impl Capacity {
-    /// `disks` has the members that can be reached.
-    pub(crate) fn of(membership: &Membership, disks: &BTreeMap<NodeId, Disk>) -> Capacity {
+    /// `disks` has the members that can be reached. With a usable witness, half of the voters are a quorum.
+    pub(crate) fn of(membership: &Membership, disks: &BTreeMap<NodeId, Disk>, has_witness: bool) -> Capacity {
         let is_quorum = |worst: Disk| {
             let halves = [&membership.voters, &membership.outgoing];
             halves.into_iter().filter(|half| !half.is_empty()).all(|half| {
                 let is_able = |id: &&NodeId| disks.get(id).is_some_and(|disk| *disk <= worst);
-                half.iter().filter(is_able).count() > half.len() / 2
+                2 * half.iter().filter(is_able).count() + usize::from(has_witness) > half.len()
             })
         };
         let levels = [
@@ -137,6 +137,7 @@ mod tests {
         Capacity::of(
             membership,
             &(1..).map(NodeId).zip(disks.iter().copied()).collect(),
+            false,
         )
     }
 

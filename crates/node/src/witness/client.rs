@@ -47,8 +47,10 @@ struct Session {
     latest: Option<Stored>,
     /// The store's name for it, unless it has probably been replaced.
     version: Option<String>,
-    /// It has forgotten its votes.
+    /// The store does not have it, or has a version that has forgotten votes.
     is_lost: bool,
+    /// Later versions of a record that was rolled back are no better.
+    was_rolled_back: bool,
     /// Only a write shows that this member has the permission for it, so the first check includes one.
     has_written: bool,
     /// The last term in which this node has sent a cover, which may have been written whatever the reply was.
@@ -275,6 +277,10 @@ impl Client {
         }
         let has_majority = || has_quorum(cx.raft.config(), |id| self.keeps_up(now, id));
         if cx.raft.role() != RoleKind::Leader || !cx.raft.config_is_settled() || !has_majority() {
+            // The record may only have seemed lost, and then the leader would never replace it.
+            if session.is_lost {
+                self.send(now, Operation::Read, false);
+            }
             return;
         }
         if session.is_lost {
@@ -323,10 +329,22 @@ impl Client {
         let Some(pending) = self.session.pending.take_if(|it| it.number == number) else {
             return;
         };
-        let (stored, version) = match reply.and_then(|found| self.verify(&found.0).map(|()| found)) {
+        let (stored, version) = match reply {
             Ok(found) => found,
             Err(problem) => return self.fail(cx.now, problem),
         };
+        if let Err(problem) = self.verify(&stored) {
+            self.session.was_rolled_back |= problem == Problem::RolledBack;
+            self.fail(cx.now, problem);
+            // The other members, and this one after a restart, may not be able to tell.
+            if self.session.id == Some(stored.record.id) {
+                reached!("node.witness.retires_record");
+                let retired = stored.followed_by(Record::default(), self.nonce);
+                self.send(cx.now, Operation::Replace(retired, version), false);
+            }
+            return;
+        }
+        self.session.is_lost = false;
         if self.session.id.is_none() {
             return self.set_record(cx.now, Some(stored.record.id));
         }
@@ -353,6 +371,10 @@ impl Client {
     }
 
     fn verify(&self, stored: &Stored) -> Result<(), Problem> {
+        // A retired record has the identity 0.
+        if stored.record.id == 0 || self.session.was_rolled_back {
+            return Err(Problem::RolledBack);
+        }
         if self.session.id.is_some_and(|id| id != stored.record.id) {
             return Err(Problem::Foreign);
         }
@@ -375,7 +397,9 @@ impl Client {
                 session.check_at = session.retry_at;
                 return;
             }
-            Problem::Missing | Problem::Foreign | Problem::RolledBack if session.id.is_some() => {
+            Problem::Missing | Problem::Foreign | Problem::RolledBack
+                if session.id.is_some() && !session.is_lost =>
+            {
                 (session.is_lost, session.check_at) = (true, now);
             }
             _ => {}

@@ -123,7 +123,9 @@ impl Leader {
         }
         let alive = |id| id == core.id || self.peers.get(&id).is_some_and(Progress::is_alive);
         let is_covered = keeps_witness && self.reached(&to, |id| u64::from(alive(id))) == 1;
-        if !quorum::has_quorum(&to, alive) && !is_covered {
+        // A member counts as alive for a while after it has failed, but a cover shows that it is missed.
+        let needs_cover = !keeps_witness && self.cover.is_some() && to.voters.len().is_multiple_of(2);
+        if needs_cover || (!quorum::has_quorum(&to, alive) && !is_covered) {
             reached!("raft.change.would_lose_quorum");
             return Err(ChangeRefused::WouldLoseQuorum);
         }

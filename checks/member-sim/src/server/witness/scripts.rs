@@ -4,6 +4,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quorate::{WitnessError, WitnessProblem, WitnessStatus};
+use quorate_kv::PutRequest;
+use quorate_node::witness::Stored;
 use quorate_replica::Caller;
 use tokio::time::{Instant, sleep};
 
@@ -64,6 +66,10 @@ fn status(machine: &Machine<'_>) -> WitnessStatus {
 
 fn term(machine: &Machine<'_>) -> u64 {
     machine.replica().unwrap().node().status().term.0
+}
+
+fn record_id(bucket: &Bucket) -> Option<u64> {
+    Some(Stored::decode(&bucket.content()?)?.record.id)
 }
 
 /// The time until a write succeeds on this machine.
@@ -162,22 +168,88 @@ fn healthy_members_do_not_wait_for_the_store() {
 fn a_deleted_or_rolled_back_record_is_replaced() {
     for is_deleted in [true, false] {
         on_cluster(0, 2, async |cluster| {
-            let id = |bucket: &Bucket| {
-                bucket
-                    .content()
-                    .and_then(|it| Some(str::from_utf8(&it).ok()?.lines().nth(2)?.to_owned()))
-            };
             let (bucket, [_, other]) = (cluster.bucket(), halves(cluster));
-            let (old, old_id) = (bucket.content(), id(&bucket));
+            let (old, old_id) = (bucket.content(), record_id(&bucket));
             other[0].kill();
             outage(cluster, &cluster.leader().unwrap()).await;
             other[0].start();
             bucket.replace(old.filter(|_| !is_deleted));
             sleep(CHECK).await;
-            assert!(id(&bucket).is_some() && id(&bucket) != old_id);
+            assert!(record_id(&bucket).is_some_and(|id| Some(id) != old_id));
             let [leading, other] = halves(cluster);
             leading[0].kill();
             outage(cluster, &other[0]).await;
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_follower_that_alone_has_missed_the_record_uses_it_again() {
+    on_cluster(0, 4, async |cluster| {
+        let (bucket, [_, other]) = (cluster.bucket(), halves(cluster));
+        let record = bucket.content();
+        other[0].kill();
+        bucket.replace(None);
+        other[0].start();
+        sleep(2 * ELECTION).await;
+        assert_eq!(status(&other[0]).problem, Some(WitnessProblem::Missing));
+        bucket.replace(record);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_rollback_that_only_a_follower_sees_has_the_record_replaced() {
+    on_cluster(0, 4, async |cluster| {
+        let (bucket, [_, other]) = (cluster.bucket(), halves(cluster));
+        let (old, old_id) = (bucket.content(), record_id(&bucket));
+        other[0].kill();
+        other[0].start();
+        sleep(2 * ELECTION).await;
+        assert_ne!(bucket.content(), old, "its first check writes");
+        bucket.replace(old);
+        sleep(2 * CHECK).await;
+        assert_ne!(record_id(&bucket), old_id);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_wiped_member_is_no_permanent_loss_while_the_store_is_down() {
+    on_cluster(0, 2, async |cluster| {
+        let [leading, other] = halves(cluster);
+        cluster.bucket().set(Condition::Silent);
+        Faults::new(cluster).inject(Fault::Wiped, &other).await;
+        sleep(CHECK).await;
+        let advises_wrongly = |warning: &String| warning.contains("never repaired automatically");
+        assert!(cluster.leader().is_none() && !leading[0].warnings().iter().any(advises_wrongly));
+        Ok(())
+    });
+}
+
+#[test]
+fn one_full_disk_does_not_stop_writes() {
+    for half in 0..2 {
+        on_cluster(0, 2, async |cluster| {
+            let halves = halves(cluster);
+            halves[half][0].volume.fill(Some(0));
+            while !halves[half][0].replica().unwrap().common().is_disk_full() {
+                let put = PutRequest {
+                    key: "ballast".into(),
+                    value: vec![0; 512 << 10].into(),
+                    ..PutRequest::default()
+                };
+                halves[1 - half][0]
+                    .call(ELECTION, |it| async move {
+                        it.etcd().put(&Caller::default(), put).await
+                    })
+                    .await;
+                sleep(ELECTION / 4).await;
+            }
+            sleep(SETTLING).await;
+            cluster.write(&halves[1 - half][0]).await?;
+            halves[half][0].volume.fill(None);
             Ok(())
         });
     }
@@ -333,7 +405,7 @@ fn a_witness_is_removed_and_added_only_when_that_is_safe() {
         assert_eq!(bucket.requests(), requests);
 
         let own = bucket.content();
-        let other_history = quorate_node::witness::Stored::new(1, 1).to_string();
+        let other_history = Stored::new(1, 1).to_string();
         for foreign in ["someone's data".into(), other_history] {
             bucket.replace(Some(foreign.clone().into()));
             assert_eq!(add(&other[0]).await, Err(WitnessProblem::Foreign.into()));

@@ -138,7 +138,11 @@ impl Monitor {
         let below_quota: Vec<Alarm> = below_quota.map(|id| alarm_of(*id)).collect();
         drop(known);
 
-        let capacity = leaders_count.unwrap_or_else(|| Capacity::of(&membership, &disks));
+        let has_witness = cluster
+            .node()
+            .witness()
+            .is_some_and(|it| it.is_ready || it.copies.is_some());
+        let capacity = leaders_count.unwrap_or_else(|| Capacity::of(&membership, &disks, has_witness));
         let voters = || disks.iter().filter(|(id, _)| membership.is_voter(**id));
         let full = voters().filter(|(_, disk)| **disk >= Disk::Full);
         let full: Vec<Alarm> = full.map(|(id, _)| alarm_of(*id)).collect();
