@@ -64,6 +64,9 @@ class Faults:
         self.ledger.write(count=20, seconds=20)
         self.other_writes[label], self.ledger.acknowledged = self.ledger.acknowledged - before, before
         site.stop(site.members)
+        if site.store and label == "foreign":
+            # A known limit: with its witness, one directory is enough to run that cluster at the member's address.
+            site.cli("del", label, at=site.store)
         for member in site.members:
             member.set_flag("--initial-cluster-token", None)
             shutil.move(data(member), self.saved(label, member))

@@ -124,7 +124,7 @@ class Operator:
         if re.search(start, everything, re.I) or not site.running():
             if down := [member for member, log in logs.items() if member.killed or re.search("No space left|already in use|responded", log)]:
                 yield "start the members that are down", partial(site.start, down)
-        if site.store and (key := re.search(r"another cluster's record\. FIX: Check the store at http://[^/]+(/\w+)", doctor)):
+        if site.store and (key := re.search(r"another cluster's record\. FIX: Delete http://[^/]+/(\w+)", doctor)):
             yield "delete the former cluster's record", partial(site.cli, "del", key[1], at=site.store)
         for member, log in logs.items():
             name = member.name

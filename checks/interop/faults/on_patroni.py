@@ -72,11 +72,11 @@ def failover(stage: Stage) -> None:
     """The host with Patroni's primary and with the leader is cut off: the other takes over, and there are never two primaries."""
     assert ACCOUNT
     dir = Path(stage.dir, "patroni")
-    pip = [sys.executable, "-m", "pip", "--python", PYTHON, "install", "--quiet", "--disable-pip-version-check"]
+    pip = [sys.executable, "-m", "pip", "--python", PYTHON, "install", "--quiet", "--disable-pip-version-check", "--root-user-action=ignore"]
     subprocess.run([*pip, "-r", str(REQUIREMENTS), "python-etcd", "--target", str(dir / "packages")], check=True)
     os.chmod(stage.dir, 0o755)
     shutil.chown(dir, ACCOUNT.pw_uid, ACCOUNT.pw_gid)
-    with scene(stage, "etcd", 2, is_initial=True) as it, ExitStack() as stack:
+    with scene(stage, "etcd", 2, is_initial=True, has_load=False) as it, ExitStack() as stack:
         hosts = [half[0] for half in it.halves()]
         first, second = (Database(dir, member, it.network.addresses[it.cluster.members.index(member)]) for member in hosts)
 

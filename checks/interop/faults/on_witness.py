@@ -10,8 +10,8 @@ import signal
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -54,7 +54,7 @@ class Scene:
     network: Network
     store: witness_stores.Store
     cluster: Cluster
-    load: Load
+    load: Load = field(init=False)
 
     def cli(self, *words: str, at: Member | None = None) -> str:
         endpoint = (at or self.cluster.leader()).place.client_url
@@ -108,14 +108,19 @@ class Scene:
 
 
 @contextmanager
-def scene(stage: Stage, kind: str, voters: int, is_initial: bool) -> Iterator[Scene]:
+def scene(stage: Stage, kind: str, voters: int, is_initial: bool, has_load: bool = True) -> Iterator[Scene]:
     with Network(f"witness-{stage.seed}", voters + 1) as network, witness_stores.running(kind, stage, network) as store:
         places = network.places(stage.dir)[:voters]
         for place in places:
             place.prefix += ["env", *(f"{name}={value}" for name, value in store.variables.items())]
         flags = ["--auto-rejoin", *([f"--initial-witness={store.url}"] if is_initial else [])]
-        with stage.play(places, client_prefix=network.inside(network.hub), flags=flags, learners=True) as (cluster, load):
-            it = Scene(stage, network, store, cluster, load)
+        with ExitStack() as stack:
+            if has_load:
+                cluster, load = stack.enter_context(stage.play(places, client_prefix=network.inside(network.hub), flags=flags, learners=True))
+                it = Scene(stage, network, store, cluster)
+                it.load = load
+            else:
+                it = Scene(stage, network, store, stack.enter_context(Cluster(stage.programs, stage.dir, places, network.inside(network.hub), flags)))
             if not is_initial and "is ready" not in (said := " ".join(it.cli("witness", "add", store.url).split())):
                 raise Failed(f"`witness add`: {said}")
             it.wait_until_whole()
@@ -225,7 +230,7 @@ def store_fails(stage: Stage) -> None:
 
         before = troubles()
         it.store.process.send_signal(signal.SIGSTOP)
-        wait_for("a member to notice", lambda: it.says("unreachable"), CHECK_SECONDS, 1)
+        wait_for("a member to notice", lambda: "unreachable" in it.cli("status"), CHECK_SECONDS, 1)
         it.store.process.send_signal(signal.SIGCONT)
         it.store.delete_record()
         wait_for("a member to miss the record", lambda: any("has been deleted" in one.log_text() for one in it.cluster.members), CHECK_SECONDS)

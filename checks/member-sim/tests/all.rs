@@ -60,6 +60,15 @@ mod servers {
         }
     }
 
+    /// A conflict with a former member stayed on record, and a cover from before a rollback never ended.
+    #[test]
+    fn pairs_that_once_failed_with_a_witness() {
+        for seed in [462, 421] {
+            let case = Case::with_witness(seed);
+            passed(server::run(case, seed), case, seed);
+        }
+    }
+
     #[test]
     fn single_losses_need_no_operator() {
         assert_eq!(run([(Wiped, Leader), (CorruptLog, Follower)], false, 0..1), []);

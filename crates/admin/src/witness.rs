@@ -5,7 +5,10 @@ use crate::{Id, Missing};
 
 requests! {
     /// Tells what each member knows about the witness. It works without a leader.
-    "witness" Read: WitnessRequest -> Witness {}
+    "witness" Read: WitnessRequest -> Witness {
+        /// Whether each member reads the record now. Otherwise its view may be a minute old.
+        pub check: bool,
+    }
 
     /// Creates a record, verifies its store, and makes it the witness.
     "witness/add" LongWrite: AddWitnessRequest -> Witness {

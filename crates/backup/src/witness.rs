@@ -99,7 +99,11 @@ impl Stores {
             let mut task = JoinSet::new();
             task.spawn_on(request?, &runtime?);
             let ended = task.join_next().await.expect("the request was spawned");
-            ended?.map_err(|error| io::Error::other(redact(&error.to_string())))
+            // The client's errors name the flags of a command.
+            let describe = |error: io::Error| {
+                redact(&error.to_string()).replace("--cacert", "--witness-trusted-ca-file")
+            };
+            ended?.map_err(|error| io::Error::other(describe(error)))
         })
     }
 }

@@ -182,10 +182,15 @@ fn with_a_witness_one_of_two_nodes_is_killed_and_the_other_serves() {
 
     kill_process(Pid::from_raw(pids["n1"]).expect("an id"), Signal::KILL).expect("it runs");
     until_success(&["put", "greeting", "hello"], "OK");
-    says(
-        &until_success(&["witness", "status"], "stands in"),
-        &["Running on one copy", "n1 does not respond"],
-    );
+    let status = |parts: &[&str]| {
+        let output = quorate(&["witness", "status", "--endpoints", &second], None);
+        says(&String::from_utf8_lossy(&output.stdout), parts);
+        assert_eq!(output.status.code(), Some(1));
+    };
+    status(&["stands in", "Running on one copy", "n1 does not respond"]);
+    kill_process(Pid::from_raw(pids["witness"]).expect("an id"), Signal::KILL).expect("it runs");
+    until_success(&["put", "greeting", "again"], "OK");
+    status(&["n2 cannot use it"]);
     ends(
         &quorate(&["witness", "remove", "--endpoints", &second], None),
         1,

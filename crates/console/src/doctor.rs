@@ -107,7 +107,7 @@ pub(crate) async fn doctor(ctx: &Context, _: DoctorRequest) -> Result<Diagnosis,
         crate::cluster::cluster(ctx, ClusterRequest {}),
         ctx.console.ask_all(&root, VitalsQuestion {}),
         crate::upgrade::upgrade(ctx, UpgradeRequest {}),
-        crate::witness::witness(ctx, WitnessRequest {}),
+        crate::witness::witness(ctx, WitnessRequest { check: true }),
     );
     let cluster = cluster?;
     let answers = vitals.answers.into_iter();

@@ -121,7 +121,13 @@ impl Console {
             cluster::MemberQuestion::NAME => self.answer_as::<cluster::MemberQuestion>(root, json).await,
             cluster::TransferQuestion::NAME => self.answer_as::<cluster::TransferQuestion>(root, json).await,
             upgrade::UpgradeQuestion::NAME => self.answer_as::<upgrade::UpgradeQuestion>(root, json).await,
-            witness::WitnessQuestion::NAME => self.answer_as::<witness::WitnessQuestion>(root, json).await,
+            witness::WitnessQuestion::<false>::NAME => {
+                self.answer_as::<witness::WitnessQuestion<false>>(root, json)
+                    .await
+            }
+            witness::WitnessQuestion::<true>::NAME => {
+                self.answer_as::<witness::WitnessQuestion<true>>(root, json).await
+            }
             doctor::VitalsQuestion::NAME => self.answer_as::<doctor::VitalsQuestion>(root, json).await,
             events::EventsQuestion::NAME => self.answer_as::<events::EventsQuestion>(root, json).await,
             activity::TopQuestion::NAME => self.answer_as::<activity::TopQuestion>(root, json).await,

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate::WitnessProblem;
 use quorate_admin::Id;
 use quorate_admin::doctor::Finding;
 use quorate_admin::doctor::Severity::{self, Critical, Info, Warning};
@@ -18,12 +19,16 @@ use crate::{Console, Context, Error};
 /// After adding a witness, the response waits this many times this long for every member to try it.
 const FIRST_CHECKS: (u32, Duration) = (50, Duration::from_millis(100));
 
-pub(crate) async fn witness(ctx: &Context, _: WitnessRequest) -> Result<Witness, Error> {
+pub(crate) async fn witness(ctx: &Context, request: WitnessRequest) -> Result<Witness, Error> {
     let (root, cluster) = (ctx.root().await?, &ctx.handles().cluster);
     let Some(own) = cluster.witness(&root) else {
         return Ok(assess(None, 0, Vec::new()));
     };
-    let asked = ctx.console.ask_all(&root, WitnessQuestion {}).await;
+    let asked = if request.check {
+        ctx.console.ask_all(&root, WitnessQuestion::<true> {}).await
+    } else {
+        ctx.console.ask_all(&root, WitnessQuestion::<false> {}).await
+    };
     let missing = asked.missing();
     let views = asked.answers.into_iter().map(|(_, view)| view).collect();
     let voters = ctx.handles().diagnostics.raft_state(&root).await?.voters.len();
@@ -49,7 +54,7 @@ pub(crate) async fn add(ctx: &Context, request: AddWitnessRequest) -> Result<Wit
     let deadline = tokio::time::Instant::now() + FIRST_CHECKS.0 * FIRST_CHECKS.1;
     loop {
         tokio::time::sleep(FIRST_CHECKS.1).await;
-        let witness = witness(ctx, WitnessRequest {}).await?;
+        let witness = witness(ctx, WitnessRequest::default()).await?;
         let has_tried = |view: &WitnessView| view.ready || view.problem.is_some();
         if witness.members.iter().all(has_tried) || tokio::time::Instant::now() >= deadline {
             return Ok(witness);
@@ -135,10 +140,19 @@ fn findings_of(view: &WitnessView, url: &str) -> Vec<Finding> {
     }
     if let Some(problem) = &view.problem {
         let message = format!("The witness is unreachable or unusable from {name}: {problem}.");
-        let fix = format!(
-            "Check the store at {url}, and the credentials of {name}. Until then, {name} cannot take over. A leader with a \
-             majority replaces a deleted record by itself; delete another cluster's record only if that cluster is gone."
-        );
+        let is = |kind: WitnessProblem| *problem == kind.to_string();
+        let fix = if is(WitnessProblem::Foreign) {
+            format!(
+                "Delete {url} if it is from before a recovery or a restore. Otherwise move the witness to another path."
+            )
+        } else if is(WitnessProblem::Missing) || is(WitnessProblem::RolledBack) {
+            "The leader creates a new record within a minute, once a majority of the voters is running."
+                .to_owned()
+        } else {
+            format!(
+                "Check the store at {url}, and the credentials of {name}. Until then, {name} cannot take over."
+            )
+        };
         findings.push(finding(Warning, message, &fix));
     }
     findings
@@ -153,17 +167,26 @@ fn finding(severity: Severity, message: String, fix: &str) -> Finding {
     }
 }
 
-/// Asks a member for its view of the witness.
+/// Asks a member for its view of the witness. With `CHECK`, it reads the record first.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct WitnessQuestion {}
+pub(crate) struct WitnessQuestion<const CHECK: bool> {}
 
-impl Question for WitnessQuestion {
-    const NAME: &'static str = "witness";
+impl<const CHECK: bool> Question for WitnessQuestion<CHECK> {
+    const NAME: &'static str = if CHECK { "check-witness" } else { "witness" };
+    const TIMEOUT: Duration = Duration::from_secs(if CHECK { 3 } else { 1 });
     type Answer = WitnessView;
 
     async fn answer(self, console: &Console, root: &Root) -> Result<WitnessView, Error> {
         let handles = &console.handles;
-        let status = handles.cluster.witness(root).unwrap_or_default();
+        let status = if CHECK {
+            handles
+                .cluster
+                .check_witness(root, Self::TIMEOUT - Duration::from_secs(1))
+                .await
+        } else {
+            handles.cluster.witness(root)
+        };
+        let status = status.unwrap_or_default();
         let names = |ids: Option<BTreeSet<NodeId>>| {
             let mut names: Vec<_> = ids
                 .into_iter()

@@ -40,7 +40,7 @@ export interface Calls {
   "leader/transfer": [{ to: Id }, Empty];
   backups: [Empty, Backups];
   doctor: [Empty, Diagnosis];
-  witness: [Empty, Witness];
+  witness: [{ check: boolean }, Witness];
   repairs: [Empty, Repairs];
   scrub: [Empty, Scrubbed];
   // `quorate ui` and `quorate demo` serve these below /local/v1/.

@@ -89,7 +89,7 @@ pub struct WitnessStatus {
     /// Why it is not ready. `None` until the first attempt has ended.
     pub problem: Option<Problem>,
     /// The members that a write needs, while this member leads and that is less than a majority of an even number of
-    /// voters, or only itself.
+    /// voters, or only itself until a new voter has caught up.
     pub copies: Option<BTreeSet<NodeId>>,
     /// The members that have gone on without this one, if the witness refuses it its vote for that reason.
     pub outdated_by: Option<BTreeSet<NodeId>>,

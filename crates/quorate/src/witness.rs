@@ -193,6 +193,16 @@ impl<S: StateMachine> Handle<S> {
         self.shared().witness.status.borrow().clone()
     }
 
+    /// Like [`witness`](Handle::witness), which may be a minute old, but also reads the record now.
+    pub async fn check_witness(&self, timeout: Duration) -> Option<WitnessStatus> {
+        let mut status = self.witness()?;
+        let place = Place::new(&self.shared().witness, status.location.clone(), Duration::ZERO);
+        if let Err(problem) = (Place { timeout, ..place }).read().await {
+            (status.is_ready, status.problem) = (false, Some(problem));
+        }
+        Some(status)
+    }
+
     /// The witness after every change that has been acknowledged.
     async fn current_witness(&self) -> Result<Option<WitnessStatus>, ChangeError> {
         let caught_up = self.catch_up().await;

@@ -134,9 +134,20 @@ impl Case {
         }
     }
 
-    /// The case of a seed with two or four voters.
+    /// The case of a seed with two or four voters. An unfinalized cluster has no witness, so it is down instead.
     pub fn with_witness(seed: u64) -> Case {
+        let replace = |(fault, target)| {
+            (
+                if fault == Fault::Upgrade {
+                    Fault::Down
+                } else {
+                    fault
+                },
+                target,
+            )
+        };
         Case {
+            faults: Case::of(seed).faults.map(replace),
             voters: if mix(seed).is_multiple_of(3) { 4 } else { 2 },
             ..Case::of(seed)
         }

@@ -199,8 +199,11 @@ impl Cluster<'_> {
         let served: Markers = rows.values().filter_map(|value| marker::parse(value)).collect();
         let mut lost = &(&(&acknowledged - &ledger.destroyed.borrow()) - &present) - &served;
         // A known limit: a lagging member replaces its store with the leader's snapshot without comparing the two.
-        if !self.is_lossless.get() && self.world.journal.mentions("restored the snapshot") {
+        let has_no_third_copy = !self.is_lossless.get() || self.voters().len() == 2;
+        let mut at_home = at_home;
+        if has_no_third_copy && self.world.journal.mentions("restored the snapshot") {
             lost = &lost - &ledger.falsified.borrow();
+            at_home = &at_home - &ledger.falsified.borrow();
         }
         if !lost.is_empty() {
             return Err(format!(

@@ -18,7 +18,7 @@ use super::clients::{all_keys, number_of, put};
 use super::cluster::{AWAY, Cluster, HOME, Machines, machines};
 use super::machine::Machine;
 use super::serve::{DATA, Flags};
-use crate::world::{Access, Countdown, Tree, Volume};
+use crate::world::{Access, Condition, Countdown, Tree, Volume};
 
 /// The value that a diverged store has in place of a marker.
 pub const WRONG: &str = "wrong value";
@@ -225,6 +225,12 @@ impl<'a, 'b> Faults<'a, 'b> {
         if world.coin() {
             flags.members.insert(flags.name.clone(), address.clone());
         }
+        // A known limit: the witness takes a clone for its original.
+        flags.witness = flags.witness.map(|_| Access(world.bucket()));
+        flags
+            .witness
+            .iter()
+            .for_each(|access| access.0.set(Condition::Silent));
         let mut clone = Machine::new(world, format!("clone-{}", flags.name), HOME, flags);
         clone.address = address;
         clone.replace_data(original.volume.copy(DATA));

@@ -37,6 +37,8 @@ pub enum Remedy {
     ChooseCluster,
     /// Add a member that was removed.
     AddAgain,
+    /// Stop the other process that runs as a rejected member.
+    StopClone,
     /// Restart all members with `--recover-from`.
     RecoverFrom(String, u64),
     /// Recover the cluster from the newest of the members that are not damaged.
@@ -48,7 +50,7 @@ pub enum Remedy {
 }
 
 /// The words by which a message names a remedy.
-const ADVICE: [(&str, Remedy); 18] = [
+const ADVICE: [(&str, Remedy); 21] = [
     ("no storage space", Remedy::FreeSpace),
     ("disk is full", Remedy::FreeSpace),
     ("cluster ID mismatch", Remedy::CheckEnvironment),
@@ -63,7 +65,14 @@ const ADVICE: [(&str, Remedy); 18] = [
     ("only if rejoining is enabled", Remedy::Rejoin),
     ("add it again", Remedy::AddAgain),
     ("has no member with this peer address", Remedy::AddAgain),
+    ("If another process runs as this member", Remedy::StopClone),
     ("recover from another survivor", Remedy::RecoverFromAnother),
+    // It continues: "if no other member has the data, `quorate salvage` saves what is intact".
+    (
+        "--recover-from: the log cannot be opened",
+        Remedy::RecoverFromAnother,
+    ),
+    ("--recover-from: the log cannot be opened", Remedy::RestoreBackup),
     ("recover its data directory offline", Remedy::RecoverFromAnother),
     ("histories are unrelated", Remedy::DiscardStranger),
     ("restore a backup", Remedy::RestoreBackup),
@@ -228,6 +237,7 @@ impl<'a> Cluster<'a> {
     fn applies(&self, remedy: &Remedy, machine: &Machine<'a>) -> bool {
         match remedy {
             Remedy::FreeSpace => machine.volume.is_filled(),
+            Remedy::StopClone => self.clones.borrow().iter().any(|clone| clone.is_running()),
             Remedy::Rejoin => !machine.flags.borrow().auto_rejoin,
             Remedy::DiscardStranger | Remedy::AddAgain | Remedy::DeleteRecord => self.leader().is_some(),
             Remedy::RecoverFrom(..) => self.leader().is_none(),
@@ -240,6 +250,7 @@ impl<'a> Cluster<'a> {
         match remedy {
             Remedy::Start => self.start(machines).await,
             Remedy::FreeSpace => machines.iter().for_each(|machine| machine.volume.fill(None)),
+            Remedy::StopClone => self.clones.borrow().iter().for_each(|clone| clone.kill()),
             Remedy::DeleteRecord => self.bucket().replace(None),
             Remedy::CheckEnvironment => {
                 self.clones.borrow().iter().for_each(|clone| clone.kill());

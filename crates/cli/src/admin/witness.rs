@@ -1,5 +1,6 @@
 //! `quorate witness`: shows, adds and removes the record with which two or four voters survive the loss of half.
 
+use quorate_admin::doctor::Severity;
 use quorate_admin::witness::{AddWitnessRequest, RemoveWitnessRequest, Witness, WitnessRequest};
 
 use super::doctor::paragraph;
@@ -24,7 +25,9 @@ The members connect to the store, so they need its credentials: the AWS_* variab
         client: ClientArgs,
     },
     /// Show whether each member can use the witness
-    #[command(after_help = "Example:\n  quorate witness status")]
+    #[command(
+        after_help = "Example:\n  quorate witness status\n\nEach member reads the record. The exit code is 1 if one cannot, is down, or has taken over."
+    )]
     Status(ClientArgs),
     /// Remove the witness
     #[command(
@@ -37,15 +40,20 @@ The members connect to the store, so they need its credentials: the AWS_* variab
 pub async fn run(command: Command) -> Result<(), Failure> {
     let (Command::Add { client, .. } | Command::Status(client) | Command::Remove(client)) = &command;
     let (json, cluster) = (super::wants_json(client)?, Cluster::new(client)?);
+    let is_status = matches!(command, Command::Status(_));
     let witness = match command {
         Command::Add { url, .. } => super::call(&cluster, &AddWitnessRequest { url }).await?,
-        Command::Status(_) => super::call(&cluster, &WitnessRequest {}).await?,
+        Command::Status(_) => super::call(&cluster, &WitnessRequest { check: true }).await?,
         Command::Remove(_) => super::call(&cluster, &RemoveWitnessRequest {}).await?,
     };
     if json {
         super::print_json(&witness);
     } else {
         output::print(describe(&witness).as_bytes());
+    }
+    let is_whole = witness.missing.is_empty() && witness.members.iter().all(|view| view.ready);
+    if is_status && (!is_whole || witness.findings.iter().any(|it| it.severity >= Severity::Warning)) {
+        return Err(Failure::silent());
     }
     Ok(())
 }

@@ -183,7 +183,11 @@ impl Job {
         let new = members
             .iter()
             .find(|member| member.peer_ur_ls.iter().any(|url| self.urls.contains(url)));
-        let witness = self.cluster.client().admin(&WitnessRequest {}, &|_| ()).await;
+        let witness = self
+            .cluster
+            .client()
+            .admin(&WitnessRequest::default(), &|_| ())
+            .await;
         let observed = Observed {
             // Neither etcd nor an earlier version has this call.
             has_witness: witness.is_ok_and(|witness| witness.has_vote),

@@ -123,7 +123,7 @@ async function pollCluster(signal) {
 
 /** @param {AbortSignal} signal */
 async function pollWitness(signal) {
-  const result = await attempt(call("witness", {}, { signal }));
+  const result = await attempt(call("witness", { check: session.gateway === "demo" }, { signal }));
   if (signal.aborted) return 0;
   const findings = result instanceof ApiError ? [] : result.findings;
   monitor.witnessProblems = findings.filter(({ severity }) => severity === "warning" || severity === "critical");

@@ -1,6 +1,8 @@
 //! Requests that show, add and remove the cluster's witness.
 
-use quorate::{ChangeError, ChangeRefusal, WitnessError, WitnessStatus};
+use std::time::Duration;
+
+use quorate::{ChangeError, ChangeRefusal, WitnessError, WitnessProblem, WitnessStatus};
 
 use super::changes;
 use crate::{Caller, Cluster, Code, Error, Root};
@@ -9,6 +11,11 @@ impl Cluster {
     /// What this member knows about the witness. `None` if the cluster has none.
     pub fn witness(&self, _root: &Root) -> Option<WitnessStatus> {
         self.node().witness()
+    }
+
+    /// The same after reading the record, for at most this long.
+    pub async fn check_witness(&self, _root: &Root, timeout: Duration) -> Option<WitnessStatus> {
+        self.node().check_witness(timeout).await
     }
 
     /// Adds a witness at this location of the members' [store](crate::Options::witness_store).
@@ -40,6 +47,9 @@ fn of_witness(error: WitnessError) -> Error {
         }
         WitnessError::Change(error) => return changes::of_change(error),
         WitnessError::NotFinalized => format!("{error}; see `quorate upgrade status`"),
+        WitnessError::Store(WitnessProblem::Foreign) => {
+            format!("{error}: choose another path, or delete it if it is from before a recovery or a restore")
+        }
         error => error.to_string(),
     };
     let code = Code::FailedPrecondition;

@@ -279,7 +279,11 @@ impl Tracker {
         let callers = self.callers.iter().map(|id| (*id, Relation::Forked));
         let status = HistoryStatus {
             id: self.history.id(),
-            conflicts: callers.chain(self.conflicts()).collect(),
+            // A caller that is no member has no link whose end would clear its conflict.
+            conflicts: callers
+                .chain(self.conflicts())
+                .filter(|(id, _)| raft.config().is_member(*id))
+                .collect(),
             is_suspended: self.is_suspended(),
             is_copy: own.source.is_some(),
         };

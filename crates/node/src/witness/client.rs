@@ -7,7 +7,7 @@ use quorate_base::{Backoff, NodeId, Term};
 use quorate_marks::reached;
 use quorate_raft::quorum::{has_quorum, has_quorum_with_witness};
 use quorate_raft::witness::{Record, Witness};
-use quorate_raft::{Change, Raft, RoleKind, Timer};
+use quorate_raft::{Change, Promote, Raft, RoleKind, Timer};
 
 use super::reach::Reach;
 use super::{Operation, Problem, Reply, Request, Stored, WitnessStatus};
@@ -167,8 +167,14 @@ impl Client {
 
     fn publish(&mut self, raft: &Raft) {
         let voters = &raft.config().voters;
+        let awaits_voter = || {
+            raft.config()
+                .learners
+                .values()
+                .any(|it| *it == Promote::WhenCaughtUp)
+        };
         let copies = match voters.len() {
-            1 if raft.role() == RoleKind::Leader => Some(voters),
+            1 if raft.role() == RoleKind::Leader && awaits_voter() => Some(voters),
             count => raft.cover().filter(|_| count % 2 == 0),
         };
         if self.status.copies.as_ref() != copies {
@@ -239,7 +245,8 @@ impl Client {
         let (now, raft) = (cx.now, &*cx.raft);
         // With an odd number of voters the cover has no effect, and an election would interrupt a learner's snapshot.
         let is_even = raft.config().voters.len() % 2 == 0;
-        if raft.role() != RoleKind::Leader || self.session.covered_in != raft.term() || !is_even {
+        let may_be_covered = self.session.covered_in == raft.term() || raft.cover().is_some();
+        if raft.role() != RoleKind::Leader || !may_be_covered || !is_even {
             self.renew_at = None;
             return;
         }

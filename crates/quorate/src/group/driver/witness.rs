@@ -56,11 +56,12 @@ impl<S: StateMachine> Driver<S> {
         metrics.witness_in_use.set(now.copies.is_some().into());
         metrics.witness_outdated.set(now.outdated_by.is_some().into());
         let leads = self.node_leads();
+        let kind = |status: &WitnessStatus| status.problem.as_ref().map(std::mem::discriminant);
         let events = [
             (is_new && leads, WitnessEvent::Added),
             (is_removed && leads, WitnessEvent::Removed),
             (
-                before.problem.is_none() && now.problem.is_some(),
+                now.problem.is_some() && kind(&now) != kind(&before),
                 WitnessEvent::Unusable,
             ),
             (self.witnessing.was_unusable && now.is_ready, WitnessEvent::Usable),

@@ -38,7 +38,11 @@ pub(super) async fn members(cluster: &Cluster) -> Vec<Member> {
 
 /// The witness, if the cluster has one.
 pub(super) async fn witness(cluster: &Cluster) -> Option<Witness> {
-    let asked = timeout(TIMEOUT, cluster.client().admin(&WitnessRequest {}, &|_| ())).await;
+    let asked = timeout(
+        TIMEOUT,
+        cluster.client().admin(&WitnessRequest::default(), &|_| ()),
+    )
+    .await;
     asked.ok()?.ok().filter(|witness| witness.url.is_some())
 }
 
