@@ -344,7 +344,32 @@ def majority(release: Release) -> None:
     release.passed("a new cluster is not installed with recoverFrom")
 
 
+def witness(release: Release) -> None:
+    """The record is in a release of one member, in another namespace."""
+    store = Release(release.nodes, "witness-store")
+    store.install("replicas=1")
+    release.install("replicas=2", "spread.nodes=required", f"witness.url=http://{store.service}:2379/record")
+
+    def verify(step: str, replicas: int) -> None:
+        release.verify(step, replicas)
+        release.client("witness", "status")
+
+    verify("install", 2)
+    release.upgrade("podAnnotations.a=b")
+    verify("restart each pod", 2)
+    lose_volume(release, "quorate-0", 2)
+    for replicas in (4, 2):
+        release.client("witness", "status")
+        release.upgrade(f"replicas={replicas}")
+        verify(f"scale to {replicas}", replicas)
+    lose_nodes(release, "quorate-0")
+    release.client("put", "key", "value")
+    refused(release.try_upgrade("podAnnotations.a=c"), "would lose the quorum")
+    release.passed("one pod of two serves, and is not restarted")
+    store.remove()
+
+
 SCENARIOS: dict[str, Callable[[Release], None]] = {
     scenario.__name__: scenario
-    for scenario in (scaling, failures, upgrade, values, secure, single, backup, majority, manifest, securing, degraded, reinstall)
+    for scenario in (scaling, failures, upgrade, values, secure, single, backup, majority, manifest, securing, degraded, reinstall, witness)
 }
