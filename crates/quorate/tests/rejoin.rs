@@ -48,6 +48,8 @@ async fn a_member_with_a_corrupt_identity_gets_a_new_id_and_keeps_its_old_data()
     let (first, second) = (members[0].next_start().await, members[1].next_start().await);
     let third = members[2].next_start().await;
     let count = commit(&third, b"one").await.unwrap();
+    // Without a history there is no proof that the cluster has the old data.
+    until(|| third.repair_status().history.id.is_some()).await;
     third.shutdown().await;
     within(&mut members[2].ended).await.unwrap().unwrap();
     let dir = cluster.dirs[&3].path();

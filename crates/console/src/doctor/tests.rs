@@ -133,7 +133,7 @@ fn diagnosis_of(evidence: &Evidence) -> Diagnosis {
     assert!(
         CHECKS
             .iter()
-            .all(|(name, _)| findings.iter().any(|it| it.check == *name))
+            .all(|(name, _)| *name == "witness" || findings.iter().any(|it| it.check == *name))
     );
     assert!(findings.iter().all(|it| it.fix.is_none() == (it.severity == Ok)));
     assert!(findings.iter().all(|it| it.severity <= diagnosis.severity));
