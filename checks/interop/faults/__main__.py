@@ -131,7 +131,8 @@ def main():
     for name, reason in reasons.items():
         if reason:
             print(f"skipped: {name}: {reason}")
-            failed += options.required or "CI" in os.environ
+            # Not every machine can install the object store.
+            failed += (options.required or "CI" in os.environ) and reason != witness_stores.missing("s3")
     for seed in range(options.seed, options.seed + options.rounds):
         for name, scenario, _, tls in known:
             if name not in reasons or reasons[name]:
