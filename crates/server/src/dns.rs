@@ -29,8 +29,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) fn bind(address: SocketAddr) -> io::Result<(Socket, UdpSocket, SocketAddr)> {
     let attempt = || {
         let tcp = Socket::bind(&Address::Tcp(address), &[])?;
-        let address = tcp.address()?.expect("a TCP socket has an address");
-        let udp = std::net::UdpSocket::bind(address)?;
+        let bound = tcp.address()?.expect("a TCP socket has an address");
+        let address = crate::sockets::as_requested(address, bound);
+        let udp = std::net::UdpSocket::bind(bound).or_else(|_| std::net::UdpSocket::bind(address))?;
         udp.set_nonblocking(true)?;
         Ok((tcp, UdpSocket::from_std(udp)?, address))
     };

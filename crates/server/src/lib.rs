@@ -37,5 +37,6 @@ pub use quorate_replica::{
 };
 pub use quorate_zookeeper::Options as ZooKeeperOptions;
 pub use server::{EndError, ServeError, Server, serve, start, start_with};
+pub use sockets::listen;
 pub use waiting::Waiting;
 pub use zookeeper::ZooKeeperPort;

@@ -404,8 +404,11 @@ fn bind(
             return Err(io::Error::other("no TLS certificate is configured"));
         }
         let socket = Socket::bind(address, &config.listeners)?;
-        let address = socket.address()?;
-        Ok((socket, address))
+        let bound = address.port().zip(socket.address()?);
+        Ok((
+            socket,
+            bound.map(|(requested, bound)| crate::sockets::as_requested(requested, bound)),
+        ))
     };
     let bound = ports
         .map(|(address, tls)| bind(&address, tls).map_err(|source| ServeError::Listen { address, source }));

@@ -1,7 +1,9 @@
 //! The sockets that clients connect to: TCP ports, and sockets in the file system (`unix://`).
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpListener as StdListener, TcpStream as StdTcpStream};
+use std::net::{
+    IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener as StdListener, TcpStream as StdTcpStream,
+};
 use std::os::unix::net::UnixStream as StdUnixStream;
 use std::sync::Arc;
 use std::time::Duration;
@@ -117,18 +119,43 @@ impl Socket {
         match self {
             Socket::Tcp(listener) => {
                 let (stream, from) = listener.accept().await?;
-                Ok((Stream::Tcp(stream), Some(from.ip())))
+                Ok((Stream::Tcp(stream), Some(from.ip().to_canonical())))
             }
             Socket::Unix { listener, .. } => Ok((Stream::Unix(listener.accept().await?.0), None)),
         }
     }
 }
 
+/// Listens at an address. As in etcd, `0.0.0.0` includes IPv6, unless the system lacks that or keeps it apart.
+///
+/// # Errors
+/// If the address cannot be bound.
+pub fn listen(address: SocketAddr) -> io::Result<StdListener> {
+    let both = dual_stack(address).and_then(|both| StdListener::bind(both).ok());
+    match both.filter(|listener| sockopt::ipv6_v6only(listener) == Ok(false)) {
+        Some(listener) => Ok(listener),
+        None => StdListener::bind(address),
+    }
+}
+
+fn dual_stack(address: SocketAddr) -> Option<SocketAddr> {
+    (address.ip() == Ipv4Addr::UNSPECIFIED).then(|| (Ipv6Addr::UNSPECIFIED, address.port()).into())
+}
+
+/// The address of a socket as it was requested, with the port that it got.
+pub(crate) fn as_requested(requested: SocketAddr, bound: SocketAddr) -> SocketAddr {
+    dual_stack(requested).map_or(bound, |_| SocketAddr::new(requested.ip(), bound.port()))
+}
+
 fn bind_tcp(address: SocketAddr, open: &[Arc<StdListener>]) -> io::Result<StdListener> {
-    let is_there = |socket: &&Arc<StdListener>| socket.local_addr().is_ok_and(|at| at == address);
+    let is_there = |socket: &&Arc<StdListener>| {
+        socket
+            .local_addr()
+            .is_ok_and(|at| at == address || Some(at) == dual_stack(address))
+    };
     let listener = match open.iter().find(is_there) {
         Some(socket) => socket.try_clone()?,
-        None => StdListener::bind(address)?,
+        None => listen(address)?,
     };
     // The standard library's queue of 128 overflows when many clients reconnect at once. A client that
     // finds it full waits a second before its next try.
@@ -156,6 +183,21 @@ mod tests {
             sockopt::tcp_keepintvl(&accepted),
         );
         assert_eq!((idle, again), (Ok(TCP_KEEP_ALIVE), Ok(TCP_KEEP_ALIVE)));
+    }
+
+    #[test]
+    fn all_addresses_include_ipv6() {
+        let requested = (Ipv4Addr::UNSPECIFIED, 0).into();
+        let listener = listen(requested).expect("a free port");
+        let shown = as_requested(requested, listener.local_addr().expect("bound"));
+        assert_eq!(shown.ip(), Ipv4Addr::UNSPECIFIED);
+        StdTcpStream::connect((Ipv4Addr::LOCALHOST, shown.port())).expect("IPv4 is served");
+        let has_ipv6 = StdListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok();
+        assert_eq!(
+            StdTcpStream::connect((Ipv6Addr::LOCALHOST, shown.port())).is_ok(),
+            has_ipv6
+        );
+        bind_tcp(shown, &[Arc::new(listener)]).expect("the open socket is taken");
     }
 
     #[test]

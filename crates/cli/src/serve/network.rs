@@ -1,6 +1,6 @@
 //! The certificates, listeners and peer transport of a server.
 
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,15 +30,16 @@ pub(super) fn certificates(settings: &Settings) -> Result<(Certificates, Certifi
     }
 }
 
-/// The connections between members, if they have certificates or sockets in the file system. They are plain
-/// TCP otherwise.
+/// The connections between members, if they have certificates, sockets in the file system, or all addresses. The node
+/// listens by itself otherwise.
 pub(super) fn transport(
     settings: &Settings,
     tls: &Certificates,
     partition: Option<&Partition>,
 ) -> Result<Option<Arc<dyn Transport>>, Failure> {
     let listen = &settings.listen_peers;
-    if tls.is_none() && partition.is_none() && listen.plain.iter().all(|address| address.port().is_some()) {
+    let is_one_port = |address: &Address| address.port().is_some_and(|at| at.ip() != Ipv4Addr::UNSPECIFIED);
+    if tls.is_none() && partition.is_none() && listen.plain.iter().all(is_one_port) {
         return Ok(None);
     }
     let ((plain, sockets), (secure, secure_sockets)) = (bind(&listen.plain)?, bind(&listen.tls)?);
@@ -75,7 +76,7 @@ pub fn bind(addresses: &[Address]) -> Result<Listening, Failure> {
     let (mut ports, mut sockets) = Listening::default();
     for address in addresses {
         let bound = match address {
-            Address::Tcp(at) => TcpListener::bind(at).map(|port| ports.push(port)),
+            Address::Tcp(at) => quorate_server::listen(*at).map(|port| ports.push(port)),
             Address::Unix(path) => UnixSocket::bind(path).map(|socket| sockets.push(socket)),
         };
         bound.map_err(|error| Failure::refused(format!("cannot listen on {address}: {error}")))?;
