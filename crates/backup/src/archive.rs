@@ -9,6 +9,7 @@ mod http;
 mod keeper;
 mod member;
 mod objects;
+mod partial;
 mod peers;
 mod restore;
 pub(crate) mod s3;

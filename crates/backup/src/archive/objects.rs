@@ -11,14 +11,15 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::aws::AmazonS3;
 use object_store::local::LocalFileSystem;
-use object_store::path::Path;
+use object_store::path::{Path, PathPart};
 use object_store::{ObjectStore, ObjectStoreExt};
 use quorate::DirDisk;
 use quorate_archive::{Error, Object, Store};
 use thiserror::Error;
+use tokio::sync::OnceCell;
 
-use super::s3;
 use super::status::redact;
+use super::{partial, s3};
 
 /// Why an archive cannot be used.
 #[derive(Debug, Error)]
@@ -121,6 +122,9 @@ impl Place {
 pub struct Archive {
     pub(super) store: Arc<dyn ObjectStore>,
     prefix: Path,
+    /// Releases up to 0.2.0 percent-encoded some characters of the prefix. If it has any: that spelling, and which of
+    /// the two is in use.
+    encoded: Option<Arc<(Path, OnceCell<Path>)>>,
     /// Where the objects are files.
     directory: Option<PathBuf>,
     single_deletes: Option<Arc<SingleDeletes>>,
@@ -157,7 +161,7 @@ impl Archive {
         if let Some(rest) = url.strip_prefix("s3://") {
             let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
             let bucket = s3::open(bucket, &s3::environment()).map_err(|error| wrong(url, error))?;
-            return Ok(Archive::in_bucket(bucket, Path::from(path)));
+            return Ok(Archive::in_bucket(bucket, path));
         }
         let path = directory(url).ok_or_else(|| wrong(url, "it must be a directory or s3://BUCKET/PATH"))?;
         if !std::path::Path::new(path).is_dir() {
@@ -167,14 +171,19 @@ impl Archive {
         Ok(Archive {
             store: Arc::new(store.with_fsync(true).with_automatic_cleanup(true)),
             prefix: Path::default(),
+            encoded: None,
             directory: Some(path.into()),
             single_deletes: None,
         })
     }
 
-    pub(super) fn in_bucket(bucket: s3::Bucket, prefix: Path) -> Archive {
+    pub(super) fn in_bucket(bucket: s3::Bucket, path: &str) -> Archive {
+        // Segments such as `..` cannot be part of a request's path, so they stay encoded.
+        let as_given = |part| PathPart::parse(part).unwrap_or_else(|_| PathPart::from(part));
+        let (prefix, encoded): (Path, _) = (path.split('/').map(as_given).collect(), Path::from(path));
         Archive {
             store: Arc::new(bucket.client),
+            encoded: (encoded != prefix).then(|| Arc::new((encoded, OnceCell::new()))),
             prefix,
             directory: None,
             single_deletes: Some(Arc::new(SingleDeletes {
@@ -184,8 +193,32 @@ impl Archive {
         }
     }
 
-    pub(super) fn location(&self, path: &str) -> Path {
-        self.prefix.parts().chain(Path::from(path).parts()).collect()
+    /// An archive that began under the encoded prefix stays there.
+    async fn prefix(&self) -> object_store::Result<&Path> {
+        let Some((encoded, chosen)) = self.encoded.as_deref() else {
+            return Ok(&self.prefix);
+        };
+        let choose = async || match self.store.list_with_delimiter(Some(encoded)).await {
+            Ok(found) if found.common_prefixes.is_empty() => Ok(self.prefix.clone()),
+            Ok(_) => Ok(encoded.clone()),
+            // A policy that covers only the path as given. Earlier releases could not have written elsewhere.
+            Err(error) if is_denied(&error) => self
+                .store
+                .list_with_delimiter(Some(&self.prefix))
+                .await
+                .map(|_| self.prefix.clone()),
+            Err(error) => Err(error),
+        };
+        chosen.get_or_try_init(choose).await
+    }
+
+    pub(super) async fn location(&self, path: &str) -> object_store::Result<Path> {
+        Ok(self
+            .prefix()
+            .await?
+            .parts()
+            .chain(Path::from(path).parts())
+            .collect())
     }
 
     /// Writes an object. A file is for its owner alone, and so are the folders made for it: the library
@@ -217,7 +250,8 @@ pub(super) struct Objects<'a>(pub &'a Archive);
 
 impl Store for Objects<'_> {
     async fn folders(&self) -> Result<Vec<String>, Error> {
-        let found = self.0.store.list_with_delimiter(Some(&self.0.prefix)).await;
+        let prefix = self.0.prefix().await.map_err(failed)?;
+        let found = self.0.store.list_with_delimiter(Some(prefix)).await;
         let folders = found.map_err(failed)?.common_prefixes;
         Ok(folders
             .iter()
@@ -227,9 +261,13 @@ impl Store for Objects<'_> {
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<Object>, Error> {
-        let objects = self.0.store.list(Some(&self.0.location(folder)));
+        let prefix = self.0.prefix().await.map_err(failed)?;
+        let objects = self
+            .0
+            .store
+            .list(Some(&self.0.location(folder).await.map_err(failed)?));
         let objects = objects.map_ok(|object| {
-            let parts = object.location.prefix_match(&self.0.prefix);
+            let parts = object.location.prefix_match(prefix);
             Object {
                 path: parts.into_iter().flatten().collect::<Path>().into(),
                 bytes: object.size,
@@ -240,7 +278,8 @@ impl Store for Objects<'_> {
     }
 
     async fn get(&self, path: &str) -> Result<Option<Bytes>, Error> {
-        match self.0.store.get(&self.0.location(path)).await {
+        let location = self.0.location(path).await.map_err(failed)?;
+        match self.0.store.get(&location).await {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             Err(error) if is_denied(&error) => Err(Error::Denied(ArchiveError::from(error).into())),
             found => found.map_err(failed)?.bytes().await.map(Some).map_err(failed),
@@ -249,7 +288,10 @@ impl Store for Objects<'_> {
 
     async fn put(&self, path: &str, content: Bytes) -> Result<(), Error> {
         let put = async {
-            self.0.store.put(&self.0.location(path), content.into()).await?;
+            self.0
+                .store
+                .put(&self.0.location(path).await?, content.into())
+                .await?;
             Ok(())
         };
         self.0.write(path, put).await.map_err(failed)
@@ -261,7 +303,15 @@ impl Store for Objects<'_> {
     }
 
     async fn delete(&self, paths: Vec<String>) -> Result<(), Error> {
-        let paths: Vec<Path> = paths.iter().map(|path| self.0.location(path)).collect();
+        if let Some(directory) = self.0.directory.clone() {
+            let paths = paths.clone();
+            let removed = tokio::task::spawn_blocking(move || partial::remove_with(&directory, &paths)).await;
+            if let Ok(Err(error)) = removed {
+                tracing::warn!(%error, "cannot delete the partial files in the backup directory");
+            }
+        }
+        let located = stream::iter(paths).then(|path| async move { self.0.location(&path).await });
+        let paths: Vec<Path> = located.try_collect().await.map_err(failed)?;
         let Some(single) = &self.0.single_deletes else {
             return delete_existing(&*self.0.store, paths).await;
         };

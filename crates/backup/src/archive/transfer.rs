@@ -69,7 +69,7 @@ impl Archive {
         };
         let mut chunk = next().await?;
         let part_bytes = part_bytes(chunk.bytes.len() as u64 + chunk.remaining);
-        let upload = Some(self.store.put_multipart(&self.location(path)).await?);
+        let upload = Some(self.store.put_multipart(&self.location(path).await?).await?);
         let mut unfinished = Unfinished { upload, pending };
         let upload = unfinished.upload.as_mut().expect("just set");
         let (mut part, mut sending) = (PutPayloadMut::new(), FuturesUnordered::new());
@@ -96,7 +96,7 @@ impl Archive {
 
     /// Copies an object to `file`. An interrupted download resumes as long as it has made progress.
     pub(super) async fn download(&self, path: &str, file: &mut impl Write) -> Result<(), ArchiveError> {
-        let location = self.location(path);
+        let location = self.location(path).await?;
         let mut offset = 0;
         loop {
             let (start, range) = (offset, (offset > 0).then_some(GetRange::Offset(offset)));

@@ -14,7 +14,6 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
-use object_store::path::Path;
 use quorate_archive::Store;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -30,6 +29,16 @@ type Log = Arc<Mutex<Vec<(Method, String)>>>;
 
 /// A client whose requests may stall for a second. `answer` returns `None` for the usual reply to an upload.
 async fn archive<F>(answer: impl Fn(Request<Incoming>) -> F + Clone + Send + Sync + 'static) -> (Archive, Log)
+where
+    F: Future<Output = Option<Reply>> + Send + 'static,
+{
+    archive_at("", answer).await
+}
+
+async fn archive_at<F>(
+    path: &str,
+    answer: impl Fn(Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+) -> (Archive, Log)
 where
     F: Future<Output = Option<Reply>> + Send + 'static,
 {
@@ -50,7 +59,7 @@ where
         }
     });
     let store = client(&endpoint, &[("AWS_TIMEOUT", "1s")]).unwrap();
-    (Archive::in_bucket(store, Path::default()), log)
+    (Archive::in_bucket(store, path), log)
 }
 
 fn reply(status: u16, body: &'static str) -> Reply {
@@ -103,6 +112,18 @@ async fn objects_are_deleted_one_at_a_time_only_if_bulk_deletes_fail() {
         let found = (succeeds, count(&log, Method::POST), count(&log, Method::DELETE));
         assert_eq!(found, expected, "{bulk}");
     }
+}
+
+#[tokio::test]
+async fn a_path_is_kept_as_given_unless_an_earlier_release_has_encoded_it() {
+    let old = "<R><CommonPrefixes><Prefix>z%C3%BCrich/prod/1/</Prefix></CommonPrefixes></R>";
+    for (listing, expected) in [("<R></R>", "zürich/prod/a"), (old, "z%C3%BCrich/prod/a")] {
+        let (archive, _) =
+            archive_at("zürich//prod/", move |_| async move { Some(reply(200, listing)) }).await;
+        assert_eq!(archive.location("a").await.unwrap().as_ref(), expected);
+    }
+    let (failing, _) = archive_at("zürich", |_| async { Some(reply(400, "")) }).await;
+    assert!(failing.location("a").await.is_err(), "it must not guess");
 }
 
 #[tokio::test]
