@@ -347,6 +347,26 @@ async fn the_unit_starts_a_member_with_the_settings_of_its_file() {
     assert!(not_again.contains(&"5"), "a member that was removed stays down");
 }
 
+#[tokio::test]
+async fn a_member_with_default_settings_follows_the_name_of_its_host() {
+    let dir = fresh_dir("renamed");
+    let mut server = Server::single(dir.path(), &[]);
+    for (name, command) in [
+        ("before", &["put", "key", "value"][..]),
+        ("after", &["get", "key"]),
+    ] {
+        server.start_by(serve_command(&[
+            format!("--name={name}"),
+            format!("--data-dir={}", server.data_dir.display()),
+            format!("--listen-client-urls={}", server.url()),
+            format!("--listen-peer-urls={}", server.peer_url()),
+        ]));
+        server.wait_until_led().await;
+        quorate_ok(&[command, &["--endpoints", &server.url()]].concat());
+        server.kill();
+    }
+}
+
 #[test]
 fn every_package_refuses_an_empty_start() {
     common::says(&quorate_ok(&["serve", "--help"]), &["--refuse-empty-start"]);

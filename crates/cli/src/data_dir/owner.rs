@@ -48,7 +48,9 @@ pub fn reconcile(
     let may_rename = if as_etcd {
         is_forced || (!is_listed && membership_allows(node_dir, owner, &settings.name)?)
     } else {
-        is_alone && owner.name == UNNAMED
+        // The Debian service is named after its host. The ID shows that these flags have created the directory.
+        let has_same_flags = owner.id == settings.id && !values.is_set("initial-cluster");
+        is_alone && (owner.name == UNNAMED || has_same_flags)
     };
     if !may_rename {
         return Ok(());
