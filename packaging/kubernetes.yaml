@@ -25,6 +25,7 @@ metadata:
     app.kubernetes.io/name: quorate
     app.kubernetes.io/instance: "quorate"
 spec:
+  type: ClusterIP
   selector: {app: quorate}
   ports:
     - {name: client, port: 2379}

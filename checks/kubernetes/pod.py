@@ -169,7 +169,8 @@ class Pod(threading.Thread):
     def environment(self, container: Json) -> dict[str, str]:
         env: dict[str, str] = {}
         for source in container.get("envFrom", []):
-            env |= self.data("secrets", source["secretRef"]["name"], False)
+            kind, ref = ("secrets", source["secretRef"]) if "secretRef" in source else ("configmaps", source["configMapRef"])
+            env |= {source.get("prefix", "") + key: value for key, value in self.data(kind, ref["name"], ref.get("optional")).items()}
         for variable in container.get("env", []):
             match variable.get("valueFrom"):
                 case None:

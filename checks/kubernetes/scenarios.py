@@ -102,6 +102,8 @@ def reinstall(release: Release) -> None:
 def scaling(release: Release) -> None:
     release.install()
     release.verify("install", 3)
+    refused(release.try_upgrade("replicas=1", "storage.size=20Gi"), "storage cannot be changed")
+    release.verify("refuse to change the storage", 3)
     scale(release, 5, 3, 5)
     release.roll_back()
     release.verify("roll back to 3 members", 3)

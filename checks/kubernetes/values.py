@@ -11,6 +11,9 @@ MISTAKES = {
     "witness.url=s3://bucket": "url",
     "witness.clientCert=true": "needs witness.tlsSecret",
     "witness.credentialsSecret=a,backup.credentialsSecret=b": "must be the same",
+    "podLabels.app=other": "which the chart controls",
+    "podSecurityContext.runAsUser=0": "runAsUser",
+    "service.type=ExternalName": "type",
     "replica=5": "replica",
     "tls.enabled=true": "enabled",
     "spread.zones=yes": "zones",
@@ -49,6 +52,14 @@ OTHERS = {
     "nodeSelector": {"disk": "ssd"},
     "tolerations": [{"key": "dedicated", "operator": "Exists"}],
     "podAnnotations": {"a": "b"},
+    "podLabels": {"team": "storage"},
+    "podSecurityContext": {"runAsUser": 1000680000},
+    "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {
+        "nodeSelectorTerms": [{"matchExpressions": [{"key": "rack", "operator": "Exists"}]}]}}},
+    "service": {"type": "NodePort", "annotations": {"internal": "true"}},
+    "networkPolicy": {"enabled": True},
+    "jobs": {"podAnnotations": {"inject": "false"}, "podLabels": {"mesh": "none"}},
+    "global": {"imageRegistry": "mirror.example", "imagePullSecrets": [{"name": "mirror"}]},
 }
 
 
@@ -66,6 +77,7 @@ def values(release: Release) -> None:
     rendered = run("helm", "template", "other", CHART, "--values=-", stdin=json.dumps(OTHERS))
     created = release.kubectl("create", "--dry-run=server", "--warnings-as-errors", "--filename=-", "--output=json", stdin=rendered)
     for part in ('"--at=2000000017"', '"--bump-revision=1000000000"', '"memory": "256Mi"', '"secretRef"', '"fast"', '"ssd"', '"dedicated"',
-                 '"ETCD_INITIAL_WITNESS"', '"/witness-login"', '"/witness-tls/tls.key"'):
+                 '"ETCD_INITIAL_WITNESS"', '"/witness-login"', '"/witness-tls/tls.key"', '"team"', "1000680000", '"rack"', '"NodePort"',
+                 '"NetworkPolicy"', '"inject"', '"mesh"', '"mirror.example/quorate:1.0"', '"mirror"'):
         require(part in created, f"{part} is missing from {created}")
     release.passed("the API server accepts the other values")

@@ -18,6 +18,7 @@ witness:
 # Name of the StatefulSet and the client Service. Default: the release name, plus "-quorate" unless it contains that.
 fullnameOverride: ""
 
+# A parent chart's global.imageRegistry, global.imagePullSecrets and global.defaultStorageClass apply too.
 image:
   repository: quorate
   # Set a version in production, so that an upgrade or a rollback changes the pods.
@@ -31,6 +32,21 @@ storage:
   size: 10Gi
   # Default: the cluster's default StorageClass.
   className: ""
+
+# The user of all pods. It is left to the platform on OpenShift, and wherever these are null.
+podSecurityContext:
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+
+# The Service for clients.
+service:
+  type: ClusterIP
+  annotations: {}
+
+# Lets only the members connect to the peer port. It leaves the other ports open, whatever other policies say.
+networkPolicy:
+  enabled: false
 
 resources:
   requests: {cpu: 250m, memory: 256Mi}
@@ -49,6 +65,9 @@ tls:
   certManager:
     # For example {name: my-ca, kind: ClusterIssuer}. The issuer must provide ca.crt.
     issuerRef: {}
+    # More names and addresses for the certificate.
+    dnsNames: []
+    ipAddresses: []
   # Require a certificate of the same CA from each client. With authentication, its common name is the user.
   clientCertAuth: true
 
@@ -108,6 +127,9 @@ jobs:
   enabled: true
   # Default: the members' image. If their tag is 0.1.2 or older, the same repository at this chart's appVersion.
   image: ""
+  # For example, to turn off the injection of a sidecar, with which a Job never completes.
+  podAnnotations: {}
+  podLabels: {}
 
 # More server settings, for example [{name: ETCD_AUTO_COMPACTION_RETENTION, value: 1h}].
 extraEnv: []
@@ -118,3 +140,6 @@ priorityClassName: ""
 nodeSelector: {}
 tolerations: []
 podAnnotations: {}
+podLabels: {}
+# Its podAntiAffinity replaces that of spread.nodes.
+affinity: {}

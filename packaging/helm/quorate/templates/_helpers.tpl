@@ -11,8 +11,27 @@ app.kubernetes.io/name: quorate
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 
+{{/* global.imageRegistry replaces the registry in the repository's name, if that has one. */}}
+{{- define "quorate.repository" -}}
+{{- with (.Values.global | default dict).imageRegistry -}}
+{{ trimSuffix "/" . }}/{{ regexReplaceAll "^([^/]*[.:][^/]*|localhost)/" $.Values.image.repository "" }}
+{{- else -}}
+{{ .Values.image.repository }}
+{{- end -}}
+{{- end -}}
+
+{{/* A global class applies only to a new StatefulSet, since that of an existing one cannot change. */}}
+{{- define "quorate.storageClass" -}}
+{{- $global := .Values.global | default dict -}}
+{{- $class := $global.defaultStorageClass | default $global.storageClass | default "" -}}
+{{- range lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quorate.name" .) | dig "spec" "volumeClaimTemplates" list -}}
+{{- $class = .spec.storageClassName | default "" -}}
+{{- end -}}
+{{ .Values.storage.className | default $class }}
+{{- end -}}
+
 {{- define "quorate.image" -}}
-{{ .Values.image.repository }}{{ with .Values.image.tag }}:{{ . }}{{ end }}
+{{ include "quorate.repository" . }}{{ with .Values.image.tag }}:{{ . }}{{ end }}
 {{- end -}}
 
 {{/* Not empty if the members' version predates --auto-rejoin and the commands of the Jobs. */}}
@@ -24,7 +43,7 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- if .Values.jobs.image -}}
 {{ .Values.jobs.image }}
 {{- else if include "quorate.isOldImage" . -}}
-{{ .Values.image.repository }}:{{ .Chart.AppVersion }}
+{{ include "quorate.repository" . }}:{{ .Chart.AppVersion }}
 {{- else -}}
 {{ include "quorate.image" . }}
 {{- end -}}
@@ -86,15 +105,21 @@ automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
+  {{- if not (.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
+  {{- /* `helm upgrade --reuse-values` from an earlier chart has none of the newer values. */}}
+  {{- $ids := hasKey .Values "service" | ternary (.Values.podSecurityContext | default dict) (dict "runAsUser" 65532 "runAsGroup" 65532 "fsGroup" 65532) }}
+  {{- range $key := list "runAsUser" "runAsGroup" "fsGroup" }}
+  {{- with get $ids $key }}
+  {{ $key }}: {{ int64 . }}
+  {{- end }}
+  {{- end }}
+  {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
-{{- with .Values.image.pullSecrets }}
+{{- with concat (.Values.image.pullSecrets | default list) ((.Values.global | default dict).imagePullSecrets | default list) }}
 imagePullSecrets:
   {{- range . }}
-  - name: {{ . }}
+  - name: {{ if kindIs "map" . }}{{ .name }}{{ else }}{{ . }}{{ end }}
   {{- end }}
 {{- end }}
 {{- range $key, $value := pick .Values "serviceAccountName" "priorityClassName" "nodeSelector" "tolerations" }}

@@ -6,6 +6,13 @@ metadata:
   labels:
     app.kubernetes.io/name: quorate-job
     app.kubernetes.io/instance: {{ .Release.Name | quote }}
+    {{- with .Values.jobs.podLabels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+  {{- with .Values.jobs.podAnnotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
   restartPolicy: Never
   {{- include "quorate.pod" . | nindent 2 }}
@@ -25,13 +32,14 @@ release's objects are changed. Its Secrets are then optional, since the upgrade 
 - name: {{ .name }}
   image: {{ include "quorate.jobImage" $root }}
   args: {{ toJson (prepend .args "quorate") }}
+  {{- if .beforeUpgrade }}
+  # Argo CD runs this before the first installation too. Nothing is deployed then, so nothing shrinks.
+  envFrom:
+    - {prefix: DEPLOYED_, configMapRef: {name: {{ $name }}-desired}}
+    - {prefix: DEPLOYED_, configMapRef: {name: {{ $name }}-deployed, optional: true}}
+  {{- end }}
   env:
     - {name: ETCDCTL_ENDPOINTS, value: {{ join "," $endpoints | quote }}}
-    {{- if .beforeUpgrade }}
-    - name: DEPLOYED_MEMBERS
-      valueFrom:
-        configMapKeyRef: {name: {{ $name }}-deployed, key: members}
-    {{- end }}
     {{- with $root.Values.auth.rootPasswordSecret }}
     - {name: ETCDCTL_USER, value: root}
     - name: ETCDCTL_PASSWORD

@@ -24,4 +24,10 @@ spec:
     - {{ $name }}.{{ $namespace }}.svc.cluster.local
     # For `kubectl port-forward`.
     - localhost
+    {{- range $.Values.tls.certManager.dnsNames }}
+    - {{ quote . }}
+    {{- end }}
+  {{- with $.Values.tls.certManager.ipAddresses }}
+  ipAddresses: {{ toJson . }}
+  {{- end }}
 {{- end }}

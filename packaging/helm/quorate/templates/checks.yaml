@@ -48,6 +48,12 @@
 {{- end }}
 {{- end }}
 
+{{- range $key, $_ := merge dict ($values.podLabels | default dict) ($values.jobs.podLabels | default dict) }}
+{{- if has $key (list "app" "app.kubernetes.io/name" "app.kubernetes.io/instance") }}
+{{- fail (printf "podLabels must not set %s, which the chart controls" $key) }}
+{{- end }}
+{{- end }}
+
 {{- range $values.extraEnv }}
 {{- if regexMatch "^ETCD_(NAME|DATA_DIR|CONFIG_FILE|FORCE_NEW_CLUSTER|AUTO_REJOIN|RECOVER_FROM|REFUSE_EMPTY_START|BACKUP_(TO|RETENTION)|INITIAL_CLUSTER.*|INITIAL_WITNESS|.*_URLS)$" .name }}
 {{- fail (printf "extraEnv must not set %s, which the chart controls" .name) }}
@@ -66,8 +72,21 @@
 {{- end }}
 {{- end }}
 
+{{- /* The API server would reject this only after the hook has removed members. */}}
+{{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- range dig "spec" "volumeClaimTemplates" list $set }}
+{{- $units := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
+{{- $bytes := list }}
+{{- range list .spec.resources.requests.storage $values.storage.size }}
+{{- $bytes = append $bytes (mulf (regexFind "^[0-9.]+" .) (get $units (regexFind "[A-Za-z]*$" .))) }}
+{{- end }}
+{{- if or (ne (first $bytes) (last $bytes)) (ne (.spec.storageClassName | default "") (include "quorate.storageClass" $)) }}
+{{- fail (printf "storage cannot be changed after the installation: keep storage.size=%s and storage.className=%s, and edit the PersistentVolumeClaims to grow the volumes" .spec.resources.requests.storage (.spec.storageClassName | default "")) }}
+{{- end }}
+{{- end }}
+
 {{- /* The number of pods that the StatefulSet has now, and the ordinals of those that are ready. */}}
-{{- $pods := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 | int }}
+{{- $pods := $set | dig "spec" "replicas" 0 | int }}
 {{- /* A witness completes half of an even number. */}}
 {{- $majority := ternary (div (add1 $pods) 2) (add1 (div $pods 2)) (and (gt $pods 0) (not (empty $witness.url))) }}
 {{- $ready := list }}

@@ -1,6 +1,20 @@
 {{- if .Values.jobs.enabled }}
 {{- $name := include "quorate.name" . }}
 {{- $configure := include "quorate.configureJob" . -}}
+# The default for the next Job's list of deployed members.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-desired
+  labels:
+    {{- include "quorate.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+data:
+  members: {{ include "quorate.members" . | quote }}
+---
 # Removes members before their pods are deleted. It contacts the cluster only if the release shrinks, so it does not
 # block an upgrade that repairs a cluster without a quorum.
 apiVersion: batch/v1
@@ -17,7 +31,7 @@ spec:
   template:
     {{- include "quorate.jobPod" . | nindent 4 }}
       containers:
-        {{- $args := list "member" "sync" (include "quorate.members" .) "--shrink-from=$(DEPLOYED_MEMBERS)" "--timeout=2m" }}
+        {{- $args := list "member" "sync" (include "quorate.members" .) "--shrink-from=$(DEPLOYED_members)" "--timeout=2m" }}
         {{- include "quorate.jobContainer" (dict "root" . "name" "members" "args" $args "beforeUpgrade" true) | nindent 8 }}
       {{- include "quorate.jobVolumes" (dict "root" . "beforeUpgrade" true) | nindent 6 }}
 ---

@@ -5,7 +5,14 @@ metadata:
   name: {{ $name }}
   labels:
     {{- include "quorate.labels" . | nindent 4 }}
+  {{- with (.Values.service | default dict).annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
+  {{- with (.Values.service | default dict).type }}
+  type: {{ . }}
+  {{- end }}
   selector: {app: {{ $name }}}
   ports:
     - {name: client, port: 2379}

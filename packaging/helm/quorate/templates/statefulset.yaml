@@ -21,6 +21,9 @@ spec:
     metadata:
       labels:
         {{- include "quorate.labels" . | nindent 8 }}
+        {{- with .Values.podLabels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       {{- with .Values.podAnnotations }}
       annotations:
         {{- toYaml . | nindent 8 }}
@@ -29,6 +32,10 @@ spec:
       terminationGracePeriodSeconds: 60
       {{- include "quorate.pod" . | nindent 6 }}
       affinity:
+        {{- with .Values.affinity }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- if not (.Values.affinity | default dict).podAntiAffinity }}
         podAntiAffinity:
           {{- if eq .Values.spread.nodes "required" }}
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -43,6 +50,7 @@ spec:
                 labelSelector:
                   matchLabels: {app: {{ $name }}}
           {{- end }}
+        {{- end }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
@@ -220,7 +228,7 @@ spec:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
-        {{- with .Values.storage.className }}
+        {{- with include "quorate.storageClass" . }}
         storageClassName: {{ . }}
         {{- end }}
         resources:
