@@ -54,6 +54,7 @@ def scenarios(client):
         ("pauses", on_processes.pauses, nothing, False),
         ("pauses-with-leases", on_processes.pauses_with_leases, nothing, False),
         ("network", on_network.cuts, network.missing, True),
+        ("all-addresses", on_network.all_addresses, network.missing, False),
         ("disk-errors", on_disks.errors, injection.missing, False),
         ("disk-full-one", on_disks.full_one, disks.missing_mounts, False),
         ("disk-full-all", on_disks.full_all, disks.missing_mounts, False),

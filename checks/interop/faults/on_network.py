@@ -1,7 +1,9 @@
 """Networks that are cut: wholly, partly, in one direction, and again and again, while the clients reach everybody."""
 
+import subprocess
 import time
 
+from checks.harness import Failed, Member
 from checks.harness.network import Network
 
 
@@ -21,6 +23,24 @@ def cuts(stage):
                 stage.pause(1, 2.5)
                 network.heal()
                 load.go_on(50, f"after this: {what}")
+
+
+def all_addresses(stage):
+    """A member at 0.0.0.0 answers over IPv4 and IPv6, with and without TLS on one port."""
+    with Network(f"addresses-{stage.seed}", 1) as network:
+        (place,) = network.places(stage.dir)
+        flags = ["--listen-client-urls=http://0.0.0.0:2379,https://0.0.0.0:2379", "--listen-peer-urls=http://0.0.0.0:2380", "--auto-tls"]
+
+        def succeeds(*words):
+            return subprocess.run([*place.prefix, *words], capture_output=True, timeout=60).returncode == 0
+
+        with Member.alone(stage.programs.server, place, *flags) as member:
+            has_ipv6 = succeeds("sh", "-c", "ip -6 address | grep -q ::1")
+            for host in ["127.0.0.1", "[::1]"][: 1 + has_ipv6]:
+                for url, options in [(f"http://{host}:2379", []), (f"https://{host}:2379", ["--insecure-skip-tls-verify"])]:
+                    member.wait_until(f"{url} serves", lambda: succeeds(stage.programs.server[0], "put", "a", "b", "--endpoints", url, *options), 20)
+                if not succeeds("bash", "-c", f"exec 3<>/dev/tcp/{host.strip('[]')}/2380"):
+                    raise Failed(f"the peer port refuses {host}")
 
 
 def isolated_leader(_, network, leader, followers):

@@ -121,7 +121,15 @@ impl Listener {
     /// The listener for a port that is bound to `socket`.
     pub fn new(socket: Socket, port: &Port, tls: Option<&ClientTls>, config: &ServerConfig) -> Listener {
         let tls = tls.filter(|_| port.tls).cloned();
-        let address = socket.local_address().ok();
+        let address = socket
+            .local_address()
+            .ok()
+            .map(|bound| match port.address.port().zip(bound.port()) {
+                Some((requested, bound)) => {
+                    crate::Address::Tcp(crate::sockets::as_requested(requested, bound))
+                }
+                None => bound,
+            });
         let both = address.filter(|address| tls.is_some() && config.allows_plain(address, port.serves));
         if let Some(address) = &both {
             tracing::warn!(%address, "this port accepts clients with and without TLS: those without TLS present no certificate");
@@ -293,6 +301,7 @@ impl Accepted {
                 // This fails only if the connection is gone.
                 let _ = stream.set_nodelay(true);
                 let address = stream.peer_addr().ok();
+                let address = address.map(|it| std::net::SocketAddr::new(it.ip().to_canonical(), it.port()));
                 (Box::new(stream), address)
             }
             Stream::Unix(stream) => (Box::new(stream), None),

@@ -186,21 +186,6 @@ mod tests {
     }
 
     #[test]
-    fn all_addresses_include_ipv6() {
-        let requested = (Ipv4Addr::UNSPECIFIED, 0).into();
-        let listener = listen(requested).expect("a free port");
-        let shown = as_requested(requested, listener.local_addr().expect("bound"));
-        assert_eq!(shown.ip(), Ipv4Addr::UNSPECIFIED);
-        StdTcpStream::connect((Ipv4Addr::LOCALHOST, shown.port())).expect("IPv4 is served");
-        let has_ipv6 = StdListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok();
-        assert_eq!(
-            StdTcpStream::connect((Ipv6Addr::LOCALHOST, shown.port())).is_ok(),
-            has_ipv6
-        );
-        bind_tcp(shown, &[Arc::new(listener)]).expect("the open socket is taken");
-    }
-
-    #[test]
     fn a_client_that_waits_at_an_open_socket_is_accepted() {
         let open = [Arc::new(StdListener::bind("127.0.0.1:0").expect("a free port"))];
         let address = open[0].local_addr().expect("bound");
