@@ -198,16 +198,31 @@ impl Archive {
         let Some((encoded, chosen)) = self.encoded.as_deref() else {
             return Ok(&self.prefix);
         };
-        let choose = async || match self.store.list_with_delimiter(Some(encoded)).await {
-            Ok(found) if found.common_prefixes.is_empty() => Ok(self.prefix.clone()),
-            Ok(_) => Ok(encoded.clone()),
-            // A policy that covers only the path as given. Earlier releases could not have written elsewhere.
-            Err(error) if is_denied(&error) => self
+        let has_timelines = async |prefix| {
+            let folders = self
                 .store
-                .list_with_delimiter(Some(&self.prefix))
-                .await
-                .map(|_| self.prefix.clone()),
-            Err(error) => Err(error),
+                .list_with_delimiter(Some(prefix))
+                .await?
+                .common_prefixes;
+            let is_timeline = |name: &str| name.len() == 16 && u64::from_str_radix(name, 16).is_ok();
+            Ok::<_, object_store::Error>(folders.iter().filter_map(Path::filename).any(is_timeline))
+        };
+        // A policy may cover only one spelling. The error of a listing has no type for this.
+        let is_forbidden = |error: &object_store::Error| error.to_string().contains("403 Forbidden");
+        let choose = async || {
+            let is_old = match has_timelines(encoded).await {
+                Err(error) if is_forbidden(&error) => false,
+                is_old => is_old?,
+            };
+            let is_new = !is_old
+                || match has_timelines(&self.prefix).await {
+                    Err(error) if is_forbidden(&error) => false,
+                    is_new => is_new?,
+                };
+            if is_old && is_new {
+                tracing::warn!(ignored = %encoded, "an earlier release has written backups under another spelling of this path");
+            }
+            Ok(if is_new { &self.prefix } else { encoded }.clone())
         };
         chosen.get_or_try_init(choose).await
     }

@@ -116,10 +116,38 @@ async fn objects_are_deleted_one_at_a_time_only_if_bulk_deletes_fail() {
 
 #[tokio::test]
 async fn a_path_is_kept_as_given_unless_an_earlier_release_has_encoded_it() {
-    let old = "<R><CommonPrefixes><Prefix>z%C3%BCrich/prod/1/</Prefix></CommonPrefixes></R>";
-    for (listing, expected) in [("<R></R>", "zürich/prod/a"), (old, "z%C3%BCrich/prod/a")] {
-        let (archive, _) =
-            archive_at("zürich//prod/", move |_| async move { Some(reply(200, listing)) }).await;
+    let old = (
+        200,
+        "<R><CommonPrefixes><Prefix>z/00000000000000a1/</Prefix></CommonPrefixes></R>",
+    );
+    let (other, denied) = (
+        (
+            200,
+            "<R><CommonPrefixes><Prefix>z/prod/</Prefix></CommonPrefixes></R>",
+        ),
+        (403, ""),
+    );
+    for (encoded, given, is_encoded) in [
+        (other, other, false),
+        (old, other, true),
+        (old, old, false),
+        (denied, other, false),
+        (old, denied, true),
+    ] {
+        let answer = move |request: Request<Incoming>| async move {
+            let (status, body) = if request.uri().query()?.contains("%25") {
+                encoded
+            } else {
+                given
+            };
+            Some(reply(status, body))
+        };
+        let (archive, _) = archive_at("zürich//prod/", answer).await;
+        let expected = if is_encoded {
+            "z%C3%BCrich/prod/a"
+        } else {
+            "zürich/prod/a"
+        };
         assert_eq!(archive.location("a").await.unwrap().as_ref(), expected);
     }
     let (failing, _) = archive_at("zürich", |_| async { Some(reply(400, "")) }).await;
