@@ -18,7 +18,7 @@ witness:
 # Name of the StatefulSet and the client Service. Default: the release name, plus "-quorate" unless it contains that.
 fullnameOverride: ""
 
-# A parent chart's global.imageRegistry, global.imagePullSecrets and global.defaultStorageClass apply too.
+# A parent chart's global.imageRegistry and global.imagePullSecrets apply too, and its storage class does not.
 image:
   repository: quorate
   # Set a version in production, so that an upgrade or a rollback changes the pods.
@@ -33,11 +33,9 @@ storage:
   # Default: the cluster's default StorageClass.
   className: ""
 
-# The user of all pods. It is left to the platform on OpenShift, and wherever these are null.
-podSecurityContext:
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
+# runAsUser, runAsGroup and fsGroup of all pods, by default 65532. With `fromPlatform: true` they are left out. That is the
+# default for a new release on OpenShift, unless one of them is set.
+podSecurityContext: {}
 
 # The Service for clients.
 service:

@@ -20,16 +20,6 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 {{- end -}}
 
-{{/* A global class applies only to a new StatefulSet, since that of an existing one cannot change. */}}
-{{- define "quorate.storageClass" -}}
-{{- $global := .Values.global | default dict -}}
-{{- $class := $global.defaultStorageClass | default $global.storageClass | default "" -}}
-{{- range lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quorate.name" .) | dig "spec" "volumeClaimTemplates" list -}}
-{{- $class = .spec.storageClassName | default "" -}}
-{{- end -}}
-{{ .Values.storage.className | default $class }}
-{{- end -}}
-
 {{- define "quorate.image" -}}
 {{ include "quorate.repository" . }}{{ with .Values.image.tag }}:{{ . }}{{ end }}
 {{- end -}}
@@ -105,13 +95,12 @@ automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
-  {{- if not (.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
-  {{- /* `helm upgrade --reuse-values` from an earlier chart has none of the newer values. */}}
-  {{- $ids := hasKey .Values "service" | ternary (.Values.podSecurityContext | default dict) (dict "runAsUser" 65532 "runAsGroup" 65532 "fsGroup" 65532) }}
+  {{- $given := .Values.podSecurityContext | default dict }}
+  {{- $hasUser := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quorate.name" .) | dig "spec" "template" "spec" "securityContext" "runAsUser" 0 }}
+  {{- $isNewOnOpenShift := and (.Capabilities.APIVersions.Has "security.openshift.io/v1") (not $given) (not $hasUser) }}
+  {{- if not (dig "fromPlatform" $isNewOnOpenShift $given) }}
   {{- range $key := list "runAsUser" "runAsGroup" "fsGroup" }}
-  {{- with get $ids $key }}
-  {{ $key }}: {{ int64 . }}
-  {{- end }}
+  {{ $key }}: {{ get $given $key | default 65532 | int64 }}
   {{- end }}
   {{- end }}
   fsGroupChangePolicy: OnRootMismatch

@@ -75,12 +75,12 @@
 {{- /* The API server would reject this only after the hook has removed members. */}}
 {{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- range dig "spec" "volumeClaimTemplates" list $set }}
-{{- $units := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
+{{- $units := dict "m" 0.001 "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
 {{- $bytes := list }}
 {{- range list .spec.resources.requests.storage $values.storage.size }}
 {{- $bytes = append $bytes (mulf (regexFind "^[0-9.]+" .) (get $units (regexFind "[A-Za-z]*$" .))) }}
 {{- end }}
-{{- if or (ne (first $bytes) (last $bytes)) (ne (.spec.storageClassName | default "") (include "quorate.storageClass" $)) }}
+{{- if or (ne (round (first $bytes) 0) (round (last $bytes) 0)) (ne (.spec.storageClassName | default "") ($values.storage.className | default "")) }}
 {{- fail (printf "storage cannot be changed after the installation: keep storage.size=%s and storage.className=%s, and edit the PersistentVolumeClaims to grow the volumes" .spec.resources.requests.storage (.spec.storageClassName | default "")) }}
 {{- end }}
 {{- end }}

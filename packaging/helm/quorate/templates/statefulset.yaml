@@ -228,7 +228,7 @@ spec:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
-        {{- with include "quorate.storageClass" . }}
+        {{- with .Values.storage.className }}
         storageClassName: {{ . }}
         {{- end }}
         resources:
