@@ -195,6 +195,10 @@ pub struct ServerOptions {
     pub witness_credentials: quorate_backup::witness::Credentials,
 }
 
+// Released versions had these, and the witness's store would take them away. The options never call it.
+impl std::panic::UnwindSafe for ServerOptions {}
+impl std::panic::RefUnwindSafe for ServerOptions {}
+
 impl Default for ServerOptions {
     fn default() -> ServerOptions {
         let replica = quorate_replica::Options::default();
