@@ -198,33 +198,36 @@ impl Archive {
         let Some((encoded, chosen)) = self.encoded.as_deref() else {
             return Ok(&self.prefix);
         };
-        let has_timelines = async |prefix| {
-            let folders = self
-                .store
-                .list_with_delimiter(Some(prefix))
-                .await?
-                .common_prefixes;
-            let is_timeline = |name: &str| name.len() == 16 && u64::from_str_radix(name, 16).is_ok();
-            Ok::<_, object_store::Error>(folders.iter().filter_map(Path::filename).any(is_timeline))
-        };
-        // A policy may cover only one spelling. The error of a listing has no type for this.
-        let is_forbidden = |error: &object_store::Error| error.to_string().contains("403 Forbidden");
         let choose = async || {
-            let is_old = match has_timelines(encoded).await {
-                Err(error) if is_forbidden(&error) => false,
-                is_old => is_old?,
-            };
-            let is_new = !is_old
-                || match has_timelines(&self.prefix).await {
-                    Err(error) if is_forbidden(&error) => false,
-                    is_new => is_new?,
-                };
+            let is_old = self.has_timelines(encoded).await?;
+            let is_new = !is_old || self.has_timelines(&self.prefix).await?;
             if is_old && is_new {
                 tracing::warn!(ignored = %encoded, "an earlier release has written backups under another spelling of this path");
             }
             Ok(if is_new { &self.prefix } else { encoded }.clone())
         };
         chosen.get_or_try_init(choose).await
+    }
+
+    /// A policy may cover only one spelling of the prefix, so one that is denied has none.
+    async fn has_timelines(&self, prefix: &Path) -> object_store::Result<bool> {
+        let is_timeline = |name: &str| name.len() == 16 && u64::from_str_radix(name, 16).is_ok();
+        match self.store.list_with_delimiter(Some(prefix)).await {
+            Ok(found) => Ok(found
+                .common_prefixes
+                .iter()
+                .filter_map(Path::filename)
+                .any(is_timeline)),
+            // Only the error of a read has a type for that.
+            Err(error) => match self
+                .store
+                .get(&prefix.parts().chain(["head".into()]).collect())
+                .await
+            {
+                Err(read) if is_denied(&read) => Ok(false),
+                _ => Err(error),
+            },
+        }
     }
 
     pub(super) async fn location(&self, path: &str) -> object_store::Result<Path> {

@@ -135,7 +135,7 @@ async fn a_path_is_kept_as_given_unless_an_earlier_release_has_encoded_it() {
         (old, denied, true),
     ] {
         let answer = move |request: Request<Incoming>| async move {
-            let (status, body) = if request.uri().query()?.contains("%25") {
+            let (status, body) = if request.uri().to_string().contains("%25") {
                 encoded
             } else {
                 given
