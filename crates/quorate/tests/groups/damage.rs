@@ -68,11 +68,11 @@ async fn a_group_whose_replicas_are_all_damaged_is_restored() {
     hosts.write(A, G1, 1).await;
     let replica = hosts.replica(A, G1).await;
     let snapshot = repeat(|| replica.snapshot(), |_| true).await.unwrap();
+    // Both at once, or the first would be rebuilt from the second.
+    for replica in [replica, hosts.replica(B, G1).await] {
+        replica.report_damage(Damage::new(DamageKind::Corrupt, "injected"));
+    }
     for host in [A, B] {
-        hosts
-            .replica(host, G1)
-            .await
-            .report_damage(Damage::new(DamageKind::Corrupt, "injected"));
         until(|| hosts.on(host).stats().repairing == 1).await;
     }
     within(
