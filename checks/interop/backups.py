@@ -1,6 +1,6 @@
 """A recovery drill on real processes, with TLS, users and an object store.
 
-Usage: python3 -m checks.interop.backups QUORATE WEED. Clients write while the leader is killed, one member falls behind and the other two are lost. The
+Usage: python3 -m checks.interop.backups QUORATE WEED [--encrypted]. Clients write while the leader is killed, one member falls behind and the other two are lost. The
 survivor is recovered and takes more writes, until it is lost too. Then points on both timelines are restored into new clusters, and
 compared with what the clients recorded. The exit code is 1 if anything differs.
 """
@@ -16,6 +16,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 import urllib.request
@@ -27,6 +28,8 @@ from checks.harness import Cluster, Member, Timeout
 from checks.interop.seaweed import ObjectStore
 
 URL = "s3://backups/quorate"
+# The option with the key file, if the archive is encrypted.
+KEY: list[str] = []
 Keys = list[dict[str, str]]
 # What a request to a member that is killed, or has no leader, may raise.
 UNAVAILABLE = (OSError, http.client.HTTPException, ValueError)
@@ -127,7 +130,7 @@ class Restored(Cluster):
 
     def __init__(self, quorate: str, point: list[str]) -> None:
         super().__init__("restored", [quorate, "serve"], tls=True)
-        self.restore = [quorate, "restore", f"--from={URL}", *point]
+        self.restore = [quorate, "restore", f"--from={URL}", *KEY, *point]
 
     def prepare(self, member: Member) -> None:
         flags = [flag for flag in member.identity() if not flag.startswith("--initial-advertise-peer-urls")]
@@ -138,7 +141,7 @@ class Restored(Cluster):
 
 def timelines(quorate: str) -> list[dict[str, Any]]:
     """Empty unless the status finds a backup without gaps."""
-    status = subprocess.run([quorate, "backup", "status", f"--from={URL}", "-o", "json"], capture_output=True)
+    status = subprocess.run([quorate, "backup", "status", f"--from={URL}", *KEY, "-o", "json"], capture_output=True)
     return list(json.loads(status.stdout)) if status.returncode == 0 else []
 
 
@@ -171,7 +174,7 @@ def recover(quorate: str, cluster: Cluster, member: int) -> None:
 def disaster(quorate: str) -> list[tuple[str, list[str], History, int]]:
     """Returns the points to restore: a name, the flags, and the history and revision to expect."""
     old, new = History("old"), History("new")
-    with Cluster("quorate", [quorate, "serve"], tls=True, flags=(f"--backup-to={URL}", "--bcrypt-cost=4")) as cluster:
+    with Cluster("quorate", [quorate, "serve"], tls=True, flags=(f"--backup-to={URL}", "--bcrypt-cost=4", *KEY)) as cluster:
         add_users(cluster)
         await_saved(quorate, 1, 1)
         leader = next((k for k in range(3) if Client(cluster, k, "root").leads()), 0)
@@ -221,15 +224,27 @@ def disaster(quorate: str) -> list[tuple[str, list[str], History, int]]:
     ]
 
 
+def decrypt_with_age(quorate: str, directory: str) -> None:
+    """The standard tool can decrypt a saved snapshot."""
+    with Cluster("single", [quorate, "serve"], size=1) as cluster:
+        save = [quorate, "snapshot", "save", "saved", *KEY, f"--endpoints={cluster.endpoints[0]}"]
+        for command in (save, ["age", "--decrypt", "--identity=key", "--output=clear", "saved"], [quorate, "snapshot", "verify", "clear"]):
+            subprocess.run(command, check=True, cwd=directory)
+
+
 def main() -> None:
-    if len(sys.argv) != 3:
+    if len(sys.argv) < 3 or sys.argv[3:] not in ([], ["--encrypted"]):
         sys.exit(__doc__)
     quorate = os.path.abspath(sys.argv[1])
     for name in [name for name in os.environ if name.startswith("AWS_")]:
         del os.environ[name]
     wrong = 0
-    with ObjectStore(sys.argv[2]) as store:
+    with ObjectStore(sys.argv[2]) as store, tempfile.TemporaryDirectory() as directory:
         os.environ.update(store.variables())
+        if sys.argv[3:]:
+            subprocess.run(["age-keygen", "--output", f"{directory}/key"], check=True, capture_output=True)
+            KEY.append(f"--backup-key-file={directory}/key")
+            decrypt_with_age(quorate, directory)
         points = disaster(quorate)
         for name, flags, history, revision in points:
             with Restored(quorate, flags) as cluster:

@@ -10,7 +10,7 @@ use crate::member::{Member, Position, Report};
 use crate::names::Snapshot;
 use crate::store::Object;
 use crate::timeline::{Scope, Timeline, read_timelines};
-use crate::{Error, Millis, Store, abandoned, prune};
+use crate::{Cipher, Error, Extent, Millis, Store, abandoned, prune};
 
 /// After an audit, the next one waits this long for each request that it made. This bounds their cost.
 const PAUSE_PER_REQUEST: Millis = 3_000;
@@ -81,6 +81,13 @@ impl Audit {
 
         let base = own.runs.last().map(|run| *run.last_snapshot());
         let mut base = base.filter(|it| it.timeline == own.id);
+        // The writer itself notices a truncated snapshot only if that is not encrypted.
+        if let Some(latest) = own.listing.truncated.last().filter(|_| own.key().is_some())
+            && base.is_none_or(|base| base.at < latest.at)
+        {
+            member.report(Report::Failed(Error::Damaged(latest.path())));
+            base = None;
+        }
         let after = base.map_or(u64::MAX, |base| base.at.index.max(self.read_until));
         let mut read_until = 0;
         for piece in own
@@ -91,7 +98,7 @@ impl Audit {
         {
             match piece.read(store).await {
                 Ok(_) => read_until = piece.to.index,
-                Err(error @ Error::Damaged(_)) => {
+                Err(error @ (Error::Damaged(_) | Error::NotAuthentic { .. })) => {
                     member.report(Report::Failed(error));
                     base = None;
                 }
@@ -150,6 +157,15 @@ impl<S: Store> Store for Metered<'_, S> {
 
     fn is_snapshot_size(&self, bytes: u64) -> bool {
         self.0.is_snapshot_size(bytes)
+    }
+
+    fn cipher(&self) -> Option<&dyn Cipher> {
+        self.0.cipher()
+    }
+
+    async fn authenticate_snapshot(&self, path: &str, bytes: u64, extent: Extent) -> Result<(), Error> {
+        self.count(0, BYTES_PER_REQUEST);
+        self.0.authenticate_snapshot(path, bytes, extent).await
     }
 
     async fn delete(&self, paths: Vec<String>) -> Result<(), Error> {

@@ -49,7 +49,8 @@ pub fn choose(all: &[Timeline], named: Option<u64>, target: Target) -> Result<&T
         return Err(Error::NoSnapshot(unusable.id));
     }
     if restorable.is_empty() {
-        return Err(Error::Empty);
+        let unusable = all.iter().rev().find_map(|it| it.listing.truncated.last());
+        return Err(unusable.map_or(Error::Empty, |snapshot| Error::Damaged(snapshot.path())));
     }
     if let Some(wanted) = named {
         let present = restorable.iter().map(|it| it.id).collect();

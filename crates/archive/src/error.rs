@@ -2,6 +2,8 @@
 
 use thiserror::Error;
 
+use crate::Rejection;
+
 /// See the module.
 #[derive(Debug, Error)]
 #[non_exhaustive]
@@ -123,12 +125,48 @@ pub enum Error {
     /// The timeline to delete has the only snapshot of a child.
     #[error("timeline {0:016x} has no snapshot of its own and may depend on this one")]
     NeededBy(u64),
+    /// An object of an encrypted archive is not the one that was written under its name.
+    #[error("{path} in the archive {reason}")]
+    NotAuthentic {
+        /// The object.
+        path: String,
+        /// What is wrong with it.
+        reason: Rejection,
+    },
+    /// This timeline or object is encrypted, and the store has no cipher.
+    #[error("{0} in the archive is encrypted: give its key with --backup-key-file")]
+    NoKey(String),
+    /// A timeline is encrypted with a key that the cipher lacks.
+    #[error(
+        "timeline {timeline:016x} is encrypted with the key {key}...: add that key to --backup-key-file or, \
+         if it is lost, move the timeline's directory out of the archive"
+    )]
+    WrongKey {
+        /// The timeline.
+        timeline: u64,
+        /// The beginning of its public key.
+        key: String,
+    },
+    /// The target needs a timeline without a key.
+    #[error(
+        "the target needs timeline {0:016x}, which is not encrypted and so cannot be authenticated: if you \
+         trust it, add --allow-unencrypted"
+    )]
+    Unencrypted(u64),
 }
 
 impl Error {
     /// Wraps an error of the store, the member or a local file.
     pub fn io(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
         Error::Io(error.into())
+    }
+
+    /// The object, if the error is that its content is not what was written.
+    pub fn damaged_object(&self) -> Option<&str> {
+        match self {
+            Error::Damaged(path) | Error::NotAuthentic { path, .. } => Some(path),
+            _ => None,
+        }
     }
 }
 

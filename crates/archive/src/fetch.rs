@@ -12,7 +12,7 @@ use crate::replay::Replay;
 use crate::run::Step;
 use crate::stamps::{Stamp, Stamps};
 use crate::timeline::{Span, Timeline};
-use crate::{Error, Millis, Store};
+use crate::{Error, Millis, Store, encryption};
 
 /// Pieces that are downloaded at the same time.
 const DOWNLOADS: usize = 8;
@@ -33,6 +33,9 @@ pub struct Plan {
     last_before: Option<Stamp>,
     /// The entries whose times are unreliable, in order.
     mistimed: Vec<RangeInclusive<u64>>,
+    /// A timeline without a key that the plan relies on.
+    unencrypted: Option<u64>,
+    has_unencrypted_snapshot: bool,
 }
 
 impl Plan {
@@ -85,15 +88,20 @@ impl Plan {
             .rfind(|it| prefers_replay && it.revision < revision);
         let snapshot = *older.or(usable.next_back()).ok_or(Error::TooEarly)?;
         let has_damaged_end = is_last && timeline.has_damaged_end();
+        let steps: Vec<Step> = run
+            .steps
+            .iter()
+            .filter(|it| it.last > snapshot.at.index)
+            .copied()
+            .collect();
+        let used = steps.iter().map(|it| it.piece.timeline);
+        let mut used = used.chain([snapshot.timeline, timeline.id]);
         let plan = Plan {
+            unencrypted: used.find(|id| timeline.unencrypted.contains(id)),
             target,
             snapshot,
-            steps: run
-                .steps
-                .iter()
-                .filter(|it| it.last > snapshot.at.index)
-                .copied()
-                .collect(),
+            steps,
+            has_unencrypted_snapshot: timeline.unencrypted.contains(&snapshot.timeline),
             checks: run.checks.clone(),
             span: spans[at],
             is_followed: !is_last || timeline.lacks_end(),
@@ -126,6 +134,11 @@ impl Plan {
         self.snapshot.path()
     }
 
+    /// Whether that snapshot belongs to a timeline without a key.
+    pub fn has_unencrypted_snapshot(&self) -> bool {
+        self.has_unencrypted_snapshot
+    }
+
     /// The revision of the snapshot to start from.
     pub fn first_revision(&self) -> i64 {
         self.snapshot.revision
@@ -156,12 +169,16 @@ impl Plan {
         store: &impl Store,
         mut keep: impl FnMut(Entry) -> Result<(), Error>,
     ) -> Result<Replay, Error> {
+        let accepts_unencrypted = store.cipher().is_none_or(|it| it.accepts_unencrypted());
+        if let Some(timeline) = self.unencrypted.filter(|_| !accepts_unencrypted) {
+            return Err(Error::Unencrypted(timeline));
+        }
         let (mut index, mut revision) = (self.snapshot.at.index, self.snapshot.revision);
         let is_reached = |revision| matches!(self.target, Target::Revision(wanted) if revision >= wanted);
         let mut is_chained = self.snapshot.state.is_some();
         // With borrowed steps or an async closure, the compiler cannot show that this future is `Send`.
-        let downloads =
-            stream::iter(self.steps.clone()).map(|step| async move { (step, step.piece.read(store).await) });
+        let downloads = stream::iter(self.steps.clone())
+            .map(|step| async move { (step, step.piece.read_if(store, accepts_unencrypted).await) });
         let mut downloads = downloads.buffered(DOWNLOADS);
         let mut cut = match (self.target, self.last_before) {
             (Target::Time(time), Some(last_before)) => Some(Cut::new(time, last_before)),
@@ -171,7 +188,9 @@ impl Plan {
             && let Some((step, entries)) = downloads.next().await
         {
             let mut entries = entries.map_err(|error| match error {
-                Error::Damaged(_) | Error::Missing(_) => interrupted(error, revision),
+                Error::Damaged(_) | Error::NotAuthentic { .. } | Error::Missing(_) => {
+                    interrupted(error, revision)
+                }
                 other => other,
             })?;
             is_chained &= step.piece.to.hash.is_some();
@@ -202,6 +221,10 @@ impl Plan {
             .checks
             .iter()
             .rfind(|it| self.snapshot.at.index < it.at.index && it.at.index <= index);
+        if let Some(check) = check.filter(|_| store.cipher().is_some()) {
+            // Only the name matters, but the content shows who has written it.
+            encryption::read(store, check.timeline, &check.path(), accepts_unencrypted).await?;
+        }
         Ok(Replay::new(
             self.target,
             self.snapshot,

@@ -9,7 +9,7 @@
 //!
 //! | what | where |
 //! | --- | --- |
-//! | the format (see `docs/internals/archive.md`) | `names`, `piece`, `manifest`, `hash` |
+//! | the format (see `docs/internals/archive.md`) | `names`, `piece`, `manifest`, `hash`, `encryption` |
 //! | what an archive can restore | `listing`, `run`, `timeline`, `gaps` |
 //! | point-in-time recovery | `choose`, `stamps`, `fetch`, `replay` |
 //! | writing | `writer`, `takeover`, `journal`, `clock`, `prune` |
@@ -19,6 +19,7 @@ mod abandoned;
 mod audit;
 mod choose;
 mod clock;
+mod encryption;
 mod error;
 mod fetch;
 mod gaps;
@@ -42,6 +43,7 @@ pub use abandoned::timelines_of_cluster;
 pub use audit::check_destination;
 pub use choose::{Target, choose};
 pub use clock::Reading;
+pub use encryption::{Cipher, ENCRYPTED_PREFIX, Extent, Rejection};
 pub use error::Error;
 pub use fetch::Plan;
 pub use gaps::Gap;

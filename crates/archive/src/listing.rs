@@ -1,9 +1,9 @@
 //! The objects in the folder of one timeline.
 
-use crate::manifest::{HEAD, Head};
+use crate::manifest::{Head, Manifest};
 use crate::names::{self, CHECKS, Check, PIECES, Piece, SNAPSHOTS, Snapshot};
 use crate::store::Object;
-use crate::{Error, Store};
+use crate::{Error, Extent, Store};
 
 /// Each list is in the order of the log. Objects with foreign names are left out.
 #[derive(Clone, Debug, Default)]
@@ -14,7 +14,7 @@ pub(crate) struct Listing {
     pub pieces: Vec<Piece>,
     /// When the newest of these objects was written, by the store's clock.
     pub modified: i64,
-    /// Snapshots that cannot be whole. They are not in `snapshots`.
+    /// Snapshots that cannot be whole, or are not authentic. They are not in `snapshots`.
     pub truncated: Vec<Snapshot>,
     pub has_damaged_head: bool,
 }
@@ -22,18 +22,30 @@ pub(crate) struct Listing {
 impl Listing {
     /// A writer may be appending. Objects that refer to pieces are read before the pieces, so that the
     /// listing has every piece that they need.
-    pub(crate) async fn read(store: &impl Store, timeline: u64) -> Result<Listing, Error> {
-        let head = store.get(&names::path(timeline, HEAD)).await?;
-        let head = head.map(|content| Head::parse(&content));
+    pub(crate) async fn read(
+        store: &impl Store,
+        timeline: u64,
+        manifest: Option<&Manifest>,
+    ) -> Result<Listing, Error> {
+        let head = Head::find(store, timeline).await?;
         let snapshots = store.list(&names::path(timeline, SNAPSHOTS)).await?;
         let checks = store.list(&names::path(timeline, CHECKS)).await?;
         let pieces = store.list(&names::path(timeline, PIECES)).await?;
         let all = snapshots.iter().chain(&checks).chain(&pieces);
         let modified = all.map(|object| object.modified).max().unwrap_or(0);
         let snapshots = parse(timeline, &snapshots, Snapshot::parse, |it| (it.at, it.time));
-        let (snapshots, truncated) = snapshots
-            .into_iter()
-            .partition(|it| store.is_snapshot_size(it.bytes));
+        let is_encrypted = match manifest {
+            Some(manifest) => !manifest.key.is_empty(),
+            // The manifest is lost, unless this is format 1.
+            None => store.cipher().is_some() && snapshots.iter().any(|it| it.state.is_some()),
+        };
+        let (snapshots, truncated) = if is_encrypted {
+            split_encrypted(store, snapshots).await?
+        } else {
+            snapshots
+                .into_iter()
+                .partition(|it| store.is_snapshot_size(it.bytes))
+        };
         Ok(Listing {
             head: head.flatten(),
             has_damaged_head: head == Some(None),
@@ -57,6 +69,29 @@ impl Listing {
         let snapshots = self.snapshots.iter().map(|snapshot| snapshot.bytes);
         snapshots.chain(self.pieces.iter().map(|piece| piece.bytes)).sum()
     }
+}
+
+/// Separates the usable snapshots from the others. Judging one takes a request, so this stops at the latest that is
+/// usable. A restore and the retention authenticate an earlier one when they need it.
+async fn split_encrypted(
+    store: &impl Store,
+    mut all: Vec<Snapshot>,
+) -> Result<(Vec<Snapshot>, Vec<Snapshot>), Error> {
+    let mut unusable = Vec::new();
+    while let Some(last) = all.last() {
+        match store
+            .authenticate_snapshot(&last.path(), last.bytes, Extent::Header)
+            .await
+        {
+            Ok(()) => break,
+            Err(Error::NotAuthentic { .. }) => unusable.insert(0, *last),
+            // It was deleted after the listing.
+            Err(Error::Missing(_)) => {}
+            Err(error) => return Err(error),
+        }
+        all.pop();
+    }
+    Ok((all, unusable))
 }
 
 fn parse<T, K: Ord>(

@@ -7,9 +7,11 @@ use prost::Message;
 use crate::hash::{Hash, Hasher};
 use crate::names::{self, Point};
 use crate::piece::{seal, unseal};
-use crate::{Error, Millis, Store};
+use crate::{Error, Millis, Rejection, Store, encryption};
 
 const FORMAT: u32 = 2;
+/// An encrypted timeline. Earlier releases recognize its manifest as one of a later format.
+const ENCRYPTED_FORMAT: u32 = 3;
 pub(crate) const MANIFEST: &str = "timeline";
 pub(crate) const HEAD: &str = "complete-until";
 
@@ -28,12 +30,14 @@ pub enum Cause {
     Gap = 3,
     /// The parent has format 1.
     Upgraded = 4,
+    /// The parent is encrypted with another key, or not at all.
+    Rekeyed = 5,
 }
 
 impl Cause {
     /// Whether the two timelines are known to belong to different histories.
     pub fn is_fork(self) -> bool {
-        !matches!(self, Cause::Gap | Cause::Upgraded)
+        !matches!(self, Cause::Gap | Cause::Upgraded | Cause::Rekeyed)
     }
 }
 
@@ -126,6 +130,12 @@ pub(crate) struct Manifest {
     /// See [`Member::bootstrap_cluster`](crate::Member::bootstrap_cluster). Zero up to version 0.1.2.
     #[prost(fixed64, tag = "11")]
     pub bootstrap_cluster: u64,
+    /// The ID of the key that encrypts the timeline, or empty.
+    #[prost(string, tag = "12")]
+    pub key: String,
+    /// In format 3, the real manifest. The outer one has only this, the format and the ID.
+    #[prost(bytes = "bytes", tag = "13")]
+    encrypted: Bytes,
 }
 
 /// A history left a branch at this time.
@@ -176,14 +186,33 @@ impl Manifest {
             return Ok(None);
         };
         match unseal::<Manifest>(&content) {
-            Some(Manifest { format, .. }) if format > FORMAT => Err(Error::Format { timeline, format }),
-            Some(manifest) if manifest.id == timeline => Ok(Some(manifest)),
+            Some(Manifest { format, .. }) if format > ENCRYPTED_FORMAT => {
+                Err(Error::Format { timeline, format })
+            }
+            Some(outer) if outer.format == ENCRYPTED_FORMAT => {
+                let cipher = store
+                    .cipher()
+                    .ok_or_else(|| Error::NoKey(names::folder(timeline)))?;
+                match cipher.decrypt(&path, &outer.encrypted) {
+                    Ok(inner) => unseal(&inner).map(Some).ok_or(Error::Damaged(path)),
+                    Err(Rejection::Key(key)) => Err(Error::WrongKey { timeline, key }),
+                    Err(_) => Err(Error::Damaged(path)),
+                }
+            }
+            // Clear text must not pass for the manifest of an encrypted timeline.
+            Some(manifest) if manifest.id == timeline && manifest.key.is_empty() => Ok(Some(manifest)),
             _ => Err(Error::Damaged(path)),
         }
     }
 
     pub(crate) async fn write(&self, store: &impl Store) -> Result<(), Error> {
-        store.put(&names::path(self.id, MANIFEST), seal(self)).await
+        let path = names::path(self.id, MANIFEST);
+        let outer = store.cipher().map(|cipher| Manifest {
+            format: ENCRYPTED_FORMAT,
+            encrypted: cipher.encrypt(&path, &seal(self)),
+            ..Manifest::new(self.id)
+        });
+        store.put(&path, seal(outer.as_ref().unwrap_or(self))).await
     }
 }
 
@@ -199,8 +228,15 @@ pub(crate) struct Head {
 impl Head {
     /// `None` if there is no head, or it is damaged. The writer replaces it then.
     pub(crate) async fn read(store: &impl Store, timeline: u64) -> Result<Option<Head>, Error> {
-        let content = store.get(&names::path(timeline, HEAD)).await?;
-        Ok(content.and_then(|content| Head::parse(&content)))
+        Ok(Head::find(store, timeline).await?.flatten())
+    }
+
+    /// `None` if there is no head, and `Some(None)` if it is damaged.
+    pub(crate) async fn find(store: &impl Store, timeline: u64) -> Result<Option<Option<Head>>, Error> {
+        match encryption::read(store, timeline, &names::path(timeline, HEAD), true).await {
+            Err(Error::NotAuthentic { .. }) => Ok(Some(None)),
+            content => Ok(content?.map(|content| Head::parse(&content))),
+        }
     }
 
     /// `None` if the content is damaged.
@@ -229,6 +265,6 @@ impl Head {
 
     pub(crate) async fn write(&self, store: &impl Store, timeline: u64) -> Result<(), Error> {
         let text = self.text(self.last.hash.expect("only format 2 is written"));
-        store.put(&names::path(timeline, HEAD), text.into()).await
+        encryption::write(store, &names::path(timeline, HEAD), text.into()).await
     }
 }

@@ -6,7 +6,7 @@ use quorate_base::LogId;
 
 use crate::hash::{Hash, Hasher};
 use crate::names::{Piece, Point};
-use crate::{Error, Millis, Store};
+use crate::{Error, Millis, Store, encryption};
 
 /// What an entry counts towards the size of a piece, besides its command.
 const ENTRY_OVERHEAD: usize = 64;
@@ -143,8 +143,17 @@ impl Piece {
 
     /// Downloads the entries, and checks them against the checksum and the piece's name.
     pub(crate) async fn read(&self, store: &impl Store) -> Result<Vec<Entry>, Error> {
+        self.read_if(store, true).await
+    }
+
+    /// See [`encryption::read`] for `accepts_unencrypted`.
+    pub(crate) async fn read_if(
+        &self,
+        store: &impl Store,
+        accepts_unencrypted: bool,
+    ) -> Result<Vec<Entry>, Error> {
         let path = self.path();
-        let Some(content) = store.get(&path).await? else {
+        let Some(content) = encryption::read(store, self.timeline, &path, accepts_unencrypted).await? else {
             return Err(Error::Missing(path));
         };
         let entries = unseal::<Entries>(&content).map(|content| content.entries);

@@ -8,7 +8,7 @@ use crate::manifest::{HEAD, MANIFEST};
 use crate::member::Position;
 use crate::names::{self, Check, Piece, Snapshot};
 use crate::timeline::Timeline;
-use crate::{Error, Millis, Store};
+use crate::{Error, Extent, Millis, Store};
 
 /// A timeline whose head is younger than this counts as being written.
 const ACTIVE: Millis = 60_000;
@@ -30,15 +30,6 @@ pub(crate) async fn expire(
     };
     let oldest = snapshots[oldest];
     let (listing, first) = (&own.listing, oldest.at.index);
-    store.delete(listing.snapshots_before(first)).await?;
-    let checks = listing.checks.iter().filter(|it| it.at.index <= first);
-    let pieces = listing.pieces.iter();
-    // The last command stays, however old: a successor needs it to prove that it may continue the timeline.
-    let pieces = pieces.filter(|it| it.to.index <= first.min(position.retain_after));
-    store
-        .delete(checks.map(Check::path).chain(pieces.map(Piece::path)).collect())
-        .await?;
-
     let predecessor = |child: &&Timeline| {
         let parent = child.parent().filter(|parent| parent.is_prefix)?;
         all.iter().find(|it| it.id == parent.timeline)
@@ -49,17 +40,31 @@ pub(crate) async fn expire(
     let is_expired = |old: &&&Timeline| {
         old.listing.modified <= cutoff && old.active_until() <= oldest.time && dependent(all, old).is_none()
     };
-    let mut has_deleted = false;
     // The oldest goes first, since only its child leads to it.
-    for old in ancestors.iter().rev().take_while(is_expired) {
+    let expired: Vec<&&Timeline> = ancestors.iter().rev().take_while(is_expired).collect();
+    let snapshots = listing.snapshots_before(first);
+    let checks = listing.checks.iter().filter(|it| it.at.index <= first);
+    let pieces = listing.pieces.iter();
+    // The last command stays, however old: a successor needs it to prove that it may continue the timeline.
+    let pieces = pieces.filter(|it| it.to.index <= first.min(position.retain_after));
+    let rest: Vec<String> = checks.map(Check::path).chain(pieces.map(Piece::path)).collect();
+
+    // Anyone who can write to the store can name an object like a snapshot. It must not displace real ones.
+    if own.key().is_some() && !(snapshots.is_empty() && rest.is_empty() && expired.is_empty()) {
+        store
+            .authenticate_snapshot(&oldest.path(), oldest.bytes, Extent::Whole)
+            .await?;
+    }
+    store.delete(snapshots).await?;
+    store.delete(rest).await?;
+    for old in &expired {
         delete_objects(store, old).await?;
         tracing::info!(
             timeline = names::folder(old.id),
             "deleted an expired backup timeline"
         );
-        has_deleted = true;
     }
-    Ok(has_deleted)
+    Ok(!expired.is_empty())
 }
 
 /// Given the dates of the snapshots in log order, returns the start of the retention period and the position

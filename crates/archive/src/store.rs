@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::Error;
+use crate::{Cipher, Error, Extent};
 
 /// An object in a listing.
 #[derive(Clone, Debug)]
@@ -30,9 +30,25 @@ pub trait Store {
     /// Creates or replaces an object, durably.
     fn put(&self, path: &str, content: Bytes) -> impl Future<Output = Result<(), Error>>;
 
-    /// Whether a snapshot can have this size. It lets a listing reveal a truncated one.
+    /// Whether an unencrypted snapshot can have this size. It lets a listing reveal a truncated one.
     fn is_snapshot_size(&self, bytes: u64) -> bool {
         bytes > 0
+    }
+
+    /// The keys, if the archive is to be encrypted. [`get`](Store::get) and [`put`](Store::put) do not use them, but
+    /// [`Member::upload`](crate::Member::upload) must.
+    fn cipher(&self) -> Option<&dyn Cipher> {
+        None
+    }
+
+    /// Authenticates an encrypted snapshot, whose listing gives `bytes`. A store with a cipher must implement this.
+    fn authenticate_snapshot(
+        &self,
+        path: &str,
+        _bytes: u64,
+        _extent: Extent,
+    ) -> impl Future<Output = Result<(), Error>> {
+        std::future::ready(Err(Error::NoKey(path.to_owned())))
     }
 
     /// Deletes objects, in any order. Missing ones are ignored.

@@ -13,7 +13,7 @@ use crate::member::{Applied, LogRead, Member, Position, Report};
 use crate::names::{Piece, Point};
 use crate::piece::Entry;
 use crate::timeline::{Scope, Timeline, read_timelines};
-use crate::{Error, Store, abandoned};
+use crate::{Error, Store, abandoned, encryption};
 
 /// Where a writer appends.
 pub(crate) struct Takeover {
@@ -68,8 +68,15 @@ pub(crate) async fn take_over(store: &impl Store, member: &impl Member) -> Resul
         // If a later part of the branch has diverged, appending to an earlier part would give it two ends.
         let mut earlier = compared.iter();
         let is_taken = earlier.any(|(it, result)| result.has_diverged && it.branch() == timeline.branch());
+        // The same holds if a later part has another key.
+        let mut branch = compared
+            .iter()
+            .map(|(it, _)| it)
+            .filter(|it| it.branch() == timeline.branch());
+        let has_own_key = has_key_of(&timeline, store) && branch.all(|it| has_key_of(it, store));
         if is_of_cluster(&timeline, member)
             && !is_taken
+            && has_own_key
             && let Some(position) = continuation(&timeline, &comparison, known)
             && has_entries_after(member, position.tip.index, &own).await?
         {
@@ -161,6 +168,10 @@ fn is_of_cluster(timeline: &Timeline, member: &impl Member) -> bool {
     manifest.is_some_and(|manifest| manifest.cluster == member.cluster())
 }
 
+fn has_key_of(timeline: &Timeline, store: &impl Store) -> bool {
+    timeline.key().unwrap_or_default() == encryption::key(store)
+}
+
 /// The end of the timeline, if that is proven to be in this cluster's history.
 fn continuation(timeline: &Timeline, comparison: &Comparison, known: Option<Position>) -> Option<Position> {
     let tip = timeline.tip()?;
@@ -206,7 +217,7 @@ async fn compare(
         let archived = match piece.read(store).await {
             Ok(archived) => archived,
             // Retrying would not help. Without the proof, a new timeline begins.
-            Err(Error::Damaged(_)) => {
+            Err(Error::Damaged(_) | Error::NotAuthentic { .. }) => {
                 return Ok(Comparison {
                     has_diverged,
                     shared: None,
@@ -270,11 +281,13 @@ async fn new_manifest(
     (manifest.history, manifest.branch) = (own.history, own.history);
     (manifest.cluster, manifest.began) = (member.cluster(), member.clock().time);
     manifest.bootstrap_cluster = member.bootstrap_cluster();
+    manifest.key = encryption::key(store).to_owned();
     let mut first_command = None;
     if let Some((timeline, comparison)) = parent {
         let cause = match &timeline.manifest {
             Some(_) if !is_of_cluster(timeline, member) => Cause::Recovered,
             _ if comparison.has_diverged => Cause::Diverged,
+            Some(_) if !has_key_of(timeline, store) && comparison.shared.is_some() => Cause::Rekeyed,
             Some(_) => Cause::Gap,
             None => Cause::Upgraded,
         };

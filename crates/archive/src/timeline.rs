@@ -37,6 +37,8 @@ pub struct Timeline {
     /// If this timeline continues others after a gap, their piece with the latest time and their last piece.
     pub(crate) before: Vec<Piece>,
     pub(crate) gaps: Vec<Gap>,
+    /// Those among this timeline and its ancestors that are known to have no key.
+    pub(crate) unencrypted: Vec<u64>,
     damaged: Vec<String>,
     /// The last piece is damaged, and was left out of the runs.
     has_damaged_end: bool,
@@ -110,6 +112,8 @@ async fn read_manifests(
             Err(Error::Damaged(path)) => (None, vec![path]),
             // A writer could not continue such a timeline, and must not be stopped by another cluster's.
             Err(Error::Format { .. } | Error::Denied(_)) if matches!(scope, Scope::History(_)) => continue,
+            // A timeline with a snapshot of its own can be restored without its ancestors' keys.
+            Err(Error::WrongKey { .. }) if matches!(scope, Scope::Lineage(named) if named != id) => continue,
             Err(error) => return Err(error),
         };
         match scope {
@@ -138,6 +142,8 @@ async fn read_once(store: &impl Store, scope: Scope) -> Result<Vec<Timeline>, Er
         let id = ancestors.take(pending.len()).last().unwrap_or(first);
         let (manifest, damaged) = pending.remove(&id).expect("it is pending");
         let parent = manifest.as_ref().and_then(|manifest| manifest.parent.as_ref());
+        let ancestor = parent.and_then(|parent| all.iter().find(|it| it.id == parent.timeline));
+        let unencrypted = ancestor.map(|it| it.unencrypted.clone()).unwrap_or_default();
         let parent = parent.filter(|parent| parent.cause() == Cause::Gap);
         let parent = parent.and_then(|parent| all.iter().find(|it| it.id == parent.timeline));
         let earlier = || {
@@ -155,8 +161,9 @@ async fn read_once(store: &impl Store, scope: Scope) -> Result<Vec<Timeline>, Er
         before.dedup();
         let mut timeline = Timeline {
             id,
+            listing: Listing::read(store, id, manifest.as_ref()).await?,
             manifest,
-            listing: Listing::read(store, id).await?,
+            unencrypted,
             runs: Vec::new(),
             chain: Vec::new(),
             before,
@@ -164,6 +171,9 @@ async fn read_once(store: &impl Store, scope: Scope) -> Result<Vec<Timeline>, Er
             damaged,
             has_damaged_end: false,
         };
+        if timeline.key().is_none() && (timeline.manifest.is_some() || !timeline.has_hashes()) {
+            timeline.unencrypted.push(id);
+        }
         timeline.note_damage();
         timeline.find_runs(store, &all).await?;
         if timeline.manifest.is_some() || timeline.listing.modified != 0 {
@@ -189,6 +199,11 @@ impl Timeline {
     /// The timeline from which it descends.
     pub fn parent(&self) -> Option<&Parent> {
         self.manifest.as_ref()?.parent.as_ref()
+    }
+
+    /// The beginning of the public key with which it is encrypted.
+    pub fn key(&self) -> Option<&str> {
+        Some(self.manifest.as_ref()?.key.as_str()).filter(|key| !key.is_empty())
     }
 
     /// Whether it has a hash chain and state hashes. Format 1 has neither.
@@ -355,7 +370,7 @@ impl Timeline {
                     let last = entries.last().map_or(0, |entry| entry.revision);
                     run.last_revision = run.last_revision.max(last);
                 }
-                Err(Error::Damaged(path)) => {
+                Err(Error::Damaged(path) | Error::NotAuthentic { path, .. }) => {
                     self.damaged.push(path);
                     return Ok(Some(step.piece));
                 }

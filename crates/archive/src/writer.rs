@@ -16,7 +16,7 @@ use crate::member::{Applied, LogRead, Member, Position, Report};
 use crate::names::{self, Check, Piece, SNAPSHOTS, Snapshot};
 use crate::piece::Entry;
 use crate::takeover::{Takeover, take_over};
-use crate::{Error, Millis, Store};
+use crate::{Error, Millis, Store, encryption};
 
 /// Pieces that are uploaded at the same time.
 const UPLOADS: usize = 4;
@@ -454,7 +454,7 @@ async fn append(
         }
         let uploads = pieces
             .iter()
-            .map(|(path, content)| store.put(path, content.clone()));
+            .map(|(path, content)| encryption::write(store, path, content.clone()));
         join_all(uploads).await.into_iter().collect::<Result<(), _>>()?;
         let bytes: u64 = pieces.iter().map(|(_, content)| content.len() as u64).sum();
         (session.position, session.revision, session.time) = (position, revision, time);
@@ -500,10 +500,9 @@ async fn write_head(store: &impl Store, session: &mut Session, time: Millis) -> 
     }
     if let Some(path) = session.snapshot.map(|snapshot| snapshot.path()) {
         let snapshots = store.list(&names::path(timeline, SNAPSHOTS)).await?;
-        if !snapshots
-            .iter()
-            .any(|it| it.path == path && store.is_snapshot_size(it.bytes))
-        {
+        // The size of an encrypted snapshot says nothing without its header, which an audit reads.
+        let is_whole = |bytes| store.cipher().is_some() || store.is_snapshot_size(bytes);
+        if !snapshots.iter().any(|it| it.path == path && is_whole(it.bytes)) {
             return Err(Error::Missing(path));
         }
     }
@@ -546,7 +545,7 @@ async fn save_hash<M: Member>(
         at: position.tip,
         state,
     };
-    store.put(&check.path(), Bytes::new()).await?;
+    encryption::write(store, &check.path(), Bytes::new()).await?;
     Ok(Done::Hash { check, took })
 }
 

@@ -2,9 +2,11 @@
 //! decisions; this module gives it I/O.
 //!
 //! `objects` is the store, `s3` and `http` configure an object store, and `transfer` moves snapshots.
+//! `encrypted` applies the keys.
 //! `keeper` runs the writer on the leader, `member` connects it to the node and `peers` to the other members'
 //! logs. `state` is what it shares with the rest of the server. `restore` and `status` read an archive.
 
+mod encrypted;
 mod http;
 mod keeper;
 mod member;

@@ -4,12 +4,14 @@
 use std::collections::{BTreeMap, HashSet};
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
 use quorate::{Disk, LogId, NodeId, StartError};
+use quorate_archive::ENCRYPTED_PREFIX;
 use quorate_kv::keyspace::raise_horizon;
 use quorate_kv::{Alarm, AlarmKind, Contents, Event, EventKind, Kv, Options};
 use quorate_proto::authpb;
@@ -149,6 +151,12 @@ impl Snapshot {
         };
         let mut file = File::open(path).map_err(failed)?;
         let len = file.metadata().map_err(failed)?.len();
+        let mut start = [0; ENCRYPTED_PREFIX.len()];
+        if file.read_exact_at(&mut start, 0).is_ok() && start == ENCRYPTED_PREFIX {
+            return Err(failed(invalid(
+                "the snapshot is encrypted: give its key with --backup-key-file",
+            )));
+        }
         if !skip_checksum {
             // This comes first, so that another file is not called a snapshot without a checksum.
             Reader::open(&mut file).map_err(failed)?;

@@ -3,6 +3,7 @@
 //! | Modules | Job |
 //! | --- | --- |
 //! | [`archive`] | Continuous backups and point-in-time recovery |
+//! | [`encryption`] | Encrypts and authenticates archives and snapshots |
 //! | `export`, `import` | Write a member's state as a snapshot; create a data directory from one |
 //! | `bbolt`, `buckets`, `log` | etcd's database and write-ahead log |
 //! | `replay` | Applies the requests that follow a snapshot |
@@ -20,6 +21,7 @@ pub mod archive;
 mod bbolt;
 mod buckets;
 mod consul_check;
+pub mod encryption;
 mod export;
 mod hash;
 mod import;

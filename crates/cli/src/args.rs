@@ -296,7 +296,7 @@ unchanged. Leases are not copied.")]
         #[command(subcommand)]
         command: crate::bench::args::BenchCommand,
     },
-    /// Inspect a data directory
+    /// Inspect a data directory, or run a step of the Helm chart
     Debug {
         /// What to look at.
         #[command(subcommand)]

@@ -1,23 +1,24 @@
 //! `quorate backup` shows what an archive of `serve --backup-to` holds, and `quorate restore` makes a new
 //! cluster with the state of any moment in it.
 
+mod keys;
 mod opened;
 mod status;
 
-use std::path::{Path, PathBuf};
-
 use chrono::SecondsFormat;
 use clap::{Args, Subcommand};
-use quorate_server::backup::archive::{Archive, Moment, Proof, Recovery};
+use quorate_server::backup::archive::{Moment, Proof, Recovery};
 use quorate_server::backup::{Bump, Restored};
 
 use crate::args::{Output, values};
 use crate::client::Failure;
-use crate::data_dir::{DataDirError, check_restore};
 use crate::scratch::Scratch;
 use crate::snapshot::args::{BumpArgs, FounderArgs};
+use crate::snapshot::condition::Condition;
 use crate::snapshot::{config_of, print_restored, show_progress};
 use crate::{block_on, output};
+use keys::KeyArgs;
+pub use keys::TrustArgs;
 pub use opened::Opened;
 
 /// `quorate backup …`
@@ -56,6 +57,8 @@ pub struct PruneArgs {
     /// Confirm the deletion; otherwise the timeline is only shown
     #[arg(long)]
     pub yes: bool,
+    #[command(flatten)]
+    keys: KeyArgs,
 }
 
 /// `quorate backup status`
@@ -67,6 +70,8 @@ pub struct StatusArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     pub output: Output,
+    #[command(flatten)]
+    keys: KeyArgs,
 }
 
 /// A state in an archive.
@@ -82,6 +87,8 @@ pub struct MomentArgs {
     /// Timeline to restore from [default: the only one that contains --at]
     #[arg(long, value_name = "ID", value_parser = timeline)]
     pub backup: Option<u64>,
+    #[command(flatten)]
+    trust: TrustArgs,
 }
 
 /// `quorate restore`
@@ -114,10 +121,8 @@ pub struct RestoreArgs {
     /// Restore even if the state differs from the recorded hashes
     #[arg(long)]
     pub skip_hash_check: bool,
-    /// Succeed without restoring unless this file exists and the data directory has no member's data. For
-    /// init containers, which run at every start
-    #[arg(long, value_name = "FILE")]
-    pub only_if: Option<PathBuf>,
+    #[command(flatten)]
+    condition: Condition,
 }
 
 /// Parses the ID of a timeline.
@@ -194,10 +199,7 @@ fn describe_proof(proof: &Proof) -> String {
 
 /// `quorate restore`
 pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
-    if let Some(request) = &args.only_if
-        && let Some(reason) = reason_to_skip(request, &args.member.data_dir())?
-    {
-        output::print(format!("Not restoring: {}.\n", output::readable(reason.as_bytes())).as_bytes());
+    if !args.condition.holds(&args.member.data_dir())? {
         return Ok(());
     }
     crate::data_dir::pending::mark(&args.member.data_dir())?;
@@ -214,16 +216,6 @@ pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     print_restored(&args.member, made)
 }
 
-/// Why `--only-if` prevents the restore, if it does.
-fn reason_to_skip(request: &Path, dir: &Path) -> Result<Option<String>, Failure> {
-    let (file, exists) = (request.display(), request.try_exists());
-    if !exists.map_err(|error| Failure::refused(format!("cannot read {file}: {error}")))? {
-        return Ok(Some(format!("{file} does not exist")));
-    }
-    let has_data = matches!(check_restore(dir), Err(DataDirError::Occupied(_)));
-    Ok(has_data.then(|| format!("{} already has a member's data", dir.display())))
-}
-
 /// Makes the data directory.
 async fn restored(
     args: MomentArgs,
@@ -233,7 +225,7 @@ async fn restored(
     compares_hashes: bool,
 ) -> Result<(Restored, Proof), Failure> {
     let config = config_of(member)?;
-    let archive = Archive::open(&args.from).map_err(refused)?;
+    let archive = args.trust.open(&args.from)?;
     let (moment, copy) = (args.at.unwrap_or(Moment::Latest), scratch.0.join("snapshot.db"));
     let recovery = Recovery::fetch(&archive, args.backup, moment, compares_hashes, &copy).await;
     let mut recovery = recovery.map_err(refused)?;

@@ -102,7 +102,10 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
         .map(|endpoint| without_scheme(endpoint))
         .collect();
     crate::block_on(async {
-        let listener = TcpListener::bind(&listen_addr).await;
+        let listener = match listen_addr.parse() {
+            Ok(address) => quorate_server::listen_for_clients(address).and_then(TcpListener::from_std),
+            Err(_) => TcpListener::bind(&listen_addr).await,
+        };
         let listener =
             listener.map_err(|error| Failure::refused(format!("cannot listen on {listen_addr}: {error}")))?;
         tracing::info!(

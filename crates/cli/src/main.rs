@@ -7,6 +7,7 @@ mod args;
 mod backup;
 mod bench;
 mod cert;
+mod chart;
 mod client;
 mod data_dir;
 mod debug_log;
@@ -163,6 +164,9 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Debug {
             command: DebugCommand::Log { dir },
         } => debug_log::run(&dir),
+        Command::Debug {
+            command: DebugCommand::Chart { command },
+        } => block_on(chart::run(command)),
         Command::Options => {
             output::print(args::help::global_options().as_bytes());
             Ok(())

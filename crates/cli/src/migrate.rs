@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use quorate_backup::migrate::{Migration, Peer, SourceCluster, Target, check_source};
 use quorate_client::proxy::ClientForwarder;
-use quorate_server::{Address, ServerConfig, raise_descriptor_limit};
+use quorate_server::{Address, ServerConfig, listen_for_clients, raise_descriptor_limit};
 
 use crate::args::ServerArgs;
 use crate::client::{Cluster, Failure};
@@ -45,6 +45,10 @@ pub fn run(args: &MigrateArgs) -> Result<(), Failure> {
         && values.action == Action::Run
         && !values.get("data-dir").is_empty()
     {
+        // A deployment keeps this command line after the switchover. etcd's data is stale by then.
+        if args.switch_if.is_some() && values.get("initial-cluster-state") == "existing" {
+            return serve::run(args.serve.clone(), Program::Quorate);
+        }
         problems.record(pending::mark(Path::new(values.get("data-dir"))).map_err(Failure::from));
     }
     let founder = match problems.record(serve::start_of(args.serve.clone())) {
@@ -82,7 +86,7 @@ pub fn run(args: &MigrateArgs) -> Result<(), Failure> {
     let (((target, config, peer_addresses), (source, printer)), (forwarder, traits)) =
         problems.or(founder.zip(source).zip(forwarder.zip(traits)))?;
 
-    let mut terminal = runtime.block_on(async { Terminal::new(peer_addresses) })?;
+    let mut terminal = runtime.block_on(async { Terminal::new(peer_addresses, args.switch_if.clone()) })?;
     let listeners = forwarder.listeners();
     let migration = Migration {
         source: &source,
@@ -141,9 +145,23 @@ fn source_of(args: &MigrateArgs, target: Option<&Target>) -> Result<(SourceClust
     ))
 }
 
+/// The endpoints of a cluster, for checks that report nothing.
+pub fn quiet_source(cluster: &Cluster) -> SourceCluster {
+    SourceCluster::new(
+        cluster.client(),
+        None,
+        Printer::new(cluster.endpoints()).reporter(),
+    )
+}
+
 fn bind_forwarder(config: &ServerConfig, source: &SourceCluster) -> Result<ClientForwarder, Failure> {
     let members = source.endpoints().map(without_scheme).collect();
-    let bound = ClientForwarder::new(&client_addresses(config), members, raise_descriptor_limit());
+    let bound = ClientForwarder::listening_with(
+        listen_for_clients,
+        &client_addresses(config),
+        members,
+        raise_descriptor_limit(),
+    );
     bound.map_err(|error| Failure::refused(error.to_string()))
 }
 

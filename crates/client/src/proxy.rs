@@ -55,6 +55,16 @@ impl ClientForwarder {
         members: Vec<String>,
         max_files: Option<u64>,
     ) -> Result<ClientForwarder, ListenError> {
+        ClientForwarder::listening_with(listen, addresses, members, max_files)
+    }
+
+    /// Like [`new`](ClientForwarder::new), with the caller's way to make a non-blocking listener.
+    pub fn listening_with(
+        listen: fn(SocketAddr) -> io::Result<std::net::TcpListener>,
+        addresses: &[SocketAddr],
+        members: Vec<String>,
+        max_files: Option<u64>,
+    ) -> Result<ClientForwarder, ListenError> {
         let listen = |&address: &SocketAddr| {
             let listener = listen(address).map(Arc::new);
             listener.map_err(|error| ListenError { address, error })

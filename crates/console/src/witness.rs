@@ -119,7 +119,7 @@ fn findings_of(view: &WitnessView, url: &str) -> Vec<Finding> {
         let others = view.outdated_by.join(" and ");
         let message = format!("{name} is outdated and does not serve: {others} went on without it.");
         let fix = format!(
-            "Start {others}. If that data is lost for good, `quorate recover` on {name} continues from its last write \
+            "Start {others}. If that data is lost permanently, `quorate recover` on {name} continues from its last write \
              (revision {} or a little later), and loses every write that was accepted since.",
             view.revision
         );

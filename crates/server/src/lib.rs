@@ -7,6 +7,7 @@
 //! | `sockets`, `listener`, `tls` | Accept client connections and pass them to a protocol's handler |
 //! | `client_threads`, `open_files` | The threads that serve connections, and the connection limit |
 //! | `http` | The handler for HTTP: gRPC, the JSON gateway, Consul's API, health checks and metrics |
+//! | [`root_password`] | Resets a lost root password through the data directory |
 //! | `zookeeper`, `dns` | The handlers for ZooKeeper's protocol and for DNS |
 //!
 //! [`backup`], [`ids`], [`machine`] and [`recover`] are re-exports from the other crates.
@@ -17,6 +18,7 @@ mod dns;
 mod http;
 mod listener;
 mod open_files;
+pub mod root_password;
 pub mod server;
 mod sockets;
 mod tls;
@@ -37,6 +39,6 @@ pub use quorate_replica::{
 };
 pub use quorate_zookeeper::Options as ZooKeeperOptions;
 pub use server::{EndError, ServeError, Server, serve, start, start_with};
-pub use sockets::listen;
+pub use sockets::{listen, listen_for_clients};
 pub use waiting::Waiting;
 pub use zookeeper::ZooKeeperPort;

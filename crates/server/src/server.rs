@@ -242,6 +242,11 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
         recent::sample(sampled.clone())
     }));
 
+    let replica = ctx.replica.clone();
+    running.spawn(supervise("root password reset", move || {
+        crate::root_password::serve(replica.clone())
+    }));
+
     let console = ctx.console();
     running.spawn(supervise("admin API", move || console.clone().answer_peers()));
 

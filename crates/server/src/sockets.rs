@@ -138,6 +138,16 @@ pub fn listen(address: SocketAddr) -> io::Result<StdListener> {
     }
 }
 
+/// Like [`listen`], but non-blocking and with the options of a member's client port.
+///
+/// # Errors
+/// If the address cannot be bound.
+pub fn listen_for_clients(address: SocketAddr) -> io::Result<StdListener> {
+    let listener = bind_tcp(address, &[])?;
+    listener.set_nonblocking(true)?;
+    Ok(listener)
+}
+
 fn dual_stack(address: SocketAddr) -> Option<SocketAddr> {
     (address.ip() == Ipv4Addr::UNSPECIFIED).then(|| (Ipv6Addr::UNSPECIFIED, address.port()).into())
 }

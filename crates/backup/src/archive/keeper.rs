@@ -221,9 +221,24 @@ impl Keeper {
         }
     }
 
+    /// Earlier releases cannot read an encrypted timeline, and clear text is not wanted. The log keeps the entries.
+    async fn wait_for_format(&self, failures: &Failures) {
+        let began = Instant::now();
+        while self.options.place.1.is_some() && !self.handle.is_finalized() {
+            // A new cluster finalizes itself within moments.
+            if began.elapsed() > PAUSE {
+                let reason =
+                    "encrypted backups start once the upgrade is finalized: see `quorate upgrade status`";
+                failures.add(&self.state, &reason);
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
     /// Writes the archive until the node has stopped.
     async fn lead(&self, failures: &Failures, uploads: mpsc::Sender<()>) {
         let open = async {
+            self.wait_for_format(failures).await;
             loop {
                 match self.open().await {
                     Ok(archive) => return archive,

@@ -45,10 +45,8 @@ impl Failures {
 
     /// Like [`add`](Failures::add), but keeps a loss visible after the backup has recovered from it.
     pub fn report(&self, state: &BackupState, error: &Error) {
-        if !matches!(
-            error,
-            Error::Lost(_) | Error::NotShared(_) | Error::Missing(_) | Error::Damaged(_)
-        ) {
+        let is_missing = matches!(error, Error::Lost(_) | Error::NotShared(_) | Error::Missing(_));
+        if !is_missing && error.damaged_object().is_none() {
             return self.add(state, error);
         }
         state.failures.fetch_add(1, Relaxed);

@@ -14,12 +14,14 @@ use object_store::local::LocalFileSystem;
 use object_store::path::{Path, PathPart};
 use object_store::{ObjectStore, ObjectStoreExt};
 use quorate::DirDisk;
-use quorate_archive::{Error, Object, Store};
+use quorate_archive::{Cipher, Error, Extent, Object, Store};
 use thiserror::Error;
 use tokio::sync::OnceCell;
 
+use super::encrypted::Encryption;
 use super::status::redact;
 use super::{partial, s3};
+use crate::encryption::Keys;
 
 /// Why an archive cannot be used.
 #[derive(Debug, Error)]
@@ -79,7 +81,7 @@ fn is_denied(error: &object_store::Error) -> bool {
 
 /// Where an archive is kept. Its directory need not be there yet.
 #[derive(Clone, Debug)]
-pub struct Place(pub(super) String);
+pub struct Place(pub(super) String, pub(super) Option<Keys>);
 
 impl Place {
     /// Checks the URL, and the settings of an object store. Touches no directory and opens no connection.
@@ -90,7 +92,25 @@ impl Place {
         if directory(url).is_none() {
             Archive::open(url)?;
         }
-        Ok(Place(url.to_owned()))
+        Ok(Place(url.to_owned(), None))
+    }
+
+    /// Encrypts what is written there.
+    #[must_use]
+    pub fn with_keys(self, keys: Keys) -> Place {
+        Place(self.0, Some(keys))
+    }
+
+    /// Opens the archive without creating its directory.
+    ///
+    /// # Errors
+    /// If there is no archive now.
+    pub fn open_existing(&self) -> Result<Archive, ArchiveError> {
+        let archive = Archive::open(&self.0)?;
+        Ok(match &self.1 {
+            Some(keys) => archive.with_keys(keys.clone(), false),
+            None => archive,
+        })
     }
 
     /// The directory, unless the archive is in an object store.
@@ -113,7 +133,7 @@ impl Place {
                 );
             }
         }
-        Archive::open(&self.0)
+        self.open_existing()
     }
 }
 
@@ -128,6 +148,7 @@ pub struct Archive {
     /// Where the objects are files.
     directory: Option<PathBuf>,
     single_deletes: Option<Arc<SingleDeletes>>,
+    pub(super) encryption: Option<Encryption>,
 }
 
 /// The fallback for S3 stores without `DeleteObjects`. They refuse it with various errors, so any error counts.
@@ -174,7 +195,18 @@ impl Archive {
             encoded: None,
             directory: Some(path.into()),
             single_deletes: None,
+            encryption: None,
         })
+    }
+
+    /// Reads and writes encrypted timelines. A restore then refuses other timelines, unless `accepts_unencrypted`.
+    #[must_use]
+    pub fn with_keys(self, keys: Keys, accepts_unencrypted: bool) -> Archive {
+        let encryption = Some(Encryption {
+            keys,
+            accepts_unencrypted,
+        });
+        Archive { encryption, ..self }
     }
 
     pub(super) fn in_bucket(bucket: s3::Bucket, path: &str) -> Archive {
@@ -186,6 +218,7 @@ impl Archive {
             encoded: (encoded != prefix).then(|| Arc::new((encoded, OnceCell::new()))),
             prefix,
             directory: None,
+            encryption: None,
             single_deletes: Some(Arc::new(SingleDeletes {
                 store: bucket.single_deletes,
                 is_needed: AtomicBool::new(false),
@@ -263,6 +296,11 @@ impl Archive {
     }
 }
 
+/// A database of etcd is whole pages, followed by a SHA-256.
+pub(super) fn is_database_size(bytes: u64) -> bool {
+    bytes > 32 && bytes % 512 == 32
+}
+
 /// An [`Archive`] as `quorate-archive` uses it.
 pub(super) struct Objects<'a>(pub &'a Archive);
 
@@ -315,9 +353,21 @@ impl Store for Objects<'_> {
         self.0.write(path, put).await.map_err(failed)
     }
 
-    /// A database of etcd is whole pages, followed by a SHA-256.
     fn is_snapshot_size(&self, bytes: u64) -> bool {
-        bytes > 32 && bytes % 512 == 32
+        is_database_size(bytes)
+    }
+
+    fn cipher(&self) -> Option<&dyn Cipher> {
+        self.0.encryption.as_ref().map(|it| it as _)
+    }
+
+    async fn authenticate_snapshot(&self, path: &str, bytes: u64, extent: Extent) -> Result<(), Error> {
+        let encryption = self
+            .0
+            .encryption
+            .as_ref()
+            .ok_or_else(|| Error::NoKey(path.to_owned()))?;
+        self.0.authenticate(&encryption.keys, path, bytes, extent).await
     }
 
     async fn delete(&self, paths: Vec<String>) -> Result<(), Error> {

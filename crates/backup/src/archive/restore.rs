@@ -192,7 +192,7 @@ impl Recovery {
             replay.skip_state_hashes();
         }
         let spool = spool.into_inner().map_err(io::IntoInnerError::into_error)?;
-        archive.download(&plan.snapshot(), &mut create(copy)?).await?;
+        download_snapshot(archive, &plan, create(copy)?).await?;
         let snapshot = Snapshot::open(copy, false).map_err(|error| {
             let (path, why) = (plan.snapshot(), error.to_string());
             let why = why.strip_prefix(&format!("{}: ", copy.display())).unwrap_or(&why);
@@ -245,6 +245,23 @@ impl Recovery {
             .map_err(ArchiveError::of)?;
         Ok((restored?, proof.expect("a restore applies the entries")))
     }
+}
+
+/// [`Plan::fetch`] must have accepted the plan.
+async fn download_snapshot(archive: &Archive, plan: &Plan, mut file: File) -> Result<(), ArchiveError> {
+    let encryption = archive.encryption.as_ref();
+    let Some(encryption) = encryption.filter(|_| !plan.has_unencrypted_snapshot()) else {
+        return archive.download(&plan.snapshot(), &mut file).await;
+    };
+    let downloaded = archive
+        .download_decrypted(&encryption.keys, &plan.snapshot(), file)
+        .await;
+    downloaded.map_err(|error| match error {
+        Error::NotAuthentic { .. } => ArchiveError::Absent(format!(
+            "{error}; move it out of the archive to restore from an earlier snapshot"
+        )),
+        error => ArchiveError::of(error),
+    })
 }
 
 fn create(path: &Path) -> io::Result<File> {

@@ -75,11 +75,11 @@ impl Backup {
     /// If the archive cannot be read.
     pub async fn timelines(&self) -> Result<Vec<Timeline>, ArchiveError> {
         let turn = self.state.listing.clone().lock_owned().await;
-        let url = self.options.place.0.clone();
+        let place = self.options.place.clone();
         let (mut reply, result) = oneshot::channel();
         let list = move || {
             let _turn = turn;
-            let listed = async { timelines(&Archive::open(&url)?).await };
+            let listed = async { timelines(&place.open_existing()?).await };
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let listed = runtime.map(|runtime| {
                 runtime.block_on(async {
@@ -149,6 +149,7 @@ pub fn cause_names(cause: Cause) -> (&'static str, &'static str) {
         Cause::Restored => ("restored", "Restored from"),
         Cause::Gap => ("gap", "Could not continue"),
         Cause::Upgraded => ("upgraded", "Upgraded from"),
+        Cause::Rekeyed => ("rekeyed", "Changed the key of"),
         _ => ("diverged", "Diverged from"),
     }
 }

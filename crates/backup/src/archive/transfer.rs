@@ -7,6 +7,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use object_store::{GetOptions, GetRange, MultipartUpload, ObjectStore, ObjectStoreExt, PutPayloadMut};
 use tokio::sync::mpsc::{Receiver, Sender};
 
+use super::encrypted::encrypt_parts;
 use super::objects::{Archive, ArchiveError};
 use crate::Part;
 
@@ -51,6 +52,10 @@ impl Archive {
         source: Receiver<io::Result<Part>>,
         pending: Sender<()>,
     ) -> Result<(), ArchiveError> {
+        let source = match &self.encryption {
+            Some(encryption) => encrypt_parts(encryption.keys.clone(), path.to_owned(), source),
+            None => source,
+        };
         self.write(path, self.upload_parts(path, source, pending)).await
     }
 
@@ -94,8 +99,11 @@ impl Archive {
         Ok(())
     }
 
-    /// Copies an object to `file`. An interrupted download resumes as long as it has made progress.
-    pub(super) async fn download(&self, path: &str, file: &mut impl Write) -> Result<(), ArchiveError> {
+    /// Copies an object to `file` as it is stored. An interrupted download resumes as long as it has made progress.
+    ///
+    /// # Errors
+    /// If the store or the file fails.
+    pub async fn download(&self, path: &str, file: &mut impl Write) -> Result<(), ArchiveError> {
         let location = self.location(path).await?;
         let mut offset = 0;
         loop {

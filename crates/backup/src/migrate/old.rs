@@ -114,6 +114,13 @@ pub enum State {
 }
 
 impl SourceCluster {
+    /// Whether any endpoint responds as a member of Quorate.
+    pub async fn has_quorate_member(&self) -> bool {
+        futures_util::future::join_all(self.members.iter().map(Member::is_quorate))
+            .await
+            .contains(&true)
+    }
+
     /// The source at the endpoints of `cluster`. A migration to `target` recognizes its own pause there.
     pub fn new(cluster: &Cluster, target: Option<&Target>, reporter: Reporter) -> SourceCluster {
         let member = |endpoint: &String| Member {

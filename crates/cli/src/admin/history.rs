@@ -70,6 +70,8 @@ pub struct Source {
     /// Timeline of the backup [default: the only one that fits]
     #[arg(long, value_name = "ID", value_parser = crate::backup::timeline, requires = "from")]
     pub backup: Option<u64>,
+    #[command(flatten)]
+    pub trust: crate::backup::TrustArgs,
 }
 
 /// Runs the command.
@@ -88,7 +90,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         Some(location) => {
             let keyspace = args.keyspace.unwrap_or(Choice::Etcd);
             let (page, timeline) = backup::read(
-                location,
+                &args.source.trust.open(location)?,
                 args.source.backup,
                 &request(keyspace.row(args.key.as_bytes())?),
             )

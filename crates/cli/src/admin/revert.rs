@@ -98,7 +98,8 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         .transpose()?;
     let backup = match args.source.from.as_deref().zip(scratch.as_ref()) {
         Some((location, scratch)) => {
-            Some(FromBackup::open(&cluster, &prefix, scratch, location, args.source.backup, args.to).await?)
+            let archive = args.source.trust.open(location)?;
+            Some(FromBackup::open(&cluster, &prefix, scratch, &archive, args.source.backup, args.to).await?)
         }
         None => None,
     };

@@ -60,6 +60,12 @@ pub struct CertHolders {
 /// `quorate debug …`
 #[derive(Debug, Subcommand)]
 pub enum DebugCommand {
+    /// Run a step of the Helm chart's Jobs
+    Chart {
+        /// The step.
+        #[command(subcommand)]
+        command: crate::chart::ChartCommand,
+    },
     /// Print the write-ahead log without modifying it
     #[command(after_help = "Example:\n  quorate debug log quorate.data")]
     Log {

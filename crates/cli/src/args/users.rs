@@ -92,6 +92,8 @@ The user 'root' has full access. It must exist, unless you use --create-root.")]
     Disable(ClientArgs),
     /// Show whether authentication is enabled
     Status(ClientArgs),
+    /// Replace a lost root password, on the host of a member
+    ResetRoot(crate::client::reset_root::Args),
 }
 
 /// `quorate auth enable`

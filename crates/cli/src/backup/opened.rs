@@ -46,18 +46,17 @@ impl Opened {
     /// restores the next state and does not call the observer. See [`Recovery::fetch_observed`] for the observer.
     pub async fn restore(
         scratch: &Scratch,
-        location: &str,
+        archive: &Archive,
         timeline: Option<u64>,
         moment: Moment,
         observer: Option<Observer>,
     ) -> Result<Opened, Failure> {
-        let archive = Archive::open(location).map_err(refused)?;
         let wanted = match moment {
             Moment::Revision(revision) => Some(revision),
             Moment::Latest | Moment::Time(_) => None,
         };
         let next = match wanted {
-            Some(revision) => next_saved_revision(&archive, timeline, revision)
+            Some(revision) => next_saved_revision(archive, timeline, revision)
                 .await
                 .map_err(refused)?,
             None => None,
@@ -70,7 +69,7 @@ impl Opened {
         fs::create_dir(&dir.0).map_err(refused)?;
         let config = config_of(&FounderArgs::scratch(dir.0.join("data")))?;
         let copy = dir.0.join("snapshot.db");
-        let recovery = Recovery::fetch_observed(&archive, timeline, moment, true, &copy, observer).await;
+        let recovery = Recovery::fetch_observed(archive, timeline, moment, true, &copy, observer).await;
         let mut recovery = recovery.map_err(refused)?;
         report_choice(&mut recovery, moment);
         let (timeline, first_revision) = (recovery.timeline, recovery.first_revision);

@@ -4,7 +4,7 @@ use std::fmt::Write;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_server::backup::archive::{
-    Archive, Gap, Parent, Saved, Span, Timeline, cause_names, delete_timeline, describe_gap, describe_parent,
+    Gap, Parent, Saved, Span, Timeline, cause_names, delete_timeline, describe_gap, describe_parent,
     timelines,
 };
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ use crate::client::Failure;
 use crate::output;
 
 pub(super) async fn show(args: StatusArgs) -> Result<(), Failure> {
-    let archive = Archive::open(&args.from).map_err(refused)?;
+    let archive = args.keys.open(&args.from, false)?;
     let all = timelines(&archive).await.map_err(refused)?;
     let Some(latest) = all.iter().filter_map(Saved::of).next_back() else {
         if args.output == Output::Table {
@@ -44,7 +44,7 @@ pub(super) async fn show(args: StatusArgs) -> Result<(), Failure> {
 }
 
 pub(super) async fn prune(args: PruneArgs) -> Result<(), Failure> {
-    let archive = Archive::open(&args.from).map_err(refused)?;
+    let archive = args.keys.open(&args.from, false)?;
     let all = timelines(&archive).await.map_err(refused)?;
     let deleted = delete_timeline(&archive, &all, args.backup, !args.yes).await;
     deleted.map_err(refused)?;
@@ -84,6 +84,11 @@ fn describe(timeline: &Timeline) -> String {
     let lines = timeline.parent().map(describe_parent).into_iter();
     let lines = lines
         .chain((!timeline.has_hashes()).then(|| "Written by an earlier release, without hashes.".to_owned()))
+        .chain(
+            timeline
+                .key()
+                .map(|key| format!("Encrypted with the key {key}...")),
+        )
         .chain(table.lines().map(str::to_owned))
         .chain(
             timeline
@@ -144,6 +149,7 @@ fn as_json(timeline: &Timeline) -> Option<Value> {
         "damaged": timeline.damaged(),
         "cluster": timeline.cluster().map(|id| format!("{id:x}")),
         "hasHashes": timeline.has_hashes(),
+        "key": timeline.key(),
         "parent": timeline.parent().map(parent),
     }))
 }

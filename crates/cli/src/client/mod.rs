@@ -18,6 +18,7 @@ pub mod mirror;
 mod password;
 pub mod progress;
 pub mod replace;
+pub mod reset_root;
 pub mod roles;
 mod session;
 pub mod signals;

@@ -50,6 +50,7 @@ pub async fn user(command: UserCommand) -> Result<(), Failure> {
 pub async fn auth(command: AuthCommand) -> Result<(), Failure> {
     match command {
         AuthCommand::Enable(args) => enable(args).await,
+        AuthCommand::ResetRoot(args) => super::reset_root::run(&args),
         AuthCommand::Disable(args) => {
             let cluster = Cluster::new(&args)?;
             let call = async |mut auth: Auth| auth.auth_disable(AuthDisableRequest {}).await;

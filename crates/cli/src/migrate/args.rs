@@ -31,6 +31,9 @@ pub struct MigrateArgs {
     /// Switch over as soon as the copy is complete
     #[arg(long)]
     pub switch: bool,
+    /// Switch over once this file exists. With --initial-cluster-state=existing, only run the member
+    #[arg(long, value_name = "FILE", conflicts_with = "switch")]
+    pub switch_if: Option<std::path::PathBuf>,
     #[command(flatten)]
     pub tls: TlsArgs,
     /// Flags of the new member, as for 'quorate serve'

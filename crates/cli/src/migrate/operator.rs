@@ -1,7 +1,9 @@
-//! The operator of a migration: Enter or SIGUSR1 requests the switchover, and a termination signal aborts.
+//! The operator of a migration: Enter, SIGUSR1 or a file requests the switchover, and a termination signal aborts.
 
 use std::io;
+use std::path::PathBuf;
 use std::pin::Pin;
+use std::time::Duration;
 
 use quorate_backup::migrate::{Operator, PeerListeners};
 use quorate_server::Address;
@@ -9,26 +11,36 @@ use rustix::process::getpgrp;
 use rustix::termios::{QueueSelector, tcflush, tcgetpgrp};
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
 
 use super::report::say;
 use crate::client::Failure;
 use crate::serve;
 
+/// How often the file that requests the switchover is checked.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The file still exists after a switchover has failed. Each attempt pauses writes, so the next one waits.
+const RETRY_AFTER: Duration = Duration::from_secs(30);
+
 /// The terminal and the signals of this process.
 pub struct Terminal {
     usr1: Signal,
     enter: Option<mpsc::Receiver<()>>,
+    file: Option<PathBuf>,
+    next_poll: Instant,
     /// Where the new member will listen for the others.
     peer_addresses: Vec<Address>,
 }
 
 impl Terminal {
     /// From now on SIGUSR1 does not end the process. This needs a runtime.
-    pub fn new(peer_addresses: Vec<Address>) -> Result<Terminal, Failure> {
+    pub fn new(peer_addresses: Vec<Address>, file: Option<PathBuf>) -> Result<Terminal, Failure> {
         let usr1 = signal(SignalKind::user_defined1());
         Ok(Terminal {
             usr1: usr1.map_err(|error| Failure::refused(error.to_string()))?,
             enter: None,
+            file,
+            next_poll: Instant::now(),
             peer_addresses,
         })
     }
@@ -40,9 +52,10 @@ impl Operator for Terminal {
         let enter = self.enter.get_or_insert_with(lines);
         while enter.try_recv().is_ok() {}
         let process = std::process::id();
-        say(&format!(
-            "To switch over, press Enter or run: kill -USR1 {process}"
-        ));
+        say(&match &self.file {
+            Some(file) => format!("The switchover begins once {} exists.", file.display()),
+            None => format!("To switch over, press Enter or run: kill -USR1 {process}"),
+        });
         Ok(())
     }
 
@@ -54,7 +67,18 @@ impl Operator for Terminal {
                     None => None,
                 }
             };
+            let created = async {
+                loop {
+                    sleep_until(self.next_poll).await;
+                    let exists = self.file.as_ref().is_some_and(|file| file.exists());
+                    self.next_poll = Instant::now() + if exists { RETRY_AFTER } else { POLL_INTERVAL };
+                    if exists {
+                        return;
+                    }
+                }
+            };
             tokio::select! {
+                () = created => {}
                 Some(()) = pressed => {}
                 _ = self.usr1.recv() => {}
             }

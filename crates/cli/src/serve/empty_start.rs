@@ -60,7 +60,7 @@ pub(super) async fn check(
         return Ok(());
     };
     let url = values.get("backup-to");
-    let refusal = match timelines(&backup.place, url, settings.cluster_id).await {
+    let refusal = match timelines(&backup.place, settings.cluster_id).await {
         Ok(timelines) if timelines.is_empty() => return Ok(()),
         Ok(timelines) => Refusal::Saved {
             dir: values.get("data-dir").to_owned(),
@@ -89,10 +89,10 @@ async fn is_majority_running(settings: &Settings, transport: Option<Arc<dyn Tran
     answers.iter().filter(lists_this_member).count() > settings.members.len() / 2
 }
 
-async fn timelines(place: &Place, url: &str, cluster: u64) -> Result<Vec<u64>, Refusal> {
-    let (place, url) = (place.clone(), url.to_owned());
+async fn timelines(place: &Place, cluster: u64) -> Result<Vec<u64>, Refusal> {
+    let place = place.clone();
     let search = async {
-        let opened = tokio::task::spawn_blocking(move || open(&place, &url)).await;
+        let opened = tokio::task::spawn_blocking(move || open(&place)).await;
         match opened.map_err(unchecked)?? {
             Some(archive) => timelines_of_cluster(&archive, cluster).await.map_err(unchecked),
             None => Ok(Vec::new()),
@@ -102,7 +102,7 @@ async fn timelines(place: &Place, url: &str, cluster: u64) -> Result<Vec<u64>, R
 }
 
 /// `None` if the archive has yet to be created.
-fn open(place: &Place, url: &str) -> Result<Option<Archive>, Refusal> {
+fn open(place: &Place) -> Result<Option<Archive>, Refusal> {
     match place.directory() {
         Some(path) if !path.try_exists().map_err(unchecked)? => {
             // A first installation on a new volume, where a container has no shell to create the directory.
@@ -113,7 +113,7 @@ fn open(place: &Place, url: &str) -> Result<Option<Archive>, Refusal> {
                 shell_word(&redact(&path.to_string_lossy())).to_string(),
             ))
         }
-        _ => Archive::open(url).map(Some).map_err(unchecked),
+        _ => place.open_existing().map(Some).map_err(unchecked),
     }
 }
 

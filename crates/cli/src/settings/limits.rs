@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_server::backup::archive::{BackupOptions, Place};
+use quorate_server::backup::encryption::Keys;
 use quorate_server::{MemoryLimit, Retention};
 
 use super::{Result, wrong};
@@ -41,10 +42,13 @@ pub(super) fn backup(values: &Values) -> Result<Option<BackupOptions>> {
     if retention.is_zero() {
         return wrong("--backup-retention must not be 0");
     }
-    match Place::new(url) {
-        Ok(place) => Ok(Some(BackupOptions { place, retention })),
-        Err(error) => wrong(format!("--backup-to: {error}")),
+    let mut place = Place::new(url).or_else(|error| wrong(format!("--backup-to: {error}")))?;
+    let key_file = values.get("backup-key-file");
+    if !key_file.is_empty() {
+        let keys = Keys::read(key_file.as_ref());
+        place = place.with_keys(keys.or_else(|error| wrong(format!("--backup-key-file: {error}")))?);
     }
+    Ok(Some(BackupOptions { place, retention }))
 }
 
 pub(super) fn max_concurrent_streams(values: &Values) -> Result<u32> {

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use quorate_server::backup::Bump;
 
+use super::condition::Condition;
+use super::file::KeyArg;
 use crate::args::{ClientArgs, FormArgs};
 use crate::program_name::runs_as_etcd_tool;
 
@@ -46,6 +48,8 @@ pub struct SaveArgs {
     /// File to write the snapshot to
     pub file: PathBuf,
     #[command(flatten)]
+    pub key: KeyArg,
+    #[command(flatten)]
     #[allow(missing_docs)]
     pub client: ClientArgs,
 }
@@ -55,6 +59,8 @@ pub struct SaveArgs {
 pub struct StatusArgs {
     /// Snapshot file
     pub file: PathBuf,
+    #[command(flatten)]
+    pub key: KeyArg,
     #[command(flatten)]
     pub form: FormArgs,
 }
@@ -67,12 +73,14 @@ pub struct VerifyArgs {
     /// Accept a snapshot whose checksum is missing or wrong
     #[arg(long)]
     pub skip_hash_check: bool,
+    #[command(flatten)]
+    pub key: KeyArg,
 }
 
 /// `quorate snapshot restore`
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// Snapshot file, or the database file of an etcd data directory
+    /// Snapshot file or s3://BUCKET/PATH, or the database file of an etcd data directory
     pub file: PathBuf,
     #[command(flatten)]
     #[allow(missing_docs)]
@@ -83,6 +91,10 @@ pub struct RestoreArgs {
     #[command(flatten)]
     #[allow(missing_docs)]
     pub bump: BumpArgs,
+    #[command(flatten)]
+    pub key: KeyArg,
+    #[command(flatten)]
+    pub condition: Condition,
     /// Where etcd's log would go. Here it is in the data directory.
     #[arg(long, hide = true)]
     pub wal_dir: Option<PathBuf>,

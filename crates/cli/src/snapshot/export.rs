@@ -34,6 +34,8 @@ pub struct Args {
     /// ZooKeeper's dataDir, in which version-2 must not exist
     #[arg(long, value_name = "DIR")]
     to_zookeeper: PathBuf,
+    #[command(flatten)]
+    key: super::file::KeyArg,
 }
 
 fn failure(path: &Path, error: impl std::fmt::Display) -> Failure {
@@ -57,8 +59,9 @@ pub fn run(args: &Args) -> Result<(), Failure> {
             "it exists already; move it away, or export to another directory",
         ));
     }
+    let file = args.key.local(&args.file, Scratch::temporary)?;
     let mut snapshot =
-        Snapshot::open(&args.file, false).map_err(|error| Failure::refused(error.to_string()))?;
+        Snapshot::open(&file.path, false).map_err(|error| Failure::refused(error.to_string()))?;
     fs::create_dir_all(&args.to_zookeeper).map_err(|error| failure(&args.to_zookeeper, error))?;
     let scratch = Scratch::in_directory(&args.to_zookeeper)?;
     let config = config_of(&FounderArgs::scratch(scratch.0.join("data")))?;

@@ -2,7 +2,9 @@
 //! from them. `quorate import` makes one from a data directory of etcd or ZooKeeper.
 
 pub mod args;
+pub mod condition;
 pub mod export;
+mod file;
 mod zookeeper;
 
 use std::path::Path;
@@ -36,7 +38,16 @@ pub fn run(command: SnapshotCommand) -> Result<(), Failure> {
 
 async fn save(args: SaveArgs) -> Result<(), Failure> {
     let file = readable(&args.file);
-    let fetched = fetch(&Cluster::new(&args.client)?, &args.file).await;
+    let cluster = Cluster::new(&args.client)?;
+    let fetched = match args.key.read()? {
+        None => fetch(&cluster, &args.file).await,
+        Some(keys) => {
+            let scratch = Scratch::temporary()?;
+            let copy = scratch.0.join("snapshot.db");
+            let fetched = fetch(&cluster, &copy).await;
+            fetched.and_then(|fetched| file::encrypt(&keys, &copy, &args.file).map(|()| fetched))
+        }
+    };
     let Downloaded { summary, version } = fetched.map_err(|failure| failure.or_in_etcdctl(5))?;
     let text = match args.client.form() {
         Form::Etcdctl(_) if version.is_empty() => format!("Snapshot saved at {file}\n"),
@@ -89,13 +100,14 @@ fn open(file: &Path, skip_checksum: bool) -> Result<Snapshot, SnapshotError> {
 }
 
 fn status(args: &StatusArgs) -> Result<(), Failure> {
-    let found = Snapshot::open(&args.file, false)
+    let file = args.key.local(&args.file, Scratch::temporary)?;
+    let found = Snapshot::open(&file.path, false)
         .or_else(|error| match error {
             SnapshotError::NoChecksum(_) => {
                 eprintln!(
                     "quorate: warning: the snapshot has no checksum, so its integrity cannot be verified"
                 );
-                Snapshot::open(&args.file, true)
+                Snapshot::open(&file.path, true)
             }
             error => Err(error),
         })
@@ -158,7 +170,8 @@ fn etcdctls_status(found: &Summary, form: WriteOut) -> Result<String, Failure> {
 fn verify(args: &VerifyArgs) -> Result<(), Failure> {
     let scratch = Scratch::temporary()?;
     let member = FounderArgs::scratch(scratch.0.join("data"));
-    let made = make(open(&args.file, args.skip_hash_check), &member, Bump::default())?;
+    let file = args.key.local(&args.file, Scratch::temporary)?;
+    let made = make(open(&file.path, args.skip_hash_check), &member, Bump::default())?;
     output::print(
         format!(
             "The snapshot can be restored: it gives revision {}.\n",
@@ -170,12 +183,17 @@ fn verify(args: &VerifyArgs) -> Result<(), Failure> {
 }
 
 fn restore(args: RestoreArgs) -> Result<(), Failure> {
-    pending::mark(&args.member.data_dir())?;
+    let dir = args.member.data_dir();
+    if !args.condition.holds(&dir)? {
+        return Ok(());
+    }
+    pending::mark(&dir)?;
+    let file = args.key.local(&args.file, || Scratch::in_data_dir(&dir))?;
     if args.wal_dir.is_some() {
         eprintln!("quorate: --wal-dir has no effect: the write-ahead log is stored in the data directory");
     }
     let made = make(
-        open(&args.file, args.skip_hash_check),
+        open(&file.path, args.skip_hash_check),
         &args.member,
         args.bump.into(),
     );

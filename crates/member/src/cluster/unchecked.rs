@@ -8,7 +8,7 @@ use quorate_kv::Kv;
 
 use crate::{Cluster, Common, Error, KvMachine, MemberInfo};
 
-/// Access without admission or authorization, for the continuous backup and the diagnostics.
+/// Access without admission or authorization, for the continuous backup, the diagnostics and the host's administrator.
 #[derive(Clone)]
 pub struct Unchecked {
     pub(crate) cluster: Arc<Cluster>,
@@ -39,6 +39,19 @@ impl Unchecked {
         look: impl FnOnce(&Kv) -> R + Send + 'static,
     ) -> Result<R, Error> {
         self.own_store().read(serializable, look).await
+    }
+
+    /// See [`Cluster::is_finalized`].
+    pub fn is_finalized(&self) -> bool {
+        self.cluster.is_finalized()
+    }
+
+    /// Sets the password of `root` to a bcrypt hash, and records that as an event on all members that are reachable.
+    ///
+    /// # Errors
+    /// If `root` does not exist or has no password, and those of any write.
+    pub async fn reset_root_password(&self, hash: String) -> Result<(), Error> {
+        self.cluster.reset_root_password(hash).await
     }
 
     /// The members as known here. Clients get them from [`list_members`](Cluster::list_members).

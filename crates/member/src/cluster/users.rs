@@ -3,16 +3,17 @@
 
 use std::mem::take;
 
-use quorate_kv::auth::{Auth, AuthChange};
+use quorate_kv::auth::{Auth, AuthChange, ROOT};
 use quorate_kv::{AuthError, Command, Requester, Response};
 use quorate_proto::authpb::Permission;
+use quorate_proto::etcdserverpb::AuthUserChangePasswordRequest;
 use quorate_proto::quoratepb::Login;
 use quorate_proto::quoratepb::auth_command::Change;
 use tracing::field::display;
 
 use crate::gate::auth::{USERS_LEVEL, stored_hash, tokens};
 use crate::gate::permit::{Permit, Rows};
-use crate::{Caller, Cluster, Error, LoginError, Reply};
+use crate::{Caller, Cluster, Code, Error, LoginError, Reply};
 
 /// The state of authentication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +42,33 @@ impl Cluster {
         let (user, role, from) = (named(user), named(role), caller.address.map(display));
         tracing::info!(user, role, by, from, "{what}");
         Ok(applied.revision)
+    }
+
+    pub(super) async fn reset_root_password(&self, hashed_password: String) -> Result<(), Error> {
+        self.sync().await?;
+        let auth = self.gate.auth.state();
+        if auth.users().get(ROOT).ok_or(AuthError::UserNotFound)?.no_password {
+            return Err(Error::Refused {
+                code: Code::FailedPrecondition,
+                message: "root has no password: issue a client certificate with the common name root instead"
+                    .to_owned(),
+            });
+        }
+        let change = Change::UserChangePassword(AuthUserChangePasswordRequest {
+            name: ROOT.to_owned(),
+            hashed_password,
+            ..AuthUserChangePasswordRequest::default()
+        });
+        let applied = self.gate.propose_own(&Command::Auth(AuthChange(change))).await;
+        let outcome = match &applied {
+            Ok(_) => "was",
+            Err(Error::OutcomeUnknown(_)) => "may have been",
+            Err(_) => return applied.map(drop),
+        };
+        let message = format!("the root password {outcome} reset on the host of {}", self.name());
+        tracing::warn!("{message}");
+        self.record_shared_event(message).await;
+        applied.map(drop)
     }
 
     /// Replaces the password in a change by its hash. Hashing is expensive, so the role is checked first.

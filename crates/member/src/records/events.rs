@@ -15,6 +15,7 @@ mod records;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate::{Fatal, Status};
 use quorate_admin::Millis;
 use quorate_admin::cluster::{Event, EventKind};
@@ -22,6 +23,7 @@ use quorate_base::{NodeId, StateMachine};
 use quorate_kv::{Alarm, Kv, Response};
 use tokio::sync::{Notify, watch};
 
+use crate::store::peer_requests::{self, Request};
 use crate::{Common, Root, alarm_name, now_millis};
 use file::{Contents, EventFile, Exit};
 use records::Records;
@@ -210,6 +212,36 @@ impl Common {
             message,
         };
         self.records.events.add(None, event);
+    }
+
+    /// Records an event here and on the other members, so that it outlives this one's data directory.
+    pub(crate) async fn record_shared_event(&self, message: String) {
+        let time = now_millis();
+        let record = Record {
+            key: Some(format!("shared/{:x}/{time}", self.id().0)),
+            event: Event {
+                time,
+                member: self.name().to_owned(),
+                kind: EventKind::Alarm,
+                term: self.term().0,
+                message,
+            },
+        };
+        let request = Request::Event(serde_json::to_vec(&record).expect("events are valid JSON").into());
+        self.records.events.add(record.key, record.event);
+        let others: Vec<NodeId> = self
+            .member
+            .membership()
+            .members
+            .keys()
+            .copied()
+            .filter(|id| *id != self.id())
+            .collect();
+        let sent = others
+            .into_iter()
+            .map(|to| peer_requests::send::<Bytes>(self.own_store(), to, &request));
+        // A member that is down does not get it.
+        futures_util::future::join_all(sent).await;
     }
 
     /// This member's latest events at or after `since`, newest first.

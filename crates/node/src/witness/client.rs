@@ -399,7 +399,7 @@ impl Client {
         session.retry_at = now + self.retries.advance();
         session.check_at = now + RECHECK * self.election;
         match problem {
-            // Another member has written the record. It is only a problem if that goes on.
+            // Another member has written the record. It is only a problem if that continues.
             Problem::Conflict if self.retries.peek() < self.election => {
                 session.check_at = session.retry_at;
                 return;

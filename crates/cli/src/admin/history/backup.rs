@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_admin::history::{DetailedHistory, History, HistoryRequest};
 use quorate_replica::history::{Page, Query, author, deletion_by};
-use quorate_server::backup::archive::{Moment, Observer};
+use quorate_server::backup::archive::{Archive, Moment, Observer};
 
 use crate::backup::Opened;
 use crate::client::Failure;
@@ -18,7 +18,7 @@ const PROGRESS_EVERY: u64 = 1000;
 
 /// Returns the page, and the timeline that it is from.
 pub async fn read(
-    location: &str,
+    archive: &Archive,
     mut timeline: Option<u64>,
     request: &HistoryRequest,
 ) -> Result<(DetailedHistory, u64), Failure> {
@@ -31,7 +31,7 @@ pub async fn read(
     loop {
         let replayed = Arc::new(Mutex::new(query.page()));
         let observer = observer(query.clone(), replayed.clone());
-        let state = Opened::restore(&scratch, location, timeline, moment, Some(observer)).await?;
+        let state = Opened::restore(&scratch, archive, timeline, moment, Some(observer)).await?;
         state.warn_if_unproven();
         let (first, last) = (state.first_revision, state.kv.revision());
         history.revision = history.revision.max(last);

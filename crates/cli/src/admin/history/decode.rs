@@ -24,7 +24,7 @@ pub async fn values(changes: &[Change], args: &Args) -> Result<Vec<String>, Fail
         .zip(&mut texts)
         .filter(|(change, _)| !change.deleted && change.count == 1);
     if let Some(location) = &args.source.from {
-        let scratch = Scratch::temporary()?;
+        let (archive, scratch) = (args.source.trust.open(location)?, Scratch::temporary()?);
         let mut state: Option<Opened> = None;
         for (change, text) in puts {
             // The newest change comes first, so one restored state serves all that it has not compacted.
@@ -34,7 +34,7 @@ pub async fn values(changes: &[Change], args: &Args) -> Result<Vec<String>, Fail
             let moment = Moment::Revision(change.revision);
             let state = state.insert(match usable {
                 Some(state) => state,
-                None => Opened::restore(&scratch, location, args.source.backup, moment, None).await?,
+                None => Opened::restore(&scratch, &archive, args.source.backup, moment, None).await?,
             });
             *text = saved(&state.kv, change, is_etcd).map_err(|error| Failure::refused(error.to_string()))?;
         }

@@ -13,7 +13,7 @@ use quorate_admin::history::{Check, CheckRequest, KeysRequest, Preview, RevertRe
 use quorate_admin::{Blob, Millis};
 use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_replica::revert::{self, Backend, Content, Pair, Refusal};
-use quorate_server::backup::archive::{Moment, Observer};
+use quorate_server::backup::archive::{Archive, Moment, Observer};
 use tonic::Code;
 
 use crate::admin::call;
@@ -35,7 +35,7 @@ impl FromBackup {
         cluster: &Cluster,
         prefix: &Blob,
         scratch: &Scratch,
-        location: &str,
+        archive: &Archive,
         timeline: Option<u64>,
         moment: Moment,
     ) -> Result<FromBackup, Failure> {
@@ -47,7 +47,7 @@ impl FromBackup {
             seen.store(time.unwrap_or(0), Relaxed);
             Ok(())
         });
-        let state = Opened::restore(scratch, location, timeline, moment, Some(observer)).await?;
+        let state = Opened::restore(scratch, archive, timeline, moment, Some(observer)).await?;
         if let Moment::Time(time) = moment
             && time > state.until
         {
@@ -66,7 +66,7 @@ impl FromBackup {
             )));
         }
         state.warn_if_unproven();
-        let deleted = objects::deleted_since(&state, prefix, location).await?;
+        let deleted = objects::deleted_since(&state, prefix, archive).await?;
         Ok(FromBackup(
             state,
             Some(last_time.load(Relaxed)).filter(|time| *time > 0),

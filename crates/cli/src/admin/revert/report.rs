@@ -39,6 +39,7 @@ impl CommandLine {
             .map(quorate_server::backup::archive::redact_urls);
         options.extend(location.map(|location| format!("--from {}", shell_word(&location))));
         options.extend(source.backup.map(|timeline| format!("--backup {timeline:016x}")));
+        options.extend(source.trust.options().filter(|_| source.from.is_some()));
         let endpoints = client.servers.endpoints.join(",");
         if !endpoints.is_empty() {
             options.push(format!("--endpoints {}", shell_word(&endpoints)));

@@ -9,7 +9,7 @@ use quorate_admin::keyspaces::{ObjectsRequest, RestoreRequest, RestoreResult, St
 use quorate_kv::ReadView;
 use quorate_kv::keyspace::{Counters, Keyspace, Object, ObjectPage};
 use quorate_replica::revert::objects::{Backend, Batch, Side};
-use quorate_server::backup::archive::{Moment, Observer};
+use quorate_server::backup::archive::{Archive, Moment, Observer};
 
 use super::Remote;
 use crate::admin::call;
@@ -27,7 +27,7 @@ fn refused(error: impl ToString) -> Failure {
 
 /// Replays the rest of the backup, newest part first. The cluster may have compacted these deletions, and versions and
 /// sequence numbers must not go back.
-pub async fn deleted_since(state: &Opened, prefix: &Blob, location: &str) -> Result<Deleted, Failure> {
+pub async fn deleted_since(state: &Opened, prefix: &Blob, archive: &Archive) -> Result<Deleted, Failure> {
     if Keyspace::split(prefix).is_none() {
         return Ok(Deleted::new());
     }
@@ -43,7 +43,7 @@ pub async fn deleted_since(state: &Opened, prefix: &Blob, location: &str) -> Res
             prefix.clone(),
             deleted.clone(),
         );
-        match Opened::restore(&scratch, location, Some(state.timeline), moment, Some(observer)).await {
+        match Opened::restore(&scratch, archive, Some(state.timeline), moment, Some(observer)).await {
             Ok(part) if part.first_revision <= state.revision => break None,
             Ok(part) if matches!(moment, Moment::Revision(end) if part.first_revision >= end) => {
                 break Some("the backup lacks some later changes".to_owned());

@@ -1,0 +1,110 @@
+use quorate_testkit::TempDir;
+
+use super::*;
+
+fn read(text: &str) -> Result<Keys, KeyFileError> {
+    let dir = TempDir::new();
+    std::fs::write(dir.0.join("key"), text).unwrap();
+    Keys::read(&dir.0.join("key"))
+}
+
+#[allow(deprecated, reason = "age-keygen still makes these by default")]
+fn classic() -> String {
+    x25519::Identity::generate()
+        .to_string()
+        .expose_secret()
+        .to_owned()
+}
+
+fn encrypted(keys: &Keys, content: &[u8]) -> Vec<u8> {
+    let mut object = Vec::new();
+    keys.encrypt("a", &mut &content[..], &mut object).unwrap();
+    object
+}
+
+fn decrypted(keys: &Keys, name: &str, mut object: &[u8]) -> Result<Vec<u8>, Rejection> {
+    let mut content = Vec::new();
+    match keys.decrypt(Some(name), &mut object, &mut content) {
+        Ok(()) => Ok(content),
+        Err(DecryptError::Rejected(rejection)) => Err(rejection),
+        Err(error) => panic!("{error}"),
+    }
+}
+
+#[test]
+fn the_first_key_encrypts_and_all_decrypt() {
+    let (old, new) = (
+        classic(),
+        pq::Identity::generate().to_string().expose_secret().to_owned(),
+    );
+    let both = read(&format!("\u{feff}# new\r\n{new}\r\n\r\n {old} ")).unwrap();
+    let old = read(&old).unwrap();
+    assert_eq!(decrypted(&both, "a", &encrypted(&old, b"x")).unwrap(), b"x");
+    let object = encrypted(&both, b"x");
+    assert_eq!(decrypted(&both, "a", &object).unwrap(), b"x");
+    assert_eq!(
+        decrypted(&old, "a", &object),
+        Err(Rejection::Key(both.id().to_owned()))
+    );
+}
+
+#[test]
+fn a_bad_key_file_is_refused_without_quoting_it() {
+    let key = classic();
+    let error = read(&format!("{key}\n{}", &key[..key.len() - 1])).unwrap_err();
+    assert!(matches!(error, KeyFileError::Line { line: 2, .. }));
+    assert!(!error.to_string().contains(&key[20..40]));
+    for text in ["", "# only a comment", &format!("{key}{}", "\n".repeat(1 << 20))] {
+        assert!(matches!(read(text), Err(KeyFileError::NoKey(_))));
+    }
+}
+
+#[test]
+fn every_change_is_rejected() {
+    let keys = read(&classic()).unwrap();
+    let object = encrypted(&keys, b"content");
+    assert_eq!(decrypted(&keys, "b", &object), Err(Rejection::Renamed));
+    assert_eq!(decrypted(&keys, "a", b"content"), Err(Rejection::Unencrypted));
+    assert!(decrypted(&keys, "a", &[&object[..], b"x"].concat()).is_err());
+    for at in 0..object.len() {
+        let mut changed = object.clone();
+        changed[at] ^= 1;
+        assert!(decrypted(&keys, "a", &changed).is_err(), "byte {at}");
+        assert!(decrypted(&keys, "a", &object[..at]).is_err(), "length {at}");
+    }
+    let long = encrypted(&keys, &[0; CHUNK_BYTES as usize + 1]);
+    let whole_chunks = &long[..long.len() - 1 - TAG_BYTES as usize];
+    assert_eq!(decrypted(&keys, "a", whole_chunks), Err(Rejection::Modified));
+}
+
+#[test]
+fn the_public_key_does_not_suffice_to_write_an_object() {
+    let key = classic();
+    let mut forger = Key::parse(&key).unwrap();
+    forger.mac = Key::parse(&classic()).unwrap().mac;
+    let forged = encrypted(&Keys([forger].into()), b"x");
+    let public = key.parse::<x25519::Identity>().unwrap().to_public();
+    for object in [forged, age::encrypt(&public, b"x").unwrap()] {
+        assert_eq!(
+            decrypted(&read(&key).unwrap(), "a", &object),
+            Err(Rejection::Modified)
+        );
+    }
+}
+
+#[test]
+fn the_header_and_the_size_give_the_size_of_the_content() {
+    let keys = read(&classic()).unwrap();
+    for size in [
+        0,
+        1,
+        CHUNK_BYTES - 1,
+        CHUNK_BYTES,
+        CHUNK_BYTES + 1,
+        2 * CHUNK_BYTES,
+    ] {
+        let object = encrypted(&keys, &vec![0; size as usize]);
+        assert_eq!(keys.content_size("a", &object, object.len() as u64), Ok(size));
+        assert!(object.len() as u64 <= max_encrypted_size(size));
+    }
+}
