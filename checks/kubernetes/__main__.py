@@ -1,7 +1,7 @@
 """Tests the Helm chart with Helm and Kubernetes' real control plane. Test nodes run the pods as local processes.
 
 Everything runs in new network, mount and PID namespaces, so nothing reaches the outside or outlives the check. Needs root,
-`ip`, `openssl`, and Helm, kubectl and Kubernetes' servers in PATH or --tools.
+`ip`, `openssl`, `age-keygen`, and Helm, kubectl, kubeadm and Kubernetes' servers in PATH or --tools.
 """
 
 import argparse
@@ -20,7 +20,8 @@ from checks.kubernetes.nodes import Nodes
 from checks.kubernetes.release import Release
 from checks.kubernetes.scenarios import CURRENT, OLD, SCENARIOS
 
-PROGRAMS = ("helm", "kubectl", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "ip", "openssl", "nsenter", "setpriv")
+PROGRAMS = ("helm", "kubectl", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "ip", "openssl", "nsenter", "setpriv",
+            "kubeadm", "age-keygen")
 
 
 def arguments() -> argparse.Namespace:
@@ -29,6 +30,8 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--old", type=Path, help="the binary of version 0.1.2; without it, upgrades change only the image's tag")
     parser.add_argument("--tools", type=Path, help="a directory to search before PATH")
     parser.add_argument("--only", nargs="+", choices=SCENARIOS, default=list(SCENARIOS))
+    parser.add_argument("--etcd", type=Path, default=shutil.which("etcd"), help="the etcd to migrate from; default: the one in PATH")
+    parser.add_argument("--ipv6", action="store_true", help="give pods and Services only IPv6 addresses")
     parser.add_argument("--jobs", type=int, default=3, help="scenarios to run at the same time")
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
     return parser.parse_args()
@@ -44,7 +47,8 @@ def isolate(args: argparse.Namespace) -> int:
     directory = tempfile.mkdtemp(prefix="quorate-kubernetes-")
     unshare = ["setpriv", "--pdeathsig=KILL", "unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
     command = [*unshare, sys.executable, *sys.orig_argv[1:], "--inside", directory]
-    code = subprocess.run(command, env={"PATH": path, "HOME": directory}).returncode
+    env = {"PATH": path, "HOME": directory} | ({"QUORATE_TEST_IPV6": "1"} if args.ipv6 else {})
+    code = subprocess.run(command, env=env).returncode
     for name in ("images", "volumes", "pods") if code else ("",):
         shutil.rmtree(Path(directory, name), ignore_errors=True)
     if code:
@@ -53,7 +57,7 @@ def isolate(args: argparse.Namespace) -> int:
 
 
 def passes(nodes: Nodes, name: str) -> bool:
-    release = Release(nodes, name)
+    release = Release(nodes, name.replace("_", "-"))
     try:
         SCENARIOS[name](release)
         return True
@@ -78,6 +82,8 @@ def check(args: argparse.Namespace) -> int:
     # Copies, so that a build may replace the binary meanwhile.
     current = Path(shutil.copy(args.quorate, directory / "images/quorate"))
     images = {"quorate": current, f"quorate:{CURRENT}": current}
+    if args.etcd:
+        images["etcd"] = args.etcd.resolve()
     if args.old:
         images[f"quorate:{OLD}"] = args.old.resolve()
     network.create(directory)

@@ -11,18 +11,18 @@ from pathlib import Path
 from typing import Any
 
 from checks.harness import Member, Place
-from checks.kubernetes.network import GATEWAY
+from checks.kubernetes.network import GATEWAY, SERVICES, in_url
 from checks.kubernetes.support import Failed, Json, run, wait_for
 
 PORT = 6443
-CONTROLLERS = "statefulset,job,garbagecollector,endpointslice,serviceaccount,disruption,persistentvolume-binder,pvc-protection"
+CONTROLLERS = "statefulset,job,ttl-after-finished,garbagecollector,endpointslice,serviceaccount,disruption,persistentvolume-binder,pvc-protection"
 
 
 class Api:
     """Requests to the API server."""
 
     def __init__(self, token: str, ca: Path) -> None:
-        self.token = token
+        self.token, self.ca = token, ca
         self.tls = ssl.create_default_context(cafile=ca)
 
     def open(self, method: str, path: str, body: Json | None = None) -> http.client.HTTPResponse:
@@ -94,7 +94,8 @@ def start(quorate: Path, directory: Path) -> Api:
         "--service-account-key-file=accounts.key",
         "--service-account-signing-key-file=accounts.key",
         "--service-account-issuer=https://kubernetes.default.svc",
-        "--service-cluster-ip-range=10.215.0.0/16",
+        f"--service-cluster-ip-range={SERVICES}",
+        "--authorization-mode=RBAC",
         "--enable-priority-and-fairness=false",
         # No controller would remove the taint of a new node.
         "--disable-admission-plugins=TaintNodesByCondition",
@@ -106,7 +107,7 @@ def start(quorate: Path, directory: Path) -> Api:
     kubeconfig: dict[str, Any] = {
         "apiVersion": "v1",
         "kind": "Config",
-        "clusters": [{"name": "test", "cluster": {"server": f"https://{GATEWAY}:{PORT}", "certificate-authority": str(ca)}}],
+        "clusters": [{"name": "test", "cluster": {"server": f"https://{in_url(GATEWAY)}:{PORT}", "certificate-authority": str(ca)}}],
         "users": [{"name": "test", "user": {"token": token}}],
         "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
         "current-context": "test",

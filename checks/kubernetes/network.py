@@ -2,6 +2,7 @@
 
 import ipaddress
 import itertools
+import os
 import random
 import socket
 import struct
@@ -11,9 +12,17 @@ from pathlib import Path
 
 from checks.kubernetes.support import Json, run
 
-GATEWAY = "10.214.0.1"
+IS_IPV6 = "QUORATE_TEST_IPV6" in os.environ
+FAMILY = socket.AF_INET6 if IS_IPV6 else socket.AF_INET
+GATEWAY, SERVICES = ("fd00:214::1", "fd00:215::/112") if IS_IPV6 else ("10.214.0.1", "10.215.0.0/16")
+# Without `nodad`, an IPv6 address is unusable at first.
+PREFIX = "/64 nodad" if IS_IPV6 else "/16"
 DOMAIN = ".svc.cluster.local"
 _numbers = itertools.count(1)
+
+
+def in_url(address: str) -> str:
+    return f"[{address}]" if IS_IPV6 else address
 
 
 def resolv_conf(namespace: str) -> str:
@@ -22,7 +31,7 @@ def resolv_conf(namespace: str) -> str:
 
 def create(directory: Path) -> None:
     """Sets up the network and mount namespaces of this process."""
-    commands = f"link set lo up\nlink add name pods type bridge\naddress add {GATEWAY}/16 dev pods\n"
+    commands = f"link set lo up\nlink add name pods type bridge\naddress add {GATEWAY}{PREFIX} dev pods\n"
     # Without an address of its own, a bridge changes it when pods come and go.
     run("ip", "-batch", "-", stdin=commands + "link set pods address 02:00:00:00:00:01 up\n")
     (directory / "resolv.conf").write_text(resolv_conf("default"))
@@ -40,7 +49,7 @@ class Sandbox:
         run("unshare", f"--net={file}", "true")
         link = f"link add name {self.link} type veth peer name eth0 netns {file}\nlink set {self.link} master pods up\n"
         run("ip", "-batch", "-", stdin=link)
-        inside = f"link set lo up\naddress add {self.address}/16 dev eth0\nlink set eth0 up\n"
+        inside = f"link set lo up\naddress add {self.address}{PREFIX} dev eth0\nlink set eth0 up\n"
         run("nsenter", f"--net={file}", "ip", "-batch", "-", stdin=inside)
 
     def close(self) -> None:
@@ -55,7 +64,7 @@ class Dns:
 
     def __init__(self, slices: Callable[[str], list[Json]]) -> None:
         self.slices = slices
-        self.socket = socket.socket(type=socket.SOCK_DGRAM)
+        self.socket = socket.socket(FAMILY, socket.SOCK_DGRAM)
         self.socket.bind((GATEWAY, 53))
         threading.Thread(target=self.serve, daemon=True).start()
 
@@ -81,7 +90,8 @@ class Dns:
                 labels.append(query[at + 1 : at + 1 + length].decode())
                 at += 1 + length
             found = self.addresses(".".join(labels))
-            records = found if query[at + 1 : at + 3] == b"\0\1" else []
+            kind, size = (28, 16) if IS_IPV6 else (1, 4)
+            records = found if query[at + 1 : at + 3] == kind.to_bytes(2) else []
             header = struct.pack("!5H", 0x8580 if found else 0x8583, 1, len(records), 0, 0)
-            answers = [struct.pack("!3HIH", 0xC00C, 1, 1, 0, 4) + socket.inet_aton(address) for address in records]
+            answers = [struct.pack("!3HIH", 0xC00C, kind, 1, 0, size) + socket.inet_pton(FAMILY, address) for address in records]
             self.socket.sendto(query[:2] + header + query[12 : at + 5] + b"".join(answers), client)

@@ -4,18 +4,20 @@ It restarts after a second, repeats a failing startup or readiness probe at once
 """
 
 import base64
+import contextlib
 import http.client
 import json
 import os
 import re
+import socket
 import subprocess
 import sys
 import threading
 import time
 from pathlib import Path
 
-from checks.kubernetes.control_plane import Api, Cache
-from checks.kubernetes.network import Sandbox, resolv_conf
+from checks.kubernetes.control_plane import PORT, Api, Cache
+from checks.kubernetes.network import GATEWAY, Sandbox, resolv_conf
 from checks.kubernetes.support import REPOSITORY, Failed, Json
 
 TICK = 0.2
@@ -95,12 +97,16 @@ class Pod(threading.Thread):
     def supervise(self, container: Json, process: subprocess.Popen[bytes]) -> int:
         """Probes the container until it exits, or stops it if it fails its probes or the pod is deleted."""
         due, failures, began = {}, {}, time.monotonic()
+        refreshed = began
         has_started = "startupProbe" not in container
         for kind in ("livenessProbe", "readinessProbe"):
             if kind in container:
                 due[kind], failures[kind] = began, 0
         while process.poll() is None and not self.is_deleted():
             time.sleep(TICK)
+            if time.monotonic() - refreshed > 2:
+                refreshed = time.monotonic()
+                self.refresh_config_maps()
             if not has_started:
                 probe = container["startupProbe"]
                 has_started = self.passes(container, probe)
@@ -127,8 +133,18 @@ class Pod(threading.Thread):
             process.kill()
             return process.wait()
 
+    def refresh_config_maps(self) -> None:
+        for volume in self.spec.get("volumes", []):
+            if "configMap" in volume:
+                with contextlib.suppress(Missing):
+                    self.volume(volume)
+
     def passes(self, container: Json, probe: Json) -> bool:
         ports = {port["name"]: port["containerPort"] for port in container["ports"]}
+        if "tcpSocket" in probe:
+            with contextlib.suppress(OSError), socket.create_connection((self.sandbox.address, ports[probe["tcpSocket"]["port"]]), 1):
+                return True
+            return False
         connection = http.client.HTTPConnection(self.sandbox.address, ports[probe["httpGet"]["port"]], probe["timeoutSeconds"])
         try:
             connection.request("GET", probe["httpGet"]["path"])
@@ -143,14 +159,14 @@ class Pod(threading.Thread):
             raise Missing(f"the image {container['image']}")
         env = self.environment(container)
         volumes = {volume["name"]: self.volume(volume) for volume in self.spec.get("volumes", [])}
-        mounts = [(self.images[container["image"]], "/usr/local/bin/quorate", True)]
+        mounts = [(self.images[container["image"]], f"/usr/local/bin/{container['args'][0]}", True)]
         mounts.append((self.directory / "resolv.conf", "/etc/resolv.conf", True))
         mounts += [(volumes[at["name"]], at["mountPath"], at.get("readOnly", False)) for at in container.get("volumeMounts", [])]
         spec = self.spec["securityContext"] | {
             "root": self.directory / "root",
             "mounts": mounts,
             "args": [expand(arg, env) for arg in container["args"]],
-            "env": IMAGE_ENV | env,
+            "env": IMAGE_ENV | {"KUBERNETES_SERVICE_HOST": GATEWAY, "KUBERNETES_SERVICE_PORT": str(PORT)} | env,
         }
         self.note(f"starting {container['name']} from {container['image']} at {self.sandbox.address}")
         namespaces = ["nsenter", f"--net={self.sandbox.file}", "unshare", "--mount"]
@@ -197,8 +213,12 @@ class Pod(threading.Thread):
                 files, mode = self.data("secrets", source["secretName"], source.get("optional")), source["defaultMode"]
             case {"configMap": source}:
                 files, mode = self.data("configmaps", source["name"], source.get("optional")), source["defaultMode"]
-            # The old manifest's pods get a service account token, which they do not use.
-            case {"emptyDir": _} | {"projected": _}:
+            case {"projected": source}:
+                path = f"{self.namespace}/serviceaccounts/{self.spec['serviceAccountName']}/token"
+                token = self.api.call("POST", path, {"spec": {}})["status"]["token"]
+                files = {"token": token, "ca.crt": self.api.ca.read_text(), "namespace": self.metadata["namespace"]}
+                mode = source["defaultMode"]
+            case {"emptyDir": _}:
                 pass
             case _:
                 raise Failed(f"the test node does not implement {volume}")
@@ -208,7 +228,8 @@ class Pod(threading.Thread):
         directory.chmod(0o2775)
         if mode:
             for stale in directory.iterdir():
-                stale.unlink()
+                if stale.name not in files:
+                    stale.unlink()
         for name, text in files.items():
             (directory / name).write_text(text)
             (directory / name).chmod(mode)

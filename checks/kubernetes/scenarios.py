@@ -3,16 +3,18 @@
 import json
 import re
 import socket
-import ssl
-import time
 import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 
-from checks.harness.certificates import Authority
+from checks.kubernetes.imports import migration, secure_migration, snapshot
+from checks.kubernetes.kubeadm import kubeadm
+from checks.kubernetes.network import in_url
 from checks.kubernetes.nodes import ZONES
 from checks.kubernetes.release import WAIT, Release, is_ready
-from checks.kubernetes.support import CHART, REPOSITORY, Json, refused, require, run, wait_for
+from checks.kubernetes.rendered import argo, kustomize
+from checks.kubernetes.steps import create_archive, create_key, issue, lose_all_volumes, lose_nodes, lose_volume, require_authentication, scale
+from checks.kubernetes.support import CHART, REPOSITORY, attempt, refused, require, run, wait_for
 from checks.kubernetes.values import values
 
 OLD = "0.1.2"
@@ -22,46 +24,6 @@ CURRENT = (CHART / "Chart.yaml").read_text().partition("appVersion: ")[2].split(
 def old_tag(release: Release) -> str:
     """The tag to upgrade from: that of the last release if its binary was given."""
     return OLD if f"quorate:{OLD}" in release.nodes.images else ""
-
-
-def lose_volume(release: Release, pod: str, replicas: int = 3) -> None:
-    before = release.members()
-    release.delete_pods(pod, volumes=True)
-    release.verify(f"delete the volume of {pod}", replicas)
-    changed = [name for name, member in release.members().items() if before[name] != member]
-    require(changed == [pod], f"{pod} alone should have a new ID, but {changed} have")
-
-
-def lose_nodes(release: Release, *pods: str) -> None:
-    """Ties the pods' volumes to a node that is gone, as with local storage, so that the pods stay pending."""
-    terms = [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["gone"]}]}]
-    for pod in pods:
-        volume = release.api.call("GET", f"{release.path}/persistentvolumeclaims/data-{pod}")["spec"]["volumeName"]
-        release.api.call("PATCH", f"/api/v1/persistentvolumes/{volume}", {"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}})
-    release.delete_pods(*pods)
-    for pod in pods:
-        wait_for(f"{pod} to be unschedulable", lambda: "Unschedulable" in json.dumps(release.pods().get(pod)))
-
-
-def lose_all_volumes(release: Release) -> None:
-    """Requires that the pods wait instead of bootstrapping an empty cluster."""
-    release.stop_writing()
-    release.acknowledged.clear()
-    pods = list(release.pods())
-    release.delete_pods(volumes=True)
-    wait_for("new pods", lambda: [pod["status"]["phase"] for pod in release.pods().values()] == ["Running"] * len(pods))
-    # A bootstrap takes a few seconds.
-    deadline = time.monotonic() + 15
-    while time.monotonic() < deadline:
-        require(not any(map(is_ready, release.pods().values())), "the pods have bootstrapped an empty cluster")
-        time.sleep(0.25)
-    release.passed("no empty cluster replaces one that lost all volumes")
-
-
-def scale(release: Release, *counts: int) -> None:
-    for replicas in counts:
-        release.upgrade(f"replicas={replicas}")
-        release.verify(f"scale to {replicas}", replicas)
 
 
 def failures(release: Release) -> None:
@@ -104,6 +66,9 @@ def scaling(release: Release) -> None:
     release.verify("install", 3)
     refused(release.try_upgrade("replicas=1", "storage.size=20Gi"), "storage cannot be changed")
     release.verify("refuse to change the storage", 3)
+    refused(release.try_upgrade("replicas=1", "podLabels.team=not valid"), "Invalid value")
+    release.helm("rollback", "quorate", "1", *WAIT)
+    release.verify("roll back an upgrade that failed after it had removed members", 3)
     scale(release, 5, 3, 5)
     release.roll_back()
     release.verify("roll back to 3 members", 3)
@@ -188,34 +153,6 @@ def define(release: Release, group: str, kind: str) -> None:
     wait_for(plural, lambda: release.api.call("GET", f"/apis/{group}/v1/{plural}"))
 
 
-def issue(release: Release, certificate: Json) -> ssl.SSLContext:
-    """Creates the Secret that cert-manager would for this specification, and a certificate for the clients."""
-    ca = Authority(str(release.directory))
-    cert, key = str(release.directory / "tls.crt"), str(release.directory / "tls.key")
-    purposes = {"server auth": "serverAuth", "client auth": "clientAuth"}
-    extensions = [
-        "basicConstraints=CA:FALSE",
-        "extendedKeyUsage=" + ",".join(purposes[usage] for usage in certificate["usages"] if usage in purposes),
-        "subjectAltName=" + ",".join(f"DNS:{name}" for name in certificate["dnsNames"]),
-    ]
-    added = [word for extension in extensions for word in ("-addext", extension)]
-    ca.openssl(certificate["commonName"], key, cert, "-CA", ca.cert, "-CAkey", ca.key, *added)
-    release.kubectl("create", "secret", "generic", certificate["secretName"], *(f"--from-file={file}" for file in (cert, key, ca.cert)))
-    cert, key = ca.issue("client")
-    release.credentials = [f"--cacert={ca.cert}", f"--cert={cert}", f"--key={key}"]
-    context = ssl.create_default_context(cafile=ca.cert)
-    context.load_cert_chain(cert, key)
-    return context
-
-
-def require_authentication(release: Release) -> tuple[str, ...]:
-    """Creates root's password, and returns the values that use it."""
-    release.kubectl("create", "secret", "generic", "root", "--from-literal=password=s3cret:$(x)")
-    release.credentials += ["--user=root", "--password=s3cret:$(x)"]
-    # The default cost makes each login of a development build slow.
-    return "auth.rootPasswordSecret=root", "extraEnv[0].name=ETCD_BCRYPT_COST", "extraEnv[0].value=04"
-
-
 def secure(release: Release) -> None:
     """TLS from cert-manager, authentication, the other protocols and monitoring."""
     define(release, "cert-manager.io", "Certificate")
@@ -249,7 +186,7 @@ def monitoring(release: Release) -> None:
     (endpoint,) = release.api.call("GET", f"{operator}/podmonitors/quorate")["spec"]["podMetricsEndpoints"]
     pod = release.pods()["quorate-0"]
     (port,) = (port["containerPort"] for port in pod["spec"]["containers"][0]["ports"] if port["name"] == endpoint["port"])
-    with urllib.request.urlopen(f"http://{pod['status']['podIP']}:{port}/metrics", timeout=60) as metrics:
+    with urllib.request.urlopen(f"http://{in_url(pod['status']['podIP'])}:{port}/metrics", timeout=60) as metrics:
         require(b"etcd_server_has_leader" in metrics.read(), "the PodMonitor's port has no metrics")
     (group,) = release.api.call("GET", f"{operator}/prometheusrules/quorate")["spec"]["groups"]
     sources = REPOSITORY / "packaging/monitoring"
@@ -278,17 +215,17 @@ def securing(release: Release) -> None:
 
 
 def backup(release: Release) -> None:
-    claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
-    created = release.api.call("POST", f"{release.path}/persistentvolumeclaims", {"metadata": {"name": "archive"}, "spec": claim})
-    archive = release.nodes.directory / "volumes" / f"volume-{created['metadata']['uid']}"
-    backups = ("backup.existingClaim=archive", "backup.to=/backup")
+    archive, key = create_archive(release), create_key(release)
+    backups = ("backup.existingClaim=archive", "backup.to=/backup", "backup.keySecret=backup-key")
     release.install(*backups)
     release.verify("install with backups", 3)
     lose_volume(release, "quorate-2")
     release.stop_writing()
     target = int(json.loads(release.client("put", "target", "reached", "-o", "json"))["header"]["revision"])
     deleted = json.loads(release.client("del", "--prefix", "/written/", "-o", "json"))["header"]["revision"]
-    wait_for("the archive", lambda: run(release.nodes.images["quorate"], "backup", "verify", "--from", archive, "--at", deleted))
+    verify = (release.nodes.images["quorate"], "backup", "verify", "--from", archive, "--at", deleted)
+    wait_for("the archive", lambda: run(*verify, "--backup-key-file", key))
+    refused(attempt(*verify), "is encrypted")
 
     restore = (*backups, "restore.from=/backup", f"restore.at={target}")
     refused(release.try_upgrade(*restore), "only `helm install` restores")
@@ -373,5 +310,6 @@ def witness(release: Release) -> None:
 
 SCENARIOS: dict[str, Callable[[Release], None]] = {
     scenario.__name__: scenario
-    for scenario in (scaling, failures, upgrade, values, secure, single, backup, majority, manifest, securing, degraded, reinstall, witness)
+    for scenario in (scaling, failures, upgrade, values, secure, single, backup, majority, manifest, securing, degraded, reinstall, witness,
+                     snapshot, migration, secure_migration, kustomize, argo, kubeadm)
 }

@@ -28,6 +28,12 @@ MISTAKES = {
     "restore.from=s3://bucket/a": "restore.at is required",
     "restore.from=s3://bucket/a,restore.at=yesterday": "restore",
     "restore.at=17": "need restore.from",
+    "restore.snapshot=/backup/etcd.db": "needs backup.existingClaim",
+    "restore.snapshot=s3://bucket/etcd.db,migrate.from=http://etcd:2379": "only one of",
+    "migrate.from=etcd:2379": "migrate",
+    "migrate.from=https://etcd:2379": "use TLS",
+    "migrate.switch=true": "need migrate.from",
+    "backup.keySecret=key,image.tag=0.1.2": "0.3.0 or later",
     "recoverFrom=quorate-0": "recoverFrom",
     "recoverFrom=other-0/8f3a": "a pod of this release",
     "auth.rootPasswordSecret=root,jobs.enabled=false": "need jobs.enabled",
@@ -42,7 +48,7 @@ OTHERS = {
     "witness": {"url": "https://witness.example:2379/a", "loginSecret": "login", "tlsSecret": "witness", "clientCert": True},
     "fullnameOverride": "a" * 45,
     "image": {"repository": "registry.example/quorate", "tag": "1.0", "pullSecrets": ["registry"]},
-    "storage": {"size": "1Gi", "className": "fast"},
+    "storage": {"size": "1Gi"},
     "resources": {"limits": {"memory": "256Mi", "cpu": 2}},
     "tls": {"secretName": "certificate", "clientCertAuth": False},
     "backup": {"to": "s3://bucket/a", "credentialsSecret": "store", "refuseEmptyStart": False},
@@ -59,7 +65,7 @@ OTHERS = {
     "service": {"type": "NodePort", "annotations": {"internal": "true"}},
     "networkPolicy": {"enabled": True},
     "jobs": {"podAnnotations": {"inject": "false"}, "podLabels": {"mesh": "none"}},
-    "global": {"imageRegistry": "mirror.example", "imagePullSecrets": [{"name": "mirror"}]},
+    "global": {"storageClass": "fast", "imageRegistry": "mirror.example", "imagePullSecrets": [{"name": "mirror"}]},
 }
 
 

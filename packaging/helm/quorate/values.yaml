@@ -18,7 +18,7 @@ witness:
 # Name of the StatefulSet and the client Service. Default: the release name, plus "-quorate" unless it contains that.
 fullnameOverride: ""
 
-# A parent chart's global.imageRegistry and global.imagePullSecrets apply too, and its storage class does not.
+# A parent chart's global.imageRegistry and global.imagePullSecrets apply too.
 image:
   repository: quorate
   # Set a version in production, so that an upgrade or a rollback changes the pods.
@@ -30,7 +30,7 @@ image:
 # Each member's volume. Kubernetes does not allow changing these after the installation.
 storage:
   size: 10Gi
-  # Default: the cluster's default StorageClass.
+  # Default: global.defaultStorageClass or global.storageClass, or else the cluster's default StorageClass.
   className: ""
 
 # runAsUser, runAsGroup and fsGroup of all pods, by default 65532. With `fromPlatform: true` they are left out. That is the
@@ -81,10 +81,12 @@ backup:
   credentialsSecret: ""
   # A ReadWriteMany PersistentVolumeClaim to mount at /backup. A restore uses it too.
   existingClaim: ""
+  # A Secret whose entry "key" is a key file from age-keygen. It encrypts the backups, and decrypts for a restore.
+  keySecret: ""
   # Refuse to bootstrap an empty cluster while the archive has this cluster's data.
   refuseEmptyStart: true
 
-# Makes `helm install` restore a continuous backup. Remove these values once the pods are ready.
+# Makes `helm install` restore a continuous backup or a snapshot. Remove these values once the pods are ready.
 restore:
   # The archive, as in backup.to.
   from: ""
@@ -92,8 +94,21 @@ restore:
   at: ""
   # A timeline from `quorate backup status`. Needed only if several contain the target.
   timeline: ""
+  # Instead of these three: a snapshot file of etcd or Quorate, as s3://BUCKET/PATH or /backup/PATH.
+  snapshot: ""
+  # With backup.keySecret: the archive or the snapshot is not encrypted.
+  allowUnencrypted: false
   # Raise the revision by this much and compact the history, so that clients notice the restore. 0 does neither.
   bumpRevision: 1000000000
+
+# Makes `helm install` copy and follow a running etcd. With authentication, auth.rootPasswordSecret must have etcd's password.
+migrate:
+  # etcd's client URLs, separated by commas.
+  from: ""
+  # For https: a Secret with ca.crt, tls.crt and tls.key for connections to etcd. Default: the members' certificate.
+  tlsSecret: ""
+  # Stop etcd's writes and take over. Remove all these values afterwards.
+  switch: false
 
 # After the loss of a majority: the survivor, as POD/CLUSTER_ID. Remove it once the cluster has a quorum again.
 recoverFrom: ""
@@ -123,7 +138,7 @@ monitoring:
 # them, see "Without Helm" in the manual.
 jobs:
   enabled: true
-  # Default: the members' image. If their tag is 0.1.2 or older, the same repository at this chart's appVersion.
+  # Default: the members' image. If their tag is 0.2.0 or older, the same repository at this chart's appVersion.
   image: ""
   # For example, to turn off the injection of a sidecar, with which a Job never completes.
   podAnnotations: {}

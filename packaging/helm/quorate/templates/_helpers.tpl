@@ -29,10 +29,47 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- regexFind "^v?0\\.1\\.[0-2]\\b" .Values.image.tag -}}
 {{- end -}}
 
+{{/* Not empty if the members' version lacks encryption and the commands for imports and for rendered manifests. */}}
+{{- define "quorate.isOlderImage" -}}
+{{- if ne (trimPrefix "v" .Values.image.tag) .Chart.AppVersion -}}
+{{- regexFind "^v?0\\.(1\\.[0-2]|2\\.0)\\b" .Values.image.tag -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Not empty under `helm template`, as Argo CD and Kustomize run it. Helm's hooks then have no effect, or another one. */}}
+{{- define "quorate.isOnlyRendered" -}}
+{{- if not (lookup "apps/v1" "StatefulSet" .Release.Namespace "") }}true{{ end -}}
+{{- end -}}
+
+{{/* An installed release keeps its class, which cannot change. */}}
+{{- define "quorate.storageClass" -}}
+{{- $global := .Values.global | default dict -}}
+{{- $class := $global.defaultStorageClass | default $global.storageClass | default "" -}}
+{{- range lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quorate.name" .) | dig "spec" "volumeClaimTemplates" list -}}
+{{- $class = ternary $class "" (hasKey .spec "storageClassName") -}}
+{{- end -}}
+{{- .Values.storage.className | default $class -}}
+{{- end -}}
+
+{{/* The storage settings as the key of a ConfigMap. */}}
+{{- define "quorate.storageKey" -}}
+{{ .Values.storage.size }}{{ with include "quorate.storageClass" . }}_{{ . }}{{ end }}
+{{- end -}}
+
+{{/* etcd's URLs during a migration. `helm upgrade --reuse-values` from an earlier chart has no such values. */}}
+{{- define "quorate.migrateFrom" -}}
+{{- (.Values.migrate | default dict).from | default "" -}}
+{{- end -}}
+
+{{/* Not empty unless the Jobs are off, or would reach etcd because the switch has not been requested. */}}
+{{- define "quorate.runsJobs" -}}
+{{- if and .Values.jobs.enabled (or (not (include "quorate.migrateFrom" .)) .Values.migrate.switch) }}true{{ end -}}
+{{- end -}}
+
 {{- define "quorate.jobImage" -}}
 {{- if .Values.jobs.image -}}
 {{ .Values.jobs.image }}
-{{- else if include "quorate.isOldImage" . -}}
+{{- else if include "quorate.isOlderImage" . -}}
 {{ include "quorate.repository" . }}:{{ .Chart.AppVersion }}
 {{- else -}}
 {{ include "quorate.image" . }}
@@ -79,6 +116,8 @@ http{{ if include "quorate.tlsSecret" . }}s{{ end }}
 {{- define "quorate.restore" -}}
 {{- if .Values.restore.from -}}
 {{ .Values.restore.from }} {{ include "quorate.restoreAt" . }} {{ .Values.restore.timeline }}
+{{- else if .Values.restore.snapshot -}}
+{{ .Values.restore.snapshot }}
 {{- end -}}
 {{- end -}}
 
@@ -89,9 +128,12 @@ http{{ if include "quorate.tlsSecret" . }}s{{ end }}
 - {name: ETCDCTL_KEY, value: /tls/tls.key}
 {{- end -}}
 
-{{/* Settings of every pod. */}}
+{{/* Settings of every pod. One with an `apiAccount` in its context calls Kubernetes' API. */}}
 {{- define "quorate.pod" -}}
-automountServiceAccountToken: false
+automountServiceAccountToken: {{ not (empty .apiAccount) }}
+{{- if and .apiAccount (not .Values.serviceAccountName) }}
+serviceAccountName: {{ .apiAccount }}
+{{- end }}
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
@@ -146,5 +188,8 @@ volumeMounts:
   - {name: tmp, mountPath: /tmp}
   {{- if .Values.backup.existingClaim }}
   - {name: backup, mountPath: /backup}
+  {{- end }}
+  {{- if .Values.backup.keySecret }}
+  - {name: backup-key, mountPath: /backup-key, readOnly: true}
   {{- end }}
 {{- end -}}

@@ -33,13 +33,19 @@ release's objects are changed. Its Secrets are then optional, since the upgrade 
   image: {{ include "quorate.jobImage" $root }}
   args: {{ toJson (prepend .args "quorate") }}
   {{- if .beforeUpgrade }}
-  # Argo CD runs this before the first installation too. Nothing is deployed then, so nothing shrinks.
+  # This may run before the first installation too. Nothing is deployed then, so nothing shrinks.
   envFrom:
     - {prefix: DEPLOYED_, configMapRef: {name: {{ $name }}-desired}}
     - {prefix: DEPLOYED_, configMapRef: {name: {{ $name }}-deployed, optional: true}}
   {{- end }}
   env:
     - {name: ETCDCTL_ENDPOINTS, value: {{ join "," $endpoints | quote }}}
+    {{- if include "quorate.isOnlyRendered" $root }}
+    # If the storage settings have changed, the StatefulSet is rejected, and this keeps the Job from changing the membership.
+    - name: STORAGE_IS_UNCHANGED
+      valueFrom:
+        configMapKeyRef: {name: {{ $name }}-storage, key: {{ include "quorate.storageKey" $root | quote }}}
+    {{- end }}
     {{- with $root.Values.auth.rootPasswordSecret }}
     - {name: ETCDCTL_USER, value: root}
     - name: ETCDCTL_PASSWORD
@@ -68,18 +74,41 @@ volumes:
 
 {{/* A Job that waits for a quorum, makes the membership equal to the pods, and then enables authentication. */}}
 {{- define "quorate.configureJob" -}}
-{{- $sync := dict "root" . "name" "members" "args" (list "member" "sync" (include "quorate.members" .) "--timeout=1h") -}}
+{{- $name := include "quorate.name" . }}
+{{- $pod := . }}
+{{- $steps := list }}
+{{- if include "quorate.migrateFrom" . }}
+{{- $steps = append $steps (dict "name" "switch" "args" (list "debug" "chart" "await-switch")) }}
+{{- end }}
+{{- $steps = append $steps (dict "name" "members" "args" (list "member" "sync" (include "quorate.members" .) "--timeout=1h")) }}
+{{- if include "quorate.isOnlyRendered" . }}
+{{- $pod = merge (dict "apiAccount" (printf "%s-jobs" $name)) . }}
+{{- $steps = append $steps (dict "name" "formed" "args" (list "debug" "chart" "record-formed" (printf "%s-formed" $name))) }}
+{{- end }}
+{{- if .Values.auth.rootPasswordSecret }}
+{{- $steps = append $steps (dict "name" "auth" "args" (list "auth" "enable" "--create-root")) }}
+{{- end -}}
 backoffLimit: 3
 template:
-  {{- include "quorate.jobPod" . | nindent 2 }}
-    {{- if .Values.auth.rootPasswordSecret }}
+  {{- include "quorate.jobPod" $pod | nindent 2 }}
+    {{- with initial $steps }}
     initContainers:
-      {{- include "quorate.jobContainer" $sync | nindent 6 }}
-    containers:
-      {{- include "quorate.jobContainer" (dict "root" . "name" "auth" "args" (list "auth" "enable" "--create-root")) | nindent 6 }}
-    {{- else }}
-    containers:
-      {{- include "quorate.jobContainer" $sync | nindent 6 }}
+      {{- range . }}
+      {{- include "quorate.jobContainer" (set . "root" $) | nindent 6 }}
+      {{- end }}
     {{- end }}
+    containers:
+      {{- include "quorate.jobContainer" (set (last $steps) "root" .) | nindent 6 }}
     {{- include "quorate.jobVolumes" (dict "root" .) | nindent 4 }}
+{{- end -}}
+
+{{/* A Job that removes members before their pods are deleted. */}}
+{{- define "quorate.shrinkJob" -}}
+backoffLimit: 0
+template:
+  {{- include "quorate.jobPod" . | nindent 2 }}
+    containers:
+      {{- $args := list "member" "sync" (include "quorate.members" .) "--shrink-from=$(DEPLOYED_members)" "--timeout=2m" }}
+      {{- include "quorate.jobContainer" (dict "root" . "name" "members" "args" $args "beforeUpgrade" true) | nindent 6 }}
+    {{- include "quorate.jobVolumes" (dict "root" . "beforeUpgrade" true) | nindent 4 }}
 {{- end -}}

@@ -2,6 +2,8 @@
 {{- $name := include "quorate.name" . }}
 {{- $values := .Values }}
 {{- $replicas := int $values.replicas }}
+{{- $restore := include "quorate.restore" . }}
+{{- $etcd := include "quorate.migrateFrom" . }}
 
 {{- if gt (len $name) 45 }}
 {{- fail (printf "the name %s is longer than 45 characters: set fullnameOverride" $name) }}
@@ -20,7 +22,7 @@
 {{- if and $values.tls.secretName $values.tls.certManager.issuerRef }}
 {{- fail "set either tls.secretName or tls.certManager.issuerRef, not both" }}
 {{- end }}
-{{- if and (or (hasPrefix "/" $values.backup.to) (hasPrefix "/" $values.restore.from)) (not $values.backup.existingClaim) }}
+{{- if and (or (hasPrefix "/" $values.backup.to) (hasPrefix "/" $restore)) (not $values.backup.existingClaim) }}
 {{- fail "an archive in /backup needs backup.existingClaim" }}
 {{- end }}
 {{- if and (or $values.restore.at $values.restore.timeline) (not $values.restore.from) }}
@@ -29,8 +31,20 @@
 {{- if and .Release.IsInstall $values.restore.from (gt $replicas 1) (not $values.restore.at) }}
 {{- fail "restore.at is required, so that all members restore the same state" }}
 {{- end }}
-{{- if and (or $values.auth.rootPasswordSecret $values.restore.from) (not $values.jobs.enabled) }}
-{{- fail "auth.rootPasswordSecret and restore.from need jobs.enabled" }}
+{{- if and (or $values.auth.rootPasswordSecret $restore $etcd) (not $values.jobs.enabled) }}
+{{- fail "auth.rootPasswordSecret, restore and migrate need jobs.enabled" }}
+{{- end }}
+{{- if gt (len (compact (list $values.restore.from $values.restore.snapshot $etcd))) 1 }}
+{{- fail "set only one of restore.from, restore.snapshot and migrate.from" }}
+{{- end }}
+{{- if and (not $etcd) (compact (values ($values.migrate | default dict))) }}
+{{- fail "migrate.switch and migrate.tlsSecret need migrate.from" }}
+{{- end }}
+{{- if and $etcd (ne (hasPrefix "https" $etcd) (ne (include "quorate.tlsSecret" .) "")) }}
+{{- fail "clients are forwarded to etcd as they are, so use TLS if and only if migrate.from is https" }}
+{{- end }}
+{{- if and (include "quorate.isOlderImage" .) (or $values.backup.keySecret $etcd) }}
+{{- fail "backup.keySecret and migrate need version 0.3.0 or later" }}
 {{- end }}
 {{- if and $values.monitoring.alerts (not $values.monitoring.podMonitor) }}
 {{- fail "monitoring.alerts needs monitoring.podMonitor" }}
@@ -55,14 +69,13 @@
 {{- end }}
 
 {{- range $values.extraEnv }}
-{{- if regexMatch "^ETCD_(NAME|DATA_DIR|CONFIG_FILE|FORCE_NEW_CLUSTER|AUTO_REJOIN|RECOVER_FROM|REFUSE_EMPTY_START|BACKUP_(TO|RETENTION)|INITIAL_CLUSTER.*|INITIAL_WITNESS|.*_URLS)$" .name }}
+{{- if regexMatch "^ETCD_(NAME|DATA_DIR|CONFIG_FILE|FORCE_NEW_CLUSTER|AUTO_REJOIN|RECOVER_FROM|REFUSE_EMPTY_START|BACKUP_(TO|RETENTION|KEY_FILE)|INITIAL_CLUSTER.*|INITIAL_WITNESS|.*_URLS)$" .name }}
 {{- fail (printf "extraEnv must not set %s, which the chart controls" .name) }}
 {{- end }}
 {{- end }}
 
 {{- /* The rest inspects the cluster, so `helm template` skips it. */}}
 {{- $deployed := dig "data" dict (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-deployed" $name)) }}
-{{- $restore := include "quorate.restore" . }}
 {{- if and $restore .Release.IsInstall }}
 {{- range $i := until 5 }}
 {{- $claim := printf "data-%s-%d" $name $i }}
@@ -80,7 +93,7 @@
 {{- range list .spec.resources.requests.storage $values.storage.size }}
 {{- $bytes = append $bytes (mulf (regexFind "^[0-9.]+" .) (get $units (regexFind "[A-Za-z]*$" .))) }}
 {{- end }}
-{{- if or (ne (round (first $bytes) 0) (round (last $bytes) 0)) (ne (.spec.storageClassName | default "") ($values.storage.className | default "")) }}
+{{- if or (ne (round (first $bytes) 0) (round (last $bytes) 0)) (ne (.spec.storageClassName | default "") (include "quorate.storageClass" $)) }}
 {{- fail (printf "storage cannot be changed after the installation: keep storage.size=%s and storage.className=%s, and edit the PersistentVolumeClaims to grow the volumes" .spec.resources.requests.storage (.spec.storageClassName | default "")) }}
 {{- end }}
 {{- end }}
@@ -111,8 +124,18 @@
 {{- if and $deployed (gt $replicas (len (splitList "," $deployed.members))) }}
 {{- fail "adding members needs version 0.2.0 or later: upgrade the image first" }}
 {{- end }}
-{{- if and $restore .Release.IsInstall }}
-{{- fail "a restore needs version 0.2.0 or later" }}
+{{- end }}
+{{- /* The restore runs in the Jobs' image, whose data directory an older version cannot open. */}}
+{{- if and (include "quorate.isOlderImage" .) $restore .Release.IsInstall }}
+{{- fail (printf "a restore needs version %s" .Chart.AppVersion) }}
+{{- end }}
+
+{{- if and $etcd $deployed (not $deployed.migrate) }}
+{{- fail "only `helm install` migrates from etcd: uninstall this release first" }}
+{{- end }}
+{{- if and $deployed.migrate (not (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-formed" $name))) }}
+{{- if or (not $etcd) (ne $deployed.members (include "quorate.members" .)) }}
+{{- fail "the migration has not switched over: keep migrate.from, replicas and tls, and set migrate.switch=true. To give up, uninstall the release and delete its volumes" }}
 {{- end }}
 {{- end }}
 

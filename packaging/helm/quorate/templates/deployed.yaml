@@ -8,3 +8,4 @@ metadata:
 data:
   members: {{ include "quorate.members" . | quote }}
   restore: {{ include "quorate.restore" . | quote }}
+  migrate: {{ include "quorate.migrateFrom" . | quote }}

@@ -1,8 +1,9 @@
-{{- if .Values.jobs.enabled }}
+{{- if and .Values.jobs.enabled (not (include "quorate.isOnlyRendered" .)) }}
 {{- $name := include "quorate.name" . }}
 {{- $formed := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-formed" $name) }}
 {{- /* An upgrade completes an interrupted installation. It must not wait for a recovery, which needs a second command. */}}
-{{- $hooks := ternary "post-install,post-upgrade" "post-install" (not (or $formed .Values.recoverFrom)) -}}
+{{- $hooks := ternary "post-install,post-upgrade" "post-install" (not (or $formed .Values.recoverFrom)) }}
+{{- if include "quorate.runsJobs" . }}
 # Keeps Helm from continuing before the cluster has a quorum and, if requested, requires authentication.
 apiVersion: batch/v1
 kind: Job
@@ -30,6 +31,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation
 data:
   state: existing
+{{- end }}
 ---
 # Deletes the ConfigMap above: Helm replaces it with this one, which it then deletes.
 apiVersion: v1
@@ -37,7 +39,6 @@ kind: ConfigMap
 metadata:
   name: {{ $name }}-formed
   annotations:
-    {{- /* Not always pre-install: Argo CD runs that hook at every synchronization, but finds nothing with `lookup`. */}}
     helm.sh/hook: post-delete{{ if $formed }},pre-install{{ end }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 {{- end }}

@@ -1,6 +1,7 @@
-{{- if .Values.jobs.enabled }}
+{{- if and (include "quorate.runsJobs" .) (not (include "quorate.isOnlyRendered" .)) }}
 {{- $name := include "quorate.name" . }}
-{{- $configure := include "quorate.configureJob" . -}}
+{{- $configure := include "quorate.configureJob" . }}
+{{- $job := printf "%s-configure-%s" $name (print .Release.Revision $configure | sha256sum | trunc 7) -}}
 # The default for the next Job's list of deployed members.
 apiVersion: v1
 kind: ConfigMap
@@ -27,22 +28,33 @@ metadata:
     helm.sh/hook: pre-upgrade,pre-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
-  backoffLimit: 0
-  template:
-    {{- include "quorate.jobPod" . | nindent 4 }}
-      containers:
-        {{- $args := list "member" "sync" (include "quorate.members" .) "--shrink-from=$(DEPLOYED_members)" "--timeout=2m" }}
-        {{- include "quorate.jobContainer" (dict "root" . "name" "members" "args" $args "beforeUpgrade" true) | nindent 8 }}
-      {{- include "quorate.jobVolumes" (dict "root" . "beforeUpgrade" true) | nindent 6 }}
+  {{- include "quorate.shrinkJob" . | nindent 2 }}
 ---
 # Adds members. This is not a hook: with --wait, Helm runs post-upgrade hooks only when the pods are ready, and a new
 # pod is not ready until it is a member. A Job cannot be updated, so each revision has its own.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ $name }}-configure-{{ print .Release.Revision $configure | sha256sum | trunc 7 }}
+  name: {{ $job }}
   labels:
     {{- include "quorate.labels" . | nindent 4 }}
 spec:
   {{- $configure | nindent 2 }}
+---
+# A failed upgrade may have removed members and left the Job above, which has finished. A rollback must run it again, so
+# Helm replaces it with this one, which it then deletes.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $job }}
+  annotations:
+    helm.sh/hook: pre-rollback
+    helm.sh/hook-weight: "1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+spec:
+  template:
+    {{- include "quorate.jobPod" . | nindent 4 }}
+      containers:
+        {{- include "quorate.jobContainer" (dict "root" . "name" "nothing" "args" (list "version") "beforeUpgrade" true) | nindent 8 }}
+      {{- include "quorate.jobVolumes" (dict "root" . "beforeUpgrade" true) | nindent 6 }}
 {{- end }}

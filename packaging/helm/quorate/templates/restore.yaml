@@ -1,4 +1,4 @@
-{{- if .Values.restore.from }}
+{{- if and (include "quorate.restore" .) (not (include "quorate.isOnlyRendered" .)) }}
 {{- $name := include "quorate.name" . -}}
 # Pods restore the backup only while this ConfigMap exists. Later, a pod with an empty volume must copy the current
 # state from the other members instead.

@@ -2,6 +2,10 @@
 {{- $scheme := include "quorate.scheme" . }}
 {{- $tls := include "quorate.tlsSecret" . }}
 {{- $witness := .Values.witness | default dict }}
+{{- $restores := include "quorate.restore" . }}
+{{- $etcd := include "quorate.migrateFrom" . }}
+{{- $etcdTls := and (hasPrefix "https" $etcd) (.Values.migrate.tlsSecret | default $tls) }}
+{{- $isOnlyRendered := include "quorate.isOnlyRendered" . }}
 {{- /* The kubelet and Prometheus have no client certificate, so with TLS they use a plain port. */}}
 {{- $probePort := ternary "metrics" "client" (ne $tls "") -}}
 apiVersion: apps/v1
@@ -57,15 +61,27 @@ spec:
           whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" (eq .Values.spread.zones "required") }}
           labelSelector:
             matchLabels: {app: {{ $name }}}
-      {{- if .Values.restore.from }}
+      {{- if $restores }}
       initContainers:
         - name: restore
           image: {{ include "quorate.jobImage" . }}
           args:
             - quorate
+            {{- with .Values.restore.snapshot }}
+            - snapshot
             - restore
-            - --only-if=/restore/requested
+            - {{ quote . }}
+            {{- else }}
+            - restore
             - {{ printf "--from=%s" .Values.restore.from | quote }}
+            {{- end }}
+            - {{ if $isOnlyRendered }}--unless=/restore/state{{ else }}--only-if=/restore/requested{{ end }}
+            {{- if and .Values.backup.keySecret (not .Values.restore.allowUnencrypted) }}
+            - --backup-key-file=/backup-key/key
+            {{- else if and .Values.backup.keySecret .Values.restore.from }}
+            - --backup-key-file=/backup-key/key
+            - --allow-unencrypted
+            {{- end }}
             {{- with include "quorate.restoreAt" . }}
             - --at={{ . }}
             {{- end }}
@@ -92,12 +108,28 @@ spec:
           image: {{ include "quorate.image" . }}
           args:
             - quorate
+            {{- with $etcd }}
+            - migrate
+            - --from={{ . }}
+            - --switch-if=/migration/switch
+            {{- if $etcdTls }}
+            - --cacert=/etcd-tls/ca.crt
+            - --cert=/etcd-tls/tls.crt
+            - --key=/etcd-tls/tls.key
+            {{- end }}
+            - --
+            {{- else }}
             - serve
+            {{- end }}
             {{- include "quorate.memberFlags" . | nindent 12 }}
             - --listen-peer-urls={{ $scheme }}://0.0.0.0:2380
             - --listen-client-urls={{ $scheme }}://0.0.0.0:2379
             - --advertise-client-urls={{ $scheme }}://$(POD_NAME).{{ $name }}-members.$(POD_NAMESPACE).svc:2379
-            {{- if .Values.restore.from }}
+            {{- if .Values.backup.keySecret }}
+            # Not a variable, which an older image would ignore.
+            - --backup-key-file=/backup-key/key
+            {{- end }}
+            {{- if $restores }}
             # A release that was meant to have the backup's data never bootstraps an empty cluster.
             - --initial-cluster-state=existing
             {{- end }}
@@ -121,7 +153,7 @@ spec:
             - name: POD_NAMESPACE
               valueFrom:
                 fieldRef: {fieldPath: metadata.namespace}
-            {{- if not .Values.restore.from }}
+            {{- if not $restores }}
             # `existing` once the cluster has formed, so that pods that lose all volumes do not bootstrap an empty one.
             - name: ETCD_INITIAL_CLUSTER_STATE
               valueFrom:
@@ -158,6 +190,12 @@ spec:
             {{- if .Values.consul.enabled }}
             - {name: ETCD_LISTEN_CONSUL_URLS, value: "{{ $scheme }}://0.0.0.0:8500"}
             {{- end }}
+            {{- if and $etcd .Values.auth.rootPasswordSecret }}
+            - {name: ETCDCTL_USER, value: root}
+            - name: ETCDCTL_PASSWORD
+              valueFrom:
+                secretKeyRef: {name: {{ .Values.auth.rootPasswordSecret }}, key: password}
+            {{- end }}
             {{- if $tls }}
             # For `kubectl exec`.
             - {name: ETCDCTL_ENDPOINTS, value: "https://$(POD_NAME).{{ $name }}-members:2379"}
@@ -178,6 +216,12 @@ spec:
             {{- if .Values.consul.enabled }}
             - {name: consul, containerPort: 8500}
             {{- end }}
+          {{- if $etcd }}
+          # The other ports lead to etcd. This one opens when the copy is complete.
+          readinessProbe:
+            tcpSocket: {port: peer}
+            periodSeconds: 5
+          {{- else }}
           # A member without a quorum is not ready, but must keep running: the others need it.
           startupProbe:
             httpGet: {path: /livez, port: {{ $probePort }}}
@@ -192,7 +236,14 @@ spec:
             httpGet: {path: /readyz, port: {{ $probePort }}}
             periodSeconds: 5
             timeoutSeconds: 10
+          {{- end }}
           {{- include "quorate.dataContainer" . | nindent 10 }}
+            {{- if $etcd }}
+            - {name: migration, mountPath: /migration, readOnly: true}
+            {{- end }}
+            {{- if $etcdTls }}
+            - {name: etcd-tls, mountPath: /etcd-tls, readOnly: true}
+            {{- end }}
             {{- if $tls }}
             - {name: tls, mountPath: /tls, readOnly: true}
             {{- end }}
@@ -219,16 +270,31 @@ spec:
         - name: backup
           persistentVolumeClaim: {claimName: {{ . }}}
         {{- end }}
-        {{- if .Values.restore.from }}
+        {{- with .Values.backup.keySecret }}
+        - name: backup-key
+          secret: {secretName: {{ . }}, defaultMode: 288}
+        {{- end }}
+        {{- if and $restores $isOnlyRendered }}
+        - name: restore
+          configMap: {name: {{ $name }}-formed}
+        {{- else if $restores }}
         - name: restore
           configMap: {name: {{ $name }}-restore, optional: true}
+        {{- end }}
+        {{- if $etcd }}
+        - name: migration
+          configMap: {name: {{ $name }}-migration}
+        {{- end }}
+        {{- with $etcdTls }}
+        - name: etcd-tls
+          secret: {secretName: {{ . }}, defaultMode: 288}
         {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
-        {{- with .Values.storage.className }}
+        {{- with include "quorate.storageClass" . }}
         storageClassName: {{ . }}
         {{- end }}
         resources:
