@@ -75,7 +75,7 @@ def migration(release: Release) -> None:
     release.kubectl("delete", "pod", "etcd")
     release.delete_pods()
     release.verify("restart without etcd", 3)
-    release.helm("upgrade", "quorate", CHART, *WAIT)
+    release.helm("upgrade", "quorate", CHART, "--reset-values", *WAIT)
     release.verify("remove the migrate values", 3)
     refused(release.try_upgrade("migrate.from=http://etcd:2379"), "only `helm install` migrates")
 

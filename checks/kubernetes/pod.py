@@ -71,7 +71,13 @@ class Pod(threading.Thread):
         address = self.sandbox.address
         status = {"phase": phase, "podIP": address, "podIPs": [{"ip": address}], "conditions": [ready]}
         patch = {"metadata": {"uid": self.metadata["uid"]}, "status": status}
-        self.api.call("PATCH", f"{self.path}/status", patch, tolerate=(404, 409))
+        try:
+            self.api.call("PATCH", f"{self.path}/status", patch, tolerate=(404, 409))
+        except Failed:
+            # The API server refuses the UID if another pod has taken the name.
+            current = self.api.call("GET", self.path, tolerate=(404,))
+            if current.get("metadata", {}).get("uid") == self.metadata["uid"]:
+                raise
 
     def complete(self, container: Json, is_main: bool) -> bool:
         """Runs a container for as long as the restart policy says. Returns whether it succeeded."""
