@@ -51,10 +51,36 @@ def undo(report: Report, directory: Path, binary: Path) -> None:
         check(report, "no sequence number is reused", session.call(Op.CREATE, "/app/n", b"", OPEN, SEQUENTIAL)[0] > paths[-1], True)
 
 
+def attributes(report: Report, directory: Path, binary: Path) -> None:
+    """The history and the preview show a change of an ACL, also among many others."""
+    quorate = Quorate(binary, 1)
+
+    def run(*arguments: str) -> str:
+        command = [str(binary), *arguments, "--keyspace=zookeeper", f"--endpoints={quorate.endpoints[0]}"]
+        return " ".join(subprocess.run(command, capture_output=True, text=True, timeout=120, check=True).stdout.split())
+
+    with running(quorate, directory):
+        session = Session(quorate.addresses[0])
+        paths = ["/app", *(f"/app/{number}" for number in range(110)), "/app/secret"]
+        for path in paths:
+            session.call(Op.CREATE, path, b"old", OPEN, 0)
+        revert = ("revert", "--prefix=/app", f"--to={session.zxid}")
+        for path in paths[:-1]:
+            session.call(Op.SET_DATA, path, b"new", -1)
+        session.call(Op.SET_ACL, "/app/secret", [(31, "ip", "127.0.0.1")], -1)
+        session.call(Op.CREATE, "/app/secret/child", b"", OPEN, 0)
+        for selection in (["/app/secret"], ["--prefix", "/app"]):
+            check(report, f"history {selection} shows it once", run("history", *selection).count("set ACL /app/secret new ACL: ip:127.0.0.1:cdrwa"), 1)
+        check(report, "the preview shows it", "/app/secret ACL now: ip:127.0.0.1:cdrwa ACL after: world:anyone:cdrwa" in run(*revert, "--yes"), True)
+        check(report, "so does the history of the revert", run("history", "/app/secret").count("new ACL: world:anyone:cdrwa"), 1)
+
+
 def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(prog="python3 -m checks.zookeeper undo", description=__doc__)
     parser.add_argument("quorate", type=Path, help="the Quorate binary")
     binary, report = parser.parse_args(arguments).quorate, Report(False)
     with report.part("undo") as directory:
         undo(report, directory, binary)
+    with report.part("attributes") as directory:
+        attributes(report, directory, binary)
     return report.finish()

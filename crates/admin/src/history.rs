@@ -77,6 +77,26 @@ impl Call for DetailedHistoryRequest {
     type Response = DetailedHistory;
 }
 
+/// The same call as [`PreviewRequest`], with the fields that its response has gained since version 0.2.0.
+#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+#[serde(transparent)]
+pub struct DetailedPreviewRequest(pub PreviewRequest);
+
+impl Call for DetailedPreviewRequest {
+    const NAME: &'static str = PreviewRequest::NAME;
+    const KIND: Kind = PreviewRequest::KIND;
+    type Response = DetailedPreview;
+}
+
+impl From<Preview> for DetailedPreview {
+    fn from(preview: Preview) -> DetailedPreview {
+        DetailedPreview {
+            preview,
+            attributes: None,
+        }
+    }
+}
+
 impl From<History> for DetailedHistory {
     fn from(history: History) -> DetailedHistory {
         DetailedHistory {
@@ -163,6 +183,21 @@ records! {
         pub deletions: Vec<Deletion>,
         /// Members that did not respond, if the client of some delete is unknown.
         pub missing: Vec<Missing>,
+        /// The new ACLs among its puts, newest first, and at most ten for each revision.
+        pub acls: Vec<AclChange>,
+    }
+
+    /// A new ACL of a ZooKeeper node.
+    #[non_exhaustive]
+    AclChange {
+        /// The revision.
+        pub revision: i64,
+        /// The key of the node.
+        pub key: Blob,
+        /// The list, as `zkCli.sh` takes it.
+        pub acl: String,
+        /// Whether the revision has also written the node's data.
+        pub with_data: bool,
     }
 
     /// Who or what deleted the keys of one revision.
@@ -222,6 +257,38 @@ records! {
         pub atomic: bool,
         /// The first differences, in key order.
         pub sample: Vec<Difference>,
+    }
+
+    /// What a revert would do, including what is not in the values.
+    #[non_exhaustive]
+    DetailedPreview {
+        /// The keys and values.
+        #[serde(flatten)]
+        pub preview: Preview,
+        /// Absent for etcd's keys, and from members before version 0.3.0.
+        pub attributes: Option<Attributes>,
+    }
+
+    /// What a revert changes about ZooKeeper's nodes or Consul's keys besides their values.
+    #[non_exhaustive]
+    Attributes {
+        /// The number of existing nodes or keys that get another ACL, mode or flags.
+        pub updates: u64,
+        /// Those of the sample, and of the first 100 other such updates.
+        pub listed: Vec<Attribute>,
+    }
+
+    /// One such change.
+    #[non_exhaustive]
+    Attribute {
+        /// The key.
+        pub key: Blob,
+        /// `ACL`, `mode`, `flags`, `sequence` or `null`.
+        pub name: String,
+        /// Its text now, unless the key is created.
+        pub current: Option<String>,
+        /// Its text afterwards.
+        pub restored: String,
     }
 
     /// One key that a revert changes.

@@ -61,7 +61,7 @@ calls! {
     admin::keys::WaitRequest => keys::wait,
     admin::keys::UsageRequest => keys::usage,
     admin::history::DetailedHistoryRequest => history::history,
-    admin::history::PreviewRequest => history::preview,
+    admin::history::DetailedPreviewRequest => history::preview,
     admin::history::RevertRequest => history::revert,
     admin::history::KeysRequest => history::keys,
     admin::history::CheckRequest => history::check,

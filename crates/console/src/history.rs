@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use quorate_admin::history::{
-    Check, CheckRequest, Deletion, DetailedHistory, DetailedHistoryRequest, Keys, KeysRequest, Preview,
-    PreviewRequest, RevertRequest, Reverted,
+    Check, CheckRequest, Deletion, DetailedHistory, DetailedHistoryRequest, DetailedPreview,
+    DetailedPreviewRequest, Keys, KeysRequest, RevertRequest, Reverted,
 };
 use quorate_replica::Root;
 use serde::{Deserialize, Serialize};
@@ -82,11 +82,14 @@ async fn add_clients(console: &Console, root: &Root, page: &mut DetailedHistory)
     page.deletions = known.into_values().rev().collect();
 }
 
-pub(crate) async fn preview(ctx: &Context, request: PreviewRequest) -> Result<Preview, Error> {
+pub(crate) async fn preview(
+    ctx: &Context,
+    request: DetailedPreviewRequest,
+) -> Result<DetailedPreview, Error> {
     Ok(ctx
         .handles()
         .diagnostics
-        .preview_revert(&ctx.caller, request, &ctx.progress)
+        .detailed_preview(&ctx.caller, request.0, &ctx.progress)
         .await?)
 }
 

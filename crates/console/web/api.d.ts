@@ -175,6 +175,7 @@ export interface History {
   changes: Change[];
   next: number | null;
   deletions: Deletion[];
+  acls: { revision: number; key: Base64; acl: string; with_data: boolean }[];
   missing: Missing[];
 }
 export interface Deletion {
@@ -205,6 +206,13 @@ export interface Preview {
   reserved: Skipped;
   atomic: boolean;
   sample: Difference[];
+  attributes: { updates: number; listed: Attribute[] } | null;
+}
+export interface Attribute {
+  key: Base64;
+  name: string;
+  current: string | null;
+  restored: string;
 }
 export interface Difference {
   key: Base64;

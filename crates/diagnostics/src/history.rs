@@ -6,6 +6,7 @@ mod page;
 mod pager;
 
 use quorate_admin::history::{Deletion, DetailedHistory, History, HistoryRequest};
+use quorate_kv::keyspace::Keyspace;
 use quorate_kv::{AuthError, ReadView};
 
 use super::scan::{Length, Span};
@@ -111,11 +112,13 @@ impl Diagnostics {
         progress: &Reporter,
     ) -> Result<DetailedHistory, Error> {
         let query = Query::new(request)?;
-        let length = if query.is_prefix {
-            Length::Long
-        } else {
-            Length::Short
-        };
+        // The changes of a node's children lie between its own.
+        let length =
+            if query.is_prefix || matches!(Keyspace::split(&request.key), Some((Keyspace::ZooKeeper, _))) {
+                Length::Long
+            } else {
+                Length::Short
+            };
         let scan = self.scan(caller, &query.span, length).await?;
         if scan.readable.is_empty() {
             return Err(AuthError::PermissionDenied.into());

@@ -6,7 +6,7 @@ use quorate_admin::keyspaces::{
     EndSessionRequest, GetObjectRequest, GotObject, PutObjectRequest, RestoreResult,
 };
 use quorate_kv::keyspace::{self, Keyspace, Object, Restore, Restored};
-use quorate_kv::zookeeper::{Mode, Node, permission};
+use quorate_kv::zookeeper::{Acl, Mode, permission};
 use quorate_kv::{Command, Detail, Expiry, Response, reserved};
 
 use super::browse::invalid;
@@ -19,9 +19,9 @@ pub(super) fn split(key: &[u8]) -> Result<(Keyspace, &[u8]), Error> {
         .ok_or_else(|| invalid("the name must begin with __quorate/zk/data or __quorate/consul/kv/"))
 }
 
-fn acl(node: &Node) -> String {
+pub(crate) fn acl_text(acl: &Acl) -> String {
     use permission::{ADMIN, CREATE, DELETE, READ, WRITE};
-    let entries = node.acl.entries().map(|entry| {
+    let entries = acl.entries().map(|entry| {
         let letters = [
             (CREATE, 'c'),
             (DELETE, 'd'),
@@ -38,18 +38,21 @@ fn acl(node: &Node) -> String {
     Vec::from_iter(entries).join(", ")
 }
 
+pub(crate) fn mode_text(mode: Mode) -> String {
+    match mode {
+        Mode::Persistent => "persistent".to_owned(),
+        Mode::Ephemeral(session) => format!("ephemeral, owned by session {session:#x}"),
+        Mode::Container => "container".to_owned(),
+        Mode::Ttl(millis) => format!("TTL of {millis} ms"),
+    }
+}
+
 fn details(object: &Object) -> Vec<(String, String)> {
     let details = match object {
         Object::Node(node, _) => {
-            let mode = match node.mode {
-                Mode::Persistent => "persistent".to_owned(),
-                Mode::Ephemeral(session) => format!("ephemeral, owned by session {session:#x}"),
-                Mode::Container => "container".to_owned(),
-                Mode::Ttl(millis) => format!("TTL of {millis} ms"),
-            };
             vec![
-                ("Mode", mode),
-                ("ACL", acl(node)),
+                ("Mode", mode_text(node.mode)),
+                ("ACL", acl_text(&node.acl)),
                 ("Children", node.num_children.to_string()),
                 ("dataVersion", node.version.to_string()),
                 ("cversion", node.stat().cversion.to_string()),

@@ -44,6 +44,7 @@ pub use rules::check;
 pub use rules::delete::DeletedKeys;
 pub use rules::entry::{Detail, EntryOutput, Returning};
 pub use rules::hash::HashKv;
+pub use rules::history::Edit;
 pub use rules::kv::{Kv, Size};
 pub use rules::list::ListError;
 pub use rules::range::Workers;

@@ -2,15 +2,15 @@
 
 mod backup;
 mod decode;
+mod subtree;
 pub(super) mod text;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
 use quorate_admin::history::{
-    Cause, Change, Deletion, DetailedHistory, DetailedHistoryRequest, History, HistoryRequest,
+    AclChange, Cause, Change, Deletion, DetailedHistory, DetailedHistoryRequest, History, HistoryRequest,
 };
-use quorate_kv::keyspace::Keyspace;
 
 use super::keyspace::{self, Choice};
 use super::revert::CommandLine;
@@ -120,16 +120,15 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     } else {
         Vec::new()
     };
-    page.history
-        .changes
-        .iter_mut()
-        .for_each(|change| keyspace.strip(&mut change.key));
+    let keys = page.history.changes.iter_mut().map(|change| &mut change.key);
+    keys.chain(page.acls.iter_mut().map(|change| &mut change.key))
+        .for_each(|key| keyspace.strip(key));
     super::warn_if_stale(page.history.stale);
     if json {
         super::print_json(&page);
     } else {
         output::print(
-            (table(&page, &values, &args) + &subtree_hint(&page, &args) + &footer(&page.history, &args))
+            (table(&page, &values, &args) + &subtree::hint(&page, &args) + &footer(&page.history, &args))
                 .as_bytes(),
         );
     }
@@ -182,7 +181,25 @@ fn table(page: &DetailedHistory, values: &[String], args: &Args) -> String {
         .chunk_by(|a, b| (a.revision, a.deleted) == (b.revision, b.deleted))
     {
         for (change, row) in group.iter().zip(&mut rows) {
-            out += &text::hanging(&start(row), &describe(change));
+            let is_own = |acl: &&AclChange| {
+                !change.deleted
+                    && acl.revision == change.revision
+                    && (acl.key == change.key || change.count > 1)
+            };
+            let acls = Vec::from_iter(page.acls.iter().filter(is_own));
+            let summary = match acls[..] {
+                [acl] if change.count == 1 && !acl.with_data => format!("set ACL {}", readable(&change.key)),
+                _ => describe(change),
+            };
+            out += &text::hanging(&start(row), &summary);
+            for acl in acls {
+                let of = if change.count > 1 {
+                    format!(" of {}", readable(&acl.key))
+                } else {
+                    String::new()
+                };
+                out += &text::hanging("  ", &format!("new ACL{of}: {}", readable(acl.acl.as_bytes())));
+            }
             out.extend(values.next().map(String::as_str));
         }
         if !group[0].deleted {
@@ -281,34 +298,6 @@ fn undo_hint(deletes: &[Change], history: &History, args: &Args) -> String {
     };
     let limits = format!("    (also undoes later changes to {scope}; skips keys with a lease)\n");
     CommandLine::new(&row, target, &source, &args.client).format("  undo: ") + &limits
-}
-
-/// The revert for the deletes with which a subtree's history ends.
-fn subtree_hint(page: &DetailedHistory, args: &Args) -> String {
-    let history = &page.history;
-    let node = args
-        .key
-        .as_bytes()
-        .strip_suffix(b"/")
-        .unwrap_or(args.key.as_bytes());
-    // The list has all names with the prefix, but a revert takes one subtree.
-    let is_inside = |change: &&Change| matches!(change.key.strip_prefix(node), Some([] | [b'/', ..]));
-    let changes = Vec::from_iter(history.changes.iter().filter(is_inside));
-    let deletes = changes.iter().take_while(|change| change.deleted).count();
-    let is_whole = deletes > 0 && (deletes < changes.len() || history.next.is_none());
-    let was_expiry = page
-        .deletions
-        .first()
-        .is_some_and(|deletion| deletion.cause.ends_lease());
-    if args.keyspace != Some(Choice::Zookeeper) || !args.prefix || !is_whole || was_expiry {
-        return String::new();
-    }
-    let (row, target) = (
-        Keyspace::ZooKeeper.row(args.key.as_bytes()),
-        changes[deletes - 1].revision - 1,
-    );
-    "\nTo undo the latest deletes of this node and its descendants:\n".to_owned()
-        + &CommandLine::new(&row, target, &args.source, &args.client).format("  ")
 }
 
 fn footer(history: &History, args: &Args) -> String {

@@ -10,7 +10,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use quorate_admin::Blob;
-use quorate_admin::history::{KeysRequest, Preview, PreviewRequest, RevertRequest, Reverted};
+use quorate_admin::history::{
+    DetailedPreview, DetailedPreviewRequest, KeysRequest, PreviewRequest, RevertRequest, Reverted,
+};
 use quorate_replica::revert::{PREVIEW_COMPACTED, Refusal, TARGET_COMPACTED};
 use quorate_server::backup::archive::Moment;
 
@@ -104,10 +106,13 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         None => None,
     };
     args.source.backup = backup.as_ref().map(FromBackup::timeline);
-    let mut preview = match &backup {
+    let mut detailed = match &backup {
         Some(backup) => backup.preview(&cluster, &prefix, args.resume).await?,
         None => preview_live(&cluster, &prefix, &args).await?,
     };
+    let DetailedPreview {
+        preview, attributes, ..
+    } = &mut detailed;
     if preview.sample.iter().any(|difference| difference.lease.is_some()) {
         return Err(Failure::refused(
             "this member's version would restore keys with a lease, which can hand out a lock\n\
@@ -121,11 +126,23 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         ));
     }
     let sampled = preview.sample.iter_mut().map(|difference| &mut difference.key);
+    let listed = attributes
+        .iter_mut()
+        .flat_map(|it| &mut it.listed)
+        .map(|attribute| &mut attribute.key);
     sampled
+        .chain(listed)
         .chain(&mut preview.leased.keys)
         .for_each(|key| args.keyspace.strip(key));
+    let preview = &detailed.preview;
+    if args.keyspace != Choice::Etcd && detailed.attributes.is_none() && preview.creates + preview.updates > 0
+    {
+        output::report(
+            "warning: this member's version does not show which ACLs, modes and flags the revert changes",
+        );
+    }
     let writes = !args.dry_run && preview.creates + preview.updates + preview.deletes > 0;
-    let text = report::preview(&preview, &prefix, backup.is_some(), args.resume.is_some());
+    let text = report::preview(&detailed, &prefix, backup.is_some(), args.resume.is_some());
     if !json {
         output::print(text.as_bytes());
     } else if writes && !args.yes {
@@ -134,7 +151,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     if !writes {
         let skipped = preview.lease_gone.count + preview.leased.count + preview.reserved.count;
         if json {
-            super::print_json(&serde_json::json!({ "preview": preview, "result": null }));
+            super::print_json(&serde_json::json!({ "preview": detailed, "result": null }));
         } else if preview.creates + preview.updates + skipped == 0
             && is_empty(&cluster, &prefix, preview.preview_revision).await?
         {
@@ -146,7 +163,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
                 if let Ok(row) = other.row(&prefix)
                     && preview_live(&cluster, &row, &args)
                         .await
-                        .is_ok_and(|preview| !preview.sample.is_empty())
+                        .is_ok_and(|it| !it.preview.sample.is_empty())
                 {
                     output::print(
                         format!(
@@ -195,7 +212,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     let is_continued = attempts > 1 || args.resume.is_some();
     if json {
         super::print_json(
-            &serde_json::json!({ "preview": preview, "result": result, "continued": is_continued }),
+            &serde_json::json!({ "preview": detailed, "result": result, "continued": is_continued }),
         );
     } else {
         output::print(
@@ -231,7 +248,7 @@ async fn is_empty(cluster: &Cluster, prefix: &Blob, revision: i64) -> Result<boo
     }
 }
 
-async fn preview_live(cluster: &Cluster, prefix: &Blob, args: &Args) -> Result<Preview, Failure> {
+async fn preview_live(cluster: &Cluster, prefix: &Blob, args: &Args) -> Result<DetailedPreview, Failure> {
     let mut request = PreviewRequest {
         prefix: prefix.clone(),
         preview_revision: args.resume,
@@ -242,7 +259,8 @@ async fn preview_live(cluster: &Cluster, prefix: &Blob, args: &Args) -> Result<P
         Moment::Time(time) => request.to_time = Some(time),
         Moment::Latest => unreachable!("--to names a revision or a time"),
     }
-    if request.to_time.is_none() {
+    let request = DetailedPreviewRequest(request);
+    if request.0.to_time.is_none() {
         return super::call(cluster, &request).await;
     }
     // Each member has its own journal, so another one may know the time.

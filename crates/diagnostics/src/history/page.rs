@@ -5,9 +5,12 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quorate_admin::Millis;
-use quorate_admin::history::{Change, Deletion, DetailedHistory, History};
+use quorate_admin::history::{AclChange, Change, Deletion, DetailedHistory, History};
 
+use quorate_kv::Edit;
 use quorate_member::internals::common_length;
+
+use crate::objects::acl_text;
 
 /// More puts, or more deletes, in one revision become one change.
 const MAX_LISTED: usize = 10;
@@ -57,12 +60,14 @@ struct Revision {
     /// The puts, then the deletes.
     groups: [Group; 2],
     deletion: Option<Deletion>,
+    acls: Vec<AclChange>,
 }
 
 impl Revision {
     fn key_bytes(&self) -> usize {
         let changes = self.groups.iter().flat_map(|group| &group.0);
-        changes.map(|change| change.key.len()).sum()
+        let acls = self.acls.iter().map(|change| change.key.len() + change.acl.len());
+        changes.map(|change| change.key.len()).chain(acls).sum()
     }
 }
 
@@ -89,6 +94,23 @@ impl Page {
 
     /// Adds a change that is not older than any on the page.
     pub(super) fn add(&mut self, number: i64, key: &[u8], value_len: Option<usize>) {
+        self.change(number, |last| {
+            last.groups[usize::from(value_len.is_none())].add(number, key, value_len)
+        });
+    }
+
+    /// Adds the new ACL of such a change, if it has one.
+    pub(super) fn add_acl(&mut self, key: &[u8], edit: &Edit) {
+        let Some(acl) = &edit.acl else { return };
+        let mut change = AclChange::default();
+        (change.revision, change.key) = (edit.revision, Bytes::copy_from_slice(key).into());
+        (change.acl, change.with_data) = (acl_text(acl), edit.is_of_value);
+        self.change(edit.revision, |last| {
+            last.acls.extend((last.acls.len() < MAX_LISTED).then_some(change))
+        });
+    }
+
+    fn change(&mut self, number: i64, change: impl FnOnce(&mut Revision)) {
         if self.revisions.back().is_none_or(|last| last.number != number) {
             self.revisions.push_back(Revision {
                 number,
@@ -97,7 +119,7 @@ impl Page {
         }
         let last = self.revisions.back_mut().expect("it was just added");
         self.key_bytes -= last.key_bytes();
-        last.groups[usize::from(value_len.is_none())].add(number, key, value_len);
+        change(last);
         self.key_bytes += last.key_bytes();
         self.trim();
     }
@@ -155,6 +177,12 @@ impl Page {
     /// Adds the changes and what is known about their deletes to a response.
     pub fn complete(mut self, history: History) -> DetailedHistory {
         let mut detailed = DetailedHistory::from(history);
+        detailed.acls = self
+            .revisions
+            .iter_mut()
+            .rev()
+            .flat_map(|revision| revision.acls.drain(..))
+            .collect();
         let newest_first = self.revisions.iter_mut().rev();
         detailed.deletions = newest_first
             .filter_map(|revision| revision.deletion.take())

@@ -78,21 +78,23 @@ impl Pager {
 
     fn follow(&mut self, view: &ReadView, key: &Bytes) -> Result<(), Error> {
         let (mut budget, mut unread) = (STEP_ROWS, 0);
-        let mut found: Vec<(i64, Option<usize>)> = Vec::new();
-        view.walk_key_changes(key, self.unread, |revision, value_len| {
+        let (mut found, mut last) = (Vec::new(), 0);
+        view.walk_key_edits(key, self.unread, |edit| {
             let is_enough = budget == 0 || found.len() > self.limit;
             // A step ends between revisions.
-            if revision < self.first || (is_enough && found.last().is_some_and(|last| last.0 != revision)) {
-                unread = revision;
+            if edit.revision < self.first || (is_enough && last != edit.revision) {
+                unread = edit.revision;
                 return ControlFlow::Break(());
             }
-            budget = budget.saturating_sub(1 + (key.len() + value_len.unwrap_or(0)) / 256);
-            found.push((revision, value_len));
+            budget = budget.saturating_sub(1 + (key.len() + edit.value_len.unwrap_or(0)) / 256);
+            last = edit.revision;
+            found.extend((edit.is_of_value || edit.acl.is_some()).then_some(edit));
             ControlFlow::Continue(())
         })?;
         let mut older = Page::new(self.limit);
-        for (revision, value_len) in found.into_iter().rev() {
-            older.add(revision, key, value_len);
+        for edit in found.into_iter().rev() {
+            older.add(edit.revision, key, edit.value_len);
+            older.add_acl(key, &edit);
         }
         self.page.prepend(older);
         self.unread = unread;
@@ -110,18 +112,23 @@ impl Pager {
             }
         });
         let mut budget = STEP_ROWS;
-        let next = view.walk_changes(
+        let is_readable = |key: &[u8]| {
+            let after = self.readable.partition_point(|span| *span.start <= *key);
+            self.readable[..after]
+                .last()
+                .is_some_and(|span| span.contains(key))
+        };
+        let next = view.walk_edits(
             window.position,
             self.unread,
             &mut budget,
-            |revision, key, value_len| {
-                let after = self.readable.partition_point(|span| *span.start <= *key);
-                if self.readable[..after]
-                    .last()
-                    .is_some_and(|span| span.contains(key))
-                {
-                    window.page.add(revision, key, value_len);
+            is_readable,
+            |key, edit| {
+                // A node whose data has changed too is visited twice.
+                if edit.acl.is_none() || !edit.is_of_value {
+                    window.page.add(edit.revision, key, edit.value_len);
                 }
+                window.page.add_acl(key, &edit);
             },
         )?;
         match next {

@@ -92,6 +92,11 @@ impl<W> Plan<W> {
         }
     }
 
+    /// Whether the next difference will be in the sample.
+    pub fn has_room_in_sample(&self) -> bool {
+        has_room(self.preview.sample.iter().map(|difference| &difference.key))
+    }
+
     /// Counts a difference and queues the write that reverts it.
     pub fn push(&mut self, pair: &Pair, write: W, bytes: usize) {
         let preview = &mut self.preview;
@@ -101,8 +106,8 @@ impl<W> Plan<W> {
             _ => (Action::Update, &mut preview.updates),
         };
         *count += 1;
-        if has_room(preview.sample.iter().map(|difference| &difference.key)) {
-            preview.sample.push(difference(pair, action));
+        if self.has_room_in_sample() {
+            self.preview.sample.push(difference(pair, action));
         }
         self.queue.push_back((write, bytes));
     }

@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
 use quorate_admin::Millis;
-use quorate_admin::history::{Check, CheckRequest, Preview, PreviewRequest, RevertRequest, Reverted};
+use quorate_admin::history::{
+    Check, CheckRequest, DetailedPreview, Preview, PreviewRequest, RevertRequest, Reverted,
+};
 use quorate_kv::keyspace::Keyspace;
 use quorate_kv::{AuthError, convert};
 use quorate_proto::etcdserverpb::TxnRequest;
@@ -124,6 +126,19 @@ impl Diagnostics {
         request: PreviewRequest,
         progress: &Reporter,
     ) -> Result<Preview, Error> {
+        Ok(self.detailed_preview(caller, request, progress).await?.preview)
+    }
+
+    /// Like [`preview_revert`](Diagnostics::preview_revert), with the changes of ACLs and other attributes.
+    ///
+    /// # Errors
+    /// As for that method.
+    pub async fn detailed_preview(
+        &self,
+        caller: &Caller,
+        request: PreviewRequest,
+        progress: &Reporter,
+    ) -> Result<DetailedPreview, Error> {
         let began = now_millis();
         let scan = self
             .scan_for_revert(caller, &request.prefix, Length::Long)
@@ -144,11 +159,9 @@ impl Diagnostics {
             preview_revision: request.preview_revision.unwrap_or(scan.revision),
             atomic: false,
         };
-        let (preview, _) = self.run_revert(caller, &revert, scan, progress, false).await?;
-        Ok(Preview {
-            to_time: self.records.journal.time_of(to_revision),
-            ..preview
-        })
+        let (mut detailed, _) = self.run_revert(caller, &revert, scan, progress, false).await?;
+        detailed.preview.to_time = self.records.journal.time_of(to_revision);
+        Ok(detailed)
     }
 
     /// Writes the difference that a preview has shown. Repeating the call after an error continues it.
@@ -174,7 +187,7 @@ impl Diagnostics {
         scan: Scan,
         progress: &Reporter,
         writes: bool,
-    ) -> Result<(Preview, Reverted), Error> {
+    ) -> Result<(DetailedPreview, Reverted), Error> {
         check_revisions(&scan, revert)?;
         let live = Live {
             diagnostics: self,
@@ -190,9 +203,11 @@ impl Diagnostics {
             if !writes {
                 self.check_finalized()?;
             }
-            objects::run(&live, revert, writes).await
+            objects::run_detailed(&live, revert, writes).await
         } else {
-            keys::run(&live, revert, writes).await
+            keys::run(&live, revert, writes)
+                .await
+                .map(|(preview, reverted)| (preview.into(), reverted))
         };
         match result {
             Err(error) if live.has_written.load(Relaxed) => Err(partly_applied(&error)),

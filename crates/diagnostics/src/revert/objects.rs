@@ -4,12 +4,13 @@
 //! A parent precedes its children in that order, which suits creations. A deletion is held back until the node's
 //! descendants have passed, and is dropped if one of them stays.
 
+mod attributes;
 mod live;
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quorate_admin::history::{Preview, RevertRequest, Reverted};
+use quorate_admin::history::{Attributes, DetailedPreview, Preview, RevertRequest, Reverted};
 use quorate_admin::keyspaces::RestoreResult;
 use quorate_kv::keyspace::{Keyspace, Object, ObjectPage};
 use quorate_kv::zookeeper::{Mode, path};
@@ -75,6 +76,23 @@ pub async fn run<B: Backend>(
     revert: &RevertRequest,
     writes: bool,
 ) -> Result<(Preview, Reverted), B::Error> {
+    let (detailed, reverted) = run_detailed(backend, revert, writes).await?;
+    Ok((detailed.preview, reverted))
+}
+
+/// Like [`run`], with the changes of ACLs and other attributes.
+///
+/// # Errors
+/// Those of the backend.
+///
+/// # Panics
+/// If the prefix is not in a [`Keyspace`].
+pub async fn run_detailed<B: Backend>(
+    backend: &B,
+    revert: &RevertRequest,
+    writes: bool,
+) -> Result<(DetailedPreview, Reverted), B::Error> {
+    let mut attributes = Attributes::default();
     let (keyspace, name) = Keyspace::split(&revert.prefix).expect("the caller has checked the prefix");
     let prefix = match keyspace {
         Keyspace::ZooKeeper => [name.strip_suffix(b"/").unwrap_or(name), b"/"].concat().into(),
@@ -87,13 +105,17 @@ pub async fn run<B: Backend>(
         earlier: Cursor::new(Side::Earlier, &prefix),
         previewed: Cursor::new(Side::Previewed, &prefix),
         compared: 0,
+        attributes: &mut attributes,
         deletions: Vec::new(),
         blocked: Vec::new(),
     };
     if keyspace == Keyspace::ZooKeeper {
         rules.compare_lineage(&prefix).await?;
     }
-    engine::run(rules, writes).await
+    let (preview, reverted) = engine::run(rules, writes).await?;
+    let mut detailed = DetailedPreview::from(preview);
+    detailed.attributes = Some(attributes);
+    Ok((detailed, reverted))
 }
 
 fn is_below(name: &[u8], path: &[u8]) -> bool {
@@ -148,6 +170,7 @@ struct ObjectRules<'a, B> {
     earlier: Cursor,
     previewed: Cursor,
     compared: u64,
+    attributes: &'a mut Attributes,
     /// The nodes to delete whose descendants may still follow, in order.
     deletions: Vec<(Bytes, Object)>,
     /// Nodes that had children, and are ephemeral now.
@@ -286,9 +309,19 @@ impl<B: Backend> ObjectRules<'_, B> {
         let pair = Pair {
             key: self.keyspace.row(&name),
             earlier: earlier.as_ref().map(content),
-            previewed: previewed.map(|object| (0, content(&object))),
+            previewed: previewed.as_ref().map(|object| (0, content(object))),
         };
         let bytes = name.len() + earlier.as_ref().map_or(0, |object| object.encode().len());
+        if let Some(earlier) = &earlier {
+            let is_sampled = self.plan.has_room_in_sample();
+            attributes::compare(
+                self.attributes,
+                &pair.key,
+                previewed.as_ref(),
+                earlier,
+                is_sampled,
+            );
+        }
         self.plan.push(&pair, (name, earlier), bytes);
     }
 }

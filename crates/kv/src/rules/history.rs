@@ -1,6 +1,9 @@
-//! Reads past events for watchers that lag. `rows` reads them for an operator.
+//! Reads past events for watchers that lag. `rows` and `nodes` read them for an operator.
 
+mod nodes;
 mod rows;
+
+pub use nodes::Edit;
 
 use std::ops::Bound;
 use std::sync::Arc;

@@ -9,7 +9,7 @@ mod contents;
 pub(crate) mod delete;
 pub(crate) mod entry;
 pub(crate) mod hash;
-mod history;
+pub(crate) mod history;
 pub(crate) mod kv;
 pub(crate) mod list;
 mod output;

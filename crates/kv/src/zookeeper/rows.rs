@@ -15,7 +15,7 @@ use crate::store::view::Bounds;
 
 /// The key of a node's data is this prefix and its path.
 pub const DATA_PREFIX: &[u8] = b"__quorate/zk/data";
-pub(super) const STAT_PREFIX: &[u8] = b"__quorate/zk/stat";
+pub(crate) const STAT_PREFIX: &[u8] = b"__quorate/zk/stat";
 /// Empty rows that index containers and TTL nodes.
 pub(super) const EXPIRING_PREFIX: &[u8] = b"__quorate/zk/expiring";
 pub(super) const SESSION_PREFIX: &[u8] = b"__quorate/zk/session/";

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use quorate_admin::history::{Check, CheckRequest, KeysRequest, Preview, RevertRequest, Reverted};
+use quorate_admin::history::{Check, CheckRequest, DetailedPreview, KeysRequest, RevertRequest, Reverted};
 use quorate_admin::{Blob, Millis};
 use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_replica::revert::{self, Backend, Content, Pair, Refusal};
@@ -85,7 +85,7 @@ impl FromBackup {
         cluster: &Cluster,
         prefix: &Blob,
         preview_revision: Option<i64>,
-    ) -> Result<Preview, Failure> {
+    ) -> Result<DetailedPreview, Failure> {
         let request = RevertRequest {
             prefix: prefix.clone(),
             to_revision: self.0.revision,
@@ -96,15 +96,13 @@ impl FromBackup {
             atomic: false,
         };
         let remote = self.against(cluster, &request);
-        let preview = if remote.is_of_objects() {
-            revert::objects::run(&remote, &request, false).await?.0
+        let mut detailed = if remote.is_of_objects() {
+            revert::objects::run_detailed(&remote, &request, false).await?.0
         } else {
-            revert::preview(&remote, &request).await?
+            revert::preview(&remote, &request).await?.into()
         };
-        Ok(Preview {
-            to_time: self.1,
-            ..preview
-        })
+        detailed.preview.to_time = self.1;
+        Ok(detailed)
     }
 
     /// Writes the difference.

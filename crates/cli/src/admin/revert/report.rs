@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
 use quorate_admin::Blob;
-use quorate_admin::history::{Action, Difference, Preview, Reverted, Skipped};
+use quorate_admin::history::{Action, Attribute, DetailedPreview, Difference, Preview, Reverted, Skipped};
 use quorate_kv::keyspace::Keyspace;
 
 use crate::admin::history::Source;
@@ -84,7 +84,8 @@ impl CommandLine {
 }
 
 /// What a revert would do.
-pub fn preview(preview: &Preview, prefix: &Blob, from_backup: bool, is_resumed: bool) -> String {
+pub fn preview(detailed: &DetailedPreview, prefix: &Blob, from_backup: bool, is_resumed: bool) -> String {
+    let (preview, attributes) = (&detailed.preview, detailed.attributes.clone().unwrap_or_default());
     let scope = if prefix.is_empty() {
         "all keys".to_owned()
     } else {
@@ -104,8 +105,39 @@ pub fn preview(preview: &Preview, prefix: &Blob, from_backup: bool, is_resumed: 
     let total = preview.creates + preview.updates + preview.deletes;
     if total > 0 {
         out += "\n";
-        out.extend(preview.sample.iter().take(MAX_SHOWN).map(difference));
+        let shown = &preview.sample[..preview.sample.len().min(MAX_SHOWN)];
+        for it in shown {
+            out += &difference(it);
+            out.extend(
+                attributes
+                    .listed
+                    .iter()
+                    .filter(|own| own.key == it.key)
+                    .map(attribute),
+            );
+        }
         out += &more(total, preview.sample.len());
+        let is_major =
+            |it: &&Attribute| it.current.is_some() && ["ACL", "mode", "flags"].contains(&&it.name[..]);
+        let major = Vec::from_iter(attributes.listed.iter().filter(is_major));
+        let (mut unlisted, mut room) = (attributes.updates, MAX_SHOWN);
+        for of_key in major.chunk_by(|a, b| a.key == b.key) {
+            if shown.iter().all(|it| it.key != of_key[0].key) {
+                if room == 0 {
+                    break;
+                }
+                if room == MAX_SHOWN {
+                    out += "\nThese get another ACL, mode or flags too:\n";
+                }
+                out += &hanging("  update  ", &readable(&of_key[0].key));
+                out.extend(of_key.iter().map(|it| attribute(it)));
+                room -= 1;
+            }
+            unlisted = unlisted.saturating_sub(1);
+        }
+        if unlisted > 0 {
+            out += &format!("  ... and {unlisted} more with another ACL, mode or flags\n");
+        }
     }
     out += &leases(prefix, &preview.lease_gone, &preview.leased);
     out += &reserved(&preview.reserved);
@@ -128,6 +160,17 @@ pub fn preview(preview: &Preview, prefix: &Blob, from_backup: bool, is_resumed: 
     } else {
         "The revert is not atomic: clients can see the state between its transactions.\n"
     }
+}
+
+fn attribute(attribute: &Attribute) -> String {
+    let line = |when: &str, text: &String| {
+        hanging(
+            &format!("          {} {when} ", attribute.name),
+            &readable(text.as_bytes()),
+        )
+    };
+    let now = attribute.current.iter().map(|text| line("now:  ", text));
+    now.chain([line("after:", &attribute.restored)]).collect()
 }
 
 fn difference(difference: &Difference) -> String {

@@ -57,14 +57,18 @@ export function historyList(body, key, isPrefix, signal, action) {
   }
 
   /** @param {History} history */
-  function render({ changes, next, compacted_revision: compacted, deletions, missing }) {
+  function render({ changes, next, compacted_revision: compacted, deletions, missing, acls }) {
     const buttons = (next !== null || pages.length > 0) && [
       button("Newer", () => turn(null), { class: "small", disabled: pages.length === 0 }),
       button("Older", () => turn(next), { class: "small", disabled: next === null }),
     ];
     const horizon = compacted > 0 && `History before revision ${count(compacted)} was compacted.`;
     const causes = new Map(deletions.map((deletion) => [deletion.revision, deletedBy(deletion)]));
-    const items = changes.map((change) => item(change, causes.get(change.revision)));
+    const items = changes.map((change) => {
+      const own = acls.filter(({ revision, key }) =>
+        revision === change.revision && (change.count > 1 || key === change.key));
+      return item(change, causes.get(change.revision), change.deleted ? [] : own);
+    });
     return [
       missingNotice(missing),
       changes.length > 0 ? h("ul", "feed", items) : state("clock", "No changes"),
@@ -75,8 +79,9 @@ export function historyList(body, key, isPrefix, signal, action) {
   /**
    * @param {Change} change
    * @param {string | undefined} cause of the deletes in its revision
+   * @param {History["acls"]} acls
    */
-  function item(change, cause) {
+  function item(change, cause, acls) {
     const { revision, deleted, user } = change;
     const name = decode(change.key);
     const keys = change.count === 1 ? keyLink(name) : [`${counted(change.count, "key")} in `, prefixLink(name)];
@@ -86,12 +91,14 @@ export function historyList(body, key, isPrefix, signal, action) {
       change.time !== null && time(change.time, true),
       user,
       deleted ? cause : size(change.value_bytes),
+      ...new Set(acls.map(({ acl }) => `new ACL ${acl}`)),
     ];
+    const isAclOnly = change.count === 1 && acls.some((acl) => !acl.with_data);
     const line = details.filter(Boolean).map((detail, index) => [index > 0 && " · ", detail]);
     return h(
       "li",
       { class: "change", "data-key": `${revision} ${deleted} ${change.key}` },
-      h("span", "label", deleted ? badge("critical", "Delete") : badge("neutral", "Put")),
+      h("span", "label", deleted ? badge("critical", "Delete") : badge("neutral", isAclOnly ? "ACL" : "Put")),
       h("div", null, h("p", null, isPrefix ? keys : label), h("small", null, line)),
       action(change),
     );

@@ -11,7 +11,7 @@ import { keyText } from "../../ui/text.js";
 import { badge, button, field, notice, stats, textInput } from "../../ui/widgets.js";
 import { decodedDifference, decodeVersion } from "./decoded.js";
 import { difference } from "./difference.js";
-/** @import { Calls, Difference, Preview, Progress, Reverted, Skipped } from "../../api.js" */
+/** @import { Attribute, Calls, Difference, Preview, Progress, Reverted, Skipped } from "../../api.js" */
 /** @import { Bytes } from "../../core/bytes.js" */
 /** @import { Version } from "./decoded.js" */
 /** @typedef {Difference & { before: Version, after: Version }} DecodedDifference */
@@ -205,22 +205,38 @@ function previewView(preview, sample, total) {
     ]),
     notice(preview.atomic ? "info" : "warning", atomicity, " A change made after this preview is never overwritten."),
     skipped,
-    h("div", "differences", sample.map(differenceItem)),
+    attributeNotice(preview),
+    h("div", "differences", sample.map((item, at) => differenceItem(item, at, preview.attributes?.listed ?? []))),
     total > preview.sample.length && h("p", "muted", `And ${counted(total - preview.sample.length, "more key")}.`),
   ];
+}
+
+/** @param {Attribute} attribute */
+function attributeText({ name, current, restored }) {
+  return current === null ? `${name}: ${restored}` : `${name}: from ${current} to ${restored}`;
+}
+
+/** @param {Preview} preview */
+function attributeNotice({ attributes }) {
+  if (!attributes?.updates) return null;
+  const major = attributes.listed.filter((it) => it.current !== null && ["ACL", "mode", "flags"].includes(it.name));
+  const items = major.map((it) => h("li", null, keyText(decode(it.key)), ` ${attributeText(it)}`));
+  return notice("warning", `The ACL, mode or flags of ${counted(attributes.updates, "key")} will change.`, h("ul", null, items));
 }
 
 /**
  * @param {DecodedDifference} item
  * @param {number} position
+ * @param {Attribute[]} attributes
  */
-function differenceItem({ key, action, before, after, truncated }, position) {
+function differenceItem({ key, action, before, after, truncated }, position, attributes) {
   const [tone, label] = ACTIONS[action];
   const decoded = decodedDifference(before, after);
   return h(
     "details",
     { open: position === 0 },
     h("summary", null, badge(tone, label), keyText(decode(key))),
+    attributes.filter((it) => it.key === key).map((it) => h("p", null, attributeText(it))),
     decoded ?? difference(before.value, after.value),
     truncated && !decoded && h("small", null, "Only the first 4 KiB of the values are compared here."),
   );

@@ -55,6 +55,19 @@ impl ReadView {
         budget: &mut usize,
         mut visit: impl FnMut(i64, &[u8], Option<usize>),
     ) -> Result<Option<(i64, u32)>, Error> {
+        self.walk_rows(from, through, budget, |revision, change, length| {
+            visit(revision, &change.key, length);
+            Ok(())
+        })
+    }
+
+    pub(super) fn walk_rows(
+        &self,
+        from: (i64, u32),
+        through: i64,
+        budget: &mut usize,
+        mut visit: impl FnMut(i64, &Change, Option<usize>) -> Result<(), Error>,
+    ) -> Result<Option<(i64, u32)>, Error> {
         if from.0 < self.horizons().oldest() {
             return Err(Error::Compacted);
         }
@@ -71,7 +84,7 @@ impl ReadView {
             let length = value_len(&change);
             charge(budget, change.key.len() + length.unwrap_or(0));
             if row.key.0 >= self.horizons().of_key(&change.key) {
-                visit(row.key.0, &change.key, length);
+                visit(row.key.0, &change, length)?;
             }
         }
         Ok(None)
@@ -88,6 +101,17 @@ impl ReadView {
         through: i64,
         mut visit: impl FnMut(i64, Option<usize>) -> ControlFlow<()>,
     ) -> Result<(), Error> {
+        self.walk_versions(key, through, |revision, change| {
+            Ok(visit(revision, value_len(change)))
+        })
+    }
+
+    pub(super) fn walk_versions(
+        &self,
+        key: &Bytes,
+        through: i64,
+        mut visit: impl FnMut(i64, &Change) -> Result<ControlFlow<()>, Error>,
+    ) -> Result<(), Error> {
         let reader = self.reader();
         let compacted = self.horizons().of_key(key);
         let mut next = reader.layers.get::<Keys>(key)?.map(|latest| latest.at);
@@ -95,7 +119,7 @@ impl ReadView {
             && let Some(from) = next
             && let Some(((revision, _), change)) = reader.change_as_of(from, through)?
         {
-            if revision < compacted || visit(revision, value_len(&change)).is_break() {
+            if revision < compacted || visit(revision, &change)?.is_break() {
                 break;
             }
             next = change.links.before;
