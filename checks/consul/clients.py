@@ -5,6 +5,9 @@
   go               the Go client's Lock and Semaphore under contention; requires Go
   ttl              sessions last twice their TTL, and lock-delays are honoured
   https            HTTPS checks of a service with a self-signed certificate
+  register         `quorate register` loads an agent's files
+  haproxy          server-template finds 40 instances through DNS; requires haproxy
+  cut-off          instances that were removed as unreachable return
   partitions       never two lock holders while a member is isolated; requires root, ip and nft
   opentofu         the consul backend, with locking and a state over 512 KiB
   consul-template  templates follow changes and deletions; requires Go
@@ -26,6 +29,7 @@ from checks.consul.clients_cli import auth, cli
 from checks.consul.clients_opentofu import opentofu
 from checks.consul.clients_partitions import partitions
 from checks.consul.clients_patroni import patroni
+from checks.consul.clients_services import cut_off, haproxy, register
 from checks.consul.clients_support import GO_ENVIRONMENT, Part, consul_template_binary, follower, request
 from checks.consul.clients_ttl import ttl
 from checks.consul.clients_vault import vault
@@ -109,6 +113,9 @@ PARTS: dict[str, Callable[[Part], None]] = {
     "go": go,
     "ttl": ttl,
     "https": https,
+    "register": register,
+    "haproxy": haproxy,
+    "cut-off": cut_off,
     "partitions": partitions,
     "opentofu": opentofu,
     "consul-template": consul_template,
@@ -117,7 +124,7 @@ PARTS: dict[str, Callable[[Part], None]] = {
     "patroni": patroni,
     "vault": vault,
 }
-QUORATE_ONLY = ("auth", "https", "partitions", "prometheus", "discovery")
+QUORATE_ONLY = ("auth", "https", "register", "haproxy", "cut-off", "partitions", "prometheus", "discovery")
 
 
 def main(argv: list[str]) -> int:

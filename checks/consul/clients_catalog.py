@@ -21,10 +21,6 @@ class Catalog(Quorate):
 
     def __init__(self, binary: Path) -> None:
         super().__init__(binary, 3, [CHECK_NETWORKS, *STABLE_LEADER])
-        self.dns_ports = free_ports(3)
-
-    def command(self, i: int) -> list[str]:
-        return [*super().command(i), f"--listen-consul-dns={HOST}:{self.dns_ports[i]}"]
 
     def resolves(self, part: Part, name: str, service: str, *ports: int) -> None:
         """Checks that every member comes to answer with exactly these instances, over UDP and TCP."""

@@ -1,6 +1,6 @@
 """Sends the same requests to Consul 1.7.3 and to Quorate, and compares status codes, headers, bodies and blocking queries.
 
-Directed cases are followed by generated rounds, for keys and for the catalog. Each has its own data, and stops at its first difference.
+Directed cases are followed by generated rounds, for keys, the catalog and DNS. Each has its own data, and stops at its first difference.
 The intended differences are listed in compare_differences.py.
 """
 
@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from checks.consul.compare_cases import CASES
 from checks.consul.compare_catalog import CatalogGenerator
 from checks.consul.compare_differences import known_differences
+from checks.consul.compare_dns import compare_dns
 from checks.consul.compare_generator import Generator
 from checks.consul.compare_sides import Difference, Pair
 from checks.consul.servers import Consul, Quorate, Servers
@@ -62,6 +63,9 @@ def run(reference: Servers, subject: Servers, options: argparse.Namespace) -> in
         if options.only in (None, "catalog"):
             for seed in range(options.seed, options.seed + options.catalog_rounds):
                 yield f"catalog-seed-{seed}", functools.partial(catalog, seed)
+        if options.only in (None, "dns"):
+            for seed in range(options.seed, options.seed + options.catalog_rounds):
+                yield f"dns-seed-{seed}", functools.partial(compare_dns, seed)
 
     passed = failed = 0
     for name, case in cases():
@@ -84,9 +88,9 @@ def main(argv: list[str]) -> int:
     parser.add_argument("quorate", help="the binary, or the word `consul` to test the comparison itself with a second Consul server")
     parser.add_argument("--members", type=int, choices=[1, 3], default=1, help="Quorate's members take requests in turn")
     parser.add_argument("--requests", type=int, default=3000, help="generate rounds until this many requests have been compared")
-    parser.add_argument("--catalog-rounds", type=int, default=3, help=f"rounds of {STEPS_PER_ROUND} catalog requests")
+    parser.add_argument("--catalog-rounds", type=int, default=3, help=f"rounds of {STEPS_PER_ROUND} catalog requests, and of DNS queries")
     parser.add_argument("--seed", type=int, default=1, help="the seed of the first round")
-    parser.add_argument("--only", choices=["generated", "catalog", "known_differences", *(case.__name__ for case in CASES)])
+    parser.add_argument("--only", choices=["generated", "catalog", "dns", "known_differences", *(case.__name__ for case in CASES)])
     parser.add_argument("--verbose", action="store_true", help="count the responses by route and status code")
     options = parser.parse_args(argv)
     with Consul() as reference, Consul() if options.quorate == "consul" else Quorate(options.quorate, options.members) as subject:

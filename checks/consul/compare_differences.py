@@ -13,7 +13,7 @@ In the catalog:
 
 - The node of agent registrations has no ID, metadata or tagged addresses, and exists only while something is registered on it.
 - CreateIndex and ModifyIndex are not compared. X-Consul-Index is checked by rules: see `CatalogGenerator.check_index`.
-- Empty maps are {} instead of null, Proxy and Definition are always {}, and there is no ContentHash.
+- Empty maps are {} instead of null, Proxy is always {}, so is Definition without a probe, and there is no ContentHash.
 - The tags in catalog/services are sorted, and catalog/node-services has [] instead of null for a node without instances.
 - A check has the current name and tags of its instance. Consul keeps those from the check's last registration.
 - `passing` keeps the order of the instances, and enabling maintenance again replaces its reason.

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from checks.consul.api import Client
+from checks.harness import free_ports
 from checks.harness import servers as base
 from checks.harness.servers import HOST
 from checks.zookeeper.servers import download
@@ -44,6 +45,10 @@ def consul_binary() -> Path:
 class Servers(base.Servers):
     """Members named n0, n1, ... that serve Consul's HTTP API at `addresses` ("host:port") for the duration of a `with` block."""
 
+    def __init__(self, members: int) -> None:
+        super().__init__(members)
+        self.dns_ports = free_ports(members)
+
     @property
     def urls(self) -> list[str]:
         return [f"http://{address}" for address in self.addresses]
@@ -72,12 +77,13 @@ class Consul(Servers):
             "bind_addr": HOST,
             "client_addr": HOST,
             "advertise_addr": HOST,
-            "ports": {**ports, "dns": -1, "grpc": -1, "https": -1, "serf_wan": -1},
+            "ports": {**ports, "dns": self.dns_ports[i], "grpc": -1, "https": -1, "serf_wan": -1},
             "retry_join": [address for k, address in enumerate(self.other_addresses) if k != i],
             "retry_interval": "1s",
             "disable_update_check": True,
             "performance": {"raft_multiplier": 1},
             "limits": {"http_max_conns_per_client": 100_000},
+            "dns_config": {"allow_stale": False},
             "log_level": "warn",
         }
         configuration = self.directory / f"n{i}.json"
@@ -104,7 +110,8 @@ class Quorate(Servers):
         self.binary, self.flags = Path(binary).resolve(), list(flags)
 
     def command(self, i: int) -> list[str]:
-        return [*self.serve_command(self.binary, i), f"--listen-consul-urls={self.urls[i]}", *self.flags]
+        ports = [f"--listen-consul-urls={self.urls[i]}", f"--listen-consul-dns={HOST}:{self.dns_ports[i]}"]
+        return [*self.serve_command(self.binary, i), *ports, *self.flags]
 
     def role(self, i: int) -> str | None:
         with self.client(i, timeout=5) as client:

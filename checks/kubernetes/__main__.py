@@ -1,7 +1,7 @@
 """Tests the Helm chart with Helm and Kubernetes' real control plane. Test nodes run the pods as local processes.
 
 Everything runs in new network, mount and PID namespaces, so nothing reaches the outside or outlives the check. Needs root,
-`ip`, `openssl`, `age-keygen`, and Helm, kubectl, kubeadm and Kubernetes' servers in PATH or --tools.
+`ip`, `openssl`, `age-keygen`, `dig`, and Helm, kubectl, kubeadm and Kubernetes' servers in PATH or --tools.
 """
 
 import argparse
@@ -21,7 +21,7 @@ from checks.kubernetes.release import Release
 from checks.kubernetes.scenarios import CURRENT, OLD, SCENARIOS
 
 PROGRAMS = ("helm", "kubectl", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "ip", "openssl", "nsenter", "setpriv",
-            "kubeadm", "age-keygen")
+            "kubeadm", "age-keygen", "dig")
 
 
 def arguments() -> argparse.Namespace:

@@ -162,7 +162,7 @@ def secure(release: Release) -> None:
     rendered = release.helm("template", "quorate", CHART, f"--set={tls}", "--show-only=templates/certificate.yaml")
     context = issue(release, json.loads(release.kubectl("create", "--dry-run=server", "-o=json", "-f=-", stdin=rendered))["spec"])
     certificates = list(release.credentials)
-    features = ("zookeeper.enabled", "consul.enabled", "monitoring.podMonitor", "monitoring.alerts", "monitoring.dashboard")
+    features = ("zookeeper.enabled", "consul.enabled", "consul.dns", "monitoring.podMonitor", "monitoring.alerts", "monitoring.dashboard")
     release.install(tls, *require_authentication(release), *(f"{name}=true" for name in features), options=())
     for pod in release.pods():
         wait_for(f"{pod} to require a user", lambda: "permission denied" in release.try_client("get", "a", pod=pod, credentials=certificates).stderr)
@@ -175,7 +175,10 @@ def secure(release: Release) -> None:
         require(zookeeper.recv(4) == b"imok", "the ZooKeeper port does not answer")
     with urllib.request.urlopen(f"https://{release.service}:{ports['consul']}/v1/status/leader", timeout=60, context=context) as consul:
         require(json.load(consul), "the Consul port names no leader")
-    release.passed("the ZooKeeper and Consul ports answer")
+    for host, transport in ((release.service, "+tcp"), (release.host("quorate-0"), "+notcp")):
+        answer = run("dig", "-r", f"@{host}", "-p", str(ports["dns"]), transport, "web.service.consul")
+        require("status: NXDOMAIN" in answer, f"DNS does not answer: {answer}")
+    release.passed("the ZooKeeper, Consul and DNS ports answer")
     monitoring(release)
     lose_volume(release, "quorate-0")
     scale(release, 1)

@@ -62,7 +62,7 @@ records! {
     Check {
         /// Its ID.
         pub id: String,
-        /// `ttl`, `http`, `tcp` or `maintenance`; empty if only a registration sets its status.
+        /// `ttl`, `http`, `tcp`, `grpc` or `maintenance`; empty if only a registration sets its status.
         pub kind: String,
         /// `passing`, `warning` or `critical`.
         pub status: String,

@@ -157,6 +157,8 @@ Examples:
     Locks(admin::locks::Args),
     /// List Consul services, their instances and checks
     Services(admin::services::Args),
+    /// Register the services in a Consul agent's files
+    Register(crate::register::Args),
     /// Show the role, term, lag and size of members
     #[command(after_help = crate::client::endpoints::STATUS_HELP)]
     Status(cluster::EndpointArgs),

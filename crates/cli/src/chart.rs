@@ -68,10 +68,7 @@ async fn record_formed(name: &str) -> Result<(), ApiError> {
     } else {
         host
     };
-    #[allow(deprecated, reason = "the other provider takes much longer to build")]
-    let provider = rustls::crypto::ring::default_provider();
-    // Fails if there is one already, which is as good.
-    let _ = provider.install_default();
+    crate::install_tls_provider();
     let client = reqwest::Client::builder()
         .tls_certs_only(reqwest::Certificate::from_pem_bundle(file("ca.crt")?.as_bytes())?)
         .no_proxy()

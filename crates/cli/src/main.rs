@@ -26,6 +26,7 @@ mod program_name;
 mod recover;
 #[cfg(test)]
 mod reference;
+mod register;
 mod salvage;
 mod scratch;
 mod serve;
@@ -44,6 +45,14 @@ use std::time::Duration;
 use args::{Command, DebugCommand, MemberCommand, parse};
 use client::Failure;
 use flags::Program;
+
+/// Chooses the cryptography for HTTP clients.
+fn install_tls_provider() {
+    #[allow(deprecated, reason = "the other provider takes much longer to build")]
+    let provider = rustls::crypto::ring::default_provider();
+    // Fails if there is one already, which is as good.
+    let _ = provider.install_default();
+}
 
 fn main() -> ExitCode {
     // `run_server` does this too, but by then the parser has touched memory, which stays in huge pages. Other
@@ -126,6 +135,7 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Du(args) => block_on(admin::du::run(args)),
         Command::History(args) => block_on(admin::history::run(args)),
         Command::Revert(args) => block_on(admin::revert::run(args)),
+        Command::Register(args) => block_on(register::run(args)),
         Command::Services(args) => block_on(admin::services::run(args)),
         Command::Locks(args) => block_on(admin::locks::run(args)),
         Command::Ui(args) => block_on(ui::run(args)),

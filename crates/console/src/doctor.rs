@@ -10,6 +10,7 @@ mod consensus;
 mod history;
 mod latency;
 mod repairs;
+mod services;
 mod stability;
 mod storage;
 #[cfg(test)]
@@ -76,6 +77,7 @@ const CHECKS: &[(&str, Rule)] = &[
     ("network", |it, check| latency::network(&it.cluster, check)),
     ("requests", clients::requests),
     ("clients", clients::clients),
+    ("services", services::services),
     ("memory", clients::memory),
     ("files", clients::files),
     ("space", |it, check| {

@@ -3,6 +3,7 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `agent` | The calls that Consul's clients make to their local agent |
+//! | `host` | Which host a client speaks for |
 //! | `external` | `catalog/register` and `catalog/deregister`, which name their node |
 //! | `reads` | The catalog and health queries |
 //! | `fields`, `service`, `check` | Decoding |
@@ -12,11 +13,12 @@ pub(crate) mod agent;
 mod check;
 pub(crate) mod external;
 mod fields;
+mod host;
 pub(crate) mod json;
 pub(crate) mod reads;
 mod service;
 
-use quorate_kv::consul::catalog::{Check, Command, Register};
+use quorate_kv::consul::catalog::{Check, Command, NODE_MAINTENANCE, Register};
 
 use crate::error::{Error, bad_request};
 use crate::probe;
@@ -26,7 +28,7 @@ use crate::request::Request;
 async fn register(request: &Request, mut register: Register, local_host: &str) -> Result<(), Error> {
     // Another service's check with such an ID would prevent the maintenance.
     for Check { id, service_id, .. } in &register.checks {
-        let is_reserved = id == "_node_maintenance" || id.starts_with("_service_maintenance:");
+        let is_reserved = id == NODE_MAINTENANCE || id.starts_with("_service_maintenance:");
         if is_reserved && *id != check::maintenance(service_id.clone(), None).id {
             return Err(bad_request(format!("Invalid check: the ID {id:?} is reserved")));
         }

@@ -1,25 +1,34 @@
-//! Answers DNS queries under `consul.` from this member's state. It resolves no other names.
+//! Answers DNS queries under its domain from this member's state. It resolves no other names.
 
 mod name;
 mod records;
 mod targets;
 
+use std::collections::HashSet;
+use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use simple_dns::rdata::OPT;
-use simple_dns::{CLASS, OPCODE, Packet, PacketFlag, QCLASS, QTYPE, RCODE};
+use simple_dns::rdata::{OPT, RData};
+use simple_dns::{CLASS, Name, OPCODE, Packet, PacketFlag, QCLASS, QTYPE, Question, RCODE, TYPE};
 
 use crate::Frontend;
 use name::Subject;
+pub use name::{Domain, InvalidDomain};
 use records::Answer;
 pub(crate) use targets::Cache;
 
 /// A member that cannot answer says so before the resolver gives up.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 const MIN_UDP_BYTES: u16 = 512;
-/// A larger datagram may be fragmented.
-const MAX_UDP_BYTES: u16 = 1232;
+/// The size of the queries that a member accepts.
+const OWN_UDP_BYTES: u16 = 1232;
+/// The largest datagram. Only the client knows whether fragments reach it, and HAProxy does not retry over TCP.
+const MAX_UDP_BYTES: u16 = 65_507;
+/// A chain of aliases is followed this far, as in Consul.
+const MAX_ALIASES: usize = 3;
+/// So many aliases are resolved for the additional records of one response.
+const MAX_RESOLVED: usize = 64;
 
 /// How a query has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +52,9 @@ impl Frontend {
             let mut reply = Packet::new_reply(u16::from_be_bytes([header[0], header[1]]));
             // One question, and perhaps EDNS. The parser would allocate for any counts.
             let has_one_question = matches!(header[4..], [0, 1, 0, 0, 0, 0, 0, 0 | 1]);
-            let Some(query) = has_one_question.then(|| Packet::parse(message).ok()).flatten() else {
+            let mut known = message.to_vec();
+            let codes = replace_unknown_codes(&mut known);
+            let Some(query) = has_one_question.then(|| Packet::parse(&known).ok()).flatten() else {
                 *reply.rcode_mut() = RCODE::FormatError;
                 return reply.build_bytes_vec().ok();
             };
@@ -54,7 +65,7 @@ impl Frontend {
             *reply.opcode_mut() = query.opcode();
             *reply.opt_mut() = query.opt().map(|_| OPT {
                 opt_codes: Vec::new(),
-                udp_packet_size: MAX_UDP_BYTES,
+                udp_packet_size: OWN_UDP_BYTES,
                 version: 0,
             });
             let max_bytes = match transport {
@@ -73,26 +84,103 @@ impl Frontend {
                 });
             if matches!(reply.rcode(), RCODE::NoError | RCODE::NameError) {
                 reply.set_flags(PacketFlag::AUTHORITATIVE_ANSWER);
-                reply
-                    .name_servers
-                    .extend(answers.is_empty().then(records::authority));
+                reply.name_servers.extend(
+                    answers
+                        .is_empty()
+                        .then(|| records::authority(&self.options.domain)),
+                );
             }
-            fit(reply, &answers, max_bytes.into(), transport)
+            let mut response = fit(reply, &answers, max_bytes.into(), transport)?;
+            // The question is in the same place in both messages.
+            if let Some(codes) = codes {
+                response.get_mut(codes.clone())?.copy_from_slice(&message[codes]);
+            }
+            Some(response)
         })
     }
 
     async fn answer(&self, query: &Packet<'_>, max_bytes: usize) -> Result<Vec<Answer>, RCODE> {
-        let (question, datacenter) = (&query.questions[0], &self.options.datacenter);
+        let question = &query.questions[0];
         if query.opcode() != OPCODE::StandardQuery || matches!(question.qtype, QTYPE::AXFR | QTYPE::IXFR) {
             return Err(RCODE::NotImplemented);
         }
         if !matches!(question.qclass, QCLASS::CLASS(CLASS::IN) | QCLASS::ANY) {
             return Err(RCODE::Refused);
         }
-        let mut answers = match name::parse(&question.qname, datacenter)? {
-            Subject::Zone => vec![(records::authority(), None)],
+        let subject = name::parse(&question.qname, &self.options)?;
+        let answers = async {
+            let mut answers = self.records_of(question, subject, max_bytes).await?;
+            if let [(alias, _)] = &answers[..]
+                && let RData::CNAME(target) = &alias.rdata
+                && !target
+                    .0
+                    .to_string()
+                    .eq_ignore_ascii_case(&question.qname.to_string())
+                && matches!(question.qtype, QTYPE::TYPE(TYPE::A | TYPE::AAAA) | QTYPE::ANY)
+            {
+                answers.extend(self.resolve(target.0.clone(), question.qtype, max_bytes).await?);
+            }
+            // Those without an additional record have a host name, or share their address with another.
+            let mut seen = HashSet::new();
+            for (answer, extra) in answers.iter_mut().filter(|(_, extra)| extra.is_empty()) {
+                if let RData::SRV(srv) = &answer.rdata
+                    && matches!(
+                        name::parse(&srv.target, &self.options),
+                        Ok(Subject::Service { .. })
+                    )
+                    && seen.len() < MAX_RESOLVED
+                    && seen.insert(srv.target.to_string())
+                {
+                    let found = self
+                        .resolve(srv.target.clone(), QTYPE::ANY, MIN_UDP_BYTES as usize / 4)
+                        .await?;
+                    extra.extend(found.into_iter().map(|(record, _)| record));
+                }
+            }
+            Ok(answers)
+        };
+        tokio::time::timeout(TIMEOUT, answers)
+            .await
+            .unwrap_or(Err(RCODE::ServerFailure))
+    }
+
+    /// The addresses of a name in the domain, after the aliases that lead to them. Any other name has none.
+    async fn resolve(
+        &self,
+        mut name: Name<'static>,
+        kind: QTYPE,
+        max_bytes: usize,
+    ) -> Result<Vec<Answer>, RCODE> {
+        let (mut answers, mut seen) = (Vec::new(), Vec::new());
+        while seen.len() < MAX_ALIASES
+            && !seen.contains(&name)
+            && let Ok(subject) = name::parse(&name, &self.options)
+        {
+            seen.push(name.clone());
+            let question = Question::new(name, kind, CLASS::IN.into(), false);
+            let found = match self.records_of(&question, subject, max_bytes).await {
+                Err(RCODE::NameError) => break,
+                found => found?,
+            };
+            let alias = found.first().map(|(record, _)| record.rdata.clone());
+            answers.extend(found);
+            let Some(RData::CNAME(target)) = alias else { break };
+            name = target.0;
+        }
+        Ok(answers)
+    }
+
+    /// The records that a name has itself.
+    async fn records_of(
+        &self,
+        question: &Question<'_>,
+        subject: Subject,
+        max_bytes: usize,
+    ) -> Result<Vec<Answer>, RCODE> {
+        let mut answers = match subject {
+            Subject::Zone => vec![(records::authority(&self.options.domain), Vec::new())],
             Subject::Branch => Vec::new(),
-            Subject::Address(ip) => vec![(records::address(&question.qname, ip), None)],
+            Subject::Address(ip) => vec![(records::address(&question.qname, ip), Vec::new())],
             Subject::Service { name, tag } => {
                 // After this error a resolver tries another member, which may be with the majority.
                 if self
@@ -102,18 +190,43 @@ impl Frontend {
                 {
                     return Err(RCODE::ServerFailure);
                 }
-                let Ok(Ok(targets)) =
-                    tokio::time::timeout(TIMEOUT, self.dns_cache.get(&self.handle, name)).await
-                else {
+                let Ok(targets) = self.dns_cache.get(&self.handle, name).await else {
                     return Err(RCODE::ServerFailure);
                 };
                 // No record is smaller than 16 bytes, so this many do not fit.
-                return records::of_service(question, &targets, tag.as_deref(), datacenter, max_bytes / 16);
+                return records::of_service(
+                    question,
+                    &targets,
+                    tag.as_deref(),
+                    &self.options,
+                    max_bytes / 16,
+                );
             }
         };
         answers.retain(|(record, _)| record.match_qtype(question.qtype));
         Ok(answers)
     }
+}
+
+/// The parser refuses a type or class that it does not know. Gives the question ones that no record has instead, and
+/// returns their position.
+fn replace_unknown_codes(message: &mut [u8]) -> Option<Range<usize>> {
+    let mut at = 12;
+    // A pointer would make the name longer in the response.
+    while let length @ 1.. = *message.get(at).filter(|length| **length < 64)? {
+        at += 1 + usize::from(length);
+    }
+    let position = at + 1..at + 5;
+    let ([kind, class], []) = message.get_mut(position.clone())?.as_chunks_mut::<2>() else {
+        unreachable!("these are four bytes");
+    };
+    if QTYPE::try_from(u16::from_be_bytes(*kind)).is_err() {
+        *kind = u16::from(TYPE::NULL).to_be_bytes();
+    }
+    if QCLASS::try_from(u16::from_be_bytes(*class)).is_err() {
+        *class = (CLASS::CH as u16).to_be_bytes();
+    }
+    Some(position)
 }
 
 /// Encodes a reply with as many answers as fit.
@@ -125,7 +238,7 @@ fn fit(
 ) -> Option<Vec<u8>> {
     loop {
         reply.answers = answers.iter().map(|(answer, _)| answer.clone()).collect();
-        reply.additional_records = answers.iter().filter_map(|(_, extra)| extra.clone()).collect();
+        reply.additional_records = answers.iter().flat_map(|(_, extra)| extra.clone()).collect();
         let bytes = reply.build_bytes_vec_compressed().ok()?;
 
         if bytes.len() <= max_bytes || answers.is_empty() {

@@ -22,6 +22,21 @@ pub(crate) enum DurationError {
     UnknownUnit,
 }
 
+/// Writes milliseconds as Go does.
+pub(crate) fn format(millis: u64) -> String {
+    let (hours, minutes, seconds) = (
+        millis / 3_600_000,
+        millis / 60_000 % 60,
+        (millis % 60_000) as f64 / 1000.0,
+    );
+    match millis {
+        1..1000 => format!("{millis}ms"),
+        0..60_000 => format!("{seconds}s"),
+        60_000..3_600_000 => format!("{minutes}m{seconds}s"),
+        _ => format!("{hours}h{minutes}m{seconds}s"),
+    }
+}
+
 /// Returns nanoseconds.
 pub(crate) fn parse(text: &str) -> Result<i64, DurationError> {
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);

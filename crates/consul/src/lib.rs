@@ -40,7 +40,7 @@ use futures_util::future::BoxFuture;
 use quorate_replica::budget::Link;
 use quorate_replica::{Consul, Replica};
 
-pub use dns::Transport as DnsTransport;
+pub use dns::{Domain, InvalidDomain, Transport as DnsTransport};
 pub use probe::{InvalidNetwork, NetworkProber, Networks};
 use request::Request;
 
@@ -54,6 +54,8 @@ pub struct Options {
     pub check_networks: Networks,
     /// For how long a member without a leader answers DNS queries. `None`: indefinitely.
     pub dns_max_stale: Option<Duration>,
+    /// The domain under which DNS has the services.
+    pub domain: Domain,
 }
 
 impl Default for Options {
@@ -61,7 +63,8 @@ impl Default for Options {
         Options {
             datacenter: "dc1".to_owned(),
             check_networks: Networks::default(),
-            dns_max_stale: Some(Duration::from_secs(30)),
+            dns_max_stale: None,
+            domain: Domain::default(),
         }
     }
 }

@@ -1,6 +1,7 @@
-//! The connections of HTTP and TCP checks. Clients choose the targets, so every connection is made in one place, after
+//! The connections of HTTP, TCP and gRPC checks. Clients choose the targets, so every connection is made in one place, after
 //! name resolution, and only to the operator's [`Networks`].
 
+mod grpc;
 mod http;
 mod networks;
 mod tls;
@@ -54,6 +55,8 @@ pub(crate) enum Failure {
     #[error(transparent)]
     Http(#[from] hyper::Error),
     #[error(transparent)]
+    Grpc(#[from] h2::Error),
+    #[error(transparent)]
     Io(#[from] io::Error),
     #[error("timed out")]
     Timeout(#[from] tokio::time::error::Elapsed),
@@ -92,7 +95,7 @@ pub(crate) fn validate(probe: &Probe, networks: &Networks) -> Result<(), Failure
         return Err(Failure::Disabled);
     }
     let url = Url::parse(&probe.target)?;
-    if url.scheme() != "tcp" {
+    if url.scheme() != "tcp" && !probe.is_grpc() {
         http::request(&url, probe)?;
     }
     match destination(&url, probe)?.0.parse() {
@@ -164,6 +167,9 @@ impl NetworkProber {
             self.connect(url, probe, &mut deadline).await?;
             return Ok((Status::Passing, "Success".to_owned()));
         }
+        if probe.is_grpc() {
+            return Box::pin(grpc::check(self, url, probe, deadline)).await;
+        }
         http::check(self, url, probe, deadline).await
     }
 }
@@ -179,6 +185,7 @@ impl Prober for NetworkProber {
             let target = &url[url::Position::BeforeHost..url::Position::AfterPath];
             let describe = |result: &str| match url.scheme() {
                 "tcp" => truncated(&format!("TCP connect {target}: {result}")),
+                _ if probe.is_grpc() => truncated(&format!("gRPC check {target}: {result}")),
                 scheme => truncated(&format!("HTTP {} {scheme}://{target}: {result}", probe.method)),
             };
             match self.run(&url, probe).await {

@@ -11,9 +11,14 @@ use super::activity::row_limit;
 use crate::Diagnostics;
 use quorate_member::internals::read_as;
 use quorate_member::internals::refresh_outputs;
-use quorate_member::{Caller, Error};
+use quorate_member::{Caller, CheckSummary, Error, Root};
 
 impl Diagnostics {
+    /// The state of the checks, if this member runs them.
+    pub fn check_summary(&self, _root: &Root) -> Option<CheckSummary> {
+        self.handles.consul.check_summary()
+    }
+
     /// Lists the services that the caller may read. It needs no leader.
     ///
     /// # Errors
@@ -80,7 +85,7 @@ fn describe(instance: catalog::Instance<'_>) -> Instance {
     checks.sort_by_key(|check| check.status());
     for check in checks {
         let (kind, mut described) = (check.definition.kind(), Check::default());
-        (described.id, described.kind) = (check.id.clone(), kind.name().to_owned());
+        (described.id, described.kind) = (check.id.clone(), check.definition.type_name().to_owned());
         described.status = check.status().name().to_owned();
         described.output.clone_from(if kind == Kind::Maintenance {
             &check.notes

@@ -180,3 +180,72 @@ fn damaged_entries_do_not_panic() {
     }
     assert!(refused > 0 && read(kv, &Query::All).joined().count() > 0);
 }
+
+fn removal_of(record: &Record) -> Command {
+    let Command::Report(mut report) = report(TERM, record, Status::Critical, false) else {
+        unreachable!()
+    };
+    report.updates[0].remove_at(7);
+    Command::Report(report)
+}
+
+#[test]
+fn a_removed_instance_is_hidden_until_it_responds_or_registers() {
+    let queries = [
+        Query::Service("a".into()),
+        Query::Node("a".into()),
+        Query::All,
+        Query::Tags,
+    ];
+    let register = Command::Register(registration(["a"; 5]));
+    for end in 0..4 {
+        let kv = &mut open();
+        run(kv, register.clone());
+        let record = read(kv, &Query::All).instances.remove(0);
+        let response = report(TERM, &record, Status::Critical, false);
+        let ends = [
+            response.clone(),
+            register.clone(),
+            removal("a", "a", ""),
+            removal("a", "", "a"),
+        ];
+        for (command, count) in [
+            (removal_of(&record), 0),
+            (ends[end].clone(), usize::from(end < 2)),
+        ] {
+            assert_eq!(run(kv, command), None);
+            for listing in queries.iter().map(|query| read(kv, query)) {
+                assert_eq!(listing.instances.len() + listing.tags.len(), count, "{end}");
+                assert!(listing.index == kv.revision() || count == 0 && end >= 2, "{end}");
+            }
+        }
+        run(kv, response);
+        assert_eq!(read(kv, &Query::All).instances.len(), usize::from(end < 2));
+    }
+}
+
+#[test]
+fn an_instance_moves_only_once_all_members_know_the_rule() {
+    for (level, id, is_removed, nodes) in [
+        (FEATURE_LEVEL, "web-1", false, &["new", "old"][..]),
+        (HOSTS_LEVEL, "web-1", false, &["new"]),
+        (HOSTS_LEVEL, "web", false, &["new", "old"]),
+        (HOSTS_LEVEL, "web", true, &["new"]),
+    ] {
+        let kv = &mut open();
+        for node in ["old", "new"] {
+            let command = Some(Command::Register(registration([node, id, "web", "host", node])));
+            kv.apply(
+                next(kv),
+                &Proposal { id: 1, command }.to_entry_at_level(None, level),
+            )
+            .unwrap();
+            if is_removed && node == "old" {
+                run(kv, removal_of(&read(kv, &Query::All).instances[0]));
+            }
+        }
+        let all = read(kv, &Query::All);
+        assert_eq!(Vec::from_iter(all.nodes.keys()), nodes, "{level} {id}");
+        assert_eq!(all.instances.iter().map(|it| it.checks.len()).sum::<usize>(), 2);
+    }
+}

@@ -62,7 +62,7 @@ pub use gate::lifecycle::Lifecycle;
 pub use gate::views::{Latest, PinnedView};
 pub use handles::Handles;
 pub use keyspaces::consul::Consul;
-pub use keyspaces::consul::checks::{Prober, Verdict};
+pub use keyspaces::consul::checks::{CheckSummary, Prober, Verdict};
 pub use keyspaces::consul::{Charged, QueryOptions};
 pub use keyspaces::etcd::Etcd;
 pub use keyspaces::etcd::keys::{Answer, Chunks, Download, Encoder, Page};

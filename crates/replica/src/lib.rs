@@ -30,7 +30,7 @@ pub use quorate_diagnostics::{Diagnostics, MemberStatus, Reporter, StatusReader,
 #[doc(hidden)]
 pub use quorate_member::files;
 pub use quorate_member::{
-    Answer, Archiver, AuthOptions, AuthStatus, Caller, Charged, Chunks, Cluster, Code, Common,
+    Answer, Archiver, AuthOptions, AuthStatus, Caller, Charged, CheckSummary, Chunks, Cluster, Code, Common,
     ConsistencyChecks, Consul, Credentials, Download, Encoder, Error, Etcd, Identity, Jwt, JwtError,
     JwtOptions, KvMachine, Latest, LeaseRenewer, Lifecycle, LoginError, Member, MemberInfo, MembershipError,
     MemoryLimit, Options, Page, PeerEntry, PeerLog, PinnedView, Prober, QueryOptions, Question, Remaining,

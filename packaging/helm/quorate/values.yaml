@@ -123,6 +123,10 @@ zookeeper:
 # Port 8500.
 consul:
   enabled: false
+  # Answers DNS queries for services on port 8600, over UDP and TCP.
+  dns: false
+  # The networks in which HTTP, TCP and gRPC checks may connect, usually that of the pods.
+  checkNetworks: []
 
 monitoring:
   # A PodMonitor for the Prometheus Operator.

@@ -17,7 +17,10 @@ const MAX_WIDTH: usize = 80;
 pub const GROUPS: [(&str, &[&str]); 9] = [
     ("Servers", &["serve", "demo"]),
     ("Keys", &["put", "get", "del", "watch", "txn"]),
-    ("Coordination", &["lease", "lock", "locks", "elect", "services"]),
+    (
+        "Coordination",
+        &["lease", "lock", "locks", "elect", "services", "register"],
+    ),
     (
         "Diagnostics",
         &["status", "doctor", "top", "events", "du", "history", "ui"],

@@ -132,7 +132,7 @@ fn split_prefix(words: &mut Vec<OsString>, is_implied: bool) {
 }
 
 /// Commands that etcdctl does not have. They must not make one of its abbreviations ambiguous.
-const NOT_IN_ETCDCTL: [&str; 27] = [
+const NOT_IN_ETCDCTL: [&str; 28] = [
     "backup",
     "bench",
     "cert",
@@ -147,6 +147,7 @@ const NOT_IN_ETCDCTL: [&str; 27] = [
     "locks",
     "migrate",
     "recover",
+    "register",
     "restore",
     "revert",
     "salvage",

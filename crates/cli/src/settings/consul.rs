@@ -11,6 +11,7 @@ use crate::urls::Url;
 
 pub(super) const URLS: &str = "listen-consul-urls";
 const DNS: &str = "listen-consul-dns";
+const DOMAIN: &str = "consul-domain";
 const NETWORKS: &str = "consul-check-networks";
 const DATACENTER: &str = "consul-datacenter";
 
@@ -66,6 +67,10 @@ pub(super) fn options(values: &Values) -> Result<ConsulOptions> {
         .get(NETWORKS)
         .parse()
         .or_else(|error| wrong(format!("{}: {error}", values.called(NETWORKS))))?;
+    options.domain = values
+        .get(DOMAIN)
+        .parse()
+        .or_else(|error| wrong(format!("{}: {error}", values.called(DOMAIN))))?;
     options.dns_max_stale = Some(values.duration("consul-dns-max-stale")).filter(|max| !max.is_zero());
     Ok(options)
 }
@@ -129,6 +134,18 @@ mod tests {
             let zookeeper = "--listen-zookeeper-urls=tcp://127.0.0.1:2181";
             let message = refusal(&[zookeeper, &format!("--{URLS}={urls}")]);
             assert!(message.contains(expected), "{message}");
+        }
+    }
+
+    #[test]
+    fn the_domain_is_a_valid_name() {
+        let domain = |flags| settings(flags).unwrap().consul.domain;
+        assert_eq!(
+            domain(&["--consul-domain=Consul."]),
+            ConsulOptions::default().domain
+        );
+        for wrong in ["", ".", "a..b", "a b", &"x".repeat(64), &"x.".repeat(65)] {
+            assert!(refusal(&[&format!("--{DOMAIN}={wrong}")]).contains("expected a domain name"));
         }
     }
 

@@ -311,6 +311,37 @@ const CONDITIONS: &[Condition] = &[
             leader(it).certificates = vec![Certificate { purpose, expires }];
         },
     ),
+    (
+        &[
+            "QuorateServiceChecksCritical",
+            "Nearly all checks are critical",
+            "`HTTP and TCP checks are off`",
+        ],
+        "services",
+        Critical,
+        |it| services(it).critical = 9,
+    ),
+    (&["An instance has disappeared"], "services", Warning, |it| {
+        services(it).recently_removed = 10
+    }),
+    (
+        &["QuorateServiceChecksDelayed", "Checks are delayed"],
+        "services",
+        Warning,
+        |it| services(it).delay_ms = 10_001,
+    ),
+    (
+        &[
+            "QuorateServiceChecksDelegated",
+            "`the leader cannot reach a service",
+        ],
+        "services",
+        Warning,
+        |it| services(it).is_delegating = true,
+    ),
+    (&["DNS returns SERVFAIL"], "quorum", Critical, |it| {
+        (2..=3).for_each(|id| down(it, id))
+    }),
     (&["`not capable`"], "versions", Warning, |it| {
         leader(it).version = "0.2.0".into()
     }),
@@ -320,19 +351,21 @@ const CONDITIONS: &[Condition] = &[
 const NOT_ABOUT_A_CLUSTER: [&str; 2] = ["asks for `--backup`", "`restore` rejects a time"];
 
 /// Conditions that `doctor` does not detect. The monitoring page says so.
-const WITHOUT_A_CHECK: [&str; 8] = [
+const WITHOUT_A_CHECK: [&str; 4] = [
     "QuorateZooKeeperDisconnects",
     "QuorateConsulFailedRequests",
-    "QuorateServiceChecksCritical",
-    "QuorateServiceChecksDelayed",
-    "QuorateServiceChecksDelegated",
     "## ZooKeeper clients fail",
     "## Consul requests fail",
-    "## Services are critical or missing",
 ];
 
 fn leader(scene: &mut Scene) -> &mut MemberReport {
     report(&mut scene.members, 1)
+}
+
+fn services(scene: &mut Scene) -> &mut quorate_replica::CheckSummary {
+    let summary = scene.vitals.services.insert(Default::default());
+    summary.checks = 10;
+    summary
 }
 
 fn down(scene: &mut Scene, id: usize) {

@@ -130,11 +130,9 @@ fn diagnosis(members: &[Member]) -> Diagnosis {
 fn diagnosis_of(evidence: &Evidence) -> Diagnosis {
     let diagnosis = diagnose(evidence);
     let findings = &diagnosis.findings;
-    assert!(
-        CHECKS
-            .iter()
-            .all(|(name, _)| *name == "witness" || findings.iter().any(|it| it.check == *name))
-    );
+    assert!(CHECKS.iter().all(
+        |(name, _)| ["witness", "services"].contains(name) || findings.iter().any(|it| it.check == *name)
+    ));
     assert!(findings.iter().all(|it| it.fix.is_none() == (it.severity == Ok)));
     assert!(findings.iter().all(|it| it.severity <= diagnosis.severity));
     diagnosis

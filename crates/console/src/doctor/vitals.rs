@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use quorate_admin::repair::MemberRepairs;
 use quorate_replica::events::Record;
-use quorate_replica::{Lifecycle, Root, now_millis};
+use quorate_replica::{CheckSummary, Lifecycle, Root, now_millis};
 use serde::{Deserialize, Serialize};
 
 use crate::peers::Question;
@@ -47,6 +47,8 @@ pub(crate) struct Vitals {
     pub files: Option<OpenFiles>,
     /// The backup timeline with the data that the cluster had before it started empty, if the member knows one.
     pub abandoned_timeline: Option<u64>,
+    /// The state of the service checks, if the member runs them.
+    pub services: Option<CheckSummary>,
 }
 
 impl Question for VitalsQuestion {
@@ -77,6 +79,7 @@ impl Question for VitalsQuestion {
             leaderless_ms: sampled.leaderless.as_millis() as u64,
             memory_wait_ms: sampled.memory_wait.as_millis() as u64,
             memory_limit: Some(handles.budget().limit().bytes() as u64),
+            services: handles.diagnostics.check_summary(root),
             recent: console.environment.recent_counts(),
             files: files.ok().flatten(),
             abandoned_timeline: console.environment.backup().and_then(|it| it.health().abandoned),

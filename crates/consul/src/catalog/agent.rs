@@ -1,5 +1,4 @@
-//! `/v1/agent/`: registrations and heartbeats. There are no agents, so the node of an instance is named after its host,
-//! and a later call is matched to it by the client's address, or by the parameter `node`.
+//! `/v1/agent/`: registrations and heartbeats. There are no agents, so `host` decides whom a call is about.
 
 use std::collections::BTreeMap;
 
@@ -7,61 +6,23 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use quorate_kv::Access;
 use quorate_kv::consul::catalog::{
-    Agent, Check, Command, Deregister, Host, Id, Listing, Query, Record, Register, Rejection, Resolved,
-    Status, truncated,
+    Agent, Check, Command, Deregister, Host, Id, Listing, Record, Register, Rejection, Resolved, Status,
+    truncated,
 };
-use quorate_replica::QueryOptions;
 
 use super::fields::Fields;
+use super::host::{self, agent, ambiguous};
 use super::json::{CheckJson, ServiceJson};
 use super::{argument, boolean, change, check, register, service};
 use crate::error::{Error, bad_request, invalid};
-use crate::probe::is_local;
 use crate::request::Request;
+use crate::response;
 use crate::text::Quoted;
-use crate::{cluster, response};
 
 const REPLACE: &str = "replace-existing-checks";
 
 fn done(_: ()) -> Response {
     response::empty(StatusCode::OK)
-}
-
-/// The host of the client. One that connects over loopback is on this member's.
-async fn client_host(request: &Request) -> Result<String, Error> {
-    let address = request
-        .forwarded_for
-        .or(request.caller.address)
-        .map(|ip| ip.to_canonical());
-    if address.is_none_or(|ip| ip.is_loopback()) {
-        let member = cluster::own_member(request).await?;
-        let (host, _) = cluster::host_and_port(&member);
-        if !is_local(host) || address.is_none() {
-            return Ok(host.to_owned());
-        }
-    }
-    Ok(address
-        .expect("otherwise the member's host was returned")
-        .to_string())
-}
-
-/// The client's agent, if the request has no other parameters than these.
-async fn agent(request: &Request, parameters: &[&str]) -> Result<Agent, Error> {
-    request.check_parameters(&[parameters, &["node"]].concat())?;
-    let host = client_host(request).await?;
-    Ok(match request.text("node") {
-        Some(node) => Agent { node, origin: None },
-        None => Agent {
-            node: host.clone(),
-            origin: Some(host),
-        },
-    })
-}
-
-fn ambiguous(what: &str) -> Error {
-    Error::Conflict(format!(
-        "{what} is ambiguous: this address has registered instances on several nodes. Name one with ?node=, use unique IDs, or have the load balancer set X-Forwarded-For."
-    ))
 }
 
 async fn find(request: &Request, agent: Agent, id: Id, access: Access) -> Result<Option<Box<Record>>, Error> {
@@ -82,21 +43,7 @@ async fn find(request: &Request, agent: Agent, id: Id, access: Access) -> Result
 
 /// The name and address of the node that a call without an instance means.
 async fn own_node(request: &Request, agent: Agent) -> Result<(String, String), Error> {
-    let found = request
-        .handle()
-        .catalog_query(
-            &request.caller,
-            Query::Agent(agent.clone()),
-            QueryOptions::default(),
-        )
-        .await?;
-    let mut nodes = found.value.nodes.into_values();
-    match (nodes.next(), nodes.next()) {
-        (Some(node), None) => Ok((node.node, node.host.unwrap_or_default().address)),
-        (None, _) if agent.origin.is_some() => Ok((agent.node.clone(), agent.node)),
-        (None, _) => Err(Error::NotFound(format!("Unknown node {:?}", agent.node))),
-        _ => Err(ambiguous("The node")),
-    }
+    host::only_node(&agent, &host::records(request, &agent).await?.value)
 }
 
 /// A registration on a node, which is created with its name as its address if it does not exist.
@@ -132,18 +79,12 @@ pub(crate) async fn register_service(request: &Request) -> Result<Response, Erro
         let check = check::decode(&mut fields, &id, &format!("Service '{}' check", service.name))?;
         checks.push(Check {
             service_id: service.id.clone(),
-            definition: check::definition(fields)?,
+            definition: check::agent_definition(fields)?,
             ..check
         });
     }
-    let origin = client_host(request).await?;
-    // A loopback address identifies no host, unless everything runs on one.
-    let is_on_client = service.address.is_empty() || is_local(&service.address) && !is_local(&origin);
-    let node = if is_on_client {
-        origin.clone()
-    } else {
-        service.address.clone()
-    };
+    let origin = host::of_client(request).await?;
+    let node = host::node_of(&origin, &service.address).to_owned();
     let registration = Register {
         service: Some(service),
         replace_checks: request
@@ -160,7 +101,7 @@ pub(crate) async fn register_check(request: &Request) -> Result<Response, Error>
     if check.name.is_empty() {
         return Err(bad_request("Missing check name"));
     }
-    check.definition = check::definition(fields)?;
+    check.definition = check::agent_definition(fields)?;
     let origin = agent.origin.clone().unwrap_or_default();
     let (node, host) = if check.service_id.is_empty() {
         own_node(request, agent).await?
@@ -231,23 +172,32 @@ pub(crate) async fn maintenance(request: &Request, id: Option<&[u8]>) -> Result<
     let enable = boolean(enable)
         .ok_or_else(|| bad_request(format!("Invalid value for enable: {}", Quoted(enable))))?;
     let origin = agent.origin.clone().unwrap_or_default();
-    let node = match &id {
-        Some(id) => {
-            let found = find(request, agent, Id::Service(id.clone()), Access::Write).await?;
+    let nodes = if let Some(id) = &id {
+        let found = find(request, agent, Id::Service(id.clone()), Access::Write).await?;
+        vec![
             found
                 .ok_or_else(|| Error::NotFound(format!("No service registered with ID {id:?}")))?
-                .node
+                .node,
+        ]
+    } else {
+        let records = host::records(request, &agent).await?;
+        if enable {
+            vec![host::node_to_maintain(request, &agent, &records.value)?]
+        } else {
+            host::maintained_nodes(request, &agent, &records.value)?
         }
-        None => own_node(request, agent).await?.0,
     };
     let check = check::maintenance(
         id.unwrap_or_default(),
         request.text("reason").as_deref().map(truncated),
     );
     if !enable {
-        return remove(request, node, Id::Check(check.id)).await;
+        for node in nodes {
+            remove(request, node, Id::Check(check.id.clone())).await?;
+        }
+        return Ok(done(()));
     }
-    register(request, on_node(&node, origin, vec![check]), &node)
+    register(request, on_node(&nodes[0], origin, vec![check]), &nodes[0])
         .await
         .map(done)
 }
@@ -287,17 +237,16 @@ pub(crate) async fn service(request: &Request, id: &[u8]) -> Result<Response, Er
     let (agent, id) = (agent(request, &[]).await?, argument(id, "service ID")?);
     let found = find(request, agent, Id::Service(id.clone()), Access::Read).await?;
     let service = found
+        .filter(|record| record.removed_at().is_none())
         .and_then(|record| record.service)
         .ok_or_else(|| Error::NotFound(format!("unknown service ID: {id}")))?;
     Ok(request.json(&ServiceJson::of_agent(&service)))
 }
 
 pub(crate) async fn services(request: &Request) -> Result<Response, Error> {
-    let query = Query::Agent(agent(request, &[]).await?);
-    let found = request
-        .handle()
-        .catalog_query(&request.caller, query, QueryOptions::default())
-        .await?;
+    let agent = agent(request, &[]).await?;
+    let found = host::records(request, &agent).await?;
+    host::check_is_one_host(request, &agent, &found.value)?;
     let json = request.charged_json(found, |encoder, listing: &Listing| {
         let services = listing
             .joined()
@@ -308,10 +257,12 @@ pub(crate) async fn services(request: &Request) -> Result<Response, Error> {
 }
 
 pub(crate) async fn checks(request: &Request) -> Result<Response, Error> {
+    let agent = agent(request, &[]).await?;
     let found = request
         .handle()
-        .agent_checks(&request.caller, agent(request, &[]).await?)
+        .agent_checks(&request.caller, agent.clone())
         .await?;
+    host::check_is_one_host(request, &agent, &found.value)?;
     let json = request.charged_json(found, |encoder, listing: &Listing| {
         let checks = listing
             .nodes

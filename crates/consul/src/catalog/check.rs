@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_kv::consul::catalog::{Check, Definition, Header, Kind, Probe, Status};
+use quorate_kv::consul::catalog::{Check, Definition, Header, Kind, NODE_MAINTENANCE, Probe, Status};
 
 use super::fields::Fields;
 use crate::error::{Error, bad_request};
@@ -35,9 +35,19 @@ pub(super) fn decode(fields: &mut Fields, id: &str, name: &str) -> Result<Check,
     })
 }
 
-/// Decodes a TTL, HTTP or TCP check.
+/// Like [`definition`], with an agent's minimum time before a deregistration.
+pub(super) fn agent_definition(fields: Fields) -> Result<Definition, Error> {
+    let mut definition = definition(fields)?;
+    if definition.deregister_ms > 0 {
+        definition.deregister_ms = definition.deregister_ms.max(MIN_DEREGISTER_MS);
+    }
+    Ok(definition)
+}
+
+/// Decodes a TTL, HTTP, TCP or gRPC check.
 pub(super) fn definition(mut fields: Fields) -> Result<Definition, Error> {
     let (http, tcp): (String, String) = (fields.take("HTTP")?, fields.take("TCP")?);
+    let (grpc, has_tls): (String, bool) = (fields.take("GRPC")?, fields.take("GRPCUseTLS")?);
     let (ttl, interval) = (fields.millis("TTL")?, fields.millis("Interval")?);
     let probe = probe(&mut fields)?;
     let (critical, warning): (u32, u32) = (
@@ -49,6 +59,18 @@ pub(super) fn definition(mut fields: Fields) -> Result<Definition, Error> {
     fields.finish(&[])?;
     let (kind, target) = match (http.is_empty(), tcp.is_empty()) {
         _ if ttl > 0 && interval > 0 => return Err(invalid("Interval and TTL cannot both be specified")),
+        (true, true) if !grpc.is_empty() && interval > 0 => {
+            let host = if grpc.starts_with(':') { "localhost" } else { "" };
+            (
+                Kind::Tcp,
+                Some(format!("grpc{}://{host}{grpc}", if has_tls { "s" } else { "" })),
+            )
+        }
+        _ if !grpc.is_empty() => {
+            return Err(invalid(
+                "a gRPC check needs an Interval, and neither HTTP nor TCP",
+            ));
+        }
         (true, true) if ttl == 0 => return Err(invalid("TTL must be > 0 for TTL checks")),
         (true, true) => (Kind::Ttl, None),
         _ if interval == 0 => return Err(invalid("Interval must be > 0 for Script, HTTP, or TCP checks")),
@@ -72,11 +94,7 @@ pub(super) fn definition(mut fields: Fields) -> Result<Definition, Error> {
         } else {
             interval.max(MIN_INTERVAL_MS)
         },
-        deregister_ms: if deregister == 0 {
-            0
-        } else {
-            deregister.max(MIN_DEREGISTER_MS)
-        },
+        deregister_ms: deregister,
         successes_before_passing,
         failures_before_warning: if warning == 0 { critical } else { warning },
         failures_before_critical: critical,
@@ -129,7 +147,7 @@ fn probe(fields: &mut Fields) -> Result<Probe, Error> {
 /// The check that stands for the maintenance of an instance, or without one, of a node.
 pub(super) fn maintenance(service_id: String, reason: Option<String>) -> Check {
     let (id, name, subject) = if service_id.is_empty() {
-        ("_node_maintenance".to_owned(), "Node Maintenance Mode", "node")
+        (NODE_MAINTENANCE.to_owned(), "Node Maintenance Mode", "node")
     } else {
         (
             format!("_service_maintenance:{service_id}"),

@@ -19,7 +19,7 @@ fn undecodable(error: impl std::fmt::Display) -> Error {
     bad_request(format!("Request decode failed: {error}"))
 }
 
-fn is_zero(value: &Value) -> bool {
+pub(super) fn is_zero(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::Bool(value) => !value,

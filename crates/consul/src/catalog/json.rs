@@ -1,9 +1,13 @@
-//! The JSON of nodes, instances and checks. A check's definition is never shown, since it may contain credentials.
+//! The JSON of nodes, instances and checks. As in Consul, only a check from `catalog/register` shows its definition.
 
 use std::collections::BTreeMap;
 
-use quorate_kv::consul::catalog::{Endpoint, Instance, Record, Service};
+use quorate_kv::consul::catalog::{Check, Definition, Endpoint, Instance, Record, Service};
 use serde::{Serialize, Serializer};
+use serde_json::json;
+
+use super::fields::is_zero;
+use crate::duration;
 
 type Pairs = BTreeMap<String, String>;
 
@@ -88,9 +92,46 @@ pub(super) struct CheckJson<'a> {
     service_name: &'a str,
     service_tags: &'a [String],
     r#type: &'static str,
-    definition: Empty,
+    #[serde(serialize_with = "definition")]
+    definition: Option<&'a Definition>,
     create_index: i64,
     modify_index: i64,
+}
+
+/// The fields that a client has set for a probe, unless its reader may not see them.
+fn definition<S: Serializer>(definition: &Option<&Definition>, out: S) -> Result<S::Ok, S::Error> {
+    let Some((definition, probe)) = definition
+        .and_then(|it| Some((it, it.probe.as_ref()?)))
+        .filter(|(_, probe)| !probe.is_redacted())
+    else {
+        return Empty {}.serialize(out);
+    };
+    let (kind, target) = match probe.target.split_once("://") {
+        Some(("tcp", address)) => ("TCP", address),
+        Some((_, address)) if probe.is_grpc() => ("GRPC", address),
+        _ => ("HTTP", &probe.target[..]),
+    };
+    let mut headers = BTreeMap::<_, Vec<_>>::new();
+    for header in &probe.headers {
+        headers.entry(&header.name).or_default().push(&header.value);
+    }
+    let fields = [
+        (kind, json!(target)),
+        ("Interval", json!(duration::format(definition.interval_ms))),
+        ("Timeout", json!(duration::format(probe.timeout_ms))),
+        (
+            "DeregisterCriticalServiceAfter",
+            json!(duration::format(definition.deregister_ms)),
+        ),
+        ("Method", json!(probe.method)),
+        ("Header", json!(headers)),
+        ("Body", json!(probe.body)),
+        ("TLSServerName", json!(probe.server_name)),
+        ("TLSSkipVerify", json!(probe.skip_verify)),
+        ("DisableRedirects", json!(probe.disable_redirects)),
+        ("GRPCUseTLS", json!(probe.target.starts_with("grpcs:"))),
+    ];
+    out.collect_map(fields.into_iter().filter(|(_, value)| !is_zero(value)))
 }
 
 /// An item of `health/service`.
@@ -188,9 +229,19 @@ impl<'a> ServiceJson<'a> {
 }
 
 impl<'a> CheckJson<'a> {
+    /// The record's own checks, which excludes the maintenance of an instance's host.
     pub fn all(record: &'a Record) -> impl Iterator<Item = CheckJson<'a>> {
-        let service = record.service.as_ref();
-        record.checks.iter().map(move |check| CheckJson {
+        let is_own = |check: &&Check| check.service_id.is_empty() == record.service.is_none();
+        record
+            .checks
+            .iter()
+            .filter(is_own)
+            .map(move |check| CheckJson::new(record, check))
+    }
+
+    fn new(record: &'a Record, check: &'a Check) -> CheckJson<'a> {
+        let service = record.service.as_ref().filter(|_| !check.service_id.is_empty());
+        CheckJson {
             node: &record.node,
             check_id: &check.id,
             name: &check.name,
@@ -200,11 +251,11 @@ impl<'a> CheckJson<'a> {
             service_id: &check.service_id,
             service_name: service.map_or("", |service| &service.name),
             service_tags: service.map_or(&[], |service| &service.tags),
-            r#type: check.definition.kind().name(),
-            definition: Empty {},
+            r#type: check.definition.type_name(),
+            definition: record.origin.is_empty().then_some(&check.definition),
             create_index: check.create_index,
             modify_index: check.modify_index,
-        })
+        }
     }
 }
 
@@ -214,7 +265,13 @@ impl<'a> HealthJson<'a> {
             node: NodeJson::new(instance.node, datacenter),
             service: ServiceJson::new(instance),
             checks: CheckJson::all(instance.node)
-                .chain(CheckJson::all(instance.record))
+                .chain(
+                    instance
+                        .record
+                        .checks
+                        .iter()
+                        .map(|check| CheckJson::new(instance.record, check)),
+                )
                 .collect(),
         }
     }

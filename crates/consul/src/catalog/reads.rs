@@ -13,6 +13,8 @@ use crate::request::Request;
 use crate::response::Encoder;
 
 const NODE_META: &str = "node-meta";
+/// It asks only for an order, which needs network coordinates. Consul does not sort without them either.
+const NEAR: &str = "near";
 
 /// The form of a response.
 #[derive(Clone, Copy, PartialEq)]
@@ -72,14 +74,14 @@ pub(crate) async fn get(request: &Request, view: View, name: &[u8]) -> Result<Re
     let (query, parameters): (_, &[&str]) = match view {
         View::Services if request.has(NODE_META) => (Query::All, &[NODE_META]),
         View::Services => (Query::Tags, &[]),
-        View::Service => (service()?, &[NODE_META, "tag"]),
-        View::ServiceHealth => (service()?, &[NODE_META, "tag", "passing"]),
-        View::ServiceChecks => (service()?, &[NODE_META]),
+        View::Service => (service()?, &[NEAR, NODE_META, "tag"]),
+        View::ServiceHealth => (service()?, &[NEAR, NODE_META, "tag", "passing"]),
+        View::ServiceChecks => (service()?, &[NEAR, NODE_META]),
         View::Node | View::NodeServices | View::NodeChecks => (Query::Node(node()?), &[]),
         View::State => (
             Status::parse(&argument(name, "check state")?.to_ascii_lowercase())
                 .map_or(Query::All, Query::WithStatus),
-            &[NODE_META],
+            &[NEAR, NODE_META],
         ),
     };
     request.check_parameters(parameters)?;

@@ -1,8 +1,52 @@
-//! The names under `consul.`.
+//! The names under the [`Domain`].
 
 use std::net::IpAddr;
+use std::str::FromStr;
 
 use simple_dns::{Name, RCODE};
+
+use crate::Options;
+
+/// This leaves room for the longest name of an address.
+const MAX_DOMAIN_BYTES: usize = 128;
+
+/// A DNS domain, `consul` by default.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Domain(String);
+
+/// A text that is not a [`Domain`].
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{0:?}: expected a domain name of at most {MAX_DOMAIN_BYTES} bytes, such as consul or sd.example.com"
+)]
+pub struct InvalidDomain(String);
+
+impl Default for Domain {
+    fn default() -> Domain {
+        Domain("consul".to_owned())
+    }
+}
+
+impl FromStr for Domain {
+    type Err = InvalidDomain;
+
+    fn from_str(text: &str) -> Result<Domain, InvalidDomain> {
+        let name = text.strip_suffix('.').unwrap_or(text);
+        if name.len() > MAX_DOMAIN_BYTES || name.split('.').any(str::is_empty) || Name::new(name).is_err() {
+            return Err(InvalidDomain(text.to_owned()));
+        }
+        Ok(Domain(name.to_ascii_lowercase()))
+    }
+}
+
+impl Domain {
+    /// A name below it, or with an empty prefix, its own. The labels must be known to be valid.
+    pub(super) fn name(&self, prefix: &str) -> Name<'static> {
+        Name::new(&format!("{prefix}{}", self.0))
+            .expect("the name is valid")
+            .into_owned()
+    }
+}
 
 /// What a name stands for.
 #[derive(Debug, PartialEq)]
@@ -18,13 +62,17 @@ pub(super) enum Subject {
     },
 }
 
-pub(super) fn parse(name: &Name<'_>, datacenter: &str) -> Result<Subject, RCODE> {
+pub(super) fn parse(name: &Name<'_>, options: &Options) -> Result<Subject, RCODE> {
+    let (datacenter, domain) = (
+        &options.datacenter[..],
+        Vec::from_iter(options.domain.0.split('.')),
+    );
     let labels = Vec::from_iter(
         name.as_bytes()
             .map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()),
     );
     let labels = Vec::from_iter(labels.iter().map(String::as_str));
-    let labels = labels.strip_suffix(&["consul"]).ok_or(RCODE::Refused)?;
+    let labels = labels.strip_suffix(&domain[..]).ok_or(RCODE::Refused)?;
     let service = |name: &str, tag: Option<String>| {
         Ok(Subject::Service {
             name: name.to_owned(),
@@ -54,17 +102,17 @@ pub(super) fn parse(name: &Name<'_>, datacenter: &str) -> Result<Subject, RCODE>
 }
 
 /// The name that stands for an address.
-pub(super) fn of_address(ip: IpAddr, datacenter: &str) -> Name<'static> {
+pub(super) fn of_address(
+    ip: IpAddr,
+    Options {
+        datacenter, domain, ..
+    }: &Options,
+) -> Name<'static> {
     let hex = match ip {
         IpAddr::V4(ip) => format!("{:08x}", ip.to_bits()),
         IpAddr::V6(ip) => format!("{:032x}", ip.to_bits()),
     };
     // A datacenter's name may be one byte too long for a label.
     let datacenter = if datacenter.len() < 64 { datacenter } else { "" };
-    valid(&format!("{hex}.addr.{datacenter}.consul"))
-}
-
-/// A name whose labels are known to be short enough.
-pub(super) fn valid(text: &str) -> Name<'static> {
-    Name::new(text).expect("the name is valid").into_owned()
+    domain.name(&format!("{hex}.addr.{datacenter}."))
 }

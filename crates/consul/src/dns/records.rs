@@ -7,23 +7,24 @@ use std::net::IpAddr;
 use simple_dns::rdata::{RData, SOA, SRV};
 use simple_dns::{CLASS, Name, QTYPE, Question, RCODE, ResourceRecord, TYPE};
 
-use super::name;
+use super::name::{self, Domain};
 use super::targets::Target;
+use crate::Options;
 
 type Record = ResourceRecord<'static>;
 
-/// An answer, and the additional record that belongs to it.
-pub(super) type Answer = (Record, Option<Record>);
+/// An answer, and the additional records that belong to it.
+pub(super) type Answer = (Record, Vec<Record>);
 
 fn record(name: &Name<'_>, data: RData<'static>) -> Record {
     ResourceRecord::new(name.clone().into_owned(), CLASS::IN, 0, data)
 }
 
-pub(super) fn authority() -> Record {
-    let zone = name::valid("consul");
+pub(super) fn authority(domain: &Domain) -> Record {
+    let zone = domain.name("");
     let soa = SOA {
         mname: zone.clone(),
-        rname: name::valid("hostmaster.consul"),
+        rname: domain.name("hostmaster."),
         serial: 1,
         refresh: 3600,
         retry: 600,
@@ -44,6 +45,14 @@ fn ip_of(instance: &&Target) -> Option<IpAddr> {
     instance.address.trim_matches(['[', ']']).parse().ok()
 }
 
+/// At most one address of each family.
+fn ips_of(instance: &&Target) -> impl Iterator<Item = IpAddr> + use<> {
+    let (own, (v4, v6)) = (ip_of(instance), instance.tagged);
+    let v4 = v4.map(IpAddr::from).or(own.filter(IpAddr::is_ipv4));
+    v4.into_iter()
+        .chain(v6.map(IpAddr::from).or(own.filter(IpAddr::is_ipv6)))
+}
+
 fn host_name(instance: &&Target) -> Option<Name<'static>> {
     Name::new(&instance.address)
         .ok()
@@ -56,7 +65,7 @@ pub(super) fn of_service(
     question: &Question<'_>,
     targets: &[Target],
     tag: Option<&str>,
-    datacenter: &str,
+    options: &Options,
     max: usize,
 ) -> Result<Vec<Answer>, RCODE> {
     let is_usable = |instance: &&Target| {
@@ -76,7 +85,7 @@ pub(super) fn of_service(
         let answer = |instance: &&Target| {
             let ip = ip_of(instance);
             let target = ip
-                .map(|ip| name::of_address(ip, datacenter))
+                .map(|ip| name::of_address(ip, options))
                 .or_else(|| host_name(instance))?;
             let extra = ip.filter(|ip| seen.insert(*ip)).map(|ip| address(&target, ip));
 
@@ -90,23 +99,23 @@ pub(super) fn of_service(
                         target,
                     }),
                 ),
-                extra,
+                Vec::from_iter(extra),
             ))
         };
         return Ok(instances.iter().filter_map(answer).take(max).collect());
     }
-    let mut ips = instances.iter().filter_map(ip_of).peekable();
+    let mut ips = instances.iter().flat_map(ips_of).peekable();
     if ips.peek().is_none() {
         // A name with a CNAME record can have no other.
         let alias = instances.iter().find_map(host_name);
         return Ok(Vec::from_iter(
-            alias.map(|alias| (record(owner, RData::CNAME(alias.into())), None)),
+            alias.map(|alias| (record(owner, RData::CNAME(alias.into())), Vec::new())),
         ));
     }
     let records = ips.filter(|ip| seen.insert(*ip)).map(|ip| address(owner, ip));
     Ok(records
         .filter(|record| record.match_qtype(question.qtype))
         .take(max)
-        .map(|record| (record, None))
+        .map(|record| (record, Vec::new()))
         .collect())
 }

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use quorate_kv::consul::catalog::{Instance, Status};
@@ -17,6 +18,8 @@ const SHARD_BYTES: usize = 256 << 10;
 #[derive(Debug)]
 pub(super) struct Target {
     pub address: String,
+    /// The tagged addresses that replace it in A and AAAA records.
+    pub tagged: (Option<Ipv4Addr>, Option<Ipv6Addr>),
     pub port: u16,
     pub weight: u16,
     pub tags: Vec<String>,
@@ -43,7 +46,20 @@ impl Target {
             Status::Warning => service.warning_weight,
             Status::Critical => return None,
         };
+        let tagged = |tag| match &instance.node.host {
+            Some(host) if service.address.is_empty() && !service.tagged_addresses.contains_key(tag) => {
+                host.tagged_addresses.get(tag)
+            }
+            _ => service
+                .tagged_addresses
+                .get(tag)
+                .map(|endpoint| &endpoint.address),
+        };
         Some(Target {
+            tagged: (
+                tagged("lan_ipv4").and_then(|ip| ip.parse().ok()),
+                tagged("lan_ipv6").and_then(|ip| ip.parse().ok()),
+            ),
             address: instance.address().to_owned(),
             port: service.port as u16,
             weight: weight as u16,

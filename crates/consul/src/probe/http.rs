@@ -20,9 +20,9 @@ use super::{Failure, NetworkProber, host_of};
 
 const MAX_REDIRECTS: usize = 10;
 /// The limit on the headers of a response, and on how much of its body is read.
-const MAX_READ_BYTES: usize = 32 << 10;
+pub(super) const MAX_READ_BYTES: usize = 32 << 10;
 
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
@@ -109,13 +109,13 @@ pub(super) async fn check(
     ))
 }
 
-async fn secure(
+pub(super) async fn secure(
     prober: &NetworkProber,
     stream: TcpStream,
     url: &Url,
     probe: &Probe,
 ) -> Result<Box<dyn Stream>, Failure> {
-    if url.scheme() == "http" {
+    if matches!(url.scheme(), "http" | "grpc") {
         return Ok(Box::new(stream));
     }
     stream.set_nodelay(true)?;
@@ -125,7 +125,12 @@ async fn secure(
         &probe.server_name
     };
     Ok(Box::new(
-        Box::pin(prober.tls.connect(stream, name, probe.skip_verify)).await?,
+        Box::pin(
+            prober
+                .tls
+                .connect(stream, name, probe.skip_verify, probe.is_grpc()),
+        )
+        .await?,
     ))
 }
 

@@ -1,4 +1,4 @@
-//! TLS for HTTP checks. It trusts the system's CAs, and never presents the member's own certificate.
+//! TLS for checks. It trusts the system's CAs, and never presents the member's own certificate.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -22,12 +22,15 @@ impl Connectors {
         stream: TcpStream,
         name: &str,
         skip_verify: bool,
+        is_http2: bool,
     ) -> io::Result<TlsStream<TcpStream>> {
         let config = self.0[usize::from(skip_verify)].get_or_init(|| configure(skip_verify));
         let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
-        TlsConnector::from(config.clone().map_err(io::Error::other)?)
-            .connect(name, stream)
-            .await
+        let mut config = config.clone().map_err(io::Error::other)?;
+        if is_http2 {
+            Arc::make_mut(&mut config).alpn_protocols = vec![b"h2".to_vec()];
+        }
+        TlsConnector::from(config).connect(name, stream).await
     }
 }
 

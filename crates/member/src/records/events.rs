@@ -29,6 +29,7 @@ use file::{Contents, EventFile, Exit};
 use records::Records;
 
 pub(crate) use recorder::run;
+pub(crate) use records::CATALOG;
 pub use records::{Record, merge};
 
 /// How long a member that stops waits for its last event to be saved.

@@ -7,6 +7,7 @@ mod checks;
 pub mod client;
 mod cluster;
 mod dns;
+mod hosts;
 mod keys;
 mod limits;
 mod ports;

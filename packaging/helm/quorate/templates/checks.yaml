@@ -46,6 +46,9 @@
 {{- if and (include "quorate.isOlderImage" .) (or $values.backup.keySecret $etcd) }}
 {{- fail "backup.keySecret and migrate need version 0.3.0 or later" }}
 {{- end }}
+{{- if and (or $values.consul.dns $values.consul.checkNetworks) (not $values.consul.enabled) }}
+{{- fail "consul.dns and consul.checkNetworks need consul.enabled" }}
+{{- end }}
 {{- if and $values.monitoring.alerts (not $values.monitoring.podMonitor) }}
 {{- fail "monitoring.alerts needs monitoring.podMonitor" }}
 {{- end }}

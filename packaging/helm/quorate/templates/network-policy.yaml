@@ -26,4 +26,8 @@ spec:
         {{- if .Values.consul.enabled }}
         - port: 8500
         {{- end }}
+        {{- if .Values.consul.dns }}
+        - {port: 8600, protocol: UDP}
+        - {port: 8600, protocol: TCP}
+        {{- end }}
 {{- end }}

@@ -22,6 +22,10 @@ spec:
     {{- if .Values.consul.enabled }}
     - {name: consul, port: 8500}
     {{- end }}
+    {{- if .Values.consul.dns }}
+    - {name: dns, port: 8600, protocol: UDP}
+    - {name: dns-tcp, port: 8600, protocol: TCP}
+    {{- end }}
 ---
 # Gives each pod a DNS name. Members find each other by these names, so they must resolve before the pods are ready.
 apiVersion: v1

@@ -190,6 +190,12 @@ spec:
             {{- if .Values.consul.enabled }}
             - {name: ETCD_LISTEN_CONSUL_URLS, value: "{{ $scheme }}://0.0.0.0:8500"}
             {{- end }}
+            {{- if .Values.consul.dns }}
+            - {name: ETCD_LISTEN_CONSUL_DNS, value: "0.0.0.0:8600"}
+            {{- end }}
+            {{- with .Values.consul.checkNetworks }}
+            - {name: ETCD_CONSUL_CHECK_NETWORKS, value: {{ join "," . | quote }}}
+            {{- end }}
             {{- if and $etcd .Values.auth.rootPasswordSecret }}
             - {name: ETCDCTL_USER, value: root}
             - name: ETCDCTL_PASSWORD
@@ -215,6 +221,10 @@ spec:
             {{- end }}
             {{- if .Values.consul.enabled }}
             - {name: consul, containerPort: 8500}
+            {{- end }}
+            {{- if .Values.consul.dns }}
+            - {name: dns, containerPort: 8600, protocol: UDP}
+            - {name: dns-tcp, containerPort: 8600, protocol: TCP}
             {{- end }}
           {{- if $etcd }}
           # The other ports lead to etcd. This one opens when the copy is complete.

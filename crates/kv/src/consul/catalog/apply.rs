@@ -4,10 +4,12 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_base::LogId;
 
+use super::command::Extension;
 use super::draft::{Draft, Rows};
 use super::rows::{self, key, named};
 use super::{
-    Check, Command, Deregister, Id, Kind, Proposal, Record, Register, Rejection, Report, Service, Update,
+    Check, Command, Deregister, Id, Kind, NODE_MAINTENANCE, Proposal, Record, Register, Rejection, Report,
+    Service, Status, Update,
 };
 use crate::auth::Access;
 use crate::command::Applied;
@@ -41,15 +43,15 @@ impl Kv {
 
     pub(crate) fn apply_catalog(&mut self, at: LogId, entry: &Bytes) -> Result<Applied, Error> {
         self.catalog_rejection = None;
-        let (who, command) =
-            Proposal::from_entry(entry).map_err(|error| Error::Malformed(error.to_string()))?;
+        let (who, command, Extension { knows_hosts }) =
+            Proposal::from_extended_entry(entry).map_err(|error| Error::Malformed(error.to_string()))?;
         if self.has_alarm(AlarmKind::Corrupt) {
             return Err(Error::Corrupt);
         }
         if command.takes_space() && self.has_alarm(AlarmKind::NoSpace) {
             return Err(Error::NoSpace);
         }
-        match plan(self.consul(who.as_ref()), at, command) {
+        match plan(self.consul(who.as_ref()), at, command, knows_hosts) {
             Err(Stop::Failed(error)) => return Err(error),
             Err(Stop::Rejected(rejection)) => self.catalog_rejection = Some(rejection),
             Ok(rows) if rows.is_empty() => {}
@@ -73,13 +75,13 @@ impl Kv {
     }
 }
 
-fn plan(state: State<'_>, at: LogId, command: Command) -> Result<Rows, Stop> {
+fn plan(state: State<'_>, at: LogId, command: Command, knows_hosts: bool) -> Result<Rows, Stop> {
     if !matches!(command, Command::Report(Report { term: 1.., .. })) {
         state.check_user()?;
     }
     let mut draft = Draft::begin(state);
     match command {
-        Command::Register(register) => return draft.register(*register),
+        Command::Register(register) => return draft.register(*register, knows_hosts),
         Command::Deregister(deregister) => draft.deregister(deregister)?,
         Command::Report(Report { term: 0, updates }) => updates
             .into_iter()
@@ -111,6 +113,15 @@ fn check_names(register: &Register) -> Result<(), Rejection> {
         .ok_or(Rejection::InvalidName(MAX_NAME_BYTES))
 }
 
+/// A check of an instance that has moved. A probe's last result was about the former address.
+fn moved_to(node: &str, mut check: Check) -> Check {
+    if let Some(probe) = &mut check.definition.probe {
+        node.clone_into(&mut probe.local_host);
+        (check.status, check.output) = (Status::Critical.into(), String::new());
+    }
+    check
+}
+
 impl Draft<'_> {
     /// A record, unless it exists and the user may not change it.
     fn writable(&mut self, row: &Bytes) -> Result<&mut Option<Record>, Error> {
@@ -122,13 +133,32 @@ impl Draft<'_> {
         Ok(entry)
     }
 
-    fn register(mut self, register: Register) -> Result<Rows, Stop> {
+    fn register(mut self, mut register: Register, knows_hosts: bool) -> Result<Rows, Stop> {
         check_names(&register)?;
         check_limit(register.checks.len(), MAX_CHECKS, "checks")?;
         let node = self.put_node(&register)?;
+        let (state, revision) = (self.state, self.revision);
+        let is_from_host = knows_hosts && !register.origin.is_empty();
+        let is_hosts_node = is_from_host && register.origin.eq_ignore_ascii_case(&node);
         if let Some(service) = register.service {
             check_limit(service.tags.len(), MAX_TAGS, "tags")?;
+            if is_from_host {
+                let moved = self.take_moved(&register.origin, &node, &service)?;
+                let kept = moved.into_iter().filter(|old| {
+                    let is_maintenance = old.definition.kind() == Kind::Maintenance;
+                    (is_maintenance || !register.replace_checks)
+                        && register.checks.iter().all(|new| new.id != old.id)
+                });
+                let kept = Vec::from_iter(kept.map(|check| moved_to(&node, check)));
+                register.checks.extend(kept);
+            }
             let instance = self.put_instance(&node, service)?;
+            if is_from_host && instance.origin != register.origin {
+                // The maintenance of its former host ends for it, and that of the new one begins.
+                if state.maintenance_of(&instance.origin)? != state.maintenance_of(&register.origin)? {
+                    instance.modify_index = revision;
+                }
+            }
             // A catalog call leaves the instance to the client that registered it.
             if !register.origin.is_empty() {
                 instance.origin.clone_from(&register.origin);
@@ -146,7 +176,8 @@ impl Draft<'_> {
             node.origin = register.origin;
         }
         for check in register.checks {
-            self.put_check(&node, check)?;
+            let covers_host = is_hosts_node && check.id == NODE_MAINTENANCE;
+            self.put_check(&node, check, covers_host)?;
         }
         for record in self.records() {
             check_limit(record.checks.len(), MAX_CHECKS, "checks")?;
@@ -207,6 +238,7 @@ impl Draft<'_> {
             create_index: self.revision,
             ..Record::default()
         });
+        instance.reinstate(self.revision);
         if instance.service.as_ref() != Some(&service) {
             // Checks are shown with the name and tags of their service.
             if instance
@@ -224,9 +256,19 @@ impl Draft<'_> {
         Ok(self.entry(&instance.row())?.insert(instance))
     }
 
-    fn put_check(&mut self, node: &str, mut check: Check) -> Result<(), Stop> {
-        (check.create_index, check.modify_index) = (self.revision, self.revision);
-        check.epoch = if check.is_monitored() { self.revision } else { 0 };
+    fn put_check(&mut self, node: &str, mut check: Check, covers_host: bool) -> Result<(), Stop> {
+        let revision = self.revision;
+        (check.create_index, check.modify_index) = (revision, revision);
+        check.epoch = if check.is_monitored() || covers_host {
+            revision
+        } else {
+            0
+        };
+        if let Some(row) = self.row_with(node, &Id::Service(check.service_id.clone()))?
+            && let Some(instance) = self.entry(&row)?
+        {
+            instance.reinstate(revision);
+        }
         if let Some(old) = self.take_check(node, &check.id)? {
             if check.is_monitored() && old.is_monitored() {
                 (check.status, check.output) = (old.status, old.output.clone());
@@ -236,11 +278,12 @@ impl Draft<'_> {
                 modify_index: old.modify_index,
                 ..check.clone()
             };
-            if unchanged
-                == (Check {
-                    epoch: check.epoch,
-                    ..old
-                })
+            if (check.epoch == 0) == (old.epoch == 0)
+                && unchanged
+                    == (Check {
+                        epoch: check.epoch,
+                        ..old
+                    })
             {
                 check = unchanged;
             }
@@ -264,8 +307,16 @@ impl Draft<'_> {
         let Some(row) = self.row_with(node, &Id::Check(id.to_owned()))? else {
             return Ok(None);
         };
-        let owner = self.writable(&row)?.as_mut();
-        Ok(owner.and_then(|owner| owner.checks.extract_if(.., |check| check.id == id).next()))
+        let owner = self.writable(&row)?;
+        let taken = owner
+            .as_mut()
+            .and_then(|owner| owner.checks.extract_if(.., |check| check.id == id).next());
+        // Without this check, a removed instance would return although it has not responded.
+        if taken.as_ref().is_some_and(|check| check.removed_at().is_some()) {
+            *owner = None;
+            return Ok(None);
+        }
+        Ok(taken)
     }
 
     fn deregister(
@@ -317,7 +368,8 @@ impl Draft<'_> {
         if update.deregister {
             entry.take_if(|record| record.service.is_some());
         } else if (check.status, &check.output) != (update.status, &update.output) {
-            if check.status != update.status {
+            // A removal keeps the epoch, which thus tells since when the instance has been silent.
+            if check.status != update.status && update.status >= 0 {
                 check.epoch = revision;
             }
             (check.status, check.output, check.modify_index) = (update.status, update.output, revision);

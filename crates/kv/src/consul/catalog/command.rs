@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
-use super::{Check, Host, Kind, Service, Status};
+use super::{Check, FEATURE_LEVEL, HOSTS_LEVEL, Host, Kind, Service, Status};
 use crate::auth::Requester;
 use crate::codec::{CATALOG, DecodeError, Reader, put_header, split_tag, undefined};
 
@@ -16,6 +16,14 @@ pub struct Proposal {
     /// The command.
     #[prost(oneof = "Command", tags = "2, 3, 4")]
     pub command: Option<Command>,
+}
+
+/// Further fields of a [`Proposal`], which follow it in the entry.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Extension {
+    /// Whether the rules in `host` apply.
+    #[prost(bool, tag = "5")]
+    pub knows_hosts: bool,
 }
 
 /// A change of the catalog. It makes at most one revision.
@@ -149,23 +157,37 @@ impl Proposal {
         matches!(split_tag(entry), Some((CATALOG, _)))
     }
 
-    /// Encodes it for the log.
+    /// Encodes it for the log, with the rules of [`FEATURE_LEVEL`].
     pub fn to_entry(&self, who: Option<&Requester>) -> Bytes {
+        self.to_entry_at_level(who, FEATURE_LEVEL)
+    }
+
+    /// Encodes it for the log, with the rules of the cluster's feature level.
+    pub fn to_entry_at_level(&self, who: Option<&Requester>, level: u32) -> Bytes {
         let mut out = Vec::new();
         put_header(&mut out, who);
         out.push(CATALOG);
         self.encode_raw(&mut out);
+        let knows_hosts = level >= HOSTS_LEVEL && matches!(self.command, Some(Command::Register(_)));
+        Extension { knows_hosts }.encode_raw(&mut out);
         out.into()
     }
 
     /// Decodes a log entry, with its user. Garbage is an error and never a panic.
     pub fn from_entry(entry: &Bytes) -> Result<(Option<Requester>, Command), DecodeError> {
+        Proposal::from_extended_entry(entry).map(|(who, command, _)| (who, command))
+    }
+
+    pub(super) fn from_extended_entry(
+        entry: &Bytes,
+    ) -> Result<(Option<Requester>, Command, Extension), DecodeError> {
         let mut input = Reader(entry.clone());
         let (who, tag) = input.header()?;
         if tag != CATALOG {
             return undefined("command tag", tag);
         }
         let command = Proposal::decode(&input.0[..])?.command;
-        Ok((who, command.ok_or(DecodeError::Short("catalog command"))?))
+        let command = command.ok_or(DecodeError::Short("catalog command"))?;
+        Ok((who, command, Extension::decode(&input.0[..])?))
     }
 }

@@ -72,6 +72,13 @@ impl<'a> Draft<'a> {
     pub fn finish(mut self) -> Result<(Rows, BTreeMap<Bytes, i64>), Error> {
         self.remove_unused_nodes()?;
         self.records.retain(|_, [old, new]| old != new);
+        for sides in self.records.values_mut() {
+            if let [Some(old), Some(new)] = sides
+                && old.removed_at().is_some() != new.removed_at().is_some()
+            {
+                new.modify_index = self.revision;
+            }
+        }
         let (mut rows, mut risen) = (self.changed_links(), BTreeMap::new());
         self.mark_shared_ids(&mut rows)?;
         for (row, difference) in self.differences()? {
@@ -177,6 +184,13 @@ impl<'a> Draft<'a> {
             };
             if old == new && checks(0).eq(checks(1)) {
                 continue;
+            }
+            let [before, after] = sides.each_ref().map(|side| side.as_ref()?.host_maintenance());
+            if let Some((host, _)) = signed(sides).next().filter(|_| before != after) {
+                let instances = self.instances_of(&host.node, "", usize::MAX)?;
+                for name in BTreeSet::from_iter(instances.iter().filter_map(|row| rows::service_in(row))) {
+                    add(named(rows::SERVICE_INDEX, name), 0);
+                }
             }
             for (record, sign) in signed(sides) {
                 add(key(rows::ALL_INDEX, &[]), sign);

@@ -5,17 +5,22 @@
 //! | `record` | A node or an instance, with its checks |
 //! | `rows` | The keys of records, and the links and counters that are derived from them |
 //! | `command`, `apply`, `draft` | The commands, their rules, and their writes |
+//! | `host` | What belongs to a client's host: its maintenance, and instances that change their address |
+//! | `removal` | Unreachable instances, which are hidden until they respond |
 //! | `query`, `resolve` | Reads, and the search for an instance or check by its ID |
 
 mod apply;
 mod command;
 mod draft;
+mod host;
 mod query;
 mod record;
+mod removal;
 mod resolve;
 mod rows;
 
 pub use command::{Command, Deregister, Proposal, Register, Rejection, Report, Update};
+pub use host::NODE_MAINTENANCE;
 pub use query::{Instance, Listing, Query};
 pub use record::{Check, Definition, Endpoint, Header, Host, Kind, Probe, Record, Service, Status};
 pub use resolve::{Agent, Id, Resolved};
@@ -23,6 +28,8 @@ pub use rows::RECORD_PREFIX;
 
 /// The feature level from which all members apply these commands.
 pub const FEATURE_LEVEL: u32 = 5;
+/// The level from which all members know the rules for hosts, the removal of unreachable instances, and gRPC checks.
+pub const HOSTS_LEVEL: u32 = 6;
 /// The longest output of a check. Its proposer truncates a longer one.
 pub const MAX_OUTPUT_BYTES: usize = 1024;
 

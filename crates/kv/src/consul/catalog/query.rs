@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::rows::{self, key, named};
-use super::{Agent, Record, Service, Status};
+use super::{Agent, NODE_MAINTENANCE, Probe, Record, Service, Status};
 use crate::auth::{Access, Auth};
 use crate::consul::State;
 use crate::keyspace::Keyspace;
@@ -148,7 +148,36 @@ impl State<'_> {
                 }
             }
         }
+        if matches!(query, Query::Service(_) | Query::All) {
+            self.add_host_maintenance(&mut listing, limit)?;
+        }
         Ok(listing)
+    }
+
+    /// Gives the instances on other nodes the maintenance check of their host.
+    fn add_host_maintenance(&self, listing: &mut Listing, limit: &mut Limit) -> Result<(), ListError> {
+        let mut hosts = BTreeMap::new();
+        for Record {
+            node, origin, checks, ..
+        } in &mut listing.instances
+        {
+            let has_own = listing
+                .nodes
+                .get(node)
+                .is_some_and(|node| node.check(NODE_MAINTENANCE).is_some());
+            if origin.is_empty() || origin == node || has_own {
+                continue;
+            }
+            if !hosts.contains_key(origin) {
+                limit.spend(1, 0)?;
+                hosts.insert(origin.clone(), self.maintenance_of(origin)?);
+            }
+            if let Some(check) = &hosts[origin] {
+                limit.spend(0, 512 + check.notes.len())?;
+                checks.insert(checks.partition_point(|other| other.id < check.id), check.clone());
+            }
+        }
+        Ok(())
     }
 
     /// Like [`catalog`](State::catalog) as if authentication were off: DNS has no credentials.
@@ -210,14 +239,16 @@ impl State<'_> {
         Ok(found)
     }
 
-    fn add(&self, listing: &mut Listing, record: Record, limit: &mut Limit) -> Result<(), ListError> {
+    fn add(&self, listing: &mut Listing, mut record: Record, limit: &mut Limit) -> Result<(), ListError> {
+        self.redact(&mut record);
         if record.service.is_none() {
             limit.spend(0, record.memory())?;
             listing.nodes.insert(record.node.clone(), record);
-        } else if self.may_read(&record.permission_key()) {
+        } else if record.removed_at().is_none() && self.may_read(&record.permission_key()) {
             if !listing.nodes.contains_key(&record.node)
-                && let Some(node) = self.record(&named(rows::NODES, &record.node))?
+                && let Some(mut node) = self.record(&named(rows::NODES, &record.node))?
             {
+                self.redact(&mut node);
                 limit.spend(RECORD_ROWS, 0)?;
                 listing.nodes.insert(record.node.clone(), node);
             }
@@ -229,6 +260,17 @@ impl State<'_> {
             listing.instances.push(record);
         }
         Ok(())
+    }
+
+    /// Only a user who may replace a probe sees it.
+    fn redact(&self, record: &mut Record) {
+        if self.auth.is_enabled() && self.check_key(Access::Write, &record.permission_key()).is_err() {
+            let probes = record
+                .checks
+                .iter_mut()
+                .filter_map(|check| check.definition.probe.as_mut());
+            probes.for_each(Probe::redact);
+        }
     }
 
     fn tags(&self, limit: &mut Limit) -> Result<BTreeMap<String, Vec<String>>, ListError> {

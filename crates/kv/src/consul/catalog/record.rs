@@ -152,7 +152,7 @@ pub struct Definition {
     /// How many must fail for a critical status.
     #[prost(uint32, tag = "6")]
     pub failures_before_critical: u32,
-    /// Present in HTTP and TCP checks.
+    /// Present in HTTP, TCP and gRPC checks.
     #[prost(message, optional, tag = "7")]
     pub probe: Option<Probe>,
 }
@@ -222,7 +222,7 @@ pub enum Kind {
     Ttl = 2,
     /// An HTTP request.
     Http = 3,
-    /// A TCP connection.
+    /// A TCP connection, or a [gRPC call](Probe::is_grpc).
     Tcp = 4,
 }
 
@@ -245,6 +245,38 @@ impl Kind {
     /// Its name in Consul's API.
     pub fn name(self) -> &'static str {
         ["", "maintenance", "ttl", "http", "tcp"][self as usize]
+    }
+}
+
+impl Probe {
+    /// Whether this is a gRPC check. Its kind is [`Kind::Tcp`], and its URL has the scheme `grpc` or `grpcs`.
+    pub fn is_grpc(&self) -> bool {
+        self.target.starts_with("grpc")
+    }
+
+    /// Drops everything but the scheme, since the rest may contain credentials.
+    pub(super) fn redact(&mut self) {
+        let scheme = self.target.split(':').next().unwrap_or_default();
+        *self = Probe {
+            target: format!("{scheme}:"),
+            ..Probe::default()
+        };
+    }
+
+    /// Whether its reader may not see it.
+    pub fn is_redacted(&self) -> bool {
+        !self.target.contains('/')
+    }
+}
+
+impl Definition {
+    /// The type of the check in Consul's API.
+    pub fn type_name(&self) -> &'static str {
+        if self.probe.as_ref().is_some_and(Probe::is_grpc) {
+            "grpc"
+        } else {
+            self.kind().name()
+        }
     }
 }
 

@@ -103,8 +103,8 @@ impl Record {
         links
     }
 
-    /// What it adds to counters other than indexes.
-    pub(super) fn counts(&self) -> Vec<(Bytes, i64)> {
+    /// About as much memory as the leader needs for its checks.
+    pub fn monitored_bytes(&self) -> usize {
         let bytes = self
             .checks
             .iter()
@@ -121,7 +121,14 @@ impl Record {
                     + check.definition.encoded_len()
                     + 64 * headers
             });
-        let mut counts = vec![(key(MONITORED_BYTES, &[]), bytes.sum::<usize>() as i64)];
+        bytes.sum()
+    }
+
+    /// What it adds to counters other than indexes. The leader limits the memory of removed instances itself.
+    pub(super) fn counts(&self) -> Vec<(Bytes, i64)> {
+        let is_listed = self.removed_at().is_none();
+        let mut counts =
+            Vec::from_iter(is_listed.then(|| (key(MONITORED_BYTES, &[]), self.monitored_bytes() as i64)));
         if let Some(service) = &self.service {
             let checks = self
                 .checks
@@ -140,6 +147,8 @@ impl Record {
                 named(NODE_BYTES, &self.node),
                 (512 + service.encoded_len() + tags + checks) as i64,
             ));
+        }
+        if let Some(service) = self.service.as_ref().filter(|_| is_listed) {
             counts.push((key(TAGS, &[&service.name]), 1));
             counts.extend(
                 service

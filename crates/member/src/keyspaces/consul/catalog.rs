@@ -6,8 +6,8 @@ use std::sync::Arc;
 use quorate_env::RandomState;
 use quorate_kv::consul::State;
 use quorate_kv::consul::catalog::{
-    Agent, Command, FEATURE_LEVEL, Id, Kind, Listing, Proposal, Query, Rejection, Report, Resolved, Status,
-    Update, truncated,
+    Agent, Check, Command, FEATURE_LEVEL, HOSTS_LEVEL, Id, Kind, Listing, Probe, Proposal, Query, Rejection,
+    Report, Resolved, Status, Update, truncated,
 };
 use quorate_kv::reserved::Limit;
 use quorate_kv::{Access, Detail, Requester};
@@ -23,6 +23,16 @@ use crate::{Caller, Code, Consul, Error};
 const MEMORY_SHARE: usize = 16;
 
 impl Consul {
+    /// The memory for the checks of listed instances. Those of removed ones get as much again.
+    pub(super) fn max_monitored_bytes(&self) -> usize {
+        self.gate.budget.limit().bytes() / MEMORY_SHARE
+    }
+
+    /// Whether all members know the rules of [`HOSTS_LEVEL`].
+    pub fn knows_hosts(&self) -> bool {
+        self.cluster.node().feature_level() >= HOSTS_LEVEL
+    }
+
     /// Like [`consul_query`](Consul::consul_query), for the catalog.
     ///
     /// # Errors
@@ -92,12 +102,19 @@ impl Consul {
         mut command: Command,
     ) -> Result<Result<(), Rejection>, Error> {
         let permit = self.gate.admit(caller).await?;
-        let has_level = || permit.store().handle.feature_level() >= FEATURE_LEVEL;
+        let is_grpc = |check: &Check| check.definition.probe.as_ref().is_some_and(Probe::is_grpc);
+        let (subject, level) = match &command {
+            Command::Register(register) if register.checks.iter().any(is_grpc) => {
+                ("gRPC checks", HOSTS_LEVEL)
+            }
+            _ => ("services", FEATURE_LEVEL),
+        };
+        let has_level = || permit.store().handle.feature_level() >= level;
         if !has_level() {
             permit.store().sync().await?;
         }
         if !has_level() {
-            let message = "services can be registered only after 'quorate upgrade finalize'".into();
+            let message = format!("{subject} can be registered only after 'quorate upgrade finalize'");
             return Err(Error::Refused {
                 code: Code::FailedPrecondition,
                 message,
@@ -105,7 +122,13 @@ impl Consul {
         }
         match &mut command {
             Command::Register(register) => {
-                register.max_monitored_bytes = (self.gate.budget.limit().bytes() / MEMORY_SHARE) as u64
+                register.max_monitored_bytes = self.max_monitored_bytes() as u64;
+                // A leader of an earlier version would not apply the minimum.
+                if register.origin.is_empty() && !self.knows_hosts() {
+                    for Check { definition, .. } in &mut register.checks {
+                        definition.deregister_ms = checks::external_deregister_ms(definition);
+                    }
+                }
             }
             // Only the leader's own reports need no permission.
             Command::Report(report) => report.term = 0,
@@ -178,7 +201,7 @@ pub(super) async fn propose(
         id: RandomState::default().hash_one(0),
         command: Some(command),
     }
-    .to_entry(who.as_ref());
+    .to_entry_at_level(who.as_ref(), permit.store().handle.feature_level());
     match permit.propose_detailed(entry, |_, _| ()).await? {
         (_, Some(Kept::Small(Detail::Catalog(outcome)))) => Ok(outcome),
         _ => Err(Error::mismatched_response()),

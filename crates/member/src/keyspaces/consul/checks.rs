@@ -1,22 +1,22 @@
 //! Runs the checks of Consul's catalog. The leader does this, whether or not it listens for Consul clients, and
-//! replicates only changes of status. `schedule` decides, `peers` has the questions between members, and a [`Prober`]
-//! makes the connections.
+//! replicates only changes of status. `schedule` decides, `peers` has the questions between members, a [`Prober`]
+//! makes the connections, and `reports` informs operators.
 
 mod peers;
+mod reports;
 mod schedule;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use prost::Message;
-use quorate::MetricsText;
 use quorate_base::Term;
 use quorate_env::JoinSet;
-use quorate_kv::consul::catalog::{Command, Probe, RECORD_PREFIX, Record, Report, Status};
+use quorate_kv::consul::catalog::{Command, Definition, Probe, RECORD_PREFIX, Record, Report, Status};
 use quorate_kv::reserved::Limit;
 use quorate_kv::{EventBatch, EventKind};
 use tokio::runtime::Handle as Runtime;
@@ -26,15 +26,18 @@ use tokio::time::Instant;
 use crate::gate::caller::ANONYMOUS;
 use crate::gate::permit::Permit;
 use crate::store::leader_job::{self, LeaderJob};
-use crate::{Consul, Error};
+use crate::{Consul, Error, now_millis};
 pub use peers::refresh_outputs;
 pub(crate) use peers::{answer, renew};
+pub use reports::CheckSummary;
 use schedule::{Schedule, Stored};
 
 /// How often a member checks whether it leads, and the pause after an error.
 const POLL: Duration = Duration::from_millis(250);
 /// Timers fire together at this interval, which saves wake-ups.
 const TICK: Duration = Duration::from_millis(50);
+/// Instances that leave or return within this time share an event.
+const EVENT_INTERVAL: Duration = Duration::from_secs(2);
 /// The size of the updates in one command.
 const COMMAND_BYTES: usize = 64 << 10;
 /// Their number. Each rewrites a whole record.
@@ -73,6 +76,7 @@ pub(crate) struct Monitor {
     changed: Notify,
     has_updates: Notify,
     delegated: AtomicU64,
+    last_delegated: Mutex<Option<Instant>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -112,34 +116,12 @@ impl Monitor {
     }
 }
 
-impl Consul {
-    /// Adds the series about the checks that this member runs.
-    pub fn render_check_metrics(&self, page: &mut MetricsText) {
-        let monitor = &self.state.monitor;
-        let (counts, delay) = monitor
-            .with(self.member.term(), |schedule| {
-                (schedule.counts, schedule.delay(Instant::now()))
-            })
-            .unwrap_or_default();
-        let name = "quorate_consul_checks";
-        page.family(
-            name,
-            "gauge",
-            "TTL, HTTP and TCP checks by status. Only the leader counts them.",
-        );
-        for (status, count) in Status::ALL.into_iter().zip(counts) {
-            page.sample(name, &format!("status=\"{}\"", status.name()), count);
-        }
-        page.gauge(
-            "quorate_consul_check_delay_seconds",
-            "How long the most overdue check has waited for its turn.",
-            delay.as_secs_f64(),
-        );
-        page.counter(
-            "quorate_consul_checks_delegated_total",
-            "Probes whose target the leader could not reach, but another member could.",
-            monitor.delegated.load(Relaxed),
-        );
+/// When an instance from `catalog/register` is deregistered. The time is stored as given, since its client reads it
+/// back, and Consul's minimum applies here.
+pub(super) fn external_deregister_ms(definition: &Definition) -> u64 {
+    match definition.deregister_ms {
+        0 => 0,
+        millis => millis.max(60_000),
     }
 }
 
@@ -193,7 +175,7 @@ fn connected_peers(consul: &Consul) -> Vec<bool> {
 
 async fn run_timers(consul: &Arc<Consul>, permit: Permit<'_>, term: Term) -> Result<(), Error> {
     let (monitor, mut probes) = (&consul.state.monitor, JoinSet::new());
-    let mut connected = connected_peers(consul);
+    let (mut connected, mut reported) = (connected_peers(consul), Instant::now());
     while consul.member.leading_term() == Some(term) {
         let changes = lock(&monitor.changes).replace(BTreeMap::new());
         let Some(changes) = changes else {
@@ -213,7 +195,16 @@ async fn run_timers(consul: &Arc<Consul>, permit: Permit<'_>, term: Term) -> Res
         if std::mem::replace(&mut connected, connected_peers(consul)) != connected {
             monitor.with(term, |schedule| schedule.extend_ttls(now));
         }
-        let polled = monitor.with(term, |schedule| (schedule.poll(now), schedule.next_due()));
+        if now - reported >= EVENT_INTERVAL {
+            reported = now;
+            let news = monitor.with(term, |schedule| std::mem::take(&mut schedule.removal.news));
+            reports::record(consul, news.unwrap_or_default());
+        }
+        let minute = consul.knows_hosts().then(|| (now_millis() / 60_000) as u32);
+        let polled = monitor.with(term, |schedule| {
+            (schedule.removal.minute, schedule.removal.max_bytes) = (minute, consul.max_monitored_bytes());
+            (schedule.poll(now), schedule.next_due())
+        });
         let (jobs, next) = polled.expect("the checks are loaded");
         for job in jobs {
             let consul = consul.clone();
@@ -287,10 +278,11 @@ async fn write_updates(consul: &Consul, permit: Permit<'_>, term: Term) -> ! {
             && let Some(update) = monitor.with(term, Schedule::take_update).flatten()
         {
             let instance = String::from_utf8_lossy(&update.row[RECORD_PREFIX.len()..]).replace('\0', " ");
-            if update.deregister {
+            if update.deregister || update.status < 0 {
                 tracing::warn!(
                     instance = instance.trim_end(),
                     check = update.check_id,
+                    may_return = !update.deregister,
                     "deregistering an instance that has stayed critical"
                 );
             } else if !is_failing {

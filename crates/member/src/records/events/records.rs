@@ -29,6 +29,8 @@ pub(super) const FAILOVER: &str = "failover/";
 pub(super) const FORCED_TRANSFER: &str = "forced-transfer/";
 /// The same for a start after a crash or a fatal error.
 pub(super) const START_AFTER_CRASH: &str = "start-after-crash/";
+/// The same for an event of the service catalog. These have a limit of their own.
+pub(crate) const CATALOG: &str = "catalog/";
 
 impl Record {
     fn is_marked(&self, mark: &str) -> bool {
@@ -72,7 +74,8 @@ impl Records {
             return;
         }
         let kind = record.event.kind;
-        let of_kind = |old: &Record| old.event.kind == kind;
+        let of_kind =
+            |old: &Record| old.event.kind == kind && old.is_marked(CATALOG) == record.is_marked(CATALOG);
         if self.0.iter().filter(|old| of_kind(old)).count() >= capacity(kind)
             && let Some(oldest) = self.0.iter().position(of_kind)
         {

@@ -85,7 +85,6 @@ async fn what_is_not_supported_is_refused() {
     let (_one, consul) = start().await;
     for path in [
         "health/service/web?filter=a",
-        "health/service/web?near=_agent",
         "catalog/service/web?passing",
         "agent/services?filter=a",
     ] {
@@ -124,7 +123,22 @@ async fn what_is_not_supported_is_refused() {
 
 #[tokio::test]
 async fn a_user_who_may_only_read_changes_no_service_or_check() {
-    let (one, consul) = start_with(options(), |config| config.auth.bcrypt_cost = 4).await;
+    let mut options = options();
+    options.consul.check_networks = "127.0.0.1".parse().unwrap();
+    let (one, consul) = start_with(options, |config| config.auth.bcrypt_cost = 4).await;
+    crate::support::status_when(&one.server, |now| now.membership.level >= 6).await;
+    let definition = json!({
+        "HTTP": "http://127.0.0.1:1/", "Method": "GET", "Header": {"Token": ["secret"]},
+        "Interval": "1h0m0s", "Timeout": "1.5s", "DeregisterCriticalServiceAfter": "30s",
+    });
+    let check = json!({"Name": "c", "ServiceID": "cache", "Definition": definition});
+    let external =
+        json!({"Node": "ext", "Address": "127.0.0.1", "Service": {"Service": "cache"}, "Check": check});
+    assert!(consul.put("catalog/register", external.to_string()).await);
+    assert_eq!(
+        consul.get("health/checks/cache?near=_agent").await.json()[0]["Definition"],
+        definition
+    );
     let check = json!({"Name": "disk", "TTL": "1h", "Status": "passing"});
     consul
         .register(json!({"Name": "db", "Check": {"TTL": "1h", "Status": "passing"}}))
@@ -143,6 +157,10 @@ async fn a_user_who_may_only_read_changes_no_service_or_check() {
     }
     crate::auth::set_up(&one.channel).await;
     let reader = consul.with("x-consul-token", "reader:p");
+    assert_eq!(
+        reader.get("health/checks/cache").await.json()[0]["Definition"],
+        json!({})
+    );
     let before = reader.get("agent/checks").await.json();
     assert_eq!(before["service:db"]["Status"], "passing");
 

@@ -215,3 +215,33 @@ async fn a_status_does_not_depend_on_who_leads() {
     drop(target);
     assert_eq!(query.await.unwrap().json(), json!([]));
 }
+
+#[tokio::test]
+async fn a_grpc_check_asks_the_health_service() {
+    let ((one, consul), other) = (
+        start_with(allowing("127.0.0.1"), |_| {}).await,
+        Target::start().await,
+    );
+    crate::support::status_when(&one.server, |now| now.membership.level >= 6).await;
+    for (target, status, output) in [
+        (one.address.to_string(), "passing", "success"),
+        (format!("{}/unknown.Service", one.address), "critical", "error 5"),
+        (format!("127.0.0.1:{}", other.port), "critical", "gRPC check"),
+    ] {
+        let check = json!({"GRPC": target, "Interval": "1s", "Timeout": "2s"});
+        consul.register(json!({"Name": "rpc", "Check": check})).await;
+        eventually(async || {
+            let check = &consul.get("agent/checks").await.json()["service:rpc"];
+            let text = check["Output"].as_str().unwrap();
+            (&check["Status"], &check["Type"]) == (&json!(status), &json!("grpc"))
+                && text.contains(&target)
+                && text.contains(output)
+        })
+        .await;
+    }
+    let forbidden = json!({"Name": "rpc", "Check": {"GRPC": "127.0.0.2:1", "Interval": "1s"}});
+    let refusal = consul
+        .call("PUT", "agent/service/register", forbidden.to_string())
+        .await;
+    refusal.assert_refused(400, "is not in --consul-check-networks");
+}

@@ -178,3 +178,55 @@ async fn a_member_that_cannot_know_does_not_deny_a_service() {
     }
     eventually(async || answer().await == "ServerFailure").await;
 }
+
+#[tokio::test]
+async fn aliases_both_families_and_any_type_are_served_in_the_domain() {
+    let mut options = options();
+    options.consul.domain = "sd.test.".parse().unwrap();
+    let (one, consul) = start_with(options, |_| {}).await;
+    let tagged = json!({"lan_ipv6": {"Address": "::1"}});
+    consul
+        .register(json!({"Name": "a", "Address": "127.0.0.2", "TaggedAddresses": tagged}))
+        .await;
+    for (name, alias) in [("b", "a"), ("c", "b"), ("loop", "loop"), ("dangling", "none")] {
+        consul
+            .register(json!({"Name": name, "Address": format!("{alias}.service.sd.test")}))
+            .await;
+    }
+    let server = one.server.dns_addresses()[0];
+    for (name, kind, expected) in [
+        ("a.service.sd.test", TYPE::AAAA, "::1"),
+        (
+            "a.service.sd.test",
+            TYPE::SRV,
+            "127.0.0.2 7f000002.addr.dc1.sd.test:0",
+        ),
+        (
+            "c.service.sd.test",
+            TYPE::A,
+            "127.0.0.2 a.service.sd.test b.service.sd.test",
+        ),
+        (
+            "b.service.sd.test",
+            TYPE::SRV,
+            "127.0.0.2 ::1 a.service.sd.test:0",
+        ),
+        ("loop.service.sd.test", TYPE::A, "loop.service.sd.test"),
+        ("dangling.service.sd.test", TYPE::A, "none.service.sd.test"),
+        ("a.service.consul", TYPE::A, "Refused"),
+    ] {
+        assert_eq!(
+            summary(&udp(server, &query(name, kind)).await),
+            expected,
+            "{name}"
+        );
+    }
+    let mut query = query("a.service.sd.test", TYPE::A);
+    let end = query.len();
+    query[end - 4..end - 2].copy_from_slice(&4000_u16.to_be_bytes());
+    let response = udp(server, &query).await;
+    assert_eq!(
+        (&response[3..8], &response[12..end]),
+        (&[0, 0, 1, 0, 0][..], &query[12..])
+    );
+}

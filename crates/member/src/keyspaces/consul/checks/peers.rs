@@ -215,6 +215,7 @@ async fn second_opinion(consul: &Consul, probe: &Probe, mut own: Verdict) -> Opt
             None => continue,
             Some(verdict @ Verdict::Responded(..)) => {
                 let count = consul.state.monitor.delegated.fetch_add(1, Relaxed) + 1;
+                *super::lock(&consul.state.monitor.last_delegated) = Some(Instant::now());
                 if count.is_power_of_two() {
                     tracing::warn!(
                         host = probe.local_host,

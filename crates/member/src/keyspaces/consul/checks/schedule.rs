@@ -11,10 +11,14 @@ use bytes::Bytes;
 use quorate_kv::consul::catalog::{Definition, Probe, Record, Status, Update};
 use tokio::time::Instant;
 
-use super::Verdict;
+use super::{Verdict, external_deregister_ms};
+use removal::{Instance, Removal};
 
+mod removal;
 #[cfg(test)]
 mod tests;
+
+pub(super) use removal::{Change, News};
 
 /// How often all checks are examined for deregistration and for lost writes.
 const SWEEP: Duration = Duration::from_secs(1);
@@ -39,6 +43,8 @@ enum Lane {
     Untried,
     Slow,
     Ttl,
+    /// The checks of removed instances. They get the slots that the slow lane leaves.
+    Removed,
 }
 
 /// What the store has about a monitored check.
@@ -47,7 +53,11 @@ pub(super) struct Stored {
     definition: Arc<Definition>,
     status: Status,
     has_output: bool,
-    is_of_service: bool,
+    /// `None` for a check of a node.
+    instance: Option<Instance>,
+    deregister_ms: u64,
+    /// Whether it has caused the removal of its instance.
+    has_removed: bool,
     epoch: i64,
 }
 
@@ -67,7 +77,10 @@ struct Tracked {
     streak: i64,
     has_responded: bool,
     is_forbidden: bool,
-    is_expired: bool,
+    /// Set when its instance is to leave the catalog.
+    end: Option<Change>,
+    /// When it brought its instance back, and its epoch until then.
+    returned: Option<(Instant, i64)>,
 }
 
 /// A probe to run. It holds a slot until it is [finished](Schedule::finish).
@@ -81,7 +94,7 @@ pub(super) struct Job {
 #[derive(Debug)]
 pub(super) struct Schedule {
     checks: BTreeMap<Key, Tracked>,
-    timers: [BTreeSet<(Instant, Key)>; 4],
+    timers: [BTreeSet<(Instant, Key)>; 5],
     free_slots: [usize; 3],
     unwritten: BTreeSet<Key>,
     polled: Instant,
@@ -94,23 +107,34 @@ pub(super) struct Schedule {
     outages: [bool; 2],
     /// The number of checks with each status, at the last sweep.
     pub counts: [usize; 3],
+    pub removal: Removal,
 }
 
 impl Stored {
     /// The monitored checks of a record, with their IDs.
     pub fn of(record: Record) -> Vec<(String, Stored)> {
-        let mut monitored = Vec::with_capacity(record.checks.len());
+        let (mut monitored, instance) = (Vec::with_capacity(record.checks.len()), Instance::of(&record));
         for check in record.checks.into_iter().filter(|check| check.is_monitored()) {
             let stored = Stored {
                 status: check.status(),
                 has_output: !check.output.is_empty(),
-                is_of_service: record.service.is_some(),
+                instance,
+                deregister_ms: if record.origin.is_empty() {
+                    external_deregister_ms(&check.definition)
+                } else {
+                    check.definition.deregister_ms
+                },
+                has_removed: check.removed_at().is_some(),
                 epoch: check.epoch,
                 definition: Arc::new(check.definition),
             };
             monitored.push((check.id, stored));
         }
         monitored
+    }
+
+    fn removed_at(&self) -> Option<u32> {
+        self.instance?.removed_at
     }
 
     fn interval(&self) -> Duration {
@@ -132,7 +156,10 @@ impl Tracked {
     fn needs_write(&self) -> bool {
         let is_news =
             |status| status != self.stored.status || status != Status::Passing && !self.stored.has_output;
-        self.is_expired || self.observed.is_some_and(is_news)
+        if self.stored.has_removed {
+            return self.end.is_some() || self.has_responded && self.observed.is_some();
+        }
+        self.end.is_some() || self.observed.is_some_and(is_news)
     }
 
     fn observe(&mut self, verdict: Verdict) {
@@ -158,15 +185,19 @@ impl Tracked {
             }
             _ => reaches(rules.successes_before_passing).then_some(status),
         };
-        self.is_expired &= status == Status::Critical;
+        self.end.take_if(|end| match end {
+            Change::Replaced => false,
+            Change::Deregistered => status != Status::Critical,
+            _ => self.has_responded,
+        });
         self.output = Some(output);
     }
 
     fn has_stayed_critical(&self, now: Instant) -> bool {
-        let after = Duration::from_millis(self.stored.definition.deregister_ms);
+        let after = Duration::from_millis(self.stored.deregister_ms);
         // An operator's restriction says nothing about the instance.
         let is_confirmed = self.lane == Lane::Ttl || self.streak < 0 && !self.is_forbidden;
-        self.stored.is_of_service
+        self.stored.instance.is_some()
             && self.stored.status == Status::Critical
             && is_confirmed
             && !after.is_zero()
@@ -191,6 +222,7 @@ impl Schedule {
             is_new: true,
             outages: [false; 2],
             counts: [0; 3],
+            removal: Removal::default(),
         }
     }
 
@@ -206,6 +238,7 @@ impl Schedule {
 
     /// Takes the checks of one record.
     pub fn set(&mut self, row: Bytes, checks: Vec<(String, Stored)>, now: Instant) {
+        self.note_change(&row, &checks, now);
         let is_kept = |key: &Key, old: &Tracked| {
             checks
                 .iter()
@@ -231,13 +264,27 @@ impl Schedule {
                 continue;
             };
             let is_new_epoch = stored.epoch != check.stored.epoch;
+            let was_removed = check.stored.has_removed;
+            if is_new_epoch {
+                // A registration also ends a removal, but then the instance has identified itself.
+                check.returned = (was_removed && check.has_responded).then_some((now, check.stored.epoch));
+            }
             // A running job recognizes its check by the address of the definition.
             check.stored = Stored {
                 definition: check.stored.definition.clone(),
                 ..stored
             };
+            if check.stored.has_removed != was_removed {
+                check.end = None;
+            }
+            if check.stored.removed_at().is_none()
+                && self.timers[Lane::Removed as usize].remove(&(check.due, key.clone()))
+            {
+                (check.lane, check.due) = (Lane::Untried, now);
+                self.timers[Lane::Untried as usize].insert((now, key.clone()));
+            }
             if is_new_epoch {
-                (check.since, check.is_expired) = (now, false);
+                (check.since, check.end) = (now, None);
                 if check.lane == Lane::Ttl {
                     (check.observed, check.output) = (None, None);
                     self.restart_ttl(&key, now);
@@ -268,7 +315,8 @@ impl Schedule {
             streak: 0,
             has_responded: false,
             is_forbidden: false,
-            is_expired: false,
+            end: None,
+            returned: None,
         };
         self.checks.insert(key, check);
     }
@@ -276,6 +324,7 @@ impl Schedule {
     /// A new leader goes by the results of its predecessor.
     fn first_lane(&self, stored: &Stored) -> Lane {
         match stored.status {
+            _ if stored.removed_at().is_some() => Lane::Removed,
             _ if !self.is_new => Lane::Untried,
             Status::Critical => Lane::Slow,
             _ => Lane::Quick,
@@ -356,7 +405,10 @@ impl Schedule {
 
     fn start(&mut self, lane: Lane, now: Instant) -> Option<Job> {
         let free = self.free_slots[lane as usize].checked_sub(1)?;
-        let key = self.pop_due(lane, now)?;
+        let key = match self.pop_due(lane, now) {
+            None if lane == Lane::Slow => self.pop_due(Lane::Removed, now)?,
+            key => key?,
+        };
         self.free_slots[lane as usize] = free;
         let definition = self.checks[&key].stored.definition.clone();
         Some(Job {
@@ -374,13 +426,20 @@ impl Schedule {
             && Arc::ptr_eq(&check.stored.definition, &job.definition)
         {
             verdict.into_iter().for_each(|verdict| check.observe(verdict));
-            check.lane = if now - job.begun > SLOW {
+            let pause = check
+                .stored
+                .removed_at()
+                .filter(|_| !check.has_responded)
+                .map(|at| self.removal.pause(at));
+            check.lane = if pause.is_some() {
+                Lane::Removed
+            } else if now - job.begun > SLOW {
                 Lane::Slow
             } else {
                 Lane::Quick
             };
             // Keeping the phase keeps the probes spread out.
-            let interval = check.stored.interval();
+            let interval = check.stored.interval().max(pause.unwrap_or_default());
             check.due = Some(check.due + interval)
                 .filter(|due| *due > now)
                 .unwrap_or(now + interval);
@@ -395,36 +454,45 @@ impl Schedule {
     fn sweep(&mut self, now: Instant) {
         let is_outage = |is_ttl: bool| {
             let all = || {
-                self.checks.values().filter(|check| {
-                    if is_ttl {
-                        check.lane == Lane::Ttl
-                    } else {
-                        check.streak != 0
-                    }
-                })
+                self.checks
+                    .values()
+                    .filter(|check| check.stored.removed_at().is_none())
+                    .filter(|check| {
+                        if is_ttl {
+                            check.lane == Lane::Ttl
+                        } else {
+                            check.streak != 0
+                        }
+                    })
             };
             !all().any(|check| check.has_responded || is_ttl && check.stored.status != Status::Critical)
                 && all().nth(MIN_OUTAGE - 1).is_some()
         };
         let outages = [false, true].map(is_outage);
         let earlier = std::mem::replace(&mut self.outages, outages);
-        for (at, kind) in ["HTTP and TCP", "TTL"].into_iter().enumerate() {
+        for (at, kind) in ["HTTP, TCP and gRPC", "TTL"].into_iter().enumerate() {
             if outages[at] && !earlier[at] {
-                tracing::warn!(
-                    "all {kind} checks fail: their instances are not deregistered until one recovers"
-                );
+                self.removal.news.outages.push(kind);
             }
         }
         (self.swept, self.counts) = (now, [0; 3]);
-        for (key, check) in &mut self.checks {
+        for check in self.checks.values_mut() {
             let kind = usize::from(check.lane == Lane::Ttl);
             if outages[kind] || earlier[kind] {
                 check.since = now;
             }
-            check.is_expired = check.has_stayed_critical(now);
-            self.counts[check.stored.status as usize] += 1;
-            self.unwritten.extend(check.needs_write().then(|| key.clone()));
+            let may_return = self.removal.minute.is_some() && check.lane != Lane::Ttl && !check.has_responded;
+            check.end =
+                (!check.stored.has_removed && check.has_stayed_critical(now)).then_some(if may_return {
+                    Change::Removed
+                } else {
+                    Change::Deregistered
+                });
+            self.counts[check.stored.status as usize] += usize::from(check.stored.removed_at().is_none());
         }
+        self.sweep_removed(now);
+        let unwritten = self.checks.iter().filter(|(_, check)| check.needs_write());
+        self.unwritten.extend(unwritten.map(|(key, _)| key.clone()));
     }
 
     pub fn next_due(&self) -> Option<Instant> {
@@ -436,7 +504,10 @@ impl Schedule {
     }
 
     pub fn delay(&self, now: Instant) -> Duration {
-        self.next_due().map_or(Duration::ZERO, |due| now - due)
+        let dues = self.timers[..Lane::Removed as usize]
+            .iter()
+            .filter_map(BTreeSet::first);
+        dues.map(|(due, _)| now - *due).max().unwrap_or_default()
     }
 
     pub fn has_updates(&self) -> bool {
@@ -448,14 +519,18 @@ impl Schedule {
         let key =
             std::iter::from_fn(|| self.unwritten.pop_first()).find(|key| self.checks[key].needs_write())?;
         let check = &self.checks[&key];
-        Some(Update {
+        let mut update = Update {
             row: key.0.clone(),
             check_id: key.1.clone(),
             epoch: check.stored.epoch,
             status: check.observed.unwrap_or(check.stored.status).into(),
             output: check.output.clone().unwrap_or_default(),
-            deregister: check.is_expired,
-        })
+            deregister: check.end.is_some(),
+        };
+        if let (Some(Change::Removed), Some(minute)) = (check.end, self.removal.minute) {
+            update.remove_at(minute);
+        }
+        Some(update)
     }
 
     /// The epoch and the latest output of a check.

@@ -43,11 +43,50 @@ impl Leader {
     }
 
     fn store(&mut self, name: &str, definition: Definition, status: Status, epoch: i64) {
+        self.store_instance(name, definition, status, epoch, Instance::default());
+    }
+
+    /// Stores an instance whose check has been critical since revision 10.
+    fn store_at(&mut self, name: &str, removed_at: Option<u32>, endpoint: u64, created: i64) {
+        let instance = Instance {
+            removed_at,
+            endpoint: Some(endpoint),
+            created,
+            bytes: 100,
+        };
+        self.store_instance(name, http(60_000), Status::Critical, 10, instance);
+    }
+
+    fn at_minute(minute: u32) -> Leader {
+        let mut leader = Leader::new();
+        (leader.schedule.removal.minute, leader.schedule.removal.max_bytes) = (Some(minute), 250);
+        leader
+    }
+
+    /// The instances that it asks to delete.
+    fn deletes(&mut self, seconds: u64, target: impl Fn(&str) -> Option<Verdict>) -> Vec<String> {
+        let deletes = self
+            .run(seconds, target)
+            .into_iter()
+            .filter(|update| update.deregister);
+        Vec::from_iter(BTreeSet::from_iter(deletes.map(|update| update.check_id)))
+    }
+
+    fn store_instance(
+        &mut self,
+        name: &str,
+        definition: Definition,
+        status: Status,
+        epoch: i64,
+        instance: Instance,
+    ) {
         let stored = Stored {
+            deregister_ms: definition.deregister_ms,
             definition: definition.into(),
             status,
             has_output: true,
-            is_of_service: true,
+            instance: Some(instance),
+            has_removed: instance.removed_at.is_some(),
             epoch,
         };
         self.schedule
@@ -207,4 +246,74 @@ fn the_restart_of_a_member_extends_a_ttl_but_not_forever() {
         leader.schedule.extend_ttls(leader.now);
     }
     assert_eq!(leader.run(3, up)[0].status(), Status::Critical);
+}
+
+#[test]
+fn only_an_unreachable_instance_is_kept_and_it_returns_with_any_response() {
+    let failing = |_: &str| Some(Verdict::Responded(Status::Critical, "500".into()));
+    let mut leader = Leader::at_minute(7);
+    leader.store_at("a", None, 1, 1);
+    assert_eq!(leader.deletes(61, failing), ["a"]);
+    leader.run(10, down);
+    let update = leader.run(1, down).remove(0);
+    assert_eq!((update.status, update.deregister), (-7, false));
+
+    leader.store_at("a", Some(7), 1, 1);
+    assert_eq!(leader.run(200, down), []);
+    assert_eq!(
+        (leader.schedule.counts, leader.schedule.removal.count),
+        ([0; 3], 1)
+    );
+    assert_eq!(leader.run(10, failing)[0].status, 0);
+    assert_eq!(
+        leader.run(10, up).last().map(Update::status),
+        Some(Status::Passing)
+    );
+    leader.store("a", http(60_000), Status::Passing, 11);
+    let changes = Vec::from_iter(leader.schedule.removal.news.changes.keys().copied());
+    assert_eq!(changes, [Change::Removed, Change::Returned]);
+}
+
+#[test]
+fn removed_instances_are_limited_in_age_and_memory() {
+    let mut leader = Leader::at_minute(2000);
+    leader.store_at("day", Some(560), 1, 1);
+    leader.store_at("older", Some(559), 2, 1);
+    assert_eq!(leader.deletes(20, |_| None), [""; 0]);
+    assert_eq!(leader.deletes(310, down), ["older"]);
+    leader.store_at("new", Some(1999), 3, 1);
+    leader.store_at("newer", Some(2000), 4, 1);
+    assert_eq!(leader.deletes(2, down), ["day", "older"]);
+}
+
+#[test]
+fn a_long_silence_is_probed_rarely() {
+    let (mut leader, probes) = (Leader::at_minute(1000), std::cell::Cell::new(0));
+    leader.store_at("a", Some(1), 1, 1);
+    leader.run(900, |name| {
+        probes.set(probes.get() + 1);
+        down(name)
+    });
+    assert_eq!(probes.get(), 3);
+}
+
+#[test]
+fn a_later_instance_at_the_same_address_replaces_a_removed_one() {
+    for has_returned in [false, true] {
+        let mut leader = Leader::at_minute(7);
+        leader.store_at("a", Some(7), 1, 1);
+        leader.store_at("sibling", None, 1, 2);
+        leader.store_at("elsewhere", None, 2, 20);
+        assert_eq!(leader.deletes(20, if has_returned { up } else { down }), [""; 0]);
+        if has_returned {
+            let instance = Instance {
+                endpoint: Some(1),
+                created: 1,
+                ..Instance::default()
+            };
+            leader.store_instance("a", http(60_000), Status::Passing, 21, instance);
+        }
+        leader.store_at("successor", None, 1, 22);
+        assert_eq!(leader.deletes(2, down), ["a"]);
+    }
 }

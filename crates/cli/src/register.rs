@@ -1,0 +1,154 @@
+//! `quorate register`: registers the services and checks in the configuration files of a Consul agent.
+
+mod definitions;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::client::Failure;
+use crate::output::{self, counted, readable};
+use definitions::Definitions;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// `quorate register`
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  quorate register /etc/consul.d --dry-run
+  quorate register /etc/consul.d --http-addr http://10.0.0.1:8500
+
+Run it on the host of the services, with all files that its agent has read. A
+service is left out if one of its checks cannot be carried over, since it would
+pass while it is down. The exit code is 1 if anything was left out.")]
+pub struct Args {
+    /// A .json or .hcl file, or a directory of them
+    #[arg(required = true, value_name = "PATH")]
+    paths: Vec<PathBuf>,
+    /// Only report what can be carried over
+    #[arg(long)]
+    dry_run: bool,
+    /// A member's Consul port
+    #[arg(
+        long,
+        value_name = "URL",
+        env = "CONSUL_HTTP_ADDR",
+        default_value = "http://127.0.0.1:8500"
+    )]
+    http_addr: String,
+    /// USER:PASSWORD, if authentication is on
+    #[arg(long, env = "CONSUL_HTTP_TOKEN", hide_env_values = true)]
+    token: Option<String>,
+    /// CA certificates for HTTPS [default: the system's]
+    #[arg(long, value_name = "FILE", env = "CONSUL_CACERT")]
+    ca_file: Option<PathBuf>,
+    /// Client certificate for HTTPS
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "CONSUL_CLIENT_CERT",
+        requires = "client_key"
+    )]
+    client_cert: Option<PathBuf>,
+    /// Its private key
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "CONSUL_CLIENT_KEY",
+        requires = "client_cert"
+    )]
+    client_key: Option<PathBuf>,
+}
+
+fn client(args: &Args) -> Result<reqwest::Client, Failure> {
+    let read = |path: &PathBuf| {
+        std::fs::read(path)
+            .map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))
+    };
+    let invalid = |error| Failure::usage(format!("cannot set up TLS: {}", causes(&error)));
+    crate::install_tls_provider();
+    let mut builder = reqwest::Client::builder()
+        .no_proxy()
+        .timeout(TIMEOUT)
+        .redirect(reqwest::redirect::Policy::none());
+    if let Some(file) = &args.ca_file {
+        builder =
+            builder.tls_certs_only(reqwest::Certificate::from_pem_bundle(&read(file)?).map_err(invalid)?);
+    } else if !args.http_addr.starts_with("https:") {
+        // A host without CA certificates can still use HTTP.
+        builder = builder.tls_certs_only([]);
+    }
+    if let Some((cert, key)) = args.client_cert.as_ref().zip(args.client_key.as_ref()) {
+        let pem = [read(cert)?, read(key)?].join(&b'\n');
+        builder = builder.identity(reqwest::Identity::from_pem(&pem).map_err(invalid)?);
+    }
+    builder.build().map_err(invalid)
+}
+
+fn causes(error: &reqwest::Error) -> String {
+    let chain = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
+    chain.last().map(ToString::to_string).unwrap_or_default()
+}
+
+/// Returns the member's reason if it refuses.
+async fn put(
+    client: &reqwest::Client,
+    args: &Args,
+    path: &str,
+    body: &Value,
+) -> Result<Option<String>, Failure> {
+    let scheme = if args.http_addr.contains("://") {
+        ""
+    } else {
+        "http://"
+    };
+    let url = format!("{scheme}{}/v1/agent/{path}", args.http_addr.trim_end_matches('/'));
+    let mut request = client.put(url).body(body.to_string());
+    if let Some(token) = &args.token {
+        request = request.header("X-Consul-Token", token);
+    }
+    let failed = |error| {
+        Failure::unreachable(format!(
+            "{}: {}; running the command again is safe",
+            args.http_addr,
+            causes(&error)
+        ))
+    };
+    let response = request.send().await.map_err(failed)?;
+    let (status, text) = (response.status(), response.text().await.map_err(failed)?);
+    Ok((!status.is_success()).then(|| format!("status {}: {}", status.as_u16(), text.trim())))
+}
+
+fn print(line: &str) {
+    let lines = output::wrap(&readable(line.as_bytes()), 78);
+    output::print((lines.join("\n  ") + "\n").as_bytes());
+}
+
+/// Runs the command.
+pub async fn run(args: Args) -> Result<(), Failure> {
+    let Definitions { registrations, notes } = Definitions::read(&args.paths).map_err(Failure::usage)?;
+    let (client, mut left_out) = (client(&args)?, 0);
+    for registration in &registrations {
+        let problem = match &registration.problem {
+            None if !args.dry_run => put(&client, &args, registration.path, &registration.body).await?,
+            problem => problem.clone(),
+        };
+        let subject = &registration.subject;
+        print(&match &problem {
+            Some(problem) => format!("Left out {subject}: {problem}"),
+            None if args.dry_run => format!("Can register {subject}"),
+            None => format!("Registered {subject}"),
+        });
+        left_out += usize::from(problem.is_some());
+    }
+    notes.iter().for_each(|note| print(&format!("Note: {note}")));
+    match left_out {
+        0 => Ok(()),
+        count => Err(Failure::refused(format!(
+            "{} left out",
+            counted(count, "definition was", "definitions were")
+        ))),
+    }
+}

@@ -1,0 +1,80 @@
+//! What belongs to a *host*: the machine that would run an agent in Consul.
+//!
+//! A host is known by its client's address, the [origin](Record::origin) of its registrations. It has the node of that
+//! name, and every instance that it has registered, although one with an address of its own is on another node.
+//! `resolve` finds one of them by its ID. The rules here concern them all.
+
+use bytes::Bytes;
+
+use super::draft::Draft;
+use super::rows::{self, key, named};
+use super::{Check, Id, Listing, Record, Service};
+use crate::consul::State;
+use crate::error::Error;
+use crate::reserved::Limit;
+use crate::rules::range::unlimited;
+
+/// The ID of the check that stands for the maintenance of a node.
+pub const NODE_MAINTENANCE: &str = "_node_maintenance";
+
+impl Record {
+    /// The maintenance of this node, if it covers the whole host of that name. It then has an epoch.
+    pub(super) fn host_maintenance(&self) -> Option<&Check> {
+        self.check(NODE_MAINTENANCE).filter(|check| check.epoch != 0)
+    }
+}
+
+impl Listing {
+    /// Whether a host's instances are on several other nodes. Its address may then be a load balancer's.
+    pub fn spans_hosts(&self, host: &str) -> bool {
+        let nodes = self.instances.iter().map(|instance| &instance.node);
+        let mut others = nodes.filter(|node| !node.eq_ignore_ascii_case(host));
+        others
+            .next()
+            .is_some_and(|first| others.any(|node| node != first))
+    }
+}
+
+impl State<'_> {
+    pub(super) fn maintenance_of(&self, host: &str) -> Result<Option<Check>, Error> {
+        let node = self.record(&named(rows::NODES, host))?;
+        Ok(node.and_then(|node| node.host_maintenance().cloned()))
+    }
+}
+
+impl Draft<'_> {
+    /// The keys of the host's stored instances whose ID begins with `id`.
+    pub(super) fn instances_of(&self, host: &str, id: &str, max: usize) -> Result<Vec<Bytes>, Error> {
+        let prefix = [
+            &key(rows::BY_ORIGIN, &[host]),
+            Id::Service(id.to_owned()).part().as_bytes(),
+        ]
+        .concat();
+        unlimited(self.state.links(&prefix, max, &mut { Limit::NONE }, |_| true))
+    }
+
+    /// Takes the instance that a registration on another node replaces, and returns its checks.
+    ///
+    /// The host must have exactly one instance with the ID, in the same service. An ID that equals the service's name is
+    /// the default on all hosts, which one load balancer may hide. It replaces only an instance that is gone anyway.
+    pub(super) fn take_moved(&mut self, host: &str, node: &str, new: &Service) -> Result<Vec<Check>, Error> {
+        let [row] = &self.instances_of(host, &format!("{}\0", new.id), 2)?[..] else {
+            return Ok(Vec::new());
+        };
+        let Some(old) = self.state.record(row)? else {
+            return Ok(Vec::new());
+        };
+        let is_same_service = rows::service_in(row).is_some_and(|name| name.eq_ignore_ascii_case(&new.name));
+        let is_shared = self
+            .state
+            .counter(&old.shared_by_origin(&Id::Service(new.id.clone()).part()))?
+            > 0;
+        let is_unique = !new.id.eq_ignore_ascii_case(&new.name) && !is_shared;
+        if old.node.eq_ignore_ascii_case(node) || !is_same_service || !is_unique && old.removed_at().is_none()
+        {
+            return Ok(Vec::new());
+        }
+        *self.entry(row)? = None;
+        Ok(old.checks)
+    }
+}

@@ -1,0 +1,182 @@
+//! Which host an agent call is about: generated calls of two hosts and a load balancer, against a model.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
+use serde_json::json;
+
+use super::start;
+use crate::support::status_when;
+
+/// The first is a connection's address, which may be a load balancer's. The others come in `X-Forwarded-For`.
+const HOSTS: [&str; 3] = ["127.0.0.1", "127.0.0.2", "127.0.0.3"];
+const IDS: [&str; 3] = ["web", "web-1", "web-10"];
+
+#[derive(Debug, Default)]
+struct Model {
+    /// The host of each instance, by its node and ID.
+    instances: BTreeMap<(String, &'static str), usize>,
+    /// The IDs that a host, or with `None`, all hosts together, have had twice since they last had none.
+    shared: BTreeSet<(Option<usize>, &'static str)>,
+    maintained: BTreeSet<usize>,
+}
+
+impl Model {
+    fn nodes_with(&self, host: Option<usize>, id: &str) -> Vec<String> {
+        let found = self
+            .instances
+            .iter()
+            .filter(|(key, own)| key.1 == id && host.is_none_or(|host| host == **own));
+        found.map(|(key, _)| key.0.clone()).collect()
+    }
+
+    fn recount(&mut self, host: usize, id: &'static str) {
+        for scope in [Some(host), None] {
+            match self.nodes_with(scope, id).len() {
+                0 => drop(self.shared.remove(&(scope, id))),
+                1 => {}
+                _ => drop(self.shared.insert((scope, id))),
+            }
+        }
+    }
+
+    fn register(&mut self, host: usize, node: &str, id: &'static str) {
+        if id != "web" {
+            self.instances.retain(|key, own| (key.1, *own) != (id, host));
+        }
+        self.instances.insert((node.to_owned(), id), host);
+        self.recount(host, id);
+    }
+
+    /// The node that a call means, or its status.
+    fn find(&self, host: usize, id: &'static str) -> Result<String, u16> {
+        match (
+            &self.nodes_with(Some(host), id)[..],
+            &self.nodes_with(None, id)[..],
+        ) {
+            _ if self.shared.contains(&(Some(host), id)) => Err(409),
+            ([own], _) => Ok(own.clone()),
+            (_, []) => Err(200),
+            // The call may come through another address of a load balancer.
+            (_, [only]) if !HOSTS.contains(&&only[..]) && !self.shared.contains(&(None, id)) => {
+                Ok(only.clone())
+            }
+            _ => Err(404),
+        }
+    }
+
+    fn of_host(&self, host: usize) -> impl Iterator<Item = &(String, &'static str)> {
+        self.instances
+            .iter()
+            .filter(move |(_, own)| **own == host)
+            .map(|(key, _)| key)
+    }
+
+    fn is_ambiguous(&self, host: usize) -> bool {
+        let others = self
+            .of_host(host)
+            .map(|key| &key.0)
+            .filter(|node| *node != HOSTS[host]);
+        host == 0 && BTreeSet::from_iter(others).len() > 1
+    }
+}
+
+#[tokio::test]
+async fn generated_calls_match_the_model() {
+    let mut seen = BTreeSet::new();
+    for seed in 0..4 {
+        let (one, consul) = start().await;
+        status_when(&one.server, |now| now.membership.level >= 6).await;
+        let mut model = Model::default();
+        let (mut passing, mut index) = (Vec::new(), 0);
+        for step in 0..150 {
+            let pick = |what: u8, count: u64| {
+                (BuildHasherDefault::<DefaultHasher>::new().hash_one((seed, step, what)) % count) as usize
+            };
+            let (host, id, action) = (pick(0, 4) % 3, IDS[pick(1, 3)], pick(2, 9));
+            let before = format!("seed {seed}, step {step}, host {host}: {model:?}");
+            let (mut body, mut listed) = (String::new(), None);
+            let (method, path, status) = match action {
+                0..3 => {
+                    let address = [
+                        String::new(),
+                        format!("127.0.1.{host}"),
+                        format!("127.0.2.{host}"),
+                    ][pick(3, 3)]
+                    .clone();
+                    model.register(host, if address.is_empty() { HOSTS[host] } else { &address }, id);
+                    body = json!({"Name": "web", "ID": id, "Address": address}).to_string();
+                    ("PUT", "service/register".to_owned(), 200)
+                }
+                3..6 => {
+                    let found = model.find(host, id).map(|node| {
+                        let owner = model.instances.remove(&(node, id)).unwrap();
+                        model.recount(owner, id);
+                    });
+                    (
+                        "PUT",
+                        format!("service/deregister/{id}"),
+                        found.err().unwrap_or(200),
+                    )
+                }
+                6 | 7 => {
+                    let enable = action == 6;
+                    let is_served = !model.is_ambiguous(host) || !enable && model.maintained.contains(&host);
+                    if is_served {
+                        model.maintained.remove(&host);
+                        model.maintained.extend(enable.then_some(host));
+                    }
+                    (
+                        "PUT",
+                        format!("maintenance?enable={enable}"),
+                        if is_served { 200 } else { 409 },
+                    )
+                }
+                _ if model.is_ambiguous(host) => ("GET", "services".to_owned(), 409),
+                _ => {
+                    listed = Some(BTreeSet::from_iter(
+                        model.of_host(host).map(|key| key.1.to_owned()),
+                    ));
+                    ("GET", "services".to_owned(), 200)
+                }
+            };
+            let client = if host == 0 {
+                consul.clone()
+            } else {
+                consul.with("x-forwarded-for", HOSTS[host])
+            };
+            let reply = client.call(method, &format!("agent/{path}"), &body).await;
+            assert_eq!(reply.status, status, "{path} {body} after {before}");
+            seen.insert((path.split(['/', '?']).next().unwrap().to_owned(), status));
+            if let Some(listed) = listed {
+                assert_eq!(
+                    BTreeSet::from_iter(reply.json().as_object().unwrap().keys().cloned()),
+                    listed,
+                    "{before}"
+                );
+            }
+
+            for (query, is_all) in [("web", true), ("web?passing", false)] {
+                let wanted = model
+                    .instances
+                    .iter()
+                    .filter(|(_, host)| is_all || !model.maintained.contains(host));
+                let wanted = Vec::from_iter(wanted.map(|(key, _)| key.0.clone()));
+                assert_eq!(
+                    consul.nodes(query).await,
+                    wanted,
+                    "{query}: {path} {body} after {before}"
+                );
+                if !is_all {
+                    let earlier =
+                        std::mem::replace(&mut index, consul.get("health/service/web").await.index());
+                    assert!(
+                        std::mem::replace(&mut passing, wanted) == passing || index > earlier,
+                        "{before}"
+                    );
+                }
+            }
+        }
+    }
+    assert_eq!(seen.len(), 7, "{seen:?}");
+}
