@@ -63,6 +63,8 @@ def register(part: Part) -> None:
         command = [str(part.binary()), "register", str(files), f"--http-addr={servers.addresses[0]}"]
         (files / "c.hcl").write_text("check {")
         part.refused("a broken file stops everything", part.run(command), "c.hcl")
+        (files / "c.hcl").write_text("a = " + "[" * 9000)
+        part.refused("so does one that is nested deeply", part.run(command), "c.hcl")
         (files / "c.hcl").unlink()
         part.refused("a dry run reports", part.run([*command, "--dry-run"]), "Can register service web with 2 checks", "needs an agent")
         part.equal("neither registers", request(servers, 0, "GET", "/v1/catalog/services").json(), {})

@@ -30,12 +30,12 @@ pub struct Args {
     /// Only report what can be carried over
     #[arg(long)]
     dry_run: bool,
-    /// A member's Consul port
+    /// A member's Consul port; HTTPS by default with a TLS option or CONSUL_HTTP_SSL
     #[arg(
         long,
         value_name = "URL",
         env = "CONSUL_HTTP_ADDR",
-        default_value = "http://127.0.0.1:8500"
+        default_value = "127.0.0.1:8500"
     )]
     http_addr: String,
     /// USER:PASSWORD, if authentication is on
@@ -99,12 +99,7 @@ async fn put(
     path: &str,
     body: &Value,
 ) -> Result<Option<String>, Failure> {
-    let scheme = if args.http_addr.contains("://") {
-        ""
-    } else {
-        "http://"
-    };
-    let url = format!("{scheme}{}/v1/agent/{path}", args.http_addr.trim_end_matches('/'));
+    let url = format!("{}/v1/agent/{path}", args.http_addr.trim_end_matches('/'));
     let mut request = client.put(url).body(body.to_string());
     if let Some(token) = &args.token {
         request = request.header("X-Consul-Token", token);
@@ -127,7 +122,13 @@ fn print(line: &str) {
 }
 
 /// Runs the command.
-pub async fn run(args: Args) -> Result<(), Failure> {
+pub async fn run(mut args: Args) -> Result<(), Failure> {
+    if !args.http_addr.contains("://") {
+        let is_asked = std::env::var("CONSUL_HTTP_SSL").is_ok_and(|value| value.starts_with(['1', 't', 'T']));
+        let has_tls = is_asked || args.ca_file.is_some() || args.client_cert.is_some();
+        args.http_addr
+            .insert_str(0, if has_tls { "https://" } else { "http://" });
+    }
     let Definitions { registrations, notes } = Definitions::read(&args.paths).map_err(Failure::usage)?;
     let (client, mut left_out) = (client(&args)?, 0);
     for registration in &registrations {

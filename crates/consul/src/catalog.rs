@@ -45,7 +45,13 @@ async fn register(request: &Request, mut register: Register, local_host: &str) -
             return Err(bad_request(format!("Invalid check: {error}")));
         }
     }
-    change(request, Command::Register(register.into())).await
+    if request.forwarded_for.is_some() {
+        return change(request, Command::Register(register.into())).await;
+    }
+    Ok(request
+        .handle()
+        .register_for_address(&request.caller, register)
+        .await??)
 }
 
 async fn change(request: &Request, command: Command) -> Result<(), Error> {

@@ -233,11 +233,13 @@ fn an_instance_moves_only_once_all_members_know_the_rule() {
         (HOSTS_LEVEL, "web", true, &["new"]),
     ] {
         let kv = &mut open();
+        let mut extension = Extension::default();
+        (extension.knows_hosts, extension.may_move) = (level == HOSTS_LEVEL, level == HOSTS_LEVEL);
         for node in ["old", "new"] {
             let command = Some(Command::Register(registration([node, id, "web", "host", node])));
             kv.apply(
                 next(kv),
-                &Proposal { id: 1, command }.to_entry_at_level(None, level),
+                &Proposal { id: 1, command }.to_extended_entry(None, extension),
             )
             .unwrap();
             if is_removed && node == "old" {
@@ -248,4 +250,19 @@ fn an_instance_moves_only_once_all_members_know_the_rule() {
         assert_eq!(Vec::from_iter(all.nodes.keys()), nodes, "{level} {id}");
         assert_eq!(all.instances.iter().map(|it| it.checks.len()).sum::<usize>(), 2);
     }
+}
+
+/// Version 0.2.0 accepts such a check, and writes no index for it.
+#[test]
+fn a_ttl_check_with_the_id_of_the_maintenance_covers_no_host() {
+    let kv = &mut open();
+    run(
+        kv,
+        Command::Register(registration(["other", "web", "web", "host", "web"])),
+    );
+    let before = read(kv, &Query::Service("web".into()));
+    let mut register = registration(["host", "", "", "host", NODE_MAINTENANCE]);
+    register.service = None;
+    assert_eq!(run(kv, Command::Register(register)), None);
+    assert_eq!(read(kv, &Query::Service("web".into())), before);
 }

@@ -12,8 +12,9 @@ use crate::output::counted;
 type Fields = Map<String, Value>;
 
 const MAX_FILE_BYTES: u64 = 4 << 20;
-/// The parser of HCL is recursive.
-const MAX_DEPTH: usize = 64;
+/// The most brackets and operators in an HCL file, which is enough for several hundred services.
+const MAX_HCL_MARKS: usize = 10_000;
+const STACK_PER_MARK: usize = 96 << 10;
 /// The kinds of checks that need an agent.
 const LOCAL_CHECKS: [&str; 9] = [
     "args",
@@ -91,25 +92,28 @@ fn is_set(fields: &Fields, name: &str) -> bool {
         .is_some_and(|value| *value != "" && value.as_array().is_none_or(|items| !items.is_empty()))
 }
 
-/// An upper bound on the nesting, which also counts brackets in texts and chains of operators.
-fn depth(text: &str) -> usize {
-    let (mut depth, mut operators, mut deepest) = (0_usize, 0, 0);
-    for line in text
-        .lines()
-        .filter(|line| !line.trim_start().starts_with(['#', '/']))
-    {
-        for byte in line.bytes() {
-            match byte {
-                b'{' | b'[' | b'(' => depth += 1,
-                b'}' | b']' | b')' => depth = depth.saturating_sub(1),
-                b'!' | b'-' | b'?' => operators += 1,
-                b'=' | b'"' => operators = 0,
-                _ => {}
-            }
-            deepest = deepest.max(depth + operators);
-        }
+/// The parser of HCL is recursive, so it gets a stack that fits the text if nothing in it were ever closed.
+fn parse_hcl(text: &str) -> Result<Fields, String> {
+    let marks = text
+        .bytes()
+        .filter(|byte| b"{[(!-?+*/%<>&|.".contains(byte))
+        .count();
+    if marks > MAX_HCL_MARKS {
+        return Err("the file is too large for HCL; split it, or use JSON".to_owned());
     }
-    deepest
+    let thread = std::thread::Builder::new().stack_size((marks + 32) * STACK_PER_MARK);
+    std::thread::scope(|scope| {
+        let parser = thread.spawn_scoped(scope, || {
+            let fields: Fields = hcl::from_str(text).map_err(|error| error.to_string())?;
+            // The other thread's stack suffices only for what JSON's parser accepts.
+            serde_json::from_str(&Value::Object(fields).to_string())
+                .map_err(|_| "it is nested too deeply".to_owned())
+        });
+        parser
+            .map_err(|error| error.to_string())?
+            .join()
+            .expect("the parser does not panic")
+    })
 }
 
 fn parse(path: &Path) -> Result<Fields, String> {
@@ -121,10 +125,8 @@ fn parse(path: &Path) -> Result<Fields, String> {
     let text = text.trim_start_matches('\u{feff}');
     let fields = if text.trim_start().starts_with('{') {
         serde_json::from_str(text).map_err(|error| error.to_string())
-    } else if depth(text) > MAX_DEPTH {
-        Err("it is nested too deeply".to_owned())
     } else {
-        hcl::from_str(text).map_err(|error| error.to_string())
+        parse_hcl(text)
     };
     fields.map(normalized)
 }
@@ -227,7 +229,7 @@ impl Definitions {
         service.insert("checks".to_owned(), checks.into());
         self.registrations.push(Registration {
             subject,
-            path: "service/register",
+            path: "service/register?replace-existing-checks=true",
             body: service.into(),
             problem,
         });

@@ -102,7 +102,11 @@ pub(super) fn node_to_maintain(request: &Request, agent: &Agent, records: &Listi
     if agent.origin.is_none() || !request.handle().knows_hosts() {
         return Ok(only_node(agent, records)?.0);
     }
-    check_is_one_host(request, agent, records).map(|()| agent.node.clone())
+    // It would also cover the instances that the user cannot see.
+    if request.forwarded_for.is_none() && records.hides_hosts {
+        return Err(ambiguous("The host"));
+    }
+    Ok(agent.node.clone())
 }
 
 /// The nodes on which it ends. That on the host's own node can always end, since it was begun from this address.

@@ -1,4 +1,4 @@
-//! The JSON of nodes, instances and checks. As in Consul, only a check from `catalog/register` shows its definition.
+//! The JSON of nodes, instances and checks. Only records that no agent call has registered show their checks' definitions.
 
 use std::collections::BTreeMap;
 

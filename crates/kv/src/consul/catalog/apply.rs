@@ -43,7 +43,7 @@ impl Kv {
 
     pub(crate) fn apply_catalog(&mut self, at: LogId, entry: &Bytes) -> Result<Applied, Error> {
         self.catalog_rejection = None;
-        let (who, command, Extension { knows_hosts }) =
+        let (who, command, extension) =
             Proposal::from_extended_entry(entry).map_err(|error| Error::Malformed(error.to_string()))?;
         if self.has_alarm(AlarmKind::Corrupt) {
             return Err(Error::Corrupt);
@@ -51,7 +51,7 @@ impl Kv {
         if command.takes_space() && self.has_alarm(AlarmKind::NoSpace) {
             return Err(Error::NoSpace);
         }
-        match plan(self.consul(who.as_ref()), at, command, knows_hosts) {
+        match plan(self.consul(who.as_ref()), at, command, extension) {
             Err(Stop::Failed(error)) => return Err(error),
             Err(Stop::Rejected(rejection)) => self.catalog_rejection = Some(rejection),
             Ok(rows) if rows.is_empty() => {}
@@ -75,13 +75,13 @@ impl Kv {
     }
 }
 
-fn plan(state: State<'_>, at: LogId, command: Command, knows_hosts: bool) -> Result<Rows, Stop> {
+fn plan(state: State<'_>, at: LogId, command: Command, extension: Extension) -> Result<Rows, Stop> {
     if !matches!(command, Command::Report(Report { term: 1.., .. })) {
         state.check_user()?;
     }
     let mut draft = Draft::begin(state);
     match command {
-        Command::Register(register) => return draft.register(*register, knows_hosts),
+        Command::Register(register) => return draft.register(*register, extension),
         Command::Deregister(deregister) => draft.deregister(deregister)?,
         Command::Report(Report { term: 0, updates }) => updates
             .into_iter()
@@ -133,16 +133,17 @@ impl Draft<'_> {
         Ok(entry)
     }
 
-    fn register(mut self, mut register: Register, knows_hosts: bool) -> Result<Rows, Stop> {
+    fn register(mut self, mut register: Register, extension: Extension) -> Result<Rows, Stop> {
         check_names(&register)?;
         check_limit(register.checks.len(), MAX_CHECKS, "checks")?;
         let node = self.put_node(&register)?;
         let (state, revision) = (self.state, self.revision);
-        let is_from_host = knows_hosts && !register.origin.is_empty();
-        let is_hosts_node = is_from_host && register.origin.eq_ignore_ascii_case(&node);
+        let is_from_host = extension.knows_hosts && !register.origin.is_empty();
+        let is_hosts_node =
+            extension.knows_hosts && (!is_from_host || register.origin.eq_ignore_ascii_case(&node));
         if let Some(service) = register.service {
             check_limit(service.tags.len(), MAX_TAGS, "tags")?;
-            if is_from_host {
+            if is_from_host && extension.may_move {
                 let moved = self.take_moved(&register.origin, &node, &service)?;
                 let kept = moved.into_iter().filter(|old| {
                     let is_maintenance = old.definition.kind() == Kind::Maintenance;
@@ -176,7 +177,8 @@ impl Draft<'_> {
             node.origin = register.origin;
         }
         for check in register.checks {
-            let covers_host = is_hosts_node && check.id == NODE_MAINTENANCE;
+            let covers_host =
+                is_hosts_node && check.id == NODE_MAINTENANCE && check.definition.kind() == Kind::Maintenance;
             self.put_check(&node, check, covers_host)?;
         }
         for record in self.records() {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
-use super::{Check, FEATURE_LEVEL, HOSTS_LEVEL, Host, Kind, Service, Status};
+use super::{Check, Host, Kind, Service, Status};
 use crate::auth::Requester;
 use crate::codec::{CATALOG, DecodeError, Reader, put_header, split_tag, undefined};
 
@@ -18,12 +18,17 @@ pub struct Proposal {
     pub command: Option<Command>,
 }
 
-/// Further fields of a [`Proposal`], which follow it in the entry.
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct Extension {
-    /// Whether the rules in `host` apply.
+/// Further fields of a [`Proposal`] that registers. They follow it in the entry, and need
+/// [`HOSTS_LEVEL`](super::HOSTS_LEVEL).
+#[derive(Clone, Copy, PartialEq, Message)]
+#[non_exhaustive]
+pub struct Extension {
+    /// Whether the maintenance of a node covers the host of that name.
     #[prost(bool, tag = "5")]
     pub knows_hosts: bool,
+    /// Whether the instance replaces the one that its host has registered with the same ID on another node.
+    #[prost(bool, tag = "6")]
+    pub may_move: bool,
 }
 
 /// A change of the catalog. It makes at most one revision.
@@ -157,19 +162,18 @@ impl Proposal {
         matches!(split_tag(entry), Some((CATALOG, _)))
     }
 
-    /// Encodes it for the log, with the rules of [`FEATURE_LEVEL`].
+    /// Encodes it for the log.
     pub fn to_entry(&self, who: Option<&Requester>) -> Bytes {
-        self.to_entry_at_level(who, FEATURE_LEVEL)
+        self.to_extended_entry(who, Extension::default())
     }
 
-    /// Encodes it for the log, with the rules of the cluster's feature level.
-    pub fn to_entry_at_level(&self, who: Option<&Requester>, level: u32) -> Bytes {
+    /// The same with further fields.
+    pub fn to_extended_entry(&self, who: Option<&Requester>, extension: Extension) -> Bytes {
         let mut out = Vec::new();
         put_header(&mut out, who);
         out.push(CATALOG);
         self.encode_raw(&mut out);
-        let knows_hosts = level >= HOSTS_LEVEL && matches!(self.command, Some(Command::Register(_)));
-        Extension { knows_hosts }.encode_raw(&mut out);
+        extension.encode_raw(&mut out);
         out.into()
     }
 

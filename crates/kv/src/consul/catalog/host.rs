@@ -20,18 +20,23 @@ pub const NODE_MAINTENANCE: &str = "_node_maintenance";
 impl Record {
     /// The maintenance of this node, if it covers the whole host of that name. It then has an epoch.
     pub(super) fn host_maintenance(&self) -> Option<&Check> {
-        self.check(NODE_MAINTENANCE).filter(|check| check.epoch != 0)
+        self.check(NODE_MAINTENANCE)
+            .filter(|check| check.epoch != 0 && !check.is_monitored())
     }
 }
 
+/// Whether some of these nodes are two other than the host's own. Its address may then be a load balancer's.
+pub(super) fn spans_hosts<'a>(host: &str, nodes: impl Iterator<Item = &'a str>) -> bool {
+    let mut others = nodes.filter(|node| !node.eq_ignore_ascii_case(host));
+    others
+        .next()
+        .is_some_and(|first| others.any(|node| node != first))
+}
+
 impl Listing {
-    /// Whether a host's instances are on several other nodes. Its address may then be a load balancer's.
+    /// Like [`hides_hosts`](Listing::hides_hosts), for the listed instances only.
     pub fn spans_hosts(&self, host: &str) -> bool {
-        let nodes = self.instances.iter().map(|instance| &instance.node);
-        let mut others = nodes.filter(|node| !node.eq_ignore_ascii_case(host));
-        others
-            .next()
-            .is_some_and(|first| others.any(|node| node != first))
+        spans_hosts(host, self.instances.iter().map(|instance| &instance.node[..]))
     }
 }
 

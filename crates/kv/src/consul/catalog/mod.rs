@@ -19,7 +19,7 @@ mod removal;
 mod resolve;
 mod rows;
 
-pub use command::{Command, Deregister, Proposal, Register, Rejection, Report, Update};
+pub use command::{Command, Deregister, Extension, Proposal, Register, Rejection, Report, Update};
 pub use host::NODE_MAINTENANCE;
 pub use query::{Instance, Listing, Query};
 pub use record::{Check, Definition, Endpoint, Header, Host, Kind, Probe, Record, Service, Status};

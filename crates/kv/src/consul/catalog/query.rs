@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use super::host::spans_hosts;
 use super::rows::{self, key, named};
 use super::{Agent, NODE_MAINTENANCE, Probe, Record, Service, Status};
 use crate::auth::{Access, Auth};
@@ -49,6 +50,9 @@ pub struct Listing {
     pub nodes: BTreeMap<String, Record>,
     /// The instances.
     pub instances: Vec<Record>,
+    /// For an [`Agent`]: whether its address has registered instances on several other nodes, as a load balancer's
+    /// has. Those that the user may not read count too.
+    pub hides_hosts: bool,
 }
 
 /// An instance in a [`Listing`].
@@ -120,6 +124,7 @@ impl State<'_> {
         if index.cast_unsigned() <= known {
             return Ok(listing);
         }
+        let mut hides_hosts = false;
         let mut add = |record, limit: &mut Limit| self.add(&mut listing, record, limit);
         match query {
             Query::Tags => listing.tags = self.tags(limit)?,
@@ -141,6 +146,7 @@ impl State<'_> {
                     linked.extend(self.links(&key(rows::BY_ORIGIN, &[origin]), usize::MAX, limit, |_| true)?);
                     linked.sort();
                     linked.dedup();
+                    hides_hosts = spans_hosts(origin, linked.iter().filter_map(|row| rows::node_in(row)));
                 }
                 for row in [named(rows::NODES, node)].iter().chain(&linked) {
                     limit.spend(RECORD_ROWS, 0)?;
@@ -148,6 +154,7 @@ impl State<'_> {
                 }
             }
         }
+        listing.hides_hosts = hides_hosts;
         if matches!(query, Query::Service(_) | Query::All) {
             self.add_host_maintenance(&mut listing, limit)?;
         }

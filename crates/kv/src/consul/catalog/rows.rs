@@ -171,6 +171,12 @@ pub(super) fn service_in(row: &[u8]) -> Option<&str> {
     str::from_utf8(parts).ok()?.split('\0').next()
 }
 
+/// The same for its node.
+pub(super) fn node_in(row: &[u8]) -> Option<&str> {
+    let parts = row.strip_prefix(&key(INSTANCES, &[])[..])?;
+    str::from_utf8(parts).ok()?.split('\0').nth(1)
+}
+
 impl State<'_> {
     pub(super) fn value(&self, row: &Bytes) -> Result<Option<Bytes>, Error> {
         Ok(self.indexed_row(row)?.1.map(|row| row.value))

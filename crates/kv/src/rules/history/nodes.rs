@@ -90,7 +90,9 @@ impl ReadView {
         mut visit: impl FnMut(Edit) -> ControlFlow<()>,
     ) -> Result<(), Error> {
         match Keyspace::split(key) {
-            Some((Keyspace::ZooKeeper, path)) if self.horizons().has_reserved_keys() => {
+            Some((Keyspace::ZooKeeper, path))
+                if self.horizons().has_reserved_keys() && path::is_valid(path) =>
+            {
                 self.walk_versions(&rows::stat_key(path), through, |revision, change| {
                     Ok(visit(self.node_edit(key, revision, change)?))
                 })

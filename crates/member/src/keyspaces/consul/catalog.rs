@@ -6,8 +6,8 @@ use std::sync::Arc;
 use quorate_env::RandomState;
 use quorate_kv::consul::State;
 use quorate_kv::consul::catalog::{
-    Agent, Check, Command, FEATURE_LEVEL, HOSTS_LEVEL, Id, Kind, Listing, Probe, Proposal, Query, Rejection,
-    Report, Resolved, Status, Update, truncated,
+    Agent, Check, Command, Extension, FEATURE_LEVEL, HOSTS_LEVEL, Id, Kind, Listing, Probe, Proposal, Query,
+    Register, Rejection, Report, Resolved, Status, Update, truncated,
 };
 use quorate_kv::reserved::Limit;
 use quorate_kv::{Access, Detail, Requester};
@@ -99,7 +99,61 @@ impl Consul {
     pub async fn change_catalog(
         &self,
         caller: &Caller,
+        command: Command,
+    ) -> Result<Result<(), Rejection>, Error> {
+        self.change(caller, command, true).await
+    }
+
+    /// Registers for a client whose address may be a load balancer's. Another instance with the same ID is then
+    /// replaced only if it does not pass its probe, since it may be another host's.
+    ///
+    /// # Errors
+    /// As for [`change_catalog`](Consul::change_catalog).
+    pub async fn register_for_address(
+        &self,
+        caller: &Caller,
+        register: Register,
+    ) -> Result<Result<(), Rejection>, Error> {
+        let probes = |checks: &[Check]| {
+            Vec::from_iter(checks.iter().filter_map(|check| check.definition.probe.clone()))
+        };
+        let (own, mut may_move) = (probes(&register.checks), true);
+        if let Some(service) = register
+            .service
+            .as_ref()
+            .filter(|service| service.id != service.name)
+            && !register.origin.is_empty()
+            && !own.is_empty()
+        {
+            let agent = Agent {
+                node: register.node.clone(),
+                origin: Some(register.origin.clone()),
+            };
+            // The registration itself reports a missing permission.
+            let found = match self
+                .resolve_in_catalog(caller, agent, Id::Service(service.id.clone()), Access::Write)
+                .await
+            {
+                Err(error) if error.code() == Code::PermissionDenied => Resolved::Missing,
+                found => found?,
+            };
+            if let Resolved::Found(old) = found
+                && old.origin == register.origin
+                && !old.node.eq_ignore_ascii_case(&register.node)
+                && let Some(probe) = probes(&old.checks).into_iter().next()
+            {
+                may_move = !checks::passes(self, probe).await;
+            }
+        }
+        self.change(caller, Command::Register(register.into()), may_move)
+            .await
+    }
+
+    async fn change(
+        &self,
+        caller: &Caller,
         mut command: Command,
+        may_move: bool,
     ) -> Result<Result<(), Rejection>, Error> {
         let permit = self.gate.admit(caller).await?;
         let is_grpc = |check: &Check| check.definition.probe.as_ref().is_some_and(Probe::is_grpc);
@@ -120,8 +174,11 @@ impl Consul {
                 message,
             });
         }
+        let mut extension = Extension::default();
         match &mut command {
             Command::Register(register) => {
+                extension.knows_hosts = self.knows_hosts();
+                extension.may_move = extension.knows_hosts && may_move;
                 register.max_monitored_bytes = self.max_monitored_bytes() as u64;
                 // A leader of an earlier version would not apply the minimum.
                 if register.origin.is_empty() && !self.knows_hosts() {
@@ -140,7 +197,7 @@ impl Consul {
                 self.gate.check_room()?;
             }
             self.gate.pace_write().await;
-            propose(permit, who, command.clone()).await
+            propose(permit, who, command.clone(), extension).await
         };
         Ok(as_user(permit, write).await?.0)
     }
@@ -196,12 +253,13 @@ pub(super) async fn propose(
     permit: Permit<'_>,
     who: Option<Requester>,
     command: Command,
+    extension: Extension,
 ) -> Result<Result<(), Rejection>, Error> {
     let entry = Proposal {
         id: RandomState::default().hash_one(0),
         command: Some(command),
     }
-    .to_entry_at_level(who.as_ref(), permit.store().handle.feature_level());
+    .to_extended_entry(who.as_ref(), extension);
     match permit.propose_detailed(entry, |_, _| ()).await? {
         (_, Some(Kept::Small(Detail::Catalog(outcome)))) => Ok(outcome),
         _ => Err(Error::mismatched_response()),

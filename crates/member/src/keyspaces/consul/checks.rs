@@ -28,7 +28,7 @@ use crate::gate::permit::Permit;
 use crate::store::leader_job::{self, LeaderJob};
 use crate::{Consul, Error, now_millis};
 pub use peers::refresh_outputs;
-pub(crate) use peers::{answer, renew};
+pub(crate) use peers::{answer, passes, renew};
 pub use reports::CheckSummary;
 use schedule::{Schedule, Stored};
 
@@ -300,7 +300,7 @@ async fn write_updates(consul: &Consul, permit: Permit<'_>, term: Term) -> ! {
             continue;
         }
         // The schedule repeats what does not take effect.
-        let failure = super::catalog::propose(permit, None, Command::Report(report))
+        let failure = super::catalog::propose(permit, None, Command::Report(report), Default::default())
             .await
             .err();
         if let Some(error) = failure

@@ -245,3 +245,26 @@ async fn a_grpc_check_asks_the_health_service() {
         .await;
     refusal.assert_refused(400, "is not in --consul-check-networks");
 }
+
+#[tokio::test]
+async fn an_instance_that_passes_its_probe_is_not_taken_for_moved() {
+    let ((one, consul), target) = (
+        start_with(allowing("127.0.0.0/8"), |_| {}).await,
+        Target::start().await,
+    );
+    crate::support::status_when(&one.server, |now| now.membership.level >= 6).await;
+    for (name, path, nodes) in [
+        ("alive", "200", &["127.0.0.2", "127.0.0.3"][..]),
+        ("dead", "503", &["127.0.0.3"]),
+    ] {
+        for address in ["127.0.0.2", "127.0.0.3"] {
+            let check = json!({"HTTP": format!("http://127.0.0.1:{}/{path}", target.port), "Interval": "1h"});
+            consul
+                .register(
+                    json!({"Name": name, "ID": format!("{name}-80"), "Address": address, "Check": check}),
+                )
+                .await;
+        }
+        assert_eq!(consul.nodes(name).await, nodes);
+    }
+}

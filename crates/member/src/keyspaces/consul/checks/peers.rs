@@ -160,6 +160,17 @@ pub async fn refresh_outputs(
     Ok(())
 }
 
+/// Whether a target passes now. This member decides alone, and does not wait long.
+pub(crate) async fn passes(consul: &Consul, mut probe: Probe) -> bool {
+    probe.timeout_ms = probe.timeout_ms.min(SECOND_TIMEOUT_MS / 2);
+    let (runtime, consul) = (super::runtime(consul), consul.clone());
+    let verdict = quorate_env::spawn_on(async move { probe_here(&consul, &probe).await }, &runtime);
+    matches!(
+        verdict.await,
+        Ok(Verdict::Responded(Status::Passing | Status::Warning, _))
+    )
+}
+
 async fn probe_here(consul: &Consul, probe: &Probe) -> Verdict {
     match &consul.options.prober {
         Some(prober) => prober.probe(probe).await,

@@ -265,8 +265,8 @@ impl Schedule {
             };
             let is_new_epoch = stored.epoch != check.stored.epoch;
             let was_removed = check.stored.has_removed;
-            if is_new_epoch {
-                // A registration also ends a removal, but then the instance has identified itself.
+            // A new epoch with the same status is a registration, with which the instance has identified itself.
+            if is_new_epoch && (was_removed || stored.status == check.stored.status) {
                 check.returned = (was_removed && check.has_responded).then_some((now, check.stored.epoch));
             }
             // A running job recognizes its check by the address of the definition.

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -73,7 +74,10 @@ pub(crate) struct Removal {
 impl Instance {
     pub fn of(record: &Record) -> Option<Instance> {
         let service = record.service.as_ref()?;
-        let address = if service.address.is_empty() {
+        // An agent call has named the node after the address, unless that is the same on every host.
+        let is_local = service.address == "localhost"
+            || service.address.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        let address = if service.address.is_empty() || is_local || !record.origin.is_empty() {
             &record.node
         } else {
             &service.address

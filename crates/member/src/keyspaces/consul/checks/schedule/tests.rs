@@ -311,6 +311,7 @@ fn a_later_instance_at_the_same_address_replaces_a_removed_one() {
                 created: 1,
                 ..Instance::default()
             };
+            leader.store_instance("a", http(60_000), Status::Warning, 20, instance);
             leader.store_instance("a", http(60_000), Status::Passing, 21, instance);
         }
         leader.store_at("successor", None, 1, 22);
