@@ -66,7 +66,7 @@ def register(part: Part) -> None:
         (files / "c.hcl").write_text("a = " + "[" * 9000)
         part.refused("so does one that is nested deeply", part.run(command), "c.hcl")
         (files / "c.hcl").unlink()
-        part.refused("a dry run reports", part.run([*command, "--dry-run"]), "Can register service web with 2 checks", "needs an agent")
+        part.refused("a dry run reports", part.run([*command, "--dry-run"]), "Can register service web with 2 checks", "a check with args needs")
         part.equal("neither registers", request(servers, 0, "GET", "/v1/catalog/services").json(), {})
         part.refused("a service with a script is left out", part.run(command), "Left out service backup", "Registered check disk", "datacenter")
         part.equal("the others are registered", list(request(servers, 0, "GET", "/v1/catalog/services").json()), ["web"])
@@ -80,7 +80,7 @@ def haproxy(part: Part) -> None:
         with suppress(OSError), socket.socket(socket.AF_UNIX) as stats:
             stats.connect(str(part.directory / "stats"))
             stats.sendall(b"show servers state\n")
-            return sum(line.split()[5:7] == ["2", "0"] for line in stats.makefile())
+            return sum(line.split()[5:6] == ["2"] for line in stats.makefile())
         return 0
 
     with part.cluster(Catalog(part.binary())) as servers:

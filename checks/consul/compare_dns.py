@@ -1,7 +1,8 @@
 """Registers generated instances on both sides, and compares the answers to generated DNS queries. Needs dig.
 
 These differences are intended, and not compared: the names in SRV records, which stand for their addresses; the authority section; the
-number of records in a datagram without EDNS; TXT records; and the answer for instances with both host names and IP addresses.
+number of records in a datagram without EDNS; TXT records; and the answer for instances with both host names and IP addresses. Consul also
+prefers a node's `lan_ipv6` in SRV records, and follows an alias to addresses of either family, whichever was asked for.
 """
 
 import random
@@ -21,7 +22,7 @@ ADDRESSES: tuple[dict[str, Any], ...] = (
     {}, {"Address": "127.0.0.4"}, {"Address": "127.0.0.5"}, {"Address": "::1"},
     {"Address": "127.0.0.6", "TaggedAddresses": {"lan_ipv6": {"Address": "::1", "Port": 80}}},
 )
-ALIASES = {"alias": "web.service.consul", "chain": "alias.service.consul", "tagged": "v1.db.service.consul", "outside": "localhost"}
+ALIASES = {"alias": "plain.service.consul", "chain": "alias.service.consul", "tagged": "v1.plain.service.consul", "outside": "localhost"}
 SERVICES = ("web", "db", "many")
 FORMS = ("{name}.service", "{name}.service.dc1", "{tag}.{name}.service", "_{name}._{tag}.service", "_{name}._tcp.service.dc1")
 TYPES = ("A", "A", "AAAA", "SRV", "SRV", "SSHFP", "TYPE4000")
@@ -30,12 +31,13 @@ Answer = tuple[str, list[str]]
 
 def registrations(pick: random.Random) -> list[dict[str, Any]]:
     bodies = []
-    for number, name in enumerate([*pick.choices(SERVICES[:2], k=8), *["many"] * 40, *ALIASES]):
-        address = {"Address": ALIASES[name]} if name in ALIASES else pick.choice(ADDRESSES)
+    for number, name in enumerate([*pick.choices(SERVICES[:2], k=8), *["many"] * 40, "plain", "plain", "dual", *ALIASES]):
+        choices = {"plain": ADDRESSES[1:3], "dual": ADDRESSES[:1]}.get(name, ADDRESSES)
+        address = {"Address": ALIASES[name]} if name in ALIASES else pick.choice(choices)
         tags, weights = pick.sample(("v1", "V2"), pick.randrange(3)), {"Passing": pick.randint(1, 9), "Warning": pick.randrange(2)}
         service = {"ID": f"i{number}", "Service": name, "Port": 1000 + number, "Tags": tags, "Weights": weights, **address}
         check = {"Name": f"c{number}", "ServiceID": service["ID"], "Status": pick.choice(("passing", "passing", "warning", "critical"))}
-        node = pick.choice(list(NODES))
+        node = "d2" if name == "dual" else pick.choice(list(NODES)) if address else "d1"
         bodies.append({"Node": node, **NODES[node], "Service": service, "Check": check})
     return bodies
 
@@ -62,6 +64,7 @@ def compare_dns(seed: int, pair: Pair) -> None:
     for _ in range(150):
         name = pick.choice(FORMS).format(name=pick.choice((*SERVICES, *ALIASES, "WEB", "none")), tag=pick.choice(("v1", "v2", "other")))
         queries.append(f"{pick.choice(('+tcp', '+notcp'))} -q {name}.consul -t {pick.choice(TYPES)}")
+    queries += ["dual.service.consul A", "dual.service.consul AAAA"]
     results = []
     for side in pair.sides:
         with side.servers.client() as client:
@@ -71,6 +74,8 @@ def compare_dns(seed: int, pair: Pair) -> None:
         if statuses != {200}:
             raise Difference(f"{side.servers.name} has refused a registration: {statuses}")
     for query, expected, actual in zip(queries, *results, strict=True):
+        if query.endswith("AAAA"):
+            expected = expected[0], [record for record in expected[1] if " in a " not in record]
         if expected != actual:
             raise Difference(f"dig {query}\nexpected {expected}\nreceived {actual}")
         pair.counts[f"DNS {expected[0]}", 200] += 1

@@ -6,7 +6,8 @@ use futures_util::{StreamExt, stream};
 
 use crate::choose::Target;
 use crate::clock::TOLERANCE;
-use crate::names::{Check, Snapshot};
+use crate::manifest::HEAD;
+use crate::names::{self, Check, Snapshot};
 use crate::piece::Entry;
 use crate::replay::Replay;
 use crate::run::Step;
@@ -88,6 +89,9 @@ impl Plan {
             .rfind(|it| prefers_replay && it.revision < revision);
         let snapshot = *older.or(usable.next_back()).ok_or(Error::TooEarly)?;
         let has_damaged_end = is_last && timeline.has_damaged_end();
+        // Whoever has changed the head may also have deleted the last pieces.
+        let has_forged_head = is_last && timeline.key().is_some() && timeline.listing.has_damaged_head;
+        let forged_head = has_forged_head.then(|| names::path(timeline.id, HEAD));
         let steps: Vec<Step> = run
             .steps
             .iter()
@@ -104,8 +108,13 @@ impl Plan {
             has_unencrypted_snapshot: timeline.unencrypted.contains(&snapshot.timeline),
             checks: run.checks.clone(),
             span: spans[at],
-            is_followed: !is_last || timeline.lacks_end(),
-            damaged_end: timeline.damaged().last().filter(|_| has_damaged_end).cloned(),
+            is_followed: !is_last || timeline.lacks_end() || has_forged_head,
+            damaged_end: timeline
+                .damaged()
+                .last()
+                .filter(|_| has_damaged_end)
+                .cloned()
+                .or(forged_head),
             last_before,
             mistimed: stamps.unreliable(),
         };

@@ -11,16 +11,20 @@ use crate::client::{Cluster, Failure};
 
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const API_TIMEOUT: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL: Duration = Duration::from_millis(500);
 
 /// `quorate debug chart …`
 #[derive(Debug, Subcommand)]
 pub enum ChartCommand {
     /// Wait until no endpoint forwards its clients to etcd any more
     AwaitSwitch(Box<ClientArgs>),
-    /// Set state=existing in a ConfigMap of this pod's namespace
+    /// Wait for a quorum, and set state=existing in a ConfigMap of this pod's namespace
     RecordFormed {
         /// Name of the ConfigMap
         config_map: String,
+        #[command(flatten)]
+        client: Box<ClientArgs>,
     },
 }
 
@@ -28,16 +32,30 @@ pub enum ChartCommand {
 pub async fn run(command: ChartCommand) -> Result<(), Failure> {
     match command {
         ChartCommand::AwaitSwitch(client) => {
-            let endpoints = crate::migrate::quiet_source(&Cluster::new(&client)?);
-            // All members stop forwarding when one has paused etcd, and only then does one serve.
-            while !endpoints.has_quorate_member().await {
-                tokio::time::sleep(Duration::from_secs(1)).await;
+            let cluster = Cluster::new(&client)?;
+            // A member that was still copying forwards for longer than the others.
+            for endpoint in cluster.endpoints().chunks(1) {
+                let member = crate::migrate::quiet_source(&cluster.at(endpoint));
+                while !member.has_quorate_member().await {
+                    tokio::time::sleep(POLL).await;
+                }
             }
             Ok(())
         }
-        ChartCommand::RecordFormed { config_map } => record_formed(&config_map)
-            .await
-            .map_err(|error| Failure::refused(format!("cannot update the ConfigMap {config_map}: {error}"))),
+        ChartCommand::RecordFormed { config_map, client } => {
+            // This needs no user, so a wrong password cannot leave a serving cluster unprotected.
+            let cluster = Cluster::new(&client)?;
+            for endpoint in cluster.endpoints().iter().cycle() {
+                if quorate_client::is_ready(cluster.client().dialer(), endpoint, READY_TIMEOUT).await {
+                    break;
+                }
+                tokio::time::sleep(POLL).await;
+            }
+            let recorded = record_formed(&config_map).await;
+            recorded.map_err(|error| {
+                Failure::refused(format!("cannot update the ConfigMap {config_map}: {error}"))
+            })
+        }
     }
 }
 

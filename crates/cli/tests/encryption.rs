@@ -191,6 +191,14 @@ async fn encryption_is_turned_on_and_the_key_is_changed_without_a_gap() {
     let id = rotated.file_name().unwrap().to_str().unwrap();
     ends(&it.backup("verify", &new, &["--backup", id]), 0, &[]);
 
+    // The unencrypted timeline is not offered as the cluster's last state.
+    let empty = [
+        format!("--data-dir={}", it.dir.0.join("empty").display()),
+        "--refuse-empty-start".into(),
+        "--backup-key-file=".into(),
+    ];
+    refuses(&[it.server.flags(), &empty].concat(), 1, &["--backup-key-file"]).await;
+
     // A member that still has the old order must not give the history a second end.
     fs::write(
         &first,
@@ -266,6 +274,7 @@ async fn a_changed_swapped_or_unencrypted_object_is_never_restored() {
     ends(&it.backup("verify", &key, &[]), 0, &[]);
     fs::write(&head, decrypted(&key, &head)).unwrap();
     ends(&it.backup("status", &key, &[]), 1, &["corrupt objects"]);
+    ends(&it.backup("verify", &key, &[]), 1, &["complete-until"]);
 
     // Without the manifest, nothing says that the timeline was encrypted.
     fs::remove_file(timeline.join("timeline")).unwrap();

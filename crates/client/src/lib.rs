@@ -30,5 +30,5 @@ pub use dial::Dialer;
 pub use fault::{Attempts, Error, Fault};
 pub use follow::{WatchError, follow};
 pub use login::{Connection, Login, Token, is_refused_token};
-pub use metrics::{MetricError, liveness, metric, metrics_page};
+pub use metrics::{MetricError, is_ready, liveness, metric, metrics_page};
 pub use server_error::{ServerError, parse_alarm};

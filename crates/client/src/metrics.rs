@@ -54,6 +54,14 @@ pub async fn liveness(
     Ok((status != StatusCode::OK).then(|| format!("{status}: {}", report.trim())))
 }
 
+/// Whether the server is ready to serve clients, which needs a quorum but no user.
+pub async fn is_ready(dialer: &Dialer, endpoint: &str, timeout: Duration) -> bool {
+    matches!(
+        page(dialer, endpoint, "/readyz", timeout).await,
+        Ok((StatusCode::OK, _))
+    )
+}
+
 async fn page(
     dialer: &Dialer,
     endpoint: &str,

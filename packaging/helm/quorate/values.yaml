@@ -30,7 +30,7 @@ image:
 # Each member's volume. Kubernetes does not allow changing these after the installation.
 storage:
   size: 10Gi
-  # Default: global.defaultStorageClass or global.storageClass, or else the cluster's default StorageClass.
+  # Default: global.defaultStorageClass or global.storageClass, or else the cluster's default StorageClass. "-" ignores the global ones.
   className: ""
 
 # runAsUser, runAsGroup and fsGroup of all pods, by default 65532. With `fromPlatform: true` they are left out. That is the

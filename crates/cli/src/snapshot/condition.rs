@@ -6,15 +6,16 @@ use crate::client::Failure;
 use crate::data_dir::{DataDirError, check_restore};
 use crate::output;
 
+const HEADING: &str = "For init containers, which run at every start";
+
 /// When to restore.
 #[derive(Debug, clap::Args)]
 pub struct Condition {
-    /// Succeed without restoring unless this file exists and the data directory has no member's data. For
-    /// init containers, which run at every start
-    #[arg(long, value_name = "FILE")]
+    /// Succeed without restoring unless this file exists and the data directory has no member's data
+    #[arg(long, value_name = "FILE", help_heading = HEADING)]
     only_if: Option<PathBuf>,
     /// Like --only-if, but the file must not exist
-    #[arg(long, value_name = "FILE", conflicts_with = "only_if")]
+    #[arg(long, value_name = "FILE", conflicts_with = "only_if", help_heading = HEADING)]
     unless: Option<PathBuf>,
 }
 

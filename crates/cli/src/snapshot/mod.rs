@@ -39,7 +39,13 @@ pub fn run(command: SnapshotCommand) -> Result<(), Failure> {
 async fn save(args: SaveArgs) -> Result<(), Failure> {
     let file = readable(&args.file);
     let cluster = Cluster::new(&args.client)?;
-    let fetched = match args.key.read()? {
+    let keys = args.key.read()?;
+    if keys.is_none() && std::env::var_os("ETCD_BACKUP_KEY_FILE").is_some_and(|file| !file.is_empty()) {
+        output::report(
+            "warning: a snapshot is encrypted only with --backup-key-file, not with ETCD_BACKUP_KEY_FILE",
+        );
+    }
+    let fetched = match keys {
         None => fetch(&cluster, &args.file).await,
         Some(keys) => {
             let scratch = Scratch::temporary()?;

@@ -32,7 +32,9 @@ impl FromStr for Domain {
 
     fn from_str(text: &str) -> Result<Domain, InvalidDomain> {
         let name = text.strip_suffix('.').unwrap_or(text);
-        if name.len() > MAX_DOMAIN_BYTES || name.split('.').any(str::is_empty) || Name::new(name).is_err() {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        let is_label = |label: &str| (1..64).contains(&label.len()) && label.bytes().all(is_allowed);
+        if name.len() > MAX_DOMAIN_BYTES || !name.split('.').all(is_label) || Name::new(name).is_err() {
             return Err(InvalidDomain(text.to_owned()));
         }
         Ok(Domain(name.to_ascii_lowercase()))

@@ -48,7 +48,7 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- range lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quorate.name" .) | dig "spec" "volumeClaimTemplates" list -}}
 {{- $class = ternary $class "" (hasKey .spec "storageClassName") -}}
 {{- end -}}
-{{- .Values.storage.className | default $class -}}
+{{- if ne .Values.storage.className "-" }}{{ .Values.storage.className | default $class }}{{ end -}}
 {{- end -}}
 
 {{/* The storage settings as the key of a ConfigMap. */}}

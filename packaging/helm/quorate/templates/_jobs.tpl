@@ -80,11 +80,11 @@ volumes:
 {{- if include "quorate.migrateFrom" . }}
 {{- $steps = append $steps (dict "name" "switch" "args" (list "debug" "chart" "await-switch")) }}
 {{- end }}
-{{- $steps = append $steps (dict "name" "members" "args" (list "member" "sync" (include "quorate.members" .) "--timeout=1h")) }}
 {{- if include "quorate.isOnlyRendered" . }}
 {{- $pod = merge (dict "apiAccount" (printf "%s-jobs" $name)) . }}
 {{- $steps = append $steps (dict "name" "formed" "args" (list "debug" "chart" "record-formed" (printf "%s-formed" $name))) }}
 {{- end }}
+{{- $steps = append $steps (dict "name" "members" "args" (list "member" "sync" (include "quorate.members" .) "--timeout=1h")) }}
 {{- if .Values.auth.rootPasswordSecret }}
 {{- $steps = append $steps (dict "name" "auth" "args" (list "auth" "enable" "--create-root")) }}
 {{- end -}}

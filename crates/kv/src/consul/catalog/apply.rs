@@ -119,6 +119,8 @@ fn moved_to(node: &str, mut check: Check) -> Check {
         node.clone_into(&mut probe.local_host);
         (check.status, check.output) = (Status::Critical.into(), String::new());
     }
+    // This ends a removal.
+    check.status = check.status().into();
     check
 }
 
