@@ -92,7 +92,7 @@ test("corrupt and wiped members repair themselves, and a majority is not damaged
 
   await expect(healthy).toHaveCount(3);
   await button(page, "Wipe disk n2").click();
-  await expect(repairs).toContainText("n2 repaired its identity");
+  await expect(repairs).toContainText("n2 rejoined with a new ID");
   await expectKept(base + 100);
   expect(idOf("n2")).not.toBe(secondId);
   await expect(page.getByText("3 of 3 members up")).toBeVisible();

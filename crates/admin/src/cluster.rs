@@ -30,6 +30,17 @@ requests! {
     "backups" LongRead: BackupsRequest -> Backups {}
 }
 
+/// The same call as [`EventsRequest`], with the fields that its response has gained since version 0.2.0.
+#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+#[serde(transparent)]
+pub struct DetailedEventsRequest(pub EventsRequest);
+
+impl crate::Call for DetailedEventsRequest {
+    const NAME: &'static str = <EventsRequest as crate::Call>::NAME;
+    const KIND: crate::Kind = <EventsRequest as crate::Call>::KIND;
+    type Response = DetailedEvents;
+}
+
 choices! {
     /// A member's role in Raft.
     Role {
@@ -296,6 +307,25 @@ records! {
         pub events: Vec<Event>,
         /// Members whose events are not included.
         pub missing: Vec<Missing>,
+    }
+
+    /// [`Events`], with the topic of each.
+    #[non_exhaustive]
+    DetailedEvents {
+        /// The events, newest first.
+        pub events: Vec<DetailedEvent>,
+        /// Members whose events are not included.
+        pub missing: Vec<Missing>,
+    }
+
+    /// An event with its topic.
+    #[non_exhaustive]
+    DetailedEvent {
+        /// The event.
+        #[serde(flatten)]
+        pub event: Event,
+        /// What its kind cannot say: `repair`, `recovery` or `catalog`.
+        pub topic: Option<String>,
     }
 
     /// Something that happened to the cluster.

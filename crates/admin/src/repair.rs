@@ -62,6 +62,16 @@ choices! {
 }
 
 impl RepairKind {
+    /// What a member is doing during such a repair, and what it has done afterwards.
+    pub fn phrases(self) -> (&'static str, &'static str) {
+        match self {
+            RepairKind::Store => ("repairing its store", "repaired its store"),
+            RepairKind::Log => ("repairing its log", "repaired its log"),
+            RepairKind::Identity => ("rejoining with a new ID", "rejoined with a new ID"),
+            RepairKind::Other => ("repairing its data", "repaired its data"),
+        }
+    }
+
     /// The kind as in JSON.
     pub fn as_str(self) -> &'static str {
         match self {

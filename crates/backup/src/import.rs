@@ -80,6 +80,8 @@ pub struct Snapshot {
     unstarted: Option<Founding>,
     /// The result of reading the whole database, and the bytes of its keys and values.
     scanned: Option<(Summary, u64)>,
+    /// How many of the scanned keys are rows of ZooKeeper and Consul clients.
+    pub(crate) reserved_keys: usize,
     /// The last revision marker that was left out of the store.
     marker: Option<Marker>,
     warnings: Vec<String>,
@@ -177,6 +179,7 @@ impl Snapshot {
             progress: None,
             unstarted: None,
             scanned: None,
+            reserved_keys: 0,
             marker: None,
             warnings: Vec::new(),
             accepts_damaged_tree: skip_checksum,
@@ -339,6 +342,10 @@ impl Snapshot {
                 }
             }
         }
+        self.reserved_keys = keys
+            .iter()
+            .filter(|key| quorate_kv::reserved::is_key(key))
+            .count();
         let summary = Summary {
             hash,
             revision,

@@ -35,7 +35,8 @@ use tokio::runtime::Runtime;
 
 use crate::{NodeConfigSource, Snapshot, Summary};
 pub use download::{
-    DownloadError, Downloaded, STALE_SNAPSHOT_HEADER, download_snapshot, download_snapshot_even_if_stale,
+    DownloadDetails, DownloadError, Downloaded, STALE_SNAPSHOT_HEADER, download_snapshot,
+    download_snapshot_even_if_stale, download_snapshot_with_details,
 };
 pub use error::{Aborted, Error, StorageProblem};
 pub use event::{Event, Reporter, SourceWrites};

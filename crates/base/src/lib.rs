@@ -24,5 +24,5 @@ pub use machine::{Digest, Job, LogRetention, SnapshotReader, StateMachine};
 
 /// What to do about a member whose data must not be used. Error messages end with this. With its old id and
 /// without its data, the member could vote twice.
-pub const REJOIN: &str = "remove this member and let it rejoin the cluster as a new member, with a new ID and an empty data \
+pub const REJOIN: &str = "unless it is set to rejoin by itself, remove this member and let it rejoin the cluster as a new member, with a new ID and an empty data \
      directory; if no other member has the data, `quorate salvage` saves what is intact";

@@ -77,7 +77,7 @@ calls! {
     admin::cluster::MemberRequest => cluster::member,
     admin::cluster::ClusterRequest => cluster::cluster,
     admin::cluster::TransferRequest => cluster::transfer,
-    admin::cluster::EventsRequest => events::events,
+    admin::cluster::DetailedEventsRequest => events::events,
     admin::upgrade::UpgradeRequest => upgrade::upgrade,
     admin::upgrade::FinalizeRequest => upgrade::finalize,
     admin::witness::WitnessRequest => witness::witness,

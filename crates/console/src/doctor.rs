@@ -1,6 +1,6 @@
 //! The checks of `quorate doctor`. Each is a pure function of the [`Evidence`], and adds what it finds to a
 //! [`Check`]. `docs/reference/diagnostics.md` lists the thresholds. Every alert rule and every condition on the
-//! troubleshooting page needs a check or a listed exemption, which the tests in `conditions` enforce.
+//! troubleshooting page needs a check, which the tests in `conditions` enforce.
 
 mod clients;
 #[cfg(test)]

@@ -71,6 +71,15 @@ pub struct Counts {
     pub failed_handshakes: u64,
     /// Requests of web pages that were refused because of their origin.
     pub refused_origins: u64,
+    /// ZooKeeper connections that were closed because the member could not serve them.
+    #[serde(default)]
+    pub zookeeper_disconnects: u64,
+    /// Answered requests of Consul clients.
+    #[serde(default)]
+    pub consul_requests: u64,
+    /// Those with a 5xx status.
+    #[serde(default)]
+    pub consul_failures: u64,
 }
 
 impl Counts {
@@ -91,6 +100,9 @@ impl Counts {
             rejected_peer_connections: added(|it| it.rejected_peer_connections),
             failed_handshakes: added(|it| it.failed_handshakes),
             refused_origins: added(|it| it.refused_origins),
+            zookeeper_disconnects: added(|it| it.zookeeper_disconnects),
+            consul_requests: added(|it| it.consul_requests),
+            consul_failures: added(|it| it.consul_failures),
         }
     }
 }

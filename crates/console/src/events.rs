@@ -1,9 +1,9 @@
 //! The call `events`: asks every member for its event log and merges the answers.
 
 use quorate_admin::Millis;
-use quorate_admin::cluster::{Events, EventsRequest};
+use quorate_admin::cluster::{DetailedEvents, DetailedEventsRequest};
 use quorate_replica::Root;
-use quorate_replica::events::{Record, merge};
+use quorate_replica::events::{Record, merge_detailed};
 use serde::{Deserialize, Serialize};
 
 use crate::peers::Question;
@@ -28,7 +28,10 @@ impl Question for EventsQuestion {
     }
 }
 
-pub(crate) async fn events(ctx: &Context, request: EventsRequest) -> Result<Events, Error> {
+pub(crate) async fn events(
+    ctx: &Context,
+    DetailedEventsRequest(request): DetailedEventsRequest,
+) -> Result<DetailedEvents, Error> {
     let root = ctx.root().await?;
     let limit = request.limit.unwrap_or(DEFAULT_LIMIT);
     if !(1..=MAX_LIMIT).contains(&limit) {
@@ -36,7 +39,8 @@ pub(crate) async fn events(ctx: &Context, request: EventsRequest) -> Result<Even
     }
     let (since, limit) = (request.since.unwrap_or(0), limit as usize);
     let answers = ctx.console.ask_all(&root, EventsQuestion { since, limit }).await;
-    let missing = answers.missing();
-    let events = merge(answers.answers.into_iter().map(|(_, records)| records), limit);
-    Ok(Events { events, missing })
+    let mut response = DetailedEvents::default();
+    response.missing = answers.missing();
+    response.events = merge_detailed(answers.answers.into_iter().map(|(_, records)| records), limit);
+    Ok(response)
 }

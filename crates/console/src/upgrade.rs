@@ -26,7 +26,8 @@ pub(crate) async fn upgrade(ctx: &Context, _: UpgradeRequest) -> Result<Upgrade,
             _ => upgrade.stale = true,
         }
     }
-    upgrade.summary = summary(&upgrade);
+    let (name, version) = (ctx.handles().name(), env!("CARGO_PKG_VERSION"));
+    upgrade.summary = format!("{} {name} runs version {version}.", summary(&upgrade));
     Ok(upgrade)
 }
 

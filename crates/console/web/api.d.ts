@@ -450,6 +450,7 @@ export interface ClusterEvent {
   time: Millis;
   member: string;
   kind: EventKind;
+  topic?: string | null;
   term: number;
   message: string;
 }

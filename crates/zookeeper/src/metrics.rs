@@ -58,6 +58,14 @@ impl Disconnects {
 }
 
 impl Frontend {
+    /// How many connections were closed because this member could not serve them.
+    pub fn unserved_connections(&self) -> u64 {
+        use Disconnect::{FutureZxid, Memory, Occupied, Unavailable};
+        let counts = [FutureZxid, Memory, Occupied, Unavailable]
+            .map(|reason| self.shared.disconnects.0[reason as usize].load(Relaxed));
+        counts.iter().sum()
+    }
+
     /// Adds this front end's series to a page of metrics.
     pub async fn render_metrics(&self, page: &mut MetricsText) {
         if let Some(totals) = self.shared.totals.get().await {

@@ -61,6 +61,26 @@ pub async fn download_snapshot_even_if_stale(
     file: &Path,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<(Downloaded, bool), DownloadError> {
+    let (downloaded, details) = download(cluster, file, progress, true).await?;
+    Ok((downloaded, details.is_stale))
+}
+
+/// What else is known about a snapshot that was saved.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct DownloadDetails {
+    /// Whether it may lack acknowledged writes.
+    pub is_stale: bool,
+    /// How many of its keys are rows of ZooKeeper and Consul clients.
+    pub reserved_keys: usize,
+}
+
+/// Like [`download_snapshot_even_if_stale`], with more details.
+pub async fn download_snapshot_with_details(
+    cluster: &Cluster,
+    file: &Path,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<(Downloaded, DownloadDetails), DownloadError> {
     download(cluster, file, progress, true).await
 }
 
@@ -69,7 +89,7 @@ async fn download(
     file: &Path,
     progress: &mut dyn FnMut(u64, u64),
     accepts_stale: bool,
-) -> Result<(Downloaded, bool), DownloadError> {
+) -> Result<(Downloaded, DownloadDetails), DownloadError> {
     let cannot = |error| DownloadError::Write {
         file: file.to_owned(),
         error,
@@ -100,10 +120,17 @@ async fn download(
     }
     part.file.sync_all().map_err(cannot)?;
     // What arrived is compared with its checksum before anybody relies on it.
-    let summary = Snapshot::open(&part.path, false).and_then(|mut snapshot| snapshot.summary());
-    let summary = summary.map_err(DownloadError::Invalid)?;
+    let scanned = Snapshot::open(&part.path, false)
+        .and_then(|mut snapshot| Ok((snapshot.summary()?, snapshot.reserved_keys)));
+    let (summary, reserved_keys) = scanned.map_err(DownloadError::Invalid)?;
     part.finish(file).map_err(cannot)?;
-    Ok((Downloaded { summary, version }, is_stale))
+    Ok((
+        Downloaded { summary, version },
+        DownloadDetails {
+            is_stale,
+            reserved_keys,
+        },
+    ))
 }
 
 /// A file that gets its name when it is whole, and is removed otherwise.

@@ -1,7 +1,7 @@
 //! `quorate events`: prints what has happened to the cluster, oldest first.
 
 use quorate_admin::Millis;
-use quorate_admin::cluster::{Event, EventKind, EventsRequest};
+use quorate_admin::cluster::{DetailedEvent, DetailedEventsRequest, EventKind, EventsRequest};
 
 use crate::args::{ClientArgs, values};
 use crate::client::{Cluster, Failure};
@@ -42,7 +42,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         since: args.since,
         limit: Some(args.limit),
     };
-    let response = admin::call(&Cluster::new(&args.client)?, &request).await?;
+    let response = admin::call(&Cluster::new(&args.client)?, &DetailedEventsRequest(request)).await?;
     if json {
         admin::print_json(&response);
         return Ok(());
@@ -62,7 +62,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     Ok(())
 }
 
-fn lines(event: &Event) -> String {
+fn lines(DetailedEvent { event, topic, .. }: &DetailedEvent) -> String {
     let kind = match event.kind {
         EventKind::Election => "election",
         EventKind::Membership => "membership",
@@ -73,6 +73,7 @@ fn lines(event: &Event) -> String {
         EventKind::Process => "process",
         EventKind::Other => "other",
     };
+    let kind = output::readable(topic.as_deref().unwrap_or(kind).as_bytes());
     let message = output::wrap(&output::readable(event.message.as_bytes()), WIDTH - INDENT);
     let message = message.join(&format!("\n{:INDENT$}", ""));
     format!("{:<20}  {kind:<10}  {message}\n", admin::time(event.time))
@@ -84,11 +85,9 @@ mod tests {
 
     #[test]
     fn an_event_is_escaped_and_fits_the_width() {
-        let event = Event {
-            kind: EventKind::Membership,
-            message: format!("a\x1b[2J\nb {} was added", "x".repeat(50)),
-            ..Event::default()
-        };
+        let mut event = DetailedEvent::default();
+        event.event.kind = EventKind::Membership;
+        event.event.message = format!("a\x1b[2J\nb {} was added", "x".repeat(50));
         let text = lines(&event);
         assert!(text.starts_with("1970-01-01T00:00:00Z  membership  a"), "{text}");
         assert!(!text.contains('\x1b'), "{text}");

@@ -36,6 +36,11 @@ impl Choice {
             .map_or_else(|| name.to_vec().into(), |keyspace| keyspace.row(name).into()))
     }
 
+    /// Whether a row or a prefix of rows is in this keyspace.
+    pub fn contains(self, row: &[u8]) -> bool {
+        Keyspace::split(row).map(|(keyspace, _)| keyspace) == self.keyspace()
+    }
+
     /// The inverse of [`row`](Choice::row).
     pub fn strip(self, row: &mut Blob) {
         if let Some((_, name)) = Keyspace::split(row).filter(|_| self != Choice::Etcd) {

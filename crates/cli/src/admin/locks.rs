@@ -10,6 +10,7 @@ use quorate_admin::keyspaces::EndSessionRequest;
 use quorate_kv::consul::SessionId;
 use quorate_kv::zookeeper::lease_id;
 
+use super::keyspace::Choice;
 use super::top::table;
 use crate::args::{ClientArgs, values};
 use crate::client::{Cluster, Failure};
@@ -32,6 +33,9 @@ pub struct Args {
     /// Treat PREFIX as a prefix, as in 'get' (implied)
     #[arg(long = "prefix", requires = "prefix")]
     is_prefix: bool,
+    /// List only the locks of these clients [default: all]
+    #[arg(long, value_enum, conflicts_with = "end_session")]
+    keyspace: Option<Choice>,
     /// Maximum number of locks
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = value_parser!(u32).range(1..=1000))]
     limit: u32,
@@ -71,10 +75,16 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         return Ok(());
     }
     let request = LocksRequest {
-        prefix: args.prefix.unwrap_or_default().into_vec().into(),
+        prefix: args
+            .keyspace
+            .unwrap_or(Choice::Etcd)
+            .row(&args.prefix.unwrap_or_default().into_vec())?,
         limit: Some(args.limit),
     };
-    let found = super::call(&Cluster::new(&args.client)?, &request).await?;
+    let mut found = super::call(&Cluster::new(&args.client)?, &request).await?;
+    found
+        .locks
+        .retain(|lock| args.keyspace.is_none_or(|keyspace| keyspace.contains(&lock.name)));
     super::warn_if_stale(found.stale);
     if json {
         super::print_json(&found);

@@ -43,7 +43,7 @@ changes after the preview is never overwritten; the exit code is then 1.
 Keys that have or had a lease, such as locks, are listed and left alone.")]
 pub struct Args {
     /// Prefix of the keys to revert ('' selects every key)
-    #[arg(long, required = true)]
+    #[arg(long, required_unless_present = "key")]
     prefix: Option<Option<OsString>>,
     /// The prefix if it does not follow the option, as in `get /app/ --prefix`.
     #[arg(hide = true)]
@@ -86,6 +86,13 @@ fn target(text: &str) -> Result<Moment, &'static str> {
 pub async fn run(mut args: Args) -> Result<(), Failure> {
     let json = super::wants_json(&args.client)?;
     let cluster = Cluster::new(&args.client)?;
+    if let (None, Some(key)) = (&args.prefix, &args.key) {
+        let key = output::shell_word(key);
+        return Err(Failure::usage(format!(
+            "revert works on a prefix: --prefix {key} selects that key and all that begin with it\n\
+             To restore only one key, read it with 'quorate get {key} --rev REVISION', and put it back."
+        )));
+    }
     let Some(prefix) = args.prefix.take().flatten().xor(args.key.take()) else {
         return Err(Failure::usage(
             "revert needs exactly one prefix, as in --prefix /app/",

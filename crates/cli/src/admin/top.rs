@@ -13,6 +13,7 @@ use quorate_admin::activity::{
     Activity, ActivityRequest, ClientError, Protocol, SlowRequest, Traffic, Watcher, WatchingClient,
 };
 
+use super::keyspace::Choice;
 use crate::args::ClientArgs;
 use crate::client::{Cluster, Failure, signals};
 use crate::output;
@@ -35,6 +36,9 @@ pub struct Args {
     /// Time between redraws
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = crate::args::duration)]
     interval: Duration,
+    /// List only the prefixes and watchers of these clients; totals still cover all
+    #[arg(long, value_enum)]
+    keyspace: Option<Choice>,
     /// Maximum number of rows in each table
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = value_parser!(u32).range(1..=100))]
     limit: u32,
@@ -46,10 +50,7 @@ pub struct Args {
 pub async fn run(args: Args) -> Result<(), Failure> {
     let json = super::wants_json(&args.client)?;
     let cluster = Cluster::new(&args.client)?;
-    let request = ActivityRequest {
-        limit: Some(args.limit),
-    };
-    let top = super::call(&cluster, &request).await?;
+    let top = fetch(&cluster, &args).await?;
     if json {
         super::print_json(&top);
         return Ok(());
@@ -64,8 +65,39 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     loop {
         draw(&latest);
         tokio::time::sleep(args.interval).await;
-        latest = super::call(&cluster, &request).await;
+        latest = fetch(&cluster, &args).await;
     }
+}
+
+async fn fetch(cluster: &Cluster, args: &Args) -> Result<Activity, Failure> {
+    let Some(keyspace) = args.keyspace else {
+        return super::call(
+            cluster,
+            &ActivityRequest {
+                limit: Some(args.limit),
+            },
+        )
+        .await;
+    };
+    let top = super::call(cluster, &ActivityRequest { limit: Some(100) }).await?;
+    Ok(select(top, keyspace, args.limit as usize))
+}
+
+/// Keeps at most `limit` rows in each list, and of those that belong to a keyspace, only this one's.
+fn select(mut top: Activity, keyspace: Choice, limit: usize) -> Activity {
+    let protocol = [Protocol::Etcd, Protocol::Zookeeper, Protocol::Consul][keyspace as usize];
+    top.prefixes
+        .retain(|row| !row.load.name.is_empty() && keyspace.contains(&row.load.name));
+    top.watchers.retain(|watcher| keyspace.contains(&watcher.key));
+    top.watching_clients.retain(|client| client.protocol == protocol);
+    for rows in [&mut top.prefixes, &mut top.clients, &mut top.users] {
+        rows.truncate(limit);
+    }
+    top.errors.truncate(limit);
+    top.slow_requests.truncate(limit);
+    top.watchers.truncate(limit);
+    top.watching_clients.truncate(limit);
+    top
 }
 
 fn draw(latest: &Result<Activity, Failure>) {

@@ -9,7 +9,7 @@ mod zookeeper;
 
 use std::path::Path;
 
-use quorate_backup::migrate::{DownloadError, Downloaded, download_snapshot_even_if_stale};
+use quorate_backup::migrate::{DownloadError, Downloaded, download_snapshot_with_details};
 use quorate_server::ServerConfig;
 use quorate_server::backup::{Bump, Restored, Snapshot, SnapshotError, Summary};
 
@@ -54,14 +54,19 @@ async fn save(args: SaveArgs) -> Result<(), Failure> {
             fetched.and_then(|fetched| file::encrypt(&keys, &copy, &args.file).map(|()| fetched))
         }
     };
-    let Downloaded { summary, version } = fetched.map_err(|failure| failure.or_in_etcdctl(5))?;
+    let (Downloaded { summary, version }, reserved) = fetched.map_err(|failure| failure.or_in_etcdctl(5))?;
     let text = match args.client.form() {
         Form::Etcdctl(_) if version.is_empty() => format!("Snapshot saved at {file}\n"),
         Form::Etcdctl(_) => format!("Snapshot saved at {file}\nServer version {version}\n"),
         Form::People | Form::Json => format!(
-            "Saved revision {} with {} ({}) to {file}\n",
+            "Saved revision {} with {}{} ({}) to {file}\n",
             summary.revision,
-            output::counted(summary.keys, "key", "keys"),
+            output::counted(summary.keys - reserved, "key", "keys"),
+            if reserved > 0 {
+                " and ZooKeeper or Consul data"
+            } else {
+                ""
+            },
             output::size(i64::try_from(summary.size).unwrap_or(i64::MAX)),
         ),
     };
@@ -73,23 +78,23 @@ fn readable(path: &Path) -> String {
     output::readable(path.as_os_str().as_encoded_bytes())
 }
 
-/// Saves the state of a running member in a file, and shows the progress.
-async fn fetch(cluster: &Cluster, file: &Path) -> Result<Downloaded, Failure> {
+/// Saves the state of a running member in a file, and shows the progress. Also returns its number of reserved keys.
+async fn fetch(cluster: &Cluster, file: &Path) -> Result<(Downloaded, usize), Failure> {
     let mut progress = Progress::new();
     let mut show = |done, all| progress.show_bytes("saving", Done { done, all });
-    let saved = download_snapshot_even_if_stale(cluster.client(), file, &mut show).await;
+    let saved = download_snapshot_with_details(cluster.client(), file, &mut show).await;
     drop(progress);
-    let (downloaded, is_stale) = saved.map_err(|error| match error {
+    let (downloaded, details) = saved.map_err(|error| match error {
         DownloadError::Request(error) => error.into(),
         error => Failure::refused(error.to_string()),
     })?;
-    if is_stale {
+    if details.is_stale {
         eprintln!(
             "quorate: warning: no leader confirmed this snapshot, so it may lack writes.\n\
              If the majority is lost, `quorate recover` keeps this member's whole log."
         );
     }
-    Ok(downloaded)
+    Ok((downloaded, details.reserved_keys))
 }
 
 /// Opens a snapshot for a restore. With `skip_checksum` a wrong checksum is no error, as in etcd, but a

@@ -58,6 +58,15 @@ pub(super) fn requests(evidence: &Evidence, check: &mut Check) {
                        revisions.";
             check.add(Info, format!("{on}, {calls} were rejected: {codes}."), fix);
         }
+        let (failed, all) = (recent.consul_failures, recent.consul_requests);
+        if failed >= MIN_FAILURES && exceeds(failed, FAILED_CALLS_PERCENT, all) {
+            let fix = "`quorate top` shows the errors and their clients.";
+            check.add(
+                Warning,
+                format!("{on}, {failed} of {all} Consul requests got a 5xx status."),
+                fix,
+            );
+        }
         let (slow, all) = (recent.slow_writes, recent.writes);
         if slow >= MIN_FAILURES && exceeds(slow, SLOW_WRITES_PERCENT, all) {
             let fix = "See the `disk`, `network` and `replication` checks, and find large or frequent writes \
@@ -79,6 +88,15 @@ pub(super) fn clients(evidence: &Evidence, check: &mut Check) {
                        certificates, and whether their endpoints need `https://` or `http://`.";
             let is_frequent = recent.failed_handshakes >= MIN_FAILURES;
             check.add(if is_frequent { Warning } else { Info }, message, fix);
+        }
+        if recent.zookeeper_disconnects >= MIN_FAILURES {
+            let count = recent.zookeeper_disconnects;
+            let fix = "Its log has the clients and the reasons, after `closed a ZooKeeper connection`.";
+            check.add(
+                Warning,
+                format!("{on}, {count} ZooKeeper connections could not be served."),
+                fix,
+            );
         }
         if recent.refused_origins > 0 {
             let requests = counted(recent.refused_origins, "request");

@@ -342,6 +342,18 @@ const CONDITIONS: &[Condition] = &[
     (&["DNS returns SERVFAIL"], "quorum", Critical, |it| {
         (2..=3).for_each(|id| down(it, id))
     }),
+    (
+        &["QuorateZooKeeperDisconnects", "## ZooKeeper clients fail"],
+        "clients",
+        Warning,
+        |it| it.recent().zookeeper_disconnects = 10,
+    ),
+    (
+        &["QuorateConsulFailedRequests", "## Consul requests fail"],
+        "requests",
+        Warning,
+        |it| (it.recent().consul_requests, it.recent().consul_failures) = (1000, 60),
+    ),
     (&["`not capable`"], "versions", Warning, |it| {
         leader(it).version = "0.2.0".into()
     }),
@@ -349,14 +361,6 @@ const CONDITIONS: &[Condition] = &[
 
 /// Rows about the arguments of a command that runs without a cluster. No cluster is in such a state.
 const NOT_ABOUT_A_CLUSTER: [&str; 2] = ["asks for `--backup`", "`restore` rejects a time"];
-
-/// Conditions that `doctor` does not detect. The monitoring page says so.
-const WITHOUT_A_CHECK: [&str; 4] = [
-    "QuorateZooKeeperDisconnects",
-    "QuorateConsulFailedRequests",
-    "## ZooKeeper clients fail",
-    "## Consul requests fail",
-];
 
 fn leader(scene: &mut Scene) -> &mut MemberReport {
     report(&mut scene.members, 1)
@@ -417,7 +421,6 @@ fn every_alert_and_every_documented_condition_has_a_check() {
             .iter()
             .flat_map(|(names, ..)| *names)
             .chain(&NOT_ABOUT_A_CLUSTER)
-            .chain(&WITHOUT_A_CHECK)
     };
     let covers = |name: &str, (title, cell): (&str, &str)| name == title || cell.contains(name);
 

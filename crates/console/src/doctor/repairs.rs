@@ -34,7 +34,7 @@ pub(super) fn repairs(evidence: &Evidence, check: &mut Check) {
                            member with an intact store, or restore a backup.";
                 check.add(Critical, message, fix);
             } else {
-                let message = format!("{name} is repairing its {kind}: {detail}. Cause: {cause}.");
+                let message = format!("{name} is {}: {detail}. Cause: {cause}.", repair.kind.phrases().0);
                 let fix = "Wait, and keep the other members running and upgraded.";
                 check.add(Warning, message, fix);
             }

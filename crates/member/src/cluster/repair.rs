@@ -84,16 +84,16 @@ impl Cluster {
     /// Records that a repair has begun, unless one of this kind is in progress.
     pub(crate) fn repair_started(&self, kind: RepairKind, cause: &str) {
         if self.repairs().history.start(kind, cause, now_millis()) {
-            let (name, what) = (self.name(), kind.as_str());
-            self.record_repair_event(format!("{name} is repairing its {what}: {cause}"));
+            let (name, doing) = (self.name(), kind.phrases().0);
+            self.record_repair_event(format!("{name} is {doing}: {cause}"));
         }
     }
 
     /// Records that the repair of this kind has ended, if one is in progress.
     pub(crate) fn repair_finished(&self, kind: RepairKind) {
         if let Some(took) = self.repairs().history.finish(kind, now_millis()) {
-            let (name, what, seconds) = (self.name(), kind.as_str(), took.as_secs_f64());
-            self.record_repair_event(format!("{name} has repaired its {what} in {seconds:.1} s"));
+            let (name, done, seconds) = (self.name(), kind.phrases().1, took.as_secs_f64());
+            self.record_repair_event(format!("{name} has {done} in {seconds:.1} s"));
         }
     }
 

@@ -30,7 +30,7 @@ use records::Records;
 
 pub(crate) use recorder::run;
 pub(crate) use records::CATALOG;
-pub use records::{Record, merge};
+pub use records::{Record, merge, merge_detailed};
 
 /// How long a member that stops waits for its last event to be saved.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -212,7 +212,15 @@ impl Common {
             term: self.term().0,
             message,
         };
-        self.records.events.add(None, event);
+        // The length tells apart the events of one millisecond.
+        let key = format!(
+            "{}{:x}/{}/{}",
+            records::REPAIR,
+            self.id().0,
+            event.time,
+            event.message.len()
+        );
+        self.records.events.add(Some(key), event);
     }
 
     /// Records an event here and on the other members, so that it outlives this one's data directory.

@@ -172,7 +172,7 @@ pub enum Refusal {
 }
 
 /// How to bring back a machine whose member id cannot be used again.
-const REMEDY: &str = "remove the member from the cluster, empty its data directory, and add it as a new \
+const REMEDY: &str = "unless it is set to rejoin by itself, remove the member from the cluster, empty its data directory, and add it as a new \
     member with a new ID. That needs a quorum: if most members are rejected, as after restoring volume \
     snapshots, keep their data and recover the cluster from the member with the newest log";
 

@@ -128,6 +128,12 @@ pub(crate) struct ResponseCounts([AtomicU64; 4]);
 impl ResponseCounts {
     const FIRST_CLASS: usize = 2;
 
+    /// All responses, and those with a 5xx status.
+    pub fn totals(&self) -> (u64, u64) {
+        let counts = self.0.each_ref().map(|count| count.load(Relaxed));
+        (counts.iter().sum(), counts[5 - Self::FIRST_CLASS])
+    }
+
     fn count(&self, response: &Response) {
         let class = usize::from(response.status().as_u16() / 100);
         if let Some(count) = class.checked_sub(Self::FIRST_CLASS).and_then(|at| self.0.get(at)) {

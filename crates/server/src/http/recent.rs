@@ -116,6 +116,8 @@ fn totals_while_serving(ctx: &Context) -> Counts {
     let mut totals = totals(ctx);
     let served = totals.since(ctx.recent.at_start.get().unwrap_or(&totals));
     (totals.calls, totals.writes, totals.slow_writes) = (served.calls, served.writes, served.slow_writes);
+    (totals.consul_requests, totals.consul_failures) = (served.consul_requests, served.consul_failures);
+    totals.zookeeper_disconnects = served.zookeeper_disconnects;
     totals
 }
 
@@ -135,6 +137,8 @@ fn totals(ctx: &Context) -> Counts {
     totals.rejected_peer_connections = node.peer_refused.get();
     totals.failed_handshakes = ctx.recent.failed_handshakes.load(Relaxed);
     totals.refused_origins = ctx.recent.refused_origins.load(Relaxed);
+    (totals.consul_requests, totals.consul_failures) = ctx.consul_responses.totals();
+    totals.zookeeper_disconnects = ctx.zookeeper.as_ref().map_or(0, |it| it.unserved_connections());
     totals
 }
 

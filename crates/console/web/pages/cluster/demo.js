@@ -44,6 +44,7 @@ function controls({ name, pid, state, restart_in_seconds: restartIn, damage, is_
       disabled: !isEnabled,
       "aria-label": `${label} ${name}`,
     });
+  const isUndetected = damage === "corrupted" && monitor.repairs.some((it) => it.name === name && it.state === "healthy");
   const detail = restartIn !== null ? `, restarts in ${Math.ceil(restartIn)} s` : pid !== null && ` · pid ${pid}`;
   return h(
     "div",
@@ -65,6 +66,7 @@ function controls({ name, pid, state, restart_in_seconds: restartIn, damage, is_
         control("wipe", damage === null, "Wipe disk"),
         damage && badge("critical", capitalized(damage)),
       ),
+    isUndetected && h("small", "muted", "The member has not found the damage yet. A read or its next scrub will."),
   );
 }
 

@@ -18,10 +18,11 @@ const MAX_SHOWN = 50;
 export function eventFeed(signal, kinds) {
   const body = h("div");
   /** @param {ClusterEvent} event */
-  function item({ time: when, member, kind, term, message }) {
+  function item({ time: when, member, kind, topic, term, message }) {
+    const isWarning = kind === "alarm" || kind === "mass_delete";
     const label = kinds
       ? h("span", `badge term ${termClass(term)}`, `Term ${count(term)}`)
-      : badge(kind === "alarm" || kind === "mass_delete" ? "warning" : "neutral", capitalized(kind.replace("_", " ")));
+      : badge(isWarning ? "warning" : "neutral", capitalized(topic ?? kind.replace("_", " ")));
     const text = h("div", null, h("p", null, message), h("small", null, time(when), ` · ${member}`));
     return h("li", { "data-key": `${when} ${member} ${message}` }, h("span", "label", label), text);
   }

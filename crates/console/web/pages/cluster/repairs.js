@@ -137,10 +137,14 @@ function repairList(members) {
 /** @param {Repair & { name: string }} repair */
 function repairItem({ name, kind, cause, started, finished }) {
   const what = kind === "other" ? "data" : kind;
+  const [doing, done] =
+    kind === "identity"
+      ? ["rejoining with a new ID", "rejoined with a new ID"]
+      : [`repairing its ${what}`, `repaired its ${what}`];
   const [label, headline] =
     finished === null
-      ? [badge("warning", "In progress"), `${name} is repairing its ${what}`]
-      : [badge("ok", "Repaired"), `${name} repaired its ${what} in ${latency(Math.max(finished - started, 0))}`];
+      ? [badge("warning", "In progress"), `${name} is ${doing}`]
+      : [badge("ok", "Repaired"), `${name} ${done} in ${latency(Math.max(finished - started, 0))}`];
   const text = h("div", null, h("p", null, headline), h("small", null, time(started), " · ", withCode(cause)));
   return h("li", { "data-key": `${name} ${kind} ${started}` }, h("span", "label", label), text);
 }

@@ -12,7 +12,7 @@ use quorate_env::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::file::{EventFile, Exit};
-use super::records::{FAILOVER, FORCED_TRANSFER, START_AFTER_CRASH};
+use super::records::{FAILOVER, FORCED_TRANSFER, RECOVERY, START_AFTER_CRASH};
 use super::{EventLog, Member, Record};
 use crate::Common;
 use crate::store::peer_requests::{self, Request};
@@ -50,7 +50,12 @@ async fn persist(common: &Common, member: &Member) {
                 if let Some(mut previous) = previous {
                     // After a recovery or a restore, revisions and indexes may be used again.
                     if previous.cluster != member.cluster {
-                        previous.records.iter_mut().for_each(|record| record.key = None);
+                        let keyed = previous
+                            .records
+                            .iter_mut()
+                            .filter(|record| record.topic().is_none());
+                        keyed.for_each(|record| record.key = None);
+                        record_recovery(log, member, previous.cluster);
                     }
                     log.state().records.prepend(previous.records);
                 }
@@ -75,6 +80,16 @@ async fn persist(common: &Common, member: &Member) {
         let _ = spawn_blocking(move || saved.save()).await;
         sleep(SAVE_INTERVAL).await;
     }
+}
+
+fn record_recovery(log: &EventLog, member: &Member, former: u64) {
+    let (name, cluster) = (&member.name, member.cluster);
+    let message = format!("after a recovery of cluster {former:x}, {name} continues in cluster {cluster:x}");
+    let event = Event {
+        time: log.started,
+        ..member.event(EventKind::Membership, message)
+    };
+    log.add(Some(format!("{RECOVERY}{cluster:x}/{name}")), event);
 }
 
 fn record_start(log: &EventLog, member: &Member, previous: Option<Exit>) {

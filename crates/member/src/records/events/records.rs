@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use quorate_admin::Millis;
-use quorate_admin::cluster::{Event, EventKind};
+use quorate_admin::cluster::{DetailedEvent, Event, EventKind};
 use serde::{Deserialize, Serialize};
 
 /// Longer messages are truncated.
@@ -31,8 +31,20 @@ pub(super) const FORCED_TRANSFER: &str = "forced-transfer/";
 pub(super) const START_AFTER_CRASH: &str = "start-after-crash/";
 /// The same for an event of the service catalog. These have a limit of their own.
 pub(crate) const CATALOG: &str = "catalog/";
+/// The same for damage and its repair.
+pub(super) const REPAIR: &str = "repair/";
+/// The same for the first start in a cluster that a recovery has made.
+pub(super) const RECOVERY: &str = "recovery/";
 
 impl Record {
+    /// What the event is about, if its kind cannot say that.
+    pub(super) fn topic(&self) -> Option<&'static str> {
+        let mark = [REPAIR, RECOVERY, CATALOG]
+            .into_iter()
+            .find(|mark| self.is_marked(mark))?;
+        mark.strip_suffix('/')
+    }
+
     fn is_marked(&self, mark: &str) -> bool {
         self.key.as_ref().is_some_and(|key| key.starts_with(mark))
     }
@@ -145,15 +157,27 @@ pub(super) fn latest(mut records: Vec<Record>, since: Millis, limit: usize) -> V
 /// Merges the members' [latest events](crate::Common::recent_events) and returns at most `limit`, newest first.
 /// Of an event that several have recorded, the earliest copy is kept, because a member may apply an entry late.
 pub fn merge(members: impl IntoIterator<Item = Vec<Record>>, limit: usize) -> Vec<Event> {
+    merge_detailed(members, limit)
+        .into_iter()
+        .map(|detailed| detailed.event)
+        .collect()
+}
+
+/// Like [`merge`], with the topics.
+pub fn merge_detailed(members: impl IntoIterator<Item = Vec<Record>>, limit: usize) -> Vec<DetailedEvent> {
     let oldest_first = members.into_iter().flat_map(|records| records.into_iter().rev());
     let mut all: Vec<Record> = oldest_first.collect();
     sort(&mut all);
     let mut seen = BTreeSet::new();
-    all.retain_mut(|record| record.key.take().is_none_or(|key| seen.insert(key)));
+    all.retain(|record| record.key.clone().is_none_or(|key| seen.insert(key)));
     all.into_iter()
         .rev()
         .take(limit)
-        .map(|record| record.event)
+        .map(|record| {
+            let mut detailed = DetailedEvent::default();
+            (detailed.topic, detailed.event) = (record.topic().map(str::to_owned), record.event);
+            detailed
+        })
         .collect()
 }
 

@@ -66,15 +66,14 @@ fn sentence(member: &MemberRepairs) -> Option<String> {
     Some(match member.state {
         RepairState::Healthy => {
             let last = member.repairs.last().filter(|_| member.recent > 0)?;
-            format!(
-                "{name} repaired its {} at {}",
-                last.kind.as_str(),
-                time(last.finished?)
-            )
+            format!("{name} {} at {}", last.kind.phrases().1, time(last.finished?))
         }
         RepairState::Damaged => format!("{name} is DAMAGED, and no repair is possible: {detail}"),
         RepairState::Blocked => format!("{name} CANNOT repair its {kind}: {detail}"),
-        _ => format!("{name} is repairing its {kind}: {detail}"),
+        _ => format!(
+            "{name} is {}: {detail}",
+            open.map_or("repairing its store", |repair| repair.kind.phrases().0)
+        ),
     })
 }
 

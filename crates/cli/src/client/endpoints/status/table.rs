@@ -40,13 +40,26 @@ fn row(status: &Status) -> Vec<String> {
     vec![
         status.host().to_owned(),
         name(&status.members, status.member()),
-        status.answer.version.clone(),
+        // Without a report, only the version of etcd's API is known.
+        status.report().map_or_else(
+            || format!("API {}", status.answer.version),
+            |report| report.version.clone(),
+        ),
         output::size(status.answer.db_size),
         quota.unwrap_or_else(|| "?".to_owned()),
         members::role(&status.answer).to_owned(),
         status.answer.raft_term.to_string(),
         behind,
     ]
+}
+
+/// `NAME…:PORT` for a host in a domain.
+fn without_domain(endpoint: &str) -> Option<String> {
+    let (host, port) = endpoint.rsplit_once(':')?;
+    let (name, _) = host
+        .split_once('.')
+        .filter(|(name, _)| name.parse::<u8>().is_err())?;
+    Some(format!("{name}…:{port}"))
 }
 
 /// Shortens the endpoints and the names, whichever are longer, until the table is at most `room` wide.
@@ -58,8 +71,12 @@ fn fit(headings: &[&str], rows: &mut [Vec<String>], room: usize) {
     let fixed: usize = (2..headings.len()).map(|at| width(at) + 2).sum();
     let room = room.saturating_sub(fixed + 2).max(16);
     let for_name = width(1).min((room / 2).max(room.saturating_sub(width(0))));
-    for row in rows {
-        row[0] = output::elide(&row[0], room - for_name);
+    // In Kubernetes, only the first labels of the hosts differ.
+    let short = Vec::from_iter(rows.iter().map(|row| without_domain(&row[0])));
+    let are_distinct = BTreeSet::from_iter(short.iter().flatten()).len() == rows.len();
+    for (row, short) in rows.iter_mut().zip(short) {
+        let short = short.filter(|_| are_distinct && row[0].chars().count() > room - for_name);
+        row[0] = output::elide(short.as_ref().unwrap_or(&row[0]), room - for_name);
         row[1] = output::elide(&row[1], for_name);
     }
 }
@@ -156,6 +173,14 @@ mod tests {
              n1: alarm NOSPACE\n\
              5686558925eb621a: alarm NOSPACE\n"
         );
+    }
+
+    #[test]
+    fn the_pods_of_a_release_stay_distinct() {
+        let pods = ["production-quorate-0", "production-quorate-1"];
+        let rows = pods.map(|pod| status(&format!("{pod}.quorate-members.default.svc:2379"), pod, &[]));
+        let text = describe(&rows, 80);
+        assert!(text.contains("-0…:2379") && text.contains("-1…:2379"), "{text}");
     }
 
     #[test]
