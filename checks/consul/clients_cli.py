@@ -108,6 +108,9 @@ def lock(part: Part, servers: Servers) -> None:
         part.eventually("lock runs its command", (part.directory / "first.started").exists)
         session = holder(servers, member, "job/.lock")
         excluded("lock excludes a second command")
+        for keyspace in ("consul", "etcd") if part.quorate else ():
+            listed = part.output([part.binary(), "locks", f"--keyspace={keyspace}", f"--endpoints={servers.endpoints[member]}"])
+            part.equal(f"quorate locks --keyspace={keyspace}", b"job/.lock" in listed, keyspace == "consul")
         replace_leader(servers)
         excluded("lock excludes a second command after the kill")
         part.check("the holder is unchanged", session is not None and holder(servers, member, "job/.lock") == session, session)

@@ -179,8 +179,15 @@ impl Keys {
     /// # Errors
     /// If the file cannot be read, or has anything but comments and secret keys.
     pub fn read(path: &Path) -> Result<Keys, KeyFileError> {
-        let (path, mut bytes) = (path.to_owned(), Vec::new());
-        let read = File::open(&path).and_then(|file| file.take(MAX_KEY_FILE_BYTES).read_to_end(&mut bytes));
+        let mut bytes = Vec::new();
+        let read = File::open(path).and_then(|file| file.take(MAX_KEY_FILE_BYTES).read_to_end(&mut bytes));
+        // A key that was given in place of its file must not reach a log.
+        let is_key = path.to_string_lossy().contains("AGE-SECRET-KEY-");
+        let path = if is_key {
+            "(a key instead of a file name)".into()
+        } else {
+            path.to_owned()
+        };
         match read {
             Err(source) => return Err(KeyFileError::Read { path, source }),
             Ok(length) if length as u64 == MAX_KEY_FILE_BYTES => return Err(KeyFileError::NoKey(path)),

@@ -1,6 +1,7 @@
 //! `quorate register`: registers the services and checks in the configuration files of a Consul agent.
 
 mod definitions;
+mod syntax;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -27,7 +28,7 @@ pub struct Args {
     /// A .json or .hcl file, or a directory of them
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
-    /// Only report what can be carried over
+    /// Only report what the files show; a member may still refuse a value
     #[arg(long)]
     dry_run: bool,
     /// A member's Consul port; HTTPS by default with a TLS option or CONSUL_HTTP_SSL
@@ -113,6 +114,12 @@ async fn put(
     };
     let response = request.send().await.map_err(failed)?;
     let (status, text) = (response.status(), response.text().await.map_err(failed)?);
+    if status == reqwest::StatusCode::NOT_FOUND && path.starts_with("service") {
+        return Err(Failure::refused(format!(
+            "{} is not a Consul port; see --listen-consul-urls",
+            args.http_addr
+        )));
+    }
     Ok((!status.is_success()).then(|| format!("status {}: {}", status.as_u16(), text.trim())))
 }
 

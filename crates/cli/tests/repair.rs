@@ -339,10 +339,7 @@ async fn a_rejoin_is_reported_and_its_former_data_is_deleted() {
     assert_eq!(until_repaired(damaged, 1).await["kind"], "identity");
     assert!(!damaged.data_dir.join(quorate::rejoin::REPLACED).exists());
     let events = run("events", damaged).1;
-    says(
-        &events,
-        &["repair      n3 has rejoined with a new ID", "was removed"],
-    );
+    says(&events, &["repair n3 has rejoined with a new ID", "was removed"]);
     assert!(events.find("was removed") < events.find("was added"), "{events}");
     says(&metrics(damaged), &["quorate_repairs_total{kind=\"identity\"} 1"]);
 }

@@ -34,7 +34,7 @@ pub enum ResetError {
     #[error("cannot write to the data directory: {0}")]
     Io(#[from] io::Error),
     /// No member has taken the request.
-    #[error("nothing was changed: no member of version 0.3.0 or later is serving from this data directory")]
+    #[error("nothing was changed: no member is serving from this data directory, or its version is too old")]
     NotTaken,
     /// The change may still take effect.
     #[error("the outcome is unknown: {0}; check that the cluster has a leader, and run the command again")]

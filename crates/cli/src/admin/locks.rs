@@ -75,16 +75,16 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         return Ok(());
     }
     let request = LocksRequest {
-        prefix: args
-            .keyspace
-            .unwrap_or(Choice::Etcd)
-            .row(&args.prefix.unwrap_or_default().into_vec())?,
-        limit: Some(args.limit),
+        prefix: args.prefix.unwrap_or_default().into_vec().into(),
+        // The member does not select by keyspace.
+        limit: Some(args.keyspace.map_or(args.limit, |_| 1000)),
     };
     let mut found = super::call(&Cluster::new(&args.client)?, &request).await?;
     found
         .locks
         .retain(|lock| args.keyspace.is_none_or(|keyspace| keyspace.contains(&lock.name)));
+    found.truncated |= found.locks.len() > args.limit as usize;
+    found.locks.truncate(args.limit as usize);
     super::warn_if_stale(found.stale);
     if json {
         super::print_json(&found);

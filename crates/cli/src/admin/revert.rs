@@ -88,10 +88,14 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     let cluster = Cluster::new(&args.client)?;
     if let (None, Some(key)) = (&args.prefix, &args.key) {
         let key = output::shell_word(key);
-        return Err(Failure::usage(format!(
-            "revert works on a prefix: --prefix {key} selects that key and all that begin with it\n\
-             To restore only one key, read it with 'quorate get {key} --rev REVISION', and put it back."
-        )));
+        let mut message =
+            format!("revert works on a prefix: --prefix {key} selects that key and all that begin with it");
+        if args.keyspace == Choice::Etcd {
+            message += &format!(
+                "\nTo restore only one key, read it with 'quorate get {key} --rev REVISION', and put it back."
+            );
+        }
+        return Err(Failure::usage(message));
     }
     let Some(prefix) = args.prefix.take().flatten().xor(args.key.take()) else {
         return Err(Failure::usage(

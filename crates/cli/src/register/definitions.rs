@@ -7,14 +7,12 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
 
+use super::syntax;
 use crate::output::counted;
 
 type Fields = Map<String, Value>;
 
 const MAX_FILE_BYTES: u64 = 4 << 20;
-/// The most brackets and operators in an HCL file, which is enough for several hundred services.
-const MAX_HCL_MARKS: usize = 10_000;
-const STACK_PER_MARK: usize = 96 << 10;
 /// The kinds of checks that need an agent.
 const LOCAL_CHECKS: [&str; 9] = [
     "args",
@@ -27,6 +25,11 @@ const LOCAL_CHECKS: [&str; 9] = [
     "h2ping",
     "osservice",
 ];
+const SUPPORTED: &str = "service services check checks id name tags address port meta taggedaddresses weights \
+    enabletagoverride checkid serviceid notes status ttl http tcp grpc grpcusetls interval timeout method header body \
+    tlsskipverify tlsservername disableredirects successbeforepassing failuresbeforewarning failuresbeforecritical \
+    deregistercriticalserviceafter";
+const MESH: [&str; 3] = ["kind", "connect", "proxy"];
 /// Fields without which a definition still works.
 const DROPPED: [&str; 3] = ["token", "outputmaxsize", "locality"];
 
@@ -48,12 +51,31 @@ pub struct Definitions {
     pub notes: Vec<String>,
 }
 
-/// Consul ignores case and underscores in the names of fields.
+/// Consul ignores case and underscores in the names of fields. Unknown names stay as they are, for messages.
 fn normalized(fields: Fields) -> Fields {
-    let pairs = fields.into_iter().filter(|(_, value)| !value.is_null());
-    pairs
-        .map(|(name, value)| (name.replace('_', "").to_ascii_lowercase(), value))
-        .collect()
+    let mut all = Fields::new();
+    for (name, value) in fields.into_iter().filter(|(_, value)| !value.is_null()) {
+        let plain = name.replace('_', "").to_ascii_lowercase();
+        let name = if is_supported(&plain)
+            || [&LOCAL_CHECKS[..], &DROPPED, &MESH]
+                .concat()
+                .contains(&&plain[..])
+        {
+            plain
+        } else {
+            name
+        };
+        let value = match all.remove(&name) {
+            Some(earlier) => [syntax::items(earlier), syntax::items(value)].concat().into(),
+            None => value,
+        };
+        all.insert(name, value);
+    }
+    all
+}
+
+fn is_supported(name: &str) -> bool {
+    SUPPORTED.split_whitespace().any(|known| known == name)
 }
 
 /// Takes the definitions under a name and its plural. Each may be an object or a list of them.
@@ -63,12 +85,7 @@ fn take(fields: &mut Fields, name: &str) -> Result<Vec<Fields>, String> {
         .into_iter()
         .flatten()
     {
-        let items = if let Value::Array(items) = value {
-            items
-        } else {
-            vec![value]
-        };
-        for item in items {
+        for item in syntax::items(value) {
             let Value::Object(item) = item else {
                 return Err(format!("a {name} must be an object"));
             };
@@ -87,33 +104,12 @@ fn text<'a>(fields: &'a Fields, names: &[&str]) -> &'a str {
 }
 
 fn is_set(fields: &Fields, name: &str) -> bool {
-    fields
-        .get(name)
-        .is_some_and(|value| *value != "" && value.as_array().is_none_or(|items| !items.is_empty()))
-}
-
-/// The parser of HCL is recursive, so it gets a stack that fits the text if nothing in it were ever closed.
-fn parse_hcl(text: &str) -> Result<Fields, String> {
-    let marks = text
-        .bytes()
-        .filter(|byte| b"{[(!-?+*/%<>&|.".contains(byte))
-        .count();
-    if marks > MAX_HCL_MARKS {
-        return Err("the file is too large for HCL; split it, or use JSON".to_owned());
+    match fields.get(name) {
+        None => false,
+        Some(Value::Array(items)) => !items.is_empty(),
+        Some(Value::Object(fields)) => !fields.is_empty(),
+        Some(value) => *value != "" && *value != false,
     }
-    let thread = std::thread::Builder::new().stack_size((marks + 32) * STACK_PER_MARK);
-    std::thread::scope(|scope| {
-        let parser = thread.spawn_scoped(scope, || {
-            let fields: Fields = hcl::from_str(text).map_err(|error| error.to_string())?;
-            // The other thread's stack suffices only for what JSON's parser accepts.
-            serde_json::from_str(&Value::Object(fields).to_string())
-                .map_err(|_| "it is nested too deeply".to_owned())
-        });
-        parser
-            .map_err(|error| error.to_string())?
-            .join()
-            .expect("the parser does not panic")
-    })
 }
 
 fn parse(path: &Path) -> Result<Fields, String> {
@@ -122,13 +118,9 @@ fn parse(path: &Path) -> Result<Fields, String> {
     if read.map_err(|error| error.to_string())? as u64 > MAX_FILE_BYTES {
         return Err("the file is larger than 4 MiB".to_owned());
     }
-    let text = text.trim_start_matches('\u{feff}');
-    let fields = if text.trim_start().starts_with('{') {
-        serde_json::from_str(text).map_err(|error| error.to_string())
-    } else {
-        parse_hcl(text)
-    };
-    fields.map(normalized)
+    syntax::parse(&text)
+        .map(normalized)
+        .map_err(|error| error.to_string())
 }
 
 /// As for an agent, a directory stands for its `.json` and `.hcl` files in the order of their names.
@@ -212,7 +204,8 @@ impl Definitions {
             check.insert("id".to_owned(), text(&check, &["id", "checkid", "name"]).into());
             checks.push(check);
         }
-        let mut problem = self.examine(&subject, &mut service);
+        let unnamed = (!is_set(&service, "name")).then(|| "it has no name".to_owned());
+        let mut problem = self.examine(&subject, &mut service).or(unnamed);
         for check in &mut checks {
             let name = format!("check {}", text(check, &["id", "checkid"]));
             let own = self
@@ -254,16 +247,18 @@ impl Definitions {
                 "a check with {name} needs an agent; use TTL, HTTP, TCP or gRPC"
             ));
         }
-        let is_empty = |name: &&str| {
-            fields
-                .get(*name)
-                .and_then(Value::as_object)
-                .is_some_and(Map::is_empty)
-        };
-        let mut mesh = ["kind", "connect", "proxy"]
+        if let Some(name) = MESH.into_iter().find(|name| is_set(fields, name)) {
+            return Some(format!("its field {name} needs the service mesh"));
+        }
+        if let Some(name) = fields
+            .keys()
+            .find(|name| !is_supported(name) && is_set(fields, name))
+        {
+            return Some(format!("its field {name} is unknown or not supported"));
+        }
+        let is_probe = ["http", "tcp", "grpc"]
             .into_iter()
-            .filter(|name| !is_empty(name));
-        mesh.find(|name| is_set(fields, name))
-            .map(|name| format!("its field {name} needs the service mesh"))
+            .any(|name| is_set(fields, name));
+        (is_probe && !is_set(fields, "interval")).then(|| "it has no interval".to_owned())
     }
 }
