@@ -80,7 +80,7 @@ class Release:
         pods = {name: pod["metadata"]["uid"] for name, pod in self.pods().items() if name in names or not names}
         if volumes:
             self.kubectl("delete", "--wait=false", *(f"pvc/data-{name}" for name in pods))
-        self.kubectl("delete", "--wait=false", *(f"pod/{name}" for name in pods))
+        self.kubectl("delete", "--wait=false", "--ignore-not-found", *(f"pod/{name}" for name in pods))
         wait_for("the pods to be deleted", lambda: not any(uid in self.nodes.pods.objects for uid in pods.values()))
 
     def host(self, pod: str) -> str:
