@@ -89,7 +89,7 @@ impl Plan {
             .rfind(|it| prefers_replay && it.revision < revision);
         let snapshot = *older.or(usable.next_back()).ok_or(Error::TooEarly)?;
         let has_damaged_end = is_last && timeline.has_damaged_end();
-        // Whoever has changed the head may also have deleted the last pieces.
+        // A changed head may hide that the last pieces were deleted.
         let has_forged_head = is_last && timeline.key().is_some() && timeline.listing.has_damaged_head;
         let forged_head = has_forged_head.then(|| names::path(timeline.id, HEAD));
         let steps: Vec<Step> = run
