@@ -175,7 +175,8 @@ export interface History {
   changes: Change[];
   next: number | null;
   deletions: Deletion[];
-  acls: { revision: number; key: Base64; acl: string; with_data: boolean }[];
+  // Version 0.2.0 lacks this.
+  acls?: { revision: number; key: Base64; acl: string; with_data: boolean }[];
   missing: Missing[];
 }
 export interface Deletion {
@@ -206,7 +207,7 @@ export interface Preview {
   reserved: Skipped;
   atomic: boolean;
   sample: Difference[];
-  attributes: { updates: number; listed: Attribute[] } | null;
+  attributes?: { updates: number; listed: Attribute[] } | null;
 }
 export interface Attribute {
   key: Base64;
