@@ -62,6 +62,7 @@ impl Cluster<'_> {
         // A known limit: a majority that starts on its former data cannot know of a recovery while the source is down.
         let former = self.former_cluster();
         machines.retain(|machine| !former.iter().any(|other| Rc::ptr_eq(other, machine)));
+        machines.retain(|machine| !self.has_joined_twin(machine));
         let mut earlier = (String::from("a client"), Markers::new());
         if self.is_lossless.get() {
             earlier.1 = self.ledger.acknowledged_at_home.borrow().clone();

@@ -148,7 +148,7 @@ impl Cluster<'_> {
         ledger
             .acknowledged_at_home
             .borrow_mut()
-            .extend((machine.site == HOME).then_some(number));
+            .extend((machine.site == HOME && !self.has_joined_twin(machine)).then_some(number));
         // A member takes a moment to notice that its open files were deleted.
         let writes_to_deleted_files = self.members.iter().any(|member| member.has_just_lost_files());
         if writes_to_deleted_files && !self.markers().contains(&number) {
@@ -169,6 +169,8 @@ impl Cluster<'_> {
                 // Any failure is allowed, and leaves the outcome unknown.
                 0 | 1 => drop(self.write(&machine).await),
                 _ if machine.replica().is_none() => {}
+                // The route to the twin may open during the call.
+                _ if machine.is_foreign.get() => {}
                 _ => self.ledger.use_register(&machine, kind == 2).await,
             }
         }

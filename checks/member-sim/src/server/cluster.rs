@@ -33,6 +33,8 @@ pub struct Cluster<'a> {
     pub clones: RefCell<Machines<'a>>,
     /// The members of the second cluster.
     pub strangers: RefCell<Machines<'a>>,
+    /// Whether some address has led to the second cluster.
+    pub has_met_twin: Cell<bool>,
     /// Directories that are on some disk, but not in use.
     pub shelf: RefCell<Vec<Tree>>,
     /// The clusters whose recovery an operator has requested.
@@ -74,6 +76,7 @@ impl<'a> Cluster<'a> {
             members,
             clones: RefCell::default(),
             strangers: RefCell::default(),
+            has_met_twin: Cell::default(),
             shelf: RefCell::default(),
             recovered_from: RefCell::default(),
             ledger: Ledger::default(),

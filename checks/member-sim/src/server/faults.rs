@@ -183,6 +183,7 @@ impl<'a, 'b> Faults<'a, 'b> {
                 let stranger = cluster.strangers.borrow()[self.number(machine)].clone();
                 stranger.kill();
                 unmount(stranger.replace_data(None));
+                machine.is_foreign.set(true);
             }
             Fault::CorruptStore if is_rare => {
                 drop(machine.volume.replace(Path::new(DATA).join("store"), None))
@@ -257,6 +258,7 @@ impl<'a, 'b> Faults<'a, 'b> {
 impl<'a> Cluster<'a> {
     /// Makes a member's address lead to its twin, and the twin's to the member; or ends that.
     pub fn cross_routes(&self, machine: &Machine<'a>, is_crossed: bool) {
+        self.has_met_twin.set(self.has_met_twin.get() || is_crossed);
         for (site, other) in [(HOME, AWAY), (AWAY, HOME)] {
             self.world
                 .network
@@ -267,6 +269,12 @@ impl<'a> Cluster<'a> {
             .into_iter()
             .filter(|other| other.address == machine.address);
         at_address.for_each(|machine| machine.disconnect());
+    }
+
+    /// Whether a machine has both the data of a member of the twin cluster and a way to its peers. It then is that
+    /// member in every respect, and neither it nor they can know better.
+    pub fn has_joined_twin(&self, machine: &Machine<'_>) -> bool {
+        machine.is_foreign.get() && self.has_met_twin.get()
     }
 
     /// Restarts those of the machines that lack their real data directory, with it.

@@ -26,6 +26,8 @@ pub struct Machine<'a> {
     pub unmounted: RefCell<Option<Tree>>,
     /// A fault has put a wrong value into the store of its present directory.
     pub is_falsified: Cell<bool>,
+    /// Its present directory is that of a member of the second cluster.
+    pub is_foreign: Cell<bool>,
     current: RefCell<Option<Started>>,
     /// The ID under which its present directory must never start again, by repair rule 1.
     forbidden: Cell<Option<Identity>>,
@@ -50,6 +52,7 @@ impl<'a> Machine<'a> {
             volume: world.volume(),
             unmounted: RefCell::default(),
             is_falsified: Cell::default(),
+            is_foreign: Cell::default(),
             current: RefCell::default(),
             forbidden: Cell::default(),
             replaced_at: Cell::default(),
@@ -162,6 +165,7 @@ impl<'a> Machine<'a> {
     pub fn replace_data(&self, data: Option<Tree>) -> Option<Tree> {
         self.forbidden.set(None);
         self.is_falsified.set(false);
+        self.is_foreign.set(false);
         self.replaced_at.set(self.world.journal.now());
         self.volume.replace(DATA, data)
     }

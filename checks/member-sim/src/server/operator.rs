@@ -1,6 +1,7 @@
 //! An operator who knows nothing of the faults. It reads the members' logs and reports, and does what they say, as the
 //! manual describes it.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
@@ -179,6 +180,14 @@ impl<'a> Cluster<'a> {
                 .into_iter()
                 .map(|machine| (Remedy::ChooseCluster, machine)),
         );
+        // `doctor` compares the members' history IDs.
+        let mut histories = BTreeSet::new();
+        for machine in self.members.iter().filter(|machine| is_serving(machine)) {
+            histories.extend(report(machine).await.and_then(|report| report.history_id));
+        }
+        if histories.len() > 1 {
+            named.push((Remedy::CheckEnvironment, self.members[0].clone()));
+        }
         // A member that cannot carry out `--recover-from` says to recover offline.
         for (remedy, _) in &mut named {
             if matches!(remedy, Remedy::RecoverFrom(..)) && tried.iter().any(|(earlier, _)| earlier == remedy)
