@@ -69,6 +69,34 @@ mod servers {
         }
     }
 
+    /// A voter and a learner that get a twin's directory and reach its peers.
+    #[test]
+    fn a_member_that_joins_the_twin_cluster_is_brought_back() {
+        for seed in [1679216809, 324] {
+            passed(server::run(Case::of(seed), seed), Case::of(seed), seed);
+        }
+    }
+
+    #[test]
+    fn a_member_that_rejoins_by_itself_logs_no_manual_remedy() {
+        for fault in [RolledBack, CorruptLog] {
+            let case = Case {
+                faults: [(fault, Follower), (Down, Same)],
+                overlaps: false,
+                auto_rejoin: true,
+                voters: 3,
+            };
+            let log = Vec::from_iter((0..2).flat_map(|seed| server::run(case, seed).log));
+            assert!(
+                log.iter()
+                    .any(|line| line.contains("asks the cluster for a new ID"))
+            );
+            // Its peers do not know its flags.
+            let mut own = log.iter().filter(|line| !line.contains("rejected a connection"));
+            assert_eq!(own.find(|line| line.contains("rejoin by itself")), None);
+        }
+    }
+
     #[test]
     fn single_losses_need_no_operator() {
         assert_eq!(run([(Wiped, Leader), (CorruptLog, Follower)], false, 0..1), []);

@@ -26,3 +26,14 @@ pub use machine::{Digest, Job, LogRetention, SnapshotReader, StateMachine};
 /// without its data, the member could vote twice.
 pub const REJOIN: &str = "unless it is set to rejoin by itself, remove this member and let it rejoin the cluster as a new member, with a new ID and an empty data \
      directory; if no other member has the data, `quorate salvage` saves what is intact";
+
+/// The message without the manual remedy that it may end with, for a member that may not need an operator. A peer's
+/// refusal arrives as text, so the remedy can only be recognized by its first words.
+pub fn without_remedy(message: &str) -> &str {
+    match message.split_once("unless it is set to rejoin by itself") {
+        Some((cause, _)) => cause
+            .trim_end_matches("Otherwise, ")
+            .trim_end_matches([':', ';', '.', ' ']),
+        None => message,
+    }
+}

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate_base::{Damage, DamageKind, StateMachine};
+use quorate_base::{Damage, DamageKind, StateMachine, without_remedy};
 use quorate_env::JoinSet;
 use quorate_node::Node;
 use quorate_node::event::MachineOp;
@@ -293,7 +293,8 @@ fn driver_result(driver: Result<Result<(), Fatal>, JoinError>) -> Result<(), Fat
     };
     match &result {
         Ok(()) => tracing::info!("stopped"),
-        Err(fatal) => tracing::error!(%fatal, "stopped"),
+        // The application gets the whole error, and knows whether the member rejoins.
+        Err(fatal) => tracing::error!(fatal = %without_remedy(&fatal.to_string()), "stopped"),
     }
     result
 }
