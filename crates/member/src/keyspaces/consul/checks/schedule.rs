@@ -478,7 +478,9 @@ impl Schedule {
         (self.swept, self.counts) = (now, [0; 3]);
         for check in self.checks.values_mut() {
             let kind = usize::from(check.lane == Lane::Ttl);
-            if outages[kind] || earlier[kind] {
+            // A removed instance cannot renew its TTL, which must not delete what its probe may bring back.
+            let is_suspended = check.lane == Lane::Ttl && check.stored.removed_at().is_some();
+            if outages[kind] || earlier[kind] || is_suspended {
                 check.since = now;
             }
             let may_return = self.removal.minute.is_some() && check.lane != Lane::Ttl && !check.has_responded;

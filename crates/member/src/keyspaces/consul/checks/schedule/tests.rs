@@ -275,6 +275,33 @@ fn only_an_unreachable_instance_is_kept_and_it_returns_with_any_response() {
 }
 
 #[test]
+fn an_expired_ttl_does_not_delete_a_removed_instance() {
+    let mut leader = Leader::at_minute(7);
+    let store = |leader: &mut Leader, removed_at| {
+        let stored = Stored {
+            definition: ttl().into(),
+            status: Status::Critical,
+            has_output: true,
+            instance: Some(Instance {
+                removed_at,
+                ..Instance::default()
+            }),
+            deregister_ms: 60_000,
+            has_removed: false,
+            epoch: 10,
+        };
+        leader
+            .schedule
+            .set("a".into(), vec![("a".into(), stored)], leader.now);
+    };
+    store(&mut leader, Some(7));
+    assert_eq!(leader.deletes(200, down), [""; 0]);
+    store(&mut leader, None);
+    assert_eq!(leader.deletes(50, down), [""; 0]);
+    assert_eq!(leader.deletes(20, down), ["a"]);
+}
+
+#[test]
 fn removed_instances_are_limited_in_age_and_memory() {
     let mut leader = Leader::at_minute(2000);
     leader.store_at("day", Some(560), 1, 1);
