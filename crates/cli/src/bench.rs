@@ -48,6 +48,7 @@ pub async fn run(command: BenchCommand) -> Result<(), Failure> {
     };
     let load = plan(kind, watchers, &args)?;
     let outcome = measure(&load, args.warm_up, args.pace()).await?;
+    crate::profile::warn();
     let report = Report {
         load: &load,
         args: &args,

@@ -22,6 +22,7 @@ mod logging;
 mod migrate;
 mod notify;
 mod output;
+mod profile;
 mod program_name;
 mod recover;
 #[cfg(test)]

@@ -512,6 +512,9 @@ fn announce(settings: &Settings) {
         dns = (!dns.is_empty()).then(|| dns.join(",")),
         "starting"
     );
+    if let Some(warning) = crate::profile::WARNING {
+        tracing::warn!("{warning}");
+    }
 }
 
 /// Completes when a linearizable read succeeds. There is then a leader, and this member has caught up with

@@ -292,3 +292,15 @@ async fn the_load_of_a_kubernetes_cluster_is_answered_and_watched() {
     let again = run(&["--filled", "--api-servers", "0"]);
     assert_eq!(again["failed"], 0, "{again}");
 }
+
+#[tokio::test]
+async fn only_an_unoptimized_build_says_so() {
+    let server = common::single("bench-profile", &[]).await;
+    let output = common::quorate(
+        &["bench", "put", "--total=10", "--endpoints", &server.url()],
+        None,
+    );
+    for text in [common::ends(&output, 0, &[]), server.log_text()] {
+        assert_eq!(text.contains("not optimized"), cfg!(debug_assertions), "{text}");
+    }
+}

@@ -26,7 +26,10 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// `quorate check …`
 pub async fn check(command: CheckCommand) -> Result<(), Failure> {
     match command {
-        CheckCommand::Perf(args) => perf(args).await,
+        CheckCommand::Perf(args) => {
+            crate::profile::warn();
+            perf(args).await
+        }
         CheckCommand::Datascale(args) => datascale(args).await,
     }
 }

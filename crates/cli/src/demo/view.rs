@@ -247,6 +247,7 @@ fn introduction(args: &DemoArgs, plans: &[Plan], console: &str) -> String {
         .map(|(name, file)| format!(" \\\n    --{name} {file}"))
         .collect();
     let (path, program) = invocation();
+    let note = crate::profile::WARNING.map_or_else(String::new, |text| format!("Note:      {text}\n"));
     let witness = if args.witness { " and a witness" } else { "" };
     let (zookeeper, zookeeper_example) = zookeeper_lines(plans, args.tls);
     let (consul, consul_example) = consul_lines(plans, &options);
@@ -254,7 +255,7 @@ fn introduction(args: &DemoArgs, plans: &[Plan], console: &str) -> String {
         "Running a cluster of {}{witness}.\n\
          Directory: {}\n\
          Endpoints: {endpoints}\n{zookeeper}{consul}\
-         Console:   {console}\n\n\
+         Console:   {console}\n{note}\n\
          Try in another terminal:\n  \
            export ETCDCTL_ENDPOINTS={endpoints}\n{exports}{path}  \
            {program} put greeting hello\n  \
