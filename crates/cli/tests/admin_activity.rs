@@ -529,3 +529,30 @@ async fn all_members_are_merged_and_no_leader_is_needed() {
     .await;
     says(&run(server, "top"), &["Not included: n2", "Not included: n3"]);
 }
+
+#[tokio::test]
+async fn top_and_a_snapshot_tell_the_keyspaces_apart() {
+    let consul = format!("127.0.0.1:{}", common::free_port());
+    let server = common::single(
+        "top-keyspace",
+        &[&format!("--listen-consul-urls=http://{consul}")],
+    )
+    .await;
+    wait_for("only the selected prefixes", async || {
+        run(&server, "put /for-etcd/a 1");
+        http(&consul, "PUT /v1/kv/for-consul/a", &[], "1");
+        let [etcd, consul] = ["etcd", "consul"].map(|name| run(&server, &format!("top --keyspace {name}")));
+        assert!(
+            !etcd.contains("for-consul") && !consul.contains("for-etcd"),
+            "{etcd}{consul}"
+        );
+        (etcd.contains("for-etcd") && consul.contains("for-consul")).then_some(())
+    })
+    .await;
+    let dir = common::fresh_dir("top-keyspace-snapshot");
+    let saved = run(
+        &server,
+        &format!("snapshot save {}", dir.0.join("saved.db").display()),
+    );
+    says(&saved, &["with 1 key and ZooKeeper or Consul data"]);
+}

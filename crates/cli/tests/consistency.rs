@@ -75,7 +75,12 @@ async fn prefixes_revisions_and_times_are_written_alike() {
         2,
         "exactly one prefix",
     );
-    fails(&server, "revert /app/ --to 2 --yes", 2, "--prefix");
+    fails(
+        &server,
+        "revert /app/ --to 2 --yes",
+        2,
+        "--prefix /app/ selects that key",
+    );
     fails(&server, "get k --rev 1,000", 1, "future revision");
 
     let since = |time| quorate_ok(&["events", "--since", time, "--endpoints", &server.url()]);

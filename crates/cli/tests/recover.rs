@@ -251,4 +251,7 @@ async fn ending_sessions_keeps_the_survivors_alarm_and_a_bump_of_zero_warns() {
     server.start_and_serve().await;
     let alarms = quorate_until_ok(&["alarm", "list", "--endpoints", &server.url()]).await;
     common::says(&alarms, &["CORRUPT", "\nn1 "]);
+    let event = format!("recovery    after a recovery of cluster {:x}", ids.cluster_id);
+    let events = || quorate_ok(&["events", "--endpoints", &server.url()]);
+    wait_for("the event", async || events().contains(&event).then_some(())).await;
 }

@@ -88,7 +88,7 @@ pub enum Refusal {
     /// Lease reads are safe only if all members agree on them.
     #[error(
         "lease reads must be enabled with the same election timeout on all members, or disabled on all (the \
-         peer: {}, this node: {})",
+         connecting member: {}, the listening member: {})",
         leases(.theirs), leases(.ours)
     )]
     Leases {

@@ -119,7 +119,7 @@ impl TcpTransport {
                 let _ = tune(&stream, self.dead_after);
                 return Poll::Ready(Ok(Accepted {
                     stream: Box::new(stream),
-                    from: address.to_string(),
+                    from: std::net::SocketAddr::new(address.ip().to_canonical(), address.port()).to_string(),
                 }));
             }
         }

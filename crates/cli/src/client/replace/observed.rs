@@ -108,7 +108,10 @@ impl Observed {
                     .voters()
                     .filter(|member| !self.answers.contains_key(&member.id));
                 let silent: Vec<String> = silent
-                    .map(|member| format!("{} at {}", describe(member), member.client_ur_ls.join(",")))
+                    .map(|member| match member.client_ur_ls.join(",") {
+                        urls if urls.is_empty() => describe(member),
+                        urls => format!("{} at {urls}", describe(member)),
+                    })
                     .collect();
                 Err(Failure::refused(format!(
                     "cannot continue: the replacement would have no quorum ({}). No response from {}. Bring \
