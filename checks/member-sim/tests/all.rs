@@ -79,21 +79,25 @@ mod servers {
 
     #[test]
     fn a_member_that_rejoins_by_itself_logs_no_manual_remedy() {
-        for fault in [RolledBack, CorruptLog] {
+        for fault in [RolledBack, CorruptLog, Wiped] {
             let case = Case {
                 faults: [(fault, Follower), (Down, Same)],
                 overlaps: false,
                 auto_rejoin: true,
                 voters: 3,
             };
-            let log = Vec::from_iter((0..2).flat_map(|seed| server::run(case, seed).log));
+            let log = Vec::from_iter((0..4).flat_map(|seed| server::run(case, seed).log));
             assert!(
                 log.iter()
                     .any(|line| line.contains("asks the cluster for a new ID"))
             );
             // Its peers do not know its flags.
             let mut own = log.iter().filter(|line| !line.contains("rejected a connection"));
-            assert_eq!(own.find(|line| line.contains("rejoin by itself")), None);
+            let remedies = ["remove this member", "remove the member", "replace this member"];
+            assert_eq!(
+                own.find(|line| remedies.iter().any(|words| line.contains(words))),
+                None
+            );
         }
     }
 

@@ -30,7 +30,11 @@ pub const REJOIN: &str = "unless it is set to rejoin by itself, remove this memb
 /// The message without the manual remedy that it may end with, for a member that may not need an operator. A peer's
 /// refusal arrives as text, so the remedy can only be recognized by its first words.
 pub fn without_remedy(message: &str) -> &str {
-    match message.split_once("unless it is set to rejoin by itself") {
+    let starts = [
+        "unless it is set to rejoin by itself",
+        "Put it back, replace this member",
+    ];
+    match starts.into_iter().find_map(|start| message.split_once(start)) {
         Some((cause, _)) => cause
             .trim_end_matches("Otherwise, ")
             .trim_end_matches([':', ';', '.', ' ']),

@@ -33,7 +33,7 @@ pub struct Cluster<'a> {
     pub clones: RefCell<Machines<'a>>,
     /// The members of the second cluster.
     pub strangers: RefCell<Machines<'a>>,
-    /// Whether some address has led to the second cluster.
+    /// Whether some address leads to the second cluster, or did while a member had a directory of that cluster.
     pub has_met_twin: Cell<bool>,
     /// Directories that are on some disk, but not in use.
     pub shelf: RefCell<Vec<Tree>>,

@@ -258,7 +258,8 @@ impl<'a, 'b> Faults<'a, 'b> {
 impl<'a> Cluster<'a> {
     /// Makes a member's address lead to its twin, and the twin's to the member; or ends that.
     pub fn cross_routes(&self, machine: &Machine<'a>, is_crossed: bool) {
-        self.has_met_twin.set(self.has_met_twin.get() || is_crossed);
+        let has_joined = self.members.iter().any(|member| self.has_joined_twin(member));
+        self.has_met_twin.set(is_crossed || has_joined);
         for (site, other) in [(HOME, AWAY), (AWAY, HOME)] {
             self.world
                 .network

@@ -108,7 +108,7 @@ impl Site {
             let mut result = driver_result(task.join_next().await.expect("the driver was spawned"));
             drop(watch);
             if let Some(loss) = loss_behind(&result, watched, shutdown_timeout).await {
-                tracing::error!(fatal = %loss, "the failure was caused by lost data");
+                tracing::error!(fatal = %without_remedy(&loss.to_string()), "the failure was caused by lost data");
                 data_is_lost.store(true, Ordering::Release);
                 result = Err(loss);
             }
