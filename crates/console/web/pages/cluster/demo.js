@@ -44,7 +44,12 @@ function controls({ name, pid, state, restart_in_seconds: restartIn, damage, is_
       disabled: !isEnabled,
       "aria-label": `${label} ${name}`,
     });
-  const isUndetected = damage === "corrupted" && monitor.repairs.some((it) => it.name === name && it.state === "healthy");
+  // The demo learns of a finished repair a moment after the member's own report does.
+  const isUndetected =
+    damage === "corrupted" &&
+    monitor.repairs.some(
+      (it) => it.name === name && it.state === "healthy" && it.repairs.every((repair) => Date.now() - (repair.finished ?? 0) > 3000),
+    );
   const detail = restartIn !== null ? `, restarts in ${Math.ceil(restartIn)} s` : pid !== null && ` · pid ${pid}`;
   return h(
     "div",
