@@ -36,11 +36,12 @@ fn the_page_of_commands_is_current() {
          them. All commands accept them, except for the following, which accept only what their own sections \
          list: {others}.\n\n"
     );
-    page += &arguments(find("get").get_arguments().filter(|arg| is_global(arg)));
+    page += &arguments(rows(find("get").get_arguments().filter(|arg| is_global(arg))));
+    let mut listed = Listed::new();
     for (title, names) in GROUPS {
         page += &format!("## {title}\n\n");
         for name in names {
-            page += &section(find(name), 3);
+            page += &section(find(name), 3, &mut listed);
         }
     }
     check_page("commands.md", &page);
@@ -77,8 +78,35 @@ fn without_global_options(command: &Command) -> Vec<String> {
     vec![format!("`{}`", name.trim_start_matches("quorate "))]
 }
 
+/// The commands so far, each with the rows of its table.
+type Listed = Vec<(String, Vec<Row>)>;
+/// An argument and its description.
+type Row = Vec<String>;
+
+/// A command that shares this many options with an earlier one links to it instead of describing them again.
+const MIN_SHARED: usize = 4;
+
+/// Takes the options that an earlier command describes out of `rows`, and returns a sentence that names them.
+fn refer_to_earlier(rows: &mut Vec<Row>, listed: &Listed) -> String {
+    let is_shared = |row: &Row, earlier: &[Row]| row[0].starts_with("`-") && earlier.contains(row);
+    let count = |earlier: &[Row]| rows.iter().filter(|row| is_shared(row, earlier)).count();
+    let best = listed.iter().rev().max_by_key(|(_, earlier)| count(earlier));
+    let Some((name, earlier)) = best.filter(|(_, earlier)| count(earlier) >= MIN_SHARED) else {
+        return String::new();
+    };
+    let shared = Vec::from_iter(
+        rows.extract_if(.., |row| is_shared(row, earlier))
+            .map(|row| row[0].clone()),
+    );
+    format!(
+        "As in [`{name}`](#{}): {}.\n\n",
+        name.replace(' ', "-"),
+        shared.join(", ")
+    )
+}
+
 /// The section of a command, with those of its subcommands.
-fn section(command: &Command, level: usize) -> String {
+fn section(command: &Command, level: usize, listed: &mut Listed) -> String {
     let name = command.get_bin_name().expect("a built command");
     let about = command.get_about().expect("a description").to_string();
     let mut text = format!("{} {name}\n\n{}.", "#".repeat(level), prose(&about));
@@ -94,29 +122,36 @@ fn section(command: &Command, level: usize) -> String {
     }
     let usage = command.clone().render_usage().to_string();
     text += &format!("\n\n```text\n{usage}\n```\n\n");
-    text += &arguments(
+    let mut own = rows(
         command
             .get_arguments()
             .filter(|arg| !is_global(arg) && !is_among(arg, &partial)),
     );
+    let shared = refer_to_earlier(&mut own, listed);
+    listed.push((name.to_owned(), own.clone()));
+    text += &(arguments(own) + &shared);
     text += &notes(command);
     for child in command.get_subcommands() {
-        text += &section(child, level + 1);
+        text += &section(child, level + 1, listed);
     }
     text
 }
 
-/// A table of the visible arguments, or nothing if there are none.
-fn arguments<'a>(all: impl Iterator<Item = &'a Arg>) -> String {
+/// The rows of the visible arguments.
+fn rows<'a>(all: impl Iterator<Item = &'a Arg>) -> Vec<Row> {
     let visible = all.filter(|arg| !arg.is_hide_set() && arg.get_id() != "help");
-    let rows: Vec<Vec<String>> = visible.map(argument).collect();
+    visible.map(argument).collect()
+}
+
+/// A table, or nothing if there are no rows.
+fn arguments(rows: Vec<Row>) -> String {
     if rows.is_empty() {
         return String::new();
     }
     table(&["Argument", "Description"], rows)
 }
 
-fn argument(arg: &Arg) -> Vec<String> {
+fn argument(arg: &Arg) -> Row {
     let short = arg
         .get_short()
         .map(|short| format!("-{short}, "))

@@ -21,7 +21,7 @@ Examples:
   quorate status --cluster
   quorate status --endpoints 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379
 
-VERSION is the version of the etcd API, and BEHIND the number of committed entries that the member has \
+VERSION is Quorate's version, or without the root role that of the etcd API. BEHIND is the number of committed entries that the member has \
 still not applied after 200 ms ('-' if none). The quota and the backup are shown only to users with the root role.
 
 The exit code is 0 if every endpoint responds, even without a leader; 'quorate endpoint health' and \
