@@ -15,7 +15,12 @@ const FINALIZED_LEVEL: u32 = 6;
 impl Cluster {
     /// Whether this member knows that the upgrade to this version is finalized.
     pub fn is_finalized(&self) -> bool {
-        self.node().feature_level() >= FINALIZED_LEVEL
+        self.has_level(FINALIZED_LEVEL)
+    }
+
+    /// Whether this member knows that all members support a feature level.
+    pub(crate) fn has_level(&self, level: u32) -> bool {
+        self.node().feature_level() >= level
     }
 
     /// The upgrade as this member sees it.

@@ -30,7 +30,7 @@ impl Consul {
 
     /// Whether all members know the rules of [`HOSTS_LEVEL`].
     pub fn knows_hosts(&self) -> bool {
-        self.cluster.node().feature_level() >= HOSTS_LEVEL
+        self.cluster.has_level(HOSTS_LEVEL)
     }
 
     /// Like [`consul_query`](Consul::consul_query), for the catalog.
