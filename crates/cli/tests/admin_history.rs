@@ -282,8 +282,10 @@ async fn history_and_revert_agree_with_a_model() {
             touched.extend(model.write(&server, &mut random).await);
         }
         if round % 6 == 5 {
-            oldest = to;
-            ok(&server, &format!("compaction --physical {oldest}"));
+            // A second compaction at the same revision is an error.
+            if std::mem::replace(&mut oldest, to) < to {
+                ok(&server, &format!("compaction --physical {oldest}"));
+            }
             server.kill();
             server.start_and_serve().await;
         }
