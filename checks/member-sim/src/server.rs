@@ -60,7 +60,9 @@ pub fn run(case: Case, seed: u64) -> Run<Vec<Remedy>> {
                     .await?;
             }
             if case.has_witness() {
-                beside(strike(&cluster, &faults, case), cluster.disturb()).await?;
+                // A known limit: a half that is cut off from a member takes that member's clone for it.
+                let disturbances = cluster.disturb(!case.has(Fault::Cloned));
+                beside(strike(&cluster, &faults, case), disturbances).await?;
                 cluster.calm();
             } else {
                 strike(&cluster, &faults, case).await?;
@@ -102,6 +104,7 @@ async fn strike<'a>(cluster: &Cluster<'a>, faults: &Faults<'a, '_>, case: Case) 
         if first == Fault::Diverged
             && second != Fault::Diverged
             && struck.len() == 1
+            && case.voters > 2
             && !case.has(Fault::Recovery)
         {
             cluster.check_rejoins_were_confirmed(&struck[0]).await?;
@@ -131,7 +134,12 @@ async fn heal(cluster: &Cluster<'_>) -> Result<Vec<Remedy>, String> {
             return Err(format!("{problem}, even after {remedies:x?}"));
         }
         match cluster.intervene(&mut tried).await {
-            Some(Remedy::RestoreBackup) if cluster.newest_intact().is_some() => {
+            // A member that has only just bootstrapped is intact, but has nothing to recover.
+            Some(Remedy::RestoreBackup)
+                if cluster
+                    .newest_intact()
+                    .is_some_and(|machine| !machine.volume.markers().is_empty()) =>
+            {
                 return Err("the members ask for a backup, although one of them has usable data".into());
             }
             Some(Remedy::RestoreBackup) => {

@@ -69,10 +69,10 @@ mod servers {
         }
     }
 
-    /// A voter and a learner that get a twin's directory and reach its peers.
+    /// A voter with a twin's directory reaches the twin's peers, a learner's address leads to a twin, and so does a wiped voter's.
     #[test]
-    fn a_member_that_joins_the_twin_cluster_is_brought_back() {
-        for seed in [1679216809, 324] {
+    fn pairs_that_once_failed_with_a_twin() {
+        for seed in [1679216809, 324, 233, 481] {
             passed(server::run(Case::of(seed), seed), Case::of(seed), seed);
         }
     }

@@ -167,7 +167,7 @@ impl<'a> Cluster<'a> {
         let unmounted = self
             .members
             .iter()
-            .filter_map(|machine| machine.unmounted.borrow().clone());
+            .filter_map(|machine| Some(machine.unmounted.borrow().clone()?.0));
         let trees = unmounted.chain(self.shelf.borrow().clone());
         trees.flat_map(|tree| tree.markers(&|_| true)).collect()
     }

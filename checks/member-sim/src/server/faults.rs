@@ -164,11 +164,12 @@ impl<'a, 'b> Faults<'a, 'b> {
     fn damage(&self, fault: Fault, machine: &Machine<'a>) {
         let (cluster, world) = (self.cluster, self.cluster.world);
         let unmount = |data| {
+            let is_falsified = machine.is_falsified.get();
             let former = machine.replace_data(data);
             let mut unmounted = machine.unmounted.borrow_mut();
             match &*unmounted {
                 Some(_) => cluster.shelf.borrow_mut().extend(former),
-                None => *unmounted = former,
+                None => *unmounted = former.map(|tree| (tree, is_falsified)),
             }
         };
         let (bits, is_rare) = {
@@ -282,9 +283,10 @@ impl<'a> Cluster<'a> {
     pub async fn mount_again(&self, machines: &[Rc<Machine<'a>>]) {
         let mut mounted = Vec::new();
         for machine in machines {
-            if let Some(data) = machine.unmounted.take() {
+            if let Some((data, is_falsified)) = machine.unmounted.take() {
                 machine.kill();
                 self.shelf.borrow_mut().extend(machine.replace_data(Some(data)));
+                machine.is_falsified.set(is_falsified);
                 mounted.push(machine.clone());
             }
         }
@@ -315,6 +317,10 @@ pub fn falsify_store(volume: &Volume, variant: Option<&String>) -> io::Result<u3
         return Err(io::ErrorKind::NotFound.into());
     }
     let original = Kv::open(disk.clone(), Options::default())?;
+    // Without its alarm, the new store would also accept the writes that the others reject.
+    if !original.alarms().is_empty() {
+        return Err(io::Error::other("it has an alarm"));
+    }
     let everything = quorate_kv::RangeRequest {
         range_end: "\0".into(),
         ..all_keys()

@@ -22,8 +22,8 @@ pub struct Machine<'a> {
     pub address: String,
     pub flags: RefCell<Flags>,
     pub volume: Volume,
-    /// Its real data directory, while another is mounted in its place.
-    pub unmounted: RefCell<Option<Tree>>,
+    /// Its real data directory, while another is mounted in its place, and whether that one is falsified.
+    pub unmounted: RefCell<Option<(Tree, bool)>>,
     /// A fault has put a wrong value into the store of its present directory.
     pub is_falsified: Cell<bool>,
     /// Its present directory is that of a member of the second cluster.

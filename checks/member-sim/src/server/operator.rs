@@ -13,6 +13,7 @@ use quorate_kv::{AlarmAction, AlarmKind};
 use quorate_replica::{Caller, Lifecycle, recover};
 use tokio::time::sleep;
 
+use super::CURRENT_LEVEL;
 use super::cluster::{Cluster, Machines, PATIENCE, report};
 use super::machine::Machine;
 use super::serve::{DATA, Flags};
@@ -26,6 +27,8 @@ pub enum Remedy {
     FreeSpace,
     /// Correct the DNS, mount the right volumes, and stop clones.
     CheckEnvironment,
+    /// Restart a member with the release that the others run.
+    Upgrade,
     /// Delete the witness's record, which is of the cluster from before a recovery.
     DeleteRecord,
     /// Restart a member with `--auto-rejoin`.
@@ -51,14 +54,21 @@ pub enum Remedy {
 }
 
 /// The words by which a message names a remedy.
-const ADVICE: [(&str, Remedy); 21] = [
+const ADVICE: [(&str, Remedy); 25] = [
     ("no storage space", Remedy::FreeSpace),
     ("disk is full", Remedy::FreeSpace),
+    ("disk is too full", Remedy::FreeSpace),
     ("cluster ID mismatch", Remedy::CheckEnvironment),
     ("another cluster", Remedy::CheckEnvironment),
     ("use another data directory", Remedy::CheckEnvironment),
     ("still connected to the leader", Remedy::CheckEnvironment),
     ("does not reach this process", Remedy::CheckEnvironment),
+    (
+        "Check which process the peer address leads to",
+        Remedy::CheckEnvironment,
+    ),
+    ("Check the peer URLs", Remedy::CheckEnvironment),
+    ("upgrade it to the release", Remedy::Upgrade),
     ("use another data directory", Remedy::MoveAway),
     ("move it away", Remedy::MoveAway),
     ("move that directory away", Remedy::MoveAway),
@@ -115,7 +125,16 @@ async fn diagnose(machine: &Machine<'_>) -> Vec<Remedy> {
     let warnings = machine.warnings().into_iter().take(12);
     remedies.extend(warnings.flat_map(|warning| advice(&warning, &machine.flags.borrow())));
     // A member that serves has overcome its own problems.
-    remedies.retain(|remedy| !is_serving(machine) || *remedy == Remedy::CheckEnvironment);
+    // A learner, however, never notices that it has lost its leader.
+    let is_learner = machine
+        .replica()
+        .map(|replica| replica.node().status())
+        .is_some_and(|status| !status.membership.is_voter(status.id));
+    remedies.retain(|remedy| match remedy {
+        Remedy::CheckEnvironment => true,
+        Remedy::DiscardStranger if is_learner => true,
+        _ => !is_serving(machine),
+    });
     match machine.exit() {
         Some(exit) if exit.suggests_rejoin => remedies.push(Remedy::Rejoin),
         // A service manager does this too.
@@ -185,7 +204,10 @@ impl<'a> Cluster<'a> {
         for machine in self.members.iter().filter(|machine| is_serving(machine)) {
             histories.extend(report(machine).await.and_then(|report| report.history_id));
         }
-        if histories.len() > 1 {
+        // It also shows a running member whose address refuses connections.
+        let is_misrouted =
+            self.has_met_twin.get() && self.strangers.borrow().iter().any(|twin| !twin.is_running());
+        if histories.len() > 1 || is_misrouted {
             named.push((Remedy::CheckEnvironment, self.members[0].clone()));
         }
         // A member that cannot carry out `--recover-from` says to recover offline.
@@ -247,8 +269,10 @@ impl<'a> Cluster<'a> {
         match remedy {
             Remedy::FreeSpace => machine.volume.is_filled(),
             Remedy::StopClone => self.clones.borrow().iter().any(|clone| clone.is_running()),
+            Remedy::Upgrade => machine.flags.borrow().features < CURRENT_LEVEL,
             Remedy::Rejoin => !machine.flags.borrow().auto_rejoin,
-            Remedy::DiscardStranger | Remedy::AddAgain | Remedy::DeleteRecord => self.leader().is_some(),
+            Remedy::DiscardStranger => self.leader().is_some_and(|leader| is_serving(&leader)),
+            Remedy::AddAgain | Remedy::DeleteRecord => self.leader().is_some(),
             Remedy::RecoverFrom(..) => self.leader().is_none(),
             Remedy::RestoreBackup => !self.members.iter().any(|machine| is_serving(machine)),
             _ => true,
@@ -260,6 +284,13 @@ impl<'a> Cluster<'a> {
             Remedy::Start => self.start(machines).await,
             Remedy::FreeSpace => machines.iter().for_each(|machine| machine.volume.fill(None)),
             Remedy::StopClone => self.clones.borrow().iter().for_each(|clone| clone.kill()),
+            Remedy::Upgrade => {
+                for machine in machines {
+                    machine.stop().await;
+                    machine.flags.borrow_mut().features = CURRENT_LEVEL;
+                }
+                self.start(machines).await;
+            }
             Remedy::DeleteRecord => self.bucket().replace(None),
             Remedy::CheckEnvironment => {
                 self.clones.borrow().iter().for_each(|clone| clone.kill());
