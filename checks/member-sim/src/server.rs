@@ -112,7 +112,9 @@ async fn strike<'a>(cluster: &Cluster<'a>, faults: &Faults<'a, '_>, case: Case) 
     }
     // Other faults last until a member names them.
     for (fault, struck) in [(first, &struck), (second, &struck_again)] {
-        if fault == Fault::Unmounted || world.coin() {
+        // Without a history ID, as before finalization, no member can name a twin.
+        let is_unnamed = fault == Fault::Unmounted || fault == Fault::Twin && case.has(Fault::Upgrade);
+        if is_unnamed || world.coin() {
             faults.end(fault, struck).await;
         }
     }

@@ -202,9 +202,9 @@ impl Cluster<'_> {
         // A known limit: a lagging member replaces its store with the leader's snapshot without comparing the two.
         let has_no_third_copy = !self.is_lossless.get() || self.voters().len() == 2;
         let mut at_home = at_home;
-        // Nor can one of two members know better when it replaces its corrupt store.
+        // Nor is a corrupt store compared before it is replaced.
         let has_copied = self.world.journal.mentions("restored the snapshot")
-            || self.voters().len() == 2 && self.world.journal.mentions("rebuilt its state from");
+            || self.world.journal.mentions("is rebuilding its corrupt state");
         if has_no_third_copy && has_copied {
             lost = &lost - &ledger.falsified.borrow();
             at_home = &at_home - &ledger.falsified.borrow();

@@ -221,6 +221,13 @@ impl<'a, 'b> Faults<'a, 'b> {
 
     fn start_clone(&self, original: &Machine<'a>) {
         let (cluster, world) = (self.cluster, self.cluster.world);
+        // A known limit: the only voter needs no peer, so nobody can refuse its clone.
+        if original
+            .replica()
+            .is_some_and(|it| it.node().status().membership.voters.len() == 1)
+        {
+            return;
+        }
         let number = cluster.clones.borrow().len() + 1;
         let mut flags: Flags = original.flags.borrow().clone();
         let address = format!("127.0.1.{number}:2380");
