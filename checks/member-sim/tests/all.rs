@@ -77,6 +77,14 @@ mod servers {
         }
     }
 
+    /// A member has an ID that the cluster does not know, and a recovery is requested from an empty member.
+    #[test]
+    fn pairs_that_once_named_no_remedy() {
+        for seed in [2017, 2631426975, 2370] {
+            passed(server::run(Case::of(seed), seed), Case::of(seed), seed);
+        }
+    }
+
     #[test]
     fn a_member_that_rejoins_by_itself_logs_no_manual_remedy() {
         for fault in [RolledBack, CorruptLog, Wiped] {

@@ -91,7 +91,7 @@ pub enum RecoverError {
     #[error(transparent)]
     Open(#[from] StartError),
     /// No node was ever started on the directory.
-    #[error("the directory contains no member data")]
+    #[error("the directory contains no member data: check the path, or recover from another survivor")]
     Nothing,
     /// The directory belongs to a member that was added to a cluster and never received anything from it.
     #[error("member {:x} was added to a cluster but never received any data: there is nothing to recover", .0.0)]

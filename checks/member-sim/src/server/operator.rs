@@ -199,6 +199,22 @@ impl<'a> Cluster<'a> {
                 .into_iter()
                 .map(|machine| (Remedy::ChooseCluster, machine)),
         );
+        // Only its peers can say that the cluster does not know a member.
+        if let Some(leader) = self.leader().filter(|leader| is_serving(leader))
+            && leader
+                .warnings()
+                .iter()
+                .any(|warning| warning.contains("does not list that member"))
+            && let Some(listed) = leader.replica().map(|replica| replica.node().status().membership)
+        {
+            let is_unlisted = |machine: &&Rc<Machine>| {
+                machine
+                    .replica()
+                    .is_some_and(|replica| !listed.members.contains_key(&replica.node().status().id))
+            };
+            let unlisted = self.members.iter().filter(is_unlisted);
+            named.extend(unlisted.map(|machine| (Remedy::DiscardStranger, machine.clone())));
+        }
         // `doctor` compares the members' history IDs.
         let mut histories = BTreeSet::new();
         for machine in self.members.iter().filter(|machine| is_serving(machine)) {

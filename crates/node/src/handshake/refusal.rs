@@ -39,7 +39,11 @@ pub enum Refusal {
         theirs: u64,
     },
     /// The dialler means to reach another member.
-    #[error("member ID mismatch: the peer expected member {:x}, but this is member {:x}. Check the peer URLs", .meant.0, .ours.0)]
+    #[error(
+        "member ID mismatch: the peer expected member {:x}, but this is member {:x}. Check the peer URLs. If they \
+         are right and the cluster does not list that member, move its data directory aside and let it rejoin",
+        .meant.0, .ours.0
+    )]
     WrongMember {
         /// The listener.
         ours: NodeId,
