@@ -29,6 +29,7 @@ pub const REJOIN: &str = "unless it is set to rejoin by itself, remove this memb
 
 /// The message without the manual remedy that it may end with, for a member that may not need an operator. A peer's
 /// refusal arrives as text, so the remedy can only be recognized by its first words.
+#[doc(hidden)]
 pub fn without_remedy(message: &str) -> &str {
     let starts = [
         "unless it is set to rejoin by itself",
