@@ -199,10 +199,10 @@ impl Cluster<'_> {
         }
         let served: Markers = rows.values().filter_map(|value| marker::parse(value)).collect();
         let mut lost = &(&(&acknowledged - &ledger.destroyed.borrow()) - &present) - &served;
-        // A known limit: a lagging member replaces its store with the leader's snapshot without comparing the two.
+        // A known limit: a member whose store lags or is corrupt replaces it without comparing it to the source. If the
+        // source has diverged and no third voter has the right value, that value is lost.
         let has_no_third_copy = !self.is_lossless.get() || self.voters().len() == 2;
         let mut at_home = at_home;
-        // Nor is a corrupt store compared before it is replaced.
         let has_copied = self.world.journal.mentions("restored the snapshot")
             || self.world.journal.mentions("is rebuilding its corrupt state");
         if has_no_third_copy && has_copied {

@@ -124,8 +124,8 @@ async fn diagnose(machine: &Machine<'_>) -> Vec<Remedy> {
 
     let warnings = machine.warnings().into_iter().take(12);
     remedies.extend(warnings.flat_map(|warning| advice(&warning, &machine.flags.borrow())));
-    // A member that serves has overcome its own problems.
-    // A learner, however, never notices that it has lost its leader.
+    // The warnings of a member that serves are outdated. A learner is the exception: it holds no elections, so it
+    // appears to serve even after its cluster has rejected it.
     let is_learner = machine
         .replica()
         .map(|replica| replica.node().status())
@@ -204,7 +204,7 @@ impl<'a> Cluster<'a> {
             && leader
                 .warnings()
                 .iter()
-                .any(|warning| warning.contains("does not list that member"))
+                .any(|warning| warning.contains("the cluster does not list member"))
             && let Some(listed) = leader.replica().map(|replica| replica.node().status().membership)
         {
             let is_unlisted = |machine: &&Rc<Machine>| {

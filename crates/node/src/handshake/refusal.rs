@@ -40,9 +40,9 @@ pub enum Refusal {
     },
     /// The dialler means to reach another member.
     #[error(
-        "member ID mismatch: the peer expected member {:x}, but this is member {:x}. Check the peer URLs. If they \
-         are right and the cluster does not list that member, move its data directory aside and let it rejoin",
-        .meant.0, .ours.0
+        "member ID mismatch: the peer expected member {:x}, but this is member {own:x}. Check the peer URLs. If they \
+         are right and the cluster does not list member {own:x}, move its data directory aside and let it rejoin",
+        .meant.0, own = .ours.0
     )]
     WrongMember {
         /// The listener.
