@@ -60,7 +60,7 @@ impl fmt::Display for Version {
         if let Some(vote) = vote {
             write!(f, ", vote n{vote}")?;
         }
-        write!(f, ", cover {}", cover.term)?;
+        write!(f, ", cover {} from {}", cover.term, cover.commit)?;
         cover.members.iter().try_for_each(|id| write!(f, " n{id}"))
     }
 }

@@ -117,9 +117,15 @@ fn findings_of(view: &WitnessView, url: &str) -> Vec<Finding> {
     let (name, mut findings) = (&view.name, Vec::new());
     if !view.outdated_by.is_empty() {
         let others = view.outdated_by.join(" and ");
-        let message = format!("{name} is outdated and does not serve: {others} went on without it.");
+        let (cause, first_step) = if view.outdated_by.contains(name) {
+            let cause = "its data directory is an older copy";
+            (cause.to_owned(), "Put the newest one back".to_owned())
+        } else {
+            (format!("{others} went on without it"), format!("Start {others}"))
+        };
+        let message = format!("{name} is outdated and does not serve: {cause}.");
         let fix = format!(
-            "Start {others}. If that data is lost permanently, `quorate recover` on {name} continues from its last write \
+            "{first_step}. If that data is lost permanently, `quorate recover` on {name} continues from its last write \
              (revision {} or a little later), and loses every write that was accepted since.",
             view.revision
         );

@@ -14,7 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_base::{NodeId, Term};
+use quorate_base::{Index, NodeId, Term};
 use quorate_marks::reached;
 
 use crate::config::{Change, Membership};
@@ -88,6 +88,8 @@ impl Membership {
 pub struct Cover {
     /// The term of the leader that wrote it. It is 0 in a new record.
     pub term: Term,
+    /// That leader's commit index when it wrote it.
+    pub commit: Index,
     /// Each of them durably has an entry of that term.
     pub members: BTreeSet<NodeId>,
 }
@@ -110,6 +112,10 @@ impl Record {
     fn accepts_log(&self, core: &Core, votes: &BTreeMap<NodeId, bool>) -> bool {
         let has_voted = |id| votes.get(id) == Some(&true);
         let last = core.log.last().term;
+        // A leader takes over without a new term, so the term does not tell a copy from before the takeover.
+        if last == self.cover.term && core.log.last().index < self.cover.commit {
+            return false;
+        }
         // The members of the cover have had an entry of its term. One that lacks it was restored from an older copy.
         last > self.cover.term || (last == self.cover.term && self.cover.members.iter().any(has_voted))
     }
@@ -173,6 +179,7 @@ impl Raft {
             vote: record.vote.filter(|_| record.term == core.term),
             cover: Cover {
                 term: core.term,
+                commit: core.commit,
                 members: members.clone(),
             },
         })

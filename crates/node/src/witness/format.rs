@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quorate_base::{NodeId, Term};
+use quorate_base::{Index, NodeId, Term};
 use quorate_raft::witness::{Cover, Record};
 
 const HEADER: &str = "quorate witness 1";
@@ -61,6 +61,7 @@ impl Stored {
             vote: field("vote", 16)?.first().copied().map(NodeId),
             cover: Cover {
                 term: Term(*field("cover-term", 10)?.first()?),
+                commit: Index(*field("cover-commit", 10)?.first()?),
                 members: field("cover", 16)?.into_iter().map(NodeId).collect(),
             },
         };
@@ -94,8 +95,8 @@ impl fmt::Display for Stored {
         let members: String = cover.members.iter().map(word).collect();
         let text = format!(
             "{HEADER}\nhistory {history:x}\nid {id:x}\nsequence {sequence}\nnonce {nonce:x}\nterm {term}\nvote{vote}\n\
-             cover-term {}\ncover{members}\n",
-            cover.term
+             cover-term {}\ncover-commit {}\ncover{members}\n",
+            cover.term, cover.commit
         );
         writeln!(f, "{text}crc32c {:08x}", crc32c::crc32c(text.as_bytes()))
     }
@@ -112,6 +113,7 @@ mod tests {
             vote: Some(NodeId(0xa1)),
             cover: Cover {
                 term: Term(11),
+                commit: Index(340),
                 members: [0xa1, 0xa2].map(NodeId).into(),
             },
         };
@@ -120,7 +122,8 @@ mod tests {
 
     #[test]
     fn the_format_is_as_documented() {
-        let lines = "quorate witness 1\nhistory c1\nid b0b\nsequence 1\nnonce ff\nterm 12\nvote a1\ncover-term 11\ncover a1 a2\n";
+        let lines = "quorate witness 1\nhistory c1\nid b0b\nsequence 1\nnonce ff\nterm 12\nvote a1\n\
+                     cover-term 11\ncover-commit 340\ncover a1 a2\n";
         let text = format!("{lines}crc32c {:08x}\n", crc32c::crc32c(lines.as_bytes()));
         assert_eq!(covered().to_string(), text);
         for stored in [covered(), Stored::new(1, 2)] {

@@ -307,19 +307,32 @@ fn an_outdated_half_refuses_to_serve_and_names_the_other() {
 
 #[test]
 fn a_survivor_that_was_restored_from_an_older_copy_refuses_to_serve() {
-    on_cluster(0, 2, async |cluster| {
-        let [leading, other] = halves(cluster);
-        let copy = other[0].volume.copy(DATA);
-        leading[0].kill();
-        outage(cluster, &other[0]).await;
-        other[0].kill();
-        let newest = other[0].replace_data(copy);
-        other[0].start();
-        assert_serves_nothing(cluster, &other).await;
-        other[0].kill();
-        other[0].replace_data(newest);
-        Ok(())
-    });
+    // A follower takes over in a new term, and a leader in the term of the copy.
+    for survivor in [1, 0] {
+        on_cluster(0, 2, async |cluster| {
+            let halves = halves(cluster);
+            let (half, lost) = (&halves[survivor], &halves[1 - survivor][0]);
+            let machine = &half[0];
+            outage(cluster, machine).await;
+            let copy = machine.volume.copy(DATA);
+            outage(cluster, machine).await;
+            lost.kill();
+            outage(cluster, machine).await;
+            machine.kill();
+            let newest = machine.replace_data(copy);
+            machine.start();
+            assert_serves_nothing(cluster, half).await;
+            assert!(
+                cluster
+                    .world
+                    .journal
+                    .mentions("its data directory is an older copy")
+            );
+            machine.kill();
+            machine.replace_data(newest);
+            Ok(())
+        });
+    }
 }
 
 #[test]

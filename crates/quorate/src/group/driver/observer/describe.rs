@@ -155,6 +155,12 @@ impl Describer<'_> {
             }
             WitnessEvent::Usable => format!("{this} can use the witness again"),
             WitnessEvent::InUse => format!("new writes are stored only on {}", names(status.copies)),
+            WitnessEvent::Outdated if status.outdated_by.iter().flatten().any(|id| *id == self.names.id) => {
+                format!(
+                    "{this} cannot lead: the witness says that its data directory is an older copy. Put the newest \
+                     one back; a recovery from {this} would lose every write since the copy"
+                )
+            }
             WitnessEvent::Outdated => {
                 let others = names(status.outdated_by);
                 format!(
@@ -207,10 +213,14 @@ fn repair_obstacle(obstacle: RepairObstacle) -> &'static str {
     match obstacle {
         RepairObstacle::Disagreement => "the other voters' states differ, and no majority agrees on one",
         RepairObstacle::NoIntactMajority => {
-            "too few of the other voters have an intact state; if none has, restore a backup"
+            "too few of the other voters have an intact state: recover from an intact member, which may be a \
+             learner; if there is none, restore a backup"
         }
         RepairObstacle::NoSpace => "its disk is full",
-        _ => "the other voters that are reachable, healthy and upgraded are no majority; start or add one",
+        _ => {
+            "the other voters that are reachable, healthy and upgraded are no majority; start or add one. Only \
+             if none can catch up, recover from an intact member or restore a backup"
+        }
     }
 }
 
