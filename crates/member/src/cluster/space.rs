@@ -5,6 +5,7 @@
 pub(crate) mod full_disk;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use quorate_base::NodeId;
@@ -76,6 +77,8 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         let at_quota = matches!(room, Room::Little | Room::None);
         cluster.gate.disks.store_checked(is_full, at_quota);
         own |= is_full || is_raised && !was_ready;
+        // The calls above wait while the store is repaired, and the disk may have been full only meanwhile.
+        own |= cluster.gate.disks.has_been_full.load(Relaxed);
         was_ready |= is_ready;
         if at_quota || is_full {
             enough_since = None;

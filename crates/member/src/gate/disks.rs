@@ -21,6 +21,8 @@ pub(crate) struct Disks {
     pub is_withdrawn: AtomicBool,
     pub withdrawn: watch::Sender<bool>,
     pub is_stalled: AtomicBool,
+    /// Whether this process has ever reported a full disk, for which the leader may have raised its alarm.
+    pub has_been_full: AtomicBool,
     pub known: Mutex<Known>,
     pub changed: Notify,
 }

@@ -87,6 +87,7 @@ impl Monitor {
             }
         }
         if !was_full && self.disk != Disk::Room {
+            cluster.gate.disks.has_been_full.store(true, Relaxed);
             tracing::error!("this member's disk is full: free space on it, or enlarge it");
         }
         self.publish_disk();
