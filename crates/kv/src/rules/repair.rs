@@ -48,7 +48,9 @@ impl Kv {
                 Some(damage) if disk.request_repair(damage) => Kv::of(Store::placeholder()?)?,
                 Some(damage) => {
                     let text = format!(
-                        "{damage}. It cannot be repaired from other members: restore a backup, or try `quorate salvage`"
+                        "{damage}. It cannot be repaired from other members. If the cluster serves without this member, \
+                         move its data directory aside and let it rejoin. Otherwise restore a backup, or try \
+                         `quorate salvage`"
                     );
                     return Err(Damage::new(damage.kind(), text).into());
                 }
