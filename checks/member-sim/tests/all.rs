@@ -77,12 +77,19 @@ mod servers {
         }
     }
 
-    /// A member has an ID that the cluster does not know, and a recovery is requested from an empty member.
+    /// A member has an ID that the cluster does not know, a recovery is requested from an empty member, and only a
+    /// learner has an intact store.
     #[test]
     fn pairs_that_once_named_no_remedy() {
-        for seed in [2017, 2631426975, 2370] {
+        for seed in [2017, 2631426975, 2370, 6041] {
             passed(server::run(Case::of(seed), seed), Case::of(seed), seed);
         }
+    }
+
+    #[test]
+    fn the_alarm_ends_for_a_disk_that_was_full_only_during_a_repair() {
+        let seed = 7960;
+        passed(server::run(Case::of(seed), seed), Case::of(seed), seed);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::io::{Cursor, Read};
 use std::time::Duration;
 
-use quorate::{GroupError, GroupId, LogId, NodeId, ReplicaSet};
+use quorate::{GroupError, GroupId, LogId, NodeId, ReplicaSet, ReplicaState};
 use tokio::time::sleep;
 
 use super::fleet::{Fleet, PATIENCE};
@@ -165,6 +165,15 @@ impl<'a> Fleet<'a> {
             .retain(|write| kept.contains(write));
     }
 
+    /// Whether all replicas that have had a state are corrupt. Their logs then ask for a backup.
+    async fn is_beyond_repair(&self, through: &Host<'a>, group: GroupId) -> bool {
+        let reports = through.call(CALL, |groups| async move { groups.inspect(group).await.ok() });
+        let reports = reports.await.flatten().unwrap_or_default();
+        let mut states = Vec::from_iter(reports.into_values().map(|report| report.state));
+        states.retain(|state| *state != ReplicaState::Joining);
+        !states.is_empty() && states.iter().all(|state| *state == ReplicaState::Repairing)
+    }
+
     /// Makes a group healthy with the least drastic calls that the errors name.
     pub async fn repair(&self, group: GroupId, backup: &Backup) -> Result<Vec<Remedy>, String> {
         let (mut remedies, mut next) = (Vec::new(), Remedy::Move);
@@ -173,6 +182,11 @@ impl<'a> Fleet<'a> {
                 return Err(format!("group {group} is not healthy even after {remedies:?}"));
             }
             let through = *self.available().first().ok_or("no host is running")?;
+            if self.is_beyond_repair(through, group).await {
+                let canceled = through.call(CALL, |groups| async move { groups.cancel_move(group).await });
+                self.log_outcome(canceled.await);
+                next = Remedy::Restore;
+            }
             remedies.push(next);
             let outcome = match next {
                 Remedy::Move => self.relocate(through, group).await,

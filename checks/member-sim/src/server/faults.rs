@@ -128,11 +128,13 @@ impl<'a, 'b> Faults<'a, 'b> {
         }
         let before = cluster.markers();
         targets.iter().for_each(|machine| self.damage(fault, machine));
-        cluster
-            .ledger
-            .destroyed
-            .borrow_mut()
-            .extend(&before - &cluster.markers());
+        let destroyed = &before - &cluster.markers();
+        // A known limit: while a half runs on the witness, no other member knows of its writes, or notices their loss.
+        let had_only_copy = !destroyed.is_disjoint(&cluster.ledger.acknowledged.borrow());
+        if fault == RolledBack && had_only_copy && cluster.voters().len().is_multiple_of(2) {
+            cluster.is_lossless.set(false);
+        }
+        cluster.ledger.destroyed.borrow_mut().extend(destroyed);
         if fault != Down && !is_live {
             world.pause(1..3000).await;
             cluster.start(targets).await;
@@ -222,10 +224,15 @@ impl<'a, 'b> Faults<'a, 'b> {
     fn start_clone(&self, original: &Machine<'a>) {
         let (cluster, world) = (self.cluster, self.cluster.world);
         // A known limit: the only voter needs no peer, so nobody can refuse its clone.
-        if original
-            .replica()
-            .is_some_and(|it| it.node().status().membership.voters.len() == 1)
-        {
+        let recovers_from_it = |machine: &Rc<Machine>| {
+            let source = machine.flags.borrow().recover_from.clone();
+            source.is_some_and(|(name, _)| name == original.name())
+        };
+        let is_only_voter = match original.replica() {
+            Some(replica) => replica.node().status().membership.voters.len() == 1,
+            None => cluster.members.iter().any(recovers_from_it),
+        };
+        if is_only_voter {
             return;
         }
         let number = cluster.clones.borrow().len() + 1;

@@ -54,7 +54,7 @@ pub enum Remedy {
 }
 
 /// The words by which a message names a remedy.
-const ADVICE: [(&str, Remedy); 25] = [
+const ADVICE: [(&str, Remedy); 27] = [
     ("no storage space", Remedy::FreeSpace),
     ("disk is full", Remedy::FreeSpace),
     ("disk is too full", Remedy::FreeSpace),
@@ -86,6 +86,11 @@ const ADVICE: [(&str, Remedy); 25] = [
     ("--recover-from: the log cannot be opened", Remedy::RestoreBackup),
     ("recover its data directory offline", Remedy::RecoverFromAnother),
     ("histories are unrelated", Remedy::DiscardStranger),
+    (
+        "If the cluster serves without this member",
+        Remedy::DiscardStranger,
+    ),
+    ("recover from an intact member", Remedy::ChooseStore),
     ("restore a backup", Remedy::RestoreBackup),
 ];
 
@@ -137,6 +142,9 @@ async fn diagnose(machine: &Machine<'_>) -> Vec<Remedy> {
     });
     match machine.exit() {
         Some(exit) if exit.suggests_rejoin => remedies.push(Remedy::Rejoin),
+        Some(exit) if exit.message.contains("unless it is set to rejoin by itself") => {
+            remedies.extend([Remedy::Start, Remedy::Rejoin]);
+        }
         // A service manager does this too.
         _ if !machine.is_running() => remedies.push(Remedy::Start),
         _ => {}
@@ -288,7 +296,9 @@ impl<'a> Cluster<'a> {
             Remedy::Upgrade => machine.flags.borrow().features < CURRENT_LEVEL,
             Remedy::Rejoin => !machine.flags.borrow().auto_rejoin,
             Remedy::DiscardStranger => self.leader().is_some_and(|leader| is_serving(&leader)),
-            Remedy::AddAgain | Remedy::DeleteRecord => self.leader().is_some(),
+            Remedy::AddAgain => self.leader().is_some(),
+            // A former cluster that still runs would create its record again.
+            Remedy::DeleteRecord => self.leader().is_some() && self.former_cluster().is_empty(),
             Remedy::RecoverFrom(..) => self.leader().is_none(),
             Remedy::RestoreBackup => !self.members.iter().any(|machine| is_serving(machine)),
             _ => true,
