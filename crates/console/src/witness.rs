@@ -119,7 +119,10 @@ fn findings_of(view: &WitnessView, url: &str) -> Vec<Finding> {
         let others = view.outdated_by.join(" and ");
         let (cause, first_step) = if view.outdated_by.contains(name) {
             let cause = "its data directory is an older copy";
-            (cause.to_owned(), "Put the newest one back".to_owned())
+            (
+                cause.to_owned(),
+                "Start the other voters, or put the newest copy back".to_owned(),
+            )
         } else {
             (format!("{others} went on without it"), format!("Start {others}"))
         };

@@ -91,7 +91,7 @@ pub struct WitnessStatus {
     /// The members that a write needs, while this member leads and that is less than a majority of an even number of
     /// voters, or only itself until a new voter has caught up.
     pub copies: Option<BTreeSet<NodeId>>,
-    /// The members that have gone on without this one, if the witness refuses it its vote for that reason. They
-    /// include this member if it was restored from an older copy.
+    /// The members that have gone on without this one, if the witness refuses it its vote for that reason. If they
+    /// include this member, it was restored from an older copy.
     pub outdated_by: Option<BTreeSet<NodeId>>,
 }

@@ -123,11 +123,16 @@ fn is_serving(machine: &Machine<'_>) -> bool {
     })
 }
 
-/// The remedies that a member names.
-async fn diagnose(machine: &Machine<'_>) -> Vec<Remedy> {
+/// The remedies that a member names. `has_healthy_voter` says whether any voter serves.
+async fn diagnose(machine: &Machine<'_>, has_healthy_voter: bool) -> Vec<Remedy> {
     let mut remedies = Vec::new();
-
-    let warnings = machine.warnings().into_iter().take(12);
+    let applicable = |mut warning: String| {
+        if has_healthy_voter && let Some(condition) = warning.find("Only if none can catch up") {
+            warning.truncate(condition);
+        }
+        warning
+    };
+    let warnings = machine.warnings().into_iter().take(12).map(applicable);
     remedies.extend(warnings.flat_map(|warning| advice(&warning, &machine.flags.borrow())));
     // The warnings of a member that serves are outdated. A learner is the exception: it holds no elections, so it
     // appears to serve even after its cluster has rejected it.
@@ -194,9 +199,10 @@ impl<'a> Cluster<'a> {
     /// drastic was done. Returns it, or `None` if there is none.
     pub async fn intervene(&self, tried: &mut Vec<(Remedy, String)>) -> Option<Remedy> {
         let mut named = Vec::new();
+        let has_healthy_voter = self.voters().iter().any(|voter| is_serving(voter));
         for machine in &self.members {
             named.extend(
-                diagnose(machine)
+                diagnose(machine, has_healthy_voter)
                     .await
                     .into_iter()
                     .map(|remedy| (remedy, machine.clone())),

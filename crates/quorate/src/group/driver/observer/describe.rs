@@ -157,8 +157,8 @@ impl Describer<'_> {
             WitnessEvent::InUse => format!("new writes are stored only on {}", names(status.copies)),
             WitnessEvent::Outdated if status.outdated_by.iter().flatten().any(|id| *id == self.names.id) => {
                 format!(
-                    "{this} cannot lead: the witness says that its data directory is an older copy. Put the newest \
-                     one back; a recovery from {this} would lose every write since the copy"
+                    "{this} cannot lead: the witness says that its data directory is an older copy. Start the other \
+                     voters, or put the newest copy back; a recovery from {this} would lose every write since the copy"
                 )
             }
             WitnessEvent::Outdated => {
@@ -213,8 +213,8 @@ fn repair_obstacle(obstacle: RepairObstacle) -> &'static str {
     match obstacle {
         RepairObstacle::Disagreement => "the other voters' states differ, and no majority agrees on one",
         RepairObstacle::NoIntactMajority => {
-            "too few of the other voters have an intact state: recover from an intact member, which may be a \
-             learner; if there is none, restore a backup"
+            "too few of the other voters have an intact state: recover from an intact member, which loses the \
+             writes that it lacks. Prefer a voter to a learner; if there is neither, restore a backup"
         }
         RepairObstacle::NoSpace => "its disk is full",
         _ => {
