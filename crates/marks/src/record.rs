@@ -9,7 +9,13 @@ use std::io::Write;
 
 /// The packages whose tests take the same branches in every run. Many other tests depend on real threads
 /// and clocks, so a mark that only they reach would be covered by chance.
-const DETERMINISTIC_PACKAGES: [&str; 4] = ["quorate-raft", "quorate-wal", "quorate-node", "quorate-sim"];
+const DETERMINISTIC_PACKAGES: [&str; 5] = [
+    "quorate-raft",
+    "quorate-wal",
+    "quorate-node",
+    "quorate-sim",
+    "quorate-member-sim",
+];
 
 /// Records that the current thread has reached `mark`.
 pub(crate) fn append(mark: &str) {

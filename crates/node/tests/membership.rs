@@ -227,6 +227,24 @@ mod level {
     }
 
     #[test]
+    fn a_witness_needs_its_level() {
+        let mut cluster = Cluster::new(3, |config| {
+            config.features = quorate_node::witness::WITNESS_LEVEL - 1
+        });
+        let leader = cluster.elect();
+        let witness = quorate_raft::witness::Witness {
+            location: "bucket",
+            id: None,
+        };
+        let asked = cluster.change(leader, &[Change::witness(Some(witness))], false);
+        assert_eq!(
+            cluster.outcome(asked),
+            Outcome::Changed(Err(ChangeError::NotDone(ChangeRefusal::Level)))
+        );
+        assert_eq!(cluster.node(leader).raft().config().witness(), None);
+    }
+
+    #[test]
     fn the_level_rises_after_the_last_upgrade_and_changes_need_it() {
         // All members have the same settings here. What counts is the level that a node announces.
         let mut cluster = Cluster::new(3, |config| config.features = 1);

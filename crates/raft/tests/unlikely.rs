@@ -4,6 +4,7 @@
 
 use crate::common::{self, at, shapes};
 use quorate_base::{Index, LogId, NodeId, Term};
+use quorate_raft::witness::Record;
 use quorate_raft::{Body, HardState, Input, Membership, Message, Outgoing, Raft, Restored, SnapMeta, Write};
 
 fn reached(mark: &str) {
@@ -164,4 +165,16 @@ fn a_restart_between_an_install_and_the_swap_knows_what_the_snapshot_covers() {
     });
     reached("raft.restart.installed_before_restored");
     assert_eq!((raft.commit(), raft.applied()), (last.index, last.index));
+}
+
+#[test]
+fn a_witness_that_the_configuration_does_not_name_is_ignored() {
+    let mut raft = node(&[1], 1);
+    raft.step_witness(&Record {
+        id: 7,
+        term: Term(9),
+        ..Record::default()
+    });
+    assert_eq!(raft.term(), Term(1));
+    reached("raft.witness.of_another_identity");
 }

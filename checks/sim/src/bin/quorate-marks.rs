@@ -19,7 +19,7 @@ usage: quorate-marks [--seeds N] [--seed S] [--threads T] [--tests FILE] [--root
   --seed S      begin with seed S (default 0)
   --threads T   on T threads (default: all cores)
   --tests FILE  also count what QUORATE_MARKS=FILE cargo test --workspace recorded:
-                the marks reached by the tests of raft, wal, node and the simulator
+                the marks reached by the tests of raft, wal, node and the simulators
   --root DIR    the workspace whose sources are looked at (default: that this program was built in)
 
 exit code: 0 every mark was reached, 1 some were not, 2 wrong usage or a seed that failed
