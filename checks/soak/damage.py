@@ -77,7 +77,10 @@ def wipe(directory: Path, rng: random.Random) -> str:
     """Keeps the directory itself, like an empty volume."""
     files = list(directory.iterdir())
     for file in files:
-        file.unlink(missing_ok=True)
+        if file.is_dir():
+            shutil.rmtree(file, ignore_errors=True)
+        else:
+            file.unlink(missing_ok=True)
     return f"deleted {len(files)} files"
 
 
