@@ -232,7 +232,7 @@ def store_fails(stage: Stage) -> None:
         it.store.process.send_signal(signal.SIGSTOP)
         wait_for("a member to notice", lambda: "unreachable" in it.cli("status"), CHECK_SECONDS, 1)
         it.store.process.send_signal(signal.SIGCONT)
-        it.store.delete_record()
+        wait_for("the store to delete the record", it.store.delete_record, CHECK_SECONDS, 1)
         wait_for("a member to miss the record", lambda: any("has been deleted" in one.log_text() for one in it.cluster.members), CHECK_SECONDS)
         it.wait_until_whole()
         if troubles() != before:

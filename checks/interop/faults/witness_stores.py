@@ -20,7 +20,8 @@ WEED = os.environ.get("WEED", str(Path(__file__).resolve().parents[3] / "target/
 class Store:
     url: str
     process: subprocess.Popen[bytes]
-    delete_record: Callable[[], object]
+    # Returns whether the record is gone.
+    delete_record: Callable[[], bool]
     # What a member needs to reach it.
     variables: dict[str, str]
 
@@ -31,6 +32,12 @@ def missing(kind: str) -> str | None:
     return f"{program} is not installed" if program and not shutil.which(program) else None
 
 
+def delete_object(bucket: ObjectStore) -> bool:
+    """The shell reports no failure, so the result is checked."""
+    bucket.shell("fs.rm /buckets/backups/witness")
+    return "total 0" in bucket.shell("fs.ls -l /buckets/backups")
+
+
 @contextmanager
 def running(kind: str, stage: Stage, network: Network) -> Iterator[Store]:
     """`kind` is s3, etcd or quorate."""
@@ -38,7 +45,7 @@ def running(kind: str, stage: Stage, network: Network) -> Iterator[Store]:
     if kind == "s3":
         with ObjectStore(WEED, network.addresses[-1], place.prefix) as bucket:
             try:
-                yield Store("s3://backups/witness", bucket.process, lambda: bucket.shell("fs.rm /buckets/backups/witness"), bucket.variables())
+                yield Store("s3://backups/witness", bucket.process, lambda: delete_object(bucket), bucket.variables())
             finally:
                 # It may be paused, and takes ten seconds to shut down.
                 bucket.process.kill()
