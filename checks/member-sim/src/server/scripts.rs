@@ -73,6 +73,15 @@ fn a_member_that_copies_a_diverged_store_keeps_its_own() {
 
 #[test]
 fn a_second_rejoin_before_catching_up_keeps_the_former_data() {
+    rejoin_twice(false);
+}
+
+#[test]
+fn a_second_rejoin_keeps_the_former_data_if_the_new_log_has_only_a_term() {
+    rejoin_twice(true);
+}
+
+fn rejoin_twice(hears_leader: bool) {
     on_cluster(0, async |cluster| {
         let leader = cluster.leader().unwrap();
         let machine = cluster
@@ -84,7 +93,11 @@ fn a_second_rejoin_before_catching_up_keeps_the_former_data() {
         while !machine.volume.list(DATA).contains(&REPLACED.into()) {
             cluster.world.journal.logged.notified().await;
         }
-        // It gets a new identity, and nothing else.
+        let has_term = || machine.replica().is_some_and(|it| it.node().status().term.0 > 0);
+        while hears_leader && !has_term() {
+            sleep(Duration::from_micros(100)).await;
+        }
+        // It gets a new identity, and no entry.
         machine.isolate();
         sleep(Duration::from_secs(2)).await;
         assert!(

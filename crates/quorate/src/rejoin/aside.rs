@@ -73,8 +73,9 @@ pub(super) fn set_aside(
 
     // After a crash only a part of the files is left here, so the first attempt's decision stands.
     let resumes = fs::exists(&aside.join(MOVING));
+    let content = content(&root, &names, &found, view.cluster);
     let displaced = Displaced::Directory {
-        content: content(&root, &names, &found, view.cluster),
+        content,
         own: &found.history,
         cluster: &view.history,
     };
@@ -90,7 +91,7 @@ pub(super) fn set_aside(
                     .find(|path| !fs::exists(path))
                     .expect("some number is free"),
             )?;
-        } else if is_ancestor && has_log(&aside)? && !has_log(dir)? {
+        } else if is_ancestor && has_log(&aside)? && (content == Content::Nothing || !has_log(dir)?) {
             // The cluster has all of both. Only one stays until the member has caught up, and the earlier has more.
             names.drain(..).try_for_each(|name| root.remove(&name))?;
         } else {
