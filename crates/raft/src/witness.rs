@@ -111,13 +111,11 @@ impl Record {
     /// Whether the log of a candidate with these votes has every entry that the witness has acknowledged.
     fn accepts_log(&self, core: &Core, votes: &BTreeMap<NodeId, bool>) -> bool {
         let has_voted = |id| votes.get(id) == Some(&true);
-        let last = core.log.last().term;
-        // A leader takes over without a new term, so the term does not tell a copy from before the takeover.
-        if last == self.cover.term && core.log.last().index < self.cover.commit {
-            return false;
-        }
-        // The members of the cover have had an entry of its term. One that lacks it was restored from an older copy.
-        last > self.cover.term || (last == self.cover.term && self.cover.members.iter().any(has_voted))
+        let (last, cover) = (core.log.last(), &self.cover);
+        // A member of the cover would vote only for a log with an entry of the cover's term and all committed entries,
+        // unless it was restored from an older copy. That copy can be from the same term, so the index is checked too.
+        let reaches_cover = last.term == cover.term && last.index >= cover.commit;
+        last.term > cover.term || (reaches_cover && cover.members.iter().any(has_voted))
     }
 }
 
