@@ -128,8 +128,8 @@ fn findings_of(view: &WitnessView, url: &str) -> Vec<Finding> {
         };
         let message = format!("{name} is outdated and does not serve: {cause}.");
         let fix = format!(
-            "{first_step}. If that data is lost permanently, `quorate recover` on {name} continues from its last write \
-             (revision {} or a little later), and loses every write that was accepted since.",
+            "{first_step}. If the newer data is lost permanently, `quorate recover` on {name} continues from its last \
+             write (revision {} or a little later), and loses every write that was accepted since.",
             view.revision
         );
         findings.push(finding(Critical, message, &fix));
@@ -214,5 +214,24 @@ impl<const CHECK: bool> Question for WitnessQuestion<CHECK> {
             outdated_by: names(status.outdated_by),
             revision: handles.diagnostics.store_state(root).await.revision,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outdated_member_is_told_where_the_newer_data_is() {
+        let advice = |cover: &str| {
+            let mut view = WitnessView::default();
+            (view.name, view.outdated_by) = ("n1".into(), vec![cover.into()]);
+            let finding = findings_of(&view, "s3://bucket/witness").remove(0);
+            format!("{} {}", finding.message, finding.fix.unwrap())
+        };
+        assert!(advice("n2").contains("n2 went on without it. Start n2."));
+        assert!(
+            advice("n1").contains("is an older copy. Start the other voters, or put the newest copy back.")
+        );
     }
 }

@@ -213,8 +213,8 @@ fn repair_obstacle(obstacle: RepairObstacle) -> &'static str {
     match obstacle {
         RepairObstacle::Disagreement => "the other voters' states differ, and no majority agrees on one",
         RepairObstacle::NoIntactMajority => {
-            "too few of the other voters have an intact state: recover from an intact member, which loses the \
-             writes that it lacks. Prefer a voter to a learner; if there is neither, restore a backup"
+            "too few of the other voters have an intact state: recover from an intact member, preferably a \
+             voter; writes that it lacks are lost. If no member is intact, restore a backup"
         }
         RepairObstacle::NoSpace => "its disk is full",
         _ => {
