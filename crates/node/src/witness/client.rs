@@ -154,12 +154,16 @@ impl Client {
             return;
         };
         if (location, id) != (&self.status.location, self.session.id) {
+            // A leader drops a lost record in the step that finds the loss. The problem stays until the next record
+            // exists, or it would never be reported.
+            let awaits_record = self.session.is_lost && id.is_none();
             self.session = Session {
                 id,
                 ..Session::default()
             };
             self.status = WitnessStatus {
                 location: location.to_owned(),
+                problem: self.status.problem.take().filter(|_| awaits_record),
                 ..WitnessStatus::default()
             };
         }

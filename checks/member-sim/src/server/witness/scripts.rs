@@ -185,6 +185,25 @@ fn a_deleted_or_rolled_back_record_is_replaced() {
 }
 
 #[test]
+fn a_leader_reports_the_record_that_it_replaces() {
+    on_cluster(0, 4, async |cluster| {
+        let (bucket, leader) = (cluster.bucket(), cluster.leader().unwrap());
+        // A restart moves a follower's periodic check after the leader's.
+        for follower in cluster.members.iter().filter(|it| !Rc::ptr_eq(it, &leader)) {
+            follower.kill();
+            follower.start();
+            sleep(5 * ELECTION).await;
+        }
+        bucket.replace(None);
+        sleep(CHECK).await;
+        assert!(status(&leader).is_ready && record_id(&bucket).is_some());
+        let (warnings, problem) = (leader.warnings(), WitnessProblem::Missing.to_string());
+        assert!(warnings.iter().any(|it| it.contains(&problem)), "{warnings:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn a_follower_that_alone_has_missed_the_record_uses_it_again() {
     on_cluster(0, 4, async |cluster| {
         let (bucket, [_, other]) = (cluster.bucket(), halves(cluster));
