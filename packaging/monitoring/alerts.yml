@@ -54,7 +54,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: A member lacks committed writes and does not serve.
-          description: "The other half went on without {{ $labels.instance }}, or its data is an older copy. See `quorate doctor`."
+          description: "{{ $labels.instance }} was restored from an older copy, or the other half continued without it. See `quorate doctor`."
 
       - alert: QuorateLeaderChanges
         expr: >

@@ -123,7 +123,7 @@ tests:
           - exp_labels: {severity: critical, job: quorate, instance: n2}
             exp_annotations:
               summary: A member lacks committed writes and does not serve.
-              description: The other half went on without n2, or its data is an older copy. See `quorate doctor`.
+              description: n2 was restored from an older copy, or the other half continued without it. See `quorate doctor`.
 
   - interval: 1m
     name: a member lags, while a cluster beside it does not count

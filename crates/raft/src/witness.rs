@@ -112,8 +112,8 @@ impl Record {
     fn accepts_log(&self, core: &Core, votes: &BTreeMap<NodeId, bool>) -> bool {
         let has_voted = |id| votes.get(id) == Some(&true);
         let (last, cover) = (core.log.last(), &self.cover);
-        // A member of the cover would vote only for a log with an entry of the cover's term and all committed entries,
-        // unless it was restored from an older copy. That copy can be from the same term, so the index is checked too.
+        // A member of the cover may have been restored from an older copy, and then votes for a log that is too short.
+        // A leader takes over without a new term, so that copy can have the cover's term. Only the index reveals it.
         let reaches_cover = last.term == cover.term && last.index >= cover.commit;
         last.term > cover.term || (reaches_cover && cover.members.iter().any(has_voted))
     }

@@ -92,7 +92,7 @@ pub(super) fn set_aside(
                     .expect("some number is free"),
             )?;
         } else if is_ancestor && has_log(&aside)? && (content == Content::Nothing || !has_log(dir)?) {
-            // The cluster has all of both. Only one stays until the member has caught up, and the earlier has more.
+            // The current log has no entries, so the earlier data stays until the member has caught up.
             names.drain(..).try_for_each(|name| root.remove(&name))?;
         } else {
             remove_data(&aside)?;
