@@ -65,6 +65,9 @@ class Session:
         )
 
     def run_ctl(self, words, stdin=None):
+        if words[0] == "member" and words[1] != "list":
+            # See `settle` in src/api/members.rs.
+            self.run_raw(["del", "no-such-key"])
         run = self.run_raw(words, stdin)
         errors = [part for part in run.stderr.splitlines() if part.startswith("Error")]
         text = self.normal(run.stdout.strip("\n"))

@@ -52,7 +52,7 @@ pub(super) async fn members_change(client: &mut Client) -> Result {
     let id = member.id();
     same!((member.name(), member.is_learner()), ("", true));
     same!(added.member_list().len(), 4);
-    catch_up(client).await?;
+    settle(client).await?;
     same!(
         refusal(client.member_promote(id).await)?,
         "FailedPrecondition: etcdserver: can only promote a learner member which is in sync with leader"
@@ -67,9 +67,11 @@ pub(super) async fn members_change(client: &mut Client) -> Result {
         refusal(client.member_update(id, first.peer_urls()).await)?,
         "FailedPrecondition: etcdserver: Peer URLs already exists"
     );
+    settle(client).await?;
     client.member_update(first.id(), first.peer_urls()).await?;
+    settle(client).await?;
     client.member_remove(id).await?;
-    catch_up(client).await?;
+    settle(client).await?;
     same!(client.member_list().await?.members().len(), 3);
     same!(
         refusal(client.member_remove(id).await)?,
@@ -78,9 +80,13 @@ pub(super) async fn members_change(client: &mut Client) -> Result {
     Ok(())
 }
 
-/// etcd 3.4 decides membership requests from what one member has applied. A linearizable read makes a member catch up,
-/// and the client picks one at random for each.
-async fn catch_up(client: &mut Client) -> Result {
+/// Makes etcd ready for the next membership request, also after a refused one.
+async fn settle(client: &mut Client) -> Result {
+    // Until its Raft library counts the last change as applied, the leader drops the next one, which is then never
+    // answered. It has counted the change once a later entry is committed. This entry changes no revision.
+    client.delete("no-such-key", None).await?;
+    // etcd 3.4 decides from what one member has applied. A linearizable read makes a member catch up, and the client
+    // picks one at random for each.
     for _ in 0..30 {
         client.get("members", None).await?;
     }
