@@ -2,7 +2,8 @@
 
 One member gets each load in turn. A third of a load's clients read promptly, a third stall for a second, and a third vanish after their
 request; all repeat this. Meanwhile `quorate bench` sends small puts and reads. The check fails if the member's peak resident memory
-exceeds the limit, or if a small request fails. Latencies are only reported. Use a release build on an idle Linux machine.
+exceeds the limit and the load's documented allowance, or if a small request fails. Latencies are only reported. Use a release build on an
+idle Linux machine.
 """
 
 import argparse
@@ -101,7 +102,7 @@ def measure(member: Member, load: Load, arguments: argparse.Namespace) -> bool:
     puts, reads = (json.loads(probe.communicate()[0]) for probe in probes)
     peak = member.take_peak_mib()
     faults = {
-        "over the limit": peak > arguments.limit_mib,
+        "over the limit": peak > arguments.limit_mib + load.allowance_mib,
         f"small requests failed: {puts['errors']} {reads['errors']}": puts["failed"] or reads["failed"],
         f"the largest response had {clients.largest} bytes": clients.largest < load.expected,
     }

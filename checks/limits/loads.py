@@ -25,6 +25,8 @@ class Load:
     setup: Sequence[Request] = ()
     # Sent twice a second meanwhile.
     trigger: Request | None = None
+    # What docs/operations/sizing.md tells operators to allow beyond the limit.
+    allowance_mib: int = 0
 
 
 def gateway(call: str, **body: object) -> Http:
@@ -130,8 +132,9 @@ def all_loads() -> Iterator[Load]:
     yield from uploads()
     yield from downloads()
     yield Load("unfinished headers", [Http(port, "GET", "/") for port in ("client", "consul", "metrics")], 1, 900, is_upload=True)
-    # The limit does not cover the end of a session. With the default, there is memory for this many nodes.
-    yield Load("end of a large session", [znodes([b"/ephemeral/%08d" % n for n in range(28_000)], ephemeral=True)], clients=1)
+    # The limit does not cover the end of a session, which may take 2 KiB for each node.
+    nodes = [b"/ephemeral/%08d" % n for n in range(28_000)]
+    yield Load("end of a large session", [znodes(nodes, ephemeral=True)], clients=1, allowance_mib=len(nodes) * 2 // 1024)
     deletes = [gateway("kv/deleterange", key=b"old/", range_end=end) for end in (b"old/00080000", b"old0")]
     yield Load("large deletes", deletes, 1, 2, setup=list(keys(b"old/%08d", 600_000, 10)))
     # This comes last, because it enables authentication.
