@@ -123,7 +123,9 @@ def downloads() -> Iterator[Load]:
     yield Load("Consul: writes that read", [consul_txn(("set", "x", b""), ("get-tree", "tree/0/", b""), ("get", "large", b""))])
     # The index is never reached, so each change wakes all queries, which read and wait again.
     blocking = Http("consul", "GET", f"/v1/kv/tree/0/?recurse&index={1 << 40}&wait=2s")
-    yield Load("Consul: blocking queries", [blocking], clients=1500, trigger=Http("consul", "PUT", "/v1/kv/tree/0/x?flags=1"))
+    change = Http("consul", "PUT", "/v1/kv/tree/0/x?flags=1")
+    # The limit does not cover connections. One with a blocking query takes 26 KiB.
+    yield Load("Consul: blocking queries", [blocking], clients=1500, trigger=change, allowance_mib=1500 * 26 // 1024)
     yield Load("ZooKeeper: a large node", [ZooKeeper([(4, jute(b"/large") + b"\0")] * 3)])
     yield Load("ZooKeeper: children", [ZooKeeper([(8, jute(b"/list") + b"\0")])])
 
