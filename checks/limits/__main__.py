@@ -2,7 +2,7 @@
 
 One member gets each load in turn. A third of a load's clients read promptly, a third stall for a second, and a third vanish after their
 request; all repeat this. Meanwhile `quorate bench` sends small puts and reads. The check fails if the member's peak resident memory
-exceeds the limit and the load's documented allowance, or if a small request fails. Latencies are only reported. Use a release build on an
+exceeds the limit plus the load's documented allowance, or if a small request fails. Latencies are only reported. Use a release build on an
 idle Linux machine.
 """
 

@@ -134,7 +134,8 @@ def all_loads() -> Iterator[Load]:
     yield from uploads()
     yield from downloads()
     yield Load("unfinished headers", [Http(port, "GET", "/") for port in ("client", "consul", "metrics")], 1, 900, is_upload=True)
-    # The limit does not cover the end of a session, which may take 2 KiB for each node.
+    # The limit does not cover the end of a session, which may take 2 KiB for each node. Sessions here end in quick
+    # succession, and the reserve within the limit must absorb any overlap.
     nodes = [b"/ephemeral/%08d" % n for n in range(28_000)]
     yield Load("end of a large session", [znodes(nodes, ephemeral=True)], clients=1, allowance_mib=len(nodes) * 2 // 1024)
     deletes = [gateway("kv/deleterange", key=b"old/", range_end=end) for end in (b"old/00080000", b"old0")]

@@ -83,7 +83,8 @@ pub(super) async fn members_change(client: &mut Client) -> Result {
 /// Makes etcd ready for the next membership request, also after a refused one.
 async fn settle(client: &mut Client) -> Result {
     // Until its Raft library counts the last change as applied, the leader drops the next one, which is then never
-    // answered. It has counted the change once a later entry is committed. This entry changes no revision.
+    // answered. It has counted the change once a later entry is committed. Deleting a missing key commits one, and
+    // leaves the revision unchanged.
     client.delete("no-such-key", None).await?;
     // etcd 3.4 decides from what one member has applied. A linearizable read makes a member catch up, and the client
     // picks one at random for each.
